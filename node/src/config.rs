@@ -69,7 +69,7 @@ pub struct Config {
     /// Price per second of a millisecond of link cost. At 0, knobs keep their defaults.
     pub cost_price: f64,
     /// The node's offer in the market.
-    pub market: Offer,
+    pub market: MarketOffer,
     /// Programs that run in slots.
     pub apps: Apps,
     /// Listeners for clients that are not nodes.
@@ -93,8 +93,7 @@ pub struct CarryConfig {
 
 /// A node's offer in the market.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Offer MarketOffer
-pub struct Offer {
+pub struct MarketOffer {
     /// Number of slots for sale.
     pub slots: u32,
     /// Reserve price per slot-second.

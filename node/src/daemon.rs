@@ -31,7 +31,7 @@ use crate::{
     limits::{Limiter, share_for_buffers},
     runner::Runner,
     runtime::Handle,
-    service::{Facts, LogControl, NodeService},
+    service::{LogControl, NodeService, ProcessInfo},
     settings::Settings,
     specs::Specs,
     state::StateDir,
@@ -70,7 +70,7 @@ pub(crate) async fn run(
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
     let frontends = frontends::open(&settings, &handle).await?;
-    let mut stop_asked = service.stop_asked();
+    let mut stop_asked = service.stop_requested();
     let about = about(&config, &identity);
     let components = runner.start(service.clone(), about.clone());
     let server = ipc_server(&config, &service, about);
@@ -126,9 +126,9 @@ fn facts(
     specs: &Specs,
     limiter: &Limiter,
     log: Option<Arc<dyn LogControl>>,
-) -> Facts {
+) -> ProcessInfo {
     let config = settings.current();
-    Facts {
+    ProcessInfo {
         network: config.network.clone(),
         profile: config.profile.to_string(),
         socket: config.socket.clone(),
@@ -140,7 +140,7 @@ fn facts(
         state: Some(dir.clone()),
         specs: Some(specs.clone()),
         page: Arc::default(),
-        cautions: files.cautions.clone(),
+        warnings: files.cautions.clone(),
         log,
     }
 }

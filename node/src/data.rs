@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use self::queue::SinkQueue;
 pub use self::{
     sink::{Batch, Deliveries},
-    source::{SendError, Sending},
+    source::{SendBatch, SendError},
 };
 use crate::traffic::{Tally, Traffic};
 
@@ -259,13 +259,13 @@ impl Data {
                 inner.stable.insert((overlay, flow), seq);
                 self.progress.notify_waiters();
             }
-            Event::Room { .. } => self.progress.notify_waiters(),
+            Event::WindowOpen { .. } => self.progress.notify_waiters(),
             Event::SlowSink { .. }
             | Event::SlowBranch { .. }
-            | Event::Tried { .. }
+            | Event::LinkOutcomes { .. }
             | Event::Lost { .. }
             | Event::Installed { .. }
-            | Event::Flowed { .. }
+            | Event::FlowCounts { .. }
             | Event::Refused { .. }
             | Event::Offence { .. } => {
                 if inner.events.len() >= EVENTS_MAX {

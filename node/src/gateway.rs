@@ -20,8 +20,8 @@ use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use crate::{
     config::Gate,
-    runtime::{Followed, Handle},
-    traffic::{Admission, Counted, Payload, Why, metered_socket},
+    runtime::{Handle, Subscription},
+    traffic::{Admission, Counted, Payload, SendReason, metered_socket},
     tunnel::{Reached, Tunnels, descriptor_permits, proxy},
 };
 
@@ -138,7 +138,7 @@ async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result
     let passed = async {
         let service = follow(app, tunnels.handle()).await?;
         let replica = connect(&service, tunnels).await?;
-        let payload = is_remote.then(|| Payload::own(service.overlay, Why::Gateway, None));
+        let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
         let client = Counted::new(client, traffic, payload).compat();
         match replica {
             Reached::Local(program) => proxy(client, program).await,
@@ -154,11 +154,11 @@ async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result
 }
 
 /// Subscribes to the service, waiting for its spec to reach this node if necessary.
-async fn follow(app: &AppRef, handle: &Handle) -> io::Result<Arc<Followed>> {
+async fn follow(app: &AppRef, handle: &Handle) -> io::Result<Arc<Subscription>> {
     let subscribe = async {
         loop {
             let name = app.clone();
-            let followed = handle.ask(move |core| core.follow(&name)).await;
+            let followed = handle.ask(move |core| core.subscribe(&name)).await;
             match followed.map_err(io::Error::other)? {
                 Ok(service) => return Ok(service),
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -169,7 +169,7 @@ async fn follow(app: &AppRef, handle: &Handle) -> io::Result<Arc<Followed>> {
 }
 
 /// Connects to the first drawn replica that accepts. Attempts start [`HEDGE_DELAY`] apart.
-async fn connect(service: &Followed, tunnels: &Tunnels) -> io::Result<Reached> {
+async fn connect(service: &Subscription, tunnels: &Tunnels) -> io::Result<Reached> {
     if service.watch().borrow().replicas.is_empty() {
         service.wait(FIRST_WAIT).await;
     }

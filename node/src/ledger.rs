@@ -16,7 +16,7 @@ mod writer;
 
 use std::{sync::PoisonError, thread};
 
-use opus_market::ledger::{Head, Seal, Signer, Used};
+use opus_market::ledger::{Head, LeaseUsage, Seal, Signer};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::writer::{WriteFailure, Writer};
@@ -24,7 +24,7 @@ use crate::state::StateDir;
 
 pub use self::{
     open::OpenReport,
-    usage::{By, Filter, ROWS_MAX, Row},
+    usage::{By, Filter, ROWS_MAX, UsageRow},
 };
 
 /// Maximum queued jobs. Overflow: [`Ledger::append`] fails. With one append per epoch, this covers
@@ -54,9 +54,9 @@ pub struct Ended {
 pub struct Busy;
 
 enum Job {
-    Append(u64, Vec<Used>),
+    Append(u64, Vec<LeaseUsage>),
     Seal(Seal),
-    Usage(Filter, oneshot::Sender<Vec<Row>>),
+    Usage(Filter, oneshot::Sender<Vec<UsageRow>>),
     Flush(oneshot::Sender<Option<String>>),
 }
 
@@ -87,7 +87,7 @@ impl Ledger {
     /// Never blocks.
     ///
     /// Errors: [`Busy`].
-    pub fn append(&self, epoch: u64, used: Vec<Used>) -> Result<(), Busy> {
+    pub fn append(&self, epoch: u64, used: Vec<LeaseUsage>) -> Result<(), Busy> {
         let job = Job::Append(epoch, used);
         self.jobs.try_send(job).map_err(|_| Busy)
     }
@@ -108,7 +108,7 @@ impl Ledger {
     /// Returns usage and charges: the newest [`ROWS_MAX`] rows at most.
     ///
     /// Errors: [`Busy`], if the thread has ended.
-    pub async fn usage(&self, filter: Filter) -> Result<Vec<Row>, Busy> {
+    pub async fn usage(&self, filter: Filter) -> Result<Vec<UsageRow>, Busy> {
         let (reply, rows) = oneshot::channel();
         let asked = self.jobs.send(Job::Usage(filter, reply)).await;
         asked.map_err(|_| Busy)?;
@@ -127,8 +127,7 @@ impl Ledger {
     }
 
     /// Why the newest records are not on disk; `None` if they are.
-    // RENAME-PUB trouble write_failure
-    pub fn trouble(&self) -> Option<String> {
+    pub fn write_failure(&self) -> Option<String> {
         read_failure(&self.failure)
     }
 }

@@ -59,7 +59,7 @@ impl Limiter {
     pub fn start(settings: Settings, handle: Handle, dir: StateDir, specs: Specs) -> Self {
         let meter = handle.traffic().meter().clone();
         let limiter = Self(Arc::new(LimiterState {
-            record: Record::load(dir.clone(), meter, handle.tellers()),
+            record: Record::load(dir.clone(), meter, handle.event_log()),
             settings,
             handle,
             dir,
@@ -196,7 +196,7 @@ impl Limiter {
         traffic.set_offline(stage == BudgetStage::Offline);
         traffic.set_admission(admission(limits, stage, memory));
         let permits = permits(&config, specs, stage, memory);
-        self.0.handle.order(move |core| core.obey(permits));
+        self.0.handle.order(move |core| core.apply_limits(permits));
     }
 
     /// Measures month and memory, and logs each change of their state.
@@ -212,7 +212,7 @@ impl Limiter {
                 Some((cause, fix)) => (Level::Warn, format!("{cause}; {fix}")),
                 None => (Level::Info, format!("{key} no longer restricts the node")),
             };
-            self.0.handle.tellers().tell(level, "limit", msg);
+            self.0.handle.event_log().record(level, "limit", msg);
         };
         if stage != stage_before {
             log("limits.month", self.month_finding(stage, limits));

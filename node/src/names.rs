@@ -24,7 +24,7 @@ use opus_core::Time;
 
 use crate::{
     config::DnsConfig,
-    runtime::{Followed, Handle},
+    runtime::{Handle, Subscription},
 };
 
 pub use self::serve::Server;
@@ -49,7 +49,7 @@ struct Names {
 /// The result of looking up a name.
 #[derive(Clone, Debug)]
 enum Lookup {
-    Service(Arc<Followed>),
+    Service(Arc<Subscription>),
     /// The name was unknown at this time.
     Unknown(Time),
 }
@@ -77,7 +77,7 @@ impl Names {
     /// Subscribes to the service, waits for its first replica, and caches the result.
     async fn look_up(&self, app: &AppRef) -> Lookup {
         let name = app.clone();
-        let service = self.handle.ask(move |core| core.follow(&name)).await;
+        let service = self.handle.ask(move |core| core.subscribe(&name)).await;
         let lookup = match service {
             Ok(Ok(service)) => {
                 service.wait(FIRST_WAIT).await;
@@ -106,7 +106,7 @@ impl Names {
     }
 
     /// Evicts idle services. The node stays subscribed to a service while it is cached.
-    fn evict(&self, idle: impl Fn(&Followed) -> bool) {
+    fn evict(&self, idle: impl Fn(&Subscription) -> bool) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, lookup| matches!(lookup, Lookup::Service(service) if !idle(service)));
     }

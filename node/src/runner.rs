@@ -286,7 +286,10 @@ impl Runner {
     }
 
     fn report_event(&self, msg: String) {
-        self.0.handle.tellers().tell(Level::Info, "component", msg);
+        self.0
+            .handle
+            .event_log()
+            .record(Level::Info, "component", msg);
     }
 
     fn apps(&self) -> MutexGuard<'_, BTreeMap<OverlayId, ComponentStatus>> {

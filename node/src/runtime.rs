@@ -23,19 +23,19 @@ use tokio::sync::mpsc;
 pub use self::{
     addresses::Reachability,
     attachments::{AttachReply, Attached, DeployReply, MemberChange},
-    availability::Shares,
+    availability::AvailabilityWindows,
     directory::DirectoryCounts,
-    endpoints::Sought,
-    event_log::{Level, Tellers, Told},
-    handle::{Handle, Place, Stopped},
-    health::Ailment,
+    endpoints::EndpointCandidate,
+    event_log::{EventLog, Level, LoggedEvent},
+    handle::{Handle, QueueTicket, Stopped},
+    health::HealthProblem,
     keys::KeyReply,
-    leases::{Ends, LeaseNews, Stands},
+    leases::{LeaseEndReason, LeasePhase, LeaseUpdate},
     limits::{MONTH_USED_UP, Permits, SLOWED_EVENT},
     peers::PeerRow,
-    prices::Prices,
-    replicas::Report,
-    routes::{Drawn, Followed, Found},
+    prices::PriceSettings,
+    replicas::ReplicaReport,
+    routes::{ChosenReplica, ReplicaSet, Subscription},
     state::Core,
 };
 use self::{
@@ -196,11 +196,11 @@ impl Runtime {
             clock,
             &parts.seed,
         );
-        let prices = Prices::begin(prices, &mut behaviour);
+        let prices = PriceSettings::begin(prices, &mut behaviour);
         let (swarm, limited) = start_swarm(parts.transport, behaviour, peer, &parts.options)?;
         let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
         let (plans_in, plans) = mpsc::channel(PLANS_MAX);
-        let log = Tellers::new(clock);
+        let log = EventLog::new(clock);
         let handle = Handle::new(requests_in, Arc::clone(&data), me, clock, log.clone());
         let ctx = Ctx {
             me,
@@ -243,7 +243,7 @@ impl Runtime {
         let mut addresses = tokio::time::interval(addresses::POLL_INTERVAL);
         let mut join = std::pin::pin!(tokio::time::sleep(core.join_delay()));
         let mut is_waiting = true;
-        let mut publish = tokio::time::interval(opus_site::summary::LOOK);
+        let mut publish = tokio::time::interval(opus_site::summary::PUBLISH_INTERVAL);
         let mut flows = tokio::time::interval(availability::SAMPLE_INTERVAL);
         let mut trades = tokio::time::interval(AppTracker::INTERVAL);
         loop {

@@ -17,7 +17,7 @@ use opus_ipc::{
 };
 use tokio::sync::watch;
 
-pub use self::ctx::{Caution, Facts, LogControl};
+pub use self::ctx::{LogControl, ProcessInfo, StartupWarning};
 use self::{
     attachments::Attachments, ctx::Ctx, doctor::DiskProbe, request_counts::RequestCounts,
     slow_clients::SlowClients,
@@ -68,7 +68,7 @@ struct ServiceState {
 
 impl NodeService {
     /// Creates the service of the node behind `handle`.
-    pub fn new(handle: Handle, process: Facts) -> Self {
+    pub fn new(handle: Handle, process: ProcessInfo) -> Self {
         if let Some(settings) = &process.settings {
             tokio::spawn(prices::follow(handle.clone(), settings.watch()));
         }
@@ -113,8 +113,7 @@ impl NodeService {
     }
 
     /// Yields the time limit for draining, once a client has asked the node to stop.
-    // RENAME-PUB stop_asked stop_requested
-    pub fn stop_asked(&self) -> watch::Receiver<Option<Duration>> {
+    pub fn stop_requested(&self) -> watch::Receiver<Option<Duration>> {
         self.0.stop.subscribe()
     }
 }

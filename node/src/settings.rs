@@ -78,8 +78,7 @@ impl Settings {
     }
 
     /// The values in force, with their origins. Blocks during a change.
-    // RENAME-PUB settled merged
-    pub fn settled(&self) -> MergedConfig {
+    pub fn merged(&self) -> MergedConfig {
         self.lock().clone()
     }
 

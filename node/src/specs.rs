@@ -51,7 +51,7 @@ struct SpecStore {
 
 impl Specs {
     /// Reads the journal. A corrupt journal is reported as an event, and its intact records stay in
-    /// force. A journal that cannot be read is left untouched, see [`Specs::trouble`].
+    /// force. A journal that cannot be read is left untouched, see [`Specs::problem`].
     pub async fn open(dir: &StateDir, network: &str, handle: &Handle) -> Self {
         let (dir, network) = (dir.clone(), network.to_owned());
         let opened = tokio::task::spawn_blocking(move || SpecFile::open(&dir, &network)).await;
@@ -59,7 +59,7 @@ impl Specs {
         match opened.expect("reading the journal does not panic") {
             Ok((file, contents)) => {
                 for report in contents.reports {
-                    handle.tellers().tell(Level::Warn, "state", report);
+                    handle.event_log().record(Level::Warn, "state", report);
                 }
                 inner.unrestored = Mutex::new(contents.specs);
                 inner.local_owners = Mutex::new(file.owners().clone());
@@ -102,7 +102,7 @@ impl Specs {
         self.flush(handle).await;
     }
 
-    /// Stores all known specs now. Waits at most 2 s; [`Specs::trouble`] reports a failure.
+    /// Stores all known specs now. Waits at most 2 s; [`Specs::problem`] reports a failure.
     pub async fn flush(&self, handle: &Handle) {
         drop(timeout(FLUSH_LIMIT, self.store(handle)).await);
     }
@@ -113,8 +113,7 @@ impl Specs {
     }
 
     /// Why some specs are not on disk; `None` if all are.
-    // RENAME-PUB trouble problem
-    pub fn trouble(&self) -> Option<StorageProblem> {
+    pub fn problem(&self) -> Option<StorageProblem> {
         lock(&self.0.problem).clone()
     }
 
@@ -135,7 +134,9 @@ impl Specs {
         }
         let before = std::mem::replace(&mut *lock(&self.0.problem), problem.clone());
         if let (None, Some(problem)) = (before, problem) {
-            handle.tellers().tell(Level::Warn, "state", problem.cause);
+            handle
+                .event_log()
+                .record(Level::Warn, "state", problem.cause);
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ use self::zones::Zones;
 pub use self::{
     activity::{Activity, AppBytes, AppTable},
     clients::Admission,
-    tally::{Payload, Tally, Why},
+    tally::{Payload, SendReason, Tally},
 };
 pub(crate) use self::{clients::metered_socket, stream::Counted, transport::metered};
 use crate::net::addr::ip_of;

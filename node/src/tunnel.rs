@@ -47,7 +47,7 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use self::{muxer::StreamRequest, protocol::CLIENTS_MAX, serve::reach};
 use crate::{
     runtime::Handle,
-    traffic::{Counted, Payload, Why},
+    traffic::{Counted, Payload, SendReason},
 };
 
 pub use self::protocol::{ACCEPTED, PROTOCOL, REFUSED};
@@ -111,7 +111,7 @@ impl Tunnels {
         let mut tunnel = reply.await.map_err(|_| gone())?.compat();
         tunnel.write_all(&service.0.to_be_bytes()).await?;
         if tunnel.read_u8().await? == ACCEPTED {
-            let payload = Payload::own(service, Why::Gateway, Some(to.id));
+            let payload = Payload::own(service, SendReason::Gateway, Some(to.id));
             let tunnel = Counted::new(tunnel.into_inner(), self.handle.traffic(), Some(payload));
             Ok(Reached::Remote(tunnel.compat(), permit))
         } else {

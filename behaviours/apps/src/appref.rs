@@ -40,8 +40,7 @@ impl AppRef {
     }
 
     /// Returns whether `self`, which may lack the owner, refers to `full`.
-    // RENAME-PUB means matches
-    pub fn means(&self, full: &Self) -> bool {
+    pub fn matches(&self, full: &Self) -> bool {
         self.name == full.name && (self.owner.is_none() || self.owner == full.owner)
     }
 }

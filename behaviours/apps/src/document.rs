@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::{
     error::SpecError,
     grant::SignedGrant,
-    spec::{Component, DEADLINE_MS_DEFAULT, Kind, LATENCY_MS_DEFAULT, Region, Sla, Spec},
+    spec::{AppKind, Component, DEADLINE_MS_DEFAULT, LATENCY_MS_DEFAULT, Region, Sla, Spec},
 };
 
 mod keys;
@@ -220,9 +220,9 @@ impl From<Spec> for Document {
     }
 }
 
-fn parse_kind(text: &str) -> Result<Kind, SpecError> {
+fn parse_kind(text: &str) -> Result<AppKind, SpecError> {
     let problem = "must be multicast, multi-sender, unicast or service";
-    Kind::ALL
+    AppKind::ALL
         .into_iter()
         .find(|kind| kind.name() == text)
         .ok_or_else(|| SpecError::field("kind", problem))

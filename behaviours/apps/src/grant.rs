@@ -27,14 +27,13 @@ const STEEP: f64 = 8.0;
 /// A grant with the signature of an authority.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SignedGrant {
-    claim: Claim,
+    claim: GrantClaim,
     signature: [u8; 64],
 }
 
 /// The limits that an authority grants to one application.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Claim GrantClaim
-pub struct Claim {
+pub struct GrantClaim {
     /// The application's overlay.
     pub app: OverlayId,
     /// Maximum value per second of serving one slot's worth of demand. An open network uses 1.
@@ -49,7 +48,7 @@ pub struct Claim {
 
 type Packed = ((u64, f64), (u8, (u32, u64)));
 
-impl Claim {
+impl GrantClaim {
     /// Checks that all values are in range. The error message names the invalid value.
     pub fn check(&self) -> Result<(), String> {
         if !(0.0..=SCALE_MAX).contains(&self.scale) {
@@ -76,7 +75,7 @@ impl Claim {
 
 impl SignedGrant {
     /// Signs for `network` with the authority's ed25519 `secret` (32 bytes, the seed).
-    pub fn sign(claim: Claim, network: &str, secret: &[u8; 32]) -> Self {
+    pub fn sign(claim: GrantClaim, network: &str, secret: &[u8; 32]) -> Self {
         let key = SigningKey::from_bytes(secret);
         let signature = key.sign(&claim.message(network)).to_bytes();
         Self { claim, signature }
@@ -101,7 +100,7 @@ impl SignedGrant {
         let (signature, claim) = bytes.split_first_chunk().ok_or_else(invalid)?;
         let ((app, scale), (tier, (floor, until_s))) =
             from_bytes::<Packed>(claim).map_err(|_| invalid())?;
-        let claim = Claim {
+        let claim = GrantClaim {
             app: OverlayId(app),
             scale,
             tier,
@@ -116,8 +115,7 @@ impl SignedGrant {
     }
 
     /// Returns whether the grant has expired at `now_s`, in seconds since the Unix epoch.
-    // RENAME-PUB is_over is_expired
-    pub const fn is_over(&self, now_s: u64) -> bool {
+    pub const fn is_expired(&self, now_s: u64) -> bool {
         now_s >= self.claim.until_s
     }
 
@@ -136,7 +134,7 @@ impl SignedGrant {
         let signature = Signature::from_bytes(&self.signature);
         key.verify_strict(&self.claim.message(network), &signature)
             .ok()?;
-        let applies = self.claim.app == app && !self.is_over(now_s);
+        let applies = self.claim.app == app && !self.is_expired(now_s);
         applies.then_some(Grant {
             scale: self.claim.scale,
             steep: STEEP,
@@ -150,8 +148,8 @@ impl SignedGrant {
 mod tests {
     use super::*;
 
-    fn claim() -> Claim {
-        Claim {
+    fn claim() -> GrantClaim {
+        GrantClaim {
             app: OverlayId(7),
             scale: 20.0,
             tier: 0,

@@ -24,10 +24,10 @@ pub use self::{
     appref::{AppRef, AppRefError, overlay_of},
     document::SPEC_BYTES_MAX,
     error::SpecError,
-    grant::{Claim, SignedGrant},
+    grant::{GrantClaim, SignedGrant},
     signed::{App, SignedApp, SignedError, owner_of},
     spec::{
-        Component, DEADLINE_MS_DEFAULT, KNOB_MILLI_DEFAULT, KNOB_MILLI_MULTI_SENDER, Kind,
+        AppKind, Component, DEADLINE_MS_DEFAULT, KNOB_MILLI_DEFAULT, KNOB_MILLI_MULTI_SENDER,
         LATENCY_MS_DEFAULT, ROWS_MAX, Region, Sla, Spec,
     },
 };

@@ -40,7 +40,7 @@ pub struct Spec {
     /// 1 to 32 of a-z, 0-9 and `-`.
     pub name: String,
     /// Communication pattern.
-    pub kind: Kind,
+    pub kind: AppKind,
     /// Version, starting at 1. An update must have a higher version.
     pub version: u64,
     /// Whether the owner has retired the application. Its attachments end, and the spec remains as
@@ -58,8 +58,7 @@ pub struct Spec {
 
 /// Communication pattern of an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Kind AppKind
-pub enum Kind {
+pub enum AppKind {
     /// One source, many sinks.
     Multicast,
     /// Every member sends to every other.
@@ -123,9 +122,8 @@ pub struct Sla {
 impl Spec {
     /// Returns whether several sources may send at once. The complete class has a single source,
     /// whatever the kind.
-    // RENAME-PUB has_many has_many_senders
-    pub fn has_many(&self) -> bool {
-        let many = matches!(self.kind, Kind::MultiSender | Kind::Service);
+    pub fn has_many_senders(&self) -> bool {
+        let many = matches!(self.kind, AppKind::MultiSender | AppKind::Service);
         many && matches!(self.class(), Class::Timed { .. })
     }
 
@@ -150,7 +148,7 @@ impl Spec {
     /// Creates a spec with default values for all other fields.
     ///
     /// Errors: [`SpecError`] for a name or version out of range.
-    pub fn new(name: &str, kind: Kind, version: u64) -> Result<Self, SpecError> {
+    pub fn new(name: &str, kind: AppKind, version: u64) -> Result<Self, SpecError> {
         let spec = Self {
             name: name.to_owned(),
             kind,
@@ -170,7 +168,7 @@ impl Spec {
     /// Traffic between the replicas of a service is always timed, because a complete flow has only
     /// one source.
     pub fn class(&self) -> Class {
-        if self.sla.reliability >= 1.0 && self.kind != Kind::Service {
+        if self.sla.reliability >= 1.0 && self.kind != AppKind::Service {
             return Class::Complete;
         }
         Class::Timed {
@@ -181,8 +179,8 @@ impl Spec {
     /// Returns the knob in thousandths: the spec's own, or else the default for its kind.
     pub fn knob_milli(&self) -> u32 {
         let default = match self.kind {
-            Kind::MultiSender | Kind::Service => KNOB_MILLI_MULTI_SENDER,
-            Kind::Multicast | Kind::Unicast => KNOB_MILLI_DEFAULT,
+            AppKind::MultiSender | AppKind::Service => KNOB_MILLI_MULTI_SENDER,
+            AppKind::Multicast | AppKind::Unicast => KNOB_MILLI_DEFAULT,
         };
         self.sla.knob_milli.unwrap_or(default)
     }
@@ -285,7 +283,7 @@ impl Default for Sla {
     }
 }
 
-impl Kind {
+impl AppKind {
     /// All kinds, in the order of `docs/ipc.md`.
     pub const ALL: [Self; 4] = [
         Self::Multicast,

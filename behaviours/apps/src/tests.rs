@@ -45,7 +45,7 @@ fn parses_every_field() {
     let spec = Spec::from_toml(FULL).unwrap();
     assert_eq!(
         (spec.name.as_str(), spec.kind, spec.version),
-        ("ticker", Kind::Multicast, 1)
+        ("ticker", AppKind::Multicast, 1)
     );
     assert_eq!(spec.regions[0].name, "eu");
     let sla = &spec.sla;
@@ -74,7 +74,7 @@ fn parses_every_field() {
 #[test]
 fn minimal_spec_uses_defaults() {
     let spec = Spec::from_toml("name = \"a\"\nkind = \"multicast\"\nversion = 3").unwrap();
-    assert_eq!(spec, Spec::new("a", Kind::Multicast, 3).unwrap());
+    assert_eq!(spec, Spec::new("a", AppKind::Multicast, 3).unwrap());
     assert_eq!(spec.knob_milli(), 1_500);
     assert_eq!(spec.components, [Component::Relay]);
 }
@@ -247,7 +247,7 @@ fn app_reference_round_trips_through_text() {
     assert_eq!(text.len(), "ticker.".len() + 52);
     assert_eq!(text.parse::<AppRef>().unwrap(), full);
     let bare: AppRef = "ticker".parse().unwrap();
-    assert!(bare.means(&full) && !full.means(&bare));
+    assert!(bare.matches(&full) && !full.matches(&bare));
     for bad in [
         "",
         "Ticker",
@@ -281,7 +281,7 @@ fn signature_is_bound_to_network() {
 
 #[test]
 fn detects_any_flipped_bit() {
-    let spec = Spec::new("a", Kind::Multicast, 1).unwrap();
+    let spec = Spec::new("a", AppKind::Multicast, 1).unwrap();
     let bytes = SignedApp::sign(&spec, "main", &SECRET).unwrap().encode();
     for bit in 0..bytes.len() * 8 {
         let mut changed = bytes.clone();
@@ -293,7 +293,7 @@ fn detects_any_flipped_bit() {
 
 #[test]
 fn signed_form_matches_golden_bytes() {
-    let spec = Spec::new("a", Kind::Multicast, 1).unwrap();
+    let spec = Spec::new("a", AppKind::Multicast, 1).unwrap();
     let signed = SignedApp::sign(&spec, "main", &SECRET).unwrap();
     let bytes = signed.encode();
     assert_eq!(bytes[..12], *b"\x85\x68opus-app\x01\x58");
@@ -316,7 +316,7 @@ proptest! {
         rate in 0.0..1e9,
         retired in any::<bool>(),
     ) {
-        let mut spec = Spec::new("x", Kind::Service, version).unwrap();
+        let mut spec = Spec::new("x", AppKind::Service, version).unwrap();
         spec.sla.knob_milli = Some(knob);
         spec.sla.reliability = reliability;
         spec.retired = retired;

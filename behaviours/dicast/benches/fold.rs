@@ -8,8 +8,8 @@ use std::time::Duration;
 use divan::{Bencher, black_box};
 use opus_core::{Time, pack};
 use opus_dicast::aggregate::{
-    Change, Function, Item, ItemSource, KeyId, KeySpec, Occupant, Record, Reporter, Sample, Slots,
-    Summary, Term,
+    Function, Item, ItemSource, KeyId, KeySpec, Occupant, Record, Reporter, Sample, Slots, Summary,
+    Term, ValueChange,
 };
 
 const KEY: KeyId = KeyId(1);
@@ -117,5 +117,5 @@ fn pack_a_clusters_mean(bencher: Bencher<'_, '_>) {
         error_bound: 1.0,
         ..Record::NOTHING
     };
-    bencher.bench(|| pack::to_bytes(&Change::of_record(KEY, black_box(&record))));
+    bencher.bench(|| pack::to_bytes(&ValueChange::of_record(KEY, black_box(&record))));
 }

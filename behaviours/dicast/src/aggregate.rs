@@ -3,8 +3,8 @@
 //! A node's value becomes a [`Record`]. An agent stores the last record of each member ([`Slots`])
 //! and folds them into the cluster's record. A [`Reporter`] sends that record upward when it leaves
 //! its filter. Filter widths derive from the key's tolerance ([`budget`]), and the parent grants
-//! them ([`Grants`]). The records of the root and of siblings return as [`Down`] values. An
-//! [`Answer`] states the result and its accuracy.
+//! them ([`Grants`]). The records of the root and of siblings return as [`PushedRecord`] values. An
+//! [`AggregateAnswer`] states the result and its accuracy.
 //!
 //! The error bound rests on four rules, each enforced in one place:
 //!
@@ -39,19 +39,19 @@ mod summary;
 mod tests;
 
 pub use self::{
-    answer::{Answer, Value},
+    answer::{AggregateAnswer, Value},
     audit::AuditRow,
-    change::Change,
+    change::ValueChange,
     filter::Filter,
     float::{Up8, Up16, Up24},
     grants::Grants,
     key::{Adds, Function, KeyError, KeyId, KeySpec, Mode, NODES_MAX, TOP_MAX, Tolerance, Urgency},
-    pushed::{Down, Origin},
+    pushed::{Origin, PushedRecord},
     record::{AGE_MAX, Fold, Record},
-    report::{Item, ItemSource, KEYS_MAX, Report, Reporter},
+    report::{Item, ItemSource, KEYS_MAX, Reporter, ValueReport},
     slots::{Departure, Occupant, Outcome, ReportResult, Slots, Term},
     snapshot::Snapshot,
-    summary::{Distinct, Entry, Quantiles, Sample, Summary, Top},
+    summary::{Distinct, Quantiles, Sample, Summary, Top, TopEntry},
 };
 pub(crate) use self::{
     audit::{Deviation, ValueHistory, is_sum, refutes, refutes_count, refutes_entries},

@@ -19,8 +19,7 @@ mod entry;
 pub use self::entry::{EntryStatus, MemberEntry};
 
 /// Maximum number of members, reached only during a split: four times the minimum size.
-// RENAME-PUB SEATS_MAX SLOTS_MAX
-pub const SEATS_MAX: usize = 64;
+pub const SLOTS_MAX: usize = 64;
 
 /// Ranked deputies of a cluster of level 1.
 pub const DEPUTIES: usize = 3;
@@ -29,16 +28,16 @@ pub const DEPUTIES: usize = 3;
 const DIGESTED_BYTES: usize = 2 << 10;
 
 // A roster has one bit per slot.
-const _: () = assert!(SEATS_MAX <= 64);
+const _: () = assert!(SLOTS_MAX <= 64);
 
 /// Iterates over all slot numbers.
 fn slots() -> impl DoubleEndedIterator<Item = u8> {
-    0..u8::try_from(SEATS_MAX).expect("slot numbers fit one byte")
+    0..u8::try_from(SLOTS_MAX).expect("slot numbers fit one byte")
 }
 
 /// Maximum number of nodes that one member of a cluster at `level` can represent.
 pub(crate) fn nodes_max(level: u8) -> u32 {
-    let entries = u32::try_from(SEATS_MAX).expect("slot numbers fit one byte");
+    let entries = u32::try_from(SLOTS_MAX).expect("slot numbers fit one byte");
     entries.saturating_pow(u32::from(level.saturating_sub(1)))
 }
 
@@ -128,7 +127,7 @@ impl Roster {
         }
     }
 
-    /// Adds an entry in the lowest free slot. Returns `None` if all [`SEATS_MAX`] slots are
+    /// Adds an entry in the lowest free slot. Returns `None` if all [`SLOTS_MAX`] slots are
     /// occupied.
     pub fn add(&mut self, entry: MemberEntry) -> Option<u8> {
         self.add_sparing(entry, |_| false)
@@ -142,9 +141,9 @@ impl Roster {
         Some(slot)
     }
 
-    /// Puts an entry into the given slot. Slots from [`SEATS_MAX`] on are ignored.
+    /// Puts an entry into the given slot. Slots from [`SLOTS_MAX`] on are ignored.
     pub fn put(&mut self, slot: u8, entry: MemberEntry) {
-        if usize::from(slot) >= SEATS_MAX {
+        if usize::from(slot) >= SLOTS_MAX {
             return;
         }
         match self.position(slot) {
@@ -189,7 +188,7 @@ impl FromIterator<(u8, MemberEntry)> for Roster {
         let entries = entries.into_iter();
         roster
             .entries
-            .reserve_exact(entries.size_hint().0.min(SEATS_MAX));
+            .reserve_exact(entries.size_hint().0.min(SLOTS_MAX));
         for (slot, entry) in entries {
             roster.put(slot, entry);
         }
@@ -200,15 +199,15 @@ impl FromIterator<(u8, MemberEntry)> for Roster {
 impl Pack for Roster {
     fn pack(&self, to: &mut Writer) {
         let entries = self.iter().map(|(slot, entry)| (slot, entry.clone()));
-        Few::<_, SEATS_MAX>(entries.collect()).pack(to);
+        Few::<_, SLOTS_MAX>(entries.collect()).pack(to);
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let Few(entries) = Few::<(u8, MemberEntry), SEATS_MAX>::unpack(from)?;
+        let Few(entries) = Few::<(u8, MemberEntry), SLOTS_MAX>::unpack(from)?;
         let ascending = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let in_range = entries
             .iter()
-            .all(|(slot, _)| usize::from(*slot) < SEATS_MAX);
+            .all(|(slot, _)| usize::from(*slot) < SLOTS_MAX);
         if !ascending || !in_range {
             return Err(Malformed::Invalid("slots are out of order or range"));
         }
@@ -226,7 +225,7 @@ pub struct View {
     /// The agent. Above level 1 it need not be a member.
     pub agent: Contact,
     /// Slots of the deputies, in order of succession.
-    pub deputies: Few<u8, SEATS_MAX>,
+    pub deputies: Few<u8, SLOTS_MAX>,
     /// The members.
     pub roster: Roster,
 }
@@ -296,8 +295,7 @@ packed!(Ancestor {
 
 impl Ancestor {
     /// Iterates over the agent and the deputies.
-    // RENAME-PUB posts contacts
-    pub fn posts(&self) -> impl Iterator<Item = &Contact> {
+    pub fn contacts(&self) -> impl Iterator<Item = &Contact> {
         std::iter::once(&self.agent).chain(&self.deputies.0)
     }
 }
@@ -355,7 +353,7 @@ pub(crate) mod tests {
     #[test]
     fn roster_assigns_lowest_free_slot_until_full() {
         let mut roster = Roster::default();
-        for index in 0..SEATS_MAX {
+        for index in 0..SLOTS_MAX {
             let slot = roster.add(entry(u32::try_from(index).unwrap()));
             assert_eq!(slot.map(usize::from), Some(index));
         }
@@ -368,8 +366,8 @@ pub(crate) mod tests {
     #[test]
     fn spared_slot_is_assigned_last() {
         let mut roster: Roster = [(0, entry(0))].into_iter().collect();
-        for index in 1..SEATS_MAX {
-            let next = (index + 1) % SEATS_MAX;
+        for index in 1..SLOTS_MAX {
+            let next = (index + 1) % SLOTS_MAX;
             let expected = if next == 0 { 1 } else { next };
             let entry = entry(u32::try_from(index).unwrap());
             let slot = roster.add_sparing(entry, |slot| slot == 1);

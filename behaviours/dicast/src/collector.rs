@@ -13,7 +13,7 @@ use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time};
 
 use crate::{
     aggregate::{Departure, Grants, KeyId, KeySpec, Occupant, Record, Slots, SnapshotLog, Term},
-    cluster::{MemberEntry, Roster, SEATS_MAX, View, nodes_max},
+    cluster::{MemberEntry, Roster, SLOTS_MAX, View, nodes_max},
     keys::Keys,
 };
 
@@ -258,7 +258,7 @@ impl Collector {
             return;
         }
         let until = now + DEPARTED_FOR;
-        let full = self.departed.len() >= SEATS_MAX;
+        let full = self.departed.len() >= SLOTS_MAX;
         match self.departed.back_mut().filter(|_| full) {
             Some(last) => *last = (last.0.saturating_add(nodes), until),
             None => self.departed.push_back((nodes, until)),
@@ -287,7 +287,7 @@ impl Collector {
         let Some(entry) = view.roster.get(slot) else {
             return;
         };
-        if let Some(child) = entry.child().filter(|_| self.reshapes.len() < SEATS_MAX) {
+        if let Some(child) = entry.child().filter(|_| self.reshapes.len() < SLOTS_MAX) {
             self.reshapes.push(PendingReshape {
                 slot,
                 epoch: child.epoch,

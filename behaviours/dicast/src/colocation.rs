@@ -15,8 +15,8 @@ use opus_core::{ClusterRef, Contact, NodeId, Time};
 use rand::RngExt;
 
 use crate::{
-    Event, Message, Name,
-    cluster::{SEATS_MAX, nodes_max},
+    DirectoryName, Event, Message,
+    cluster::{SLOTS_MAX, nodes_max},
     ctx::Ctx,
     label::{self, Colocate, Label, LabelCount},
     membership::relocation::Relocation,
@@ -156,7 +156,7 @@ impl Colocation {
             0
         };
         search.nodes = nodes;
-        ctx.emit(Event::Want(Name::Label(label)));
+        ctx.emit(Event::Want(DirectoryName::Label(label)));
     }
 
     /// Restarts the search if the parent or the dedication changed, or if more than half of the
@@ -196,7 +196,7 @@ impl Colocation {
         let dedicated = up.and_then(|up| {
             let dedicated = up
                 .siblings()
-                .find(|(_, entry)| entry.marks().label == Some(label));
+                .find(|(_, entry)| entry.flags().label == Some(label));
             dedicated.map(|(_, entry)| entry.contact.clone())
         });
         let Some(agent) = dedicated.filter(|_| !own) else {
@@ -336,7 +336,7 @@ impl Colocation {
             agent: agent.clone(),
         };
         let entries = role.view.roster.iter();
-        let of_label = entries.filter(|(_, entry)| entry.marks().label == Some(label));
+        let of_label = entries.filter(|(_, entry)| entry.flags().label == Some(label));
         let members: Vec<NodeId> = of_label.map(|(_, entry)| entry.id()).collect();
         for to in members {
             if to != me {
@@ -381,7 +381,7 @@ pub(crate) fn slots_to_split_off(ctx: &Ctx, level: u8) -> Option<Vec<u8>> {
             } else {
                 slots
             };
-            let fit = |slot: &u8| roster.get(*slot).is_some_and(|entry| entry.marks().fit);
+            let fit = |slot: &u8| roster.get(*slot).is_some_and(|entry| entry.flags().fit);
             away.iter().any(fit).then_some(away)
         })
 }
@@ -392,7 +392,7 @@ fn sibling_has_capacity(ctx: &Ctx, nodes: usize) -> bool {
     up.is_some_and(|up| {
         let mut others = up.siblings();
         others.any(|(_, entry)| {
-            entry.marks().admits(None) && entry.size as usize + nodes <= SEATS_MAX
+            entry.flags().admits(None) && entry.size as usize + nodes <= SLOTS_MAX
         })
     })
 }
@@ -402,8 +402,8 @@ fn publish_label(ctx: &mut Ctx, label: Label) {
         return;
     };
     ctx.emit(Event::Publish {
-        name: Name::Label(label),
-        contacts: role.view.ancestor().posts().cloned().collect(),
+        name: DirectoryName::Label(label),
+        contacts: role.view.ancestor().contacts().cloned().collect(),
     });
 }
 
@@ -418,7 +418,7 @@ fn local_group(ctx: &Ctx, label: Label) -> Option<LabelGroup> {
     let siblings = theirs.map_or(0, |up| {
         let same_label = up
             .siblings()
-            .filter(|(_, entry)| entry.marks().label == Some(label));
+            .filter(|(_, entry)| entry.flags().label == Some(label));
         same_label.fold(0, |sum: u32, (_, entry)| sum.saturating_add(entry.size))
     });
     let here = u32::try_from(label::count(&view.roster, label)).unwrap_or(u32::MAX);

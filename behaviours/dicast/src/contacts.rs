@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::{BoundedQueue, Contact, FlatMap, NodeId, Time};
 
-use crate::{Name, cluster::Path};
+use crate::{DirectoryName, cluster::Path};
 
 /// Maximum number of contacts in other subtrees. Overflow: the oldest is dropped.
 pub(crate) const REMOTE_MAX: usize = 8;
@@ -17,7 +17,7 @@ pub(crate) struct Contacts {
     /// Recent agents and deputies of the root, newest last. They lead back after a partition.
     remote: BoundedQueue<Contact>,
     /// When each directory name was last queried.
-    queried: FlatMap<Name, Time>,
+    queried: FlatMap<DirectoryName, Time>,
 }
 
 impl Contacts {
@@ -43,7 +43,7 @@ impl Contacts {
         let Some(root) = path.0.last() else {
             return;
         };
-        let listed: Vec<&Contact> = root.posts().filter(|contact| contact.id != me).collect();
+        let listed: Vec<&Contact> = root.contacts().filter(|contact| contact.id != me).collect();
         let is_older = |old: &&Contact| listed.iter().all(|new| new.id != old.id);
         let older = self.remote.iter().filter(is_older);
         let mut remote = BoundedQueue::new(REMOTE_MAX);
@@ -54,7 +54,12 @@ impl Contacts {
     }
 
     /// Records a directory query, or returns false if `name` was queried within `interval`.
-    pub(crate) fn allow_query(&mut self, now: Time, name: Name, interval: Duration) -> bool {
+    pub(crate) fn allow_query(
+        &mut self,
+        now: Time,
+        name: DirectoryName,
+        interval: Duration,
+    ) -> bool {
         self.queried.retain(|_, at| now.since(*at) < interval);
         if self.queried.contains_key(&name) {
             return false;

@@ -11,7 +11,7 @@ use rand::RngExt;
 #[cfg(test)]
 use crate::misreport::Misreport;
 use crate::{
-    Config, Event, Message, Name, Refusal,
+    Config, DirectoryName, Event, Message, Refusal,
     audit::barred::BarredNodes,
     cluster::{EntryStatus, MemberEntry, Path},
     connections::{Connections, LinkAction},
@@ -265,7 +265,7 @@ impl Ctx {
             };
         }
         let mut entries = role.view.roster.iter();
-        let closed = entries.all(|(_, entry)| entry.marks().closed);
+        let closed = entries.all(|(_, entry)| entry.flags().closed);
         MemberFlags { closed, ..fit }
     }
 
@@ -280,7 +280,7 @@ impl Ctx {
     }
 
     /// Queries the directory, unless `name` was queried recently. Returns whether it did.
-    pub(crate) fn query_directory(&mut self, now: Time, name: Name) -> bool {
+    pub(crate) fn query_directory(&mut self, now: Time, name: DirectoryName) -> bool {
         let apart = self.config.discovery.query_interval;
         let allowed = self.contacts.allow_query(now, name, apart);
         if allowed {

@@ -29,12 +29,12 @@ pub(crate) fn rank(
 ) -> Vec<u8> {
     let own = label::common(roster).is_some();
     let candidates = || roster.iter().filter(|(_, entry)| may(entry));
-    let any_fit = candidates().any(|(_, entry)| entry.marks().fit);
+    let any_fit = candidates().any(|(_, entry)| entry.flags().fit);
     let mut ranked: Vec<_> = candidates()
-        .filter(|(_, entry)| entry.marks().fit || !any_fit)
+        .filter(|(_, entry)| entry.flags().fit || !any_fit)
         .map(|(slot, entry)| {
             let proven = u64::from(entry.status.up_s) >= proven.as_secs();
-            let goes = !own && entry.marks().label.is_some();
+            let goes = !own && entry.flags().label.is_some();
             let key = (Reverse(proven), goes, mean_us(roster, entry), entry.id());
             (key, slot)
         })
@@ -227,7 +227,7 @@ pub(crate) fn cut(
 /// Moves fit members between the halves of a split, so that each has a reachable agent and, if
 /// possible, a deputy. `away` lists the slots that leave; `agent` stays.
 pub(crate) fn share_fit(roster: &Roster, away: &mut Vec<u8>, agent: NodeId) {
-    let fit = roster.iter().filter(|(_, entry)| entry.marks().fit);
+    let fit = roster.iter().filter(|(_, entry)| entry.flags().fit);
     let fit: Vec<(u8, NodeId)> = fit.map(|(slot, entry)| (slot, entry.id())).collect();
     let lower = (fit.len() / 2).min(FIT_SHARE);
     let mut gone = fit.iter().filter(|(slot, _)| away.contains(slot)).count();

@@ -11,8 +11,7 @@ use crate::{
 /// A name under which the directory stores contacts. The node provides the directory, whose records
 /// other nodes store. Any peer can write them, so results are only hints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME-PUB Name DirectoryName
-pub enum Name {
+pub enum DirectoryName {
     /// The root cluster.
     Root,
     /// A level-1 cluster with members of this label.
@@ -34,7 +33,7 @@ pub enum Command {
         /// Echoed in a refusal.
         id: u64,
         /// The directory name, or `None` for contacts from another source.
-        name: Option<Name>,
+        name: Option<DirectoryName>,
         /// Unverified contacts. Only the first eight are used, and a contact with an oversized
         /// address hint is ignored.
         contacts: Vec<Contact>,
@@ -120,12 +119,12 @@ pub enum Event {
     /// should check it and close it if it stays silent. Emitted at most every 5 s per peer.
     Unresponsive(NodeId),
     /// Requests a directory lookup. The node replies with [`Command::Found`] if it gets a result.
-    Want(Name),
+    Want(DirectoryName),
     /// Requests a directory write. The machine repeats it, so a record need only outlive one
     /// publication interval.
     Publish {
         /// The directory name.
-        name: Name,
+        name: DirectoryName,
         /// One to four nodes that accept join requests for the cluster.
         contacts: Vec<Contact>,
     },
@@ -137,8 +136,7 @@ pub enum Event {
     AgentChanged(Contact),
     /// Enough members accused this level-1 agent of misreporting, and this node reassigned or took
     /// its role.
-    // RENAME-PUB Deposed AgentRemoved
-    Deposed(NodeId),
+    AgentRemoved(NodeId),
     /// The root cluster or its agent changed.
     RootChanged(ClusterRef),
 }

@@ -59,7 +59,7 @@ packed!(Colocate { tag, label, agent });
 
 /// Returns the label that all members share, if any.
 pub(crate) fn common(roster: &Roster) -> Option<Label> {
-    let first = roster.iter().next()?.1.marks().label?;
+    let first = roster.iter().next()?.1.flags().label?;
     (count(roster, first) == roster.len()).then_some(first)
 }
 
@@ -72,7 +72,7 @@ pub fn owner(roster: &Roster, size_min: usize) -> Option<Label> {
 pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
     let mut groups: BTreeMap<Label, Vec<u8>> = BTreeMap::new();
     for (slot, entry) in roster.iter() {
-        if let Some(label) = entry.marks().label {
+        if let Some(label) = entry.flags().label {
             groups.entry(label).or_default().push(slot);
         }
     }
@@ -81,7 +81,7 @@ pub(crate) fn groups(roster: &Roster) -> BTreeMap<Label, Vec<u8>> {
 
 /// Counts the members with a label.
 pub(crate) fn count(roster: &Roster, label: Label) -> usize {
-    let of_label = |(_, entry): &(u8, &MemberEntry)| entry.marks().label == Some(label);
+    let of_label = |(_, entry): &(u8, &MemberEntry)| entry.flags().label == Some(label);
     roster.iter().filter(of_label).count()
 }
 
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn closed_cluster_admits_only_its_label() {
-        let mut own = entry(1, Some(7)).marks();
+        let mut own = entry(1, Some(7)).flags();
         let label = own.label;
         assert!(own.admits(None) && own.admits(label));
         own.closed = true;

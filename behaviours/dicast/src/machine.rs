@@ -10,7 +10,7 @@ use opus_core::{ClusterRef, Contact, NodeId, Rng, Time};
 
 use crate::{
     Config,
-    aggregate::{Answer, KeyId, KeySpec},
+    aggregate::{AggregateAnswer, KeyId, KeySpec},
     audit::Audits,
     cluster::{Ancestor, View},
     colocation::Colocation,
@@ -81,12 +81,12 @@ impl Dicast {
 
     /// Returns a key's value for a part of the tree, with guaranteed bounds. Returns `None` if it
     /// is not known yet or no node there has a value.
-    pub fn view(&self, now: Time, key: KeyId, scope: Scope) -> Option<Answer> {
+    pub fn view(&self, now: Time, key: KeyId, scope: Scope) -> Option<AggregateAnswer> {
         query::answer(&self.ctx, now, key, scope)
     }
 
     /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
-    pub fn siblings(&self, now: Time, key: KeyId) -> Vec<((u8, u8), Answer)> {
+    pub fn siblings(&self, now: Time, key: KeyId) -> Vec<((u8, u8), AggregateAnswer)> {
         query::sibling_answers(&self.ctx, now, key)
     }
 
@@ -106,15 +106,13 @@ impl Dicast {
 
     /// Returns the authoritative views of the clusters that this node is the agent of, lowest level
     /// first.
-    // RENAME-PUB posts agent_views
-    pub fn posts(&self) -> impl Iterator<Item = &View> {
+    pub fn agent_views(&self) -> impl Iterator<Item = &View> {
         self.ctx.tree.roles.values().map(|role| &role.view)
     }
 
     /// Returns the parent's view of the cluster that this node leads at `level`, and that cluster's
     /// slot there.
-    // RENAME-PUB seat_above parent_view
-    pub fn seat_above(&self, level: u8) -> Option<(&View, u8)> {
+    pub fn parent_view(&self, level: u8) -> Option<(&View, u8)> {
         let up = self.ctx.tree.roles.get(&level)?.up.as_ref()?;
         Some((&up.view, up.slot))
     }

@@ -8,8 +8,8 @@ use opus_model::{Place, Position};
 
 use crate::{
     Definition, Dicast, Echo, Message,
-    aggregate::{AuditRow, Change, KeyId, Report, Snapshot},
-    cluster::{EntryStatus, MemberEntry, Roster, SEATS_MAX, View},
+    aggregate::{AuditRow, KeyId, Snapshot, ValueChange, ValueReport},
+    cluster::{EntryStatus, MemberEntry, Roster, SLOTS_MAX, View},
     label::{Colocate, Label, LabelCount, MemberFlags},
     wire::{
         Accusation, AgentHeartbeat, Audit, AuditReply, EntryUpdate, Fenced, Grant, Heartbeat,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Number of slots in a cluster, as a `u8`.
 const SLOTS: u8 = 64;
-const _: () = assert!(SLOTS as usize == SEATS_MAX);
+const _: () = assert!(SLOTS as usize == SLOTS_MAX);
 
 /// Maximum outputs caused by one message: a few messages for each of the 64 members of several
 /// clusters.
@@ -29,10 +29,10 @@ pub const OUTPUTS_MAX: usize = 2_000;
 
 /// The clusters that the machine knows.
 pub fn known(machine: &Dicast) -> Vec<ClusterRef> {
-    let mut known: Vec<_> = machine.posts().map(|view| view.cluster).collect();
+    let mut known: Vec<_> = machine.agent_views().map(|view| view.cluster).collect();
     known.extend(machine.leaf().map(|(view, _)| view.cluster));
     known.extend(machine.path().iter().map(|ancestor| ancestor.cluster));
-    known.extend((1..3).filter_map(|level| Some(machine.seat_above(level)?.0.cluster)));
+    known.extend((1..3).filter_map(|level| Some(machine.parent_view(level)?.0.cluster)));
     known
 }
 
@@ -151,7 +151,7 @@ impl MessageGenerator<'_, '_> {
     }
 
     fn view(&mut self, level: u8) -> View {
-        let upper = if self.draw.share(1) { SEATS_MAX } else { 6 };
+        let upper = if self.draw.share(1) { SLOTS_MAX } else { 6 };
         let count = usize::from(self.draw.any::<u8>()) % (upper + 1);
         let mut roster = Roster::default();
         for _ in 0..count {
@@ -192,7 +192,7 @@ impl MessageGenerator<'_, '_> {
         }
     }
 
-    fn report(&mut self) -> Report {
+    fn report(&mut self) -> ValueReport {
         if let Some(report) = self.draw.packed(200) {
             return report;
         }
@@ -200,12 +200,12 @@ impl MessageGenerator<'_, '_> {
         for _ in 0..self.draw.below(3) {
             let key = KeyId(self.draw.small16());
             sets.push(Few(vec![match self.draw.below(3) {
-                0 => Change::Withdrawn(key),
-                1 => Change::Weighted(key, self.draw.any(), self.draw.any()),
-                _ => Change::Value(key, self.draw.any()),
+                0 => ValueChange::Withdrawn(key),
+                1 => ValueChange::Weighted(key, self.draw.any(), self.draw.any()),
+                _ => ValueChange::Value(key, self.draw.any()),
             }]));
         }
-        Report {
+        ValueReport {
             number: self.draw.small(),
             seq: self.draw.small(),
             round: self.draw.small(),

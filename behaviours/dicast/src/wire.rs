@@ -285,7 +285,7 @@ pub struct RoleTransfer {
     /// The sender's remote contacts, which the new agent needs to find other trees.
     pub far: Few<Contact, TRANSFER_CONTACTS_MAX>,
     /// Pending count adjustments of single slots.
-    pub adjustments: Few<SlotAdjustment, { crate::cluster::SEATS_MAX }>,
+    pub adjustments: Few<SlotAdjustment, { crate::cluster::SLOTS_MAX }>,
     /// Missing nodes that belong to no slot.
     pub missing: u32,
     /// Possible duplicates that belong to no particular slot.
@@ -326,7 +326,7 @@ pub struct Merge {
     /// Its missing nodes that belong to no slot.
     pub missing: u32,
     /// Its pending count adjustments.
-    pub adjustments: Few<SlotAdjustment, { crate::cluster::SEATS_MAX }>,
+    pub adjustments: Few<SlotAdjustment, { crate::cluster::SLOTS_MAX }>,
 }
 
 packed!(Merge {
@@ -343,7 +343,7 @@ pub struct Merged {
     /// The absorbing cluster.
     pub cluster: ClusterRef,
     /// Pairs of old and new slot.
-    pub slot_map: Few<(u8, u8), { crate::cluster::SEATS_MAX }>,
+    pub slot_map: Few<(u8, u8), { crate::cluster::SLOTS_MAX }>,
 }
 
 packed!(Merged {
@@ -385,7 +385,7 @@ pub struct EntryUpdate {
     /// The new entry, or `None` if the slot is free.
     pub entry: Option<MemberEntry>,
     /// The deputies after the change.
-    pub deputies: Few<u8, { crate::cluster::SEATS_MAX }>,
+    pub deputies: Few<u8, { crate::cluster::SLOTS_MAX }>,
 }
 
 packed!(EntryUpdate {

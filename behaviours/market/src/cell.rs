@@ -55,8 +55,8 @@ mod wire;
 pub use self::{
     command::{Command, Event},
     config::Config,
-    position::{Post, Standing},
+    position::{HierarchyPosition, HubRole},
     terms::AppTerms,
     trader::Trader,
-    wire::{Among, Choice, Listed, Message, Offered, Offers, Verdict},
+    wire::{AppFilter, CellQuote, DemandRange, ListedCell, Message, Offers, OptimalityGap},
 };

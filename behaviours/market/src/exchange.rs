@@ -68,7 +68,7 @@ pub mod wire;
 pub use self::{
     command::{Certificate, Command, Event, Lead, Limit, Moved, Refusal},
     config::{BiddingConfig, Config, RequestConfig},
-    explain::{Offer, Standing},
+    explain::{CellOption, Explanation},
     machine::Market,
     wire::Message,
 };

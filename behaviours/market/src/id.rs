@@ -19,15 +19,14 @@ pub struct Region {
 
 /// One application in one region. Bidders buy and hold slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME-PUB Pair Bidder
-pub struct Pair {
+pub struct Bidder {
     /// The region of the users.
     pub region: Region,
     /// The application.
     pub app: OverlayId,
 }
 
-impl Pair {
+impl Bidder {
     /// The cell whose agent manages this bidder.
     pub const fn home(&self) -> Cell {
         self.region.cell
@@ -55,7 +54,7 @@ impl fmt::Debug for Region {
     }
 }
 
-impl fmt::Debug for Pair {
+impl fmt::Debug for Bidder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}@{:?}", self.app.0, self.region)
     }
@@ -69,7 +68,7 @@ mod pack {
         pack::{Pack, Reader, Writer},
     };
 
-    use super::{Cell, Pair};
+    use super::{Bidder, Cell};
 
     impl Pack for Cell {
         fn pack(&self, to: &mut Writer) {
@@ -81,7 +80,7 @@ mod pack {
         }
     }
 
-    impl Pack for Pair {
+    impl Pack for Bidder {
         fn pack(&self, to: &mut Writer) {
             self.region.pack(to);
             self.app.0.pack(to);

@@ -12,7 +12,7 @@ use opus_core::{
     packed,
 };
 
-use crate::{Money, Pair, Slots};
+use crate::{Bidder, Money, Slots};
 
 /// Lifetime of a lease after its last renewal, in milliseconds.
 pub const LIFE_MS: u64 = 30_000;
@@ -28,7 +28,7 @@ pub struct Lease {
     /// Increases with each new lease of the node. A renewal keeps the number.
     pub id: u64,
     /// The tenant.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// Number of slots.
     pub slots: Slots,
     /// The price per slot and second at the time of signing.
@@ -116,7 +116,7 @@ mod tests {
         Lease {
             node,
             id: 3,
-            bidder: Pair { region, app },
+            bidder: Bidder { region, app },
             slots: Slots(2),
             price: Money(1_000),
             epoch: 9,

@@ -9,7 +9,7 @@
 //! node keeps the proof of its own income, and no agent has to copy and trust a foreign chain.
 //!
 //! [`Books`] sum up a chain by double entry: each charge to an account is income of the node. A
-//! record that violates a rule is rejected ([`Broken`]).
+//! record that violates a rule is rejected ([`InvalidRecord`]).
 //!
 //! # Limits
 //!
@@ -36,10 +36,10 @@ use opus_core::{
 };
 
 pub use self::{
-    account::{ACCOUNTS_MAX, Account, Sums},
-    books::{Books, Broken},
-    entry::{EPOCH_MS, Entry, Used, Wrong, charge, refund},
-    record::{Body, ENTRIES_MAX, RECORD_BYTES_MAX, Record, Seal, Signer},
+    account::{ACCOUNTS_MAX, Account, Totals},
+    books::{Books, InvalidRecord},
+    entry::{EPOCH_MS, LeaseUsage, LedgerEntry, LedgerError, charge, refund},
+    record::{ENTRIES_MAX, RECORD_BYTES_MAX, Record, RecordBody, Seal, Signer},
 };
 
 /// The largest backward clock correction that is waited out, in epochs: one minute. After a larger

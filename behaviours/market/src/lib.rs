@@ -17,7 +17,7 @@ mod money;
 mod slots;
 
 pub use crate::{
-    id::{Cell, Pair, Region},
+    id::{Bidder, Cell, Region},
     money::Money,
     slots::Slots,
 };

@@ -19,7 +19,7 @@ use std::time::Duration;
 use opus_core::{NodeId, Time};
 
 use crate::{
-    discovery::Ranked, local::Local, price::COST_US_MAX, spanner::MeshSums, sums::Sums,
+    discovery::Ranked, local::Local, price::COST_US_MAX, spanner::MeshSums, sums::BranchSums,
     tree::TreeState,
 };
 
@@ -67,14 +67,19 @@ impl Census {
     }
 
     /// Totals for this member's branch. `mesh` is the member's own part of a spanner.
-    pub(crate) fn sums(&self, local: &Local, tree: &TreeState, mesh: Option<MeshSums>) -> Sums {
+    pub(crate) fn sums(
+        &self,
+        local: &Local,
+        tree: &TreeState,
+        mesh: Option<MeshSums>,
+    ) -> BranchSums {
         let now = local.now;
-        let mut sums = Sums {
+        let mut sums = BranchSums {
             covered: 1,
             moves: self.switches.per_minute(now),
             probes: self.probes.per_minute(now),
             mesh,
-            ..Sums::default()
+            ..BranchSums::default()
         };
         if let Some(parent) = tree.parent() {
             let rdp_milli = rdp_milli(tree);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::coordinate::Coordinate;
 
-use crate::{price::Inside, sums::Sums, wire::Rate};
+use crate::{price::Provider, sums::BranchSums, wire::Rate};
 
 /// A command from the local node. A failed command yields [`Event::Refused`] with the same `id`.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,7 +19,7 @@ pub enum Command {
         /// Root of the tree: the sender's node for a LAST, or any well-known member for a spanner.
         root: Contact,
         /// Topology and initial knob. The root's knob overrides the knob of other members.
-        kind: Kind,
+        kind: OverlayKind,
         /// Maximum number of children, 1 to 64.
         cap: u8,
     },
@@ -116,7 +116,7 @@ pub enum Command {
         half_us: u32,
     },
     /// Sets this node's network provider, in all overlays; initially `None`.
-    Provider(Option<Inside>),
+    Provider(Option<Provider>),
     /// Overrides the cost of links to one peer, in all overlays.
     LinkCost {
         /// The peer. Overrides beyond [`crate::price::LINKS_MAX`] peers are ignored.
@@ -175,8 +175,7 @@ impl Capacity {
 
 /// Topology of an overlay. All members of an overlay must use the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Kind OverlayKind
-pub enum Kind {
+pub enum OverlayKind {
     /// One sender, the root: a LAST tree.
     Last {
         /// The knob in thousandths, 1000 to 16000, or [`crate::wire::UNBOUNDED`].
@@ -307,9 +306,9 @@ pub struct Status {
     pub epoch: u32,
     /// Totals for this member's branch, including the member. At the root they cover the whole
     /// overlay.
-    pub sums: Sums,
+    pub sums: BranchSums,
     /// The edges of a spanner; `None` in a LAST tree.
-    pub mesh: Option<Mesh>,
+    pub mesh: Option<MeshStatus>,
 }
 
 /// Delay and cost of a tree edge.
@@ -323,8 +322,7 @@ pub struct EdgeStatus {
 
 /// A member's part of a spanner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Mesh MeshStatus
-pub struct Mesh {
+pub struct MeshStatus {
     /// The neighbours in ascending order, each with the RTT of its edge in microseconds.
     pub edges: Vec<(NodeId, u32)>,
     /// Number of members reachable over the known edges, including this member.

@@ -106,11 +106,13 @@ mod tree;
 pub mod wire;
 
 pub use crate::{
-    command::{Capacity, Command, EdgeStatus, Event, Exploration, Kind, Mesh, Refusal, Status},
+    command::{
+        Capacity, Command, EdgeStatus, Event, Exploration, MeshStatus, OverlayKind, Refusal, Status,
+    },
     config::{Config, DiscoveryConfig, HeartbeatConfig, PeerConfig, SearchConfig},
     machine::Overlay,
-    price::Inside,
+    price::Provider,
     spanner::MeshSums,
-    sums::Sums,
+    sums::BranchSums,
     wire::{Message, Rate},
 };

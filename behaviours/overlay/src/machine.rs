@@ -6,7 +6,7 @@ use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, OverlayId, Rn
 use opus_model::Position;
 
 use crate::{
-    Capacity, Command, Config, Event, Kind, Message, Refusal, Status,
+    Capacity, Command, Config, Event, Message, OverlayKind, Refusal, Status,
     local::{Local, Timer},
     member::Member,
     price::LocalPrices,
@@ -129,17 +129,17 @@ impl Overlay {
         &mut self,
         overlay: OverlayId,
         root: Contact,
-        kind: Kind,
+        kind: OverlayKind,
         cap: u8,
     ) -> Result<(), Refusal> {
         if self.members.contains_key(&overlay) {
             return Err(Refusal::Member);
         }
         let is_valid = match kind {
-            Kind::Last { alpha_milli } => {
+            OverlayKind::Last { alpha_milli } => {
                 alpha_milli == UNBOUNDED || ALPHA_MILLI.contains(&alpha_milli)
             }
-            Kind::Spanner { k_milli } => ALPHA_MILLI.contains(&k_milli),
+            OverlayKind::Spanner { k_milli } => ALPHA_MILLI.contains(&k_milli),
         };
         if !is_valid {
             return Err(Refusal::Knob);

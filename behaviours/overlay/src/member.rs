@@ -11,9 +11,9 @@ mod tick;
 use opus_core::{Contact, NodeId, OverlayId};
 
 use crate::{
-    EdgeStatus, Event, Kind, Status, census::Census, crowding::Crowding, ctx::Ctx,
+    EdgeStatus, Event, OverlayKind, Status, census::Census, crowding::Crowding, ctx::Ctx,
     discovery::Discovery, drift::Drift, local::Local, reversal::Reversals, schedule::Schedule,
-    search::ParentSearch, spanner::Spanner, sums::Sums, switch::Switches, tree::TreeState,
+    search::ParentSearch, spanner::Spanner, sums::BranchSums, switch::Switches, tree::TreeState,
 };
 
 /// This node as a member of one overlay.
@@ -57,7 +57,7 @@ impl Member {
         local: &Local,
         overlay: OverlayId,
         root: Contact,
-        kind: Kind,
+        kind: OverlayKind,
         cap: u8,
     ) -> Self {
         let tree = TreeState::new(local, overlay, root, kind, cap);
@@ -71,8 +71,8 @@ impl Member {
             crowding: Crowding::new(),
             census: Census::default(),
             spanner: match kind {
-                Kind::Last { .. } => None,
-                Kind::Spanner { k_milli } => Some(Spanner::new(local, k_milli)),
+                OverlayKind::Last { .. } => None,
+                OverlayKind::Spanner { k_milli } => Some(Spanner::new(local, k_milli)),
             },
             reported: LastReports::default(),
             tree,
@@ -143,7 +143,7 @@ impl Member {
         }
     }
 
-    fn sums(&self, local: &Local) -> Sums {
+    fn sums(&self, local: &Local) -> BranchSums {
         let mesh = self.spanner.as_ref().map(Spanner::sums);
         self.census.sums(local, &self.tree, mesh)
     }

@@ -32,8 +32,7 @@ const CHANGE_DIVISOR: u32 = 10;
 
 /// A network provider with its own price for internal links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Inside Provider
-pub struct Inside {
+pub struct Provider {
     /// Non-zero identifier, the same at all nodes of the provider.
     pub label: u32,
     /// Cost of an internal link relative to its RTT, in thousandths; 1 to 10,000.
@@ -45,7 +44,7 @@ pub struct Inside {
 pub struct Price {
     /// Price of one more link at the node's end, in microseconds.
     pub half_us: u32,
-    /// The [`Inside::label`] of the node's provider, or 0 without a provider.
+    /// The [`Provider::label`] of the node's provider, or 0 without a provider.
     pub provider: u32,
     /// The sender's cost override for the link to the receiver, in microseconds. Ignored in prices
     /// that a third party relays.
@@ -58,7 +57,7 @@ pub(crate) struct LocalPrices {
     half_us: u32,
     /// Added to `half_us` while the uplink is busy.
     surcharge_us: u32,
-    provider: Option<Inside>,
+    provider: Option<Provider>,
     /// At most [`LINKS_MAX`].
     links: BTreeMap<NodeId, u32>,
 }
@@ -135,8 +134,8 @@ impl LocalPrices {
     }
 
     /// Sets the provider of this node.
-    pub(crate) fn set_provider(&mut self, provider: Option<Inside>) {
-        self.provider = provider.map(|provider| Inside {
+    pub(crate) fn set_provider(&mut self, provider: Option<Provider>) {
+        self.provider = provider.map(|provider| Provider {
             label: provider.label.max(1),
             permille: provider
                 .permille
@@ -235,7 +234,7 @@ mod tests {
     fn cost_adds_both_prices_and_applies_provider_weight() {
         let mut prices = LocalPrices::default();
         prices.set_half(500);
-        prices.set_provider(Some(Inside {
+        prices.set_provider(Some(Provider {
             label: 9,
             permille: 300,
         }));
@@ -270,7 +269,7 @@ mod tests {
     fn clamps_prices_and_bounds_the_override_table() {
         let mut prices = LocalPrices::default();
         prices.set_half(u32::MAX);
-        prices.set_provider(Some(Inside {
+        prices.set_provider(Some(Provider {
             label: 0,
             permille: u32::MAX,
         }));

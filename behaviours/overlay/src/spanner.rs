@@ -243,8 +243,8 @@ impl Spanner {
         self.neighbours.contains(peer) || self.request.target() == Some(peer)
     }
 
-    pub(crate) fn status(&self) -> crate::Mesh {
-        crate::Mesh {
+    pub(crate) fn status(&self) -> crate::MeshStatus {
+        crate::MeshStatus {
             edges: self.neighbours.iter().collect(),
             reached: self.table.reached(),
         }

@@ -13,13 +13,12 @@ const CONVERGED_DIVISOR: u64 = 20;
 
 /// Totals for a branch of the tree, aggregated by heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Sums BranchSums
-pub struct Sums {
+pub struct BranchSums {
     /// Members in the branch.
     pub covered: u32,
     /// Sum of the edge costs, in microseconds. Without prices, an edge costs its RTT.
     pub cost_us: u64,
-    /// Upper bound on the possible saving: the cost minus [`Sums::floor_us`].
+    /// Upper bound on the possible saving: the cost minus [`BranchSums::floor_us`].
     pub excess_us: u64,
     /// Largest relative delay penalty (RDP), in thousandths.
     pub rdp_max_milli: u32,
@@ -39,7 +38,7 @@ pub struct Sums {
     pub mesh: Option<MeshSums>,
 }
 
-impl Sums {
+impl BranchSums {
     /// Estimated lower bound on the cost of any tree within the delay bound, in microseconds.
     pub const fn floor_us(&self) -> u64 {
         self.cost_us.saturating_sub(self.excess_us)
@@ -98,7 +97,7 @@ impl Sums {
 /// Heartbeats are the most frequent messages. Packed, the ten numbers take about 20 bytes instead
 /// of
 /// 200. The mesh totals come last, and take no space in a LAST tree.
-impl Pack for Sums {
+impl Pack for BranchSums {
     fn pack(&self, to: &mut Writer) {
         let Self {
             covered,
@@ -160,22 +159,22 @@ mod tests {
 
     #[test]
     fn reports_ratio_to_optimum_only_after_convergence() {
-        let mut sums = Sums {
+        let mut sums = BranchSums {
             covered: 200,
             cost_us: 1_200,
             excess_us: 200,
             moves: 9,
-            ..Sums::default()
+            ..BranchSums::default()
         };
         assert_eq!(sums.times_milli(), Some(1_200));
         sums.moves = 10;
         assert_eq!(sums.times_milli(), None);
-        assert_eq!(Sums::default().times_milli(), None);
+        assert_eq!(BranchSums::default().times_milli(), None);
     }
 
     #[test]
     fn leaf_sums_round_trip_in_few_bytes() {
-        let sums = Sums {
+        let sums = BranchSums {
             covered: 1,
             cost_us: 23_456,
             excess_us: 0,
@@ -190,7 +189,7 @@ mod tests {
         };
         let bytes = to_bytes(&sums);
         assert!(bytes.len() <= 16, "{} bytes", bytes.len());
-        assert_eq!(from_bytes::<Sums>(&bytes), Ok(sums));
+        assert_eq!(from_bytes::<BranchSums>(&bytes), Ok(sums));
         let mesh = Some(MeshSums {
             edges: 2,
             cost_us: 23_456,
@@ -199,17 +198,17 @@ mod tests {
             late: 0,
             stretch_max_milli: 1_990,
         });
-        let sums = Sums { mesh, ..sums };
+        let sums = BranchSums { mesh, ..sums };
         let bytes = to_bytes(&sums);
         assert!(bytes.len() <= 25, "{} bytes", bytes.len());
-        assert_eq!(from_bytes::<Sums>(&bytes), Ok(sums));
+        assert_eq!(from_bytes::<BranchSums>(&bytes), Ok(sums));
     }
 
     #[test]
     fn rejects_truncated_or_overlong_sums() {
-        let bytes = to_bytes(&Sums::default());
-        assert!(from_bytes::<Sums>(&bytes[1..]).is_err());
-        assert!(from_bytes::<Sums>(&[bytes, vec![0]].concat()).is_err());
-        assert!(from_bytes::<Sums>(&[0xff; 40]).is_err());
+        let bytes = to_bytes(&BranchSums::default());
+        assert!(from_bytes::<BranchSums>(&bytes[1..]).is_err());
+        assert!(from_bytes::<BranchSums>(&[bytes, vec![0]].concat()).is_err());
+        assert!(from_bytes::<BranchSums>(&[0xff; 40]).is_err());
     }
 }

@@ -24,7 +24,7 @@ use opus_core::{
 use opus_model::{Coordinate, Matrix, Stretch, Tree, last, mst};
 use rand::RngExt;
 
-use crate::{Command, Config, Event, Kind, Message, Overlay, Status};
+use crate::{Command, Config, Event, Message, Overlay, OverlayKind, Status};
 
 /// The overlay of most tests.
 const OVERLAY: OverlayId = OverlayId(7);
@@ -148,10 +148,10 @@ impl World {
 
     fn join(&mut self, index: usize) {
         let (alpha_milli, cap) = (self.alpha_milli, self.cap);
-        let tree = Kind::Last { alpha_milli };
+        let tree = OverlayKind::Last { alpha_milli };
         let kind = self
             .k_milli
-            .map_or(tree, |k_milli| Kind::Spanner { k_milli });
+            .map_or(tree, |k_milli| OverlayKind::Spanner { k_milli });
         self.net
             .command(id(index), Command::Hint(contact(index).hint));
         let join = Command::Join {

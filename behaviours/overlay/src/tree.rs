@@ -22,7 +22,7 @@ pub(crate) use self::{
     heartbeat::PathUpdate,
 };
 use crate::{
-    Exploration, Kind,
+    Exploration, OverlayKind,
     local::Local,
     wire::{
         ALPHA_MILLI, Body, HOPS_MAX, Leave, LeaveReason, Message, Rate, SLACK_US_MAX, TreePosition,
@@ -40,7 +40,7 @@ pub(crate) struct TreeState {
     overlay: OverlayId,
     root: Contact,
     /// The topology, with the current knob.
-    kind: Kind,
+    kind: OverlayKind,
     epoch: u32,
     /// Direct RTT to the root.
     direct_us: Option<u32>,
@@ -83,7 +83,7 @@ impl TreeState {
         local: &Local,
         overlay: OverlayId,
         root: Contact,
-        kind: Kind,
+        kind: OverlayKind,
         cap: u8,
     ) -> Self {
         let is_root = root.id == local.id;
@@ -162,8 +162,8 @@ impl TreeState {
     pub(crate) fn set_knob(&mut self, epoch: u32, milli: u32) {
         self.epoch = epoch;
         match &mut self.kind {
-            Kind::Last { alpha_milli } => *alpha_milli = milli,
-            Kind::Spanner { k_milli } => *k_milli = milli.min(*ALPHA_MILLI.end()),
+            OverlayKind::Last { alpha_milli } => *alpha_milli = milli,
+            OverlayKind::Spanner { k_milli } => *k_milli = milli.min(*ALPHA_MILLI.end()),
         }
     }
 
@@ -262,12 +262,13 @@ impl TreeState {
     }
 
     pub(crate) const fn is_spanner(&self) -> bool {
-        matches!(self.kind, Kind::Spanner { .. })
+        matches!(self.kind, OverlayKind::Spanner { .. })
     }
 
     /// The knob in thousandths: alpha of a LAST, or k of a spanner.
     pub(crate) const fn knob_milli(&self) -> u32 {
-        let (Kind::Last { alpha_milli: milli } | Kind::Spanner { k_milli: milli }) = self.kind;
+        let (OverlayKind::Last { alpha_milli: milli } | OverlayKind::Spanner { k_milli: milli }) =
+            self.kind;
         milli
     }
 
@@ -418,9 +419,9 @@ impl TreeState {
 }
 
 /// The tree that underlies a spanner has no delay bound.
-const fn alpha_milli(kind: Kind) -> u32 {
+const fn alpha_milli(kind: OverlayKind) -> u32 {
     match kind {
-        Kind::Last { alpha_milli } => alpha_milli,
-        Kind::Spanner { .. } => UNBOUNDED,
+        OverlayKind::Last { alpha_milli } => alpha_milli,
+        OverlayKind::Spanner { .. } => UNBOUNDED,
     }
 }

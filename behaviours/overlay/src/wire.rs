@@ -12,7 +12,7 @@ pub use self::limits::{
     ALPHA_MILLI, COVERED_MAX, DELAY_US_MAX, ENTRIES_MAX, HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX,
     HOPS_MAX, RTT_US_MAX, SLACK_US_MAX, UNBOUNDED,
 };
-use crate::{price::Price, spanner::wire::MeshMessage, sums::Sums};
+use crate::{price::Price, spanner::wire::MeshMessage, sums::BranchSums};
 
 mod check;
 mod limits;
@@ -374,7 +374,7 @@ pub struct Up {
     pub slack_us: i64,
     /// Totals for the child's branch.
     #[serde(with = "opus_core::pack")]
-    pub sums: Sums,
+    pub sums: BranchSums,
     /// Cost of the child's second cheapest possible parent edge, if the current edge is the
     /// cheapest. [`crate::price::COST_US_MAX`] if the child knows no other.
     pub next_best_us: Option<u32>,

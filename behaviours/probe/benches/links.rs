@@ -7,7 +7,7 @@ use opus_probe::{
     delay::Quantiles,
     loss::LossRates,
     map::LinkMap,
-    ring::Word,
+    ring::SlotWord,
     state::{LinkState, LinkStates, ReportedLoss},
 };
 use rand::RngExt;
@@ -46,7 +46,7 @@ fn reported_map(nodes: u32) -> LinkMap {
                     delay: Quantiles::default(),
                     planned: ReportedLoss::from(values),
                     expected: ReportedLoss::from(values),
-                    slots: Word {
+                    slots: SlotWord {
                         known,
                         up: known & !lost,
                     },
@@ -88,7 +88,7 @@ fn second_of_links(bencher: Bencher<'_, '_>, links: u32) {
     let mut now = Time::ZERO;
     for peer in 1..=links {
         probe.handle(now, Input::Connected(id(peer)));
-        probe.handle(now, Input::Command(Command::Follow(id(peer))));
+        probe.handle(now, Input::Command(Command::Monitor(id(peer))));
     }
     let mut second = || {
         let end = now + std::time::Duration::from_secs(1);
@@ -99,8 +99,8 @@ fn second_of_links(bencher: Bencher<'_, '_>, links: u32) {
                 let opus_core::Output::Send { to, message, .. } = output else {
                     continue;
                 };
-                if let Message::Try { number, .. } = message {
-                    let message = Message::Tried {
+                if let Message::LinkProbe { number, .. } = message {
+                    let message = Message::LinkProbeReply {
                         newest: number,
                         in_time: in_time(number),
                         sent_us: clock_us(now),

@@ -35,16 +35,13 @@ pub enum Command {
     /// Stops watching a peer.
     Unwatch(NodeId),
     /// Reports that a datagram to this peer was not sent because no address is known.
-    // RENAME-PUB NoWay NoAddress
-    NoWay(NodeId),
+    NoAddress(NodeId),
     /// Starts estimating loss, outage and delay of the link to this peer, for
     /// [`Event::LinkStates`]. The link is probed while it is connected; the caller keeps the
     /// connection open. A refusal carries the id 0.
-    // RENAME-PUB Follow Monitor
-    Follow(NodeId),
+    Monitor(NodeId),
     /// Stops monitoring a link and discards its estimates.
-    // RENAME-PUB Unfollow Unmonitor
-    Unfollow(NodeId),
+    Unmonitor(NodeId),
     /// Reports the frames of one 100 ms slot on a monitored link. Probing pauses while such reports
     /// include round-trip times.
     Frames {
@@ -92,8 +89,7 @@ pub enum Event {
     /// by more than 0.5 ms.
     Moved(Coordinate),
     /// A monitored link stopped or resumed replying.
-    // RENAME-PUB Pulse Liveness
-    Pulse {
+    Liveness {
         /// The far end.
         peer: NodeId,
         /// Its new state.

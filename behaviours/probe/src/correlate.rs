@@ -27,7 +27,7 @@ use self::{
     history::{LossHistory, positions, weighted_count},
     joint::{Columns, JointLosses, JointSlots, SlotSample},
 };
-use crate::ring::{Link, Ring, SLOT};
+use crate::ring::{LinkId, Ring, SLOT};
 
 mod hinted;
 mod history;
@@ -52,7 +52,7 @@ const GROUPS_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Finding {
     /// The links in ascending order.
-    pub links: [Link; 2],
+    pub links: [LinkId; 2],
     /// Their correlation coefficient, -1..=1.
     pub phi: f64,
     /// Probability of at least as many joint failures by chance (the p-value).
@@ -63,7 +63,7 @@ pub struct Finding {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
     /// At least two links, in ascending order.
-    pub links: Vec<Link>,
+    pub links: Vec<LinkId>,
     /// Probability that the group is out, 0..=1.
     pub outage: f64,
     /// Whether joint failures were observed. Otherwise the group rests on a hint alone.
@@ -177,13 +177,13 @@ impl Rows {
         &self,
         findings: &[Finding],
         hints: &Hinted,
-        outage: impl Fn(Link) -> f64,
+        outage: impl Fn(LinkId) -> f64,
     ) -> Vec<Group> {
         let mut sets = cliques(findings);
         let found = sets.len();
         for links in hints.values() {
             let rows = positions(&self.rows, links);
-            let links: Vec<Link> = rows.iter().map(|&row| self.rows[row].link).collect();
+            let links: Vec<LinkId> = rows.iter().map(|&row| self.rows[row].link).collect();
             if links.len() > 1 && !sets.contains(&links) {
                 sets.push(links);
             }
@@ -206,7 +206,7 @@ impl Rows {
     ///
     /// The prior is half of `outage_max`, the outage of the best link, and weighs as much as one
     /// observed outage.
-    fn shared(&self, links: &[Link], outage_max: f64) -> f64 {
+    fn shared(&self, links: &[LinkId], outage_max: f64) -> f64 {
         let rows = positions(&self.rows, links);
         let rows: Vec<&LossHistory> = rows.iter().map(|&row| &self.rows[row]).collect();
         let mut all = vec![u64::MAX; self.weights.len()];
@@ -246,15 +246,15 @@ fn significant(mut candidates: Vec<Candidate>, pairs: usize) -> Vec<Candidate> {
 }
 
 /// Groups the findings into cliques, starting with the most significant. A link may be in several.
-fn cliques(findings: &[Finding]) -> Vec<Vec<Link>> {
-    let pairs: BTreeSet<[Link; 2]> = findings.iter().map(|finding| finding.links).collect();
-    let is_found = |a: Link, b: Link| pairs.contains(&[a.min(b), a.max(b)]);
-    let mut sets: Vec<Vec<Link>> = Vec::new();
+fn cliques(findings: &[Finding]) -> Vec<Vec<LinkId>> {
+    let pairs: BTreeSet<[LinkId; 2]> = findings.iter().map(|finding| finding.links).collect();
+    let is_found = |a: LinkId, b: LinkId| pairs.contains(&[a.min(b), a.max(b)]);
+    let mut sets: Vec<Vec<LinkId>> = Vec::new();
     for &[a, b] in findings.iter().map(|finding| &finding.links) {
         if sets.iter().any(|set| set.contains(&a) && set.contains(&b)) {
             continue;
         }
-        let fits = |set: &[Link], new| set.iter().all(|&link| link == new || is_found(link, new));
+        let fits = |set: &[LinkId], new| set.iter().all(|&link| link == new || is_found(link, new));
         let clique = sets
             .iter()
             .position(|set| (set.contains(&a) || set.contains(&b)) && fits(set, a) && fits(set, b));

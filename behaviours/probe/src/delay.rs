@@ -42,8 +42,7 @@ const DOWN_AFTER: u32 = 3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quantiles {
     /// Minimum.
-    // RENAME-PUB least_us min_us
-    pub least_us: u32,
+    pub min_us: u32,
     /// Mean.
     pub mean_us: u32,
     /// 95th percentile.
@@ -56,10 +55,10 @@ impl Quantiles {
     /// Restores the order of the values and limits them to 5 s.
     #[must_use]
     pub fn clamped(self) -> Self {
-        let least_us = self.least_us.min(RTT_US_MAX);
+        let least_us = self.min_us.min(RTT_US_MAX);
         let p95_us = self.p95_us.clamp(least_us, RTT_US_MAX);
         Self {
-            least_us,
+            min_us: least_us,
             mean_us: self.mean_us.clamp(least_us, RTT_US_MAX),
             p95_us,
             p99_us: self.p99_us.clamp(p95_us, RTT_US_MAX),
@@ -77,7 +76,7 @@ impl Quantiles {
     /// retransmission on a stream. If retransmitted probes counted as in time, they would inflate
     /// the RTO and keep counting.
     pub fn slack(&self) -> Duration {
-        let min = Duration::from_micros(self.least_us.into());
+        let min = Duration::from_micros(self.min_us.into());
         let before_again = (min * 3 / 4).max(SLACK_SHORT);
         self.rto().saturating_sub(min).min(before_again)
     }
@@ -86,7 +85,7 @@ impl Quantiles {
     #[must_use]
     pub const fn halved(self) -> Self {
         Self {
-            least_us: self.least_us / 2,
+            min_us: self.min_us / 2,
             mean_us: self.mean_us / 2,
             p95_us: self.p95_us / 2,
             p99_us: self.p99_us / 2,
@@ -138,7 +137,7 @@ impl Delays {
         let of = |percent| self.percentile(count, percent).min(max_us);
         let (p95_us, p99_us) = (of(95), of(99));
         let quantiles = Quantiles {
-            least_us,
+            min_us: least_us,
             mean_us,
             p95_us,
             p99_us,
@@ -303,7 +302,7 @@ mod tests {
             );
         }
         let known = delays.quantiles().unwrap();
-        assert_eq!((known.least_us, known.mean_us), (20_040, 40_020));
+        assert_eq!((known.min_us, known.mean_us), (20_040, 40_020));
         let near = |got: u32, right: f64| (f64::from(got) / right - 1.0).abs() < 0.04;
         assert!(near(known.p95_us, 58_000.0) && near(known.p99_us, 59_600.0));
         assert_eq!(
@@ -316,7 +315,7 @@ mod tests {
     fn slack_stays_below_the_cost_of_a_retransmission() {
         let slack = |least_us, p99_us| {
             let quantiles = Quantiles {
-                least_us,
+                min_us: least_us,
                 p99_us,
                 ..Quantiles::default()
             };
@@ -335,7 +334,7 @@ mod tests {
             let rtt_ms = if second < 60 { 10 } else { 90 };
             delays.count(Time::from_secs(second), Duration::from_millis(rtt_ms));
         }
-        assert_eq!(delays.quantiles().unwrap().least_us, 90_000);
+        assert_eq!(delays.quantiles().unwrap().min_us, 90_000);
         delays.count(Time::from_secs(900), Duration::from_millis(30));
         assert_eq!(delays.quantiles().unwrap().mean_us, 30_000);
     }

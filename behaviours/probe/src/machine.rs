@@ -185,20 +185,20 @@ impl Probe {
             Message::Pong { nonce, coordinate } => {
                 self.on_pong(now, from, nonce, coordinate.into());
             }
-            Message::Ask {
+            Message::DatagramPing {
                 nonce,
                 coordinate,
                 rtt_us,
             } => self.on_datagram_ping(now, from, nonce, coordinate.into(), rtt_us),
-            Message::Told { nonce, coordinate } => {
+            Message::DatagramPong { nonce, coordinate } => {
                 self.on_datagram_pong(now, from, nonce, coordinate.into());
             }
-            Message::Try {
+            Message::LinkProbe {
                 number,
                 sent_us,
                 slack_us,
             } => self.on_link_probe(now, from, number, sent_us, slack_us),
-            Message::Tried {
+            Message::LinkProbeReply {
                 newest,
                 in_time,
                 sent_us,
@@ -394,9 +394,9 @@ impl Machine for Probe {
             }) => self.on_measure(now, id, &targets, age_max),
             Input::Command(Command::Watch(peer)) => self.on_watch(now, peer),
             Input::Command(Command::Unwatch(peer)) => self.on_unwatch(peer),
-            Input::Command(Command::NoWay(peer)) => self.on_no_address(now, peer),
-            Input::Command(Command::Follow(peer)) => self.on_monitor(now, peer),
-            Input::Command(Command::Unfollow(peer)) => self.on_unmonitor(peer),
+            Input::Command(Command::NoAddress(peer)) => self.on_no_address(now, peer),
+            Input::Command(Command::Monitor(peer)) => self.on_monitor(now, peer),
+            Input::Command(Command::Unmonitor(peer)) => self.on_unmonitor(peer),
             Input::Command(Command::Frames { peer, frames }) => self.on_frames(now, peer, frames),
             Input::Command(Command::Clock(epoch)) => self.on_clock(now, epoch),
             Input::Command(Command::Prior(prior)) => self.monitor.set_prior(prior),

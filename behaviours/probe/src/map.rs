@@ -21,7 +21,7 @@ use crate::{
     correlate::{Group, Hinted, Rows},
     hint::{HINTS_MAX, Hint},
     outage::Prior,
-    ring::{Link, Ring},
+    ring::{LinkId, Ring},
     state::{LinkState, LinkStates},
 };
 
@@ -37,7 +37,7 @@ pub struct LinkMap {
     /// At most `links_max` nodes. Overflow: reports of new nodes are rejected.
     nodes: FlatMap<NodeId, Reporter>,
     /// At most `links_max` links. Overflow: new links are omitted.
-    links: FlatMap<Link, LinkState>,
+    links: FlatMap<LinkId, LinkState>,
     links_max: usize,
     ring: Ring,
 }
@@ -56,7 +56,7 @@ pub struct Overlay {
     /// Nodes in ascending order, indexed as in `network`.
     pub nodes: Vec<NodeId>,
     /// Links in ascending order, indexed as in `network`.
-    pub links: Vec<Link>,
+    pub links: Vec<LinkId>,
     /// The model. Each send costs 1.
     pub network: Network,
     /// Shared-risk groups, indexed as in `network`.
@@ -93,7 +93,7 @@ impl LinkMap {
         let reported: BTreeSet<NodeId> = states.links.0.iter().map(|state| state.to).collect();
         self.keep_links(|link| link.from != from || reported.contains(&link.to));
         for state in states.links.0.iter().filter(|state| state.to != from) {
-            let link = Link { from, to: state.to };
+            let link = LinkId { from, to: state.to };
             if self.links.len() < self.links_max || self.links.contains_key(&link) {
                 self.links.insert(link, *state);
                 self.ring.merge(slot, link, states.slot, state.slots);
@@ -119,7 +119,7 @@ impl LinkMap {
         self.keep_links(|link| is_member(link.from) && is_member(link.to));
     }
 
-    fn keep_links(&mut self, keep: impl Fn(Link) -> bool) {
+    fn keep_links(&mut self, keep: impl Fn(LinkId) -> bool) {
         let before = self.links.len();
         self.links.retain(|&link, _| keep(link));
         if self.links.len() < before {
@@ -142,7 +142,7 @@ impl LinkMap {
     /// Takes `O(n^2)` for n links: 0.2 us per pair if losses are rare, and 5 us if all links lose
     /// in a third of their slots.
     pub fn overlay(&self, slot: u64) -> Overlay {
-        let mut remaining: BTreeMap<Link, f64> = self
+        let mut remaining: BTreeMap<LinkId, f64> = self
             .links
             .iter()
             .map(|(&link, state)| (link, state.planned.outage.get()))
@@ -160,12 +160,12 @@ impl LinkMap {
         self.assemble(groups, &remaining)
     }
 
-    fn assemble(&self, groups: Vec<Group>, outages: &BTreeMap<Link, f64>) -> Overlay {
-        let links: Vec<Link> = self.links.keys().copied().collect();
+    fn assemble(&self, groups: Vec<Group>, outages: &BTreeMap<LinkId, f64>) -> Overlay {
+        let links: Vec<LinkId> = self.links.keys().copied().collect();
         let nodes: BTreeSet<NodeId> = links.iter().flat_map(|link| [link.from, link.to]).collect();
         let nodes: Vec<NodeId> = nodes.into_iter().collect();
         let at = |node| nodes.partition_point(|&other| other < node);
-        let mut member_of: BTreeMap<Link, Vec<usize>> = BTreeMap::new();
+        let mut member_of: BTreeMap<LinkId, Vec<usize>> = BTreeMap::new();
         for (position, group) in groups.iter().enumerate() {
             for &link in &group.links {
                 member_of.entry(link).or_default().push(position);
@@ -217,7 +217,7 @@ impl LinkMap {
 
 /// Subtracts a group's outage from the remaining outage of its links, after capping it at their
 /// minimum.
-fn subtract_group(group: &mut Group, remaining: &mut BTreeMap<Link, f64>) {
+fn subtract_group(group: &mut Group, remaining: &mut BTreeMap<LinkId, f64>) {
     let own = |link| remaining.get(link).copied().unwrap_or(0.0);
     let min = group.links.iter().map(own).fold(1.0, f64::min);
     group.outage = group.outage.min(min);

@@ -3,7 +3,7 @@
 //!
 //! Time is divided into globally numbered slots of 100 ms. Each link has one bit per slot, set if
 //! its first frame or probe in that slot arrived. A node keeps the recent slots of its own links
-//! ([`Slots`]) and reports 64 at a time ([`Word`]). A planner keeps 4,096 to 65,536 slots of every
+//! ([`Slots`]) and reports 64 at a time ([`SlotWord`]). A planner keeps 4,096 to 65,536 slots of every
 //! reported link ([`Ring`]). Slots without a send or a report are marked as unknown.
 //!
 //! Slot numbers come from system clocks, which agree to some tens of milliseconds. The links of one
@@ -27,8 +27,7 @@ const AHEAD_MAX: u64 = 10;
 
 /// A directed link between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME-PUB Link LinkId
-pub struct Link {
+pub struct LinkId {
     /// The sender.
     pub from: NodeId,
     /// The receiver.
@@ -37,15 +36,14 @@ pub struct Link {
 
 /// Outcomes of a link in 64 slots. Bit `i` stands for the slot `i` before the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Word SlotWord
-pub struct Word {
+pub struct SlotWord {
     /// Slots with a send whose outcome is known.
     pub known: u64,
     /// Slots whose first send arrived; 0 for unknown slots.
     pub up: u64,
 }
 
-impl Word {
+impl SlotWord {
     /// Clears the `up` bits of unknown slots.
     #[must_use]
     pub const fn clamped(self) -> Self {
@@ -82,7 +80,7 @@ impl Slots {
     }
 
     /// The 64 slots up to and including `newest`.
-    pub fn word(&self, newest: u64) -> Word {
+    pub fn word(&self, newest: u64) -> SlotWord {
         let part = |bits: u128| {
             let shifted = if newest >= self.newest {
                 let by = u32::try_from(newest - self.newest).unwrap_or(u32::MAX);
@@ -94,7 +92,7 @@ impl Slots {
             let low = shifted.unwrap_or(0) & u128::from(u64::MAX);
             u64::try_from(low).expect("the high half is cut off")
         };
-        Word {
+        SlotWord {
             known: part(self.known),
             up: part(self.up),
         }
@@ -118,7 +116,7 @@ pub struct Ring {
     /// Words per row; a power of two.
     words: usize,
     /// At most `links_max` rows. Overflow: new links are rejected.
-    rows: FlatMap<Link, SlotRow>,
+    rows: FlatMap<LinkId, SlotRow>,
     links_max: usize,
 }
 
@@ -148,7 +146,7 @@ impl Ring {
     ///
     /// Returns `false` if the report is older than the ring, more than a second ahead, or for a new
     /// link in a full ring.
-    pub fn merge(&mut self, now: u64, link: Link, newest: u64, word: Word) -> bool {
+    pub fn merge(&mut self, now: u64, link: LinkId, newest: u64, word: SlotWord) -> bool {
         let oldest_word = (now / 64 + 2).saturating_sub(self.words as u64);
         let first = newest.saturating_sub(WORD - 1);
         let valid = newest <= now.saturating_add(AHEAD_MAX) && first / 64 >= oldest_word;
@@ -160,7 +158,7 @@ impl Ring {
         let row = self.rows.get_or_insert_with(link, || SlotRow::new(words));
         // Reverse the bits into ascending order, starting at `first`.
         let before_zero = (WORD - 1).saturating_sub(newest);
-        let Word { known, up } = word.clamped();
+        let SlotWord { known, up } = word.clamped();
         let (known, up) = (
             known.reverse_bits() >> before_zero,
             up.reverse_bits() >> before_zero,
@@ -175,18 +173,18 @@ impl Ring {
     }
 
     /// Keeps only the links that satisfy `keep`.
-    pub fn retain(&mut self, mut keep: impl FnMut(Link) -> bool) {
+    pub fn retain(&mut self, mut keep: impl FnMut(LinkId) -> bool) {
         self.rows.retain(|&link, _| keep(link));
     }
 
     /// All links in ascending order.
-    pub fn links(&self) -> impl Iterator<Item = Link> {
+    pub fn links(&self) -> impl Iterator<Item = LinkId> {
         self.rows.keys().copied()
     }
 
     /// All links in ascending order, each with its `known` and `up` words, oldest first. All rows
     /// have the same length, and the last word contains the slot `now`.
-    pub fn rows(&self, now: u64) -> impl Iterator<Item = (Link, Vec<(u64, u64)>)> {
+    pub fn rows(&self, now: u64) -> impl Iterator<Item = (LinkId, Vec<(u64, u64)>)> {
         self.newest(now, self.words)
     }
 
@@ -200,7 +198,7 @@ impl Ring {
         &self,
         now: u64,
         words: usize,
-    ) -> impl Iterator<Item = (Link, Vec<(u64, u64)>)> {
+    ) -> impl Iterator<Item = (LinkId, Vec<(u64, u64)>)> {
         let words = self.words.min(words) as u64;
         let last = now / 64;
         self.rows.iter().map(move |(&link, row)| {
@@ -261,8 +259,8 @@ mod tests {
 
     use super::*;
 
-    fn link(index: u32) -> Link {
-        Link {
+    fn link(index: u32) -> LinkId {
+        LinkId {
             from: NodeId::from_index(index),
             to: NodeId::from_index(99),
         }
@@ -281,7 +279,7 @@ mod tests {
         assert_eq!(slots.word(201).known, 0b10010);
         assert_eq!(
             (slots.word(900), slots.word(10)),
-            (Word::default(), Word::default())
+            (SlotWord::default(), SlotWord::default())
         );
     }
 
@@ -296,7 +294,7 @@ mod tests {
             let mut now = start;
             for (later, known, truth) in reported {
                 now += later;
-                let word = Word { known, up: truth & known };
+                let word = SlotWord { known, up: truth & known };
                 // A slot's outcome never changes, so overlapping reports must agree.
                 let mut valid = word;
                 for bit in 0..64 {
@@ -331,7 +329,7 @@ mod tests {
             for (later, from, newest, known, up) in reported {
                 now += later % 10_000;
                 let newest = if up % 3 == 0 { newest } else { now.saturating_sub(newest % 9_000) };
-                ring.merge(now, link(from % 5), newest, Word { known, up });
+                ring.merge(now, link(from % 5), newest, SlotWord { known, up });
                 prop_assert!(ring.links().count() <= 3);
                 for (_, row) in ring.rows(now) {
                     prop_assert!(row.iter().all(|(known, up)| up & !known == 0));
@@ -343,7 +341,7 @@ mod tests {
     #[test]
     fn rejects_reports_from_the_future_or_distant_past() {
         let mut ring = Ring::new(4_096, 2);
-        let word = Word { known: 1, up: 1 };
+        let word = SlotWord { known: 1, up: 1 };
         assert!(ring.merge(5_000, link(1), 5_000, word));
         assert!(!ring.merge(5_000, link(1), 5_011, word));
         assert!(

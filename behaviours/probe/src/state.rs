@@ -18,7 +18,7 @@ use crate::{
     hint::{HINTS_MAX, Hint},
     loss::LossRates,
     outage::{Prior, probability},
-    ring::Word,
+    ring::SlotWord,
 };
 
 /// Maximum monitored links per node. Overflow: the command is refused.
@@ -41,10 +41,9 @@ const PROBABILITY_CHANGE_MIN: f64 = 1e-4;
 
 /// A probability in billionths. It is an integer on the wire, and clamped to 1 when decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Chance Probability
-pub struct Chance(u32);
+pub struct Probability(u32);
 
-impl Chance {
+impl Probability {
     const ONE: u32 = 1_000_000_000;
 
     /// Rounds up, so that no link appears better than it is. NaN becomes 0.
@@ -64,8 +63,7 @@ impl Chance {
     }
 
     /// Converts from the wire value, clamping to 1.
-    // RENAME-PUB of_billionths from_billionths
-    pub fn of_billionths(billionths: u32) -> Self {
+    pub fn from_billionths(billionths: u32) -> Self {
         Self(billionths.min(Self::ONE))
     }
 
@@ -75,7 +73,7 @@ impl Chance {
     }
 }
 
-impl Pack for Chance {
+impl Pack for Probability {
     fn pack(&self, to: &mut Writer) {
         self.0.pack(to);
     }
@@ -89,9 +87,9 @@ impl Pack for Chance {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReportedLoss {
     /// As [`LossRates::loss`].
-    pub loss: Chance,
+    pub loss: Probability,
     /// As [`LossRates::outage`].
-    pub outage: Chance,
+    pub outage: Probability,
 }
 
 /// A node's report on one of its links.
@@ -107,7 +105,7 @@ pub struct LinkState {
     /// grow with every round of feedback.
     pub expected: ReportedLoss,
     /// Recent outcomes, up to and including [`LinkStates::slot`].
-    pub slots: Word,
+    pub slots: SlotWord,
 }
 
 /// A node's report on all its links.
@@ -124,8 +122,8 @@ pub struct LinkStates {
 impl From<LossRates> for ReportedLoss {
     fn from(LossRates { loss, outage }: LossRates) -> Self {
         Self {
-            loss: Chance::new(loss),
-            outage: Chance::new(outage),
+            loss: Probability::new(loss),
+            outage: Probability::new(outage),
         }
     }
 }
@@ -161,7 +159,7 @@ impl From<&LinkState> for Prior {
 impl Pack for Quantiles {
     fn pack(&self, to: &mut Writer) {
         let Self {
-            least_us,
+            min_us: least_us,
             mean_us,
             p95_us,
             p99_us,
@@ -182,7 +180,7 @@ impl Pack for Quantiles {
         let p95_us = least_us.saturating_add(u32::unpack(from)?);
         let p99_us = p95_us.saturating_add(u32::unpack(from)?);
         let quantiles = Self {
-            least_us,
+            min_us: least_us,
             mean_us,
             p95_us,
             p99_us,
@@ -192,7 +190,7 @@ impl Pack for Quantiles {
 }
 
 /// Encodes the lost slots, which are rare and so give a short varint.
-impl Pack for Word {
+impl Pack for SlotWord {
     fn pack(&self, to: &mut Writer) {
         let Self { known, up } = self.clamped();
         known.to_le_bytes().pack(to);
@@ -289,17 +287,17 @@ pub(crate) mod tests {
         LinkState {
             to: NodeId::from_index(1),
             delay: Quantiles {
-                least_us: mean_us / 2,
+                min_us: mean_us / 2,
                 mean_us,
                 p95_us: 2 * mean_us,
                 p99_us: 2 * mean_us,
             },
             planned: ReportedLoss {
-                loss: Chance::new(loss),
-                outage: Chance::default(),
+                loss: Probability::new(loss),
+                outage: Probability::default(),
             },
             expected: ReportedLoss::default(),
-            slots: Word::default(),
+            slots: SlotWord::default(),
         }
     }
 
@@ -330,7 +328,7 @@ pub(crate) mod tests {
     #[test]
     fn stable_link_encodes_in_64_bytes() {
         let stable = LinkState {
-            slots: Word {
+            slots: SlotWord {
                 known: u64::MAX,
                 up: u64::MAX,
             },
@@ -347,15 +345,15 @@ pub(crate) mod tests {
 
     fn states() -> impl Strategy<Value = LinkStates> {
         let delay = any::<[u32; 4]>().prop_map(|[least_us, mean_us, p95_us, p99_us]| Quantiles {
-            least_us,
+            min_us: least_us,
             mean_us,
             p95_us,
             p99_us,
         });
-        let word = any::<(u64, u64)>().prop_map(|(known, up)| Word { known, up });
+        let word = any::<(u64, u64)>().prop_map(|(known, up)| SlotWord { known, up });
         let reported = |loss, outage| ReportedLoss {
-            loss: Chance(loss),
-            outage: Chance(outage),
+            loss: Probability(loss),
+            outage: Probability(outage),
         };
         let link = (any::<u32>(), delay, any::<[u32; 4]>(), word).prop_map(
             move |(to, delay, [loss, outage, loss_mean, outage_mean], slots)| LinkState {
@@ -385,7 +383,10 @@ pub(crate) mod tests {
             assert_eq!(link.delay, link.delay.clamped());
             assert_eq!(link.slots, link.slots.clamped());
             for ReportedLoss { loss, outage } in [link.planned, link.expected] {
-                assert!(loss <= Chance(Chance::ONE) && outage <= Chance(Chance::ONE));
+                assert!(
+                    loss <= Probability(Probability::ONE)
+                        && outage <= Probability(Probability::ONE)
+                );
             }
         }
     }
@@ -408,7 +409,7 @@ pub(crate) mod tests {
 
         #[test]
         fn probability_stays_in_range_and_rounds_up(likelihood: f64) {
-            let reported = Chance::new(likelihood).get();
+            let reported = Probability::new(likelihood).get();
             prop_assert!((0.0..=1.0).contains(&reported));
             prop_assert!(!(0.0..=1.0).contains(&likelihood) || reported >= likelihood);
         }

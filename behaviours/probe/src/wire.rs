@@ -25,11 +25,10 @@ pub enum Message {
         /// The sender's coordinate.
         coordinate: Position,
     },
-    /// A ping that needs no connection, answered immediately by a [`Message::Told`]. The wire names
+    /// A ping that needs no connection, answered immediately by a [`Message::DatagramPong`]. The wire names
     /// are short because a datagram holds only [`opus_core::datagram::BODY_BYTES`].
     #[serde(rename = "a")]
-    // RENAME-PUB Ask DatagramPing
-    Ask {
+    DatagramPing {
         /// Random, as in [`Message::Ping`].
         #[serde(rename = "n")]
         nonce: u64,
@@ -40,10 +39,9 @@ pub enum Message {
         #[serde(rename = "r")]
         rtt_us: u32,
     },
-    /// Reply to a [`Message::Ask`].
+    /// Reply to a [`Message::DatagramPing`].
     #[serde(rename = "t")]
-    // RENAME-PUB Told DatagramPong
-    Told {
+    DatagramPong {
         /// Nonce of the ping.
         #[serde(rename = "n")]
         nonce: u64,
@@ -51,10 +49,9 @@ pub enum Message {
         #[serde(rename = "c")]
         coordinate: Position,
     },
-    /// One probe of a pair on a monitored link, answered immediately by a [`Message::Tried`].
+    /// One probe of a pair on a monitored link, answered immediately by a [`Message::LinkProbeReply`].
     #[serde(rename = "p")]
-    // RENAME-PUB Try LinkProbe
-    Try {
+    LinkProbe {
         /// Increments by one; wraps.
         #[serde(rename = "n")]
         number: u32,
@@ -65,10 +62,9 @@ pub enum Message {
         #[serde(rename = "s")]
         slack_us: u32,
     },
-    /// Reply to a [`Message::Try`].
+    /// Reply to a [`Message::LinkProbe`].
     #[serde(rename = "q")]
-    // RENAME-PUB Tried LinkProbeReply
-    Tried {
+    LinkProbeReply {
         /// Newest probe number received.
         #[serde(rename = "n")]
         newest: u32,
@@ -83,26 +79,25 @@ pub enum Message {
 
 impl Message {
     /// Whether this is a request. The cost of probing is counted in requests.
-    // RENAME-PUB is_question is_request
-    pub const fn is_question(&self) -> bool {
+    pub const fn is_request(&self) -> bool {
         matches!(
             self,
-            Self::Ping { .. } | Self::Ask { .. } | Self::Try { .. }
+            Self::Ping { .. } | Self::DatagramPing { .. } | Self::LinkProbe { .. }
         )
     }
 
     /// Whether this travels as a datagram, which anyone can replay.
     pub(crate) const fn is_datagram(&self) -> bool {
-        matches!(self, Self::Ask { .. } | Self::Told { .. })
+        matches!(self, Self::DatagramPing { .. } | Self::DatagramPong { .. })
     }
 
     const fn coordinate_mut(&mut self) -> Option<&mut Position> {
         match self {
             Self::Ping { coordinate, .. }
             | Self::Pong { coordinate, .. }
-            | Self::Ask { coordinate, .. }
-            | Self::Told { coordinate, .. } => Some(coordinate),
-            Self::Try { .. } | Self::Tried { .. } => None,
+            | Self::DatagramPing { coordinate, .. }
+            | Self::DatagramPong { coordinate, .. } => Some(coordinate),
+            Self::LinkProbe { .. } | Self::LinkProbeReply { .. } => None,
         }
     }
 }
@@ -123,10 +118,10 @@ impl Wire for Message {
         if let Some(coordinate) = self.coordinate_mut() {
             *coordinate = coordinate.clamped();
         }
-        if let Self::Ping { rtt_us, .. } | Self::Ask { rtt_us, .. } = self {
+        if let Self::Ping { rtt_us, .. } | Self::DatagramPing { rtt_us, .. } = self {
             *rtt_us = (*rtt_us).min(RTT_US_MAX);
         }
-        if let Self::Try { slack_us, .. } = self {
+        if let Self::LinkProbe { slack_us, .. } = self {
             *slack_us = (*slack_us).min(RTT_US_MAX);
         }
         Ok(())
@@ -157,18 +152,18 @@ mod tests {
                     rtt_us,
                 },
                 1 => Message::Pong { nonce, coordinate },
-                2 => Message::Ask {
+                2 => Message::DatagramPing {
                     nonce,
                     coordinate,
                     rtt_us,
                 },
-                3 => Message::Told { nonce, coordinate },
-                4 => Message::Try {
+                3 => Message::DatagramPong { nonce, coordinate },
+                4 => Message::LinkProbe {
                     number: height,
                     sent_us: rtt_us,
                     slack_us: rtt_us.rotate_left(7),
                 },
-                _ => Message::Tried {
+                _ => Message::LinkProbeReply {
                     newest: rtt_us,
                     in_time: nonce,
                     sent_us: height,
@@ -195,7 +190,7 @@ mod tests {
             let mut valid = sent;
             valid.check().unwrap();
             prop_assert_eq!(decode_wire::<Message>(&encode(&valid)), Ok(valid));
-            let by_datagram = matches!(valid, Message::Ask { .. } | Message::Told { .. });
+            let by_datagram = matches!(valid, Message::DatagramPing { .. } | Message::DatagramPong { .. });
             prop_assert!(!by_datagram || encode(&valid).len() <= datagram::BODY_BYTES);
         }
 

@@ -3,7 +3,7 @@
 //! `cargo bench -p opus-relay --bench dedup`
 
 use divan::{Bencher, black_box, counter::ItemsCount};
-use opus_relay::{Dedup, Seen};
+use opus_relay::{Dedup, DedupResult};
 use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 /// Frames that the source sends between two restarts.
@@ -37,7 +37,7 @@ fn copy(bencher: Bencher<'_, '_>, flows: usize) {
         for &(flow, is_again) in &copies {
             let flow = flow as usize;
             next[flow] += u64::from(!is_again);
-            first += u32::from(windows[flow].mark(next[flow]) == Seen::First);
+            first += u32::from(windows[flow].mark(next[flow]) == DedupResult::First);
         }
         black_box(first)
     });
@@ -62,11 +62,11 @@ fn a_hundred_million_frames(bencher: Bencher<'_, '_>) {
                     arriving.swap(at, rng.random_range(0..=at));
                 }
                 for &frame in &arriving {
-                    assert_eq!(window.mark(frame), Seen::First, "frame {frame:x}");
+                    assert_eq!(window.mark(frame), DedupResult::First, "frame {frame:x}");
                 }
                 // Duplicates arrive with the next block, even across a restart.
                 for frame in twice.drain(..) {
-                    assert_ne!(window.mark(frame), Seen::First, "frame {frame:x}");
+                    assert_ne!(window.mark(frame), DedupResult::First, "frame {frame:x}");
                 }
                 twice.extend(arriving.iter().step_by(50));
                 sent = until;

@@ -179,8 +179,7 @@ pub enum Event {
         seq: u64,
     },
     /// The send window has space again after [`crate::SendError::Blocked`].
-    // RENAME-PUB Room WindowOpen
-    Room {
+    WindowOpen {
         /// Overlay of the source.
         overlay: OverlayId,
     },
@@ -217,8 +216,7 @@ pub enum Event {
     },
     /// Counts of a timed flow since the previous such event. Emitted at most once per second while
     /// frames flow, at the source and at nodes with sinks.
-    // RENAME-PUB Flowed FlowCounts
-    Flowed {
+    FlowCounts {
         /// The flow.
         flow: FlowId,
         /// Frames sent (at the source) or due to local sinks (elsewhere).
@@ -228,8 +226,7 @@ pub enum Event {
     },
     /// Outcome of the planned frames written to a neighbour in one 100 ms slot. Emitted only for
     /// links that have lost frames.
-    // RENAME-PUB Tried LinkOutcomes
-    Tried {
+    LinkOutcomes {
         /// The neighbour.
         peer: NodeId,
         /// When the slot's first frame was written.
@@ -259,8 +256,7 @@ pub enum Event {
 
 /// Result of receiving a frame from a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Verdict FrameResult
-pub enum Verdict {
+pub enum FrameResult {
     /// The frame was accepted.
     Accepted,
     /// The frame was received before.

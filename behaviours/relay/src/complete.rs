@@ -24,7 +24,7 @@ use self::{
     ring::{Inserted, Ring, RingEntry},
 };
 use crate::{
-    command::{Delivery, Event, Verdict},
+    command::{Delivery, Event, FrameResult},
     context::{Ctx, Timer},
     flow::FlowName,
     header::{BODY_BYTES, Header, Hop, last_flag, rewrite},
@@ -169,20 +169,20 @@ impl Complete {
         header: &Header,
         mut entry: RingEntry,
         sinks: &mut [LocalSink],
-    ) -> Verdict {
+    ) -> FrameResult {
         // A node with sinks verifies every frame before storing it, so a forged frame is fetched
         // again. Other nodes verify only frames that would set their position.
         let check = !self.cursors.is_empty() || self.ring.position().is_none();
         if check && !self.verify(ctx, from, &mut entry) {
-            return Verdict::Forged;
+            return FrameResult::Forged;
         }
         if self.ring.position().is_none() && !self.open_at(ctx, from, header.seq) {
             self.schedule_gap(ctx);
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         if entry.frame.len() > self.space(ctx) && !self.is_needed_first(header.seq) {
             self.schedule_gap(ctx);
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         let slots = slots_max(ctx);
         let bytes = entry.frame.len() - BODY_BYTES;
@@ -192,14 +192,14 @@ impl Complete {
         match self.ring.insert(header.seq, entry, slots) {
             Inserted::Duplicate => {
                 self.stats.duplicates += 1;
-                return Verdict::Duplicate;
+                return FrameResult::Duplicate;
             }
             Inserted::Beyond => {
                 // The frame may belong to another incarnation, so report our position to the
                 // parent.
                 self.digest_due = true;
                 self.schedule_gap(ctx);
-                return Verdict::Dropped;
+                return FrameResult::Dropped;
             }
             Inserted::Next => {}
             Inserted::Ahead => self.schedule_gap(ctx),
@@ -219,7 +219,7 @@ impl Complete {
         self.evict_stable(ctx);
         self.distribute(ctx, sinks);
         self.digest_if_due(ctx);
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     /// Verifies the tag once, and reports the sender of a forged frame.

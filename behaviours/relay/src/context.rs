@@ -9,7 +9,7 @@ use crate::{
     command::{Delivery, Event},
     config::Config,
     flow::FlowRef,
-    header::{Header, Kind, is_authentic, low},
+    header::{FrameKind, Header, is_authentic, low},
     peer::{PeerIndex, PendingControl, table::Peers},
 };
 
@@ -145,7 +145,7 @@ impl Ctx<'_> {
 /// Header fields that vary between control frames.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ControlHeader {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) flags: u16,
     pub(crate) seq: u64,
 }

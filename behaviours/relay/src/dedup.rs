@@ -14,13 +14,11 @@ const BITS_MIN: u64 = 1_024;
 
 /// Result of [`Dedup::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Seen DedupResult
-pub enum Seen {
+pub enum DedupResult {
     /// The first copy of the frame.
     First,
     /// A duplicate.
-    // RENAME-PUB Again Duplicate
-    Again,
+    Duplicate,
     /// Older than the window, and therefore past its deadline.
     Old,
 }
@@ -105,21 +103,21 @@ impl Dedup {
     }
 
     /// Marks `seq` as seen.
-    pub fn mark(&mut self, seq: u64) -> Seen {
+    pub fn mark(&mut self, seq: u64) -> DedupResult {
         if seq > self.top {
             self.advance(seq);
             self.set(seq);
-            return Seen::First;
+            return DedupResult::First;
         }
         if self.top - seq >= self.bits() {
-            return Seen::Old;
+            return DedupResult::Old;
         }
         let (word, bit) = self.at(seq);
         if self.words[word] & bit != 0 {
-            return Seen::Again;
+            return DedupResult::Duplicate;
         }
         self.set(seq);
-        Seen::First
+        DedupResult::First
     }
 
     /// Moves `top` up to `seq` and clears the bits in between.
@@ -190,9 +188,9 @@ mod tests {
         let mut again = 0;
         for (_, seq) in arrivals {
             match window.mark(seq) {
-                Seen::First => first[usize::try_from(seq - base).unwrap()] += 1,
-                Seen::Again => again += 1,
-                Seen::Old => panic!("frame {seq} is in time but classified as old"),
+                DedupResult::First => first[usize::try_from(seq - base).unwrap()] += 1,
+                DedupResult::Duplicate => again += 1,
+                DedupResult::Old => panic!("frame {seq} is in time but classified as old"),
             }
         }
         assert!(first[1..].iter().all(|&n| n == 1));
@@ -211,9 +209,9 @@ mod tests {
         assert_eq!(window.before(first + 2_997), 0x4924_9249_2492_4924);
         for seq in first + 2_000..first + 2_998 {
             let expected = if (seq - first) % 3 == 0 {
-                Seen::Again
+                DedupResult::Duplicate
             } else {
-                Seen::First
+                DedupResult::First
             };
             assert_eq!(window.mark(seq), expected);
         }
@@ -258,11 +256,11 @@ mod tests {
             for step in steps {
                 seq = seq.saturating_add_signed(step);
                 let expected = if top.saturating_sub(seq) >= 1_024 {
-                    Seen::Old
+                    DedupResult::Old
                 } else if seen.insert(seq) {
-                    Seen::First
+                    DedupResult::First
                 } else {
-                    Seen::Again
+                    DedupResult::Duplicate
                 };
                 prop_assert_eq!(window.mark(seq), expected, "{}", seq);
                 top = top.max(seq);
@@ -281,21 +279,21 @@ mod tests {
     #[test]
     fn restart_makes_earlier_frames_old() {
         let mut window = Dedup::new(1_024);
-        assert_eq!(window.mark(1 << 40 | 1), Seen::First);
+        assert_eq!(window.mark(1 << 40 | 1), DedupResult::First);
         assert!(window.is_jump(2 << 40 | 1));
-        assert_eq!(window.mark(2 << 40 | 1), Seen::First);
-        assert_eq!(window.mark(1 << 40 | 1), Seen::Old);
-        assert_eq!(window.mark(2 << 40 | 1), Seen::Again);
+        assert_eq!(window.mark(2 << 40 | 1), DedupResult::First);
+        assert_eq!(window.mark(1 << 40 | 1), DedupResult::Old);
+        assert_eq!(window.mark(2 << 40 | 1), DedupResult::Duplicate);
     }
 
     #[test]
     fn window_boundary_is_exact() {
         let mut window = Dedup::new(1_024);
-        assert_eq!(window.mark(5_000), Seen::First);
-        assert_eq!(window.mark(5_000 - 1_023), Seen::First);
-        assert_eq!(window.mark(5_000 - 1_024), Seen::Old);
-        assert_eq!(window.mark(u64::MAX), Seen::First);
-        assert_eq!(window.mark(u64::MAX), Seen::Again);
+        assert_eq!(window.mark(5_000), DedupResult::First);
+        assert_eq!(window.mark(5_000 - 1_023), DedupResult::First);
+        assert_eq!(window.mark(5_000 - 1_024), DedupResult::Old);
+        assert_eq!(window.mark(u64::MAX), DedupResult::First);
+        assert_eq!(window.mark(u64::MAX), DedupResult::Duplicate);
     }
 
     #[test]

@@ -11,15 +11,15 @@ use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
 use self::early::EarlyFrames;
 use crate::{
-    command::{Command, Delivery, Event, Verdict},
+    command::{Command, Delivery, Event, FrameResult},
     config::Config,
     context::{Ctx, Outputs, Timer},
     flow::{FlowId, FlowRef},
     hasher::IdHasher,
-    header::{BODY_BYTES, Header, Kind, is_parallel},
+    header::{BODY_BYTES, FrameKind, Header, is_parallel},
     overlay::{OpenOverlay, STREAMS},
     peer::{PeerIndex, table::Peers},
-    source::{Batch, SendError, Sent},
+    source::{Batch, SendError, SentBatch},
     stats::FlowStats,
     used_sequences::UsedSequences,
 };
@@ -172,9 +172,9 @@ impl Forward {
     }
 
     /// Handles a frame from `from`. `frame` excludes the length field.
-    pub fn on_frame(&mut self, now: Time, from: NodeId, frame: Bytes) -> Verdict {
+    pub fn on_frame(&mut self, now: Time, from: NodeId, frame: Bytes) -> FrameResult {
         let Some(peer) = self.peers.find(from).filter(|&at| self.peers.get(at).up) else {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         };
         let Ok(header) = Header::read(&frame) else {
             return self.offence(from, Offence::Malformed);
@@ -188,7 +188,7 @@ impl Forward {
         );
         let Some((at, may_send)) = self.may_send(now, peer, &header) else {
             self.early.keep(now, from, &header, frame, transit);
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         };
         if !may_send {
             let grace = self.config.grace;
@@ -196,7 +196,7 @@ impl Forward {
                 return self.offence(from, Offence::Protocol);
             }
             self.early.keep(now, from, &header, frame, transit);
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         self.dispatch_frame(now, at, peer, &header, frame, transit)
     }
@@ -218,22 +218,22 @@ impl Forward {
         header: &Header,
         frame: Bytes,
         transit: Duration,
-    ) -> Verdict {
+    ) -> FrameResult {
         if header.epoch != 0 {
             self.request_lost(now, at, peer);
         }
         let verdict = match header.kind {
-            Kind::Data => self.with_slot(now, at.overlay, |overlay, ctx| {
+            FrameKind::Data => self.with_slot(now, at.overlay, |overlay, ctx| {
                 overlay.on_data(ctx, at, peer, header, frame, transit)
             }),
-            Kind::Digest => return self.on_digest(now, at, peer, header, &frame),
-            Kind::Top => return self.on_top(now, at, peer, header, &frame),
-            Kind::Ack | Kind::Cannot | Kind::Nack => {
+            FrameKind::Digest => return self.on_digest(now, at, peer, header, &frame),
+            FrameKind::Top => return self.on_top(now, at, peer, header, &frame),
+            FrameKind::Ack | FrameKind::Cannot | FrameKind::Nack => {
                 return self.on_reply(now, at, peer, header, &frame);
             }
-            Kind::Parity => None,
+            FrameKind::Parity => None,
         };
-        verdict.unwrap_or(Verdict::Dropped)
+        verdict.unwrap_or(FrameResult::Dropped)
     }
 
     /// Appends length-prefixed frames for `peer` until `out` holds at least `budget` bytes or the
@@ -304,7 +304,7 @@ impl Forward {
         frames: &[Bytes],
         last: bool,
         partial_ok: bool,
-    ) -> Result<Sent, SendError> {
+    ) -> Result<SentBatch, SendError> {
         if frames.is_empty() {
             return Err(SendError::Empty);
         }
@@ -486,8 +486,8 @@ impl Forward {
         }
     }
 
-    fn offence(&mut self, peer: NodeId, offence: Offence) -> Verdict {
+    fn offence(&mut self, peer: NodeId, offence: Offence) -> FrameResult {
         self.out.emit(Event::Offence { peer, offence });
-        Verdict::Offence
+        FrameResult::Offence
     }
 }

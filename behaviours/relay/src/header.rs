@@ -47,8 +47,7 @@ pub const FLAG_SEALED: u16 = 16;
 /// Frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-// RENAME-PUB Kind FrameKind
-pub enum Kind {
+pub enum FrameKind {
     /// A payload.
     Data = 0,
     /// Acknowledges a frame of a planned flow. The payload is a bitmap of the 64 preceding frames.
@@ -78,7 +77,7 @@ pub struct Header {
     /// Hops that the frame may still take.
     pub hop_limit: u8,
     /// Frame type.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// `FLAG_*`.
     pub flags: u16,
     /// [`flow_tag`].
@@ -186,7 +185,7 @@ pub(crate) fn tag_and_seq(body: &[u8]) -> (u64, u64) {
 pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
     let [a, b, c, d, body @ ..] = head;
     let length = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
-    let tag = (body[17] == Kind::Data as u8).then(|| u64_at(body, 20));
+    let tag = (body[17] == FrameKind::Data as u8).then(|| u64_at(body, 20));
     (length.saturating_sub(BODY_BYTES), tag)
 }
 
@@ -247,15 +246,15 @@ pub(crate) const fn low(value: u64) -> u32 {
     (value & 0xffff_ffff) as u32
 }
 
-fn kind_of(byte: u8) -> Result<Kind, BadFrame> {
+fn kind_of(byte: u8) -> Result<FrameKind, BadFrame> {
     Ok(match byte {
-        0 => Kind::Data,
-        1 => Kind::Ack,
-        2 => Kind::Nack,
-        3 => Kind::Cannot,
-        4 => Kind::Digest,
-        5 => Kind::Top,
-        6 => Kind::Parity,
+        0 => FrameKind::Data,
+        1 => FrameKind::Ack,
+        2 => FrameKind::Nack,
+        3 => FrameKind::Cannot,
+        4 => FrameKind::Digest,
+        5 => FrameKind::Top,
+        6 => FrameKind::Parity,
         other => return Err(BadFrame::Kind(other)),
     })
 }
@@ -284,7 +283,7 @@ mod tests {
             hop_clock: 9,
             left: 40_000,
             hop_limit: 64,
-            kind: Kind::Data,
+            kind: FrameKind::Data,
             flags: FLAG_LAST,
             flow: 0x0102_0304_0506_0708,
             seq: 3 << 40 | 1,

@@ -37,17 +37,13 @@ pub struct Install {
     /// Lifetime of a frame.
     pub deadline: Duration,
     /// Neighbours that may send the flow's frames.
-    // RENAME-PUB before inbound
-    pub before: Few<Before, { Install::LINKS_MAX }>,
+    pub inbound: Few<InboundLink, { Install::LINKS_MAX }>,
     /// Outbound links, at most one per neighbour.
-    // RENAME-PUB after outbound
-    pub after: Few<After, { Install::LINKS_MAX }>,
+    pub outbound: Few<OutboundLink, { Install::LINKS_MAX }>,
     /// Primary links, which carry first copies, in plan order.
-    // RENAME-PUB hot primary
-    pub hot: Few<Hot, { Install::LINKS_MAX }>,
+    pub primary: Few<PrimaryLink, { Install::LINKS_MAX }>,
     /// Whether the node awaits acknowledgements and retransmits.
-    // RENAME-PUB mends retransmits
-    pub mends: bool,
+    pub retransmits: bool,
     /// Links for retransmissions, as indices into `outbound`, best first.
     pub standby: Few<u8, { Install::LINKS_MAX }>,
     /// Whether the plan meets this node's reliability target, so that its tree parent can skip it.
@@ -56,8 +52,7 @@ pub struct Install {
 
 /// A link over which the flow's frames arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Before InboundLink
-pub struct Before {
+pub struct InboundLink {
     /// The sending neighbour.
     pub peer: NodeId,
     /// Whether it awaits acknowledgements.
@@ -66,8 +61,7 @@ pub struct Before {
 
 /// A link over which the flow's frames can leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB After OutboundLink
-pub struct After {
+pub struct OutboundLink {
     /// The receiving neighbour.
     pub peer: NodeId,
     /// One-way delay in microseconds.
@@ -80,8 +74,7 @@ pub struct After {
 
 /// A link that carries first copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Hot PrimaryLink
-pub struct Hot {
+pub struct PrimaryLink {
     /// Index into [`Install::outbound`].
     pub link: u8,
     /// Whether the link waits for the outcome of earlier links when time permits.
@@ -153,7 +146,7 @@ impl Install {
     fn clamp(&mut self) {
         let us = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         self.deadline = self.deadline.min(TIME_MAX);
-        for link in &mut self.after.0 {
+        for link in &mut self.outbound.0 {
             link.delay_us = link.delay_us.min(us(TIME_MAX));
             link.remaining_us = link.remaining_us.min(us(TIME_MAX));
             link.timeout_us = link.timeout_us.clamp(us(TIMEOUT_MIN), us(TIME_MAX));
@@ -162,11 +155,11 @@ impl Install {
 
     /// Errors: `Invalid`, with the first inconsistency found.
     pub(crate) fn check(&self) -> Result<(), InstallError> {
-        let links = self.after.0.len();
+        let links = self.outbound.0.len();
         let is_link = |link: u8| usize::from(link) < links;
-        let before = self.before.0.iter().map(|before| before.peer);
-        let after = self.after.0.iter().map(|after| after.peer);
-        let hot = self.hot.0.iter().map(|hot| hot.link);
+        let before = self.inbound.0.iter().map(|before| before.peer);
+        let after = self.outbound.0.iter().map(|after| after.peer);
+        let hot = self.primary.0.iter().map(|hot| hot.link);
         let standby = self.standby.0.iter().copied();
         let fault = if self.flow.flow >= Config::FLOWS {
             "is for a flow above 15"
@@ -199,10 +192,10 @@ packed!(Install {
     rate,
     burst,
     deadline,
-    before,
-    after,
-    hot,
-    mends,
+    inbound,
+    outbound,
+    primary,
+    retransmits,
     standby,
     serves
 });
@@ -222,14 +215,14 @@ impl<'de> Deserialize<'de> for Install {
     }
 }
 
-packed!(Before { peer, awaits });
-packed!(After {
+packed!(InboundLink { peer, awaits });
+packed!(OutboundLink {
     peer,
     delay_us,
     timeout_us,
     remaining_us
 });
-packed!(Hot { link, lazy });
+packed!(PrimaryLink { link, lazy });
 
 impl Pack for FlowId {
     fn pack(&self, to: &mut Writer) {
@@ -258,7 +251,7 @@ mod tests {
     }
 
     fn install() -> Install {
-        let after = |peer| After {
+        let after = |peer| OutboundLink {
             peer: id(peer),
             delay_us: 10_000,
             timeout_us: 22_700,
@@ -274,16 +267,16 @@ mod tests {
             rate: 1_000,
             burst: 10,
             deadline: Duration::from_millis(100),
-            before: Few(vec![Before {
+            inbound: Few(vec![InboundLink {
                 peer: id(2),
                 awaits: true,
             }]),
-            after: Few(vec![after(3), after(4)]),
-            hot: Few(vec![Hot {
+            outbound: Few(vec![after(3), after(4)]),
+            primary: Few(vec![PrimaryLink {
                 link: 1,
                 lazy: false,
             }]),
-            mends: true,
+            retransmits: true,
             standby: Few(vec![0]),
             serves: true,
         }
@@ -293,16 +286,16 @@ mod tests {
     fn largest_message_fits_the_size_limit() {
         let mut install = install();
         let many = 0..u32::try_from(Install::LINKS_MAX).unwrap();
-        install.before.0 = many
+        install.inbound.0 = many
             .clone()
-            .map(|at| Before {
+            .map(|at| InboundLink {
                 peer: id(100 + at),
                 awaits: true,
             })
             .collect();
         let long = 60_000_000;
-        install.after.0 = many
-            .map(|at| After {
+        install.outbound.0 = many
+            .map(|at| OutboundLink {
                 peer: id(at),
                 delay_us: long,
                 timeout_us: long,
@@ -310,7 +303,10 @@ mod tests {
             })
             .collect();
         let links = (0..32).collect::<Vec<u8>>();
-        install.hot.0 = links.iter().map(|&link| Hot { link, lazy: true }).collect();
+        install.primary.0 = links
+            .iter()
+            .map(|&link| PrimaryLink { link, lazy: true })
+            .collect();
         install.standby.0 = links;
         let bytes = install.encode();
         assert!(bytes.len() <= Install::BYTES_MAX, "{} bytes", bytes.len());
@@ -328,8 +324,8 @@ mod tests {
             ((|i| i.flow.flow = 16) as fn(&mut Install), "above 15"),
             (|i| i.epoch = 3 << 16, "low 16 bits"),
             (|i| i.rate = 1_000_000, "dedup window"),
-            (|i| i.after.0[1].peer = id(3), "neighbour twice"),
-            (|i| i.hot.0[0].link = 2, "unlisted link"),
+            (|i| i.outbound.0[1].peer = id(3), "neighbour twice"),
+            (|i| i.primary.0[0].link = 2, "unlisted link"),
             (|i| i.standby.0 = vec![1, 1], "link twice"),
         ] {
             assert!(of(change).contains(what), "{}", of(change));
@@ -344,11 +340,11 @@ mod tests {
     #[test]
     fn clamps_durations_from_a_peer() {
         let mut install = install();
-        install.after.0[0].timeout_us = 0;
-        install.after.0[1].delay_us = u32::MAX;
+        install.outbound.0[0].timeout_us = 0;
+        install.outbound.0[1].delay_us = u32::MAX;
         let read = Install::decode(&install.encode()).unwrap();
-        assert_eq!(read.after.0[0].timeout_us, 1_000);
-        assert_eq!(read.after.0[1].delay_us, 60_000_000);
+        assert_eq!(read.outbound.0[0].timeout_us, 1_000);
+        assert_eq!(read.outbound.0[1].delay_us, 60_000_000);
     }
 
     proptest! {

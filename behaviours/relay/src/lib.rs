@@ -104,17 +104,17 @@ mod timed;
 mod used_sequences;
 
 pub use crate::{
-    command::{Command, Delivery, Event, Verdict},
+    command::{Command, Delivery, Event, FrameResult},
     config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},
-    dedup::{Dedup, Seen},
+    dedup::{Dedup, DedupResult},
     flow::FlowId,
     forward::{Forward, Purpose},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,
-        HEADER_BYTES, Header, Kind, flow_tag,
+        FrameKind, HEADER_BYTES, Header, flow_tag,
     },
-    install::{After, Before, Hot, Install, InstallError},
-    source::{SendError, Sent},
-    split::{Terms, parts},
+    install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
+    source::{SendError, SentBatch},
+    split::{PlanParams, split_plan},
     stats::{FlowProgress, FlowStats, Latency},
 };

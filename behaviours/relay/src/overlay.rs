@@ -18,7 +18,7 @@ use crate::{
     header::flow_tag,
     peer::PeerIndex,
     sink::LocalSink,
-    source::{Batch, SendError, Sent},
+    source::{Batch, SendError, SentBatch},
     timed::Timed,
 };
 
@@ -387,7 +387,7 @@ impl OpenOverlay {
         ctx: &mut Ctx<'_>,
         number: u8,
         batch: &Batch<'_>,
-    ) -> Result<Sent, SendError> {
+    ) -> Result<SentBatch, SendError> {
         if self.source_first.is_none() {
             return Err(SendError::NoSource);
         }

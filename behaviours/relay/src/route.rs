@@ -117,8 +117,8 @@ impl PlanRouter {
             let newest = self.newest;
             return Err(InstallError::Old { epoch, newest });
         }
-        let before = install.before.0.iter().map(|before| before.peer);
-        let after = install.after.0.iter().map(|after| after.peer);
+        let before = install.inbound.0.iter().map(|before| before.peer);
+        let after = install.outbound.0.iter().map(|after| after.peer);
         let (mut peers, source) = (Vec::new(), install.flow.source);
         for id in before.chain(after) {
             let Some(peer) = ctx.peers.intern_planned(id, source, ctx.config) else {
@@ -130,7 +130,7 @@ impl PlanRouter {
             ctx.peers.add_edge(peer);
             peers.push(peer);
         }
-        let (before, after) = peers.split_at(install.before.0.len());
+        let (before, after) = peers.split_at(install.inbound.0.len());
         let mut part = PlanPart::new(install, until, before, after);
         for (link, &peer) in after.iter().enumerate() {
             if !ctx.peers.get(peer).up {

@@ -5,13 +5,12 @@ use opus_core::Time;
 
 use crate::{
     flow::FlowName,
-    header::{Header, Kind},
+    header::{FrameKind, Header},
 };
 
 /// The frames that [`crate::Forward::send`] accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Sent SentBatch
-pub struct Sent {
+pub struct SentBatch {
     /// Sequence number of the first frame.
     pub seq: u64,
     /// Number of frames, with consecutive sequence numbers.
@@ -49,7 +48,7 @@ pub(crate) fn data_header(name: &FlowName, seq: u64, left: u32, flags: u16, ms: 
         hop_clock: 0,
         left,
         hop_limit: 0,
-        kind: Kind::Data,
+        kind: FrameKind::Data,
         flags,
         flow: name.tag,
         seq,

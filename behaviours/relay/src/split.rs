@@ -7,13 +7,12 @@ use opus_model::flow::{Mode, Plan, Reach};
 
 use crate::{
     flow::FlowId,
-    install::{After, Before, Hot, Install},
+    install::{InboundLink, Install, OutboundLink, PrimaryLink},
 };
 
 /// Parameters of a flow that the plan itself does not contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Terms PlanParams
-pub struct Terms {
+pub struct PlanParams {
     /// The flow.
     pub flow: FlowId,
     /// Plan number.
@@ -30,12 +29,11 @@ pub struct Terms {
 /// Links beyond [`Install::LINKS_MAX`] per node are omitted.
 ///
 /// Panics if the plan refers to an unknown link, or to a node that `names` lacks.
-// RENAME-PUB parts split_plan
-pub fn parts(
+pub fn split_plan(
     reach: &Reach<'_>,
     plan: &Plan,
     names: &[NodeId],
-    params: Terms,
+    params: PlanParams,
 ) -> Vec<(usize, Install)> {
     let links = reach.network.links();
     let standby = plan.standby.iter().flat_map(|at| at.links.iter().copied());
@@ -56,23 +54,23 @@ fn part(
     reach: &Reach<'_>,
     plan: &Plan,
     names: &[NodeId],
-    params: Terms,
+    params: PlanParams,
     (node, used): (usize, &[usize]),
 ) -> Install {
     let links = reach.network.links();
-    let mut before: Vec<Before> = Vec::new();
-    let mut after: Vec<After> = Vec::new();
+    let mut before: Vec<InboundLink> = Vec::new();
+    let mut after: Vec<OutboundLink> = Vec::new();
     for &link in used {
         let edge = &links[link];
         let (from, to) = (names[edge.from], names[edge.to]);
         let is_new = |peer: NodeId| !before.iter().any(|before| before.peer == peer);
         if edge.to == node && before.len() < Install::LINKS_MAX && is_new(from) {
             let awaits = plan.standby(edge.from).is_some();
-            before.push(Before { peer: from, awaits });
+            before.push(InboundLink { peer: from, awaits });
         }
         let is_new = !after.iter().any(|after| after.peer == to);
         if edge.from == node && after.len() < Install::LINKS_MAX && is_new {
-            after.push(After {
+            after.push(OutboundLink {
                 peer: to,
                 delay_us: micros(edge.delay_ms),
                 timeout_us: micros(reach.timeout_ms(link)),
@@ -86,13 +84,13 @@ fn part(
         let at = at.filter(|_| edge.from == node)?;
         u8::try_from(at).ok()
     };
-    let mut hot: Vec<Hot> = Vec::new();
+    let mut hot: Vec<PrimaryLink> = Vec::new();
     for edge in &plan.hot {
         if let Some(link) = index_of(edge.link)
             && !hot.iter().any(|hot| hot.link == link)
         {
             let lazy = edge.mode == Mode::Lazy;
-            hot.push(Hot { link, lazy });
+            hot.push(PrimaryLink { link, lazy });
         }
     }
     let mut standby: Vec<u8> = Vec::new();
@@ -105,10 +103,10 @@ fn part(
         rate: params.rate,
         burst: params.burst,
         deadline: Duration::from_micros(micros(reach.flow.deadline_ms).into()),
-        mends: plan.standby(node).is_some(),
-        before: Few(before),
-        after: Few(after),
-        hot: Few(hot),
+        retransmits: plan.standby(node).is_some(),
+        inbound: Few(before),
+        outbound: Few(after),
+        primary: Few(hot),
         standby: Few(standby),
         serves: false,
     }

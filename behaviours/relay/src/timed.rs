@@ -24,9 +24,9 @@ use self::{
     source::TimedSource,
 };
 use crate::{
-    command::{Delivery, Verdict},
+    command::{Delivery, FrameResult},
     context::{Ctx, Timer},
-    dedup::{Dedup, Seen},
+    dedup::{Dedup, DedupResult},
     flow::FlowName,
     header::{BODY_BYTES, FLAG_LAST, Header, last_flag, sealed},
     install::{Install, InstallError},
@@ -34,7 +34,7 @@ use crate::{
     queue::{Queued, left_units},
     route::{FrameCopy, PlanRouter},
     sink::LocalSink,
-    source::{Batch, Sent, data_header},
+    source::{Batch, SentBatch, data_header},
     stats::{FlowProgress, FlowStats},
 };
 
@@ -119,23 +119,23 @@ impl Timed {
         item: Queued,
         targets: &[PeerIndex],
         sinks: &mut [LocalSink],
-    ) -> Verdict {
+    ) -> FrameResult {
         // Only an authentic frame may reach a sink, or discard the dedup window by a jump.
         let check = !sinks.is_empty() || self.window.is_jump(header.seq);
         if check && !ctx.is_authentic(&item.frame) {
             self.stats.forged += 1;
             ctx.offence(from, Offence::Forged);
-            return Verdict::Forged;
+            return FrameResult::Forged;
         }
         // Our own frames can return over a mesh or from a new neighbour.
         let is_own = self.source.next().is_some();
         let seen = if is_own {
-            Seen::Again
+            DedupResult::Duplicate
         } else {
             self.window.mark(header.seq)
         };
         if let Some(eager) = &mut self.eager
-            && eager.on_copy(ctx.now, from, seen == Seen::First)
+            && eager.on_copy(ctx.now, from, seen == DedupResult::First)
         {
             ctx.queue_control(from, PendingControl::Digest(self.name.at));
         }
@@ -146,20 +146,20 @@ impl Timed {
             item: &item,
         };
         match seen {
-            Seen::First => {}
-            Seen::Again => {
+            DedupResult::First => {}
+            DedupResult::Duplicate => {
                 self.stats.duplicates += 1;
                 if let Some(route) = &mut self.route {
                     route.on_duplicate(ctx, copy, &mut self.stats);
                 }
-                return Verdict::Duplicate;
+                return FrameResult::Duplicate;
             }
-            Seen::Old => {
+            DedupResult::Old => {
                 if let Some(route) = &mut self.route {
                     route.acknowledge(ctx, &copy);
                 }
                 self.stats.late += u64::from(!sinks.is_empty());
-                return Verdict::Late;
+                return FrameResult::Late;
             }
         }
         self.stats.bytes += (item.frame.len() - BODY_BYTES) as u64;
@@ -180,10 +180,10 @@ impl Timed {
             self.arrange(ctx, frame, sinks);
         }
         if late {
-            return Verdict::Late;
+            return FrameResult::Late;
         }
         self.recent.keep(ctx, item);
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     /// Forwards a first copy by its plan, and over the tree to nodes that the plan does not serve.
@@ -304,7 +304,7 @@ impl Timed {
         batch: &Batch<'_>,
         targets: &[PeerIndex],
         sinks: &mut [LocalSink],
-    ) -> Option<Sent> {
+    ) -> Option<SentBatch> {
         let n = batch.frames.len();
         let (first, ms) = self.source.reserve(ctx.now, n)?;
         let expires = ctx.now + self.deadline;
@@ -334,7 +334,7 @@ impl Timed {
         self.stats.frames += n as u64;
         self.stats.on_time += if sinks.is_empty() { 0 } else { n as u64 };
         ctx.arm_tick();
-        Some(Sent { seq: first, n })
+        Some(SentBatch { seq: first, n })
     }
 
     /// Counts a new frame against the plan of `epoch`. Returns `epoch`, or 0 if the frame exceeds

@@ -377,7 +377,7 @@ fn back_pressure_keeps_the_source_within_its_window() {
     assert!(
         net.nodes[0]
             .events
-            .contains(&Event::Room { overlay: OVERLAY })
+            .contains(&Event::WindowOpen { overlay: OVERLAY })
     );
     assert_eq!(net.send(0, &batch).unwrap().seq, BOOT + 33);
 }

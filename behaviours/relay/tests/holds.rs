@@ -35,7 +35,7 @@ fn lost_child_blocks_the_source_for_30_s() {
     assert!(
         net.nodes[0]
             .events
-            .contains(&Event::Room { overlay: OVERLAY })
+            .contains(&Event::WindowOpen { overlay: OVERLAY })
     );
     assert!(net.send(0, &[payload(74)]).is_ok());
 }

@@ -10,7 +10,8 @@ use net::{BOOT, KEY, OVERLAY, id, payload};
 use opus_core::{Offence, Seed, Time};
 use opus_model::Class;
 use opus_relay::{
-    Command, Config, Event, FLAG_COMPLETE, Forward, HEADER_BYTES, Header, Kind, Verdict, flow_tag,
+    Command, Config, Event, FLAG_COMPLETE, Forward, FrameKind, FrameResult, HEADER_BYTES, Header,
+    flow_tag,
 };
 use rand::RngExt;
 
@@ -119,7 +120,7 @@ fn fetch(forward: &mut Forward, now: Time, peer: usize) -> Vec<Bytes> {
 }
 
 fn data(frames: &[Bytes]) -> Vec<Bytes> {
-    let is_data = |frame: &&Bytes| Header::read(frame).is_ok_and(|h| h.kind == Kind::Data);
+    let is_data = |frame: &&Bytes| Header::read(frame).is_ok_and(|h| h.kind == FrameKind::Data);
     frames.iter().filter(is_data).cloned().collect()
 }
 
@@ -138,7 +139,7 @@ fn offences(forward: &mut Forward) -> Vec<(usize, Offence)> {
 }
 
 /// A well-formed frame with arbitrary fields and no valid tag.
-fn frame(kind: Kind, seq: u64, payload: &[u8]) -> Bytes {
+fn frame(kind: FrameKind, seq: u64, payload: &[u8]) -> Bytes {
     let header = Header {
         hop_seq: 1,
         hop_clock: 1,
@@ -221,7 +222,7 @@ fn forged_frame_does_not_displace_the_authentic_one() {
         let mut bytes = frame.to_vec();
         *bytes.last_mut().expect("a payload") ^= 1;
         let verdict = forward.on_frame(Time(2), id(0), Bytes::from(bytes));
-        assert_eq!(verdict, Verdict::Forged);
+        assert_eq!(verdict, FrameResult::Forged);
     }
     assert_eq!(offences(&mut forward), vec![(0, Offence::Forged); 20]);
     assert_eq!(delivered(&mut forward), 30);
@@ -259,16 +260,16 @@ fn drops_stray_frames_and_reports_persistent_senders() {
     for frame in &frames {
         assert_eq!(
             forward.on_frame(Time(2), id(3), frame.clone()),
-            Verdict::Dropped
+            FrameResult::Dropped
         );
         assert_eq!(
             forward.on_frame(Time(2), id(2), frame.clone()),
-            Verdict::Dropped,
+            FrameResult::Dropped,
             "a child"
         );
         assert_eq!(
             forward.on_frame(Time(2), id(9), frame.clone()),
-            Verdict::Dropped,
+            FrameResult::Dropped,
             "no channel"
         );
     }
@@ -279,13 +280,13 @@ fn drops_stray_frames_and_reports_persistent_senders() {
         let at = Time::from_millis(millis);
         assert_eq!(
             forward.on_frame(at, id(3), frames[0].clone()),
-            Verdict::Dropped
+            FrameResult::Dropped
         );
     }
     let later = Time::from_millis(7_400);
     assert_eq!(
         forward.on_frame(later, id(3), frames[0].clone()),
-        Verdict::Offence
+        FrameResult::Offence
     );
     assert_eq!(offences(&mut forward), [(3, Offence::Protocol)]);
 }
@@ -303,12 +304,12 @@ fn former_parent_may_send_for_two_seconds() {
     let late = Time::from_millis(2_900);
     assert_eq!(
         forward.on_frame(late, id(0), frames[0].clone()),
-        Verdict::Accepted
+        FrameResult::Accepted
     );
     let too_late = Time::from_millis(3_001);
     assert_eq!(
         forward.on_frame(too_late, id(0), frames[1].clone()),
-        Verdict::Dropped
+        FrameResult::Dropped
     );
 }
 
@@ -329,16 +330,16 @@ fn sequence_jump_requires_an_authentic_frame() {
             forward.on_frame(Time(2), id(0), frame.clone());
         }
         for seq in [u64::MAX, u64::MAX - 1, 9 << 40, BOOT + (1 << 30)] {
-            let verdict = forward.on_frame(Time(2), id(0), frame(Kind::Data, seq, b"forged"));
+            let verdict = forward.on_frame(Time(2), id(0), frame(FrameKind::Data, seq, b"forged"));
             assert!(
-                matches!(verdict, Verdict::Forged | Verdict::Dropped),
+                matches!(verdict, FrameResult::Forged | FrameResult::Dropped),
                 "{verdict:?}"
             );
         }
         for frame in &frames[frames.len() - 10..] {
             assert_eq!(
                 forward.on_frame(Time(3), id(0), frame.clone()),
-                Verdict::Accepted
+                FrameResult::Accepted
             );
         }
     }
@@ -357,7 +358,7 @@ fn false_tops_and_digests_do_not_move_the_flow() {
         for word in [stable, 0, BOOT + 31, 1, first, end] {
             bytes.extend_from_slice(&word.to_le_bytes());
         }
-        frame(Kind::Top, 0, &bytes)
+        frame(FrameKind::Top, 0, &bytes)
     };
     for lie in [
         top(u64::MAX, BOOT + 10_000, BOOT + 20_000),
@@ -373,7 +374,7 @@ fn false_tops_and_digests_do_not_move_the_flow() {
         }
         bytes.extend_from_slice(&hop.to_le_bytes());
         bytes.extend_from_slice(&[flags, 0, 0, 0]);
-        frame(Kind::Digest, 0, &bytes)
+        frame(FrameKind::Digest, 0, &bytes)
     };
     for lie in [
         digest(u64::MAX - 2, u64::MAX - 3, 0, 2),
@@ -420,7 +421,11 @@ fn memory_is_bounded_whatever_the_parent_sends() {
     }
     let big = vec![0; Config::PAYLOAD_MAX];
     for n in 0..8_000 {
-        forward.on_frame(Time(2), id(0), frame(Kind::Data, BOOT + 2 + 2 * n, &big));
+        forward.on_frame(
+            Time(2),
+            id(0),
+            frame(FrameKind::Data, BOOT + 2 + 2 * n, &big),
+        );
     }
     assert!(forward.ring_bytes() <= bound, "{}", forward.ring_bytes());
     // The child never reads from a timed flow.
@@ -436,7 +441,7 @@ fn memory_is_bounded_whatever_the_parent_sends() {
         timed.on_frame(Time(2), id(0), frame);
     }
     for n in 0..8_000 {
-        timed.on_frame(Time(2), id(0), frame(Kind::Data, BOOT + 2 + n, &big));
+        timed.on_frame(Time(2), id(0), frame(FrameKind::Data, BOOT + 2 + n, &big));
     }
     let (frames, bytes) = timed.queued(id(2));
     assert!(

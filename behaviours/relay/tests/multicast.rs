@@ -12,7 +12,7 @@ use opus_model::{
     multicast::{Sinks, plan_many},
     plan::Goal,
 };
-use opus_relay::{Config, Terms, parts};
+use opus_relay::{Config, PlanParams, split_plan};
 
 /// Frames per batch; batches are 1 ms apart.
 const BATCH: u32 = 50;
@@ -68,13 +68,13 @@ fn each_sink_reaches_its_predicted_reliability() {
             net.sink(sink, None);
         }
         let names: Vec<NodeId> = (0..7).map(id).collect();
-        let terms = Terms {
+        let terms = PlanParams {
             flow: flow_of(0),
             epoch: 1,
             rate: 60_000,
             burst: 2 * BATCH,
         };
-        for (node, install) in parts(&reach, &many.plan, &names, terms) {
+        for (node, install) in split_plan(&reach, &many.plan, &names, terms) {
             let installed = net.nodes[node].forward.install(net.now, id(0), &install);
             assert_eq!(installed, Ok(()));
         }

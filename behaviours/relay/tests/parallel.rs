@@ -15,7 +15,7 @@ use opus_model::{
     Link, Network,
     flow::{Plan, Standby},
 };
-use opus_relay::{Config, Header, Kind, Purpose, Verdict};
+use opus_relay::{Config, FrameKind, FrameResult, Header, Purpose};
 
 /// Node 0 sends to node 1, which acknowledges.
 fn pair() -> Net {
@@ -52,16 +52,16 @@ fn frames(out: &mut BytesMut) -> Vec<Bytes> {
 fn drain_parallel(net: &mut Net, streams: usize) -> Vec<Vec<Bytes>> {
     let mut outs = vec![BytesMut::new(); streams];
     let forward = &mut net.nodes[0].forward;
-    assert!(!forward.poll_stripes(net.now, id(1), &mut outs, 1 << 20));
+    assert!(!forward.poll_parallel(net.now, id(1), &mut outs, 1 << 20));
     outs.iter_mut().map(frames).collect()
 }
 
 /// Delivers frames to node 1 and returns the kinds of its replies.
-fn answers(net: &mut Net, frames: impl IntoIterator<Item = Bytes>) -> Vec<Kind> {
+fn answers(net: &mut Net, frames: impl IntoIterator<Item = Bytes>) -> Vec<FrameKind> {
     let now = net.now + Duration::from_millis(10);
     let forward = &mut net.nodes[1].forward;
     for frame in frames {
-        assert_eq!(forward.on_frame(now, id(0), frame), Verdict::Accepted);
+        assert_eq!(forward.on_frame(now, id(0), frame), FrameResult::Accepted);
     }
     forward.handle_timeout(now + Duration::from_millis(20));
     let mut out = BytesMut::new();
@@ -102,11 +102,11 @@ fn only_gaps_on_the_first_substream_trigger_nacks() {
     let late = streams.remove(3);
     let replies = answers(&mut net, streams.concat());
     assert!(
-        replies.contains(&Kind::Ack) && !replies.contains(&Kind::Nack),
+        replies.contains(&FrameKind::Ack) && !replies.contains(&FrameKind::Nack),
         "{replies:?}"
     );
     let replies = answers(&mut net, late);
-    assert!(!replies.contains(&Kind::Nack), "{replies:?}");
+    assert!(!replies.contains(&FrameKind::Nack), "{replies:?}");
 
     send(&mut net, 10);
     let mut out = BytesMut::new();
@@ -114,7 +114,7 @@ fn only_gaps_on_the_first_substream_trigger_nacks() {
     while forward.poll_send(net.now, id(1), &mut out, usize::MAX) {}
     let mut frames = frames(&mut out);
     frames.remove(4);
-    assert!(answers(&mut net, frames).contains(&Kind::Nack));
+    assert!(answers(&mut net, frames).contains(&FrameKind::Nack));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn falls_back_to_the_first_substream_and_wakes_again() {
     let forward = &mut net.nodes[0].forward;
     while forward.poll_wake().is_some() {}
     assert!(
-        forward.poll_stripes(net.now, id(1), &mut [], 1 << 20),
+        forward.poll_parallel(net.now, id(1), &mut [], 1 << 20),
         "frames are pending"
     );
     send(&mut net, 1);
@@ -133,7 +133,7 @@ fn falls_back_to_the_first_substream_and_wakes_again() {
     let mut out = BytesMut::new();
     while forward.poll_send(net.now, id(1), &mut out, usize::MAX) {}
     let data = frames(&mut out).into_iter();
-    let data = data.filter(|frame| Header::read(frame).unwrap().kind == Kind::Data);
+    let data = data.filter(|frame| Header::read(frame).unwrap().kind == FrameKind::Data);
     assert_eq!(data.count(), 6);
 }
 
@@ -144,7 +144,7 @@ fn reports_the_purpose_and_the_payload_of_written_frames() {
     let (now, forward) = (net.now, &mut net.nodes[0].forward);
     assert_eq!(forward.waiting(id(1)), Some(Purpose::Own));
     let mut outs = vec![BytesMut::new(); 8];
-    forward.poll_stripes(now, id(1), &mut outs, 1 << 20);
+    forward.poll_parallel(now, id(1), &mut outs, 1 << 20);
     assert_eq!(forward.waiting(id(1)), None);
     let mut payload = 0;
     for out in &outs {

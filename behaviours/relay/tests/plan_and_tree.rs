@@ -10,7 +10,7 @@ use opus_model::{
     Class, Flow, Link, Network,
     flow::{Plan, Reach},
 };
-use opus_relay::{Command, Config, Event, Terms, parts};
+use opus_relay::{Command, Config, Event, PlanParams, split_plan};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);
@@ -49,13 +49,13 @@ fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
     };
     let reach = Reach::new(&network, flow);
     let names: Vec<NodeId> = (0..4).map(id).collect();
-    let terms = Terms {
+    let terms = PlanParams {
         flow: flow_of(0),
         epoch,
         rate: 10_000,
         burst: 100,
     };
-    for (node, mut part) in parts(&reach, &Plan::eager(hot.iter().copied()), &names, terms) {
+    for (node, mut part) in split_plan(&reach, &Plan::eager(hot.iter().copied()), &names, terms) {
         part.serves = true;
         let signer = id(0);
         let part = Box::new(part);
@@ -148,7 +148,7 @@ fn reports_flow_counts_every_second() {
     for (node, on_time) in [(0, 0), (4, 2_500)] {
         let (mut offered, mut in_time, mut times) = (0, 0, 0);
         for event in &net.nodes[node].events {
-            if let Event::Flowed {
+            if let Event::FlowCounts {
                 offered: more,
                 on_time,
                 ..

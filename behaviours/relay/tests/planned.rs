@@ -16,7 +16,9 @@ use opus_model::{
     plan::{Goal, plan},
     rule::{Prediction, predict},
 };
-use opus_relay::{Config, HEADER_BYTES, Header, InstallError, Kind, Terms, Verdict, parts};
+use opus_relay::{
+    Config, FrameKind, FrameResult, HEADER_BYTES, Header, InstallError, PlanParams, split_plan,
+};
 
 /// S to J by A or B, J to D.
 const LINKS: [(usize, usize); 5] = [(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)];
@@ -172,18 +174,21 @@ fn accepts_planned_frames_only_from_inbound_links() {
     let mut to_1 = |from: usize| net.nodes[1].forward.on_frame(now, id(from), frame.clone());
     assert_eq!(
         to_1(2),
-        Verdict::Dropped,
+        FrameResult::Dropped,
         "in the plan, but not upstream of 1"
     );
-    assert_eq!(to_1(3), Verdict::Dropped, "after 1");
-    assert_eq!(to_1(0), Verdict::Accepted);
-    assert_eq!(to_1(0), Verdict::Duplicate, "replayed");
+    assert_eq!(to_1(3), FrameResult::Dropped, "after 1");
+    assert_eq!(to_1(0), FrameResult::Accepted);
+    assert_eq!(to_1(0), FrameResult::Duplicate, "replayed");
     let mut forged = frame.to_vec();
     forged[60] ^= 1;
     forged[28] ^= 2;
     let to_3 = &mut net.nodes[3].forward;
-    assert_eq!(to_3.on_frame(now, id(1), forged.into()), Verdict::Forged);
-    assert_eq!(to_3.on_frame(now, id(1), frame), Verdict::Accepted);
+    assert_eq!(
+        to_3.on_frame(now, id(1), forged.into()),
+        FrameResult::Forged
+    );
+    assert_eq!(to_3.on_frame(now, id(1), frame), FrameResult::Accepted);
 }
 
 #[test]
@@ -192,14 +197,14 @@ fn accepts_only_newer_plans_from_the_source() {
     let reach = reach(&network, 3, 100.0);
     let mut net = planned(&reach, &Plan::eager([0, 2]), Config::default());
     let names: Vec<NodeId> = (0..4).map(id).collect();
-    let terms = |epoch| Terms {
+    let terms = |epoch| PlanParams {
         flow: flow_of(0),
         epoch,
         rate: 1_000,
         burst: 10,
     };
     let part = |epoch| {
-        parts(&reach, &Plan::eager([4, 6]), &names, terms(epoch))[0]
+        split_plan(&reach, &Plan::eager([4, 6]), &names, terms(epoch))[0]
             .1
             .clone()
     };
@@ -282,7 +287,7 @@ fn floods_of_frames_and_replies_use_bounded_memory() {
     let mut accepted = 0;
     for frame in &frames {
         let verdict = relay.on_frame(now, id(0), frame.clone());
-        accepted += u32::from(verdict == Verdict::Accepted);
+        accepted += u32::from(verdict == FrameResult::Accepted);
     }
     assert_eq!(accepted, 2_000);
     assert!(relay.ring_bytes() <= 64 << 10);
@@ -290,7 +295,7 @@ fn floods_of_frames_and_replies_use_bounded_memory() {
     assert_eq!(relay.queued(id(3)).0, 100);
     let mut cannot = frames[0].to_vec();
     cannot.truncate(60);
-    cannot[17] = Kind::Cannot as u8;
+    cannot[17] = FrameKind::Cannot as u8;
     for _ in 0..1_000 {
         relay.on_frame(now, id(3), cannot.clone().into());
     }
@@ -298,7 +303,7 @@ fn floods_of_frames_and_replies_use_bounded_memory() {
     let mut out = BytesMut::new();
     while relay.poll_send(now, id(3), &mut out, usize::MAX) {}
     let mut nack = Header {
-        kind: Kind::Nack,
+        kind: FrameKind::Nack,
         seq: 100,
         ..Header::read(&frames[0]).unwrap()
     }

@@ -199,7 +199,7 @@ fn parent_switch_delivers_no_duplicates() {
             got.len()
         );
     }
-    let is_count = |event: &Event| matches!(event, Event::Flowed { .. });
+    let is_count = |event: &Event| matches!(event, Event::FlowCounts { .. });
     let mut nodes = net.nodes.iter();
     assert!(
         nodes.all(|node| node.events.iter().all(is_count)),

@@ -19,9 +19,9 @@ use opus_core::{BoundedMap, Contact, NodeId, OverlayId, Time};
 use opus_model::Position;
 use rand::RngExt;
 
-pub use self::watcher::Watch;
+pub use self::watcher::CellWatcher;
 use crate::{
-    command::CellNews,
+    command::CellEvent,
     ctx::Ctx,
     membership::Memberships,
     timer::{Timer, jitter},
@@ -61,18 +61,18 @@ impl Cell {
         }
     }
 
-    pub(crate) fn on_event(&mut self, ctx: &mut Ctx, now: Time, event: CellNews) {
+    pub(crate) fn on_event(&mut self, ctx: &mut Ctx, now: Time, event: CellEvent) {
         match event {
-            CellNews::Agent(agent) => {
+            CellEvent::Agent(agent) => {
                 self.set_agent(agent.id, ctx.me.id);
                 self.schedule_update(ctx, now);
             }
-            CellNews::Up(contact) if contact.id != ctx.me.id => self.add(contact),
-            CellNews::Up(_) => {}
-            CellNews::Apart(peer) | CellNews::Gone(peer) => {
+            CellEvent::Up(contact) if contact.id != ctx.me.id => self.add(contact),
+            CellEvent::Up(_) => {}
+            CellEvent::Apart(peer) | CellEvent::Gone(peer) => {
                 self.members.remove(&peer);
             }
-            CellNews::Alone => *self = Self::new(ctx.config.cell.members_max),
+            CellEvent::Alone => *self = Self::new(ctx.config.cell.members_max),
         }
     }
 

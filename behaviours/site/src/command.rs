@@ -34,8 +34,7 @@ pub enum Command {
     ///
     /// Send it after each new version of the spec. Until then, the limits of a network without an
     /// authority apply.
-    // RENAME-PUB Worth Utility
-    Worth {
+    Utility {
         /// The application's overlay.
         overlay: OverlayId,
         /// The utility curve, within the limits of the grant.
@@ -66,8 +65,7 @@ pub enum Command {
     /// service.
     ///
     /// [`Event::Replicas`] is emitted at once and after each change.
-    // RENAME-PUB Follow Subscribe
-    Follow {
+    Subscribe {
         /// The service's overlay.
         overlay: OverlayId,
         /// Lookups per second by this node's clients.
@@ -83,8 +81,7 @@ pub enum Command {
     },
     /// Asks a replica that this node cannot dial to dial this node instead. Requires a subscription
     /// to the service.
-    // RENAME-PUB Meet DialBack
-    Meet {
+    DialBack {
         /// The service's overlay.
         overlay: OverlayId,
         /// The replica's node.
@@ -99,7 +96,7 @@ pub enum Command {
         traffic: Traffic,
     },
     /// A change in this node's cell, from dicast.
-    Cell(CellNews),
+    Cell(CellEvent),
     /// Leaves every overlay and hands the children over, before the node stops.
     Drain,
     /// An event from the probe.
@@ -180,8 +177,7 @@ pub enum Event {
     /// An entry for the address book. It must be stored before the next output is handled.
     Contact(Contact),
     /// An entry for the operator's event log, `node.events`.
-    // RENAME-PUB Told Log
-    Told {
+    Log {
         /// "info" or "warn".
         level: &'static str,
         /// The subject: "app", "overlay", "member" or "relay".
@@ -240,8 +236,7 @@ impl From<opus_relay::Event> for Command {
 
 /// A change in this node's cell, which is its level 1 cluster in dicast. See [`crate::cell`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB CellNews CellEvent
-pub enum CellNews {
+pub enum CellEvent {
     /// The cell's agent, which may be this node. May be repeated.
     Agent(Contact),
     /// A node joined the cell, or was a member when this node joined.

@@ -118,7 +118,7 @@ impl Ctx {
 
     /// Adds an entry to the operator's event log.
     pub(crate) fn log(&mut self, level: &'static str, kind: &'static str, msg: String) {
-        self.emit(Event::Told { level, kind, msg });
+        self.emit(Event::Log { level, kind, msg });
     }
 
     /// Sends a message with control priority.

@@ -50,8 +50,7 @@ const MESSAGES_PER_S: u32 = 8;
 
 /// Reachability of this node, and its capacity as a helper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Reach Reachability
-pub struct Reach {
+pub struct Reachability {
     /// Whether the node is confirmed to accept incoming connections.
     pub public: bool,
     /// Maximum number of overlays that it helps at once. Has no effect unless `public` is set.
@@ -62,14 +61,13 @@ pub struct Reach {
 #[derive(Clone, Debug)]
 pub enum Command {
     /// From the node: its reachability changed. A node starts as not public.
-    Reach(Reach),
+    Reach(Reachability),
     /// From the node: the connected public peers that support this protocol, in order of
     /// preference. This node's circuit relays come first.
     Helpers(Vec<Contact>),
     /// From the site: an overlay needs a helper. The site repeats this command, and each repetition
     /// asks the next candidate unless a reply is pending.
-    // RENAME-PUB Seek Search
-    Seek(Box<HelpRequest>),
+    Search(Box<HelpRequest>),
     /// From the site: the overlay no longer needs a helper.
     Stop(OverlayId),
     /// From the site: the reply to [`Event::Asked`].
@@ -136,7 +134,7 @@ pub struct Help {
     /// Drained after each input, which bounds its length.
     outputs: VecDeque<Output<Message, Event>>,
     me: NodeId,
-    reach: Reach,
+    reach: Reachability,
     helpers: Vec<Contact>,
     links: BoundedMap<NodeId, Bucket>,
     /// At most [`SEARCHES_MAX`].
@@ -151,7 +149,7 @@ impl Help {
             timers: Timers::new(SEARCHES_MAX),
             outputs: VecDeque::new(),
             me,
-            reach: Reach::default(),
+            reach: Reachability::default(),
             helpers: Vec::new(),
             links: BoundedMap::new(PEERS_MAX),
             searches: BTreeMap::new(),
@@ -172,7 +170,7 @@ impl Help {
                     self.continue_search(now, overlay);
                 }
             }
-            Command::Seek(call) => self.on_search(now, call),
+            Command::Search(call) => self.on_search(now, call),
             Command::Stop(overlay) => self.stop(overlay),
             Command::Answer {
                 to,
@@ -182,7 +180,7 @@ impl Help {
         }
     }
 
-    fn on_reach(&mut self, reach: Reach) {
+    fn on_reach(&mut self, reach: Reachability) {
         self.reach = reach;
         if reach.public {
             // Members can dial this node directly, so the overlays that it roots need no helper.
@@ -339,7 +337,7 @@ impl Help {
     }
 
     fn on_ask(&mut self, from: NodeId, call: Box<HelpRequest>) {
-        let Reach {
+        let Reachability {
             public,
             overlays_max,
         } = self.reach;

@@ -10,8 +10,8 @@
 //! drops a key after ten minutes without a value. A node has one value per key, and only the
 //! connection that holds the value may change it.
 //!
-//! Requests are validated before they reach dicast. Each method returns a [`Change`], whose command
-//! the driver passes to dicast. If [`Change::is_in`] confirms that dicast accepted it, the driver
+//! Requests are validated before they reach dicast. Each method returns a [`KeyChange`], whose command
+//! the driver passes to dicast. If [`KeyChange::is_applied`] confirms that dicast accepted it, the driver
 //! records it with [`Programs::apply`].
 
 use std::collections::BTreeMap;
@@ -19,7 +19,9 @@ use std::collections::BTreeMap;
 use opus_core::{NodeId, Time};
 use opus_dicast::{
     Command, Dicast, Scope,
-    aggregate::{Answer, Function, KeyError, KeyId, KeySpec, Record, Sample, Summary, Tolerance},
+    aggregate::{
+        AggregateAnswer, Function, KeyError, KeyId, KeySpec, Record, Sample, Summary, Tolerance,
+    },
 };
 
 use crate::summary;
@@ -69,9 +71,8 @@ pub enum NameError {
     BuiltIn(String),
 }
 
-/// Parses a function name as written by [`word`]. A `-` may replace a space.
-// RENAME-PUB function parse_function
-pub fn function(word: &str) -> Option<Function> {
+/// Parses a function name as written by [`function_name`]. A `-` may replace a space.
+pub fn parse_function(word: &str) -> Option<Function> {
     let word = word.replace('-', " ");
     Some(match word.as_str() {
         "count" => Function::Count,
@@ -88,8 +89,7 @@ pub fn function(word: &str) -> Option<Function> {
 }
 
 /// Returns the name of a function.
-// RENAME-PUB word function_name
-pub fn word(function: Function) -> String {
+pub fn function_name(function: Function) -> String {
     match function {
         Function::Count => "count".to_owned(),
         Function::Sum => "sum".to_owned(),
@@ -112,7 +112,10 @@ fn describe(spec: &KeySpec) -> String {
         Tolerance::Total(_) => String::new(),
         Tolerance::PerLevel(_) => ", to within a part at each level".to_owned(),
     };
-    format!("the {} of {lo} to {hi}{within}", word(spec.function))
+    format!(
+        "the {} of {lo} to {hi}{within}",
+        function_name(spec.function)
+    )
 }
 
 /// The reason why a program's request was refused. State is unchanged.
@@ -217,8 +220,7 @@ impl DefinedKey {
 
 /// A validated change that dicast has yet to apply.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME-PUB Change KeyChange
-pub struct Change {
+pub struct KeyChange {
     key: KeyId,
     name: String,
     operation: Operation,
@@ -231,7 +233,7 @@ enum Operation {
     Unset,
 }
 
-impl Change {
+impl KeyChange {
     /// Returns the key that the change applies to.
     pub fn key(&self) -> KeyId {
         self.key
@@ -256,14 +258,13 @@ impl Change {
     }
 
     /// Returns whether dicast has applied the change. dicast emits an event only for refusals.
-    // RENAME-PUB is_in is_applied
-    pub fn is_in(&self, now: Time, me: NodeId, dicast: &Dicast) -> bool {
+    pub fn is_applied(&self, now: Time, me: NodeId, dicast: &Dicast) -> bool {
         let own = || dicast.view(now, self.key, Scope::Own);
         match &self.operation {
             Operation::Define(spec) => dicast.spec(self.key) == Some(spec),
             Operation::Set(_, sample, spec) => {
                 let expected = summary_of(sample, me, spec);
-                own() == expected.and_then(|it| Answer::of(&Record::of_one(it), 0.0, spec))
+                own() == expected.and_then(|it| AggregateAnswer::of(&Record::of_one(it), 0.0, spec))
             }
             Operation::Unset => own().is_none(),
         }
@@ -351,7 +352,7 @@ impl Programs {
         name: &str,
         spec: KeySpec,
         dicast: &Dicast,
-    ) -> Result<(KeyId, Option<Change>), Refusal> {
+    ) -> Result<(KeyId, Option<KeyChange>), Refusal> {
         let key = self.key_of(name)?;
         let spec = spec.checked()?;
         if spec.function == Function::Distinct {
@@ -380,7 +381,7 @@ impl Programs {
         let name = name.to_owned();
         Ok((
             key,
-            Some(Change {
+            Some(KeyChange {
                 key,
                 name,
                 operation,
@@ -396,7 +397,7 @@ impl Programs {
         name: &str,
         sample: Sample,
         dicast: &Dicast,
-    ) -> Result<Change, Refusal> {
+    ) -> Result<KeyChange, Refusal> {
         let key = self.key_of(name)?;
         let Some(spec) = dicast.spec(key) else {
             return Err(Refusal::Undefined(name.to_owned()));
@@ -426,7 +427,7 @@ impl Programs {
             });
         }
         self.check_room(key)?;
-        Ok(Change {
+        Ok(KeyChange {
             key,
             name: name.to_owned(),
             operation: Operation::Set(program.clone(), sample, *spec),
@@ -434,13 +435,13 @@ impl Programs {
     }
 
     /// Validates the withdrawal of a connection's value. Errors: [`Refusal`].
-    pub fn unset(&self, conn: u64, name: &str) -> Result<Change, Refusal> {
+    pub fn unset(&self, conn: u64, name: &str) -> Result<KeyChange, Refusal> {
         let key = self.key_of(name)?;
         let holder = self.keys.get(&key).and_then(DefinedKey::holder);
         if holder.is_none_or(|holder| holder.conn != conn) {
             return Err(Refusal::NoValue(name.to_owned()));
         }
-        Ok(Change {
+        Ok(KeyChange {
             key,
             name: name.to_owned(),
             operation: Operation::Unset,
@@ -448,7 +449,7 @@ impl Programs {
     }
 
     /// Records a change that dicast has applied.
-    pub fn apply(&mut self, change: Change) {
+    pub fn apply(&mut self, change: KeyChange) {
         let entry = self.keys.entry(change.key).or_insert_with(|| DefinedKey {
             name: change.name,
             defined: None,
@@ -481,8 +482,7 @@ impl Programs {
     ///
     /// A definition changes when another node redefines its key or wins a concurrent definition.
     /// The value of an expired key is kept, because the definition may return.
-    // RENAME-PUB look reconcile
-    pub fn look(&mut self, dicast: &Dicast) -> Vec<(KeyId, String)> {
+    pub fn reconcile(&mut self, dicast: &Dicast) -> Vec<(KeyId, String)> {
         let mut withdrawn = Vec::new();
         for (key, entry) in &mut self.keys {
             match (dicast.spec(*key), &mut entry.holder) {

@@ -67,15 +67,15 @@ mod view;
 mod wire;
 
 pub use crate::{
-    command::{CellNews, Command, Event, Refusal},
+    command::{CellEvent, Command, Event, Refusal},
     config::{CellConfig, Config, JoinConfig, MemberConfig, PeerConfig},
     machine::Site,
-    policy::{Carry, Duty, Lending, Restraint},
-    root::Weighed,
+    policy::{Carry, Lending, Participation, Restraint},
+    root::KnobChoice,
     uplink::{Shortage, Traffic},
     view::{AppRow, AppState, AttachmentRow, MemberView},
     wire::{
-        DigestEntry, Edition, JoinRefusal, MemberRow, MemberState, Message, Rank, Role, RootNote,
-        Uplink,
+        DigestEntry, Edition, JoinRefusal, MemberRow, MemberState, Message, Rank, Role,
+        RootAnnouncement, Uplink,
     },
 };

@@ -76,7 +76,7 @@ impl Site {
                     self.on_spec_change(now, change);
                 }
             }
-            Command::Worth { overlay, curve } => self.ctx.directory.set_utility(overlay, *curve),
+            Command::Utility { overlay, curve } => self.ctx.directory.set_utility(overlay, *curve),
             Command::Attach {
                 att,
                 app,
@@ -85,11 +85,11 @@ impl Site {
             } => self.on_attach(now, att, &app, role, resume),
             Command::InSlot { att } => self.ctx.attachments.mark_in_slot(att),
             Command::Detach { att } => self.on_detach(now, att),
-            Command::Follow { overlay, asks } => self.router().subscribe(now, overlay, asks),
+            Command::Subscribe { overlay, asks } => self.router().subscribe(now, overlay, asks),
             Command::Serving { overlay, serving } => {
                 self.router().on_serving(now, overlay, serving);
             }
-            Command::Meet { overlay, replica } => {
+            Command::DialBack { overlay, replica } => {
                 self.router().request_dial_back(now, overlay, replica);
             }
             Command::Lend { lending, traffic } => self.on_policy(now, *lending, &traffic),

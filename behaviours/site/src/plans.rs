@@ -46,6 +46,6 @@ pub(crate) use self::{
 };
 pub use self::{
     job::{Forecast, Job, Planned},
-    target::Aim,
+    target::PlanTarget,
     view::PlanView,
 };

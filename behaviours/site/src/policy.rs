@@ -74,8 +74,7 @@ pub struct Lending {
 
 /// The reason why a node takes part in an overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Duty Participation
-pub enum Duty {
+pub enum Participation {
     /// A program of the node's owner is attached.
     Attached,
     /// The node relays for a plan of another node, or is a helper.

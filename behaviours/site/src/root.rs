@@ -4,7 +4,7 @@ use opus_apps::AppRef;
 use opus_core::{OverlayId, Time};
 use opus_model::audience::Choice;
 
-pub use self::knob::Weighed;
+pub use self::knob::KnobChoice;
 use self::{copies::Copies, knob::KnobTuner};
 pub(crate) use self::{
     knob::set_knob,
@@ -69,7 +69,7 @@ impl RootState {
         self.knob = KnobTuner::default();
     }
 
-    pub(crate) const fn knob_choice(&self) -> Option<Weighed> {
+    pub(crate) const fn knob_choice(&self) -> Option<KnobChoice> {
         self.knob.choice()
     }
 

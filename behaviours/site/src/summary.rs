@@ -41,8 +41,7 @@ const SLOTS_MAX: f64 = 4_096.0;
 /// Upper end of the range of the price key. Higher prices are clamped.
 pub const PRICE_MAX: f64 = 100.0;
 /// Interval between two updates of the published values.
-// RENAME-PUB LOOK PUBLISH_INTERVAL
-pub const LOOK: Duration = Duration::from_secs(5);
+pub const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 /// Updates without a due frame after which `delivered` is withdrawn.
 const QUIET_MAX: u32 = 12;
 /// Request id of all commands. Refusals need no handling.
@@ -137,9 +136,8 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Returns the dicast commands that publish `summary`. Call it every [`LOOK`].
-    // RENAME-PUB look update
-    pub fn look(&mut self, summary: Summary, dicast: &Dicast) -> Vec<Command> {
+    /// Returns the dicast commands that publish `summary`. Call it every [`PUBLISH_INTERVAL`].
+    pub fn update(&mut self, summary: Summary, dicast: &Dicast) -> Vec<Command> {
         let mut commands = Vec::new();
         if is_root_agent(dicast) {
             commands.extend(unknown(dicast));
@@ -197,8 +195,8 @@ impl Publisher {
 
 /// Returns whether this node is the agent of the top cluster.
 fn is_root_agent(dicast: &Dicast) -> bool {
-    let highest = dicast.posts().last();
-    highest.is_some_and(|view| dicast.seat_above(view.level).is_none())
+    let highest = dicast.agent_views().last();
+    highest.is_some_and(|view| dicast.parent_view(view.level).is_none())
 }
 
 /// Returns the commands that define the built-in keys which the tree does not know.
@@ -229,7 +227,7 @@ mod tests {
     }
 
     fn publish(publisher: &mut Publisher, summary: Summary, dicast: &mut Dicast) -> usize {
-        let commands = publisher.look(summary, dicast);
+        let commands = publisher.update(summary, dicast);
         let count = commands.len();
         for command in commands {
             dicast.handle(Time::from_secs(1), Input::Command(command));

@@ -61,7 +61,7 @@ pub enum Message {
         /// The signed spec.
         signed: Option<ByteBuf>,
         /// The root announcement.
-        root: Option<RootNote>,
+        root: Option<RootAnnouncement>,
     },
     /// Asks whether the receiver roots the overlay for a live source.
     Ask {
@@ -115,7 +115,7 @@ pub enum Message {
         /// The reason.
         why: JoinRefusal,
         /// The root announcement that the sender knows.
-        root: Option<RootNote>,
+        root: Option<RootAnnouncement>,
     },
     /// To the parent: member states on their way to the root.
     Report {
@@ -240,8 +240,7 @@ pub struct DigestEntry {
 
 /// Announces the root of an overlay. The announcement with the higher [`Rank`] wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME-PUB RootNote RootAnnouncement
-pub struct RootNote {
+pub struct RootAnnouncement {
     /// The overlay.
     pub overlay: OverlayId,
     /// The root's id and address.
@@ -269,7 +268,7 @@ pub enum JoinRefusal {
     Taken,
 }
 
-impl RootNote {
+impl RootAnnouncement {
     /// Returns the announcement's sort key.
     pub const fn rank(&self) -> Rank {
         Rank(self.epoch, self.root.id, self.gone, self.revision)
@@ -341,7 +340,7 @@ impl Wire for Message {
                     signed.as_ref().map_or(0, |signed| signed.len()),
                     SignedApp::LIMITS.bytes,
                 )?;
-                root.as_ref().map_or(Ok(()), RootNote::check)
+                root.as_ref().map_or(Ok(()), RootAnnouncement::check)
             }
             // `Links`, `Install` and `Installed` are clamped when they are unpacked.
             Self::Ask { .. }
@@ -358,7 +357,7 @@ impl Wire for Message {
                 limit(members.len(), SAMPLE_MAX)?;
                 members.iter().try_for_each(Contact::check)
             }
-            Self::Refuse { root, .. } => root.as_ref().map_or(Ok(()), RootNote::check),
+            Self::Refuse { root, .. } => root.as_ref().map_or(Ok(()), RootAnnouncement::check),
             Self::Report { rows, .. } => check_rows(rows),
             Self::Carry { place, overlays } => {
                 *place = place.map(Position::clamped);

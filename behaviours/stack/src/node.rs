@@ -22,7 +22,7 @@ use opus_dicast::Dicast;
 use opus_market::cell::{self, Trader};
 use opus_overlay::Overlay;
 use opus_probe::Probe;
-use opus_relay::{Delivery, Forward, SendError, Sent, Verdict};
+use opus_relay::{Delivery, Forward, FrameResult, SendError, SentBatch};
 use opus_site::Site;
 
 use self::{
@@ -209,7 +209,7 @@ impl<E: Envelope> Node<E> {
         };
         let result = overlays.relay.on_frame(now, peer, frame);
         self.pump(now);
-        result != Verdict::Offence
+        result != FrameResult::Offence
     }
 
     /// Sends frames of the local source of `overlay`, all or none. Panics if the relay is absent.
@@ -222,7 +222,7 @@ impl<E: Envelope> Node<E> {
         flow: u8,
         frames: &[Bytes],
         last: bool,
-    ) -> Result<Sent, SendError> {
+    ) -> Result<SentBatch, SendError> {
         let Some(overlays) = &mut self.machines.overlays else {
             panic!("the node has no relay");
         };

@@ -17,7 +17,7 @@
 use opus_dicast::Dicast;
 use opus_market::cell::Trader;
 use opus_relay::FlowStats;
-use opus_site::{Site, cell::Watch, help, summary::Publisher};
+use opus_site::{Site, cell::CellWatcher, help, summary::Publisher};
 
 pub use self::market::{AppTracker, Grants, PositionTracker};
 
@@ -105,7 +105,7 @@ pub fn from_site(event: opus_site::Event) -> SiteOutput {
         | Event::Member { .. }
         | Event::Replicas { .. }
         | Event::Contact(_)
-        | Event::Told { .. } => return SiteOutput::Local(event),
+        | Event::Log { .. } => return SiteOutput::Local(event),
     })
 }
 
@@ -113,7 +113,7 @@ pub fn from_site(event: opus_site::Event) -> SiteOutput {
 /// the other.
 #[derive(Debug, Default)]
 pub struct SiteTracker {
-    cell: Watch,
+    cell: CellWatcher,
     publisher: Publisher,
 }
 
@@ -126,7 +126,7 @@ impl SiteTracker {
 
     /// The site manager's command for a change of the cell's agent that no event reported.
     pub fn poll_cell(&mut self, dicast: &Dicast) -> Option<MachineCommand> {
-        let change = self.cell.look(dicast)?;
+        let change = self.cell.poll(dicast)?;
         Some(MachineCommand::Site(opus_site::Command::Cell(change)))
     }
 
@@ -143,7 +143,7 @@ impl SiteTracker {
     ) -> Vec<MachineCommand> {
         let mut summary = site.summary(flows);
         summary.market = market::trade_summary(trader);
-        let commands = self.publisher.look(summary, dicast);
+        let commands = self.publisher.update(summary, dicast);
         commands.into_iter().map(MachineCommand::Dicast).collect()
     }
 }

@@ -15,7 +15,7 @@ use std::{
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_core::codec;
 use opus_ipc::{
     client::{Attachment, Client},
@@ -83,16 +83,16 @@ impl Member {
         let app = options.app.clone();
         let view = client.call(&AppShow { app }).await?;
         let spec = Spec::from_cbor(&codec::encode(&view.spec))?;
-        let port = (spec.kind == Kind::Service)
+        let port = (spec.kind == AppKind::Service)
             .then(service_port)
             .transpose()?;
         let number = port.as_ref().map(TcpListener::local_addr).transpose()?;
         let attach = AppAttach {
             app: options.app,
             role: match spec.kind {
-                Kind::Service => As::Replica,
-                Kind::MultiSender => As::Peer,
-                Kind::Multicast | Kind::Unicast => As::Sink,
+                AppKind::Service => As::Replica,
+                AppKind::MultiSender => As::Peer,
+                AppKind::Multicast | AppKind::Unicast => As::Sink,
             },
             lease: options.lease,
             ports: number.map(|address| {

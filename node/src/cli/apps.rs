@@ -8,7 +8,7 @@ use std::{
 };
 
 use data_encoding::BASE32_NOPAD;
-use opus_apps::{AppRef, Claim, SignedApp, SignedGrant, Spec, overlay_of};
+use opus_apps::{AppRef, GrantClaim, SignedApp, SignedGrant, Spec, overlay_of};
 use opus_ipc::{
     Raw,
     message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate},
@@ -142,7 +142,7 @@ fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit,
         return Err(Failure::new(Exit::Failed, clock::before_build()).help(clock::FIX));
     }
     let life = Duration::from_secs(86_400 * u64::from(args.days));
-    let claim = Claim {
+    let claim = GrantClaim {
         app: overlay_of(&app.name, &owner),
         scale: args.scale,
         tier: args.tier,

@@ -18,7 +18,7 @@ use crate::{
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
     catch_hangups();
     let settings = Settings::load(prepare(global, args)?)?;
-    for warning in &settings.settled().warnings {
+    for warning in &settings.merged().warnings {
         warn(warning);
     }
     let log = daemon::start_log(&settings.current().log).map_err(Failure::usage)?;

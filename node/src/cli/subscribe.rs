@@ -116,7 +116,7 @@ pub(super) async fn subscribe(
 async fn has_many(client: &Client, app: String) -> bool {
     let view = client.call(&AppShow { app }).await.ok();
     let spec = view.and_then(|view| Spec::from_cbor(&codec::encode(&view.spec)).ok());
-    spec.is_some_and(|spec| spec.has_many())
+    spec.is_some_and(|spec| spec.has_many_senders())
 }
 
 /// Returns the next frame, retrying transient errors. `None`: the node ended the stream.

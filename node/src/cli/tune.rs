@@ -1,6 +1,6 @@
 //! `app tune`: changes the knob of a running application by deploying a new version of its spec.
 
-use opus_apps::{Kind, SpecError};
+use opus_apps::{AppKind, SpecError};
 use opus_ipc::message::AppUpdate;
 
 use super::{
@@ -72,10 +72,10 @@ fn knob(args: &TuneArgs) -> Result<Option<u32>, Failure> {
 }
 
 /// Checks that the flag matches the kind: `--alpha` for trees, `--k` for meshes.
-fn check_flag(args: &TuneArgs, kind: Kind) -> Result<(), Failure> {
+fn check_flag(args: &TuneArgs, kind: AppKind) -> Result<(), Failure> {
     let mesh = match kind {
-        Kind::Multicast | Kind::Unicast => false,
-        Kind::MultiSender | Kind::Service => true,
+        AppKind::Multicast | AppKind::Unicast => false,
+        AppKind::MultiSender | AppKind::Service => true,
     };
     let wrong = if mesh {
         args.alpha.map(|_| ("--alpha", "--k"))
@@ -133,10 +133,10 @@ mod tests {
 
     #[test]
     fn flag_must_match_the_application_kind() {
-        assert!(check_flag(&args(Some(2.0), None), Kind::Multicast).is_ok());
-        assert!(check_flag(&args(None, Some(2.0)), Kind::MultiSender).is_ok());
-        let failure = check_flag(&args(None, Some(2.0)), Kind::Multicast).unwrap_err();
+        assert!(check_flag(&args(Some(2.0), None), AppKind::Multicast).is_ok());
+        assert!(check_flag(&args(None, Some(2.0)), AppKind::MultiSender).is_ok());
+        let failure = check_flag(&args(None, Some(2.0)), AppKind::Multicast).unwrap_err();
         assert!(failure.message.contains("its knob is --alpha"), "{failure}");
-        assert!(check_flag(&args(Some(2.0), None), Kind::MultiSender).is_err());
+        assert!(check_flag(&args(Some(2.0), None), AppKind::MultiSender).is_err());
     }
 }

@@ -11,8 +11,8 @@ use opus_site::Carry;
 
 use super::{
     Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Kademlia,
-    Limits, LinkPrices, Log, LogFormat, MergedConfig, Metrics, NatConfig, NetConfig, Offer, Origin,
-    PrivateAddresses, Profile, ProfileLimits, RunPolicy, Trusted, is_loopback,
+    Limits, LinkPrices, Log, LogFormat, MarketOffer, MergedConfig, Metrics, NatConfig, NetConfig,
+    Origin, PrivateAddresses, Profile, ProfileLimits, RunPolicy, Trusted, is_loopback,
     kind::domain,
     paths,
     prices::{self, named, number, thousandths},
@@ -289,8 +289,8 @@ fn prices(read: &TypedValues<'_>) -> LinkPrices {
     }
 }
 
-fn market(read: &TypedValues<'_>) -> Offer {
-    Offer {
+fn market(read: &TypedValues<'_>) -> MarketOffer {
+    MarketOffer {
         slots: u32::try_from(read.count("market.slots")).unwrap_or(0),
         reserve: read.number("market.reserve").unwrap_or(0.0),
         authority: public_key(&read.text("market.authority")),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use libp2p::PeerId;
 use opus_overlay::{
-    Command, Inside,
+    Command, Provider,
     price::{COST_US_MAX, HALF_US_MAX, LINKS_MAX},
 };
 
@@ -68,8 +68,8 @@ impl LinkPrices {
         price.into_iter().chain(provider).chain(links).collect()
     }
 
-    fn inside(&self) -> Option<Inside> {
-        self.provider.as_deref().map(|provider| Inside {
+    fn inside(&self) -> Option<Provider> {
+        self.provider.as_deref().map(|provider| Provider {
             label: label_of(provider),
             permille: self.inside_permille,
         })
@@ -198,7 +198,7 @@ mod tests {
             peer: opus_swarm::node_id(&peer).unwrap(),
             cost_us,
         };
-        let inside = Inside {
+        let inside = Provider {
             label: label_of("as1234"),
             permille: 300,
         };

@@ -40,7 +40,7 @@ pub(super) async fn follow(handle: &Handle, read: impl Fn() -> Duration) {
             let off = known.abs_diff(epoch).as_secs_f64();
             let side = if epoch > known { "forward" } else { "back" };
             let msg = format!("the system's clock was set {side} by {off:.1} s");
-            handle.tellers().tell(Level::Info, "life", msg);
+            handle.event_log().record(Level::Info, "life", msg);
         }
         if handle.ask(move |core| core.set_clock(epoch)).await.is_err() {
             break;

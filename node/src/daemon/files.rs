@@ -11,7 +11,7 @@ use crate::{
     ledger::{self, Ledger},
     programs::Programs,
     runtime::{Handle, Level},
-    service::Caution,
+    service::StartupWarning,
     settings::Settings,
     state::{StateDir, next_boot},
     wall_clock::since_1970,
@@ -34,7 +34,7 @@ pub(super) struct Files {
     pub(super) proven: PublicAddresses,
     pub(super) ledger: Ledger,
     /// Conditions that need the owner. They stay in `doctor` until the next start.
-    pub(super) cautions: Vec<Caution>,
+    pub(super) cautions: Vec<StartupWarning>,
     /// Conditions that the node has dealt with.
     events: Vec<(Level, String)>,
 }
@@ -62,7 +62,7 @@ impl Files {
                     format!("{report}{}", aside.unwrap_or_default()),
                 ));
             }
-            Some(report @ ledger::OpenReport::Closed(_)) => cautions.push(Caution {
+            Some(report @ ledger::OpenReport::Closed(_)) => cautions.push(StartupWarning {
                 name: "state",
                 cause: report.to_string(),
                 fix: "start the newer program, or move the file away".to_owned(),
@@ -84,13 +84,13 @@ impl Files {
     /// Reports the events of the start, and passes the ledger and the programs to the node.
     pub(super) async fn hand_over(&mut self, dir: &StateDir, handle: &Handle) {
         for (level, msg) in self.events.drain(..) {
-            handle.tellers().tell(level, "state", msg);
+            handle.event_log().record(level, "state", msg);
         }
         let ledger = self.ledger.clone();
-        handle.order(move |core| core.keep_ledger(ledger));
+        handle.order(move |core| core.set_ledger(ledger));
         let programs = Programs::below(dir);
         if let Ok(programs) = spawn_blocking(move || programs.read()).await {
-            handle.order(move |core| programs.into_iter().for_each(|it| core.hold(it)));
+            handle.order(move |core| programs.into_iter().for_each(|it| core.store_program(it)));
         }
     }
 
@@ -132,7 +132,7 @@ async fn enforce_limit(dir: &StateDir, settings: &Settings, ledger: &Ledger) {
             spawn_blocking(move || dir.enforce(limit))
         };
         drop(enforce().await);
-        if dir.used_bytes() > limit || ledger.trouble().is_some() {
+        if dir.used_bytes() > limit || ledger.write_failure().is_some() {
             // The ledger compacts a file that is too long, and retries pending records.
             drop(tokio::time::timeout(LEDGER_LIMIT, ledger.flush()).await);
             drop(enforce().await);

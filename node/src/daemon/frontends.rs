@@ -67,8 +67,8 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronten
             let result = gateways.set(&config.frontends.gateway).await;
             let latest = result.err().map(|error| error.to_string());
             if let Some(error) = latest.as_ref().filter(|_| latest != failure) {
-                let tellers = gateways.tunnels.handle().tellers();
-                tellers.tell(
+                let tellers = gateways.tunnels.handle().event_log();
+                tellers.record(
                     Level::Warn,
                     "life",
                     format!("{error}; the node keeps retrying"),
@@ -113,7 +113,7 @@ impl Gateways {
         let addresses = self.open.iter().map(|(_, address, _)| *address).collect();
         self.tunnels
             .handle()
-            .order(|core| core.set_fronts(addresses));
+            .order(|core| core.set_gateways(addresses));
         result
     }
 

@@ -61,7 +61,7 @@ async fn bound_again(bound: &mut Bound, handle: &Handle) -> tokio::net::UnixList
             Ok(_) => match bound.listener() {
                 Ok(listener) => {
                     let msg = format!("the socket {path} had disappeared, and is bound again");
-                    handle.tellers().tell(Level::Info, "ipc", msg);
+                    handle.event_log().record(Level::Info, "ipc", msg);
                     return listener;
                 }
                 Err(error) => {
@@ -73,7 +73,7 @@ async fn bound_again(bound: &mut Bound, handle: &Handle) -> tokio::net::UnixList
         };
         if !std::mem::replace(&mut has_failed, true) {
             let msg = format!("the socket {path} is gone, and the node keeps retrying: {error}");
-            handle.tellers().tell(Level::Warn, "ipc", msg);
+            handle.event_log().record(Level::Warn, "ipc", msg);
         }
     }
 }

@@ -3,14 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use libp2p::Multiaddr;
 use opus_core::NodeId;
-use opus_relay::{Purpose, Verdict};
+use opus_relay::{FrameResult, Purpose};
 use opus_swarm::{
     frames::{Plane, Wake},
     meter::{Direction, Gate, Priority, Zone},
 };
 
 use super::{Data, PlaneState};
-use crate::traffic::{Payload, Why};
+use crate::traffic::{Payload, SendReason};
 
 impl Plane for Data {
     fn up(&self, peer: NodeId, wake: Wake) {
@@ -27,7 +27,7 @@ impl Plane for Data {
         self.mutate(|forward, now| {
             let mut is_valid = true;
             for frame in frames.drain(..) {
-                is_valid &= forward.on_frame(now, peer, frame) != Verdict::Offence;
+                is_valid &= forward.on_frame(now, peer, frame) != FrameResult::Offence;
             }
             is_valid
         })
@@ -46,7 +46,7 @@ impl Plane for Data {
         let mut inner = self.lock();
         let more = inner
             .forward
-            .poll_stripes(self.clock.now(), peer, outs, budget);
+            .poll_parallel(self.clock.now(), peer, outs, budget);
         for out in outs {
             inner.count(peer, out);
         }
@@ -77,9 +77,9 @@ impl PlaneState {
             self.tally.add(Payload {
                 overlay: Some(overlay),
                 why: if purpose == Purpose::Others {
-                    Why::Plan
+                    SendReason::Plan
                 } else {
-                    Why::Attached
+                    SendReason::Attached
                 },
                 to: Some(peer),
                 is_own: purpose == Purpose::Own,

@@ -28,8 +28,7 @@ pub enum SendError {
 
 /// A batch of frames to send, in order.
 #[derive(Clone, Copy, Debug)]
-// RENAME-PUB Sending SendBatch
-pub struct Sending<'a> {
+pub struct SendBatch<'a> {
     /// The payloads.
     pub payloads: &'a [Bytes],
     /// Whether the last payload ends the stream.
@@ -40,7 +39,7 @@ pub struct Sending<'a> {
     pub seq: Option<u64>,
 }
 
-impl<'a> Sending<'a> {
+impl<'a> SendBatch<'a> {
     /// A batch that waits for buffer space, accepts any sequence number and leaves the stream open.
     pub const fn of(payloads: &'a [Bytes]) -> Self {
         Self {
@@ -71,9 +70,9 @@ impl Data {
         &self,
         overlay: OverlayId,
         flow: u8,
-        sending: Sending<'_>,
+        sending: SendBatch<'_>,
     ) -> Result<Taken, SendError> {
-        let Sending {
+        let SendBatch {
             payloads,
             last,
             at_once,
@@ -153,14 +152,12 @@ impl Data {
     }
 
     /// The achievable fraction of frames in time for a local source, if it is below the target.
-    // RENAME-PUB kept attainable
-    pub fn kept(&self, overlay: OverlayId) -> Option<f64> {
+    pub fn attainable(&self, overlay: OverlayId) -> Option<f64> {
         self.lock().attainable.get(&overlay).copied()
     }
 
-    /// See [`Data::kept`].
-    // RENAME-PUB set_kept set_attainable
-    pub fn set_kept(&self, overlay: OverlayId, share: Option<f64>) {
+    /// See [`Data::attainable`].
+    pub fn set_attainable(&self, overlay: OverlayId, share: Option<f64>) {
         let mut inner = self.lock();
         match share.filter(|_| inner.sources.contains(&overlay)) {
             Some(share) => {

@@ -3,7 +3,7 @@
 use std::{fmt, path::PathBuf};
 
 use opus_core::pack::{Few, from_bytes};
-use opus_market::ledger::{Body, Books, Record, Signer, Used};
+use opus_market::ledger::{Books, LeaseUsage, Record, RecordBody, Signer};
 
 use super::{
     format::KIND,
@@ -150,7 +150,7 @@ fn read(bytes: &[u8], signer: &Signer, records_max: usize) -> ValidPrefix {
 
 /// Recovers the entries that this node signed after the corruption at `from`. Also returns the size
 /// of their records.
-fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<Used>, usize) {
+fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<LeaseUsage>, usize) {
     let (mut used, mut whole) = (Vec::new(), 0);
     let mut frames = Frames::new(KIND, &bytes[from..]);
     loop {
@@ -168,7 +168,7 @@ fn salvage(bytes: &[u8], from: usize, signer: &Signer) -> (Vec<Used>, usize) {
             continue;
         }
         whole += frames.end() - before;
-        if let Body::Used(Few(entries)) = record.body {
+        if let RecordBody::Used(Few(entries)) = record.body {
             used.extend(entries.iter().map(|entry| entry.used));
         }
     }

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 use opus_core::{OverlayId, pack::from_bytes};
 use opus_market::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::wire::Slots,
     ledger::{Books, Record},
 };
@@ -22,10 +22,10 @@ fn signer() -> Signer {
 }
 
 /// One slot for a whole epoch at 0.1 per second, which costs one credit.
-fn used(lease: u64, epoch: u64) -> Used {
-    Used {
+fn used(lease: u64, epoch: u64) -> LeaseUsage {
+    LeaseUsage {
         lease,
-        bidder: Pair {
+        bidder: Bidder {
             region: Region {
                 cell: Cell(lease % 3),
                 part: 0,
@@ -161,7 +161,7 @@ fn rotation_keeps_totals_exact() {
     let mut epoch = 0;
     while !dir.path().join("ledger.previous").exists() {
         epoch += 1;
-        let all: Vec<Used> = (0..leases).map(|lease| used(lease, epoch)).collect();
+        let all: Vec<LeaseUsage> = (0..leases).map(|lease| used(lease, epoch)).collect();
         writer.charge(&all);
         assert!(writer.flush());
     }

@@ -8,7 +8,7 @@ use opus_core::{
 };
 use opus_market::{
     Region,
-    ledger::{Account, Body, Record, Sums},
+    ledger::{Account, Record, RecordBody, Totals},
 };
 
 use super::format::KIND;
@@ -42,8 +42,7 @@ pub enum By {
 
 /// Usage and charges of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Row UsageRow
-pub struct Row {
+pub struct UsageRow {
     /// The application. `None` for applications whose accounts were merged.
     pub app: Option<OverlayId>,
     /// The region, if grouped by region. `None` for merged accounts.
@@ -51,7 +50,7 @@ pub struct Row {
     /// The epoch, if grouped by epoch.
     pub epoch: Option<u64>,
     /// Usage and charges.
-    pub sums: Sums,
+    pub sums: Totals,
 }
 
 /// Epoch, application, region.
@@ -61,7 +60,7 @@ type Key = (Option<u64>, Option<OverlayId>, Option<Region>);
 #[derive(Debug)]
 pub(super) struct UsageTable {
     filter: Filter,
-    rows: BTreeMap<Key, Sums>,
+    rows: BTreeMap<Key, Totals>,
 }
 
 impl Filter {
@@ -79,14 +78,14 @@ impl UsageTable {
         }
     }
 
-    pub(super) fn add(&mut self, account: &Account, sums: &Sums) {
+    pub(super) fn add(&mut self, account: &Account, sums: &Totals) {
         let Filter { app, since, by } = self.filter;
         if app.is_some() && app != account.app() || since.is_some_and(|since| sums.epoch < since) {
             return;
         }
         let region = match account {
-            Account::Pair(pair) if by == By::Region => Some(pair.region),
-            Account::Pair(_) | Account::App(_) | Account::Others => None,
+            Account::Bidder(pair) if by == By::Region => Some(pair.region),
+            Account::Bidder(_) | Account::App(_) | Account::Others => None,
         };
         let epoch = (by == By::Epoch).then_some(sums.epoch);
         let row = self.rows.entry((epoch, account.app(), region)).or_default();
@@ -113,16 +112,16 @@ impl UsageTable {
             let Ok(record) = from_bytes::<Record>(frame) else {
                 return;
             };
-            if let Body::Used(Few(entries)) = &record.body {
+            if let RecordBody::Used(Few(entries)) = &record.body {
                 for entry in entries {
-                    self.add(&Account::Pair(entry.used.bidder), &Sums::of(entry));
+                    self.add(&Account::Bidder(entry.used.bidder), &Totals::of(entry));
                 }
             }
         }
     }
 
-    pub(super) fn finish(self) -> Vec<Row> {
-        let row = |((epoch, app, region), sums)| Row {
+    pub(super) fn finish(self) -> Vec<UsageRow> {
+        let row = |((epoch, app, region), sums)| UsageRow {
             app,
             region,
             epoch,

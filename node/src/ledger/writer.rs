@@ -6,11 +6,11 @@ use std::{
 };
 
 use opus_core::pack::to_bytes;
-use opus_market::ledger::{Books, Head, Record, Seal, Signer, Used};
+use opus_market::ledger::{Books, Head, LeaseUsage, Record, Seal, Signer};
 
 use super::{
     format::KIND,
-    usage::{Filter, Row, UsageTable},
+    usage::{Filter, UsageRow, UsageTable},
 };
 use crate::state::{Journal, StateError};
 
@@ -85,21 +85,21 @@ impl Writer {
     /// Repairs a corrupt file. `good` is its valid prefix, and `lost` counts the unrecoverable
     /// bytes. The entries in `used`, found after the corruption, are charged again. Returns how
     /// many were accepted.
-    pub(super) fn repair(&mut self, good: &[u8], lost: u64, used: &[Used]) -> usize {
+    pub(super) fn repair(&mut self, good: &[u8], lost: u64, used: &[LeaseUsage]) -> usize {
         self.mode = WriteMode::Repair;
         self.pending = good.to_vec();
         if good.is_empty() {
             let opened = self.books.carry(&self.signer);
             self.put(&opened);
         }
-        let mended = self.books.mended(lost, &self.signer);
+        let mended = self.books.record_repair(lost, &self.signer);
         self.put(&mended);
         let (records, refused) = self.books.charge(used, &self.signer);
         self.put_all(&records);
         used.len() - refused.len()
     }
 
-    pub(super) fn charge(&mut self, used: &[Used]) {
+    pub(super) fn charge(&mut self, used: &[LeaseUsage]) {
         let is_new = self.journal.as_ref().is_some_and(Journal::is_empty);
         if is_new && self.pending.is_empty() {
             self.compact(WriteMode::Rotate);
@@ -223,7 +223,7 @@ impl Writer {
     }
 
     /// Answers a query. Totals come from the books; individual epochs are read from the files.
-    pub(super) fn usage(&self, filter: &Filter) -> Vec<Row> {
+    pub(super) fn usage(&self, filter: &Filter) -> Vec<UsageRow> {
         let mut rows = UsageTable::new(*filter);
         if !filter.is_detailed() {
             for (account, sums) in self.books.accounts() {

@@ -181,7 +181,7 @@ fn date_of(seconds: u64) -> Date {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::traffic::{AppBytes, Why};
+    use crate::traffic::{AppBytes, SendReason};
 
     /// 2028-02-01 00:00 UTC; that February has 29 days.
     const FEBRUARY: u64 = 1_832_976_000;
@@ -247,7 +247,7 @@ mod tests {
                 let bytes = AppBytes {
                     own,
                     carried,
-                    ..AppBytes::new(Why::Attached)
+                    ..AppBytes::new(SendReason::Attached)
                 };
                 // A name of 63 characters, a dot and the owner's key.
                 let name = format!("{app:0116}");

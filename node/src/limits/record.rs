@@ -15,7 +15,7 @@ use web_time::Instant;
 use super::month::{BudgetStage, Months};
 use crate::{
     config::Limits,
-    runtime::{Level, Tellers},
+    runtime::{EventLog, Level},
     settings::Settings,
     state::{FileKind, Loaded, StateDir},
     traffic::AppTable,
@@ -69,8 +69,8 @@ struct RecordState {
 
 impl Record {
     /// Reads the file. If it is lost, the month starts at zero, and an event reports that.
-    pub(super) fn load(dir: StateDir, meter: Meter, tellers: &Tellers) -> Self {
-        let warn = |msg: String| tellers.tell(Level::Warn, "limit", msg);
+    pub(super) fn load(dir: StateDir, meter: Meter, tellers: &EventLog) -> Self {
+        let warn = |msg: String| tellers.record(Level::Warn, "limit", msg);
         let (payload, failure) = match dir.load(&KIND) {
             Ok(Loaded::Absent) => (None, None),
             Ok(Loaded::Good(payload)) => (Some(payload), None),

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     net::addr::block_of,
-    runtime::Followed,
+    runtime::Subscription,
     service::routes::places,
     traffic::{Traffic, metered_socket},
 };
@@ -131,7 +131,7 @@ async fn evict(names: Arc<Names>) {
     // The server's other tasks hold the remaining references.
     while Arc::strong_count(&names) > 1 {
         ticks.tick().await;
-        names.evict(Followed::is_idle);
+        names.evict(Subscription::is_idle);
     }
 }
 

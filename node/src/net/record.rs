@@ -6,7 +6,7 @@
 //! what it says is believed once somebody answers there.
 
 use opus_core::{Contact, Hint, Limits, NodeId, codec};
-use opus_dicast::{Name, label::Label};
+use opus_dicast::{DirectoryName, label::Label};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -57,7 +57,7 @@ fn label(context: &str, network: &str, of: &[u8]) -> Label {
 }
 
 /// Under which key the records of `name` stand in `network`.
-pub fn key_of(network: &str, name: Name) -> [u8; 32] {
+pub fn key_of(network: &str, name: DirectoryName) -> [u8; 32] {
     hash(network, &bytes_of(name))
 }
 
@@ -70,14 +70,14 @@ fn hash(network: &str, name: &[u8]) -> [u8; 32] {
 }
 
 /// The value of a record of `name`: of the first four contacts.
-pub fn value_of(name: Name, contacts: &[Contact]) -> Vec<u8> {
+pub fn value_of(name: DirectoryName, contacts: &[Contact]) -> Vec<u8> {
     let contacts = contacts.iter().take(CONTACTS_MAX);
     let contacts = contacts.map(|it| (it.id, it.hint.clone())).collect();
     codec::encode(&Value(ByteBuf::from(bytes_of(name)), contacts))
 }
 
 /// What a record says, if it is one of `network` and stands under its key: one to four contacts.
-pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(Name, Vec<Contact>)> {
+pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(DirectoryName, Vec<Contact>)> {
     let Value(name, contacts) = codec::decode(value, LIMITS).ok()?;
     let belongs = key == hash(network, &name);
     let name = name_of(&name).filter(|_| belongs)?;
@@ -88,19 +88,19 @@ pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(Name, Vec<Contac
     (lawful && fits).then_some((name, contacts))
 }
 
-fn bytes_of(name: Name) -> Vec<u8> {
+fn bytes_of(name: DirectoryName) -> Vec<u8> {
     match name {
-        Name::Root => ROOT.to_vec(),
-        Name::Label(label) => [LABEL, &label.0].concat(),
+        DirectoryName::Root => ROOT.to_vec(),
+        DirectoryName::Label(label) => [LABEL, &label.0].concat(),
     }
 }
 
-fn name_of(bytes: &[u8]) -> Option<Name> {
+fn name_of(bytes: &[u8]) -> Option<DirectoryName> {
     if bytes == ROOT {
-        return Some(Name::Root);
+        return Some(DirectoryName::Root);
     }
     let label = bytes.strip_prefix(LABEL)?;
-    Some(Name::Label(Label(label.try_into().ok()?)))
+    Some(DirectoryName::Label(Label(label.try_into().ok()?)))
 }
 
 #[cfg(test)]
@@ -118,11 +118,14 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written_and_fits_into_the_store() {
-        let key = key_of("main", Name::Root);
+        let key = key_of("main", DirectoryName::Root);
         let written = contacts(4, Hint::BYTES_MAX);
-        let value = value_of(Name::Root, &written);
+        let value = value_of(DirectoryName::Root, &written);
         assert!(value.len() <= LIMITS.bytes, "{}", value.len());
-        assert_eq!(read("main", &key, &value), Some((Name::Root, written)));
+        assert_eq!(
+            read("main", &key, &value),
+            Some((DirectoryName::Root, written))
+        );
     }
 
     #[test]
@@ -131,19 +134,19 @@ mod tests {
         assert_eq!(label, label_of("main", "paris-1"));
         assert_ne!(label, label_of("main", "paris-2"));
         assert_ne!(label, label_of("mainp", "aris-1"));
-        let name = Name::Label(label);
+        let name = DirectoryName::Label(label);
         let written = contacts(4, Hint::BYTES_MAX);
         let value = value_of(name, &written);
         assert!(value.len() <= LIMITS.bytes, "{}", value.len());
         let key = key_of("main", name);
-        assert_ne!(key, key_of("main", Name::Root));
+        assert_ne!(key, key_of("main", DirectoryName::Root));
         assert_eq!(read("main", &key, &value), Some((name, written)));
     }
 
     #[test]
     fn what_stands_under_another_key_or_is_of_another_network_is_no_record() {
-        let key = key_of("main", Name::Root);
-        let value = value_of(Name::Root, &contacts(1, 0));
+        let key = key_of("main", DirectoryName::Root);
+        let value = value_of(DirectoryName::Root, &contacts(1, 0));
         assert!(read("main", &key, &value).is_some());
         assert_eq!(read("other", &key, &value), None);
         assert_eq!(read("main", &[0; 32], &value), None);
@@ -153,7 +156,7 @@ mod tests {
 
     #[test]
     fn too_many_contacts_none_at_all_and_hints_without_end_are_refused() {
-        let key = key_of("main", Name::Root);
+        let key = key_of("main", DirectoryName::Root);
         let value = |contacts: Vec<Contact>| {
             let contacts = contacts.into_iter().map(|it| (it.id, it.hint));
             codec::encode(&Value(ByteBuf::from(ROOT), contacts.collect()))

@@ -1,13 +1,13 @@
 //! The components that should run here. An application needs slots, and either an approved program
 //! or an owner whose WebAssembly is trusted.
 
-use opus_apps::{Component, Kind};
+use opus_apps::{AppKind, Component};
 use opus_core::OverlayId;
 
 use super::DISK_PER_SLOT;
 use crate::{
     config::{Apps, Program, RunPolicy},
-    runtime::{Core, Stands},
+    runtime::{Core, LeasePhase},
 };
 
 /// An application that has slots here and its own program.
@@ -17,7 +17,7 @@ pub(super) struct DesiredComponent {
     /// `name.owner`.
     pub(super) app: String,
     pub(super) owner: [u8; 32],
-    pub(super) kind: Kind,
+    pub(super) kind: AppKind,
     /// Its programs, the preferred one first.
     pub(super) components: Vec<Component>,
     pub(super) lease: u64,
@@ -59,7 +59,9 @@ pub(super) fn read(core: &mut Core) -> Vec<DesiredComponent> {
             return None;
         }
         let leases = core.leases_of(row.app.overlay);
-        let held = leases.iter().filter(|lease| lease.stands != Stands::Ended);
+        let held = leases
+            .iter()
+            .filter(|lease| lease.phase != LeasePhase::Ended);
         let slots = held.clone().map(|lease| lease.slots).sum();
         let largest = held.max_by_key(|lease| (lease.slots, lease.lease))?;
         Some(DesiredComponent {
@@ -120,7 +122,7 @@ mod tests {
             overlay: OverlayId(1),
             app: "kv".to_owned(),
             owner: [9; 32],
-            kind: Kind::Service,
+            kind: AppKind::Service,
             components,
             lease: 7,
             slots: 2,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use opus_apps::Kind;
+use opus_apps::AppKind;
 use opus_fetch::Digest;
 use opus_ipc::serve::{About, Budget, Config, Peer, Server};
 use tokio::{
@@ -129,7 +129,7 @@ impl Lifecycle {
         Ok(Workspace {
             directory,
             port: None,
-            is_service: self.app.kind == Kind::Service,
+            is_service: self.app.kind == AppKind::Service,
             loopback: None,
             group,
         })

@@ -29,7 +29,7 @@ use super::{
     process::Spawner,
 };
 use crate::{
-    config::{Apps, Config, Offer, Program, RunPolicy, Trusted},
+    config::{Apps, Config, MarketOffer, Program, RunPolicy, Trusted},
     service::NodeService,
 };
 
@@ -45,7 +45,7 @@ pub(super) struct Supervisor {
     service: NodeService,
     about: About,
     /// The settings as the owner last gave them.
-    configured: Option<(Apps, Offer)>,
+    configured: Option<(Apps, MarketOffer)>,
     /// The part of these settings that this system can carry out.
     apps: Apps,
     /// The program that runs WebAssembly.
@@ -139,7 +139,7 @@ impl Supervisor {
         }
         // At once, so that no other application gets slots while the sandbox is probed.
         let apps = config.apps.clone();
-        handle.order(move |core| core.serve_as(apps));
+        handle.order(move |core| core.set_program_policy(apps));
         self.apps = config.apps.clone();
         let missing = match self.apps.run {
             RunPolicy::Approved => Some(self.prepare().await),
@@ -148,7 +148,7 @@ impl Supervisor {
         *lock(&self.runner.0.missing) = missing;
         if self.apps != config.apps {
             let apps = self.apps.clone();
-            handle.order(move |core| core.serve_as(apps));
+            handle.order(move |core| core.set_program_policy(apps));
         }
     }
 

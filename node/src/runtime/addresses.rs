@@ -131,7 +131,7 @@ impl Addresses {
         } else {
             Level::Info
         };
-        ctx.log.tell(level, "reach", format!("{what} {address}"));
+        ctx.log.record(level, "reach", format!("{what} {address}"));
         if !is_relayed(address) {
             // The network interface or the provider's address has changed. Connections over the old
             // one are dead, and dials that failed there may succeed now.

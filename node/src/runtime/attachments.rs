@@ -132,7 +132,7 @@ impl Attachments {
         if role != Role::Source {
             ctx.data.open_queue(att);
         }
-        if role != Role::Sink && spec.has_many() {
+        if role != Role::Sink && spec.has_many_senders() {
             ctx.data.await_source(overlay);
         }
         let (ends, ended) = oneshot::channel();

@@ -22,8 +22,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Fractions of frames that arrived in time, 0 to 1; `None` if no frames were due.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Shares AvailabilityWindows
-pub struct Shares {
+pub struct AvailabilityWindows {
     /// Over the last ten seconds.
     pub last_10s: Option<f64>,
     /// Over the last hour.
@@ -84,8 +83,8 @@ impl FlowHistory {
         }
     }
 
-    fn shares(&self, now: Time, counts: FrameCounts) -> Shares {
-        Shares {
+    fn shares(&self, now: Time, counts: FrameCounts) -> AvailabilityWindows {
+        AvailabilityWindows {
             last_10s: counts.fraction_since(before(&self.seconds, now, 10 * SAMPLE_INTERVAL)),
             last_1h: counts.fraction_since(before(&self.minutes, now, HOUR)),
             all: counts.fraction_since(FrameCounts::default()),
@@ -128,7 +127,7 @@ impl FlowHistories {
         self.record(now, &flows);
         for overlay in ctx.data.sources() {
             let kept = attainable_fraction(ctx, overlay);
-            ctx.data.set_kept(overlay, kept);
+            ctx.data.set_attainable(overlay, kept);
         }
     }
 
@@ -137,7 +136,7 @@ impl FlowHistories {
         ctx: &Ctx,
         flow: FlowId,
         stats: &FlowStats,
-    ) -> Option<Shares> {
+    ) -> Option<AvailabilityWindows> {
         let history = self.0.get(&flow);
         let is_due = flow.source != ctx.me && stats.offered > 0;
         is_due.then(|| {

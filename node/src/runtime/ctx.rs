@@ -14,9 +14,9 @@ use opus_swarm::{Clock, Event as SwarmOutput};
 use tokio::sync::mpsc;
 
 use super::{
-    event_log::{Level, Tellers},
+    event_log::{EventLog, Level},
     peers::PeerTable,
-    prices::Prices,
+    prices::PriceSettings,
 };
 use crate::{
     data::Data,
@@ -38,9 +38,9 @@ pub(super) struct Ctx {
     pub(super) clock: Clock,
     /// The system time at [`Time::ZERO`], since the Unix epoch.
     pub(super) epoch: Duration,
-    pub(super) log: Tellers,
+    pub(super) log: EventLog,
     pub(super) options: NetOptions,
-    pub(super) prices: Prices,
+    pub(super) prices: PriceSettings,
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) data: Arc<Data>,
     pub(super) guard: Guard,
@@ -209,7 +209,7 @@ impl Ctx {
         let ip = addresses.find_map(|end| ip_of(&end.address));
         let ip = ip.map_or_else(|| "unknown".to_owned(), |ip| ip.to_string());
         let msg = format!("PEER_ABUSE peer={peer} ip={ip} reason={reason} score={score}");
-        self.log.tell(Level::Warn, "peer", msg);
+        self.log.record(Level::Warn, "peer", msg);
     }
 
     /// Stores an address of a peer. Returns whether it can be dialled.
@@ -261,7 +261,7 @@ impl Ctx {
             self.behaviour()
                 .opus
                 .probe
-                .command(opus_probe::Command::NoWay(to));
+                .command(opus_probe::Command::NoAddress(to));
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use libp2p::kad::{self, GetRecordOk, InboundRequest, PeerRecord, QueryId, QueryResult};
 use opus_core::Contact;
-use opus_dicast::Name;
+use opus_dicast::DirectoryName;
 
 use super::{ctx::Ctx, endpoints, records};
 use crate::net::record;
@@ -32,8 +32,7 @@ pub struct DirectoryCounts {
     /// Records that this node has started to publish.
     pub published: u64,
     /// Records stored for other nodes.
-    // RENAME-PUB kept stored
-    pub kept: u64,
+    pub stored: u64,
     /// Records of other nodes that were rejected.
     pub refused: u64,
     /// Records received from other nodes in lookups.
@@ -43,13 +42,13 @@ pub struct DirectoryCounts {
 #[derive(Debug)]
 struct Lookup {
     query: QueryId,
-    name: Name,
+    name: DirectoryName,
     found: Vec<Vec<Contact>>,
 }
 
 impl Directory {
     /// Starts a lookup of `name`.
-    pub(super) fn look_up(&mut self, ctx: &mut Ctx, name: Name) {
+    pub(super) fn look_up(&mut self, ctx: &mut Ctx, name: DirectoryName) {
         let key = record::key_of(&ctx.options.network, name);
         let Some(kad) = ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
             return;
@@ -69,7 +68,7 @@ impl Directory {
     }
 
     /// Publishes a record of `name`, replacing the previous one.
-    pub(super) fn publish(&mut self, ctx: &mut Ctx, name: Name, contacts: &[Contact]) {
+    pub(super) fn publish(&mut self, ctx: &mut Ctx, name: DirectoryName, contacts: &[Contact]) {
         let key = record::key_of(&ctx.options.network, name);
         let written = records::write(ctx, &key, record::value_of(name, contacts), None, true);
         self.counts.published += u64::from(written);
@@ -94,7 +93,7 @@ impl Directory {
             endpoints::on_record_offered(ctx, source, &offered)
         };
         let counts = &mut self.counts;
-        counts.kept += u64::from(kept);
+        counts.stored += u64::from(kept);
         counts.refused += u64::from(!kept);
     }
 
@@ -105,7 +104,7 @@ impl Directory {
         query: QueryId,
         result: QueryResult,
         last: bool,
-    ) -> Option<(Name, Vec<Contact>)> {
+    ) -> Option<(DirectoryName, Vec<Contact>)> {
         let lookups = &mut self.lookups;
         let at = lookups.iter().position(|it| it.query == query)?;
         if last {

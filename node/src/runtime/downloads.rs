@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use opus_apps::Component;
 use opus_core::{Contact, OverlayId};
-use opus_dicast::Name;
+use opus_dicast::DirectoryName;
 use opus_fetch::{Command, Digest};
 use tokio::sync::oneshot;
 
@@ -45,7 +45,12 @@ impl Downloads {
 
     /// Passes the holders that the directory found to the fetch machine. Returns `false` if `name`
     /// does not belong to a pending download.
-    pub(super) fn on_holders(&mut self, ctx: &mut Ctx, name: Name, contacts: &[Contact]) -> bool {
+    pub(super) fn on_holders(
+        &mut self,
+        ctx: &mut Ctx,
+        name: DirectoryName,
+        contacts: &[Contact],
+    ) -> bool {
         let mut waited = self.waiting.keys();
         let Some(&digest) = waited.find(|digest| name_of_item(ctx, digest) == name) else {
             return false;
@@ -67,6 +72,6 @@ pub(super) fn app_of_item(ctx: &Ctx, digest: &Digest) -> Option<OverlayId> {
     named.map(|app| app.overlay)
 }
 
-pub(super) fn name_of_item(ctx: &Ctx, digest: &Digest) -> Name {
-    Name::Label(record::label_of_item(&ctx.options.network, &digest.0))
+pub(super) fn name_of_item(ctx: &Ctx, digest: &Digest) -> DirectoryName {
+    DirectoryName::Label(record::label_of_item(&ctx.options.network, &digest.0))
 }

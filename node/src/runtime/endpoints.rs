@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::{
     ctx::Ctx,
     records,
-    routes::{Followed, Routes},
+    routes::{Routes, Subscription},
 };
 use crate::net::endpoint::{self, Endpoint, LIFE_S, Signed};
 
@@ -34,10 +34,9 @@ const QUEUE_MAX: usize = 64;
 
 /// A service endpoint that has not been tried yet.
 #[derive(Debug)]
-// RENAME-PUB Sought EndpointCandidate
-pub struct Sought {
+pub struct EndpointCandidate {
     /// The service.
-    pub service: Arc<Followed>,
+    pub service: Arc<Subscription>,
     /// The endpoint from the record.
     pub endpoint: Endpoint,
 }
@@ -50,8 +49,8 @@ pub(super) struct Endpoints {
     due: BTreeMap<OverlayId, (Time, Duration)>,
     /// Searches in progress; at most one per subscribed service.
     searches: Vec<EndpointSearch>,
-    candidates: mpsc::Sender<Sought>,
-    receiver: Option<mpsc::Receiver<Sought>>,
+    candidates: mpsc::Sender<EndpointCandidate>,
+    receiver: Option<mpsc::Receiver<EndpointCandidate>>,
 }
 
 impl Endpoints {
@@ -66,7 +65,7 @@ impl Endpoints {
         }
     }
 
-    pub(super) fn take_candidates(&mut self) -> Option<mpsc::Receiver<Sought>> {
+    pub(super) fn take_candidates(&mut self) -> Option<mpsc::Receiver<EndpointCandidate>> {
         self.receiver.take()
     }
 
@@ -178,7 +177,10 @@ impl Endpoints {
                 search.found.push(signed.node());
                 let service = Arc::clone(&service);
                 // Dropped if the queue is full. In the lab, the queue has no reader.
-                drop(self.candidates.try_send(Sought { service, endpoint }));
+                drop(
+                    self.candidates
+                        .try_send(EndpointCandidate { service, endpoint }),
+                );
             }
         }
     }

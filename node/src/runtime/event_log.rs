@@ -33,8 +33,7 @@ impl Level {
 
 /// An event for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Told LoggedEvent
-pub struct Told {
+pub struct LoggedEvent {
     /// Time of the event.
     pub at: Time,
     /// Severity.
@@ -47,13 +46,12 @@ pub struct Told {
 
 /// The destination of events. Cheap to clone.
 #[derive(Clone, Debug)]
-// RENAME-PUB Tellers EventLog
-pub struct Tellers {
+pub struct EventLog {
     clock: Clock,
-    listeners: broadcast::Sender<Told>,
+    listeners: broadcast::Sender<LoggedEvent>,
 }
 
-impl Tellers {
+impl EventLog {
     pub(super) fn new(clock: Clock) -> Self {
         Self {
             clock,
@@ -62,8 +60,7 @@ impl Tellers {
     }
 
     /// Logs an event and sends it to the subscribers.
-    // RENAME-PUB tell record
-    pub fn tell(&self, level: Level, kind: &'static str, msg: impl Into<Arc<str>>) {
+    pub fn record(&self, level: Level, kind: &'static str, msg: impl Into<Arc<str>>) {
         let msg = msg.into();
         match level {
             Level::Debug => tracing::debug!(kind, "{msg}"),
@@ -71,7 +68,7 @@ impl Tellers {
             Level::Warn => tracing::warn!(kind, "{msg}"),
         }
         // Usually there is no subscriber.
-        drop(self.listeners.send(Told {
+        drop(self.listeners.send(LoggedEvent {
             at: self.clock.now(),
             level,
             kind,
@@ -80,8 +77,7 @@ impl Tellers {
     }
 
     /// Subscribes to future events.
-    // RENAME-PUB listen subscribe
-    pub fn listen(&self) -> broadcast::Receiver<Told> {
+    pub fn subscribe(&self) -> broadcast::Receiver<LoggedEvent> {
         self.listeners.subscribe()
     }
 }

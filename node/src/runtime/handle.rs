@@ -6,7 +6,7 @@ use opus_core::NodeId;
 use opus_swarm::Clock;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{event_log::Tellers, state::Core};
+use super::{event_log::EventLog, state::Core};
 use crate::{data::Data, traffic::Traffic};
 
 /// A closure that the loop runs between two events, with access to its state.
@@ -19,10 +19,9 @@ pub struct Stopped;
 
 /// A reserved entry in the loop's request queue.
 #[derive(Debug)]
-// RENAME-PUB Place QueueTicket
-pub struct Place<'a>(mpsc::Permit<'a, LoopRequest>);
+pub struct QueueTicket<'a>(mpsc::Permit<'a, LoopRequest>);
 
-impl Place<'_> {
+impl QueueTicket<'_> {
     /// Queues `order` to run in the loop.
     pub fn order(self, order: impl FnOnce(&mut Core) + Send + 'static) {
         self.0.send(Box::new(order));
@@ -36,7 +35,7 @@ pub struct Handle {
     data: Arc<Data>,
     me: NodeId,
     clock: Clock,
-    log: Tellers,
+    log: EventLog,
 }
 
 impl Handle {
@@ -45,7 +44,7 @@ impl Handle {
         data: Arc<Data>,
         me: NodeId,
         clock: Clock,
-        log: Tellers,
+        log: EventLog,
     ) -> Self {
         Self {
             requests,
@@ -81,10 +80,9 @@ impl Handle {
 
     /// Reserves an entry in the queue, for requests that must keep their order. `None` if it is
     /// full.
-    // RENAME-PUB place reserve
-    pub fn place(&self) -> Result<Option<Place<'_>>, Stopped> {
+    pub fn reserve(&self) -> Result<Option<QueueTicket<'_>>, Stopped> {
         match self.requests.try_reserve() {
-            Ok(permit) => Ok(Some(Place(permit))),
+            Ok(permit) => Ok(Some(QueueTicket(permit))),
             Err(mpsc::error::TrySendError::Full(())) => Ok(None),
             Err(mpsc::error::TrySendError::Closed(())) => Err(Stopped),
         }
@@ -111,8 +109,7 @@ impl Handle {
     }
 
     /// The log of events for the operator.
-    // RENAME-PUB tellers event_log
-    pub fn tellers(&self) -> &Tellers {
+    pub fn event_log(&self) -> &EventLog {
         &self.log
     }
 }

@@ -30,8 +30,7 @@ pub(super) struct Health {
 
 /// A connectivity problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Ailment HealthProblem
-pub enum Ailment {
+pub enum HealthProblem {
     /// The node has peers, but is not a member of a cluster.
     Outside,
     /// The node has no peers, or is the only node in its hierarchy.
@@ -64,12 +63,13 @@ impl Health {
                 let is_known = self.twin(ctx).is_some();
                 self.twin = Some(ctx.now());
                 if let Some((cause, fix)) = self.twin(ctx).filter(|_| !is_known) {
-                    ctx.log.tell(Level::Warn, "life", format!("{cause}; {fix}"));
+                    ctx.log
+                        .record(Level::Warn, "life", format!("{cause}; {fix}"));
                 }
             }
             twins::Event::Peer(peer) => {
                 let msg = format!("the identity of peer {peer} runs twice");
-                ctx.log.tell(Level::Info, "peer", msg);
+                ctx.log.record(Level::Info, "peer", msg);
             }
         }
     }
@@ -107,19 +107,19 @@ impl Health {
         ))
     }
 
-    pub(super) fn problem(&self, ctx: &Ctx) -> Option<Ailment> {
+    pub(super) fn problem(&self, ctx: &Ctx) -> Option<HealthProblem> {
         let now = ctx.now();
         if !self.joined && self.bootstrap_failure.is_some() {
-            return Some(Ailment::Alone);
+            return Some(HealthProblem::Alone);
         }
         let lasts = |since: Option<Time>| since.is_some_and(|at| now - at >= GRACE_PERIOD);
         if lasts(self.alone) {
-            Some(Ailment::Alone)
+            Some(HealthProblem::Alone)
         } else if lasts(self.outside) {
-            Some(Ailment::Outside)
+            Some(HealthProblem::Outside)
         } else {
             let (since, missing, all) = self.missing?;
-            lasts(Some(since)).then_some(Ailment::Missing(missing, all))
+            lasts(Some(since)).then_some(HealthProblem::Missing(missing, all))
         }
     }
 

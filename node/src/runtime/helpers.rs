@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use libp2p::{PeerId, StreamProtocol, relay};
 use opus_core::{Contact, Machine};
-use opus_site::help::{self, Help, Reach};
+use opus_site::help::{self, Help, Reachability};
 
 use super::ctx::Ctx;
 
@@ -19,7 +19,7 @@ const OVERLAYS_SERVER: usize = 16;
 pub(super) struct Helpers {
     /// Peers that support the protocol and are proven public. Bounded by the connections.
     public: BTreeSet<PeerId>,
-    reported: (Reach, Vec<Contact>),
+    reported: (Reachability, Vec<Contact>),
 }
 
 impl Helpers {
@@ -42,7 +42,7 @@ impl Helpers {
             (true, true) => OVERLAYS_HOME,
             (true, false) => OVERLAYS_SERVER,
         };
-        let reach = Reach {
+        let reach = Reachability {
             public,
             overlays_max,
         };

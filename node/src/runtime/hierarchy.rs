@@ -156,7 +156,7 @@ pub(super) fn supports_dicast(protocols: &[libp2p::StreamProtocol]) -> bool {
 
 pub(super) fn log_joined(ctx: &Ctx, cluster: u64) {
     let msg = format!("joined cluster {cluster:016x}");
-    ctx.log.tell(Level::Info, "dicast", msg);
+    ctx.log.record(Level::Info, "dicast", msg);
 }
 
 pub(super) fn log_left(ctx: &Ctx) {
@@ -165,16 +165,16 @@ pub(super) fn log_left(ctx: &Ctx) {
     } else {
         "lost cluster membership; searching for another cluster"
     };
-    ctx.log.tell(Level::Info, "dicast", msg);
+    ctx.log.record(Level::Info, "dicast", msg);
 }
 
 pub(super) fn log_removed_agent(ctx: &Ctx, agent: NodeId) {
     let peer = opus_swarm::peer_id(&agent);
     let msg = format!("{peer} was removed as a cluster's agent for misreporting");
-    ctx.log.tell(Level::Warn, "dicast", msg);
+    ctx.log.record(Level::Warn, "dicast", msg);
 }
 
 pub(super) fn log_root(ctx: &Ctx, cluster: u64) {
     let msg = format!("the root cluster is {cluster:016x}");
-    ctx.log.tell(Level::Debug, "dicast", msg);
+    ctx.log.record(Level::Debug, "dicast", msg);
 }

@@ -12,7 +12,7 @@ use opus_dicast::{
     Command, Refusal as DicastRefusal,
     aggregate::{KeySpec, Sample},
 };
-use opus_site::keys::{Change, Program, Programs, Refusal};
+use opus_site::keys::{KeyChange, Program, Programs, Refusal};
 use tokio::sync::oneshot;
 
 use super::{
@@ -40,8 +40,7 @@ pub enum KeyReply {
     /// The site manager rejected the change.
     Refused(Refusal),
     /// dicast rejected the change; the receiver yields the reason.
-    // RENAME-PUB Waits Pending
-    Waits(oneshot::Receiver<DicastRefusal>),
+    Pending(oneshot::Receiver<DicastRefusal>),
     /// Too many requests are pending.
     Busy,
 }
@@ -138,7 +137,7 @@ impl Keys {
     /// Withdraws the values of keys that another node has redefined.
     pub(super) fn poll(&mut self, ctx: &mut Ctx) {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
-        for (key, name) in self.programs.look(dicast) {
+        for (key, name) in self.programs.reconcile(dicast) {
             ctx.dicast_command(Command::Unset {
                 id: COMMAND_ID,
                 key,
@@ -146,17 +145,17 @@ impl Keys {
             let msg = format!(
                 "another node defines {name} differently; withdrew the value of a local program"
             );
-            ctx.log.tell(Level::Warn, "dicast", msg);
+            ctx.log.record(Level::Warn, "dicast", msg);
         }
     }
 
-    fn change_key(&mut self, ctx: &mut Ctx, change: Change) -> KeyReply {
+    fn change_key(&mut self, ctx: &mut Ctx, change: KeyChange) -> KeyReply {
         let Some((id, refusal)) = self.wait() else {
             return KeyReply::Busy;
         };
         ctx.dicast_command(change.command(id));
-        if !change.is_in(ctx.now(), ctx.me, ctx.dicast()) {
-            return KeyReply::Waits(refusal);
+        if !change.is_applied(ctx.now(), ctx.me, ctx.dicast()) {
+            return KeyReply::Pending(refusal);
         }
         self.pending.remove(&id);
         let key = change.key().0;

@@ -12,8 +12,7 @@ const LAG_MAX: usize = 64;
 
 /// A change of a lease.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB LeaseNews LeaseUpdate
-pub struct LeaseNews {
+pub struct LeaseUpdate {
     /// The lease id.
     pub lease: u64,
     /// The overlay of the application that holds it.
@@ -23,26 +22,23 @@ pub struct LeaseNews {
     /// Price per slot and second.
     pub price: Money,
     /// The new phase of these slots.
-    // RENAME-PUB stands phase
-    pub stands: Stands,
+    pub phase: LeasePhase,
 }
 
 /// The phase of leased slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Stands LeasePhase
-pub enum Stands {
+pub enum LeasePhase {
     /// The application holds them.
     Active,
     /// The application loses them after this time.
-    Draining(Duration, Ends),
+    Draining(Duration, LeaseEndReason),
     /// The lease has no slots left.
     Ended,
 }
 
 /// Why a lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Ends LeaseEndReason
-pub enum Ends {
+pub enum LeaseEndReason {
     /// The market gave its slots to other applications, or they are no longer needed here.
     Sold,
     /// No agent renewed it.
@@ -57,8 +53,8 @@ pub(super) struct Leases {
     /// At most one lease per slot.
     by_id: BTreeMap<u64, Lease>,
     /// For each lease, the slots that end soon: their number, the end time and the reason.
-    draining: BTreeMap<u64, Vec<(u32, Time, Ends)>>,
-    updates: broadcast::Sender<LeaseNews>,
+    draining: BTreeMap<u64, Vec<(u32, Time, LeaseEndReason)>>,
+    updates: broadcast::Sender<LeaseUpdate>,
 }
 
 impl Default for Leases {
@@ -72,13 +68,13 @@ impl Default for Leases {
     }
 }
 
-fn update(lease: &Lease, slots: u32, stands: Stands) -> LeaseNews {
-    LeaseNews {
+fn update(lease: &Lease, slots: u32, stands: LeasePhase) -> LeaseUpdate {
+    LeaseUpdate {
         lease: lease.id,
         app: lease.bidder.app,
         slots,
         price: lease.price,
-        stands,
+        phase: stands,
     }
 }
 
@@ -88,7 +84,7 @@ impl Leases {
     }
 
     /// Notifies the subscribers, if there are any.
-    fn publish(&self, lease: &Lease, slots: u32, stands: Stands) {
+    fn publish(&self, lease: &Lease, slots: u32, stands: LeasePhase) {
         drop(self.updates.send(update(lease, slots, stands)));
     }
 
@@ -100,7 +96,7 @@ impl Leases {
             self.draining.remove(&lease.id);
         }
         if before.is_none_or(|before| before.slots != lease.slots) {
-            self.publish(&lease, lease.slots.0, Stands::Active);
+            self.publish(&lease, lease.slots.0, LeasePhase::Active);
         }
         before.is_none()
     }
@@ -111,7 +107,7 @@ impl Leases {
         now: Time,
         id: u64,
         slots: u32,
-        (after, why): (Duration, Ends),
+        (after, why): (Duration, LeaseEndReason),
     ) {
         let Some(lease) = self.by_id.get_mut(&id) else {
             return;
@@ -121,16 +117,16 @@ impl Leases {
         draining.push((slots, now + after, why));
         lease.slots.0 = lease.slots.0.saturating_sub(slots);
         let lease = *lease;
-        self.publish(&lease, slots, Stands::Draining(after, why));
+        self.publish(&lease, slots, LeasePhase::Draining(after, why));
         if lease.slots.0 > 0 {
-            self.publish(&lease, lease.slots.0, Stands::Active);
+            self.publish(&lease, lease.slots.0, LeasePhase::Active);
         }
     }
 
     pub(super) fn on_ended(&mut self, id: u64) {
         self.draining.remove(&id);
         if let Some(lease) = self.by_id.remove(&id) {
-            self.publish(&lease, 0, Stands::Ended);
+            self.publish(&lease, 0, LeasePhase::Ended);
         }
     }
 
@@ -141,24 +137,28 @@ impl Leases {
     }
 
     /// The active and the draining slots of an application.
-    pub(super) fn of_app(&self, now: Time, app: OverlayId) -> Vec<LeaseNews> {
+    pub(super) fn of_app(&self, now: Time, app: OverlayId) -> Vec<LeaseUpdate> {
         let mut all = Vec::new();
         for lease in self.all().filter(|lease| lease.bidder.app == app) {
             let draining = self.draining.get(&lease.id);
             for &(slots, end, why) in draining.into_iter().flatten() {
                 if end > now {
-                    all.push(update(lease, slots, Stands::Draining(end.since(now), why)));
+                    all.push(update(
+                        lease,
+                        slots,
+                        LeasePhase::Draining(end.since(now), why),
+                    ));
                 }
             }
             if lease.slots.0 > 0 {
-                all.push(update(lease, lease.slots.0, Stands::Active));
+                all.push(update(lease, lease.slots.0, LeasePhase::Active));
             }
         }
         all
     }
 
     /// Subscribes to the changes of all leases.
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<LeaseNews> {
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<LeaseUpdate> {
         self.updates.subscribe()
     }
 }

@@ -9,13 +9,13 @@ use libp2p::{Multiaddr, core::transport::ListenerId};
 use opus_apps::AppRef;
 use opus_core::{OverlayId, Time};
 use opus_relay::FlowId;
-use opus_site::{Duty, Lending};
+use opus_site::{Lending, Participation};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
 use super::{ctx::Ctx, event_log::Level};
 use crate::{
     net::addr::{Reach, reach_of},
-    traffic::{Activity, AppTable, Tally, Why},
+    traffic::{Activity, AppTable, SendReason, Tally},
 };
 
 /// Kind of the event that reports, once a second, that a limit slows down local programs. Its
@@ -116,14 +116,14 @@ impl LimitState {
         self.collect_payload(ctx);
         self.collect_duties(ctx);
         if !self.programs_may_send {
-            ctx.log.tell(Level::Debug, SLOWED_EVENT, "limits.month");
+            ctx.log.record(Level::Debug, SLOWED_EVENT, "limits.month");
         } else if totals.local_waits - before.local_waits >= SLOWED_WAITS_MIN {
-            ctx.log.tell(Level::Debug, SLOWED_EVENT, "limits.up");
+            ctx.log.record(Level::Debug, SLOWED_EVENT, "limits.up");
             let logged = &mut self.slowed_logged;
             if logged.is_none_or(|at| now - at >= SLOWED_LOG_INTERVAL) {
                 *logged = Some(now);
                 let msg = "limits.up slows down local programs";
-                ctx.log.tell(Level::Info, "limit", msg);
+                ctx.log.record(Level::Info, "limit", msg);
             }
         }
     }
@@ -181,12 +181,12 @@ impl LimitState {
         let tallies = [ctx.data.take_tally(), ctx.guard.traffic().take_tally()];
         for ((overlay, why), sums) in tallies.into_iter().flat_map(Tally::into_sums) {
             // Senders cannot tell a component from the owner's program, or a helper from a member.
-            let duty = overlay.and_then(|overlay| ctx.site().duty(overlay));
-            let duty = duty.filter(|_| matches!(why, Why::Attached | Why::Plan));
+            let duty = overlay.and_then(|overlay| ctx.site().participation(overlay));
+            let duty = duty.filter(|_| matches!(why, SendReason::Attached | SendReason::Plan));
             let app = overlay.map(|overlay| app_name(ctx, overlay));
             let app = app.unwrap_or_default();
             // The last frames after a duty has ended belong to that duty.
-            let ended = self.activity.why(&app).filter(|_| why == Why::Plan);
+            let ended = self.activity.why(&app).filter(|_| why == SendReason::Plan);
             let why = duty.map(why_of).or(ended).unwrap_or(why);
             self.activity.add_payload(now, &app, why, &sums);
         }
@@ -206,7 +206,7 @@ impl LimitState {
             self.dropped.insert(flow, dropped);
         }
         for (overlay, dropped) in duties {
-            if let Some(duty) = ctx.site().duty(overlay) {
+            if let Some(duty) = ctx.site().participation(overlay) {
                 let app = app_name(ctx, overlay);
                 self.activity.add_duty(&app, why_of(duty), dropped);
             }
@@ -220,10 +220,10 @@ fn app_name(ctx: &Ctx, overlay: OverlayId) -> String {
     row.map_or_else(|| format!("#{overlay:?}"), |row| row.app.app.to_string())
 }
 
-const fn why_of(duty: Duty) -> Why {
+const fn why_of(duty: Participation) -> SendReason {
     match duty {
-        Duty::Attached => Why::Attached,
-        Duty::Plan => Why::Plan,
-        Duty::Slots => Why::Slots,
+        Participation::Attached => SendReason::Attached,
+        Participation::Plan => SendReason::Plan,
+        Participation::Slots => SendReason::Slots,
     }
 }

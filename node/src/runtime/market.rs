@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use opus_apps::Spec;
 use opus_core::OverlayId;
 use opus_market::{
-    cell::{AppTerms, Choice, Command, Event, Offers},
-    ledger::Used,
+    cell::{AppFilter, AppTerms, Command, Event, Offers},
+    ledger::LeaseUsage,
 };
 use opus_model::grant::Cut;
 use opus_site::routes::demand::ClientDemand;
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use super::{
     ctx::Ctx,
     event_log::Level,
-    leases::{Ends, Leases},
+    leases::{LeaseEndReason, Leases},
 };
 use crate::{config::Apps, ledger::Ledger};
 
@@ -40,7 +40,7 @@ pub(super) struct Market {
     apps: AppTracker,
     /// The programs that the operator allows. With `None`, slots are open to any application.
     programs: Option<Apps>,
-    choice: Choice,
+    choice: AppFilter,
     /// `None` if the node is embedded in another program.
     ledger: Option<Ledger>,
     /// Demand in slots, by application and by the connection that declared it.
@@ -169,7 +169,7 @@ impl Market {
                 if self.leases.on_signed(lease) {
                     let app = ctx.name_of(lease.bidder.app);
                     let msg = format!("lease {}: {} slots for {app}", lease.id, lease.slots.0);
-                    ctx.log.tell(Level::Info, "lease", msg);
+                    ctx.log.record(Level::Info, "lease", msg);
                 }
             }
             Event::Notice {
@@ -182,11 +182,11 @@ impl Market {
                 let app = ctx.name_of(bidder.app);
                 let ms = after.as_millis();
                 let msg = format!("lease {lease}: {app} loses {slots} slots in {ms} ms");
-                ctx.log.tell(Level::Info, "lease", msg);
+                ctx.log.record(Level::Info, "lease", msg);
                 let why = match (self.draining, lapsed) {
-                    (true, _) => Ends::Drained,
-                    (false, true) => Ends::Lapsed,
-                    (false, false) => Ends::Sold,
+                    (true, _) => LeaseEndReason::Drained,
+                    (false, true) => LeaseEndReason::Lapsed,
+                    (false, false) => LeaseEndReason::Sold,
                 };
                 let now = ctx.now();
                 self.leases.on_notice(now, lease, slots, (after, why));
@@ -194,7 +194,7 @@ impl Market {
             Event::Ended { lease, .. } => {
                 self.leases.on_ended(lease);
                 let msg = format!("lease {lease} ended");
-                ctx.log.tell(Level::Info, "lease", msg);
+                ctx.log.record(Level::Info, "lease", msg);
             }
             Event::Offers { id, offers } => {
                 if let Some(reply) = self.requests.remove(&id) {
@@ -209,7 +209,7 @@ impl Market {
                     tracing::debug!(%busy, "failed to store a ledger seal");
                 }
             }
-            Event::Told(msg) => ctx.log.tell(Level::Warn, "market", msg),
+            Event::Diagnostic(msg) => ctx.log.record(Level::Warn, "market", msg),
         }
     }
 
@@ -225,13 +225,13 @@ impl Market {
         ctx.trader_command(Command::Demand { app, slots });
     }
 
-    fn charge(&self, ctx: &Ctx, used: Vec<Used>) {
+    fn charge(&self, ctx: &Ctx, used: Vec<LeaseUsage>) {
         let epoch = used.iter().map(|used| used.epoch).max();
         let (Some(epoch), Some(ledger)) = (epoch, &self.ledger) else {
             return;
         };
         if let Err(busy) = ledger.append(epoch, used) {
-            ctx.log.tell(Level::Warn, "market", busy.to_string());
+            ctx.log.record(Level::Warn, "market", busy.to_string());
         }
     }
 }

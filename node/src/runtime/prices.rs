@@ -5,15 +5,14 @@ use crate::{config::LinkPrices, net::Behaviour};
 
 /// The configured and the current link prices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Prices PriceSettings
-pub struct Prices {
+pub struct PriceSettings {
     /// The prices from the configuration.
     pub at_start: LinkPrices,
     /// The prices in effect.
     pub in_force: LinkPrices,
 }
 
-impl Prices {
+impl PriceSettings {
     /// Sends the configured prices to the overlay machine, before it joins any overlay.
     pub(super) fn begin(at_start: LinkPrices, behaviour: &mut Behaviour) -> Self {
         send_changes(behaviour, &at_start, &LinkPrices::default());

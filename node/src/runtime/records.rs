@@ -4,7 +4,7 @@ use libp2p::kad::{
     self, Quorum, Record,
     store::{MemoryStore, RecordStore},
 };
-use opus_dicast::Name;
+use opus_dicast::DirectoryName;
 use web_time::Instant;
 
 use super::ctx::Ctx;
@@ -51,7 +51,7 @@ pub(super) fn write(
 
 /// The key of the root's record.
 fn root_key(network: &str) -> kad::RecordKey {
-    kad::RecordKey::new(&record::key_of(network, Name::Root))
+    kad::RecordKey::new(&record::key_of(network, DirectoryName::Root))
 }
 
 /// Drops expired records if the store is full. With `evict`, also drops a live one if necessary,
@@ -81,7 +81,7 @@ mod tests {
     fn record(index: u16, left: Duration) -> Record {
         let mut label = [0; 16];
         label[..2].copy_from_slice(&index.to_be_bytes());
-        let key = record::key_of("main", Name::Label(Label(label)));
+        let key = record::key_of("main", DirectoryName::Label(Label(label)));
         Record {
             expires: Some(Instant::now() + left),
             ..Record::new(kad::RecordKey::new(&key), Vec::new())

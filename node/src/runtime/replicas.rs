@@ -35,13 +35,12 @@ struct LocalReplica {
     tunnel_ports: Vec<u16>,
     /// Whether it runs in leased slots. It then serves only while it holds some.
     leased: bool,
-    report: Option<Report>,
+    report: Option<ReplicaReport>,
 }
 
 /// A program's report of its recent work.
 #[derive(Clone, Copy, Debug)]
-// RENAME-PUB Report ReplicaReport
-pub struct Report {
+pub struct ReplicaReport {
     /// The period that the report covers.
     pub period: Duration,
     /// Requests answered in the period.
@@ -79,7 +78,12 @@ impl Replicas {
     }
 
     /// Stores a report. Returns `false` if the attachment is not the replica of this service.
-    pub(super) fn set_report(&mut self, overlay: OverlayId, att: u32, report: Report) -> bool {
+    pub(super) fn set_report(
+        &mut self,
+        overlay: OverlayId,
+        att: u32,
+        report: ReplicaReport,
+    ) -> bool {
         let local = self.serving.get_mut(&overlay);
         let Some(local) = local.filter(|local| local.att == att) else {
             return false;
@@ -99,9 +103,10 @@ impl Replicas {
         let mut commands = Vec::new();
         for (&overlay, local) in &self.serving {
             let slots = leases.slots_of(overlay);
-            let fresh = |report: &Report| now.since(report.at) < report.period * REPORT_PERIODS;
+            let fresh =
+                |report: &ReplicaReport| now.since(report.at) < report.period * REPORT_PERIODS;
             let report = local.report.filter(fresh);
-            let rate = |report: Report| {
+            let rate = |report: ReplicaReport| {
                 #[expect(clippy::cast_precision_loss, reason = "a rate")]
                 let served = report.served as f32;
                 served / report.period.as_secs_f32()

@@ -1,6 +1,6 @@
 //! Subscriptions to services, which provide the replicas for local clients.
 //!
-//! `route.resolve`, the DNS server and the gateway each obtain a [`Followed`] once, and then
+//! `route.resolve`, the DNS server and the gateway each obtain a [`Subscription`] once, and then
 //! resolve without the event loop. The loop samples their lookup counts and derives the demand for
 //! the market.
 
@@ -14,7 +14,7 @@ use std::{
 };
 
 use libp2p::Multiaddr;
-use opus_apps::{AppRef, Kind, overlay_of};
+use opus_apps::{AppKind, AppRef, overlay_of};
 use opus_core::{Contact, OverlayId, Rng, Seed, Time};
 use opus_site::{
     Command, Refusal, Site,
@@ -23,7 +23,7 @@ use opus_site::{
 use rand::RngExt;
 use tokio::sync::watch;
 
-pub use self::subscription::{Drawn, Followed, Found};
+pub use self::subscription::{ChosenReplica, ReplicaSet, Subscription};
 use super::ctx::Ctx;
 use crate::net::{
     addr::{Reach, addresses_of, hint_of, ip_of, is_relayed, reach_of},
@@ -55,7 +55,7 @@ pub(super) struct Routes {
 
 #[derive(Debug)]
 struct SubscribedService {
-    service: Arc<Followed>,
+    service: Arc<Subscription>,
     /// Lookups per second.
     rate: f32,
     /// Slots needed for one lookup per second.
@@ -96,7 +96,7 @@ impl Routes {
     }
 
     /// The subscription to a service, if there is one.
-    pub(super) fn subscription(&self, service: OverlayId) -> Option<Arc<Followed>> {
+    pub(super) fn subscription(&self, service: OverlayId) -> Option<Arc<Subscription>> {
         let route = self.subscribed.get(&service)?;
         Some(Arc::clone(&route.service))
     }
@@ -105,19 +105,19 @@ impl Routes {
         &mut self,
         ctx: &mut Ctx,
         app: &AppRef,
-    ) -> Result<Arc<Followed>, Refusal> {
+    ) -> Result<Arc<Subscription>, Refusal> {
         let (app, overlay, latency_ms) = self.service(ctx, app)?;
         if let Some(route) = self.subscribed.get(&overlay) {
             return Ok(Arc::clone(&route.service));
         }
         let rng = Seed::from_entropy(self.rng.random()).rng();
-        let service = Arc::new(Followed {
+        let service = Arc::new(Subscription {
             app,
             overlay,
             latency_ms: AtomicU32::new(latency_ms),
             lookups: AtomicU64::new(0),
             idle: AtomicBool::new(false),
-            found: watch::channel(Found::default()).0,
+            found: watch::channel(ReplicaSet::default()).0,
             rng: Mutex::new(rng),
         });
         let route = SubscribedService {
@@ -128,7 +128,7 @@ impl Routes {
             fallback: Fallback::default(),
         };
         self.subscribed.insert(overlay, route);
-        ctx.site_command(Command::Follow { overlay, asks: 0.0 });
+        ctx.site_command(Command::Subscribe { overlay, asks: 0.0 });
         Ok(service)
     }
 
@@ -171,7 +171,7 @@ impl Routes {
         self.subscribed
             .retain(|_, route| route.idle < IDLE_POLLS || Arc::strong_count(&route.service) > 1);
         for (overlay, lookups) in rates {
-            ctx.site_command(Command::Follow {
+            ctx.site_command(Command::Subscribe {
                 overlay,
                 asks: lookups,
             });
@@ -259,7 +259,7 @@ impl Routes {
         if spec.retired {
             return Err(Refusal::Retired(row.app.app.to_string()));
         }
-        if spec.kind != Kind::Service {
+        if spec.kind != AppKind::Service {
             return Err(Refusal::Role(spec.kind.name()));
         }
         Ok((row.app.app.clone(), row.app.overlay, spec.sla.latency_ms))
@@ -282,7 +282,7 @@ impl Routes {
         let place = Some(ctx.probe().coordinate().into());
         if let Some(route) = self.subscribed.get_mut(&overlay) {
             let weights = weigh(&replicas, place, route.service.latency_ms());
-            route.service.found.send_replace(Found {
+            route.service.found.send_replace(ReplicaSet {
                 replicas: replicas.into(),
                 weights: weights.into(),
                 place,

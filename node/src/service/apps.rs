@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use opus_apps::{Kind, SPEC_BYTES_MAX, SignedApp, Spec};
+use opus_apps::{AppKind, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
 use opus_fetch::{Digest, ITEM_BYTES_MAX};
 use opus_ipc::message::{
@@ -75,7 +75,9 @@ pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, 
                     .help("free some disk space, or: opus-node limit --disk SIZE")
             })?;
     }
-    ctx.handle.ask(move |core| core.hold(program)).await?;
+    ctx.handle
+        .ask(move |core| core.store_program(program))
+        .await?;
     Ok(ProgramKept { digest })
 }
 
@@ -200,11 +202,11 @@ fn rdp(status: &Status) -> Option<f64> {
         .map(|direct| f64::from(status.delay_us) / f64::from(direct))
 }
 
-fn kind(kind: Kind) -> IpcKind {
+fn kind(kind: AppKind) -> IpcKind {
     match kind {
-        Kind::Multicast => IpcKind::Multicast,
-        Kind::MultiSender => IpcKind::MultiSender,
-        Kind::Unicast => IpcKind::Unicast,
-        Kind::Service => IpcKind::Service,
+        AppKind::Multicast => IpcKind::Multicast,
+        AppKind::MultiSender => IpcKind::MultiSender,
+        AppKind::Unicast => IpcKind::Unicast,
+        AppKind::Service => IpcKind::Service,
     }
 }

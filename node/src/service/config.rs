@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(super) async fn show(ctx: &Ctx, role: Role) -> Result<ConfigView, Fault> {
-    let mut settings = with_settings(ctx, |it| it.settled().settings()).await?;
+    let mut settings = with_settings(ctx, |it| it.merged().settings()).await?;
     // Arguments of programs may hold secrets.
     settings.retain(|setting| role == Role::Admin || setting.key != "apps.approved");
     let working_dir = std::env::current_dir().unwrap_or_default();

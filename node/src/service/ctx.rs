@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Ctx {
     pub(super) handle: Handle,
-    pub(super) process: Facts,
+    pub(super) process: ProcessInfo,
     pub(super) slow_clients: SlowClients,
 }
 
@@ -27,15 +27,14 @@ impl Ctx {
 
     pub(super) fn warn(&self, msg: &str) {
         self.handle
-            .tellers()
-            .tell(Level::Warn, "ipc", msg.to_owned());
+            .event_log()
+            .record(Level::Warn, "ipc", msg.to_owned());
     }
 }
 
 /// A problem found at the start, which lasts until the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Caution StartupWarning
-pub struct Caution {
+pub struct StartupWarning {
     /// Name of the check in `doctor`.
     pub name: &'static str,
     /// The problem and its cause.
@@ -52,8 +51,7 @@ pub trait LogControl: Send + Sync {
 
 /// The process around the node. A node embedded in another program lacks the optional parts.
 #[derive(Clone)]
-// RENAME-PUB Facts ProcessInfo
-pub struct Facts {
+pub struct ProcessInfo {
     /// Network name.
     pub network: String,
     /// `home`, `server` or `isolated`.
@@ -77,13 +75,12 @@ pub struct Facts {
     /// URL of the page, once it is served.
     pub page: Arc<std::sync::OnceLock<String>>,
     /// Problems found at the start.
-    // RENAME-PUB cautions warnings
-    pub cautions: Vec<Caution>,
+    pub warnings: Vec<StartupWarning>,
     /// The log of the process, if the node may change it.
     pub log: Option<Arc<dyn LogControl>>,
 }
 
-impl Facts {
+impl ProcessInfo {
     /// The values for a node embedded in another program, which has no socket, files or log.
     pub fn in_process() -> Self {
         Self {
@@ -98,13 +95,13 @@ impl Facts {
             state: None,
             specs: None,
             page: Arc::default(),
-            cautions: Vec::new(),
+            warnings: Vec::new(),
             log: None,
         }
     }
 }
 
-impl fmt::Debug for Facts {
+impl fmt::Debug for ProcessInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Facts")
             .field("network", &self.network)

@@ -3,7 +3,7 @@
 use opus_core::{NodeId, Time};
 use opus_dicast::{
     Dicast, Scope,
-    aggregate::{self, Entry, KeyId, KeySpec, Value},
+    aggregate::{self, KeyId, KeySpec, TopEntry, Value},
     cluster::{Ancestor, View as Cluster},
 };
 use opus_ipc::message::{
@@ -120,7 +120,7 @@ fn level_of(dicast: &Dicast, level: Option<u8>) -> Result<u8, Fault> {
     Ok(level)
 }
 
-fn to_ipc(answer: &aggregate::Answer, spec: &KeySpec) -> Answer {
+fn to_ipc(answer: &aggregate::AggregateAnswer, spec: &KeySpec) -> Answer {
     let v = match &answer.value {
         Value::Number(number) => *number,
         Value::Top(list) => list
@@ -143,18 +143,18 @@ fn to_ipc(answer: &aggregate::Answer, spec: &KeySpec) -> Answer {
     }
 }
 
-fn top(answer: &aggregate::Answer) -> Option<Vec<TopLine>> {
+fn top(answer: &aggregate::AggregateAnswer) -> Option<Vec<TopLine>> {
     let Value::Top(list) = &answer.value else {
         return None;
     };
-    let line = |entry: &Entry| TopLine {
+    let line = |entry: &TopEntry| TopLine {
         node: data_encoding::HEXLOWER.encode(&entry.node.to_be_bytes()),
         v: f64::from(entry.value),
     };
     Some(list.entries().iter().map(line).collect())
 }
 
-fn quantiles(answer: &aggregate::Answer, spec: &KeySpec) -> Option<Vec<QuantileLine>> {
+fn quantiles(answer: &aggregate::AggregateAnswer, spec: &KeySpec) -> Option<Vec<QuantileLine>> {
     let Value::Quantiles(_) = answer.value else {
         return None;
     };
@@ -168,10 +168,10 @@ fn quantiles(answer: &aggregate::Answer, spec: &KeySpec) -> Option<Vec<QuantileL
 /// The aggregate of each sibling, lowest level first.
 fn parts(core: &Core, key: KeyId, spec: &KeySpec) -> Vec<PartLine> {
     let dicast = core.dicast();
-    let ours = dicast.posts().find(|view| view.level == 1);
+    let ours = dicast.agent_views().find(|view| view.level == 1);
     let ours = ours.or_else(|| dicast.leaf().map(|(view, _)| view));
     let peer = |slot| Some(name(&ours?.roster.get(slot)?.id()));
-    let line = |((level, slot), answer): ((u8, u8), aggregate::Answer)| PartLine {
+    let line = |((level, slot), answer): ((u8, u8), aggregate::AggregateAnswer)| PartLine {
         level,
         seat: u64::from(slot),
         peer: (level == 0).then(|| peer(slot)).flatten(),
@@ -188,7 +188,7 @@ fn tree(core: &Core) -> Tree {
         cluster: leaf.map(cluster),
         members: leaf.map(members).unwrap_or_default(),
         path: dicast.path().iter().map(above).collect(),
-        posts: dicast.posts().map(cluster).collect(),
+        posts: dicast.agent_views().map(cluster).collect(),
         keys: dicast
             .key_specs()
             .map(|(key, spec)| line(core, now, key, spec))
@@ -235,8 +235,8 @@ fn members(view: &Cluster) -> Vec<SeatLine> {
         slot,
         peer: name(&seat.id()),
         role: role(slot, seat.id()).to_owned(),
-        fit: seat.marks().fit,
-        label: seat.marks().label.map(|label| label.to_string()),
+        fit: seat.flags().fit,
+        label: seat.flags().label.map(|label| label.to_string()),
     });
     seats.collect()
 }
@@ -249,7 +249,7 @@ fn line(core: &Core, now: Time, key: KeyId, spec: &KeySpec) -> KeyLine {
     KeyLine {
         key: key.0,
         name: key_name(core, key),
-        function: keys::word(spec.function),
+        function: keys::function_name(spec.function),
         own: of(Scope::Own).map(|answer| answer.v),
         cluster: of(Scope::Cluster),
         root: of(Scope::Root),

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     limits::Limiter,
-    runtime::{Ailment, Core, Stopped},
+    runtime::{Core, HealthProblem, Stopped},
 };
 
 mod capacity;
@@ -35,7 +35,7 @@ pub(super) async fn run(ctx: &Ctx, disk: &DiskProbe) -> Result<Vec<Check>, Stopp
     checks.extend(files::all(ctx, disk).await);
     checks.extend(
         ctx.process
-            .cautions
+            .warnings
             .iter()
             .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
     );
@@ -53,26 +53,26 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
     } else {
         good("ports")
     };
-    let peers = match core.ailment() {
-        Some(Ailment::Alone) if core.has_bootstrap() => {
-            let (cause, fix) = core.why_alone();
+    let peers = match core.health_problem() {
+        Some(HealthProblem::Alone) if core.has_bootstrap() => {
+            let (cause, fix) = core.explain_isolation();
             bad("peers", cause, fix)
         }
         _ => good("peers"),
     };
-    let tree = match core.ailment() {
-        Some(Ailment::Outside) => bad(
+    let tree = match core.health_problem() {
+        Some(HealthProblem::Outside) => bad(
             "tree",
             "this node has not been a member of a cluster for 30 s".to_owned(),
             "wait a minute; if the problem persists, restart the node".to_owned(),
         ),
-        Some(Ailment::Missing(missing, all)) => bad(
+        Some(HealthProblem::Missing(missing, all)) => bad(
             "tree",
             format!("{missing} of {all} nodes are missing: the network may be split"),
             "wait for the partitions to merge; if the problem persists, restart this node"
                 .to_owned(),
         ),
-        Some(Ailment::Alone) | None => good("tree"),
+        Some(HealthProblem::Alone) | None => good("tree"),
     };
     let reach = if core.reach() == "no" {
         bad(
@@ -87,7 +87,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
     };
     let limits = limits_check(core);
     let twin = core
-        .twin()
+        .duplicate_identity()
         .map(|(cause, fix)| bad("unique", cause.to_owned(), fix.to_owned()));
     let mut checks = vec![
         twin.unwrap_or_else(|| good("unique")),

@@ -67,7 +67,7 @@ fn run_in_order<T: Body>(
     done: impl FnOnce(u16, bool) -> T + Send + 'static,
     ask: impl FnOnce(&mut Core) -> KeyReply + Send + 'static,
 ) {
-    let ticket = match ctx.handle.place() {
+    let ticket = match ctx.handle.reserve() {
         Ok(Some(ticket)) => ticket,
         Ok(None) => return reply.err(busy("the node is too busy")),
         Err(stopped) => return reply.err(stopped.into()),
@@ -85,7 +85,7 @@ fn run_in_order<T: Body>(
             KeyReply::Done { key, new } => reply.ok(&done(key, new)),
             KeyReply::Refused(refusal) => reply.err(refused(&refusal)),
             KeyReply::Busy => reply.err(busy("too many key changes are pending")),
-            KeyReply::Waits(refusal) => {
+            KeyReply::Pending(refusal) => {
                 tokio::spawn(async move { reply.err(await_refusal(refusal).await) });
             }
         }
@@ -94,7 +94,7 @@ fn run_in_order<T: Body>(
 
 /// Builds the spec of a key. Errors: the function is unknown.
 fn spec_of(params: &DicastDefine) -> Result<KeySpec, Fault> {
-    let Some(function) = keys::function(&params.function) else {
+    let Some(function) = keys::parse_function(&params.function) else {
         let msg = format!(
             "no function {:?}; there are count, sum, mean, weighted mean, variance, min, max, \
              quantiles, and top 1 to top 16",

@@ -14,7 +14,7 @@ use super::{
     attachments::{Attachment, Attachments, stream_while_attached},
     ctx::Ctx,
 };
-use crate::runtime::{Ends, LeaseNews, Stands};
+use crate::runtime::{LeaseEndReason, LeasePhase, LeaseUpdate};
 
 /// The lease of a component of `app`: the one that it names or, if that has ended, the largest.
 pub(super) async fn lease_of(ctx: &Ctx, app: OverlayId, named: &[u8]) -> Result<Lease, Fault> {
@@ -52,7 +52,7 @@ pub(super) async fn watch(
 }
 
 async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Result<(), Over> {
-    let mut sent: BTreeMap<u64, LeaseNews> = BTreeMap::new();
+    let mut sent: BTreeMap<u64, LeaseUpdate> = BTreeMap::new();
     loop {
         let start = ctx
             .handle
@@ -63,9 +63,9 @@ async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Resu
         // Report the leases that ended while this subscriber lagged.
         sent.retain(|id, _| !leases.iter().any(|update| update.lease == *id));
         for update in std::mem::take(&mut sent).into_values() {
-            let over = LeaseNews {
+            let over = LeaseUpdate {
                 slots: 0,
-                stands: Stands::Ended,
+                phase: LeasePhase::Ended,
                 ..update
             };
             sink.send(&to_item(&over)).await?;
@@ -78,7 +78,7 @@ async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Resu
             match changes.recv().await {
                 Ok(update) if update.app == app => {
                     sink.send(&to_item(&update)).await?;
-                    if update.stands == Stands::Ended {
+                    if update.phase == LeasePhase::Ended {
                         sent.remove(&update.lease);
                     } else {
                         sent.insert(update.lease, update);
@@ -93,18 +93,18 @@ async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Resu
     }
 }
 
-fn to_item(update: &LeaseNews) -> LeaseItem {
-    let (state, left, why) = match update.stands {
-        Stands::Active => (LeaseState::Active, None, "the application has them"),
-        Stands::Draining(after, why) => {
+fn to_item(update: &LeaseUpdate) -> LeaseItem {
+    let (state, left, why) = match update.phase {
+        LeasePhase::Active => (LeaseState::Active, None, "the application has them"),
+        LeasePhase::Draining(after, why) => {
             let why = match why {
-                Ends::Sold => "the market gives them to others",
-                Ends::Lapsed => "the lease was not renewed",
-                Ends::Drained => "the node is draining",
+                LeaseEndReason::Sold => "the market gives them to others",
+                LeaseEndReason::Lapsed => "the lease was not renewed",
+                LeaseEndReason::Drained => "the node is draining",
             };
             (LeaseState::Draining, Some(after), why)
         }
-        Stands::Ended => (LeaseState::Ended, None, "it is over"),
+        LeasePhase::Ended => (LeaseState::Ended, None, "it is over"),
     };
     LeaseItem {
         lease: Lease {

@@ -14,8 +14,8 @@ use opus_ipc::{
 use opus_market::{
     Cell, Money,
     cell::{
-        AppTerms, Listed, Offers, Trader, Verdict,
-        why::{self, Row},
+        AppTerms, ListedCell, Offers, OptimalityGap, Trader,
+        why::{self, CellExplanation},
     },
 };
 use opus_model::money::value;
@@ -66,7 +66,7 @@ pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
 
 /// Sets a program's demand. Like key values, demands keep the order of the calls, so the last wins.
 pub(super) fn want(ctx: &Ctx, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
-    let place = match ctx.handle.place() {
+    let place = match ctx.handle.reserve() {
         Ok(Some(place)) => place,
         Ok(None) => {
             let msg = "the node is too busy";
@@ -184,7 +184,7 @@ fn edge_quote() -> Quote {
 fn set_demand(core: &mut Core, conn: u64, params: &MarketWant) -> Result<Empty, Fault> {
     let app = parse_app(&params.app)?;
     let overlay = core.site().app(&app).map_err(refused)?.app.overlay;
-    if core.want_slots(conn, overlay, params.slots) {
+    if core.set_demand(conn, overlay, params.slots) {
         Ok(Empty {})
     } else {
         let msg = "local programs have declared the maximum number of demands";
@@ -216,7 +216,7 @@ fn view(core: &Core) -> MarketView {
         slots: lease.slots.0.into(),
         price: price(lease.price),
     };
-    let cell = |listed: &Listed| CellLine {
+    let cell = |listed: &ListedCell| CellLine {
         cell: named(listed.price.cell),
         agent: opus_swarm::peer_id(&listed.price.agent).to_string(),
         price: Some(listed.price.quote.asks.last())
@@ -231,12 +231,12 @@ fn view(core: &Core) -> MarketView {
         slots: slots.into(),
         used: used.into(),
         leases: core.leases().map(lease).collect(),
-        certified: trader.verdict().map(certified),
+        certified: trader.optimality_gap().map(certified),
         cells: trader.listed().map(cell).collect(),
     }
 }
 
-fn certified(verdict: &Verdict) -> Certified {
+fn certified(verdict: &OptimalityGap) -> Certified {
     Certified {
         epoch: verdict.epoch,
         utility: verdict.utility,
@@ -249,7 +249,7 @@ fn certified(verdict: &Verdict) -> Certified {
 
 fn cell_item(core: &Core) -> Option<MarketItem> {
     let trader = core.trader();
-    let (nodes, free) = trader.room();
+    let (nodes, free) = trader.cell_capacity();
     let exact = |v: f64| Approx {
         v,
         lo: v,
@@ -263,16 +263,16 @@ fn cell_item(core: &Core) -> Option<MarketItem> {
         cell: cell_of(trader)?,
         price: exact(price(trader.price())),
         free: exact(free.into()),
-        gap: trader.verdict().and_then(Verdict::gap),
+        gap: trader.optimality_gap().and_then(OptimalityGap::gap),
     })
 }
 
 fn explain_offers(core: &Core, terms: &AppTerms, offers: &Offers) -> WhyView {
-    let line = |row: Row| {
+    let line = |row: CellExplanation| {
         let short = row.reason.short_by().filter(|&short| short > 0);
         WhyLine {
             at: named(row.at),
-            why: row.word(),
+            why: row.keyword(),
             value: row.reason.value.map(|it| value(it.into())),
             price: row.reason.price.map(|it| value(it.into())),
             short_by: short.map(|it| value(it.into())),
@@ -303,7 +303,7 @@ fn chosen(core: &Core, overlay: OverlayId, plan: Option<&PlanView>) -> Vec<WhyLi
         slots: None,
         loser: None,
     };
-    let knob = core.site().weighed(overlay).map(|it| {
+    let knob = core.site().knob_choice(overlay).map(|it| {
         let knob = f64::from(it.knob_milli) / 1e3;
         pays(format!("knob {knob}"), it.value, it.cost)
     });

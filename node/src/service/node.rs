@@ -34,7 +34,7 @@ pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>
             return sink.err(Fault::new(Code::BadRequest, msg));
         }
     };
-    let mut listener = ctx.handle.tellers().listen();
+    let mut listener = ctx.handle.event_log().subscribe();
     loop {
         let event = tokio::select! {
             event = listener.recv() => event,
@@ -90,7 +90,7 @@ pub(super) fn set_log_filter(ctx: &Arc<Ctx>, params: &NodeLogSet) -> Result<Empt
             tokio::time::sleep(Duration::from_millis(ms)).await;
             if let (Err(why), Some(ctx)) = (log.set(&before), weak_ctx.upgrade()) {
                 let msg = format!("failed to restore the log filter {before:?}: {why}");
-                ctx.handle.tellers().tell(Level::Warn, "life", msg);
+                ctx.handle.event_log().record(Level::Warn, "life", msg);
             }
         });
     }

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::faults::ended_because;
 use crate::{
-    data::{Data, SendError, Sending},
+    data::{Data, SendBatch, SendError},
     runtime::Handle,
 };
 
@@ -101,7 +101,7 @@ async fn ended(end: &mut watch::Receiver<Option<String>>) -> Fault {
 }
 
 async fn send(data: &Data, overlay: OverlayId, params: &FramesSend) -> Result<Sent, Fault> {
-    let sending = Sending {
+    let sending = SendBatch {
         payloads: &params.data,
         last: params.last == Some(true),
         at_once: params.now == Some(true),
@@ -112,7 +112,7 @@ async fn send(data: &Data, overlay: OverlayId, params: &FramesSend) -> Result<Se
     Ok(Sent {
         seq: taken.seq,
         n: taken.n as u64,
-        attainable: data.kept(overlay),
+        attainable: data.attainable(overlay),
     })
 }
 

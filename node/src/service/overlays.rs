@@ -4,7 +4,7 @@ use opus_apps::AppRef;
 use opus_ipc::message::{
     ChildLine, Code, Fault, MeshSums, OverlayLine, OverlaySums, OverlayView, Place,
 };
-use opus_overlay::{Status, Sums};
+use opus_overlay::{BranchSums, Status};
 use opus_site::{AppRow, MemberState};
 
 use super::{
@@ -79,7 +79,7 @@ fn listed(core: &Core, row: &AppRow<'_>) -> u64 {
 }
 
 /// `listed`: at the root, the number of other members that it lists.
-fn sums(sums: &Sums, listed: Option<u64>) -> OverlaySums {
+fn sums(sums: &BranchSums, listed: Option<u64>) -> OverlaySums {
     let attached = f64::from(sums.attached);
     let ms = |us: u64| us as f64 / 1e3;
     let some = |value: f64| (sums.attached > 0).then_some(value);
@@ -144,7 +144,7 @@ fn name(id: &opus_core::NodeId) -> String {
 mod tests {
     use super::*;
 
-    const SUMS: Sums = Sums {
+    const SUMS: BranchSums = BranchSums {
         covered: 5,
         cost_us: 60_000,
         excess_us: 10_000,
@@ -177,7 +177,7 @@ mod tests {
             ..opus_overlay::MeshSums::default()
         };
         let spanner = sums(
-            &Sums {
+            &BranchSums {
                 mesh: Some(mesh),
                 ..SUMS
             },
@@ -190,9 +190,9 @@ mod tests {
 
     #[test]
     fn single_member_has_no_ratios() {
-        let alone = Sums {
+        let alone = BranchSums {
             covered: 1,
-            ..Sums::default()
+            ..BranchSums::default()
         };
         let alone = sums(&alone, Some(0));
         assert_eq!(

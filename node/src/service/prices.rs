@@ -16,7 +16,7 @@ use crate::{
         keys::Key,
         prices::{cost_us, named, thousandths},
     },
-    runtime::{Handle, Prices},
+    runtime::{Handle, PriceSettings},
 };
 
 /// Maximum length of a provider name set over IPC.
@@ -44,7 +44,7 @@ pub(super) async fn follow(handle: Handle, mut configs: watch::Receiver<Arc<Conf
 }
 
 /// The prices that result from a change. Errors: a value is invalid, and nothing changes.
-fn changed(prices: &Prices, change: &OverlayPriceSet) -> Result<LinkPrices, Fault> {
+fn changed(prices: &PriceSettings, change: &OverlayPriceSet) -> Result<LinkPrices, Fault> {
     let reset = change.reset == Some(true);
     let base = if reset {
         &prices.at_start
@@ -92,7 +92,7 @@ fn validated(key: &str, value: f64) -> Result<u32, Fault> {
     Ok(thousandths(value))
 }
 
-fn view(prices: &Prices) -> PricesView {
+fn view(prices: &PriceSettings) -> PricesView {
     PricesView {
         now: line(&prices.in_force),
         start: line(&prices.at_start),
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn omitted_values_stay_and_reset_applies_first() {
         let (near, far) = (peer(), peer());
-        let mut prices = Prices::default();
+        let mut prices = PriceSettings::default();
         prices.at_start.half_us = 2_500;
         prices.in_force.provider = Some("AS1".to_owned());
         prices.in_force.links.insert(near, 7_000);
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn error_names_the_invalid_value() {
-        let prices = Prices::default();
+        let prices = PriceSettings::default();
         let refused = |change: &OverlayPriceSet| changed(&prices, change).unwrap_err().msg;
         let inside = OverlayPriceSet {
             inside: Some(0.0),

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     net::addr::{addresses_of, ip_of},
-    runtime::{Drawn, Followed, Report},
+    runtime::{ChosenReplica, ReplicaReport, Subscription},
 };
 
 /// Default number of replicas in a reply.
@@ -86,7 +86,7 @@ pub(super) async fn watch(ctx: &Ctx, params: RouteWatch, sink: Sink<IpcRoutes>) 
 }
 
 /// Errors: the service has no replicas, and this node does not have its spec.
-async fn ensure_known(ctx: &Ctx, service: &Followed) -> Result<(), Fault> {
+async fn ensure_known(ctx: &Ctx, service: &Subscription) -> Result<(), Fault> {
     let is_served = !service.watch().borrow().replicas.is_empty();
     let app = service.app.clone();
     let known = ctx.handle.ask(move |core| core.site().app(&app).map(drop));
@@ -98,7 +98,7 @@ async fn subscribe(
     ctx: &Ctx,
     app: &str,
     near: Option<String>,
-) -> Result<(Arc<Followed>, Option<Position>), Fault> {
+) -> Result<(Arc<Subscription>, Option<Position>), Fault> {
     let app = parse_app(app)?;
     let near = near.as_deref().map(peer_of).transpose()?;
     let reply = ctx.handle.ask(move |core| {
@@ -106,7 +106,7 @@ async fn subscribe(
             let place = core.probe().peer_coordinate(id);
             place.map(Position::from).ok_or_else(|| unmeasured(&text))
         });
-        let service = core.follow(&app).map_err(refused)?;
+        let service = core.subscribe(&app).map_err(refused)?;
         Ok::<_, Fault>((service, place.transpose()?))
     });
     reply.await?
@@ -127,7 +127,7 @@ pub(super) async fn report(
     let at = ctx.handle.clock().now();
     #[expect(clippy::cast_possible_truncation, reason = "from 0 to 1")]
     let load = params.load.map(|load| load as f32);
-    let report = Report {
+    let report = ReplicaReport {
         period: Duration::from_millis(params.period_ms),
         served: params.served,
         in_time: params.in_time,
@@ -176,7 +176,7 @@ fn wanted(n: Option<u64>) -> usize {
     n.and_then(|n| usize::try_from(n).ok()).unwrap_or(NODES)
 }
 
-fn to_ipc(drawn: Vec<Drawn>) -> IpcRoutes {
+fn to_ipc(drawn: Vec<ChosenReplica>) -> IpcRoutes {
     let nodes = drawn.into_iter().map(|drawn| RouteNode {
         node: opus_swarm::peer_id(&drawn.replica.contact.id).to_string(),
         at: places(&drawn.replica)
@@ -213,7 +213,7 @@ fn named(port: Port, place: SocketAddr) -> String {
     }
 }
 
-fn why(drawn: &Drawn) -> String {
+fn why(drawn: &ChosenReplica) -> String {
     let far = drawn.trip_ms.map_or_else(
         || "distance unknown".to_owned(),
         |ms| format!("{ms:.1} ms away"),

@@ -11,7 +11,7 @@ use super::{
     faults::{parse_app, refused},
 };
 use crate::{
-    ledger::{By, Filter, Row},
+    ledger::{By, Filter, UsageRow},
     runtime::Core,
 };
 
@@ -51,7 +51,7 @@ fn overlay(core: &Core, app: &AppRef) -> Result<OverlayId, Fault> {
     }
 }
 
-fn line(row: &Row, names: &BTreeMap<OverlayId, String>) -> UsageLine {
+fn line(row: &UsageRow, names: &BTreeMap<OverlayId, String>) -> UsageLine {
     let sums = &row.sums;
     let credits = |millionths: u64| millionths as f64 / 1e6;
     let app = match row.app {
@@ -73,24 +73,24 @@ fn line(row: &Row, names: &BTreeMap<OverlayId, String>) -> UsageLine {
 
 #[cfg(test)]
 mod tests {
-    use opus_market::{Cell, Region, ledger::Sums};
+    use opus_market::{Cell, Region, ledger::Totals};
 
     use super::*;
 
     #[test]
     fn line_converts_units_and_names_known_apps() {
-        let row = |app| Row {
+        let row = |app| UsageRow {
             app,
             region: Some(Region {
                 cell: Cell(0xab),
                 part: 0,
             }),
             epoch: None,
-            sums: Sums {
+            sums: Totals {
                 charged: 4_500_000,
                 refunded: 250_000,
                 slot_ms: 20_500,
-                ..Sums::default()
+                ..Totals::default()
             },
         };
         let names = BTreeMap::from([(OverlayId(1), "web.owner".to_owned())]);

@@ -10,7 +10,7 @@ use opus_ipc::message::AppTraffic;
 use opus_swarm::meter::Totals;
 use serde::{Deserialize, Serialize};
 
-use super::{Why, tally::Sums};
+use super::{SendReason, tally::PayloadSums};
 
 /// Period of the rates in `status`. A node counts as a receiver for as long.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ const OVERFLOW: &str = "*";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppBytes {
     /// The latest reason.
-    pub why: Why,
+    pub why: SendReason,
     /// Bytes for local programs.
     pub own: u64,
     /// Bytes for others.
@@ -52,7 +52,7 @@ pub struct Activity {
 
 impl AppBytes {
     /// No bytes yet.
-    pub const fn new(why: Why) -> Self {
+    pub const fn new(why: SendReason) -> Self {
         Self {
             why,
             own: 0,
@@ -101,7 +101,7 @@ impl<const MAX: usize> AppTable<MAX> {
 
 impl Activity {
     /// Adds payload that was sent for `app`.
-    pub fn add_payload(&mut self, now: Time, app: &str, why: Why, sums: &Sums) {
+    pub fn add_payload(&mut self, now: Time, app: &str, why: SendReason, sums: &PayloadSums) {
         let bytes = AppBytes {
             own: sums.own,
             carried: sums.carried,
@@ -114,7 +114,7 @@ impl Activity {
     }
 
     /// Lists an application in which the node takes part, and adds the frames that it dropped.
-    pub fn add_duty(&mut self, app: &str, why: Why, dropped: u64) {
+    pub fn add_duty(&mut self, app: &str, why: SendReason, dropped: u64) {
         let bytes = AppBytes {
             dropped,
             ..AppBytes::new(why)
@@ -164,7 +164,7 @@ impl Activity {
     }
 
     /// The latest reason of `app`, if it has a row.
-    pub fn why(&self, app: &str) -> Option<Why> {
+    pub fn why(&self, app: &str) -> Option<SendReason> {
         self.apps.0.get(app).map(|row| row.why)
     }
 
@@ -197,7 +197,7 @@ mod tests {
         for (app, carried) in [("a", 900), ("b", 1), ("c", 20), ("d", 300), ("a", 100)] {
             let bytes = AppBytes {
                 carried,
-                ..AppBytes::new(Why::Plan)
+                ..AppBytes::new(SendReason::Plan)
             };
             table.add(app, bytes);
         }
@@ -208,12 +208,12 @@ mod tests {
     #[test]
     fn rates_and_receivers_cover_the_last_ten_seconds() {
         let mut activity = Activity::default();
-        let sums = Sums {
+        let sums = PayloadSums {
             own: 5,
             receivers: [1, 2].map(NodeId::from_index).into(),
-            ..Sums::default()
+            ..PayloadSums::default()
         };
-        activity.add_payload(Time::ZERO, "news", Why::Attached, &sums);
+        activity.add_payload(Time::ZERO, "news", SendReason::Attached, &sums);
         assert_eq!(activity.receivers("news"), 2);
         let mut totals = Totals::default();
         for second in 0..=30 {

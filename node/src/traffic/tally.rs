@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The reason why a node sends payload for an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-// RENAME-PUB Why SendReason
-pub enum Why {
+pub enum SendReason {
     /// A local program takes part in the application.
     Attached,
     /// The node relays for a plan of another node, or is a helper.
@@ -30,7 +29,7 @@ pub struct Payload {
     /// The application; `None` for circuits, and for a program that no known spec names.
     pub overlay: Option<OverlayId>,
     /// The reason, as far as the sender knows it.
-    pub why: Why,
+    pub why: SendReason,
     /// The receiver; `None` for a gateway's client.
     pub to: Option<NodeId>,
     /// Whether it was sent for a local program.
@@ -42,12 +41,11 @@ pub struct Payload {
 /// Sums of [`Payload`]. The loop empties it each second, so the overlays and connections of that
 /// second bound it.
 #[derive(Debug, Default)]
-pub struct Tally(BTreeMap<(Option<OverlayId>, Why), Sums>);
+pub struct Tally(BTreeMap<(Option<OverlayId>, SendReason), PayloadSums>);
 
 /// The payload of one application and reason.
 #[derive(Debug, Default)]
-// RENAME-PUB Sums PayloadSums
-pub struct Sums {
+pub struct PayloadSums {
     /// Bytes for local programs.
     pub own: u64,
     /// Bytes for others.
@@ -56,7 +54,7 @@ pub struct Sums {
     pub receivers: BTreeSet<NodeId>,
 }
 
-impl Why {
+impl SendReason {
     /// The name in `status`.
     pub const fn name(self) -> &'static str {
         match self {
@@ -72,7 +70,7 @@ impl Why {
 
 impl Payload {
     /// No bytes yet, for a local program or client.
-    pub const fn own(overlay: OverlayId, why: Why, to: Option<NodeId>) -> Self {
+    pub const fn own(overlay: OverlayId, why: SendReason, to: Option<NodeId>) -> Self {
         Self {
             overlay: Some(overlay),
             why,
@@ -96,7 +94,7 @@ impl Tally {
     }
 
     /// The sums, by application and reason.
-    pub fn into_sums(self) -> impl Iterator<Item = ((Option<OverlayId>, Why), Sums)> {
+    pub fn into_sums(self) -> impl Iterator<Item = ((Option<OverlayId>, SendReason), PayloadSums)> {
         self.0.into_iter()
     }
 }

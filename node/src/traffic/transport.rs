@@ -27,7 +27,7 @@ use opus_swarm::{
     meter::{Priority, Route},
 };
 
-use super::{Payload, Traffic, Why, stream::Metered};
+use super::{Payload, SendReason, Traffic, stream::Metered};
 use crate::tunnel::PROTOCOL as TUNNEL_PROTOCOL;
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
@@ -216,7 +216,7 @@ impl AsyncWrite for Substream {
         if self.kind == StreamKind::Circuit {
             self.traffic.note(Payload {
                 overlay: None,
-                why: Why::Circuit,
+                why: SendReason::Circuit,
                 to: self.peer,
                 is_own: false,
                 bytes: written as u64,

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     runtime::{Core, Handle},
-    traffic::{Counted, Payload, Why},
+    traffic::{Counted, Payload, SendReason},
 };
 
 /// Maximum clients of all peers. Each takes one file descriptor, and together they get at most an
@@ -120,7 +120,7 @@ async fn serve_one(stream: yamux::Stream, peer: NodeId, handle: &Handle) -> io::
     match timeout(HANDSHAKE_TIMEOUT, reach(service, handle)).await? {
         Ok(program) => {
             client.write_all(&[ACCEPTED]).await?;
-            let payload = Payload::own(service, Why::Attached, Some(peer));
+            let payload = Payload::own(service, SendReason::Attached, Some(peer));
             let client = Counted::new(client.into_inner(), handle.traffic(), Some(payload));
             proxy(client.compat(), program).await
         }
@@ -134,7 +134,7 @@ async fn serve_one(stream: yamux::Stream, peer: NodeId, handle: &Handle) -> io::
 
 /// Connects to the local replica of a service. Errors: there is none, or it does not respond.
 pub(super) async fn reach(service: OverlayId, handle: &Handle) -> io::Result<TcpStream> {
-    let addresses = handle.ask(move |core| core.places_of_replica(service));
+    let addresses = handle.ask(move |core| core.replica_addresses(service));
     let mut failed = io::Error::from(io::ErrorKind::NotFound);
     for address in addresses.await.map_err(io::Error::other)? {
         match TcpStream::connect(address).await {

@@ -4,7 +4,7 @@ use futures::{StreamExt, stream::poll_fn};
 use tokio::time::{Duration, timeout};
 
 use super::Tunnels;
-use crate::runtime::{Core, Sought};
+use crate::runtime::{Core, EndpointCandidate};
 
 /// Timeout for a replica to accept the test connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -13,7 +13,7 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// Verifies each replica that the node discovers, until dropped.
 pub(crate) async fn verify(tunnels: Tunnels) {
-    let Ok(Some(mut sought)) = tunnels.handle().ask(Core::sought).await else {
+    let Ok(Some(mut sought)) = tunnels.handle().ask(Core::take_endpoint_candidates).await else {
         return;
     };
     let sought = poll_fn(move |cx| sought.poll_recv(cx));
@@ -21,7 +21,7 @@ pub(crate) async fn verify(tunnels: Tunnels) {
     sought.for_each_concurrent(ATTEMPTS_MAX, attempt).await;
 }
 
-async fn attempt(Sought { service, endpoint }: Sought, tunnels: &Tunnels) {
+async fn attempt(EndpointCandidate { service, endpoint }: EndpointCandidate, tunnels: &Tunnels) {
     let service = service.overlay;
     let reached = timeout(CONNECT_TIMEOUT, tunnels.reach(&endpoint.contact, service)).await;
     if matches!(reached, Ok(Ok(_))) {

@@ -15,7 +15,7 @@ use libp2p::{
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
 use opus_node::{
-    data::{Data, Sending},
+    data::{Data, SendBatch},
     net::{Guard, addr::Policy, transport},
 };
 use opus_relay::{Command, Config, Forward};
@@ -177,7 +177,7 @@ impl Node {
     /// Sends frame `number`, of `length` bytes.
     pub(crate) async fn send(&self, number: u64, length: usize) {
         let frame = [payload(number, self.clock.now(), length)];
-        let sent = self.data.send(OVERLAY, 0, Sending::of(&frame)).await;
+        let sent = self.data.send(OVERLAY, 0, SendBatch::of(&frame)).await;
         assert_eq!(sent.unwrap().n, 1);
     }
 }

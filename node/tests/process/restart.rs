@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use opus_apps::{Kind, SignedApp, Spec};
+use opus_apps::{AppKind, SignedApp, Spec};
 use opus_ipc::message::{AppDeploy, AppList};
 
 use super::bench::{Bench, Node, TCP, ask, ends, eventually, noise};
@@ -11,7 +11,7 @@ use super::bench::{Bench, Node, TCP, ask, ends, eventually, noise};
 const KILLS: usize = 20;
 
 fn signed(name: &str, version: u64, retired: bool) -> AppDeploy {
-    let mut spec = Spec::new(name, Kind::Multicast, version).unwrap();
+    let mut spec = Spec::new(name, AppKind::Multicast, version).unwrap();
     spec.retired = retired;
     AppDeploy {
         signed: SignedApp::sign(&spec, "main", &[1; 32]).unwrap().encode(),

@@ -6,9 +6,9 @@ use opus_apps::{AppRef, overlay_of};
 use opus_core::OverlayId;
 use opus_ipc::message::{AppList, NodeUsage, UsageBy};
 use opus_market::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::wire::Slots,
-    ledger::{Signer, Used},
+    ledger::{LeaseUsage, Signer},
 };
 use opus_node::{identity::Identity, ledger::Ledger, state::StateDir};
 use rustix::process::Signal;
@@ -16,10 +16,10 @@ use rustix::process::Signal;
 use super::bench::{Bench, Node, TCP, ask, code, errors};
 
 /// Two slots for a whole epoch at 0.25 per second.
-fn used(app: OverlayId, lease: u64, epoch: u64) -> Used {
-    Used {
+fn used(app: OverlayId, lease: u64, epoch: u64) -> LeaseUsage {
+    LeaseUsage {
         lease,
-        bidder: Pair {
+        bidder: Bidder {
             region: Region {
                 cell: Cell(0xab),
                 part: 0,

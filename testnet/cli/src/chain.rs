@@ -18,7 +18,7 @@ use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{NodeId, OverlayId, Seed};
 use opus_model::Class;
 use opus_node::{
-    data::Sending,
+    data::SendBatch,
     net::{Guard, NetOptions, addr::Policy, transport},
     runtime::{Handle, MachineConfigs, Parts, Runtime},
 };
@@ -229,7 +229,7 @@ impl Chain {
         let data = self.nodes[0].handle.data();
         self.nodes[0]
             .tokio
-            .block_on(data.send(OVERLAY, 0, Sending::of(batch)))?;
+            .block_on(data.send(OVERLAY, 0, SendBatch::of(batch)))?;
         Ok(())
     }
 
@@ -291,7 +291,8 @@ impl Chain {
             let mut left = frames;
             while left > 0 {
                 let count = left.min(batch.len());
-                data.send(OVERLAY, 0, Sending::of(&batch[..count])).await?;
+                data.send(OVERLAY, 0, SendBatch::of(&batch[..count]))
+                    .await?;
                 left -= count;
             }
             anyhow::Ok(())

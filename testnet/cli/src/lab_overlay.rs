@@ -16,7 +16,7 @@ use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use opus_apps as spec;
-use opus_apps::{Kind as AppKind, SignedApp, Spec};
+use opus_apps::{AppKind, SignedApp, Spec};
 use opus_core::{OverlayId, Seed};
 use opus_ipc::{
     client::{Attachment, CallError, Client},

@@ -21,7 +21,8 @@ use std::{
 use anyhow::bail;
 use clap::Args;
 use opus_sim::{
-    ConsistencyScenario, Delays, DicastScenario, Manner, Outcome, RelayScenario, Scenario, market,
+    ConsistencyScenario, Delays, DicastScenario, Outcome, RelayScenario, RunOptions, Scenario,
+    market,
 };
 
 pub(crate) use self::{data::folder as data_folder, write::complain};
@@ -101,16 +102,16 @@ pub(crate) struct Results {
 /// Runs the scenario. Errors: a result cannot be written.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     if let Ok(text) = std::fs::read_to_string(&args.file) {
-        if DicastScenario::is_meant(&text) {
+        if DicastScenario::matches_kind(&text) {
             return hierarchy::run(args, &text);
         }
-        if RelayScenario::is_meant(&text) {
+        if RelayScenario::matches_kind(&text) {
             return trials::run::<RelayScenario>(args, &text);
         }
-        if ConsistencyScenario::is_meant(&text) {
+        if ConsistencyScenario::matches_kind(&text) {
             return trials::run::<ConsistencyScenario>(args, &text);
         }
-        if market::Scenario::is_meant(&text) {
+        if market::Scenario::matches_kind(&text) {
             return trials::run::<market::Scenario>(args, &text);
         }
     }
@@ -151,7 +152,7 @@ fn sweep(plan: &Plan, args: &RunArgs) -> anyhow::Result<Results> {
                     let result = one(
                         plan,
                         seed,
-                        Manner {
+                        RunOptions {
                             encode: args.encode,
                             record,
                         },
@@ -182,7 +183,7 @@ fn take<'a>(next: &AtomicUsize, seeds: &'a [u64]) -> Option<(usize, &'a u64)> {
     seeds.get(at).map(|seed| (at, seed))
 }
 
-fn one(plan: &Plan, seed: u64, manner: Manner) -> anyhow::Result<(Outcome, Option<Vec<u8>>)> {
+fn one(plan: &Plan, seed: u64, manner: RunOptions) -> anyhow::Result<(Outcome, Option<Vec<u8>>)> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the wall time of a run is a figure of it"

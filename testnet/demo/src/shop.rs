@@ -16,7 +16,7 @@ use opus_apps::AppRef;
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::{client::Client, message::Role, serve::Peer};
 use opus_lab::Door;
-use opus_node::runtime::{Followed, Handle};
+use opus_node::runtime::{Handle, Subscription};
 use opus_samples::kv::serve::{self, Options};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -161,7 +161,7 @@ async fn replica(site: &Site, app: &AppRef, lease: u64) -> anyhow::Result<()> {
 async fn visit(site: Site, app: AppRef, rate: Arc<AtomicU32>, counts: Arc<Counts>) {
     let service = loop {
         let wanted = app.clone();
-        match site.handle.ask(move |core| core.follow(&wanted)).await {
+        match site.handle.ask(move |core| core.subscribe(&wanted)).await {
             Ok(Ok(service)) => break service,
             Ok(Err(_)) => sleep(LOOK).await,
             Err(_) => return,
@@ -189,7 +189,7 @@ async fn visit(site: Site, app: AppRef, rate: Arc<AtomicU32>, counts: Arc<Counts
 }
 
 /// Whether one of the replicas answered, if not at once then soon.
-async fn request(service: &Followed, trips: &[(NodeId, Duration)]) -> bool {
+async fn request(service: &Subscription, trips: &[(NodeId, Duration)]) -> bool {
     for _ in 0..ROUNDS {
         if try_all(service, trips).await {
             return true;
@@ -199,7 +199,7 @@ async fn request(service: &Followed, trips: &[(NodeId, Duration)]) -> bool {
     false
 }
 
-async fn try_all(service: &Followed, trips: &[(NodeId, Duration)]) -> bool {
+async fn try_all(service: &Subscription, trips: &[(NodeId, Duration)]) -> bool {
     for drawn in service.ask(TRIES, None) {
         let node = drawn.replica.contact.id;
         let Some(port) = drawn.replica.ports.first() else {

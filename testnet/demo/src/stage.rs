@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use opus_apps::{App, Kind, SignedApp, Spec};
+use opus_apps::{App, AppKind, SignedApp, Spec};
 use opus_core::{OverlayId, Seed};
 use opus_ipc::{
     client::{Attachment, Client},
@@ -88,7 +88,7 @@ impl Stage {
             dry_run: None,
         };
         client.call(&params).await?;
-        if spec.kind == Kind::Multicast {
+        if spec.kind == AppKind::Multicast {
             self.overlay = Some(app.overlay);
         }
         Ok(app)
@@ -134,7 +134,7 @@ impl Stage {
         let overlay = app.overlay;
         if let Some(handle) = self.lab.handle(node) {
             handle.order(move |core| {
-                core.want_slots(0, overlay, slots);
+                core.set_demand(0, overlay, slots);
             });
         }
     }

@@ -95,7 +95,7 @@ async fn look(nodes: &[Handle], apps: [OverlayId; 3]) -> Moment {
         let seen = node.ask(move |core| {
             let trader = core.trader();
             let (all, _) = trader.slots();
-            let verdict = trader.verdict().map(|it| (it.epoch, it.gap()));
+            let verdict = trader.optimality_gap().map(|it| (it.epoch, it.gap()));
             let price = trader.cell().map(|_| value(trader.price().0.into()));
             (apps.map(|app| core.slots_of(app)), all, price, verdict)
         });

@@ -15,7 +15,7 @@ use opus_net::Network;
 use opus_node::{
     net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport},
     runtime::{Handle, Parts, Runtime},
-    service::{Facts, NodeService},
+    service::{NodeService, ProcessInfo},
 };
 use rand::seq::index;
 use tokio::{io::DuplexStream, task::JoinHandle, time::Instant};
@@ -114,7 +114,7 @@ impl Lab {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             network: "main".to_owned(),
         };
-        let service = NodeService::new(handle.clone(), Facts::in_process());
+        let service = NodeService::new(handle.clone(), ProcessInfo::in_process());
         let server = Server::new(Arc::new(service), about);
         slot.running = Some(Running {
             handle,

@@ -38,7 +38,7 @@ pub use crate::{
     fault::{CutId, Effect, FaultError},
     link::{EmulatedLink, Fate},
     network::{Network, NetworkCounts},
-    regions::{BadRegions, Place, RegionParameters, Regions},
+    regions::{BadRegions, Point, RegionParameters, Regions},
     risk::{Risk, RiskError},
     shape::{Shape, ShapeError, ShapeId},
     topology::{BadMembers, Topology},

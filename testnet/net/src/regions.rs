@@ -68,14 +68,13 @@ pub enum BadRegions {
 /// The positions and access delays of all nodes.
 #[derive(Clone, Debug)]
 pub struct Regions {
-    centres: Vec<Place>,
+    centres: Vec<Point>,
     nodes: Vec<PlacedNode>,
 }
 
 /// A point in the plane, in one-way microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Place Point
-pub struct Place {
+pub struct Point {
     /// Horizontal coordinate. It may lie outside the square.
     pub x_us: i32,
     /// Vertical coordinate.
@@ -84,13 +83,13 @@ pub struct Place {
 
 #[derive(Clone, Copy, Debug)]
 struct PlacedNode {
-    place: Place,
+    place: Point,
     /// Up to [`MS_MAX`], so 20 bits; the region needs 8.
     access_us: u32,
     region: u8,
 }
 
-impl Place {
+impl Point {
     /// Returns the distance to `other` in microseconds, rounded up.
     #[expect(
         clippy::cast_possible_truncation,
@@ -116,8 +115,8 @@ impl Regions {
         let mut rng = seed.derive("centres", 0).rng();
         let side = parameters.side_ms;
         let mut along = || micros(side * rng.random::<f64>());
-        let centres: Vec<Place> = (0..parameters.regions)
-            .map(|_| Place {
+        let centres: Vec<Point> = (0..parameters.regions)
+            .map(|_| Point {
                 x_us: along(),
                 y_us: along(),
             })
@@ -140,7 +139,7 @@ impl Regions {
     }
 
     /// The centres of the regions.
-    pub fn centres(&self) -> &[Place] {
+    pub fn centres(&self) -> &[Point] {
         &self.centres
     }
 
@@ -150,7 +149,7 @@ impl Regions {
     }
 
     /// The position of a node. Panics out of range.
-    pub fn place(&self, node: usize) -> Place {
+    pub fn place(&self, node: usize) -> Point {
         self.nodes[node].place
     }
 
@@ -177,7 +176,7 @@ impl Regions {
     }
 }
 
-fn node(parameters: &RegionParameters, centres: &[Place], rng: &mut Rng) -> PlacedNode {
+fn node(parameters: &RegionParameters, centres: &[Point], rng: &mut Rng) -> PlacedNode {
     let region = rng.random_range(0..centres.len());
     let centre = centres[region];
     let x_us = centre.x_us + scatter(parameters.sigma_ms, rng);
@@ -185,7 +184,7 @@ fn node(parameters: &RegionParameters, centres: &[Place], rng: &mut Rng) -> Plac
     let (min, max) = parameters.access_ms;
     let access = micros(min + (max - min) * rng.random::<f64>());
     PlacedNode {
-        place: Place { x_us, y_us },
+        place: Point { x_us, y_us },
         access_us: access.unsigned_abs(),
         region: u8::try_from(region).expect("at most 256 regions"),
     }

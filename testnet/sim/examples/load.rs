@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Rng, Seed, Time};
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
 use opus_sim::{
-    Driver, Options, Transport,
+    Driver, DriverOptions, Transport,
     driver::id_of,
     host::{Host, Tally},
 };
@@ -237,9 +237,9 @@ fn main() {
         ..Conditions::default()
     };
     let network = Network::new(topology, conditions, seed).expect("the conditions are valid");
-    let options = Options {
+    let options = DriverOptions {
         transport: Transport::Datagrams,
-        ..Options::default()
+        ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
     let bare_kib = status_kib("VmRSS:");

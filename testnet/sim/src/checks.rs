@@ -21,8 +21,7 @@ pub const HEARTBEATS_TO_AGREE: u32 = 5;
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Broken Violation
-pub struct Broken {
+pub struct Violation {
     /// The node at which the violation was observed.
     pub node: usize,
     /// Statement of the invariant.
@@ -72,7 +71,7 @@ impl TreeChecks {
         now: Time,
         claims: &ReportedPositions,
         reachable: impl Fn(usize, usize) -> bool,
-    ) -> Vec<Broken> {
+    ) -> Vec<Violation> {
         let mut broken = Vec::new();
         self.check_loops(now, claims, &mut broken);
         self.check_caps(claims, &mut broken);
@@ -84,14 +83,14 @@ impl TreeChecks {
         broken
     }
 
-    fn check_loops(&mut self, now: Time, claims: &ReportedPositions, broken: &mut Vec<Broken>) {
+    fn check_loops(&mut self, now: Time, claims: &ReportedPositions, broken: &mut Vec<Violation>) {
         let present = loops(claims);
         self.loops.retain(|cycle, _| present.contains(cycle));
         for cycle in present {
             let (since, reported) = self.loops.entry(cycle.clone()).or_insert((now, false));
             if !*reported && now.since(*since) > HEARTBEAT_INTERVAL {
                 *reported = true;
-                broken.push(Broken {
+                broken.push(Violation {
                     node: cycle[0],
                     sentence: "no loop stands longer than a beat",
                     expected: format!("gone within {HEARTBEAT_INTERVAL:?}"),
@@ -101,13 +100,13 @@ impl TreeChecks {
         }
     }
 
-    fn check_caps(&mut self, claims: &ReportedPositions, broken: &mut Vec<Broken>) {
+    fn check_caps(&mut self, claims: &ReportedPositions, broken: &mut Vec<Violation>) {
         for (node, claim) in claims.iter().enumerate() {
             let children = claim.as_ref().map_or(0, |claim| claim.children.len());
             if children <= self.cap {
                 self.over.remove(&node);
             } else if self.over.insert(node) {
-                broken.push(Broken {
+                broken.push(Violation {
                     node,
                     sentence: "nobody has more children than its cap",
                     expected: format!("at most {}", self.cap),
@@ -123,7 +122,7 @@ impl TreeChecks {
         claims: &ReportedPositions,
         node: usize,
         reachable: &impl Fn(usize, usize) -> bool,
-        broken: &mut Vec<Broken>,
+        broken: &mut Vec<Violation>,
     ) {
         let actual = chain(claims, node, self.root).filter(|chain| {
             let below = std::iter::once(&node).chain(chain);
@@ -146,7 +145,7 @@ impl TreeChecks {
             reported = false;
         } else if !reported && now.since(since) > HEARTBEAT_INTERVAL * HEARTBEATS_TO_AGREE {
             reported = true;
-            broken.push(Broken {
+            broken.push(Violation {
                 node,
                 sentence: "a path that rests for five beats is known at its end",
                 expected: format!("{:?}", actual.0),
@@ -162,7 +161,7 @@ impl TreeChecks {
         claims: &ReportedPositions,
         node: usize,
         reachable: &impl Fn(usize, usize) -> bool,
-        broken: &mut Vec<Broken>,
+        broken: &mut Vec<Violation>,
     ) {
         let parent = claims[node].as_ref().and_then(|claim| claim.parent);
         let Some(parent) = parent.filter(|&parent| reachable(node, parent)) else {
@@ -180,7 +179,7 @@ impl TreeChecks {
             reported = false;
         } else if !reported && now.since(since) > HEARTBEAT_INTERVAL * HEARTBEATS_TO_AGREE {
             reported = true;
-            broken.push(Broken {
+            broken.push(Violation {
                 node,
                 sentence: "an edge that rests for five beats is known at both ends",
                 expected: format!("n{node} among the children of n{parent}"),
@@ -197,17 +196,17 @@ impl TreeChecks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::Claim;
+    use crate::tree::ReportedPosition;
 
     /// A consistent tree: the path 0, 1, 2 with root 0.
-    fn line() -> Vec<Option<Claim>> {
+    fn line() -> Vec<Option<ReportedPosition>> {
         let claim = |parent, path: &[usize], children: &[usize]| {
             let (path, children) = (path.to_vec(), children.to_vec());
-            Some(Claim {
+            Some(ReportedPosition {
                 parent,
                 path,
                 children,
-                ..Claim::default()
+                ..ReportedPosition::default()
             })
         };
         vec![
@@ -217,7 +216,7 @@ mod tests {
         ]
     }
 
-    fn violations_after(claims: &[Option<Claim>], seconds: u64) -> Vec<&'static str> {
+    fn violations_after(claims: &[Option<ReportedPosition>], seconds: u64) -> Vec<&'static str> {
         let mut checks = TreeChecks::new(3, 0, 2);
         let mut broken = Vec::new();
         for second in 0..=seconds {

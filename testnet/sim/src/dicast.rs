@@ -37,7 +37,7 @@ use self::{
 };
 pub use self::{
     expect::DicastExpect,
-    history::Moment,
+    history::HistorySample,
     outcome::{CrashRecovery, DicastOutcome, PartitionRecovery},
     scenario::{
         ChurnSettings, Crash, Cut, CutKind, DicastScenario, DicastScenarioError,
@@ -45,7 +45,7 @@ pub use self::{
     },
 };
 use crate::{
-    driver::{Driver, Options, Transport, id_of},
+    driver::{Driver, DriverOptions, Transport, id_of},
     hierarchy::Hierarchy,
 };
 
@@ -86,13 +86,13 @@ pub fn run_dicast(
     };
     let network = Network::new(Topology::from(regions.clone()), conditions, seed)
         .map_err(|error| DicastScenarioError::new("loss", error.to_string()))?;
-    let options = Options {
+    let options = DriverOptions {
         transport: Transport::Datagrams,
         recent: 0,
         idle: Duration::from_secs(10),
         // Forged messages must pass the codec, as they would on a real network.
         encode: scenario.liars > 0.0 || scenario.lying_agents.is_some(),
-        ..Options::default()
+        ..DriverOptions::default()
     };
     let driver = Driver::new(network, options);
     let adversity = Faults::new(scenario, &driver, seed)?;
@@ -202,7 +202,7 @@ impl DicastRun<'_> {
                     self.directory.publish(now, name, contacts);
                 }
                 Event::Left => self.on_left(node),
-                Event::Deposed(agent) => self.monitor.deposed(agent, second),
+                Event::AgentRemoved(agent) => self.monitor.deposed(agent, second),
                 Event::Refused { .. }
                 | Event::Joined(_)
                 | Event::Measure { .. }

@@ -31,7 +31,7 @@ pub use self::{
     account::{Snapshot, Traffic, Usage},
     clock::SKEW_PPM_MAX,
     nat_and_tampering::Tamper,
-    settings::{Counts, Defect, Options, SendCounters, Transport},
+    settings::{Defect, DriverCounts, DriverOptions, SendCounters, Transport},
     stall::{STALLED_MAX, Wake},
 };
 use self::{
@@ -43,7 +43,7 @@ use self::{
 use crate::{
     host::Host,
     queue::Queue,
-    trace::{Kind, Trace},
+    trace::{Trace, TraceKind},
 };
 
 /// Maximum number of defects kept. Overflow: later defects are dropped.
@@ -52,7 +52,7 @@ const DEFECTS_MAX: usize = 64;
 /// Runs a set of hosts on an emulated network in virtual time.
 #[derive(Debug)]
 pub struct Driver<H: Host> {
-    options: Options,
+    options: DriverOptions,
     now: Time,
     queue: Queue<Scheduled>,
     network: Network,
@@ -71,7 +71,7 @@ pub struct Driver<H: Host> {
     events: VecDeque<(usize, H::Event)>,
     /// The trace so far.
     pub trace: Trace,
-    counts: Counts,
+    counts: DriverCounts,
     defects: Vec<Defect>,
     /// Reusable buffer for the debug text of a command.
     command_text: String,
@@ -79,7 +79,7 @@ pub struct Driver<H: Host> {
 
 impl<H: Host> Driver<H> {
     /// Creates a driver for `network` with no running hosts.
-    pub fn new(network: Network, options: Options) -> Self {
+    pub fn new(network: Network, options: DriverOptions) -> Self {
         Self {
             nodes: (0..network.len()).map(|_| NodeState::new()).collect(),
             trace: Trace::new(network.len(), options.recent, options.record),
@@ -95,7 +95,7 @@ impl<H: Host> Driver<H> {
             tampers: BTreeMap::new(),
             connections: 0,
             events: VecDeque::new(),
-            counts: Counts::default(),
+            counts: DriverCounts::default(),
             defects: Vec::new(),
             command_text: String::new(),
         }
@@ -110,7 +110,7 @@ impl<H: Host> Driver<H> {
         );
         assert!(self.network.is_up(node), "node {node} is down; restart it");
         self.nodes[node].host = Some(host);
-        self.trace_event(node, Kind::Started, None, &[]);
+        self.trace_event(node, TraceKind::Started, None, &[]);
         self.drain(node);
         for peer in self.nodes[node].kept.clone() {
             self.dial(node, peer);
@@ -142,7 +142,7 @@ impl<H: Host> Driver<H> {
         let mut words = std::mem::take(&mut self.command_text);
         words.clear();
         write!(words, "{command:?}").expect("writing into a string cannot fail");
-        self.trace_event(node, Kind::Command, None, words.as_bytes());
+        self.trace_event(node, TraceKind::Command, None, words.as_bytes());
         self.command_text = words;
         self.input(node, opus_core::Input::Command(command));
         true
@@ -249,7 +249,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Counts over all nodes.
-    pub const fn counts(&self) -> Counts {
+    pub const fn counts(&self) -> DriverCounts {
         self.counts
     }
 
@@ -323,7 +323,7 @@ impl<H: Host> Driver<H> {
         (index < self.nodes.len() && id == id_of(index)).then_some(index)
     }
 
-    fn trace_event(&mut self, node: usize, kind: Kind, peer: Option<usize>, bytes: &[u8]) {
+    fn trace_event(&mut self, node: usize, kind: TraceKind, peer: Option<usize>, bytes: &[u8]) {
         let peer = peer.and_then(|peer| u32::try_from(peer).ok());
         self.trace.note(self.now, node, kind, peer, bytes);
     }

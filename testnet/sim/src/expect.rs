@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::{Figures, Outcome};
+use crate::outcome::{Outcome, OverlayFigures};
 
 /// Bounds on the results. Absent bounds are not checked. Every scenario also expects that no
 /// invariant is violated.
@@ -101,7 +101,7 @@ impl Expect {
     }
 
     /// Returns the failed expectations of one application.
-    fn failed_of(&self, figures: &Figures) -> Vec<Failed> {
+    fn failed_of(&self, figures: &OverlayFigures) -> Vec<Failed> {
         let mut failed = Vec::new();
         for (name, bound, value) in self.bounds(figures) {
             let Some(bound) = bound else { continue };
@@ -128,7 +128,7 @@ impl Expect {
     }
 
     /// Returns all upper bounds with their measured values.
-    fn bounds(&self, figures: &Figures) -> impl Iterator<Item = Bound> {
+    fn bounds(&self, figures: &OverlayFigures) -> impl Iterator<Item = Bound> {
         let turns = [
             ("turn_s_max", self.turn_s_max, figures.turn_s),
             ("turn_moves_max", self.turn_moves_max, figures.turn_moves),
@@ -148,7 +148,7 @@ impl Expect {
         self.upper_bounds(figures).into_iter().chain(turns)
     }
 
-    fn upper_bounds(&self, figures: &Figures) -> [Bound; 17] {
+    fn upper_bounds(&self, figures: &OverlayFigures) -> [Bound; 17] {
         let count = |value: usize| value as f64;
         [
             (
@@ -271,12 +271,12 @@ mod tests {
 
     #[test]
     fn every_application_has_to_keep_the_bounds() {
-        let late = Figures {
+        let late = OverlayFigures {
             violators_end: 1,
-            ..Figures::default()
+            ..OverlayFigures::default()
         };
         let outcome = Outcome {
-            others: vec![Figures::default(), late, late],
+            others: vec![OverlayFigures::default(), late, late],
             ..Outcome::default()
         };
         let expect = Expect {

@@ -24,8 +24,8 @@ mod prices;
 
 use self::{application::Application, prices::ProviderPrices};
 use crate::{
-    checks::Broken,
-    driver::{Driver, Options, Transport, id_of},
+    checks::Violation,
+    driver::{Driver, DriverOptions, Transport, id_of},
     failure::Failure,
     host::Host,
     outcome::Outcome,
@@ -56,8 +56,7 @@ pub enum Delays {
 
 /// Run options that do not affect the result.
 #[derive(Clone, Copy, Debug, Default)]
-// RENAME-PUB Manner RunOptions
-pub struct Manner {
+pub struct RunOptions {
     /// Whether receivers decode every message from its bytes.
     pub encode: bool,
     /// Whether the whole trace is recorded.
@@ -172,7 +171,7 @@ pub fn run(
     scenario: &Scenario,
     delays: &Delays,
     seed: u64,
-    run_options: Manner,
+    run_options: RunOptions,
 ) -> Result<(Outcome, Option<Vec<u8>>), ExperimentError> {
     let mut experiment = Experiment::new(scenario, delays, seed, run_options)?;
     experiment.finish()?;
@@ -186,7 +185,7 @@ impl<'a> Experiment<'a> {
         scenario: &'a Scenario,
         delays: &Delays,
         seed_number: u64,
-        run_options: Manner,
+        run_options: RunOptions,
     ) -> Result<Self, ExperimentError> {
         if let Err((field, problem)) = scenario.check() {
             return Err(ExperimentError::Field { field, problem });
@@ -198,7 +197,7 @@ impl<'a> Experiment<'a> {
             .map(|number| Application::new(scenario, number, &topology, &seed))
             .collect::<Result<_, _>>()?;
         let network = Network::new(topology, scenario.conditions, seed)?;
-        let options = Options {
+        let options = DriverOptions {
             transport: match scenario.transport {
                 scenario::Transport::Streams => Transport::Streams,
                 scenario::Transport::Datagrams => Transport::Datagrams,
@@ -206,7 +205,7 @@ impl<'a> Experiment<'a> {
             encode: run_options.encode,
             record: run_options.record,
             circuits: scenario.homes.is_some(),
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let mut experiment = Self {
             scenario,
@@ -405,11 +404,11 @@ impl<'a> Experiment<'a> {
 
     /// Reports the defects that the driver detected. The periodic checks have just run.
     fn final_checks(&mut self) {
-        let defects: Vec<Broken> = self
+        let defects: Vec<Violation> = self
             .driver
             .defects()
             .iter()
-            .map(|defect| Broken {
+            .map(|defect| Violation {
                 node: defect.node,
                 sentence: defect.sentence,
                 expected: format!("no breach at {:?}", defect.at),
@@ -419,7 +418,7 @@ impl<'a> Experiment<'a> {
         self.report_violations(defects);
     }
 
-    fn report_violations(&mut self, broken: Vec<Broken>) {
+    fn report_violations(&mut self, broken: Vec<Violation>) {
         for broken in broken {
             self.broken_total += 1;
             if self.broken.len() >= BROKEN_MAX {

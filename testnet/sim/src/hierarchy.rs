@@ -41,8 +41,7 @@ pub struct Census {
     /// Running hosts that are covered.
     pub covered: usize,
     /// Level-1 member entries of hosts that are not running.
-    // RENAME-PUB dead_seats dead_members
-    pub dead_seats: usize,
+    pub dead_members: usize,
     /// Levels.
     pub height: u8,
     /// Clusters of level 1.
@@ -58,8 +57,8 @@ impl<'a> Hierarchy<'a> {
         let mut doubles = Vec::new();
         for (agent, host) in driver.hosts() {
             let dicast = host.dicast();
-            for view in dicast.posts() {
-                let above = dicast.seat_above(view.level);
+            for view in dicast.agent_views() {
+                let above = dicast.parent_view(view.level);
                 let role = AgentRole { agent, view, above };
                 if posts.insert(view.cluster, role).is_some() {
                     doubles.push(view.cluster);
@@ -197,8 +196,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node considers itself a member of a cluster whose agent does not list it.
-    // RENAME-PUB is_put_out is_evicted
-    pub fn is_put_out(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
+    pub fn is_evicted(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
             let role = self.roles.get(&view.cluster);
@@ -221,8 +219,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Returns (member, agent) for every entry in a level-1 roster, grouped by cluster.
-    // RENAME-PUB seats memberships
-    pub fn seats(&self) -> impl Iterator<Item = (usize, usize)> {
+    pub fn memberships(&self) -> impl Iterator<Item = (usize, usize)> {
         let leaves = self.roles.values().filter(|role| role.view.level == 1);
         leaves.flat_map(|role| {
             let entries = role.view.roster.iter();
@@ -254,7 +251,7 @@ impl<'a> Hierarchy<'a> {
                 census.clusters += 1;
                 let entries = view.roster.iter();
                 let dead = entries.filter(|(_, entry)| !driver.is_running(index(entry.id())));
-                census.dead_seats += dead.count();
+                census.dead_members += dead.count();
             }
         }
         census

@@ -224,7 +224,7 @@ impl<E: SimEnvelope> Host for Node<E> {
 }
 
 const fn tally_of_probe(message: &probe::Message) -> Tally {
-    if message.is_question() {
+    if message.is_request() {
         Tally::Ping
     } else {
         Tally::Pong

@@ -43,30 +43,28 @@ pub use self::{
     figure3::{CLIMBERS, Climber, Figure3},
     misreport::Misreport,
     nodes::Nodes,
-    optimum::{Best, Judge, Leased},
-    outcome::{Other, Outcome, Side},
+    optimum::{Evaluator, LeaseSnapshot, OptimumSolver},
+    outcome::{Outcome, PartitionSide, PolicyResult},
     partition::Partition,
-    scenario::{NetworkSettings, Scenario, ScenarioError, Trial},
+    scenario::{MarketTrial, NetworkSettings, Scenario, ScenarioError},
     shock::Shock,
-    world::World,
+    world::MarketWorld,
 };
 
 /// Creates the evaluator that compares a run with the optimum.
-// RENAME-PUB Beside EvaluatorFactory
-pub type Beside<'a> = dyn Fn(Best) -> Box<dyn Judge> + 'a;
+pub type EvaluatorFactory<'a> = dyn Fn(OptimumSolver) -> Box<dyn Evaluator> + 'a;
 
 /// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, ScenarioError> {
-    run_beside(scenario, seed, &optimum::inline_evaluator)
+    run_with_evaluator(scenario, seed, &optimum::inline_evaluator)
 }
 
 /// Like [`run`], with a custom evaluator. Solving for the optimum takes much of the time in a large
 /// network, so the evaluator may do it on another thread.
-// RENAME-PUB run_beside run_with_evaluator
-pub fn run_beside(
+pub fn run_with_evaluator(
     scenario: &Scenario,
     seed: u64,
-    evaluator: &Beside<'_>,
+    evaluator: &EvaluatorFactory<'_>,
 ) -> Result<Outcome, ScenarioError> {
     scenario.check()?;
     let conditions = scenario.weather.of_seed(seed);
@@ -79,16 +77,16 @@ pub fn run_beside(
     };
     let (out, seed) = (&mut outcome, Seed::new(seed));
     let totals = match (&scenario.trial, &scenario.world) {
-        (Trial::Figure3(trial), _) => trial.run(seed, conditions, out),
-        (Trial::Nodes(trial), _) => trial.run(seed, out),
-        (Trial::Day(trial), _) => trial.run(seed, evaluator, out),
-        (Trial::Shock(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Crash(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Partition(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Drift(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Calm(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Misreport(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (Trial::Others(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Figure3(trial), _) => trial.run(seed, conditions, out),
+        (MarketTrial::Nodes(trial), _) => trial.run(seed, out),
+        (MarketTrial::Day(trial), _) => trial.run(seed, evaluator, out),
+        (MarketTrial::Shock(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Crash(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Partition(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Drift(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Calm(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Misreport(trial), Some(world)) => trial.run(world, seed, conditions, out),
+        (MarketTrial::Others(trial), Some(world)) => trial.run(world, seed, conditions, out),
         (_, None) => unreachable!("validation requires a world for this trial"),
     };
     totals.write_to(scenario, &mut outcome);
@@ -151,10 +149,10 @@ impl RunTotals {
     fn write_to(&self, scenario: &Scenario, out: &mut Outcome) {
         let world = scenario.world.as_ref();
         out.nodes = world.map_or(1, |world| world.nodes);
-        if let Trial::Nodes(trial) = &scenario.trial {
+        if let MarketTrial::Nodes(trial) = &scenario.trial {
             out.nodes = trial.nodes;
         }
-        if let Trial::Day(trial) = &scenario.trial {
+        if let MarketTrial::Day(trial) = &scenario.trial {
             out.nodes = trial.nodes;
         }
         (out.cells, out.apps, out.slots) = (self.cells, self.apps, self.slots);

@@ -53,14 +53,14 @@ pub struct Outcome {
     /// Messages of the overlay that each node sent.
     pub messages: Vec<u64>,
     /// The true state of the overlay, sampled every five seconds.
-    pub history: Vec<Row>,
+    pub history: Vec<HistoryRow>,
     /// Knob changes in time order.
     pub turns: Vec<KnobChange>,
     /// Summary.
-    pub figures: Figures,
+    pub figures: OverlayFigures,
     /// Figures of the remaining applications. All other fields describe the first application.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub others: Vec<Figures>,
+    pub others: Vec<OverlayFigures>,
     /// Names of the failed expectations.
     pub expect_failed: Vec<&'static str>,
     /// The failed expectations with their bounds and values.
@@ -73,8 +73,7 @@ pub struct Outcome {
 
 /// The true state of the overlay at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-// RENAME-PUB Row HistoryRow
-pub struct Row {
+pub struct HistoryRow {
     /// Number of the tick.
     pub tick: u32,
     /// Time in virtual seconds.
@@ -115,8 +114,7 @@ pub struct KnobChange {
 
 /// The summary figures of a run. Figures that do not apply are null.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-// RENAME-PUB Figures OverlayFigures
-pub struct Figures {
+pub struct OverlayFigures {
     /// Members over the bound at the end.
     pub violators_end: usize,
     /// Members without a path to the root at the end.
@@ -206,7 +204,7 @@ pub struct Figures {
     pub frame_overhead: Option<f64>,
 }
 
-impl Figures {
+impl OverlayFigures {
     /// Name and value of each figure that exists, for medians and tables.
     pub fn values(&self) -> Vec<(&'static str, f64)> {
         let count = |value: u64| Some(value as f64);
@@ -309,10 +307,10 @@ mod tests {
     #[test]
     fn worst_is_lowest_delivery_and_highest_cost() {
         let outcome = |delivered, cost| Outcome {
-            figures: Figures {
+            figures: OverlayFigures {
                 delivered: Some(delivered),
                 cost_over_last: Some(cost),
-                ..Figures::default()
+                ..OverlayFigures::default()
             },
             ..Outcome::default()
         };

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use opus_apps as spec;
-use opus_apps::{AppRef, Kind, SignedApp, Spec};
+use opus_apps::{AppKind, AppRef, SignedApp, Spec};
 use opus_core::{Input, Machine, NodeId, OverlayId, Seed, Time};
 use opus_site::{Command, Event, MemberState, Role};
 use opus_stack::{MachineCommand, NodeEvent, OverlayNode};
 
 use crate::{
-    checks::Broken,
+    checks::Violation,
     driver::Driver,
     scenario::{App, KNOB_MAX},
     sink::SinkTracker,
@@ -89,9 +89,9 @@ impl Programs {
     pub(crate) fn new(app: &App, number: usize, nodes: usize, seed: &Seed) -> Self {
         let secret = seed.derive("owner", 0).bytes();
         let kind = if app.k.is_some() {
-            Kind::MultiSender
+            AppKind::MultiSender
         } else {
-            Kind::Multicast
+            AppKind::Multicast
         };
         let name = match number {
             0 => "scenario".to_owned(),
@@ -137,7 +137,7 @@ impl Programs {
                 Event::Deployed { .. }
                 | Event::Contact(_)
                 | Event::Replicas { .. }
-                | Event::Told { .. }
+                | Event::Log { .. }
                 | Event::Probe(_)
                 | Event::Overlay(_)
                 | Event::Relay(_)
@@ -160,7 +160,7 @@ impl Programs {
         };
         driver.command(self.root, MachineCommand::Site(deploy));
         // Grant the application's full utility curve.
-        let worth = Command::Worth {
+        let worth = Command::Utility {
             overlay: self.overlay,
             curve: Box::new(self.spec.sla.curve.clone()),
         };
@@ -255,7 +255,7 @@ impl Programs {
         driver: &mut Driver<OverlayNode>,
         node: usize,
         event: NodeEvent,
-        broken: &mut Vec<Broken>,
+        broken: &mut Vec<Violation>,
     ) -> Option<Retry> {
         let now = driver.now();
         match event {
@@ -293,7 +293,7 @@ impl Programs {
                 | Event::Deployed { .. }
                 | Event::Contact(_)
                 | Event::Replicas { .. }
-                | Event::Told { .. }
+                | Event::Log { .. }
                 | Event::Probe(_)
                 | Event::Overlay(_)
                 | Event::Relay(_)
@@ -315,7 +315,7 @@ impl Programs {
         now: Time,
         node: usize,
         given: &DeliveredFrame<'_>,
-    ) -> Option<Broken> {
+    ) -> Option<Violation> {
         let &DeliveredFrame {
             att,
             seq,
@@ -326,7 +326,7 @@ impl Programs {
         let sink = self.sinks[node].as_mut().filter(|sink| sink.att == att)?;
         let number = data.first_chunk().map(|head| u64::from_le_bytes(*head));
         let Some(number) = number.filter(|&number| first.checked_add(number) == Some(seq)) else {
-            return Some(Broken {
+            return Some(Violation {
                 node,
                 sentence: "a frame holds what was sent under its sequence",
                 expected: format!("frame {}", seq.wrapping_sub(first)),

@@ -33,10 +33,11 @@ pub use self::{
     flows::Flows,
     many::Many,
     outcome::{
-        CopyCounts, CutRow, DriftRow, FlowRow, RelayOutcome, Row, SharedRow, SinkRow, TargetRow,
+        CopyCounts, CutRow, DriftRow, Figure5Row, FlowRow, RelayOutcome, SharedRow, SinkRow,
+        TargetRow,
     },
-    scenario::{RelayScenario, RelayScenarioError, Trial},
-    shared_risk::Shared,
+    scenario::{RelayScenario, RelayScenarioError, RelayTrial},
+    shared_risk::SharedRisk,
 };
 
 /// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
@@ -51,25 +52,25 @@ pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, Re
     };
     let seed = Seed::new(seed);
     match &scenario.trial {
-        Trial::Figure5(trial) => {
+        RelayTrial::Figure5(trial) => {
             outcome.nodes = Figure5::NODES;
             outcome.rows = Some(trial.run(seed, &mut totals));
         }
-        Trial::Failover(trial) => {
+        RelayTrial::Failover(trial) => {
             outcome.nodes = Failover::NODES;
             outcome.cuts = Some(trial.run(seed, &mut totals));
         }
-        Trial::Copies(trial) => outcome.copies = Some(trial.run(seed)),
-        Trial::Many(trial) => {
+        RelayTrial::Copies(trial) => outcome.copies = Some(trial.run(seed)),
+        RelayTrial::Many(trial) => {
             outcome.nodes = trial.nodes;
             outcome.sinks = Some(trial.run(seed, &mut totals));
         }
-        Trial::Drift(trial) => {
+        RelayTrial::Drift(trial) => {
             outcome.nodes = trial.nodes;
             let (drift, sinks) = trial.run(seed, &mut totals);
             (outcome.drift, outcome.sinks) = (Some(drift), Some(sinks));
         }
-        Trial::Flows(trial) => {
+        RelayTrial::Flows(trial) => {
             let results = trial.run(seed, &mut totals);
             outcome.nodes = flows::nodes(&results.known);
             outcome.shared = trial.shared.map(|_| results.shared);

@@ -35,7 +35,7 @@ use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-pub use self::fault::{Fault, FaultKind};
+pub use self::fault::{FaultKind, ScheduledFault};
 use crate::{ci::CiOverrides, expect::Expect};
 
 /// Maximum number of nodes.
@@ -93,7 +93,7 @@ pub struct Scenario {
     pub homes: Option<Homes>,
     /// Provider prices of the links.
     #[serde(default)]
-    pub prices: Option<Prices>,
+    pub prices: Option<ProviderSettings>,
     /// Number of applications, 1 to 16. Application n has its source at node n. The expectations
     /// apply to each.
     #[serde(default = "one")]
@@ -103,7 +103,7 @@ pub struct Scenario {
     pub app: App,
     /// Scheduled faults.
     #[serde(default)]
-    pub faults: Vec<Fault>,
+    pub faults: Vec<ScheduledFault>,
     /// Bounds that must hold for every seed.
     #[serde(default)]
     pub expect: Expect,
@@ -148,8 +148,7 @@ pub struct Homes {
 /// Network providers. The seed assigns each node to one.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME-PUB Prices ProviderSettings
-pub struct Prices {
+pub struct ProviderSettings {
     /// Number of providers, 1 to 1,000.
     pub providers: u32,
     /// Cost of a link within a provider as a multiple of its round trip, 0.001 to 10. A link
@@ -325,7 +324,8 @@ impl Scenario {
             "faults",
             "must be at most 1000",
         )?;
-        let unpriced = |fault: &Fault| fault.kind == FaultKind::Price && self.prices.is_none();
+        let unpriced =
+            |fault: &ScheduledFault| fault.kind == FaultKind::Price && self.prices.is_none();
         ensure(
             !self.faults.iter().any(unpriced),
             "prices",
@@ -345,7 +345,7 @@ impl Scenario {
     }
 }
 
-impl Prices {
+impl ProviderSettings {
     fn check(&self) -> Result<(), (&'static str, String)> {
         let some = (1..=1_000).contains(&self.providers);
         ensure(some, "providers", "must be 1 to 1000")?;

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use opus_core::Time;
 
-use crate::checks::Broken;
+use crate::checks::Violation;
 
 /// A sink during one incarnation of its node.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl SinkTracker {
         node: usize,
         number: u64,
         gap_reported: bool,
-    ) -> Option<Broken> {
+    ) -> Option<Violation> {
         let expected = self.given.last().map_or(0, |&(_, until)| until);
         if number < expected {
             self.duplicates += u64::from(self.was_given(number));
@@ -96,9 +96,9 @@ impl SinkTracker {
         }
     }
 
-    fn out_of_order(&self, node: usize, expected: u64, number: u64) -> Broken {
+    fn out_of_order(&self, node: usize, expected: u64, number: u64) -> Violation {
         let twice = self.was_given(number);
-        Broken {
+        Violation {
             node,
             sentence: if twice {
                 "no sink is given a frame twice"
@@ -153,8 +153,8 @@ impl SinkTracker {
 /// reported.
 const GAP: &str = "a joined sink of the complete class is given every frame or told of the gap";
 
-fn gap(node: usize, missed: u64, number: u64) -> Broken {
-    Broken {
+fn gap(node: usize, missed: u64, number: u64) -> Violation {
+    Violation {
         node,
         sentence: GAP,
         expected: format!("frame {missed}"),

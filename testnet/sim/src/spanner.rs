@@ -14,8 +14,7 @@ pub type Edges = [(usize, usize)];
 
 /// Stretch statistics over pairs of members.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Pairs StretchStats
-pub struct Pairs {
+pub struct StretchStats {
     /// Pairs checked.
     pub all: usize,
     /// Pairs whose path exceeds `k` times their delay plus [`DELTA_MS`].
@@ -57,7 +56,7 @@ pub fn degrees(edges: &Edges) -> Vec<usize> {
     degrees
 }
 
-impl Pairs {
+impl StretchStats {
     /// Measures the stretch from every `step`th member to all other members.
     pub fn of(matrix: &Matrix, edges: &Edges, members: &[usize], k: f64, step: usize) -> Self {
         let graph = Adjacency::new(matrix, edges);
@@ -149,7 +148,7 @@ mod tests {
     fn measures_cost_stretch_and_degrees_of_a_path() {
         let edges = [(0, 1), (1, 2), (2, 3)];
         assert!((cost_ms(&matrix(), &edges) - 26.0).abs() < 1e-9);
-        let pairs = Pairs::of(&matrix(), &edges, &[0, 1, 2, 3], 1.5, 1);
+        let pairs = StretchStats::of(&matrix(), &edges, &[0, 1, 2, 3], 1.5, 1);
         assert!((pairs.stretch_max - 26.0 / 22.0).abs() < 1e-9);
         assert_eq!((pairs.all, pairs.over, pairs.unreached), (12, 0, 0));
         assert_eq!(degrees(&edges), [1, 2, 2, 1]);
@@ -159,7 +158,7 @@ mod tests {
     fn an_edge_counts_if_both_ends_claim_it() {
         let claims = [vec![1, 2], vec![0], vec![]];
         assert_eq!(edges(&claims), [(0, 1)]);
-        let pairs = Pairs::of(&matrix(), &[(0, 1)], &[0, 1, 2], 2.0, 1);
+        let pairs = StretchStats::of(&matrix(), &[(0, 1)], &[0, 1, 2], 2.0, 1);
         assert_eq!((pairs.over, pairs.unreached), (4, 1));
         assert!((pairs.within() - 1.0 / 3.0).abs() < 1e-9);
     }

@@ -27,8 +27,7 @@ const LINE_CHARS_MAX: usize = 240;
 /// The kind of a traced event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-// RENAME-PUB Kind TraceKind
-pub enum Kind {
+pub enum TraceKind {
     /// The node started.
     Started = 0,
     /// The node received a command.
@@ -48,11 +47,10 @@ pub enum Kind {
     /// The node crashed.
     Crashed = 8,
     /// The node emitted an event.
-    // RENAME-PUB Told Emitted
-    Told = 9,
+    Emitted = 9,
 }
 
-impl Kind {
+impl TraceKind {
     const ALL: [Self; 10] = [
         Self::Started,
         Self::Command,
@@ -63,7 +61,7 @@ impl Kind {
         Self::Received,
         Self::Frames,
         Self::Crashed,
-        Self::Told,
+        Self::Emitted,
     ];
 
     /// Returns the label used in failure reports.
@@ -78,7 +76,7 @@ impl Kind {
             Self::Received => "received",
             Self::Frames => "frames",
             Self::Crashed => "crashed",
-            Self::Told => "told",
+            Self::Emitted => "told",
         }
     }
 }
@@ -117,7 +115,14 @@ impl Trace {
     }
 
     /// Records an event. Depending on `kind`, `bytes` hold a message, frames or text.
-    pub fn note(&mut self, at: Time, node: usize, kind: Kind, peer: Option<u32>, bytes: &[u8]) {
+    pub fn note(
+        &mut self,
+        at: Time,
+        node: usize,
+        kind: TraceKind,
+        peer: Option<u32>,
+        bytes: &[u8],
+    ) {
         self.events += 1;
         let node_index = u32::try_from(node).expect("a topology is far below 2^32 nodes");
         let mut head = [0; HEAD];
@@ -126,7 +131,7 @@ impl Trace {
         head[12] = kind as u8;
         head[13..17].copy_from_slice(&peer.unwrap_or(u32::MAX).to_le_bytes());
         // Commands and timeouts are described by names, and renaming must not change a hash.
-        let is_text = matches!(kind, Kind::Command | Kind::Timeout);
+        let is_text = matches!(kind, TraceKind::Command | TraceKind::Timeout);
         let hashed = if is_text { &[] } else { bytes };
         head[17..25].copy_from_slice(&(hashed.len() as u64).to_le_bytes());
         self.pending.extend_from_slice(&head);
@@ -138,7 +143,7 @@ impl Trace {
         if self.recorded.is_some() {
             self.keep(at, node_index, kind, peer, bytes);
         }
-        if kind == Kind::Frames {
+        if kind == TraceKind::Frames {
             let length = (bytes.len() as u64).to_le_bytes();
             self.recent.push(node, (at, kind, peer), &length);
         } else {
@@ -148,7 +153,7 @@ impl Trace {
 
     /// Adds a note to a node's history. It is neither hashed nor counted.
     pub fn remark(&mut self, at: Time, node: usize, text: &str) {
-        let head = (at, Kind::Told, None);
+        let head = (at, TraceKind::Emitted, None);
         self.recent.push(node, head, text.as_bytes());
     }
 
@@ -186,7 +191,7 @@ impl Trace {
         self.unrecorded
     }
 
-    fn keep(&mut self, at: Time, node: u32, kind: Kind, peer: Option<u32>, bytes: &[u8]) {
+    fn keep(&mut self, at: Time, node: u32, kind: TraceKind, peer: Option<u32>, bytes: &[u8]) {
         let Some(kept) = &mut self.recorded else {
             return;
         };
@@ -202,7 +207,7 @@ impl Trace {
 }
 
 fn line(event: &Event, show: &impl Fn(&[u8]) -> String) -> String {
-    let kind = Kind::ALL[usize::from(event.kind)];
+    let kind = TraceKind::ALL[usize::from(event.kind)];
     let mut line = format!("{:?} {}", event.at, kind.name());
     let written = match event.peer {
         Some(peer) => write!(line, " n{peer}"),
@@ -210,21 +215,21 @@ fn line(event: &Event, show: &impl Fn(&[u8]) -> String) -> String {
     };
     let content = &event.content;
     let detail = match kind {
-        Kind::Received => show(content),
-        Kind::Frames => {
+        TraceKind::Received => show(content),
+        TraceKind::Frames => {
             let length = content
                 .first_chunk()
                 .map_or(0, |&le| u64::from_le_bytes(le));
             format!("{length} bytes")
         }
-        Kind::Started
-        | Kind::Command
-        | Kind::Timeout
-        | Kind::Connected
-        | Kind::Disconnected
-        | Kind::DialFailed
-        | Kind::Crashed
-        | Kind::Told => String::from_utf8_lossy(content).into_owned(),
+        TraceKind::Started
+        | TraceKind::Command
+        | TraceKind::Timeout
+        | TraceKind::Connected
+        | TraceKind::Disconnected
+        | TraceKind::DialFailed
+        | TraceKind::Crashed
+        | TraceKind::Emitted => String::from_utf8_lossy(content).into_owned(),
     };
     let whole = written.and_then(|()| write!(line, " {detail}"));
     whole.expect("writing into a string cannot fail");
@@ -243,12 +248,12 @@ mod tests {
     use super::*;
 
     fn note(trace: &mut Trace, node: usize, at: u64, bytes: &[u8]) {
-        trace.note(Time(at), node, Kind::Received, Some(3), bytes);
+        trace.note(Time(at), node, TraceKind::Received, Some(3), bytes);
     }
 
     #[test]
     fn hash_ignores_the_text_of_commands_and_timeouts() {
-        for kind in [Kind::Command, Kind::Timeout] {
+        for kind in [TraceKind::Command, TraceKind::Timeout] {
             let hash = |at, text: &str| {
                 let mut trace = Trace::new(1, 0, false);
                 trace.note(Time(at), 0, kind, None, text.as_bytes());
@@ -296,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_found_by_its_number() {
-        for (number, kind) in Kind::ALL.into_iter().enumerate() {
+        for (number, kind) in TraceKind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, number);
         }
     }

@@ -14,8 +14,7 @@ pub const BOUND_TOLERANCE: f64 = 1.001;
 
 /// The tree position that one member reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Claim ReportedPosition
-pub struct Claim {
+pub struct ReportedPosition {
     /// Its parent.
     pub parent: Option<usize>,
     /// Its ancestors, from the parent to the root.
@@ -33,7 +32,7 @@ pub struct Claim {
 }
 
 /// The reported position of each node, or `None` if it is down or not a member.
-pub type ReportedPositions = [Option<Claim>];
+pub type ReportedPositions = [Option<ReportedPosition>];
 
 /// The true properties of the tree formed by the reported parents.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,8 +54,7 @@ pub struct TreeMetrics {
 }
 
 /// Evaluates the tree by following each expected member's parents to the root.
-// RENAME-PUB truth evaluate
-pub fn truth(
+pub fn evaluate(
     topology: &Topology,
     claims: &ReportedPositions,
     wanted: &[bool],
@@ -198,11 +196,11 @@ mod tests {
         Topology::from(Matrix::parse(text).unwrap())
     }
 
-    fn claims(parents: &[Option<usize>]) -> Vec<Option<Claim>> {
+    fn claims(parents: &[Option<usize>]) -> Vec<Option<ReportedPosition>> {
         let claim = |&parent| {
-            Some(Claim {
+            Some(ReportedPosition {
                 parent,
-                ..Claim::default()
+                ..ReportedPosition::default()
             })
         };
         parents.iter().map(claim).collect()
@@ -210,7 +208,7 @@ mod tests {
 
     #[test]
     fn evaluates_a_star_and_a_detour() {
-        let star = truth(
+        let star = evaluate(
             &line(),
             &claims(&[None, Some(0), Some(0), Some(0)]),
             &[true; 4],
@@ -219,7 +217,7 @@ mod tests {
         );
         assert!((star.cost_ms - 60.0).abs() < 1e-9);
         assert_eq!((star.attached, star.unattached, star.violators), (3, 0, 0));
-        let detour = truth(
+        let detour = evaluate(
             &line(),
             &claims(&[None, Some(2), Some(0), Some(2)]),
             &[true; 4],
@@ -240,12 +238,12 @@ mod tests {
         let mut dead = claims(&[None, Some(0), Some(1), Some(2)]);
         dead[1] = None;
         assert_eq!(
-            truth(&line(), &dead, &[true, false, true, true], 0, 1.5).unattached,
+            evaluate(&line(), &dead, &[true, false, true, true], 0, 1.5).unattached,
             2
         );
-        assert_eq!(truth(&line(), &dead, &[true; 4], 0, 1.5).unattached, 3);
+        assert_eq!(evaluate(&line(), &dead, &[true; 4], 0, 1.5).unattached, 3);
         let looped = claims(&[None, Some(0), Some(3), Some(2)]);
-        assert_eq!(truth(&line(), &looped, &[true; 4], 0, 1.5).unattached, 2);
+        assert_eq!(evaluate(&line(), &looped, &[true; 4], 0, 1.5).unattached, 2);
         assert_eq!(loops(&looped), BTreeSet::from([vec![2, 3]]));
         assert!(loops(&dead).is_empty());
     }

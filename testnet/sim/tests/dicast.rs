@@ -56,6 +56,6 @@ fn rejects_invalid_dicast_scenario_with_a_reason() {
     scenario.seeds.clear();
     assert!(scenario.check().is_err());
     assert!(DicastScenario::from_toml(&format!("surprise = 1\n{SCENARIO}")).is_err());
-    assert!(DicastScenario::is_meant(SCENARIO));
-    assert!(!DicastScenario::is_meant("name = \"other\""));
+    assert!(DicastScenario::matches_kind(SCENARIO));
+    assert!(!DicastScenario::matches_kind("name = \"other\""));
 }

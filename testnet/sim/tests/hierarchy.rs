@@ -7,7 +7,7 @@ use opus_core::{Contact, Rng, Seed, Time, testing::test_seed};
 use opus_dicast as dicast;
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
 use opus_probe as probe;
-use opus_sim::{Census, Driver, Hierarchy, Options, Transport, driver::id_of};
+use opus_sim::{Census, Driver, DriverOptions, Hierarchy, Transport, driver::id_of};
 use opus_stack::{DicastNode, NodeEvent};
 use rand::{RngExt, seq::IndexedRandom};
 
@@ -35,10 +35,10 @@ impl Testbed {
             ..Conditions::default()
         };
         let network = Network::new(topology, conditions, seeds).expect("the conditions are valid");
-        let options = Options {
+        let options = DriverOptions {
             transport: Transport::Datagrams,
             encode: true,
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let mut driver = Driver::new(network, options);
         for node in 0..NODES {
@@ -112,7 +112,7 @@ impl Testbed {
             self.run(1);
             let hierarchy = Hierarchy::of(&self.driver);
             let census = hierarchy.census(&self.driver, SIZE_MIN);
-            let whole = census.covered == census.alive && census.dead_seats == 0;
+            let whole = census.covered == census.alive && census.dead_members == 0;
             if whole && hierarchy.roots == 1 {
                 return;
             }

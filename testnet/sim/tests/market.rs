@@ -76,5 +76,5 @@ fn rejects_invalid_market_scenario_with_a_reason() {
         error.to_string(),
         "world: must be absent; this trial builds its own market"
     );
-    assert!(Scenario::is_meant(HERD) && !Scenario::is_meant("kind = \"relay\""));
+    assert!(Scenario::matches_kind(HERD) && !Scenario::matches_kind("kind = \"relay\""));
 }

@@ -2,7 +2,8 @@
 
 use opus_core::testing::test_seed;
 use opus_sim::{
-    ConsistencyScenario, Figure5, RelayOutcome, RelayScenario, Trial, run_consistency, run_relay,
+    ConsistencyScenario, Figure5, RelayOutcome, RelayScenario, RelayTrial, run_consistency,
+    run_relay,
 };
 
 const FIGURE5: &str = include_str!("../../scenarios/relay-figure5.toml");
@@ -92,7 +93,7 @@ fn replans_around_degraded_link_within_three_seconds() {
 #[test]
 fn equal_seeds_give_equal_frames() {
     let mut scenario = small(FIGURE5);
-    scenario.trial = Trial::Figure5(Figure5 { frames: 500 });
+    scenario.trial = RelayTrial::Figure5(Figure5 { frames: 500 });
     let (one, again, other) = (run(&scenario, 1), run(&scenario, 1), run(&scenario, 2));
     assert_eq!(one, again);
     assert_ne!(one.trace_hash, other.trace_hash);
@@ -115,8 +116,8 @@ fn rejects_invalid_relay_scenario_with_a_reason() {
             .to_string();
         assert!(error.contains(why), "{error}");
     }
-    assert!(RelayScenario::is_meant(FIGURE5));
-    assert!(!RelayScenario::is_meant("name = \"other\""));
+    assert!(RelayScenario::matches_kind(FIGURE5));
+    assert!(!RelayScenario::matches_kind("name = \"other\""));
 }
 
 #[test]

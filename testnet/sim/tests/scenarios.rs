@@ -6,7 +6,7 @@
 use std::{fs, path::Path};
 
 use opus_core::testing::test_seed;
-use opus_sim::{Delays, Manner, Outcome, Scenario, scenario::Topology};
+use opus_sim::{Delays, Outcome, RunOptions, Scenario, scenario::Topology};
 
 fn run(name: &str) -> Outcome {
     run_as(name, false)
@@ -24,7 +24,7 @@ fn run_as(name: &str, small: bool) -> Outcome {
     assert_eq!(scenario.name, name, "a scenario's name must match its file");
     assert_eq!(scenario.topology, Topology::TransitStub);
     let seed = test_seed(scenario.seeds[0]);
-    let run_options = Manner {
+    let run_options = RunOptions {
         encode: true,
         record: false,
     };

@@ -13,7 +13,7 @@ use opus_dicast::{
     cluster::View,
 };
 use opus_probe as probe;
-use opus_sim::{Driver, Hierarchy, Options, Transport, driver::id_of};
+use opus_sim::{Driver, DriverOptions, Hierarchy, Transport, driver::id_of};
 use opus_stack::DicastNode;
 
 use crate::{
@@ -38,11 +38,11 @@ pub struct Dicast {
 impl Dicast {
     /// `values`: whether there is a mean to track.
     pub fn new(world: &World, values: bool) -> Self {
-        let options = Options {
+        let options = DriverOptions {
             transport: Transport::Datagrams,
             recent: 0,
             idle: Duration::from_secs(10),
-            ..Options::default()
+            ..DriverOptions::default()
         };
         Self {
             driver: Driver::new(world.network(), options),
@@ -56,7 +56,7 @@ impl Dicast {
         let host = self.driver.host(node).into_iter();
         host.flat_map(|host| {
             let leaf = host.dicast().leaf().map(|(view, _)| view);
-            leaf.into_iter().chain(host.dicast().posts())
+            leaf.into_iter().chain(host.dicast().agent_views())
         })
     }
 
@@ -68,7 +68,7 @@ impl Dicast {
         };
         let agents = view.roster.iter().map(|(_, seat)| index(seat.id()));
         let posts = agents.filter_map(|agent| self.driver.host(agent));
-        let mut posts = posts.flat_map(|host| host.dicast().posts());
+        let mut posts = posts.flat_map(|host| host.dicast().agent_views());
         let Some(post) = posts.find(|post| post.cluster == view.cluster) else {
             return self.missing_elsewhere(view, alive);
         };
@@ -78,7 +78,7 @@ impl Dicast {
     /// The same if no member holds the post: an agent of an upper cluster need not sit in it.
     fn missing_elsewhere(&self, view: &View, alive: &[bool]) -> usize {
         let hosts = self.driver.hosts();
-        let mut posts = hosts.flat_map(|(_, host)| host.dicast().posts());
+        let mut posts = hosts.flat_map(|(_, host)| host.dicast().agent_views());
         let post = posts.find(|post| post.cluster == view.cluster);
         post.map_or(1, |post| lacking(view, post, alive))
     }
@@ -176,7 +176,7 @@ impl Side for Dicast {
 
     fn wronged(&mut self, alive: &[bool]) -> Vec<usize> {
         let hierarchy = Hierarchy::of(&self.driver);
-        let put_out = |&node: &usize| alive[node] && hierarchy.is_put_out(&self.driver, node);
+        let put_out = |&node: &usize| alive[node] && hierarchy.is_evicted(&self.driver, node);
         (0..self.world.nodes).filter(put_out).collect()
     }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Message,
-    cluster::{Ancestor, MemberEntry, SEATS_MAX, View, nodes_max},
+    cluster::{Ancestor, MemberEntry, SLOTS_MAX, View, nodes_max},
     colocation,
     ctx::Ctx,
     decide, label,
@@ -73,7 +73,7 @@ fn is_descending(ctx: &Ctx, now: Time) -> bool {
 
 fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
     let mut entry = join.entry.clone();
-    let label = entry.marks().label;
+    let label = entry.flags().label;
     let to = entry.id();
     entry.size = entry.size.clamp(1, nodes_max(level));
     let size_split = ctx.config.size_split();
@@ -83,7 +83,7 @@ fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
     let roster = &role.view.roster;
     let known = roster.find_entry(&entry);
     let same = known.and_then(|slot| roster.get(slot));
-    let same = same.is_some_and(|entry| entry.marks().label == label);
+    let same = same.is_some_and(|entry| entry.flags().label == label);
     if level == 1 && !same && !colocation::admits(ctx, level, label) {
         ctx.send(now, to, Message::Busy((level, ASK_ELSEWHERE)));
         return;
@@ -100,8 +100,8 @@ fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
         | Phase::Merging { .. }
         | Phase::Transferring => 0,
     };
-    let kept = if entry.marks().fit { 0 } else { KEPT_FOR_FIT };
-    let has_capacity = roster.len() + coming + kept < SEATS_MAX;
+    let kept = if entry.flags().fit { 0 } else { KEPT_FOR_FIT };
+    let has_capacity = roster.len() + coming + kept < SLOTS_MAX;
     // A relocating member can wait until a split is over.
     let open = match role.phase {
         Phase::Merging { .. } | Phase::Transferring => false,
@@ -166,17 +166,17 @@ fn is_newer(known: &MemberEntry, offered: &MemberEntry) -> bool {
 /// Lists the children of `view` that admit the joiner: the nearest first, or widely spread ones if
 /// it has no position. If any child has the joiner's label, only those are listed.
 fn children(view: &View, joiner: &MemberEntry) -> Redirect {
-    let label = joiner.marks().label;
-    let own = |entry: &MemberEntry| label.is_some() && entry.marks().label == label;
+    let label = joiner.flags().label;
+    let own = |entry: &MemberEntry| label.is_some() && entry.flags().label == label;
     let has_label = view.roster.iter().any(|(_, entry)| own(entry));
     // A dedicated cluster may join any parent, and so may a cluster that no child admits.
     let open = view
         .roster
         .iter()
-        .any(|(_, entry)| entry.marks().admits(label));
-    let anywhere = joiner.child().is_some() && (joiner.marks().closed || !open);
+        .any(|(_, entry)| entry.flags().admits(label));
+    let anywhere = joiner.child().is_some() && (joiner.flags().closed || !open);
     let fitting = view.roster.iter().filter(|(_, entry)| {
-        let open = anywhere || entry.marks().admits(label);
+        let open = anywhere || entry.flags().admits(label);
         open && (!has_label || own(entry))
     });
     let agents = if joiner.place.is_known() {
@@ -206,7 +206,7 @@ pub(super) fn agent_of(view: &View) -> Redirect {
 /// Redirects to the agent and the deputies of the root.
 fn root_contacts(root: &Ancestor) -> Redirect {
     let agents = root
-        .posts()
+        .contacts()
         .map(|contact| (contact.clone(), Place::default()));
     Redirect {
         level: root.level,

@@ -15,7 +15,7 @@ use opus_core::{Contact, NodeId, Time};
 use rand::seq::SliceRandom;
 
 use crate::{
-    cluster::{MemberEntry, Roster, SEATS_MAX},
+    cluster::{MemberEntry, Roster, SLOTS_MAX},
     ctx::Ctx,
     requests::{IndirectPingPurpose, Requests},
     tree::membership::Membership,
@@ -42,7 +42,7 @@ fn first_deputy(ctx: &Ctx, level: u8) -> Option<(u8, &MemberEntry)> {
 /// Whether the first deputy at `level` is fit.
 fn has_fit_deputy(ctx: &Ctx, level: u8) -> bool {
     let deputy = first_deputy(ctx, level);
-    deputy.is_some_and(|(_, entry)| entry.marks().fit)
+    deputy.is_some_and(|(_, entry)| entry.flags().fit)
 }
 
 /// Whether the role at `level` must pass to the first deputy immediately: it is fit and has
@@ -93,7 +93,7 @@ pub(crate) fn dissolves(ctx: &Ctx, level: u8) -> bool {
     let agent = agent.and_then(|slot| view.roster.get(slot));
     !ctx.is_fit()
         && !membership.path.0.is_empty()
-        && agent.is_some_and(|agent| agent.marks().fit)
+        && agent.is_some_and(|agent| agent.flags().fit)
         && !has_fit_member(&view.roster, [view.agent.id, ctx.id()])
 }
 
@@ -102,11 +102,11 @@ pub(super) fn has_fit_sibling(ctx: &Ctx, level: u8) -> bool {
     let Some(role) = ctx.tree.roles.get(&level) else {
         return false;
     };
-    let free = SEATS_MAX - role.view.roster.len();
+    let free = SLOTS_MAX - role.view.roster.len();
     // Above level 1 an entry's size covers its whole subtree.
     let has_capacity = |entry: &MemberEntry| level > 1 || entry.size as usize <= free;
     let mut siblings = role.up.iter().flat_map(Membership::siblings);
-    siblings.any(|(_, entry)| entry.marks().fit && has_capacity(entry))
+    siblings.any(|(_, entry)| entry.flags().fit && has_capacity(entry))
 }
 
 /// Whether both halves of the cluster at `level` would have an agent that their members can
@@ -128,7 +128,7 @@ pub(super) fn test_reachability(ctx: &mut Ctx, requests: &mut Requests, now: Tim
         return;
     };
     let roster = &role.view.roster;
-    let full = roster.len() + 2 * KEPT_FOR_FIT >= SEATS_MAX && has_one_fit_member(roster);
+    let full = roster.len() + 2 * KEPT_FOR_FIT >= SLOTS_MAX && has_one_fit_member(roster);
     let recent = role
         .reachability
         .is_some_and(|(at, _)| now.since(at) < REACHABILITY_INTERVAL);
@@ -166,7 +166,7 @@ pub(crate) fn on_deputy_reached(ctx: &mut Ctx, level: u8) {
 }
 
 fn has_one_fit_member(roster: &Roster) -> bool {
-    roster.iter().filter(|(_, entry)| entry.marks().fit).count() == 1
+    roster.iter().filter(|(_, entry)| entry.flags().fit).count() == 1
 }
 
 /// Whether a member other than these two is fit.
@@ -174,5 +174,5 @@ fn has_fit_member(roster: &Roster, but: [NodeId; 2]) -> bool {
     let mut others = roster
         .iter()
         .filter(|(_, entry)| !but.contains(&entry.id()));
-    others.any(|(_, entry)| entry.marks().fit)
+    others.any(|(_, entry)| entry.flags().fit)
 }

@@ -10,7 +10,7 @@ use opus_core::{ClusterRef, NodeId, Time};
 use super::{admit::agent_of, roster};
 use crate::{
     Message,
-    cluster::{MemberEntry, SEATS_MAX},
+    cluster::{MemberEntry, SLOTS_MAX},
     collector::DOUBLE_JOINED,
     ctx::Ctx,
     label::MemberFlags,
@@ -60,7 +60,7 @@ pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: RoleClaim)
     };
     // An unfit member may replace only an unfit agent. An agent that transfers its role has
     // already checked for fit members.
-    let fit = claim.entry.marks().fit || claim.voluntary || !entry.marks().fit;
+    let fit = claim.entry.flags().fit || claim.voluntary || !entry.flags().fit;
     if current != claim.cluster
         || !valid
         || !fit
@@ -92,8 +92,8 @@ pub(crate) fn install(
         return;
     };
     entry.set_flags(MemberFlags {
-        fit: agent.marks().fit,
-        ..entry.marks()
+        fit: agent.flags().fit,
+        ..entry.flags()
     });
     entry.contact = agent.contact;
     entry.incarnation = agent.incarnation;
@@ -182,7 +182,7 @@ pub(crate) fn on_reshape(ctx: &mut Ctx, now: Time, from: NodeId, reshape: Reshap
     };
     let added = reshape.add.as_ref().and_then(MemberEntry::child);
     let added_at = added.and_then(|child| role.view.roster.find_child(child));
-    let full = reshape.add.is_some() && role.view.roster.len() >= SEATS_MAX;
+    let full = reshape.add.is_some() && role.view.roster.len() >= SLOTS_MAX;
     if entry.child() != Some(reshape.cluster) {
         // This is a retransmission after a lost reply.
         if added.is_some() == added_at.is_some() {

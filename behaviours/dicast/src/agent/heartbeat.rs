@@ -52,11 +52,11 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
     let flags = match level {
         1 => MemberFlags {
             fit: heartbeat.flags.fit,
-            ..entry.marks()
+            ..entry.flags()
         },
         _ => heartbeat.flags,
     };
-    let flags_changed = entry.marks() != flags;
+    let flags_changed = entry.flags() != flags;
     if flags_changed {
         entry.set_flags(flags);
     }

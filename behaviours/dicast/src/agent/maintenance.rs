@@ -75,7 +75,7 @@ fn may_merge(ctx: &Ctx, level: u8) -> bool {
     };
     let label = label::common(&role.view.roster);
     level > 1
-        || up.siblings().any(|(_, entry)| entry.marks().admits(label))
+        || up.siblings().any(|(_, entry)| entry.flags().admits(label))
         || relocation::may_have_another_parent(ctx, level)
 }
 

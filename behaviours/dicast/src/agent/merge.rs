@@ -7,7 +7,7 @@ use opus_core::{ClusterRef, Contact, NodeId, Time, pack::Few};
 use super::{role, split};
 use crate::{
     Message,
-    cluster::{SEATS_MAX, View},
+    cluster::{SLOTS_MAX, View},
     collector::DOUBLE_JOINED,
     colocation,
     ctx::Ctx,
@@ -36,14 +36,14 @@ pub(super) fn begin_merge(ctx: &mut Ctx, relocation: &mut Relocation, now: Time,
     };
     let label = label::common(&role.view.roster).filter(|_| level == 1);
     let members = role.view.roster.len();
-    let free = SEATS_MAX - members;
+    let free = SLOTS_MAX - members;
     let Some(here) = up.view.roster.get(up.slot).map(|entry| entry.place) else {
         return;
     };
     let ours = (members, here, now.since(ctx.me.started));
     let open = up
         .siblings()
-        .filter(|(_, entry)| level > 1 || entry.marks().admits(label));
+        .filter(|(_, entry)| level > 1 || entry.flags().admits(label));
     let open: Vec<_> = open.collect();
     if open.is_empty() {
         role.paused_until = pause;
@@ -61,9 +61,9 @@ pub(super) fn begin_merge(ctx: &mut Ctx, relocation: &mut Relocation, now: Time,
         0..usize::MAX
     };
     let nearest = fitting.min_by_key(|(slot, entry)| {
-        let has_label = label.is_some() && entry.marks().label == label;
+        let has_label = label.is_some() && entry.flags().label == label;
         let (splits, us) = decide::host_rank(entry, ours, &valid_sizes);
-        let unfit = !entry.marks().fit;
+        let unfit = !entry.flags().fit;
         (
             unfit,
             !has_label,
@@ -107,8 +107,8 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
         let role = &ctx.tree.roles[&level];
         let idle = matches!(role.phase, Phase::Idle);
         // If both do not fit into one cluster, this one has to split first.
-        let fits = role.view.roster.len() + roster.len() <= SEATS_MAX;
-        if idle && fits && agent.is_some_and(|agent| agent.marks().fit) {
+        let fits = role.view.roster.len() + roster.len() <= SLOTS_MAX;
+        if idle && fits && agent.is_some_and(|agent| agent.flags().fit) {
             // The sender's members could not dial this node, so merge in the other direction.
             ctx.send(now, from, Message::Busy((level, RETRY)));
             merge_into(ctx, now, level, &merge.view.agent);
@@ -123,7 +123,7 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
             up.view.roster.get(slot)
         });
         let is_sibling = sibling.is_some_and(|sibling| sibling.id() == from);
-        let fits = role.view.roster.len() + merge.view.roster.len() <= SEATS_MAX;
+        let fits = role.view.roster.len() + merge.view.roster.len() <= SLOTS_MAX;
         let other = role.view.cluster.id != merge.view.cluster.id;
         let free = matches!(role.phase, Phase::Idle);
         fits && other && free && admits && (is_sibling || root)
@@ -151,7 +151,7 @@ fn split_for_merge(ctx: &mut Ctx, now: Time, level: u8, others: usize) {
     let crowded = ctx.tree.roles.get(&level).is_some_and(|role| {
         let size = role.view.roster.len();
         let idle = matches!(role.phase, Phase::Idle);
-        idle && size >= 2 * ctx.config.size_min && size + others > SEATS_MAX
+        idle && size >= 2 * ctx.config.size_min && size + others > SLOTS_MAX
     });
     if root && crowded {
         split::begin_split(ctx, now, level);
@@ -281,7 +281,7 @@ fn apply_adjustments(
 }
 
 /// Returns the count adjustments for the agent that absorbs this cluster.
-fn adjustments_for_merge(ctx: &Ctx, now: Time, level: u8) -> Few<SlotAdjustment, SEATS_MAX> {
+fn adjustments_for_merge(ctx: &Ctx, now: Time, level: u8) -> Few<SlotAdjustment, SLOTS_MAX> {
     let Some(role) = ctx.tree.roles.get(&level) else {
         return Few(Vec::new());
     };

@@ -69,7 +69,7 @@ pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, entry
     let old = role.view.roster.get(slot);
     let same = old.is_some_and(|old| {
         let who =
-            |entry: &MemberEntry| (entry.id(), entry.incarnation, entry.child(), entry.marks());
+            |entry: &MemberEntry| (entry.id(), entry.incarnation, entry.child(), entry.flags());
         who(old) == who(&entry)
     });
     role.view.roster.put(slot, entry);

@@ -159,11 +159,11 @@ pub(super) fn split_off(
         return;
     };
     let label = label::owner(&side, size_min).filter(|_| level == 1);
-    let below = side.iter().all(|(_, entry)| entry.marks().closed);
+    let below = side.iter().all(|(_, entry)| entry.flags().closed);
     let flags = MemberFlags {
         label,
         closed: label.is_some() || level > 1 && below,
-        ..agent.marks()
+        ..agent.flags()
     };
     let sibling = MemberEntry {
         status: EntryStatus::of(flags, Some(name)).after(agent.status.up_s),
@@ -304,7 +304,7 @@ fn leaving(
             .unwrap_or_else(|| (estimate(entry, one), estimate(entry, other)));
         (slot, one_us, other_us)
     });
-    let label = |slot: u8| roster.get(slot).and_then(|entry| entry.marks().label);
+    let label = |slot: u8| roster.get(slot).and_then(|entry| entry.flags().label);
     let to_other = decide::cut(measured.collect(), label, size_min);
     let stays_at_other = if let Some(slot) = roster.find(agent) {
         to_other.contains(&slot)

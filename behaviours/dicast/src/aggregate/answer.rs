@@ -29,14 +29,13 @@ pub enum Value {
     /// The largest values and their nodes. `lo..=hi` bounds the last entry. Every listed value, and
     /// the largest unlisted one, is accurate to `half`.
     Top(Top),
-    /// The distribution; `lo..=hi` is for the median. [`Answer::quantile`] gives the others.
+    /// The distribution; `lo..=hi` is for the median. [`AggregateAnswer::quantile`] gives the others.
     Quantiles(Quantiles),
 }
 
 /// An answer for one key and one part of the tree.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME-PUB Answer AggregateAnswer
-pub struct Answer {
+pub struct AggregateAnswer {
     /// The value.
     pub value: Value,
     /// Lower bound of the true value.
@@ -58,7 +57,7 @@ pub struct Answer {
     pub half: f64,
 }
 
-impl Answer {
+impl AggregateAnswer {
     /// Evaluates a record with the additional error `down`, in the unit of the value. Returns
     /// `None` if the record covers no node.
     pub fn of(record: &Record, down: f64, spec: &KeySpec) -> Option<Self> {

@@ -35,8 +35,7 @@ const KEY_LONG: u8 = 63;
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME-PUB Change ValueChange
-pub enum Change {
+pub enum ValueChange {
     /// A node's value.
     Value(KeyId, f32),
     /// A node's value and weight.
@@ -57,7 +56,7 @@ pub struct EncodedRecord {
     double: Up8,
 }
 
-impl Change {
+impl ValueChange {
     /// Encodes a node's own value. Returns `None` for NaN or a sample that does not match the key's
     /// function.
     pub fn of_sample(key: KeyId, sample: &Sample, spec: &KeySpec) -> Option<Self> {
@@ -157,7 +156,7 @@ pub(super) fn unpack_head(from: &mut Reader<'_>) -> Result<(KeyId, u8), Malforme
     Ok((key, kind))
 }
 
-impl Pack for Change {
+impl Pack for ValueChange {
     fn pack(&self, to: &mut Writer) {
         pack_head(self.key(), self.kind(), to);
         match self {

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::key::KeyId;
-use crate::cluster::SEATS_MAX;
+use crate::cluster::SLOTS_MAX;
 
 /// Widths of all children for all keys.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +51,7 @@ impl Grants {
         let grants = self
             .keys
             .entry(key)
-            .or_insert_with(|| vec![Grant::default(); SEATS_MAX]);
+            .or_insert_with(|| vec![Grant::default(); SLOTS_MAX]);
         let target_of = |slot: usize| {
             let named = targets.iter().find(|it| usize::from(it.0) == slot);
             named.map_or(0.0, |it| it.1.clamp(0.0, f32::MAX))

@@ -32,14 +32,14 @@ mod siblings;
 
 pub(crate) use self::siblings::SiblingRecords;
 use super::{
-    answer::{Answer, PointEstimate, Value, within},
+    answer::{AggregateAnswer, PointEstimate, Value, within},
     change::{pack_head, unpack_head},
     float::{Up8, Up16, round16, round32},
     key::{Function, KeyId, KeySpec, LEVELS_MAX, NODES_MAX},
     record::{AGE_MAX, Record},
     summary::Summary,
 };
-use crate::cluster::SEATS_MAX;
+use crate::cluster::SLOTS_MAX;
 
 /// The cluster that a pushed record describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,8 +73,7 @@ fn age_of(age: Up16) -> Duration {
 
 /// A record that an agent pushes to its members.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME-PUB Down PushedRecord
-pub struct Down {
+pub struct PushedRecord {
     key: KeyId,
     origin: Origin,
     body: PushedValue,
@@ -92,7 +91,7 @@ enum PushedValue {
     Whole(Box<Summary>),
 }
 
-impl Down {
+impl PushedRecord {
     /// Encodes the record of `origin` for `key`. Returns `None` if it covers no node, or if it is a
     /// sibling's list or sketch: sibling records carry only numbers.
     pub fn of(key: KeyId, origin: Origin, record: &Record, spec: &KeySpec) -> Option<Self> {
@@ -199,7 +198,7 @@ impl Down {
     /// Evaluates the record after `held` in transit and storage. `width` is the sender's maximum
     /// filter width, in the unit of the value (ranks for a distribution). Returns `None` if the
     /// record is invalid for the key.
-    pub fn answer(&self, held: Duration, width: f64, spec: &KeySpec) -> Option<Answer> {
+    pub fn answer(&self, held: Duration, width: f64, spec: &KeySpec) -> Option<AggregateAnswer> {
         let age = self.age().saturating_add(held);
         let mut record = Record {
             summary: Summary::Nothing,
@@ -213,7 +212,7 @@ impl Down {
         match &self.body {
             PushedValue::Whole(summary) => {
                 record.summary = Summary::clone(summary);
-                Answer::of(&record.admitted(spec)?, width, spec)
+                AggregateAnswer::of(&record.admitted(spec)?, width, spec)
             }
             PushedValue::Number(value) => {
                 if matches!(spec.function, Function::TopK(_) | Function::Quantiles) {
@@ -223,14 +222,14 @@ impl Down {
                 let (lo, hi) = within(f64::from(*value), half, record.count, double, spec);
                 let number = Value::Number(f64::from(*value).clamp(lo, hi));
                 let record = Record { double, ..record };
-                let answer = Answer::with_bounds(number, (lo, hi), &record, spec);
-                Some(Answer { half, ..answer })
+                let answer = AggregateAnswer::with_bounds(number, (lo, hi), &record, spec);
+                Some(AggregateAnswer { half, ..answer })
             }
         }
     }
 
     /// Returns the filter width that this record needs to represent the newer `record`, or infinity
-    /// if none suffices. The unit is that of `width` in [`Down::answer`].
+    /// if none suffices. The unit is that of `width` in [`PushedRecord::answer`].
     pub fn deviation(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
@@ -241,7 +240,7 @@ impl Down {
         self.value_deviation(record, spec)
     }
 
-    /// Like [`Down::deviation`], but ignores the node counts.
+    /// Like [`PushedRecord::deviation`], but ignores the node counts.
     pub fn value_deviation(&self, record: &Record, spec: &KeySpec) -> f64 {
         let Some(newer) = Self::of(self.key, self.origin, record, spec) else {
             return f64::INFINITY;
@@ -258,7 +257,7 @@ impl Down {
     }
 }
 
-impl Down {
+impl PushedRecord {
     /// Packs a sibling record, without its key.
     fn pack_sibling(&self, to: &mut Writer) {
         let counted = round32(self.count as f64).to_bits();
@@ -311,7 +310,7 @@ impl Down {
         };
         let value = value.unwrap_or_else(|| round32(count as f64));
         let entry = (1..=LEVELS_MAX).contains(&usize::from(origin.level))
-            && (1..=SEATS_MAX).contains(&usize::from(origin.slot));
+            && (1..=SLOTS_MAX).contains(&usize::from(origin.slot));
         let old = age.value() > AGE_MAX.as_millis() as f64 * 1.01;
         if !entry || old || !value.is_finite() {
             return Err(Malformed::Invalid(
@@ -331,7 +330,7 @@ impl Down {
     }
 }
 
-impl Pack for Down {
+impl Pack for PushedRecord {
     fn pack(&self, to: &mut Writer) {
         let kind = match self.body {
             PushedValue::Number(_) => 0,

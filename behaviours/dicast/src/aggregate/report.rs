@@ -16,7 +16,7 @@ use opus_core::{
 };
 
 use super::{
-    change::Change,
+    change::ValueChange,
     filter::Filter,
     key::{KeyId, KeySpec},
     record::Record,
@@ -40,8 +40,7 @@ const FULL_BYTES_MAX: usize = 6_000;
 /// omitted if all are empty. The report number (2 bytes) comes first unless the enclosing message
 /// carries it.
 #[derive(Clone, Debug, Default, PartialEq)]
-// RENAME-PUB Report ValueReport
-pub struct Report {
+pub struct ValueReport {
     /// Report number, non-zero and increasing within a term. The reporter or the enclosing message
     /// assigns it.
     pub number: u32,
@@ -56,7 +55,7 @@ pub struct Report {
     /// Whether changes were deferred for lack of space.
     pub partial: bool,
     /// The last sets, newest first, numbered downward from `seq`.
-    pub sets: Few<Few<Change, KEYS_MAX>, SETS_MAX>,
+    pub sets: Few<Few<ValueChange, KEYS_MAX>, SETS_MAX>,
 }
 
 /// The origin of a reported value.
@@ -90,7 +89,7 @@ pub struct Reporter {
     round: u32,
     filters: FlatMap<KeyId, Filter>,
     /// The last sets, newest first.
-    recent: VecDeque<Box<[Change]>>,
+    recent: VecDeque<Box<[ValueChange]>>,
     full: bool,
     /// Key at which the last partial report stopped and the next one starts.
     resume: Option<KeyId>,
@@ -152,7 +151,7 @@ impl Reporter {
 
     /// Composes the next report. `items` lists all keys with a value in ascending order; items
     /// beyond [`KEYS_MAX`] are ignored. A previously reported key that is absent is withdrawn.
-    pub fn compose(&mut self, now: Time, items: &[Item<'_>]) -> Report {
+    pub fn compose(&mut self, now: Time, items: &[Item<'_>]) -> ValueReport {
         let items = &items[..items.len().min(KEYS_MAX)];
         self.number = self.number.saturating_add(1);
         let full = std::mem::take(&mut self.full);
@@ -177,7 +176,7 @@ impl Reporter {
             ItemSource::Own(_) => Duration::ZERO,
             ItemSource::Cluster(record) => record.age,
         });
-        Report {
+        ValueReport {
             number: self.number,
             seq: self.seq,
             round: self.round,
@@ -189,7 +188,7 @@ impl Reporter {
     }
 
     /// Returns the new change set, and whether a due change was deferred.
-    fn changes(&mut self, now: Time, items: &[Item<'_>], full: bool) -> (Vec<Change>, bool) {
+    fn changes(&mut self, now: Time, items: &[Item<'_>], full: bool) -> (Vec<ValueChange>, bool) {
         let gone: Vec<KeyId> = self
             .filters
             .keys()
@@ -199,7 +198,7 @@ impl Reporter {
         let mut changes = Vec::new();
         for key in gone {
             self.filters.remove(&key);
-            changes.push(Change::Withdrawn(key));
+            changes.push(ValueChange::Withdrawn(key));
         }
         let from = self.resume.take();
         let at = items.partition_point(|item| Some(item.key) < from);
@@ -226,7 +225,7 @@ impl Reporter {
         (changes, false)
     }
 
-    fn note_sent(&mut self, now: Time, change: &Change, items: &[Item<'_>]) {
+    fn note_sent(&mut self, now: Time, change: &ValueChange, items: &[Item<'_>]) {
         let Some(item) = items.iter().find(|item| item.key == change.key()) else {
             return;
         };
@@ -238,15 +237,15 @@ impl Reporter {
 
     /// Returns the new set regardless of size, followed by as many earlier sets as fit, without
     /// superseded changes.
-    fn sets_to_send(&self, new: bool) -> Few<Few<Change, KEYS_MAX>, SETS_MAX> {
-        let mut sets: Vec<Few<Change, KEYS_MAX>> = Vec::new();
+    fn sets_to_send(&self, new: bool) -> Few<Few<ValueChange, KEYS_MAX>, SETS_MAX> {
+        let mut sets: Vec<Few<ValueChange, KEYS_MAX>> = Vec::new();
         let mut bytes = 0;
         for (place, set) in self.recent.iter().enumerate() {
-            let replaced = |change: &&Change| {
+            let replaced = |change: &&ValueChange| {
                 let mut newer = sets.iter().flat_map(|set| &set.0);
                 newer.any(|other| other.key() == change.key())
             };
-            let set: Vec<Change> = set.iter().filter(|it| !replaced(it)).cloned().collect();
+            let set: Vec<ValueChange> = set.iter().filter(|it| !replaced(it)).cloned().collect();
             let changes = set.iter().map(|change| to_bytes(change).len());
             bytes += changes.sum::<usize>();
             if bytes > CHANGES_BYTES_MAX && !(new && place == 0) {
@@ -267,10 +266,10 @@ impl Item<'_> {
         }
     }
 
-    fn change(&self) -> Option<Change> {
+    fn change(&self) -> Option<ValueChange> {
         match self.source {
-            ItemSource::Own(sample) => Change::of_sample(self.key, sample, self.spec),
-            ItemSource::Cluster(record) => Some(Change::of_record(self.key, record)),
+            ItemSource::Own(sample) => ValueChange::of_sample(self.key, sample, self.spec),
+            ItemSource::Cluster(record) => Some(ValueChange::of_record(self.key, record)),
         }
     }
 }
@@ -283,7 +282,7 @@ const AGED: u8 = 4;
 const HAS_OLDER: u8 = 8;
 const SETS: u32 = 4;
 
-impl Report {
+impl ValueReport {
     /// Packs the report without its number.
     pub(crate) fn pack_body(&self, to: &mut Writer) {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
@@ -340,7 +339,7 @@ impl Report {
     }
 }
 
-impl Pack for Report {
+impl Pack for ValueReport {
     fn pack(&self, to: &mut Writer) {
         self.number.pack(to);
         self.pack_body(to);

@@ -21,10 +21,10 @@ pub use self::result::{Outcome, ReportResult};
 use super::{
     key::{KeyId, KeySpec, NODES_MAX},
     record::{AGE_MAX, Fold, Record},
-    report::{KEYS_MAX, Report},
+    report::{KEYS_MAX, ValueReport},
     summary::Summary,
 };
-use crate::cluster::SEATS_MAX;
+use crate::cluster::SLOTS_MAX;
 
 mod column;
 mod result;
@@ -63,7 +63,7 @@ pub enum Departure {
 /// All slots of one cluster.
 #[derive(Clone, Debug)]
 pub struct Slots {
-    states: [Option<SlotState>; SEATS_MAX],
+    states: [Option<SlotState>; SLOTS_MAX],
     /// Maximum number of nodes that one slot can represent.
     nodes_max: u64,
     /// A slot with older values counts as missing.
@@ -110,7 +110,7 @@ impl Slots {
     /// Creates empty slots that track only the member count.
     pub fn new() -> Self {
         Self {
-            states: [None; SEATS_MAX],
+            states: [None; SLOTS_MAX],
             nodes_max: NODES_MAX,
             age_max: AGE_MAX,
             columns: BTreeMap::from([(KeyId::MEMBERS, Column::default())]),
@@ -141,7 +141,7 @@ impl Slots {
         occupant: Occupant,
         since: Term,
     ) -> bool {
-        if usize::from(slot) >= SEATS_MAX {
+        if usize::from(slot) >= SLOTS_MAX {
             return false;
         }
         self.clear(slot);
@@ -266,7 +266,7 @@ impl Slots {
         slot: u8,
         now: Time,
         term: Term,
-        report: &Report,
+        report: &ValueReport,
         transit: Duration,
         spec_of: impl Fn(KeyId) -> Option<&'s KeySpec>,
     ) -> Outcome {
@@ -436,7 +436,7 @@ impl Slots {
         &mut self,
         slot: u8,
         state: &mut SlotState,
-        report: &Report,
+        report: &ValueReport,
         spec_of: impl Fn(KeyId) -> Option<&'s KeySpec>,
         changed: &mut Vec<KeyId>,
     ) -> bool {

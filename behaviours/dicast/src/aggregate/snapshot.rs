@@ -11,19 +11,19 @@ use std::time::Duration;
 use opus_core::{FlatMap, Time, pack::Few, packed};
 
 use super::{
-    answer::Answer,
+    answer::AggregateAnswer,
     bits::{BitReader, BitWriter},
     key::{Function, KeyId, KeySpec},
     report::KEYS_MAX,
 };
-use crate::cluster::SEATS_MAX;
+use crate::cluster::SLOTS_MAX;
 
 mod observed;
 
 pub(crate) use self::observed::{ObservedRanges, SumBounds};
 
 /// Maximum size of a column: every value escaped, plus the presence bitmap.
-const COLUMN_BYTES_MAX: usize = SEATS_MAX * 4 + 16;
+const COLUMN_BYTES_MAX: usize = SLOTS_MAX * 4 + 16;
 
 /// Number of one bits that escapes a delta too large for the Rice code; the raw delta follows.
 const ESCAPE: u32 = 12;
@@ -392,13 +392,19 @@ impl ReceivedValues {
     }
 
     /// Returns the value of `key` for the member at `slot`.
-    pub(crate) fn answer(&self, now: Time, key: KeyId, slot: u8, spec: &KeySpec) -> Option<Answer> {
+    pub(crate) fn answer(
+        &self,
+        now: Time,
+        key: KeyId,
+        slot: u8,
+        spec: &KeySpec,
+    ) -> Option<AggregateAnswer> {
         if !is_in_snapshots(spec) || self.changed.iter().any(|(it, _)| *it == slot) {
             return None;
         }
         let code = self.values.columns.get(&key)?.get(slot)?;
         let age = self.age.saturating_add(now.since(self.at));
-        Some(Answer::of_member(code.value(spec), age, spec))
+        Some(AggregateAnswer::of_member(code.value(spec), age, spec))
     }
 
     /// Iterates over the slots with a known value of `key`.

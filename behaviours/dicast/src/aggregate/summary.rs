@@ -19,7 +19,7 @@ pub(super) use self::distinct::ERROR_SHARE;
 pub use self::{
     distinct::Distinct,
     quantiles::Quantiles,
-    top::{Entry, Top},
+    top::{Top, TopEntry},
 };
 use super::{
     float::round32,

@@ -90,7 +90,7 @@ impl Audits {
         };
         let compared = all().filter(|it| !it.own).count();
         let enough = compared >= ACCUSERS || all().count() >= OWN_ACCUSERS.max(size / OWN_SHARE);
-        let unfit = |it: &StoredAccusation| !it.entry.marks().fit;
+        let unfit = |it: &StoredAccusation| !it.entry.flags().fit;
         let able = all().filter(|it| (unfit_too || !unfit(it)) && !barred.contains(it.entry.id()));
         let first = able.min_by_key(|it| (unfit(it), it.rank, it.own, it.entry.id()))?;
         enough.then_some(&first.entry)
@@ -188,7 +188,7 @@ impl Audits {
             return;
         }
         let size = usize::try_from(entry.size).unwrap_or(usize::MAX);
-        let unfit_too = !entry.marks().fit;
+        let unfit_too = !entry.flags().fit;
         let (cluster, agent) = (accusation.cluster, accusation.agent);
         self.note_accusation(StoredAccusation::of(now, accusation));
         let successor = self.successor((cluster, agent), size, unfit_too, &ctx.barred);
@@ -197,7 +197,7 @@ impl Audits {
             ctx.barred.insert(now, agent);
             let to = successor.id();
             grant::install(ctx, now, to, (level, slot), cluster, successor);
-            ctx.emit(Event::Deposed(agent));
+            ctx.emit(Event::AgentRemoved(agent));
         }
     }
 
@@ -233,7 +233,7 @@ impl Audits {
         };
         ctx.barred.insert(now, agent);
         takeover::take_over_without_grant(ctx, relocation, now, 1);
-        ctx.emit(Event::Deposed(agent));
+        ctx.emit(Event::AgentRemoved(agent));
     }
 }
 

@@ -81,8 +81,7 @@ impl MemberEntry {
     }
 
     /// The member's fitness, label and admission policy.
-    // RENAME-PUB marks flags
-    pub fn marks(&self) -> MemberFlags {
+    pub fn flags(&self) -> MemberFlags {
         self.status.marks()
     }
 
@@ -102,7 +101,7 @@ impl MemberEntry {
         self.id().pack(to);
         self.incarnation.pack(to);
         self.child().pack(to);
-        let flags = self.marks();
+        let flags = self.flags();
         if flags.label.is_some() || flags.closed {
             (flags.label, flags.closed).pack(to);
         }
@@ -115,7 +114,7 @@ impl MemberEntry {
 
     /// Sets the represented cluster.
     pub(crate) fn set_child(&mut self, child: ClusterRef) {
-        self.status = EntryStatus::of(self.marks(), Some(child)).after(self.status.up_s);
+        self.status = EntryStatus::of(self.flags(), Some(child)).after(self.status.up_s);
     }
 }
 
@@ -124,7 +123,7 @@ impl Pack for MemberEntry {
         self.contact.pack(to);
         self.incarnation.pack(to);
         self.place.pack(to);
-        self.marks().pack(to);
+        self.flags().pack(to);
         self.status.up_s.pack(to);
         self.child().pack(to);
         self.size.pack(to);

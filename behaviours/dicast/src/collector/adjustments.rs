@@ -4,7 +4,7 @@ use opus_core::Time;
 
 use super::{Collector, DOUBLE_JOINED};
 use crate::{
-    cluster::{Roster, SEATS_MAX},
+    cluster::{Roster, SLOTS_MAX},
     wire::SlotAdjustment,
 };
 
@@ -40,7 +40,7 @@ impl Collector {
             .filter(|it| !self.held.contains_key(&it.slot))
             .chain(held);
         let all = all.filter(|it| roster.get(it.slot).is_some());
-        all.take(SEATS_MAX).collect()
+        all.take(SLOTS_MAX).collect()
     }
 
     /// Applies the adjustments of the previous agent.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use crate::aggregate::{Down, KeyId, Origin, SiblingRecords};
+use crate::aggregate::{KeyId, Origin, PushedRecord, SiblingRecords};
 
 /// Capacity: one record per level and key. Overflow: new records are dropped.
 const INBOX_MAX: usize = 64 * 7;
@@ -33,7 +33,7 @@ pub(crate) struct Ages {
 /// A received record.
 #[derive(Clone, Debug)]
 pub(crate) struct ReceivedRecord {
-    pub(crate) down: Down,
+    pub(crate) down: PushedRecord,
     /// The time to which the record's age refers.
     pub(crate) at: Time,
 }
@@ -45,7 +45,7 @@ impl Inbox {
         &mut self,
         now: Time,
         (base, number): (u32, u32),
-        records: Vec<Down>,
+        records: Vec<PushedRecord>,
         transit: Duration,
     ) -> bool {
         if base > self.pushed {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::Time;
 
-use crate::aggregate::{Down, KeyId, Origin};
+use crate::aggregate::{KeyId, Origin, PushedRecord};
 
 /// The latest published record for each key and origin.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Published {
     }
 
     /// Returns the last published record for a key and origin, and its publication time.
-    pub(crate) fn sent(&self, at: (KeyId, Origin)) -> Option<(&Down, Time)> {
+    pub(crate) fn sent(&self, at: (KeyId, Origin)) -> Option<(&PushedRecord, Time)> {
         self.table.get(&at).map(|sent| (&sent.down, sent.at))
     }
 
@@ -54,7 +54,7 @@ impl Published {
     }
 
     /// Publishes a record to the members.
-    pub(crate) fn publish(&mut self, now: Time, down: Down) {
+    pub(crate) fn publish(&mut self, now: Time, down: PushedRecord) {
         self.pushed = self.pushed.saturating_add(1);
         let (at, number) = (now, self.pushed);
         let key_and_origin = (down.key(), down.origin());
@@ -84,7 +84,7 @@ impl Published {
     }
 
     /// Returns the records after `base`, oldest first, with their current ages.
-    pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, Down)> {
+    pub(crate) fn since(&self, now: Time, base: u32) -> Vec<(u32, PushedRecord)> {
         // A complete replacement needs no tombstones.
         let meant = |sent: &&SentRecord| sent.number > base && (base > 0 || !sent.down.is_gone());
         let newer = self.table.values().filter(meant);
@@ -94,13 +94,13 @@ impl Published {
     }
 
     /// Iterates over the published sibling records.
-    pub(crate) fn all_siblings(&self) -> impl Iterator<Item = &Down> {
+    pub(crate) fn all_siblings(&self) -> impl Iterator<Item = &PushedRecord> {
         let siblings = |sent: &&SentRecord| sent.down.origin().is_sibling;
         self.table.values().filter(siblings).map(|sent| &sent.down)
     }
 
     /// Iterates over the published records, each with the age that it has without confirmation.
-    pub(crate) fn all_sent(&self, now: Time) -> impl Iterator<Item = (&Down, Duration)> {
+    pub(crate) fn all_sent(&self, now: Time) -> impl Iterator<Item = (&PushedRecord, Duration)> {
         self.table
             .values()
             .map(move |sent| (&sent.down, sent.age(now)))
@@ -112,7 +112,7 @@ impl Published {
 struct SentRecord {
     number: u32,
     at: Time,
-    down: Down,
+    down: PushedRecord,
 }
 
 impl SentRecord {
@@ -120,7 +120,7 @@ impl SentRecord {
         self.down.age().saturating_add(now.since(self.at))
     }
 
-    fn aged(&self, now: Time) -> Down {
+    fn aged(&self, now: Time) -> PushedRecord {
         let mut down = self.down.clone();
         down.freshen(self.age(now));
         down

@@ -5,12 +5,12 @@ use opus_model::Place;
 
 use super::*;
 use crate::{
-    aggregate::{Down, Item, ItemSource, Origin, Reporter, Summary},
+    aggregate::{Item, ItemSource, Origin, PushedRecord, Reporter, Summary},
     cluster::EntryStatus,
     label::MemberFlags,
 };
 
-fn sent(level: u8, slot: u8, count: u64) -> Down {
+fn sent(level: u8, slot: u8, count: u64) -> PushedRecord {
     let record = Record {
         summary: Summary::Count,
         count,
@@ -21,7 +21,7 @@ fn sent(level: u8, slot: u8, count: u64) -> Down {
         slot,
         is_sibling: false,
     };
-    let down = Down::of(KeyId::MEMBERS, origin, &record, &KeySpec::MEMBERS);
+    let down = PushedRecord::of(KeyId::MEMBERS, origin, &record, &KeySpec::MEMBERS);
     down.expect("the record covers nodes")
 }
 

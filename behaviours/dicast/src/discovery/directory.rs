@@ -11,7 +11,7 @@ use opus_core::Time;
 use rand::RngExt;
 
 use crate::{
-    Event, Name,
+    DirectoryName, Event,
     ctx::Ctx,
     timer::{JITTER, doubled},
 };
@@ -53,7 +53,7 @@ impl RootPublisher {
         let pause = match self.query_at {
             Some(at) if now < at => return,
             Some(_) => {
-                if !ctx.query_directory(now, Name::Root) {
+                if !ctx.query_directory(now, DirectoryName::Root) {
                     // The join search has just queried the directory without success.
                     self.query_at = Some(now + ctx.config.discovery.query_interval);
                     return;
@@ -85,9 +85,9 @@ impl RootPublisher {
 
 fn publish(ctx: &mut Ctx, level: u8) {
     let root = ctx.tree.roles[&level].view.ancestor();
-    let contacts = root.posts().cloned().collect();
+    let contacts = root.contacts().cloned().collect();
     ctx.emit(Event::Publish {
-        name: Name::Root,
+        name: DirectoryName::Root,
         contacts,
     });
 }

@@ -105,7 +105,7 @@ impl TreeMerge {
         let roster = &role.view.roster;
         let known = ctx.contacts.iter();
         let above = role.up.iter().flat_map(|up| &up.path.0);
-        let above: BTreeSet<NodeId> = above.flat_map(Ancestor::posts).map(|it| it.id).collect();
+        let above: BTreeSet<NodeId> = above.flat_map(Ancestor::contacts).map(|it| it.id).collect();
         let ours = |id: NodeId| roster.find(id).is_some() || above.contains(&id);
         let seeds = known.filter(|seed| !ours(seed.id));
         let mut seeds: Vec<Contact> = seeds.cloned().collect();
@@ -292,7 +292,7 @@ pub(crate) fn announce_to_contacts(ctx: &mut Ctx, now: Time, contacts: &[Contact
 }
 
 fn announcement(root: &Ancestor, size: u32) -> Hello {
-    let contacts = root.posts().cloned();
+    let contacts = root.contacts().cloned();
     Hello {
         root: root.cluster,
         height: root.level,

@@ -11,7 +11,7 @@ use opus_core::{Contact, Hint, Time};
 use rand::RngExt;
 
 use crate::{
-    Dicast, Event, Message, Name, Refusal,
+    Dicast, DirectoryName, Event, Message, Refusal,
     agent::{maintenance, role},
     audit::Audits,
     colocation::Colocation,
@@ -63,7 +63,7 @@ impl Dicast {
         &mut self,
         now: Time,
         id: u64,
-        name: Option<Name>,
+        name: Option<DirectoryName>,
         mut contacts: Vec<Contact>,
     ) {
         let ctx = &mut self.ctx;
@@ -95,7 +95,7 @@ impl Dicast {
         let pausing: Vec<u8> = targets
             .filter(|target| search::is_paused(ctx, *target))
             .collect();
-        let at = u8::from(matches!(name, Some(Name::Label(_))));
+        let at = u8::from(matches!(name, Some(DirectoryName::Label(_))));
         for target in pausing {
             if known && (at == 0 || target == 1) {
                 search::ask_first(ctx, now, target, &contacts, at);
@@ -112,8 +112,8 @@ impl Dicast {
             search::resume(ctx, now, target);
         }
         match name {
-            Some(Name::Root) => tree_merge::announce_to_contacts(ctx, now, &contacts),
-            Some(Name::Label(label)) => self
+            Some(DirectoryName::Root) => tree_merge::announce_to_contacts(ctx, now, &contacts),
+            Some(DirectoryName::Label(label)) => self
                 .colocation
                 .on_label_contacts(ctx, now, label, &contacts),
             None => {}

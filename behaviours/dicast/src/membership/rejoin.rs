@@ -23,7 +23,7 @@ pub(crate) fn lose_membership(ctx: &mut Ctx, relocation: &mut Relocation, now: T
         on_parent_lost(ctx, now, level - 1);
     } else {
         if let Some(leaf) = &ctx.tree.leaf {
-            let leaders: Vec<_> = leaf.view.ancestor().posts().cloned().collect();
+            let leaders: Vec<_> = leaf.view.ancestor().contacts().cloned().collect();
             for contact in leaders {
                 ctx.add_seed(contact);
             }
@@ -49,7 +49,7 @@ pub(super) fn on_parent_lost(ctx: &mut Ctx, now: Time, level: u8) {
         let near = up.view.ancestor();
         std::iter::once(near).chain(up.path.0.iter().cloned())
     });
-    let leaders = above.flat_map(|ancestor| ancestor.posts().cloned().collect::<Vec<_>>());
+    let leaders = above.flat_map(|ancestor| ancestor.contacts().cloned().collect::<Vec<_>>());
     // Siblings come last, so they are asked first; they are the most likely to be alive.
     let siblings = up.iter().flat_map(|up| up.view.roster.iter());
     let siblings = siblings.map(|(_, entry)| entry.contact.clone());
@@ -74,7 +74,7 @@ fn ancestor_contacts(ctx: &Ctx, level: u8) -> Vec<Contact> {
     let ancestors = ctx.tree.leaf.iter().flat_map(|leaf| &leaf.path.0);
     let above = ancestors.filter(|ancestor| ancestor.level > level);
     let mut all: Vec<Contact> = Vec::new();
-    for contact in above.flat_map(Ancestor::posts) {
+    for contact in above.flat_map(Ancestor::contacts) {
         let known = contact.id == me || all.iter().any(|it| it.id == contact.id);
         if !known && all.len() < FANOUT_URGENT {
             all.push(contact.clone());

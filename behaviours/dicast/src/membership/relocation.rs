@@ -189,7 +189,7 @@ impl Relocation {
             return;
         };
         let top = leaf.path.0.last().filter(|_| early && from_root);
-        let contacts: Vec<&Contact> = top.iter().flat_map(|top| top.posts()).collect();
+        let contacts: Vec<&Contact> = top.iter().flat_map(|top| top.contacts()).collect();
         let (peer, at) = if contacts.is_empty() {
             (leaf.view.agent.clone(), 2)
         } else {
@@ -524,7 +524,7 @@ fn may_follow(ctx: &Ctx) -> bool {
 /// Whether this cluster is dedicated to a label and has a sibling with the same label.
 fn has_sibling_of_same_label(up: &Membership) -> bool {
     let roster = &up.view.roster;
-    let label = roster.get(up.slot).and_then(|entry| entry.marks().label);
+    let label = roster.get(up.slot).and_then(|entry| entry.flags().label);
     label.is_some_and(|label| label::count(roster, label) > 1)
 }
 

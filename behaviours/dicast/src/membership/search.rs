@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use super::{events, relocation::Relocation};
 use crate::{
-    Event, Message, Name,
+    DirectoryName, Event, Message,
     agent::{admit::ASK_ELSEWHERE, role},
     cluster::{Roster, View},
     collector::DOUBLE_JOINED,
@@ -44,7 +44,11 @@ pub(crate) fn start_search(ctx: &mut Ctx, now: Time, target: u8) {
     ctx.emit(Event::WantSeeds);
     refill(ctx, target);
     // The directory may know the location of this node's label.
-    let label = ctx.me.label.filter(|_| target == 1).map(Name::Label);
+    let label = ctx
+        .me
+        .label
+        .filter(|_| target == 1)
+        .map(DirectoryName::Label);
     let waits = label.is_some_and(|label| ctx.query_directory(now, label));
     let wait = if waits { LABEL_WAIT } else { Duration::ZERO };
     ctx.timers.set(Timer::JoinSearch(target), now + wait);
@@ -57,7 +61,7 @@ pub(crate) fn refill(ctx: &mut Ctx, target: u8) {
     let ancestors = ctx.tree.leaf.iter().flat_map(|leaf| leaf.path.0.iter());
     let above = ancestors.filter(|ancestor| ancestor.level >= target);
     let leaders = above.flat_map(|ancestor| {
-        let leaders = ancestor.posts();
+        let leaders = ancestor.contacts();
         leaders.map(|contact| (contact.clone(), ancestor.level))
     });
     let known = ctx.contacts.iter();
@@ -96,7 +100,7 @@ pub(crate) fn ask_next(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, ta
     }
     // Wait for a new directory query, but only once. A round of silent contacts can take as
     // long as the interval between queries.
-    let waits = ctx.query_directory(now, Name::Root) && wait_once(ctx, target);
+    let waits = ctx.query_directory(now, DirectoryName::Root) && wait_once(ctx, target);
     if timed_out && !waits {
         ctx.tree.searches.remove(&target);
         if target == 1 {

@@ -89,7 +89,7 @@ pub(crate) fn on_claim_due(
     let AgentSuspicion::Claiming { tries } = membership.suspicion else {
         return;
     };
-    let contacts = membership.path.0.first().map(Ancestor::posts);
+    let contacts = membership.path.0.first().map(Ancestor::contacts);
     let contacts: Vec<Contact> = contacts.into_iter().flatten().cloned().collect();
     // All contacts were asked, and some twice; those still unconnected have crashed.
     let asked = tries as usize > contacts.len() + 1;
@@ -168,7 +168,7 @@ pub(super) fn on_claim_unknown(
             return None;
         };
         let parent = membership.path.0.first()?;
-        let contacts: Vec<_> = parent.posts().collect();
+        let contacts: Vec<_> = parent.contacts().collect();
         let asked = contacts.get((tries as usize - 1) % contacts.len().max(1))?;
         let by_it = asked.id == from && membership.view.cluster.tag() == tag;
         by_it.then_some((level, tries as usize >= contacts.len()))

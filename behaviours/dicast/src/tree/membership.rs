@@ -64,7 +64,7 @@ impl Membership {
     /// Whether `id` is the agent or a deputy of the parent cluster.
     pub(crate) fn is_above(&self, id: NodeId) -> bool {
         let parent = self.path.0.first();
-        parent.is_some_and(|parent| parent.posts().any(|role| role.id == id))
+        parent.is_some_and(|parent| parent.contacts().any(|role| role.id == id))
     }
 
     /// Silence after which the agent is suspected. It is shorter for a leaf that has recently

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Message,
-    aggregate::{Down, KeyId, KeySpec, Origin, Record, Up8, Urgency},
+    aggregate::{KeyId, KeySpec, Origin, PushedRecord, Record, Up8, Urgency},
     collector::{Ages, Uplink},
     ctx::Ctx,
     keys::Keys,
@@ -181,7 +181,7 @@ fn publish_own(ctx: &mut Ctx, now: Time, level: u8, before: u32) -> Vec<(KeyId, 
         });
         if !can_wait
             && !is_current
-            && let Some(down) = Down::of(key, ours, &record, spec)
+            && let Some(down) = PushedRecord::of(key, ours, &record, spec)
         {
             role.collector.published.publish(now, down);
         }
@@ -284,7 +284,7 @@ fn send_push(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let mut fitting = role.collector.published.since(now, base);
     let due = fitting.len();
     let mut bytes = 0;
-    let mut fits = |(_, down): &(u32, Down)| {
+    let mut fits = |(_, down): &(u32, PushedRecord)| {
         let first = bytes == 0;
         bytes += to_bytes(down).len();
         first || bytes <= BYTES_MAX
@@ -404,7 +404,7 @@ fn is_eager(keys: &Keys, key: KeyId) -> bool {
 }
 
 /// Whether the tree's node counts differ only slightly from a recently published record.
-fn is_minor_change(now: Time, (sent, at): (&Down, Time), record: &Record) -> bool {
+fn is_minor_change(now: Time, (sent, at): (&PushedRecord, Time), record: &Record) -> bool {
     // Compare at wire precision.
     let rounded = |nodes| Up8::of(nodes).value();
     let few = |a: u64, b: u64| a.abs_diff(b) <= record.count / MINOR_CHANGE_DIVISOR;

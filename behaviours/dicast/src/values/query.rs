@@ -6,7 +6,7 @@ use opus_core::Time;
 
 use super::pacing::down_width;
 use crate::{
-    aggregate::{Answer, KeyId, KeySpec, NODES_MAX, Origin, Record, Summary},
+    aggregate::{AggregateAnswer, KeyId, KeySpec, NODES_MAX, Origin, Record, Summary},
     collector::first_8,
     ctx::Ctx,
     tree::role::{AgentRole, TREE_SIZE_LIFETIME},
@@ -61,7 +61,7 @@ impl AgentRole {
 
 /// Returns a key's value for a part of the tree, with guaranteed bounds. Returns `None` if it
 /// is not known yet or no node there has a value.
-pub(crate) fn answer(ctx: &Ctx, now: Time, key: KeyId, scope: Scope) -> Option<Answer> {
+pub(crate) fn answer(ctx: &Ctx, now: Time, key: KeyId, scope: Scope) -> Option<AggregateAnswer> {
     let spec = ctx.keys.spec(key)?;
     let level = match scope {
         Scope::Own => return own_value(ctx, key, spec),
@@ -81,7 +81,7 @@ pub(crate) fn answer(ctx: &Ctx, now: Time, key: KeyId, scope: Scope) -> Option<A
     if let Some(role) = role {
         let root = ctx.tree.is_root(role.view.level);
         let record = role.record(now, root, key, spec)?;
-        return Answer::of(&record, 0.0, spec);
+        return AggregateAnswer::of(&record, 0.0, spec);
     }
     let received = ctx.tree.leaf.as_ref()?.uplink.inbox.get(key, level)?;
     let width = down_width(&received.down, spec);
@@ -95,10 +95,10 @@ fn sibling_value(
     key: KeyId,
     spec: &KeySpec,
     (level, slot): (u8, u8),
-) -> Option<Answer> {
+) -> Option<AggregateAnswer> {
     if let Some(role) = ctx.tree.roles.get(&level.checked_add(1)?) {
         let record = role.record_of(now, slot, key, spec)?;
-        return Answer::of(&record, 0.0, spec);
+        return AggregateAnswer::of(&record, 0.0, spec);
     }
     let uplink = &ctx.tree.leaf.as_ref()?.uplink;
     if level == 0 {
@@ -115,7 +115,11 @@ fn sibling_value(
 }
 
 /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
-pub(crate) fn sibling_answers(ctx: &Ctx, now: Time, key: KeyId) -> Vec<((u8, u8), Answer)> {
+pub(crate) fn sibling_answers(
+    ctx: &Ctx,
+    now: Time,
+    key: KeyId,
+) -> Vec<((u8, u8), AggregateAnswer)> {
     let Some(spec) = ctx.keys.spec(key) else {
         return Vec::new();
     };
@@ -170,11 +174,11 @@ pub(crate) fn tree_size(ctx: &Ctx, now: Time) -> Option<(u64, Time)> {
         .or(known)
 }
 
-fn own_value(ctx: &Ctx, key: KeyId, spec: &KeySpec) -> Option<Answer> {
+fn own_value(ctx: &Ctx, key: KeyId, spec: &KeySpec) -> Option<AggregateAnswer> {
     let summary = if key == KeyId::MEMBERS {
         Summary::Count
     } else {
         Summary::of(ctx.values.get(key)?, first_8(ctx.id()), spec)?
     };
-    Answer::of(&Record::of_one(summary), 0.0, spec)
+    AggregateAnswer::of(&Record::of_one(summary), 0.0, spec)
 }

@@ -8,8 +8,8 @@ use super::widths::senders;
 use crate::{
     Message,
     aggregate::{
-        Item, ItemSource, KeyId, KeySpec, Record, Report, ReportResult, Reporter, Sample, Urgency,
-        budget,
+        Item, ItemSource, KeyId, KeySpec, Record, ReportResult, Reporter, Sample, Urgency,
+        ValueReport, budget,
     },
     ctx::Ctx,
     decide,
@@ -122,7 +122,7 @@ fn transmit_heartbeat(ctx: &mut Ctx, now: Time, level: u8, tries: u8) {
         |item: &Item<'_>| item.spec.urgency == Urgency::Eager && uplink.reporter.is_due(now, item);
     let urgent = tries > 0 || current.iter().flatten().any(due);
     let seq = uplink.send_times.record_send(now);
-    let report = current.map(|items| Report {
+    let report = current.map(|items| ValueReport {
         number: seq,
         ..uplink.reporter.compose(now, &items)
     });
@@ -186,7 +186,7 @@ pub(crate) fn on_report(
     now: Time,
     from: NodeId,
     (level, slot): (u8, u8),
-    report: &Report,
+    report: &ValueReport,
     transit: Duration,
 ) {
     let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);

@@ -9,7 +9,7 @@ use opus_core::Time;
 
 use super::pacing::{INTERVAL_ALONE, INTERVAL_PIGGYBACKED, is_current, is_value_current};
 use crate::{
-    aggregate::{Down, KeyId, KeySpec, Origin, Record},
+    aggregate::{KeyId, KeySpec, Origin, PushedRecord, Record},
     ctx::Ctx,
     tree::role::AgentRole,
 };
@@ -46,7 +46,7 @@ impl AgentRole {
     }
 
     /// Iterates over the sibling records received from the parent, except that of this cluster.
-    fn received_siblings(&self, now: Time) -> impl Iterator<Item = Down> {
+    fn received_siblings(&self, now: Time) -> impl Iterator<Item = PushedRecord> {
         let level = self.view.level;
         let ours = self.up.as_ref().map(|up| up.slot.saturating_add(1));
         let siblings = self
@@ -75,7 +75,7 @@ pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, piggybacked:
     if !role.collector.published.start_sibling_refresh(now, pause) {
         return;
     }
-    let mut fresh: Vec<Down> = Vec::new();
+    let mut fresh: Vec<PushedRecord> = Vec::new();
     let mut known: Vec<(KeyId, Origin)> = Vec::new();
     let sent = |key_and_origin| role.collector.published.sent(key_and_origin);
     let wanted = |spec: &KeySpec| spec.sibling < TOLERANCE_UNBOUNDED;
@@ -88,11 +88,11 @@ pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, piggybacked:
             known.push((key, origin));
             let sent = sent((key, origin));
             if sent.is_none_or(|(sent, at)| is_due(now, (sent, at), &record, spec)) {
-                fresh.extend(Down::of(key, origin, &record, spec));
+                fresh.extend(PushedRecord::of(key, origin, &record, spec));
             }
         }
     }
-    let known_key = |down: &Down| keys.spec(down.key()).is_some();
+    let known_key = |down: &PushedRecord| keys.spec(down.key()).is_some();
     for down in role.received_siblings(now).filter(known_key) {
         let key_and_origin = (down.key(), down.origin());
         known.push(key_and_origin);
@@ -112,7 +112,7 @@ pub(super) fn refresh_siblings(ctx: &mut Ctx, now: Time, level: u8, piggybacked:
     let gone = unknown
         .iter()
         .filter(|key_and_origin| before.contains(key_and_origin));
-    fresh.extend(gone.map(|(key, origin)| Down::gone(*key, *origin)));
+    fresh.extend(gone.map(|(key, origin)| PushedRecord::gone(*key, *origin)));
     for down in fresh {
         role.collector.published.publish(now, down);
     }
@@ -124,7 +124,7 @@ pub(super) fn sibling_age(
     ctx: &Ctx,
     now: Time,
     role: &AgentRole,
-    sent: &Down,
+    sent: &PushedRecord,
     age: Duration,
 ) -> Duration {
     let origin = sent.origin();
@@ -146,7 +146,7 @@ pub(super) fn sibling_age(
 
 /// Whether a sibling's published record must be replaced. Small changes of the node count wait,
 /// because a large network always has some churn.
-fn is_due(now: Time, (sent, at): (&Down, Time), record: &Record, spec: &KeySpec) -> bool {
+fn is_due(now: Time, (sent, at): (&PushedRecord, Time), record: &Record, spec: &KeySpec) -> bool {
     if is_current(sent, record, spec) {
         return false;
     }

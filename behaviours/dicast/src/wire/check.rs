@@ -3,7 +3,7 @@
 use opus_core::{LEVELS_MAX, Malformed};
 
 use super::{Message, Welcome};
-use crate::cluster::{MemberEntry, Path, SEATS_MAX, View};
+use crate::cluster::{MemberEntry, Path, SLOTS_MAX, View};
 
 const LEVEL: Malformed = Malformed::Invalid("level out of range");
 const SLOT: Malformed = Malformed::Invalid("invalid slot");
@@ -84,7 +84,7 @@ fn level(level: u8) -> Result<(), Malformed> {
 }
 
 fn slot(slot: u8) -> Result<(), Malformed> {
-    (usize::from(slot) < SEATS_MAX).then_some(()).ok_or(SLOT)
+    (usize::from(slot) < SLOTS_MAX).then_some(()).ok_or(SLOT)
 }
 
 /// Validates a member entry for a cluster of this level.

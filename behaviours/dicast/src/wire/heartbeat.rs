@@ -8,7 +8,7 @@ use opus_core::{
 };
 use opus_model::Place;
 
-use crate::{aggregate::Report, collector::Echo, label::MemberFlags};
+use crate::{aggregate::ValueReport, collector::Echo, label::MemberFlags};
 
 /// Sent by a member to its agent in every heartbeat interval, and when values are urgent.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,7 +39,7 @@ pub struct Heartbeat {
     pub lacks_snapshot: bool,
     /// The sender's values, numbered with `seq`. `None` while a new agent awaits its members'
     /// reports.
-    pub report: Option<Report>,
+    pub report: Option<ValueReport>,
 }
 
 /// Bits of the flag byte. Most heartbeats come from nodes and carry only a report.
@@ -99,7 +99,7 @@ impl Pack for Heartbeat {
         }
         let cluster = has(OF_CLUSTER).then(|| <(ClusterRef, u32)>::unpack(from));
         let cluster = cluster.transpose()?;
-        let report = has(REPORTED).then(|| Report::unpack_body(seq, from));
+        let report = has(REPORTED).then(|| ValueReport::unpack_body(seq, from));
         Ok(Self {
             tag,
             slot,

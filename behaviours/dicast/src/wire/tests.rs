@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    aggregate::Report,
-    cluster::{Ancestor, EntryStatus, Roster, SEATS_MAX},
+    aggregate::ValueReport,
+    cluster::{Ancestor, EntryStatus, Roster, SLOTS_MAX},
     label::{Label, MemberFlags},
 };
 
@@ -99,10 +99,10 @@ fn heartbeat_round_trips() {
         urgent: true,
         ..cluster.clone()
     };
-    let report = Report {
+    let report = ValueReport {
         number: heartbeat().seq,
         seq: 2,
-        ..Report::default()
+        ..ValueReport::default()
     };
     let reported = Heartbeat {
         report: Some(report),
@@ -116,7 +116,7 @@ fn heartbeat_round_trips() {
 
 #[test]
 fn the_largest_rosters_fit() {
-    let up = welcome(SEATS_MAX, Hint::BYTES_MAX);
+    let up = welcome(SLOTS_MAX, Hint::BYTES_MAX);
     let mut view = up.view.clone();
     view.level -= 1;
     let slots: Vec<u8> = view.roster.iter().map(|(slot, _)| slot).collect();
@@ -247,7 +247,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] ^= flip;
         if let Ok(read) = pack::from_bytes::<Welcome>(&bytes) {
-            prop_assert!(read.view.roster.len() <= SEATS_MAX);
+            prop_assert!(read.view.roster.len() <= SLOTS_MAX);
         }
     }
 }

@@ -5,7 +5,7 @@ use opus_core::{pack::Few, packed};
 
 use crate::{
     Definition, Echo,
-    aggregate::{Down, KEYS_MAX, KeyId},
+    aggregate::{KEYS_MAX, KeyId, PushedRecord},
 };
 
 /// Maximum number of records in a push; more would exceed its byte limit.
@@ -27,7 +27,7 @@ pub struct Push {
     /// Highest record number in this push.
     pub last: u32,
     /// The records that changed in between.
-    pub records: Few<Down, PUSH_MAX>,
+    pub records: Few<PushedRecord, PUSH_MAX>,
 }
 
 packed!(Push {

@@ -3,7 +3,7 @@
 
 use opus_core::{Malformed, pack::Few, packed};
 
-use crate::cluster::{MemberEntry, Path, SEATS_MAX, View, path_digest};
+use crate::cluster::{MemberEntry, Path, SLOTS_MAX, View, path_digest};
 
 /// A member's digests of its view, sent when they differ from the agent's. The reply is
 /// [`ViewDelta`].
@@ -16,7 +16,7 @@ pub struct ViewDigest {
     /// Bitmap of the occupied slots.
     pub occupied: u64,
     /// Digest of each entry, in slot order. The digest of the whole view detects collisions.
-    pub digests: Few<u8, SEATS_MAX>,
+    pub digests: Few<u8, SLOTS_MAX>,
 }
 
 packed!(ViewDigest {
@@ -36,11 +36,11 @@ pub struct ViewDelta {
     /// The receiver's slot.
     pub slot: u8,
     /// The deputies.
-    pub deputies: Few<u8, SEATS_MAX>,
+    pub deputies: Few<u8, SLOTS_MAX>,
     /// Bitmap of the occupied slots.
     pub occupied: u64,
     /// The entries that the member lacks.
-    pub changed: Few<(u8, MemberEntry), SEATS_MAX>,
+    pub changed: Few<(u8, MemberEntry), SLOTS_MAX>,
     /// The path, if it differs.
     pub path: Option<Path>,
 }
@@ -119,7 +119,7 @@ impl ViewDelta {
         const EMPTY_SLOT: Malformed = Malformed::Invalid("view delta refers to an empty slot");
         let beyond = self
             .occupied
-            .checked_shr(u32::try_from(SEATS_MAX).unwrap_or(64));
+            .checked_shr(u32::try_from(SLOTS_MAX).unwrap_or(64));
         let free = |(slot, _): &(u8, MemberEntry)| self.occupied & bit(*slot) == 0;
         let Few(changed) = &self.changed;
         let valid = beyond.is_none_or(|bits| bits == 0)

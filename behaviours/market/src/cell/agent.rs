@@ -15,7 +15,7 @@ use super::{
     wire::{MemberOffer, Tenants, narrow},
 };
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{
         self, Lead, Limit, Market,
         wire::{COUNT_MAX, Slots},
@@ -58,7 +58,7 @@ pub(super) enum OfferResult {
     /// All members have reported, so trading can start.
     Complete,
     /// A new member of the trading cell brings these tenants.
-    Joined(Vec<(Pair, Slots)>),
+    Joined(Vec<(Bidder, Slots)>),
     /// A known member of the trading cell updated its offer.
     Updated,
 }
@@ -66,7 +66,7 @@ pub(super) enum OfferResult {
 /// The slots and demand that left the cell with some members.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
-    pub(super) slots: BTreeMap<Pair, u32>,
+    pub(super) slots: BTreeMap<Bidder, u32>,
     pub(super) demand: BTreeMap<u64, f64>,
     /// Whether enough members remain to keep the cell ID.
     pub(super) keeps_id: bool,
@@ -111,7 +111,7 @@ impl AgentRole {
         if !self.is_trading {
             let is_done =
                 |&member: &NodeId| placement.knows(member) || Some(member) == self.predecessor;
-            return if ctx.position.mates.iter().all(is_done) {
+            return if ctx.position.members.iter().all(is_done) {
                 OfferResult::Complete
             } else {
                 OfferResult::Deferred
@@ -227,7 +227,7 @@ impl AgentRole {
         ctx: &Ctx,
         exchange: &Market,
         follow_demand: bool,
-    ) -> (BTreeSet<NodeId>, Vec<(Pair, u32)>) {
+    ) -> (BTreeSet<NodeId>, Vec<(Bidder, u32)>) {
         let (mut changed, mut lost) = (BTreeSet::new(), Vec::new());
         let Some(placement) = self.placement.as_mut().filter(|_| self.is_trading) else {
             return (changed, lost);
@@ -304,7 +304,7 @@ impl AgentRole {
                 .is_some_and(|placement| placement.knows(node))
         };
         ctx.position
-            .mates
+            .members
             .iter()
             .copied()
             .filter(|&node| !is_known(node))

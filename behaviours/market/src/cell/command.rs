@@ -5,22 +5,21 @@ use std::time::Duration;
 use opus_core::OverlayId;
 
 use super::{
-    position::Standing,
+    position::HierarchyPosition,
     terms::AppTerms,
-    wire::{Choice, Offers},
+    wire::{AppFilter, Offers},
 };
 use crate::{
-    Money, Pair,
+    Bidder, Money,
     lease::SignedLease,
-    ledger::{Head, Seal, Used},
+    ledger::{Head, LeaseUsage, Seal},
 };
 
 /// A request or update from the local node.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Updates this node's position in the hierarchy.
-    // RENAME-PUB Standing Position
-    Standing(Box<Standing>),
+    Position(Box<HierarchyPosition>),
     /// Changes the number of slots on offer and their reserve price.
     Slots {
         /// Total number of slots.
@@ -29,7 +28,7 @@ pub enum Command {
         reserve: Money,
     },
     /// Restricts the applications that may lease slots on this node.
-    Serve(Choice),
+    Serve(AppFilter),
     /// Sets the terms of an application, or removes a retired application.
     App {
         /// The overlay of the application.
@@ -78,7 +77,7 @@ pub enum Event {
         /// The number of the lease.
         lease: u64,
         /// The tenant.
-        bidder: Pair,
+        bidder: Bidder,
         /// Number of slots that end.
         slots: u32,
         /// Time until they end.
@@ -91,7 +90,7 @@ pub enum Event {
         /// The number of the lease.
         lease: u64,
         /// The former tenant.
-        bidder: Pair,
+        bidder: Bidder,
     },
     /// The reply to [`Command::Ask`].
     Offers {
@@ -103,8 +102,7 @@ pub enum Event {
     /// The agent of the cell sealed this node's ledger.
     Sealed(Box<Seal>),
     /// Usage of all leases in the epoch that ended.
-    Billed(Vec<Used>),
+    Billed(Vec<LeaseUsage>),
     /// A message for the operator from the exchange that this node runs as agent.
-    // RENAME-PUB Told Diagnostic
-    Told(String),
+    Diagnostic(String),
 }

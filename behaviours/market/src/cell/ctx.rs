@@ -8,9 +8,9 @@ use super::{
     clock::SharedClock,
     command::Event,
     config::Config,
-    position::Standing,
+    position::HierarchyPosition,
     terms::AppTerms,
-    wire::{Message, Verdict},
+    wire::{Message, OptimalityGap},
 };
 use crate::{Cell, Money};
 
@@ -55,14 +55,14 @@ pub(super) struct Ctx {
     pub(super) outputs: VecDeque<Output<Message, Event>>,
     /// The rate limit of each connected peer.
     peers: BoundedMap<NodeId, Bucket>,
-    pub(super) position: Standing,
+    pub(super) position: HierarchyPosition,
     pub(super) apps: BoundedMap<OverlayId, AppTerms>,
     /// The ID and size of this node's cell. Like `price` and `gap`, it is computed by the agent and
     /// received by all other members.
     pub(super) cell: Option<(Cell, u32)>,
     /// The price of a slot in this cell.
     pub(super) price: Money,
-    pub(super) gap: Option<Verdict>,
+    pub(super) gap: Option<OptimalityGap>,
     pub(super) clock: SharedClock,
 }
 
@@ -74,7 +74,7 @@ impl Ctx {
             timers: Timers::new(TIMERS_MAX),
             outputs: VecDeque::new(),
             peers: BoundedMap::new(config.peers_max),
-            position: Standing::default(),
+            position: HierarchyPosition::default(),
             apps: BoundedMap::new(config.apps_max),
             cell: None,
             price: Money::ZERO,
@@ -130,7 +130,7 @@ impl Ctx {
 
     /// Returns whether this node is the agent of a cell that `node` is a member of.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
-        self.position.mates.binary_search(&node).is_ok()
+        self.position.members.binary_search(&node).is_ok()
     }
 
     pub(super) fn cell_id(&self) -> Option<Cell> {
@@ -139,13 +139,17 @@ impl Ctx {
 
     /// The parent of this node's hub at `level`.
     pub(super) fn parent_hub(&self, level: u8) -> Option<NodeId> {
-        let role = self.position.posts.iter().find(|role| role.level == level);
+        let role = self
+            .position
+            .hub_roles
+            .iter()
+            .find(|role| role.level == level);
         role.and_then(|role| role.hub)
     }
 
     /// Returns whether this node receives the time from an agent above it.
     pub(super) fn has_time_source(&self) -> bool {
-        let parents = self.position.posts.iter().map(|role| role.hub);
+        let parents = self.position.hub_roles.iter().map(|role| role.hub);
         let above = [self.position.agent, self.position.hub];
         let mut above = above.into_iter().chain(parents).flatten();
         above.any(|agent| agent != self.me)

@@ -12,12 +12,12 @@ use opus_core::{NodeId, pack::Few};
 
 use super::{
     ctx::Ctx,
-    position::Standing,
+    position::HierarchyPosition,
     prices::PriceList,
     wire::{CellMerge, HELD_MAX, Message},
 };
 use crate::{
-    Cell, Pair,
+    Bidder, Cell,
     exchange::{Market, wire::Slots},
 };
 
@@ -29,7 +29,7 @@ const HELD_OF_CELL_MAX: usize = 16 * HELD_MAX;
 pub(super) struct Handover {
     cell: Cell,
     /// Holdings in other cells.
-    held: Vec<(Pair, Cell, u32)>,
+    held: Vec<(Bidder, Cell, u32)>,
     /// The agents of nearby cells.
     near: Vec<NodeId>,
 }
@@ -41,7 +41,7 @@ impl Handover {
     /// agent continues the cell, and the result is `None`.
     pub(super) fn new(
         ctx: &Ctx,
-        before: &Standing,
+        before: &HierarchyPosition,
         exchange: &Market,
         prices: &PriceList,
     ) -> Option<Self> {

@@ -14,8 +14,8 @@ use super::{
     replicas::{Candidate, Outages},
     sample::{Recipient, choose},
     wire::{
-        Among, Board, CELLS_MAX, CertificateSums, ClusterReport, DEMANDS_MAX, Demand, GONE_MAX,
-        Listed, Replicas, Spent, Verdict,
+        Board, CELLS_MAX, CertificateSums, ClusterReport, DEMANDS_MAX, Demand, DemandRange,
+        GONE_MAX, ListedCell, OptimalityGap, Replicas, Spent,
     },
 };
 use crate::{Cell, exchange::wire::Slots};
@@ -38,10 +38,10 @@ pub(super) struct Hub {
     /// The agents of the child clusters. Bounded by the maximum cluster size.
     children: BTreeMap<NodeId, Child>,
     /// Remote cells, as received from the parent hub.
-    remote: BTreeMap<Cell, Listed>,
-    pub(super) verdict: Option<Verdict>,
+    remote: BTreeMap<Cell, ListedCell>,
+    pub(super) verdict: Option<OptimalityGap>,
     /// This cluster's range of each application's global demand.
-    demand_ranges: Vec<(u64, Among)>,
+    demand_ranges: Vec<(u64, DemandRange)>,
     /// The number of slots that each application's budget pays for.
     pub(super) affordable: Vec<(u64, Slots)>,
     /// Cells in which applications may have replicas.
@@ -51,14 +51,14 @@ pub(super) struct Hub {
     /// At level 2: the last cell ID and agent at each member index.
     cell_ids: BTreeMap<u8, (Cell, NodeId)>,
     /// The cells in the last report to the parent hub.
-    reported: Vec<Listed>,
+    reported: Vec<ListedCell>,
 }
 
 #[derive(Debug, Default)]
 struct Child {
     /// The child's member index in the cluster.
     index: u8,
-    cells: Vec<Listed>,
+    cells: Vec<ListedCell>,
     sums: Option<CertificateSums>,
     demand: Vec<Demand>,
     spent: Vec<Spent>,
@@ -261,7 +261,7 @@ impl Hub {
     /// ceilings, replica sets and global demand.
     pub(super) fn set_results(
         &mut self,
-        verdict: Verdict,
+        verdict: OptimalityGap,
         affordable: Vec<(u64, Slots)>,
         replicas: Vec<Replicas>,
     ) {
@@ -272,13 +272,13 @@ impl Hub {
     }
 
     /// The cheapest cells in this subtree, for the parent hub.
-    pub(super) fn cheapest(&self) -> Vec<Listed> {
+    pub(super) fn cheapest(&self) -> Vec<ListedCell> {
         let cells = self.children.values().flat_map(|child| &child.cells);
         cheapest(cells, CELLS_MAX)
     }
 
     /// Like [`Self::cheapest`], but `None` if unchanged since the last report.
-    pub(super) fn cheapest_if_changed(&mut self) -> Option<Vec<Listed>> {
+    pub(super) fn cheapest_if_changed(&mut self) -> Option<Vec<ListedCell>> {
         let cheapest = self.cheapest();
         let changed = cheapest != self.reported;
         self.reported.clone_from(&cheapest);
@@ -350,8 +350,8 @@ impl Hub {
         boards
     }
 
-    /// Splits this cluster's demand ranges among its children. See [`Among`].
-    fn split_demand_ranges(&self) -> BTreeMap<NodeId, Vec<(u64, Among)>> {
+    /// Splits this cluster's demand ranges among its children. See [`DemandRange`].
+    fn split_demand_ranges(&self) -> BTreeMap<NodeId, Vec<(u64, DemandRange)>> {
         let mut next = self.demand_ranges.clone();
         let child = self.children.iter().map(|(&id, child)| {
             let mut here = next.clone();
@@ -392,7 +392,7 @@ impl Hub {
 
 /// A cell selected for a child's price list.
 struct Selected<'a> {
-    listed: &'a Listed,
+    listed: &'a ListedCell,
     /// Whether the cell also receives the child's price.
     near: bool,
 }
@@ -400,7 +400,7 @@ struct Selected<'a> {
 impl Child {
     /// Returns the new or changed cells in `selected` and the removed cells, and marks both as
     /// sent.
-    fn diff(&mut self, selected: &[Selected<'_>]) -> (Vec<Listed>, Vec<Cell>) {
+    fn diff(&mut self, selected: &[Selected<'_>]) -> (Vec<ListedCell>, Vec<Cell>) {
         if !self.synced {
             self.sent.clear();
         }
@@ -411,7 +411,7 @@ impl Child {
             let state = (listed.price.quote.version, listed.price.epoch);
             let before = left.remove(&cell);
             if self.sent.insert(cell, state).is_none() && before != Some(state) {
-                changed.push(Listed {
+                changed.push(ListedCell {
                     near,
                     ..listed.clone()
                 });
@@ -422,7 +422,7 @@ impl Child {
 }
 
 /// Applies a board to a price list. Returns whether a cell was added, removed or moved.
-pub(super) fn apply_board(cells: &mut BTreeMap<Cell, Listed>, board: &Board) -> bool {
+pub(super) fn apply_board(cells: &mut BTreeMap<Cell, ListedCell>, board: &Board) -> bool {
     let mut moved = board.fresh || !board.gone.0.is_empty();
     if board.fresh {
         cells.clear();
@@ -447,12 +447,12 @@ pub(super) fn apply_board(cells: &mut BTreeMap<Cell, Listed>, board: &Board) -> 
     moved
 }
 
-fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, max: usize) -> Vec<Listed> {
+fn cheapest<'a>(cells: impl Iterator<Item = &'a ListedCell>, max: usize) -> Vec<ListedCell> {
     let mut cells: Vec<_> = cells.collect();
     cells.sort_by_key(|listed| (listed.price.quote.asks.last(), listed.price.cell));
     cells.dedup_by_key(|listed| listed.price.cell);
     let cheapest = cells.into_iter().take(max);
-    let remote = cheapest.map(|listed| Listed {
+    let remote = cheapest.map(|listed| ListedCell {
         near: false,
         ..listed.clone()
     });
@@ -460,11 +460,11 @@ fn cheapest<'a>(cells: impl Iterator<Item = &'a Listed>, max: usize) -> Vec<List
 }
 
 /// Returns the demand ranges of a cluster that covers the whole network.
-pub(super) fn whole_ranges(demand: &[Demand]) -> Vec<(u64, Among)> {
+pub(super) fn whole_ranges(demand: &[Demand]) -> Vec<(u64, DemandRange)> {
     let all = demand.iter().map(|&Demand { app, slots }| {
         let total = slots;
         let (before, end) = (0.0, total);
-        (app, Among { before, end, total })
+        (app, DemandRange { before, end, total })
     });
     all.collect()
 }

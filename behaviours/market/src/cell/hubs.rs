@@ -24,7 +24,7 @@ pub(super) struct Hubs(BTreeMap<u8, Hub>);
 impl Hubs {
     /// Creates and removes hubs to match this node's agent roles in dicast.
     pub(super) fn update_roles(&mut self, ctx: &mut Ctx) {
-        let roles = ctx.position.posts.clone();
+        let roles = ctx.position.hub_roles.clone();
         let has_role = |level| roles.iter().any(|role| role.level == level);
         self.0.retain(|&level, _| has_role(level));
         for level in (2..=opus_core::LEVELS_MAX).filter(|&level| !has_role(level)) {
@@ -36,7 +36,7 @@ impl Hubs {
                 .0
                 .entry(role.level)
                 .or_insert_with(|| Hub::new(role.level));
-            if hub.set_children(&role.seats) && role.hub.is_none() {
+            if hub.set_children(&role.children) && role.hub.is_none() {
                 hub.redistribute_shares();
             }
             schedule_boards(ctx, role.level);

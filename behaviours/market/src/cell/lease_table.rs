@@ -10,10 +10,10 @@ use opus_core::{OverlayId, Time};
 
 use super::wire::TENANTS_MAX;
 use crate::{
-    Money, Pair,
+    Bidder, Money,
     exchange::wire::Slots,
     lease::LIFE_MS,
-    ledger::{EPOCH_MS, SET_BACK, Used},
+    ledger::{EPOCH_MS, LeaseUsage, SET_BACK},
 };
 
 /// Distinct notice deadlines per tenant. Overflow: the latest ones are merged.
@@ -30,11 +30,11 @@ pub(super) struct LeaseTable {
     slots_peak: u32,
     pub(super) reserve: Money,
     /// Current and waiting tenants. At most [`TENANTS_MAX`], plus the tenants under notice.
-    tenants: BTreeMap<Pair, Tenant>,
+    tenants: BTreeMap<Bidder, Tenant>,
     /// The number of the latest lease.
     last: u64,
     /// Leases that ended in this epoch.
-    ended: Vec<Used>,
+    ended: Vec<LeaseUsage>,
     /// Requests per local application in this epoch: answered, and answered in time.
     served: BTreeMap<OverlayId, (u64, u64)>,
 }
@@ -69,7 +69,7 @@ struct Tenant {
 /// A change to a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseChange {
-    pub(super) bidder: Pair,
+    pub(super) bidder: Bidder,
     pub(super) lease: u64,
     pub(super) slots: u32,
     pub(super) price: Money,
@@ -95,7 +95,7 @@ impl Tenant {
 
     /// Adds slots to the lease, which is then signed again. `last` is the latest lease number of
     /// the node.
-    fn gain(&mut self, now: Time, bidder: Pair, slots: u32, last: &mut u64) -> LeaseChange {
+    fn gain(&mut self, now: Time, bidder: Bidder, slots: u32, last: &mut u64) -> LeaseChange {
         self.signed = now;
         self.count(now);
         if self.lease == 0 {
@@ -148,19 +148,19 @@ impl LeaseTable {
     }
 
     /// The tenants and their slots, excluding slots under notice.
-    pub(super) fn tenants(&self) -> impl Iterator<Item = (Pair, Slots)> {
+    pub(super) fn tenants(&self) -> impl Iterator<Item = (Bidder, Slots)> {
         let tenants = self.tenants.iter().filter(|(_, tenant)| tenant.slots > 0);
         tenants.map(|(&bidder, tenant)| (bidder, Slots(tenant.slots)))
     }
 
     /// The tenants and their slots, including slots under notice.
-    pub(super) fn running(&self) -> impl Iterator<Item = (Pair, u32)> {
+    pub(super) fn running(&self) -> impl Iterator<Item = (Bidder, u32)> {
         let tenants = self.tenants.iter();
         tenants.map(|(&bidder, tenant)| (bidder, tenant.slots + tenant.leaving()))
     }
 
     /// Applies the agent's assignment. Tenants that are not listed lose their slots.
-    pub(super) fn on_tenants(&mut self, now: Time, price: Money, tenants: &[(Pair, Slots)]) {
+    pub(super) fn on_tenants(&mut self, now: Time, price: Money, tenants: &[(Bidder, Slots)]) {
         for tenant in self.tenants.values_mut() {
             tenant.wanted = 0;
         }
@@ -292,7 +292,7 @@ impl LeaseTable {
     ///
     /// The billed time never exceeds the capacity of the slots, although the end of an epoch is
     /// reported a few milliseconds late.
-    pub(super) fn bill(&mut self, now: Time, epoch: u64) -> Vec<Used> {
+    pub(super) fn bill(&mut self, now: Time, epoch: u64) -> Vec<LeaseUsage> {
         let mut bills = std::mem::take(&mut self.ended);
         let is_due = |billed: u64| billed < epoch || billed - epoch > SET_BACK;
         bills.retain(|bill| is_due(bill.epoch));
@@ -328,8 +328,8 @@ impl LeaseTable {
 
 /// Splits an application's request counts over its leases in proportion to their slot time. The
 /// slots of all regions serve requests together.
-fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) {
-    let of_app = |bill: &&mut Used| bill.bidder.app == app;
+fn attribute(bills: &mut [LeaseUsage], app: OverlayId, (served, in_time): (u64, u64)) {
+    let of_app = |bill: &&mut LeaseUsage| bill.bidder.app == app;
     let all: u128 = bills
         .iter()
         .filter(|bill| bill.bidder.app == app)
@@ -351,13 +351,13 @@ fn attribute(bills: &mut [Used], app: OverlayId, (served, in_time): (u64, u64)) 
 impl Tenant {
     /// Returns the usage since the last bill. Its `epoch` is the last billed one; the caller
     /// replaces it.
-    fn bill(&mut self, now: Time, bidder: Pair) -> Option<Used> {
+    fn bill(&mut self, now: Time, bidder: Bidder) -> Option<LeaseUsage> {
         self.count(now);
         let slot_ms = self.used_us / 1_000;
         self.used_us %= 1_000;
         let rate = std::mem::replace(&mut self.rate, self.price);
         let most = std::mem::replace(&mut self.slots_peak, self.slots);
-        (slot_ms > 0).then_some(Used {
+        (slot_ms > 0).then_some(LeaseUsage {
             lease: self.lease,
             bidder,
             epoch: self.billed,
@@ -402,7 +402,7 @@ impl Tenant {
         self.wanted == 0 && self.slots == 0 && self.notices.is_empty()
     }
 
-    fn change(&self, bidder: Pair, slots: u32, kind: ChangeKind) -> LeaseChange {
+    fn change(&self, bidder: Bidder, slots: u32, kind: ChangeKind) -> LeaseChange {
         LeaseChange {
             bidder,
             lease: self.lease,
@@ -420,8 +420,8 @@ mod tests {
 
     const NOTICE: Duration = Duration::from_secs(2);
 
-    fn bidder(app: u64) -> Pair {
-        Pair {
+    fn bidder(app: u64) -> Bidder {
+        Bidder {
             region: Region::default(),
             app: OverlayId(app),
         }
@@ -553,7 +553,7 @@ mod tests {
         assign(&mut table, 3, &[(1, 1)]);
         let bills = table.bill(Time::from_secs(10), 1);
         assert_eq!(bills.len(), 1);
-        let Used {
+        let LeaseUsage {
             lease,
             slots,
             slot_ms,
@@ -565,7 +565,7 @@ mod tests {
             (lease, slots, slot_ms, price),
             (1, Slots(4), 19_000, Money(1_000_000))
         );
-        assert!(crate::ledger::Entry::new(bills[0]).is_ok());
+        assert!(crate::ledger::LedgerEntry::new(bills[0]).is_ok());
         assign(&mut table, 12, &[]);
         table.settle(Time::from_secs(15), |_| NOTICE);
         let last = table.bill(Time::from_secs(20), 2);

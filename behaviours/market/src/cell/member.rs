@@ -13,7 +13,7 @@ use super::{
     ctx::{Ctx, Timer},
     hub::total_demand,
     lease_table::{ChangeKind, LeaseChange, LeaseTable},
-    wire::{Choice, DEMAND_MAX, Demand, MemberOffer, TENANTS_MAX, Tenants, narrow},
+    wire::{AppFilter, DEMAND_MAX, Demand, MemberOffer, TENANTS_MAX, Tenants, narrow},
 };
 use crate::{
     Money,
@@ -35,7 +35,7 @@ const QUERIES_MAX: usize = 64;
 pub(super) struct MemberRole {
     leases: LeaseTable,
     /// The applications that may lease slots.
-    filter: Choice,
+    filter: AppFilter,
     /// The demand of local users, in slots; at most `Config::apps_max` entries.
     demand: BTreeMap<OverlayId, f64>,
     /// The demand in the last offer.
@@ -56,7 +56,7 @@ impl MemberRole {
         leases.resize(config.slots, config.reserve);
         Self {
             leases,
-            filter: Choice::default(),
+            filter: AppFilter::default(),
             demand: BTreeMap::new(),
             offered: BTreeMap::new(),
             assigned_by: None,
@@ -73,7 +73,7 @@ impl MemberRole {
         ctx.schedule_offer();
     }
 
-    pub(super) fn set_filter(&mut self, ctx: &mut Ctx, filter: Choice) {
+    pub(super) fn set_filter(&mut self, ctx: &mut Ctx, filter: AppFilter) {
         self.leases.dismiss(|app| !filter.allows(app));
         self.filter = filter;
         self.settle_leases(ctx);

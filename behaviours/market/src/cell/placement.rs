@@ -15,9 +15,9 @@ use opus_model::Place;
 
 use super::{
     distance::{CROWD_MS, DelayMatrix, UserDelays},
-    wire::{Choice, MemberOffer, TENANTS_MAX},
+    wire::{AppFilter, MemberOffer, TENANTS_MAX},
 };
-use crate::{Cell, Money, Pair, exchange::wire::Slots};
+use crate::{Bidder, Cell, Money, exchange::wire::Slots};
 
 mod follow;
 mod restricted;
@@ -55,9 +55,9 @@ struct MemberNode {
     slots: u32,
     place: Place,
     reserve: Money,
-    choice: Choice,
+    choice: AppFilter,
     demand: BTreeMap<u64, f64>,
-    tenants: BTreeMap<Pair, u32>,
+    tenants: BTreeMap<Bidder, u32>,
 }
 
 impl MemberNode {
@@ -69,12 +69,12 @@ impl MemberNode {
         self.slots.saturating_sub(self.used())
     }
 
-    fn has(&self, bidder: Pair) -> u32 {
+    fn has(&self, bidder: Bidder) -> u32 {
         self.tenants.get(&bidder).copied().unwrap_or(0)
     }
 
     /// Returns whether the node can take another slot of `bidder`.
-    fn has_room_for(&self, bidder: Pair) -> bool {
+    fn has_room_for(&self, bidder: Bidder) -> bool {
         self.free() > 0
             && self.choice.allows(bidder.app)
             && (self.tenants.len() < TENANTS_MAX || self.tenants.contains_key(&bidder))
@@ -144,7 +144,7 @@ impl Placement {
     }
 
     /// Removes a member. Returns the slots that its tenants lose, and its demand.
-    pub(super) fn remove(&mut self, node: NodeId) -> (BTreeMap<Pair, u32>, BTreeMap<u64, f64>) {
+    pub(super) fn remove(&mut self, node: NodeId) -> (BTreeMap<Bidder, u32>, BTreeMap<u64, f64>) {
         self.cell_ids.remove(&node);
         self.settled = None;
         let gone = self.nodes.remove(&node).unwrap_or_default();
@@ -243,7 +243,7 @@ impl Placement {
     }
 
     /// The slots of each tenant, summed over all nodes.
-    pub(super) fn book(&self) -> BTreeMap<Pair, u32> {
+    pub(super) fn book(&self) -> BTreeMap<Bidder, u32> {
         let mut book = BTreeMap::new();
         for node in self.nodes.values() {
             for (&bidder, slots) in &node.tenants {
@@ -254,7 +254,7 @@ impl Placement {
     }
 
     /// The tenants of a node, in wire format.
-    pub(super) fn tenants(&self, node: NodeId) -> Vec<(Pair, Slots)> {
+    pub(super) fn tenants(&self, node: NodeId) -> Vec<(Bidder, Slots)> {
         let tenants = self.nodes.get(&node).map(|node| node.tenants.iter());
         let tenants = tenants.into_iter().flatten();
         tenants
@@ -276,7 +276,7 @@ impl Placement {
     /// that do not fit are left for the next call.
     pub(super) fn place(
         &mut self,
-        book: &BTreeMap<Pair, u32>,
+        book: &BTreeMap<Bidder, u32>,
         distances: Distances<'_>,
     ) -> BTreeSet<NodeId> {
         let mut changed = BTreeSet::new();
@@ -315,7 +315,7 @@ impl Placement {
     }
 
     /// Returns the slots in `book` that are not placed on any node.
-    pub(super) fn unplaced(&self, book: &BTreeMap<Pair, u32>) -> Vec<(Pair, u32)> {
+    pub(super) fn unplaced(&self, book: &BTreeMap<Bidder, u32>) -> Vec<(Bidder, u32)> {
         let placed = self.book();
         let lacks = book.iter().map(|(&bidder, &slots)| {
             let assigned = placed.get(&bidder).copied().unwrap_or(0);
@@ -340,7 +340,7 @@ impl Placement {
         &self,
         map: Option<&DelayMatrix>,
         distances: Distances<'_>,
-        bidder: Pair,
+        bidder: Bidder,
         slots: u32,
     ) -> Option<UserDelays> {
         let map = map?;
@@ -364,7 +364,7 @@ impl Placement {
     /// slots.
     fn remove_slots(
         &mut self,
-        bidder: Pair,
+        bidder: Bidder,
         slots: u32,
         user_delays: Option<&UserDelays>,
         changed: &mut BTreeSet<NodeId>,
@@ -408,7 +408,7 @@ impl Placement {
     /// no node has room.
     fn add_slots(
         &mut self,
-        bidder: Pair,
+        bidder: Bidder,
         slots: u32,
         user_delays: Option<&UserDelays>,
         changed: &mut BTreeSet<NodeId>,
@@ -446,7 +446,7 @@ fn crowd_ms(has: u32) -> f32 {
 }
 
 impl MemberNode {
-    fn drop_some(&mut self, bidder: Pair, some: u32) {
+    fn drop_some(&mut self, bidder: Bidder, some: u32) {
         if let Some(slots) = self.tenants.get_mut(&bidder) {
             *slots = slots.saturating_sub(some);
             if *slots == 0 {
@@ -463,8 +463,8 @@ mod tests {
     use super::{super::wire::Demand, *};
     use crate::Region;
 
-    pub(super) fn bidder(app: u64) -> Pair {
-        Pair {
+    pub(super) fn bidder(app: u64) -> Bidder {
+        Bidder {
             region: Region::default(),
             app: OverlayId(app),
         }
@@ -479,7 +479,7 @@ mod tests {
                 slots: Slots(slots),
                 place: Place::default(),
                 reserve: Money(i64::from(index) * 10),
-                choice: Choice::default(),
+                choice: AppFilter::default(),
                 demand: Few(vec![Demand { app: 1, slots: 1.5 }]),
                 tenants: Few::default(),
             };

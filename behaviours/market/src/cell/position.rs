@@ -5,8 +5,7 @@ use opus_model::Place;
 
 /// A node's position in the dicast tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Standing HierarchyPosition
-pub struct Standing {
+pub struct HierarchyPosition {
     /// The level-1 cluster that this node is a member of.
     pub cell: Option<ClusterRef>,
     /// The agent of that cluster.
@@ -14,31 +13,27 @@ pub struct Standing {
     /// The last known number of its members.
     pub size: u32,
     /// If this node is the agent: the members, in ascending order.
-    // RENAME-PUB mates members
-    pub mates: Vec<NodeId>,
+    pub members: Vec<NodeId>,
     /// If this node is the agent: the agent of the parent cluster, which is its price hub.
     pub hub: Option<NodeId>,
     /// The clusters above level 1 that this node is the agent of, by ascending level.
-    // RENAME-PUB posts hub_roles
-    pub posts: Vec<Post>,
+    pub hub_roles: Vec<HubRole>,
     /// This node's network coordinate.
     pub place: Place,
 }
 
 /// A cluster above level 1 that this node is the agent of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Post HubRole
-pub struct Post {
+pub struct HubRole {
     /// The level of the cluster; at least 2.
     pub level: u8,
     /// The agent and member index of each child cluster. The index survives a change of agent.
-    // RENAME-PUB seats children
-    pub seats: Vec<(NodeId, u8)>,
+    pub children: Vec<(NodeId, u8)>,
     /// The agent of the parent cluster.
     pub hub: Option<NodeId>,
 }
 
-impl Standing {
+impl HierarchyPosition {
     /// Returns whether `now` differs by more than the normal drift of a coordinate.
     pub fn has_changed(&self, now: &Self) -> bool {
         let place = self.place;

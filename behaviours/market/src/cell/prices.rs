@@ -7,7 +7,7 @@ use opus_core::NodeId;
 use super::{
     ctx::Ctx,
     hub::apply_board,
-    wire::{Board, ClusterReport, Listed},
+    wire::{Board, ClusterReport, ListedCell},
 };
 use crate::{Cell, Money, exchange::wire::Price};
 
@@ -24,7 +24,7 @@ pub(super) struct PriceList {
     /// Whether the last sums reported to the hub were idle.
     reported_idle: bool,
     /// The other cells that the hub lists.
-    listed: BTreeMap<Cell, Listed>,
+    listed: BTreeMap<Cell, ListedCell>,
     /// The agent that the hub last listed for each cell, including dissolved cells. At most
     /// [`VOUCHED_MAX`]. Overflow: only the currently listed cells are kept.
     vouched: BTreeMap<Cell, NodeId>,
@@ -151,12 +151,12 @@ impl PriceList {
         self.reported
     }
 
-    pub(super) fn get(&self, cell: Cell) -> Option<&Listed> {
+    pub(super) fn get(&self, cell: Cell) -> Option<&ListedCell> {
         self.listed.get(&cell)
     }
 
     /// The listed cells, in ascending order.
-    pub(super) fn listed(&self) -> impl Iterator<Item = &Listed> {
+    pub(super) fn listed(&self) -> impl Iterator<Item = &ListedCell> {
         self.listed.values()
     }
 

@@ -8,10 +8,10 @@ use super::{
     prices::PriceList,
     replicas::ReplicaSets,
     valuation::Valuation,
-    wire::{OFFERED_MAX, Offered, Offers, narrow},
+    wire::{CellQuote, OFFERED_MAX, Offers, narrow},
 };
 use crate::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::{
         Market,
         wire::{Quote, Slots},
@@ -29,11 +29,11 @@ pub(super) fn offers(
 ) -> Option<Offers> {
     let cell = ctx.cell_id()?;
     let region = Region { cell, part: 0 };
-    let explained = exchange.explain(Pair { region, app });
+    let explained = exchange.explain(Bidder { region, app });
     let offered = |cell: Cell, quote: &Quote, delay_us| {
         let mut options = explained.iter().flat_map(|explained| &explained.offers);
         let option = options.find(|option| option.cell == cell);
-        Offered {
+        CellQuote {
             cell,
             held: Slots(option.map_or(0, |option| option.held)),
             delay_us,

@@ -27,7 +27,7 @@ use opus_model::{
 use super::{
     ctx::Ctx,
     terms::AppTerms,
-    wire::{Demand, Listed, REPLICAS_MAX, Replicas, SETS_MAX},
+    wire::{Demand, ListedCell, REPLICAS_MAX, Replicas, SETS_MAX},
 };
 use crate::{Cell, Money};
 
@@ -141,7 +141,7 @@ impl ReplicaSets {
 /// A cell that could hold replicas, and its demand in slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
-    pub(super) listed: &'a Listed,
+    pub(super) listed: &'a ListedCell,
     pub(super) demand: f64,
 }
 

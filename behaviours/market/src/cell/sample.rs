@@ -11,7 +11,7 @@
 use opus_core::NodeId;
 use opus_model::Place;
 
-use super::wire::Listed;
+use super::wire::ListedCell;
 use crate::{Cell, Money};
 
 /// Bonus in price classes for a cell that the recipient already knows. A replacement must be at
@@ -29,11 +29,11 @@ pub(super) struct Recipient {
 
 /// Selects at most `max` of `cells`. `knows` returns whether the recipient already has a cell.
 pub(super) fn choose<'a>(
-    cells: impl Iterator<Item = &'a Listed>,
+    cells: impl Iterator<Item = &'a ListedCell>,
     recipient: Recipient,
     knows: impl Fn(Cell) -> bool,
     max: usize,
-) -> Vec<&'a Listed> {
+) -> Vec<&'a ListedCell> {
     let keyed = cells.map(|listed| {
         let price = listed.price;
         let class = class(price.quote.asks.last());
@@ -57,7 +57,7 @@ fn class(ask: Money) -> u32 {
 }
 
 /// Returns a stable pseudo-random rank. The lowest ranks win, and distant cells rank higher.
-fn rank(recipient: Recipient, listed: &Listed) -> u64 {
+fn rank(recipient: Recipient, listed: &ListedCell) -> u64 {
     let away_us = recipient.place.estimate_us(listed.place).max(NEAR_US);
     let mixed = (recipient.id.folded() ^ listed.price.cell.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_model::{
     availability::Consistency,
     grant::{Cut, Grant},
@@ -10,7 +10,7 @@ use opus_model::{
     terms::{Part, Table, Terms, Worth},
 };
 
-use super::wire::Among;
+use super::wire::DemandRange;
 use crate::{Cell, Money, exchange::wire::Slots};
 
 /// Fraction of a slot's value that is lost at the latency bound. Near slots beat distant ones, and
@@ -48,8 +48,8 @@ impl AppTerms {
             worth,
             terms,
             consistency: match spec.kind {
-                Kind::Service => sla.consistency,
-                Kind::Multicast | Kind::MultiSender | Kind::Unicast => Consistency::None,
+                AppKind::Service => sla.consistency,
+                AppKind::Multicast | AppKind::MultiSender | AppKind::Unicast => Consistency::None,
             },
             budget: sla.budget,
             delay_cost,
@@ -76,7 +76,7 @@ impl AppTerms {
     pub fn part(
         &self,
         demand: f64,
-        demand_range: Option<Among>,
+        demand_range: Option<DemandRange>,
         affordable: Option<Slots>,
     ) -> Part {
         let demand_range = demand_range.unwrap_or_default();
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     fn terms(floor: u32, ceiling: u32) -> AppTerms {
-        let mut spec = Spec::new("app", Kind::Service, 1).unwrap();
+        let mut spec = Spec::new("app", AppKind::Service, 1).unwrap();
         spec.sla.floor = floor;
         spec.sla.ceiling_slots = Some(ceiling);
         let grant = Grant {
@@ -169,7 +169,7 @@ mod tests {
             let (mut floors, mut ceilings) = (0, 0);
             for demand in demands {
                 let end = before + demand;
-                let demand_range = Some(Among { before, end, total });
+                let demand_range = Some(DemandRange { before, end, total });
                 // The current demand does not affect the share.
                 let part = terms.part((2.0 * demand).into(), demand_range, None);
                 floors += part.floor;

@@ -12,10 +12,10 @@ use super::{
     prices::PriceList,
     replicas::ReplicaSets,
     valuation::Valuation,
-    wire::{Listed, Message, Verdict},
+    wire::{ListedCell, Message, OptimalityGap},
 };
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{self, Market},
 };
 
@@ -64,8 +64,7 @@ impl Trader {
     }
 
     /// The last known optimality gap of the whole market.
-    // RENAME-PUB verdict optimality_gap
-    pub const fn verdict(&self) -> Option<&Verdict> {
+    pub const fn optimality_gap(&self) -> Option<&OptimalityGap> {
         self.ctx.gap.as_ref()
     }
 
@@ -75,8 +74,7 @@ impl Trader {
     }
 
     /// Returns the last known number of nodes and of free slots in this cell.
-    // RENAME-PUB room cell_capacity
-    pub fn room(&self) -> (u32, u32) {
+    pub fn cell_capacity(&self) -> (u32, u32) {
         (
             self.ctx.cell.map_or(0, |(_, size)| size),
             self.member.cell_free(),
@@ -84,7 +82,7 @@ impl Trader {
     }
 
     /// The tenants of this node and their slots, excluding slots under notice.
-    pub fn tenants(&self) -> impl Iterator<Item = (Pair, u32)> {
+    pub fn tenants(&self) -> impl Iterator<Item = (Bidder, u32)> {
         self.member
             .leases()
             .tenants()
@@ -92,7 +90,7 @@ impl Trader {
     }
 
     /// The tenants of this node and their slots, including slots under notice.
-    pub fn running(&self) -> impl Iterator<Item = (Pair, u32)> {
+    pub fn running(&self) -> impl Iterator<Item = (Bidder, u32)> {
         self.member.leases().running()
     }
 
@@ -102,7 +100,7 @@ impl Trader {
     }
 
     /// The other cells that this node may trade with as agent.
-    pub fn listed(&self) -> impl Iterator<Item = &Listed> {
+    pub fn listed(&self) -> impl Iterator<Item = &ListedCell> {
         self.prices.listed()
     }
 
@@ -115,7 +113,7 @@ impl Trader {
     fn on_command(&mut self, command: Command) {
         let ctx = &mut self.ctx;
         match command {
-            Command::Standing(position) => self.on_position(*position),
+            Command::Position(position) => self.on_position(*position),
             Command::Slots { slots, reserve } => self.member.set_supply(ctx, slots, reserve),
             Command::Serve(filter) => self.member.set_filter(ctx, filter),
             Command::App { app, terms } => self.on_app(app, terms),

@@ -12,10 +12,10 @@ use super::{
     prices::PriceList,
     replicas::ReplicaSets,
     terms::{AppTerms, Costs},
-    wire::Among,
+    wire::DemandRange,
 };
 use crate::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::{self, Market, wire::Slots},
 };
 
@@ -44,7 +44,7 @@ pub(super) struct Valuation {
     /// Cells in which no node serves an application, and the time at which they reported that.
     unserved: BTreeMap<(OverlayId, Cell), Time>,
     /// This region's range of each application's global demand.
-    demand_ranges: BTreeMap<u64, Among>,
+    demand_ranges: BTreeMap<u64, DemandRange>,
     /// The number of slots that each application's budget pays for.
     affordable: BTreeMap<u64, Slots>,
 }
@@ -143,7 +143,7 @@ impl Valuation {
     pub(super) fn set_shares(
         &mut self,
         ctx: &Ctx,
-        ranges: &[(u64, Among)],
+        ranges: &[(u64, DemandRange)],
         affordable: &[(u64, Slots)],
     ) {
         self.invalidate();
@@ -241,7 +241,7 @@ impl Valuation {
         };
         Some(exchange::Command::Table {
             id: app.0,
-            bidder: Pair { region, app },
+            bidder: Bidder { region, app },
             marginals: table.worth().into(),
             floor: u32::try_from(table.floor()).unwrap_or(u32::MAX),
             raise: Money(table.bid(0).unwrap_or(first) - first),
@@ -266,7 +266,7 @@ impl Valuation {
         self.apps.get(&app).map_or(0.0, AppDemand::peak)
     }
 
-    pub(super) fn demand_range(&self, app: OverlayId) -> Option<Among> {
+    pub(super) fn demand_range(&self, app: OverlayId) -> Option<DemandRange> {
         self.demand_ranges.get(&app.0).copied()
     }
 

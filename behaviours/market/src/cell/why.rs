@@ -18,8 +18,7 @@ use crate::{Cell, Money, exchange::wire::Slots};
 
 /// The reason why an application has slots in one cell, or has none.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Row CellExplanation
-pub struct Row {
+pub struct CellExplanation {
     /// The cell.
     pub at: Cell,
     /// Slots held in the cell.
@@ -34,10 +33,9 @@ pub struct Row {
     pub displaced: Option<u64>,
 }
 
-impl Row {
+impl CellExplanation {
     /// The reason as a keyword of `app.why`.
-    // RENAME-PUB word keyword
-    pub fn word(&self) -> String {
+    pub fn keyword(&self) -> String {
         if self.barred && self.held == 0 {
             return "consistency".to_owned();
         }
@@ -65,7 +63,7 @@ pub struct Quote {
 }
 
 /// Explains an application's allocation for one region, cell by cell.
-pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<Row> {
+pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<CellExplanation> {
     let demand = f64::from(offers.demand);
     let want = |affordable| Want {
         worth: &terms.worth,
@@ -75,7 +73,7 @@ pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<Row> {
         slots: offers.slots.0.into(),
     };
     let (within, without) = (want(offers.affordable), want(None));
-    let row = |offered: &super::Offered| {
+    let row = |offered: &super::CellQuote| {
         let for_sale = offered.ask <= Money::MOST || offered.held > Slots(0);
         let delay = terms.delay_cost(offered.delay_us).filter(|_| for_sale);
         let place = Place {
@@ -85,7 +83,7 @@ pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<Row> {
         };
         let reason = Reason::new(&within, &place);
         let other = Reason::new(&without, &place);
-        Row {
+        CellExplanation {
             at: offered.cell,
             held: offered.held.0,
             barred: offered.barred,

@@ -9,7 +9,7 @@ use opus_model::Place;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::wire::{Price, Slots},
     ledger::{Head, Seal},
 };
@@ -18,7 +18,7 @@ mod filter;
 mod sums;
 
 pub(super) use self::sums::CertificateSums;
-pub use self::{filter::Choice, sums::Verdict};
+pub use self::{filter::AppFilter, sums::OptimalityGap};
 
 /// Tenants per node. Overflow: the agent places further tenants on other nodes.
 pub(super) const TENANTS_MAX: usize = 64;
@@ -95,7 +95,7 @@ pub struct CellMerge {
     /// Its successor.
     pub into: Cell,
     /// For the successor only: the slots that the bidders of `cell` hold in other cells.
-    pub held: Few<(Pair, (Cell, Slots)), HELD_MAX>,
+    pub held: Few<(Bidder, (Cell, Slots)), HELD_MAX>,
 }
 
 packed!(CellMerge { cell, into, held });
@@ -112,11 +112,11 @@ pub struct Offers {
     /// The region's demand, in slots.
     pub demand: f32,
     /// The region's range of the global demand; `None` if not known yet.
-    pub demand_range: Option<Among>,
+    pub demand_range: Option<DemandRange>,
     /// Slots that the budget pays for, if there is a budget and the price is known.
     pub affordable: Option<Slots>,
     /// Cells with held slots first, then by ascending price.
-    pub cells: Few<Offered, OFFERED_MAX>,
+    pub cells: Few<CellQuote, OFFERED_MAX>,
 }
 
 packed!(Offers {
@@ -131,8 +131,7 @@ packed!(Offers {
 
 /// One cell from the perspective of an application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Offered CellQuote
-pub struct Offered {
+pub struct CellQuote {
     /// The cell.
     pub cell: Cell,
     /// Slots held in the cell.
@@ -147,7 +146,7 @@ pub struct Offered {
     pub barred: bool,
 }
 
-packed!(Offered {
+packed!(CellQuote {
     cell,
     held,
     delay_us,
@@ -168,11 +167,11 @@ pub struct MemberOffer {
     /// Minimum price; below it, slots stay idle.
     pub reserve: Money,
     /// The applications that may lease the slots.
-    pub choice: Choice,
+    pub choice: AppFilter,
     /// The demand of each application from requests that arrive at this node.
     pub demand: Few<Demand, DEMANDS_MAX>,
     /// The current tenants and their slots.
-    pub tenants: Few<(Pair, Slots), TENANTS_MAX>,
+    pub tenants: Few<(Bidder, Slots), TENANTS_MAX>,
 }
 
 packed!(MemberOffer {
@@ -258,9 +257,9 @@ pub struct Tenants {
     /// The price of a slot in the cell.
     pub price: Money,
     /// The slots of each tenant. Tenants that are not listed lose their slots.
-    pub assigned: Few<(Pair, Slots), TENANTS_MAX>,
+    pub assigned: Few<(Bidder, Slots), TENANTS_MAX>,
     /// The latest known optimality gap.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<OptimalityGap>,
     /// The shared clock, in milliseconds. It originates at the root hub.
     pub clock_ms: u64,
 }
@@ -277,8 +276,7 @@ packed!(Tenants {
 
 /// An entry of a price list.
 #[derive(Clone, Debug, PartialEq)]
-// RENAME-PUB Listed ListedCell
-pub struct Listed {
+pub struct ListedCell {
     /// The cell's price and agent.
     pub price: Price,
     /// The cell's network coordinate.
@@ -292,7 +290,7 @@ pub struct Listed {
     pub silent: u16,
 }
 
-packed!(Listed {
+packed!(ListedCell {
     price,
     place,
     near,
@@ -300,7 +298,7 @@ packed!(Listed {
     silent
 });
 
-impl Listed {
+impl ListedCell {
     /// The estimated round-trip time from `place`, if both coordinates are known.
     pub(super) fn delay_us(&self, place: Place) -> Option<u32> {
         (place.is_known() && self.place.is_known()).then(|| place.estimate_us(self.place))
@@ -318,7 +316,7 @@ pub struct ClusterReport {
     /// Whether the sender has received no prices yet.
     pub is_new: bool,
     /// Replaces the cells of the previous report.
-    pub cells: Few<Listed, CELLS_MAX>,
+    pub cells: Few<ListedCell, CELLS_MAX>,
     /// The certificate sums, once per epoch.
     pub sums: Option<CertificateSums>,
     /// With `sums`: the demand of the whole cluster.
@@ -342,8 +340,7 @@ packed!(ClusterReport {
 /// The ranges of all clusters are adjacent and do not overlap. Each cluster derives its share of a
 /// floor or ceiling from its range, so the shares are whole slots and add up exactly.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Among DemandRange
-pub struct Among {
+pub struct DemandRange {
     /// Start of the range: the demand of all preceding clusters.
     pub before: f32,
     /// End of the range, and start of the next.
@@ -352,7 +349,7 @@ pub struct Among {
     pub total: f32,
 }
 
-impl Pack for Among {
+impl Pack for DemandRange {
     fn pack(&self, to: &mut Writer) {
         self.before.pack(to);
         self.end.pack(to);
@@ -378,15 +375,15 @@ pub struct Board {
     /// Whether the update replaces the whole list.
     pub fresh: bool,
     /// New or changed cells.
-    pub cells: Few<Listed, CELLS_MAX>,
+    pub cells: Few<ListedCell, CELLS_MAX>,
     /// Removed cells.
     pub gone: Few<Cell, GONE_MAX>,
     /// Agents whose cluster has left the hierarchy, possibly because all its nodes failed.
     pub ended: Few<NodeId, GONE_MAX>,
     /// The optimality gap of the last epoch.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<OptimalityGap>,
     /// With the gap: the recipient's range of each application's global demand.
-    pub demand: Few<(u64, Among), DEMANDS_MAX>,
+    pub demand: Few<(u64, DemandRange), DEMANDS_MAX>,
     /// With the gap: the slots that each budget pays for. Omitted applications keep their ceiling.
     pub affordable: Few<(u64, Slots), DEMANDS_MAX>,
     /// With the gap: replica sets. Omitted applications keep their set until it expires.
@@ -518,7 +515,7 @@ impl Wire for Message {
     /// Rejects unsorted tenants, which clamping cannot repair and no honest node sends.
     fn check(&mut self) -> Result<(), Malformed> {
         let is_sorted =
-            |tenants: &[(Pair, Slots)]| tenants.is_sorted_by(|(one, _), (other, _)| one < other);
+            |tenants: &[(Bidder, Slots)]| tenants.is_sorted_by(|(one, _), (other, _)| one < other);
         let valid = match self {
             Self::Trade(message) => return message.check(),
             Self::Offer(offer) => is_sorted(&offer.tenants.0),

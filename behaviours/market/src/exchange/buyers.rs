@@ -12,11 +12,11 @@ use self::{
 use super::{
     command::Refusal,
     ctx::Ctx,
-    explain::{Offer, Standing},
+    explain::{CellOption, Explanation},
     view::Views,
-    wire::{Exit, HOPS, PRICES, Prices},
+    wire::{HOPS, HopPrices, PRICES, ReleaseOffer},
 };
-use crate::{Cell, Money, Pair};
+use crate::{Bidder, Cell, Money};
 
 mod backoff;
 mod buyer;
@@ -38,15 +38,15 @@ const MARGINALS_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct Buyers {
     /// At most `Config::pairs_max`. Overflow: `Table` is refused.
-    by_bidder: BTreeMap<Pair, Buyer>,
+    by_bidder: BTreeMap<Bidder, Buyer>,
     /// The bidder of each pending bid, by request number.
-    by_request: BTreeMap<u64, Pair>,
+    by_request: BTreeMap<u64, Bidder>,
     mismatches: Mismatches,
 }
 
 impl Buyers {
     /// Starts a term with known holdings, which count as settled in `round`.
-    pub(crate) fn restore(&mut self, held: Vec<(Pair, Cell, u32)>, round: u64) {
+    pub(crate) fn restore(&mut self, held: Vec<(Bidder, Cell, u32)>, round: u64) {
         for (bidder, cell, slots) in held {
             let buyer = self.by_bidder.entry(bidder).or_insert_with(Buyer::unvalued);
             buyer.holding.buy(slots);
@@ -61,17 +61,17 @@ impl Buyers {
     pub(crate) fn set_values(
         &mut self,
         ctx: &Ctx,
-        bidder: Pair,
+        bidder: Bidder,
         table: MarginalValues,
         costs: Vec<(Cell, Money)>,
         round: u64,
     ) -> Result<(), Refusal> {
         if !ctx.local.leads || bidder.home() != ctx.local.cell {
-            return Err(Refusal::NotOurs);
+            return Err(Refusal::NotLocal);
         }
         let marginals = &table.marginals;
         if !marginals.iter().rev().is_sorted() {
-            return Err(Refusal::Rising);
+            return Err(Refusal::Increasing);
         }
         let ordered = costs.is_sorted_by(|(one, _), (other, _)| one < other);
         let in_range = |worth: &i64| (0..=Money::MOST.0).contains(worth);
@@ -89,7 +89,7 @@ impl Buyers {
             buyer.holding.revalue(table, costs);
             return Ok(());
         }
-        if self.by_bidder.len() >= ctx.local.config.pairs_max {
+        if self.by_bidder.len() >= ctx.local.config.bidders_max {
             return Err(Refusal::TooMany);
         }
         let mut buyer = Buyer::new(Holding::new(table, costs));
@@ -98,7 +98,11 @@ impl Buyers {
         Ok(())
     }
 
-    pub(crate) fn set_move_cost(&mut self, bidder: Pair, move_cost: Money) -> Result<(), Refusal> {
+    pub(crate) fn set_move_cost(
+        &mut self,
+        bidder: Bidder,
+        move_cost: Money,
+    ) -> Result<(), Refusal> {
         let buyer = self.by_bidder.get_mut(&bidder).ok_or(Refusal::Unknown)?;
         buyer.holding.move_cost = move_cost.clamped().max(Money::ZERO);
         Ok(())
@@ -118,7 +122,7 @@ impl Buyers {
         &mut self,
         ctx: &Ctx,
         exact: bool,
-    ) -> BTreeMap<Cell, Vec<Exit>> {
+    ) -> BTreeMap<Cell, Vec<ReleaseOffer>> {
         let gain = ctx.local.config.gain_min;
         let threshold = PriceThreshold {
             percent: if exact { 0 } else { 2 },
@@ -129,14 +133,14 @@ impl Buyers {
         let silent: Vec<_> = cells
             .filter(|&cell| cell != ctx.local.cell && ctx.is_silent(cell))
             .collect();
-        let mut by_cell: BTreeMap<Cell, Vec<Exit>> = BTreeMap::new();
+        let mut by_cell: BTreeMap<Cell, Vec<ReleaseOffer>> = BTreeMap::new();
         for (&bidder, buyer) in &mut self.by_bidder {
             for &cell in &silent {
                 buyer.holding.mark_unsent(cell);
             }
             for (cell, release_prices) in buyer.holding.take_price_changes(&ctx.views, threshold) {
                 let liked = Few(buyer.holding.liked(cell));
-                let exit = Exit {
+                let exit = ReleaseOffer {
                     bidder,
                     release_prices,
                     liked,
@@ -167,12 +171,12 @@ impl Buyers {
     }
 
     /// The local bidders, in ascending order.
-    pub(crate) fn bidders(&self) -> Vec<Pair> {
+    pub(crate) fn bidders(&self) -> Vec<Bidder> {
         self.by_bidder.keys().copied().collect()
     }
 
     /// The slots of each bidder by cell, excluding purchases that are not handed over yet.
-    pub(crate) fn held(&self) -> impl Iterator<Item = (Pair, Cell, u32)> {
+    pub(crate) fn held(&self) -> impl Iterator<Item = (Bidder, Cell, u32)> {
         let buyers = self.by_bidder.iter();
         buyers.flat_map(|(&bidder, buyer)| {
             let held = buyer.holding.held();
@@ -181,7 +185,7 @@ impl Buyers {
     }
 
     /// The cells in which committed purchases and moves may add slots.
-    pub(crate) fn arriving(&self) -> impl Iterator<Item = (Pair, Cell)> {
+    pub(crate) fn arriving(&self) -> impl Iterator<Item = (Bidder, Cell)> {
         let buyers = self.by_bidder.iter();
         buyers.flat_map(|(&bidder, buyer)| buyer.coming().map(move |cell| (bidder, cell)))
     }
@@ -191,7 +195,7 @@ impl Buyers {
         &self,
         cell: Cell,
         views: &Views,
-    ) -> impl Iterator<Item = (Pair, Prices)> {
+    ) -> impl Iterator<Item = (Bidder, HopPrices)> {
         let holders = self
             .by_bidder
             .iter()
@@ -199,9 +203,9 @@ impl Buyers {
         holders.map(move |(&bidder, buyer)| (bidder, buyer.holding.release_prices(cell, views)))
     }
 
-    fn release_prices_of(&self, ctx: &Ctx, bidder: Pair, cell: Cell) -> Prices {
+    fn release_prices_of(&self, ctx: &Ctx, bidder: Bidder, cell: Cell) -> HopPrices {
         let Some(buyer) = self.by_bidder.get(&bidder) else {
-            return Prices::NEVER;
+            return HopPrices::NEVER;
         };
         buyer.holding.release_prices_if_held(cell, &ctx.views)
     }
@@ -245,11 +249,11 @@ impl Buyers {
     }
 
     /// Explains the allocation of `bidder`. Returns `None` if it is not a local bidder.
-    pub(crate) fn explain(&self, ctx: &Ctx, bidder: Pair) -> Option<Standing> {
+    pub(crate) fn explain(&self, ctx: &Ctx, bidder: Bidder) -> Option<Explanation> {
         let holding = &self.by_bidder.get(&bidder)?.holding;
         let next = holding.marginal(holding.slots().saturating_add(1));
         let offers = ctx.views.along(holding.costs());
-        let offers = offers.map(|(cell, delay, view)| Offer {
+        let offers = offers.map(|(cell, delay, view)| CellOption {
             cell,
             held: holding.held_in(cell),
             delay,
@@ -258,7 +262,7 @@ impl Buyers {
             displaced: view.quote.leaves,
             silent: cell != ctx.local.cell && ctx.is_silent(cell),
         });
-        Some(Standing {
+        Some(Explanation {
             slots: holding.slots(),
             next,
             offers: offers.collect(),

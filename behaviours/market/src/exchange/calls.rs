@@ -14,7 +14,7 @@ use opus_core::{NodeId, Time};
 
 use super::{
     config::Config,
-    wire::{Body, Message, Trade},
+    wire::{Message, Payload, Trade},
 };
 use crate::Cell;
 
@@ -35,7 +35,7 @@ pub(crate) struct Calls {
 pub(crate) struct Call {
     pub(crate) to: Cell,
     /// The message to repeat until a reply arrives.
-    pub(crate) body: Body,
+    pub(crate) body: Payload,
     pub(crate) stage: CallStage,
     pub(crate) caller: Caller,
     pub(crate) since: Time,
@@ -72,7 +72,7 @@ pub(crate) enum Caller {
 impl Call {
     /// The number of slots requested, if this is an unanswered bid.
     pub(crate) fn bids_for(&self) -> i32 {
-        if let (Body::Bid(bid), CallStage::Asked) = (&self.body, self.stage) {
+        if let (Payload::Bid(bid), CallStage::Asked) = (&self.body, self.stage) {
             i32::try_from(bid.values.0.len()).unwrap_or(0)
         } else {
             0
@@ -179,7 +179,7 @@ impl Timeout {
 }
 
 /// Builds a request or reply.
-pub(crate) const fn message(cell: Cell, serial: u64, floor: u64, body: Body) -> Message {
+pub(crate) const fn message(cell: Cell, serial: u64, floor: u64, body: Payload) -> Message {
     Message {
         cell,
         serial,

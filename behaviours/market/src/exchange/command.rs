@@ -8,7 +8,7 @@ use std::{
 use opus_core::OverlayId;
 
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::wire::{Price, RATES, Rates, Trade},
 };
 
@@ -33,7 +33,7 @@ pub enum Command {
         /// Chosen by the caller.
         id: u64,
         /// The bidder. Its region must belong to this cell.
-        bidder: Pair,
+        bidder: Bidder,
         /// The value of each further slot in millionths per second, in descending order. At most
         /// 65,536 entries.
         marginals: Arc<[i64]>,
@@ -49,7 +49,7 @@ pub enum Command {
         /// Chosen by the caller.
         id: u64,
         /// The bidder.
-        bidder: Pair,
+        bidder: Bidder,
         /// Extra gain that a trade needs for each running slot that it moves: the cost of a move,
         /// spread over its expected lifetime.
         move_cost: Money,
@@ -57,14 +57,14 @@ pub enum Command {
     /// Removes slots that left this cell together with their node.
     Lost {
         /// The holder of the slots.
-        bidder: Pair,
+        bidder: Bidder,
         /// Number of slots, capped at the holder's slots in this cell.
         slots: u32,
     },
     /// Adds slots that a joining node has already leased.
     Found {
         /// The holder of the slots.
-        bidder: Pair,
+        bidder: Bidder,
         /// Number of slots, capped at the free slots.
         slots: u32,
     },
@@ -74,8 +74,7 @@ pub enum Command {
         cell: Cell,
     },
     /// Reports that a cell has merged into another, together with its region, slots and holders.
-    // RENAME-PUB Heir Merged
-    Heir {
+    Merged {
         /// The cell that merged.
         cell: Cell,
         /// The successor, which has its nodes and users.
@@ -84,7 +83,7 @@ pub enum Command {
     /// Assigns remote slots of a merged cell's bidder to a local bidder.
     Inherited {
         /// The new holder.
-        bidder: Pair,
+        bidder: Bidder,
         /// The cell that has the slots.
         cell: Cell,
         /// Number of slots.
@@ -117,10 +116,10 @@ pub struct Lead {
     /// higher request and version numbers.
     pub clock_ms: u64,
     /// The holders of the cell's slots, according to the leases of its nodes.
-    pub book: Vec<(Pair, u32)>,
+    pub book: Vec<(Bidder, u32)>,
     /// The holdings of the cell's bidders, if known. With `None`, the agent recovers them from the
     /// other cells.
-    pub held: Option<Vec<(Pair, Cell, u32)>>,
+    pub held: Option<Vec<(Bidder, Cell, u32)>>,
 }
 
 /// An event for the local node.
@@ -140,10 +139,9 @@ pub enum Event {
     /// This agent's part of the certificate of the epoch that ended.
     Certified(Certificate),
     /// A bidder's slot count in a cell was corrected, for example after a crash or partition.
-    // RENAME-PUB Mended Corrected
-    Mended {
+    Corrected {
         /// The bidder.
-        bidder: Pair,
+        bidder: Bidder,
         /// The cell that has the slots.
         cell: Cell,
         /// The previous count.
@@ -154,7 +152,7 @@ pub enum Event {
     /// A bid failed because no node of the cell serves the application.
     Unserved {
         /// The bidder.
-        bidder: Pair,
+        bidder: Bidder,
         /// The cell that refused.
         cell: Cell,
     },
@@ -191,7 +189,7 @@ pub struct Moved {
     /// The ID of the trade.
     pub trade: Trade,
     /// The holder of the slots.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// The source cell; `None` for a purchase.
     pub from: Option<Cell>,
     /// The target cell; `None` if the slots were given up.
@@ -205,15 +203,13 @@ pub struct Moved {
 pub enum Refusal {
     /// The bidder's region belongs to another cell, or this node is not an agent.
     #[error("the bidder belongs to the agent of another cell")]
-    // RENAME-PUB NotOurs NotLocal
-    NotOurs,
+    NotLocal,
     /// The bidder has no marginal values yet.
     #[error("unknown bidder")]
     Unknown,
     /// Later slots are worth more than earlier ones.
     #[error("marginal values must not increase")]
-    // RENAME-PUB Rising Increasing
-    Rising,
+    Increasing,
     /// A list is too long, a value is out of range, or the cells are not sorted.
     #[error("marginal values or delay costs are too many, out of range or unsorted")]
     Table,

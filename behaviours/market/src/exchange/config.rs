@@ -28,8 +28,7 @@ pub struct Config {
     /// Maximum number of known cells. Overflow: further cells are not traded with.
     pub cells_max: usize,
     /// Maximum number of local bidders. Overflow: `Table` is refused.
-    // RENAME-PUB pairs_max bidders_max
-    pub pairs_max: usize,
+    pub bidders_max: usize,
     /// Limits and backoff of the bids of one bidder.
     pub bidding: BiddingConfig,
     /// Retransmission and limits of requests between agents.
@@ -48,7 +47,7 @@ impl Default for Config {
             silent_rounds: 3,
             lapse_rounds: 30,
             cells_max: 4_096,
-            pairs_max: 4_096,
+            bidders_max: 4_096,
             bidding: BiddingConfig::default(),
             requests: RequestConfig::default(),
         }

@@ -8,9 +8,9 @@ use super::{
     local::{Local, Timer},
     tasks::{Task, Tasks},
     view::Views,
-    wire::{Body, Commit, Give, Prices, Slots, Vote, Why},
+    wire::{Commit, Give, HopPrices, Payload, Slots, Vote, VoteReason},
 };
-use crate::{Cell, Pair};
+use crate::{Bidder, Cell};
 
 /// Rounds within which the slots of a transfer must become available. A sale that locks them ends
 /// much sooner, and slots from a failed sender never arrive.
@@ -43,7 +43,7 @@ impl Ctx {
     pub(crate) fn call(
         &mut self,
         to: Cell,
-        body: Body,
+        body: Payload,
         caller: Caller,
         timeout: Timeout,
     ) -> Option<u64> {
@@ -101,12 +101,12 @@ impl Ctx {
     }
 
     /// Commits a trade and repeats the commit until it is confirmed.
-    pub(crate) fn commit_call(&mut self, serial: u64, slots: u32, release_prices: Prices) {
+    pub(crate) fn commit_call(&mut self, serial: u64, slots: u32, release_prices: HopPrices) {
         let lasts = Timeout::Delivery.duration(&self.local.config);
         if let Some(call) = self.calls.get_mut(serial) {
             call.stage = CallStage::Committed;
             call.until = self.local.now + lasts;
-            call.body = Body::Commit(Commit {
+            call.body = Payload::Commit(Commit {
                 slots: Slots(slots),
                 release_prices,
             });
@@ -120,7 +120,7 @@ impl Ctx {
             .close_call(serial)
             .and_then(|call| self.views.agent(call.to))
         {
-            self.send(to, serial, Body::Abort);
+            self.send(to, serial, Payload::Abort);
         }
     }
 
@@ -134,7 +134,7 @@ impl Ctx {
     /// Aborts a yes vote for a request that has already ended.
     pub(crate) fn abort_late(&mut self, cell: Cell, serial: u64, vote: &Vote) {
         if let Some(to) = self.views.agent(cell).filter(|_| !vote.costs.0.is_empty()) {
-            self.send(to, serial, Body::Abort);
+            self.send(to, serial, Payload::Abort);
         }
     }
 
@@ -143,23 +143,23 @@ impl Ctx {
         match self.calls.get(serial) {
             Some(call) if call.stage == CallStage::Committed => self.send_call(serial),
             Some(_) => {}
-            None => self.send(from, serial, Body::Abort),
+            None => self.send(from, serial, Payload::Abort),
         }
     }
 
     /// Asks `cell` to pass slots of a local bidder to `to`, or to free them.
-    pub(crate) fn transfer(&mut self, cell: Cell, bidder: Pair, to: Option<Pair>, slots: u32) {
+    pub(crate) fn transfer(&mut self, cell: Cell, bidder: Bidder, to: Option<Bidder>, slots: u32) {
         if slots == 0 {
             return;
         }
         let slots = Slots(slots);
-        let body = Body::Give(Give { bidder, to, slots });
+        let body = Payload::Give(Give { bidder, to, slots });
         self.call(cell, body, Caller::Notification, Timeout::Delivery);
     }
 
     /// Ends all pending transfers and loss notices to `cell`.
     pub(crate) fn close_transfers(&mut self, cell: Cell) {
-        let is_transfer = |call: &Call| matches!(call.body, Body::Give(_) | Body::Gone(_));
+        let is_transfer = |call: &Call| matches!(call.body, Payload::Give(_) | Payload::Gone(_));
         for serial in self.calls.to(cell) {
             if self.calls.get(serial).is_some_and(is_transfer) {
                 self.close_call(serial);
@@ -168,13 +168,13 @@ impl Ctx {
     }
 
     /// Replies to a request.
-    pub(crate) fn reply(&mut self, key: Key, body: Body) {
+    pub(crate) fn reply(&mut self, key: Key, body: Payload) {
         self.send(key.0, key.1, body);
     }
 
     /// Confirms a request and stores the reply for duplicates.
     pub(crate) fn confirm(&mut self, key: Key) {
-        let done = Body::Done(Few::default());
+        let done = Payload::Done(Few::default());
         self.tasks.insert(key, Task::Finished(done.clone()));
         self.reply(key, done);
     }
@@ -183,14 +183,14 @@ impl Ctx {
     pub(crate) fn reject_commit(&mut self, key: Key) {
         let vote = Vote {
             costs: Few::default(),
-            why: Why::Epoch,
+            why: VoteReason::Epoch,
             quote: None,
             release_prices: None,
         };
-        self.reply(key, Body::Vote(Box::new(vote)));
+        self.reply(key, Payload::Vote(Box::new(vote)));
     }
 
-    fn send(&mut self, to: NodeId, serial: u64, body: Body) {
+    fn send(&mut self, to: NodeId, serial: u64, body: Payload) {
         let message = calls::message(self.local.cell, serial, self.calls.floor(), body);
         self.local.send(to, message);
     }
@@ -212,9 +212,9 @@ impl Ctx {
     }
 
     /// Returns whether `cell` has yet to confirm a transfer from or to `bidder`.
-    pub(crate) fn has_pending_transfer(&self, bidder: Pair, cell: Cell) -> bool {
+    pub(crate) fn has_pending_transfer(&self, bidder: Bidder, cell: Cell) -> bool {
         let concerns = |give: &Give| give.bidder == bidder || give.to == Some(bidder);
-        let ordered = |call: &Call| matches!(&call.body, Body::Give(give) if concerns(give));
+        let ordered = |call: &Call| matches!(&call.body, Payload::Give(give) if concerns(give));
         let mut calls = self.calls.to(cell).into_iter();
         calls.any(|serial| self.calls.get(serial).is_some_and(ordered))
     }

@@ -1,23 +1,21 @@
 //! Explains a bidder's allocation and the price of one more slot.
 
-use crate::{Cell, Money, Pair};
+use crate::{Bidder, Cell, Money};
 
 /// A bidder's position in all cells that it can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Standing Explanation
-pub struct Standing {
+pub struct Explanation {
     /// Total slots, including purchases that are not handed over yet.
     pub slots: u32,
     /// The value per second of the next slot before delay costs, including the raise for a floor.
     pub next: Money,
     /// All known cells that the bidder may use, sorted by cell.
-    pub offers: Vec<Offer>,
+    pub offers: Vec<CellOption>,
 }
 
 /// One cell from the perspective of a bidder, which buys there if `value` exceeds `ask`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Offer CellOption
-pub struct Offer {
+pub struct CellOption {
     /// The cell.
     pub cell: Cell,
     /// Slots held in the cell.
@@ -30,7 +28,7 @@ pub struct Offer {
     pub value: Money,
     /// The holder that would move or give up a slot at that price, possibly the bidder itself.
     /// `None` if a slot is free or the cell is closed.
-    pub displaced: Option<Pair>,
+    pub displaced: Option<Bidder>,
     /// Whether the cell has been silent for [`crate::exchange::Config::silent_rounds`].
     pub silent: bool,
 }

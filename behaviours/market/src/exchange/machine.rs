@@ -8,14 +8,14 @@ use super::{
     command::{Command, Event, Refusal},
     config::Config,
     ctx::Ctx,
-    explain::Standing,
+    explain::Explanation,
     local::Timer,
     recovery::Recovery,
     seller::Seller,
     tasks::Task,
-    wire::{Body, Message, Quote},
+    wire::{Message, Payload, Quote},
 };
-use crate::{Cell, Pair};
+use crate::{Bidder, Cell};
 
 mod corrections;
 mod replies;
@@ -51,7 +51,7 @@ impl Market {
     }
 
     /// The slots of the local bidders by cell, excluding purchases that are not handed over yet.
-    pub fn held(&self) -> impl Iterator<Item = (Pair, Cell, u32)> {
+    pub fn held(&self) -> impl Iterator<Item = (Bidder, Cell, u32)> {
         self.buyers.held()
     }
 
@@ -59,7 +59,7 @@ impl Market {
     ///
     /// The delay costs of [`Command::Table`] must include these cells. Otherwise the slots
     /// are worthless on arrival and would be sold at any price.
-    pub fn coming(&self) -> impl Iterator<Item = (Pair, Cell)> {
+    pub fn coming(&self) -> impl Iterator<Item = (Bidder, Cell)> {
         let moved = self.ctx.tasks.iter().filter_map(|(_, task)| match task {
             Task::Concession(concession) => concession.leads_to(),
             Task::Sale(_) | Task::Finished(_) => None,
@@ -68,7 +68,7 @@ impl Market {
     }
 
     /// The holders of this cell's slots.
-    pub fn book(&self) -> impl Iterator<Item = (Pair, u32)> {
+    pub fn book(&self) -> impl Iterator<Item = (Bidder, u32)> {
         self.seller.book().holders()
     }
 
@@ -78,7 +78,7 @@ impl Market {
     }
 
     /// Explains the allocation of `bidder`. Returns `None` if it is not a local bidder.
-    pub fn explain(&self, bidder: Pair) -> Option<Standing> {
+    pub fn explain(&self, bidder: Bidder) -> Option<Explanation> {
         self.buyers.explain(&self.ctx, bidder)
     }
 
@@ -133,7 +133,7 @@ impl Market {
                 self.buyers.gain(&mut self.ctx, bidder, cell, gained);
             }
             Command::Missing { cell } => self.on_missing(cell),
-            Command::Heir { cell, successor } => self.on_merged(cell, successor),
+            Command::Merged { cell, successor } => self.on_merged(cell, successor),
             Command::Inherited {
                 bidder,
                 cell,
@@ -171,17 +171,17 @@ impl Market {
         for key in self.ctx.tasks.raise(from, floor) {
             self.abort_task(key);
         }
-        let answers = matches!(body, Body::Vote(_) | Body::Done(_));
+        let answers = matches!(body, Payload::Vote(_) | Payload::Done(_));
         let asked = self.ctx.calls.get(serial).map(|call| call.to);
         if let Some(asked) = asked.filter(|&asked| answers && asked != cell) {
             return self.on_other_answer(serial, asked, from);
         }
         let key = (from, serial);
         match body {
-            Body::Vote(vote) => self.on_vote(cell, serial, &vote),
-            Body::Done(swapped) => self.on_done(serial, &swapped.0),
-            Body::Outcome => self.ctx.on_outcome(from, serial),
-            Body::Commit(commit) => match self.ctx.tasks.get(key) {
+            Payload::Vote(vote) => self.on_vote(cell, serial, &vote),
+            Payload::Done(swapped) => self.on_done(serial, &swapped.0),
+            Payload::Outcome => self.ctx.on_outcome(from, serial),
+            Payload::Commit(commit) => match self.ctx.tasks.get(key) {
                 Some(Task::Sale(_)) => self.seller.on_sale_commit(&mut self.ctx, key, commit),
                 Some(Task::Concession(_)) => {
                     self.buyers.on_concession_commit(&mut self.ctx, key, commit);
@@ -192,18 +192,18 @@ impl Market {
                 }
                 None => self.ctx.reject_commit(key),
             },
-            Body::Abort => self.abort_task(key),
-            request @ (Body::Exits(_)
-            | Body::Bid(_)
-            | Body::Prepare(_)
-            | Body::Give(_)
-            | Body::Gone(_)
-            | Body::Renew(_)) => self.on_request(key, cell, request),
+            Payload::Abort => self.abort_task(key),
+            request @ (Payload::ReleaseReport(_)
+            | Payload::Bid(_)
+            | Payload::Prepare(_)
+            | Payload::Give(_)
+            | Payload::Gone(_)
+            | Payload::Renew(_)) => self.on_request(key, cell, request),
         }
     }
 
     /// Executes a request at most once. A duplicate gets the same reply.
-    fn on_request(&mut self, key: Key, cell: Cell, request: Body) {
+    fn on_request(&mut self, key: Key, cell: Cell, request: Payload) {
         if !self.ctx.tasks.is_new(key) {
             return;
         }
@@ -218,30 +218,35 @@ impl Market {
             return;
         }
         match request {
-            Body::Bid(bid) if bid.bidder.home() == cell => {
+            Payload::Bid(bid) if bid.bidder.home() == cell => {
                 self.seller.on_bid(&mut self.ctx, &self.buyers, key, *bid);
             }
-            Body::Prepare(prepare) if prepare.holder.home() == self.ctx.local.cell => {
+            Payload::Prepare(prepare) if prepare.holder.home() == self.ctx.local.cell => {
                 self.buyers.on_prepare(&mut self.ctx, key, cell, *prepare);
             }
-            Body::Give(give) if give.bidder.home() == cell => {
+            Payload::Give(give) if give.bidder.home() == cell => {
                 if self.seller.queue_transfer(&self.ctx, key, give) {
                     self.settle_transfers();
                 }
             }
-            Body::Gone(gone) if gone.bidder.home() == self.ctx.local.cell => {
+            Payload::Gone(gone) if gone.bidder.home() == self.ctx.local.cell => {
                 self.buyers.remove_lost(&mut self.ctx, cell, gone);
                 self.ctx.confirm(key);
             }
-            Body::Exits(report) => self
-                .seller
-                .on_release_report(&mut self.ctx, key, cell, &report),
-            Body::Renew(counts) => self.on_renew(key, cell, &counts),
-            Body::Bid(_) | Body::Prepare(_) | Body::Give(_) | Body::Gone(_) => {
+            Payload::ReleaseReport(report) => {
+                self.seller
+                    .on_release_report(&mut self.ctx, key, cell, &report);
+            }
+            Payload::Renew(counts) => self.on_renew(key, cell, &counts),
+            Payload::Bid(_) | Payload::Prepare(_) | Payload::Give(_) | Payload::Gone(_) => {
                 let penalty = Output::Penalise(key.0, Offence::Protocol);
                 self.ctx.local.outputs.push_back(penalty);
             }
-            Body::Vote(_) | Body::Commit(_) | Body::Abort | Body::Done(_) | Body::Outcome => {}
+            Payload::Vote(_)
+            | Payload::Commit(_)
+            | Payload::Abort
+            | Payload::Done(_)
+            | Payload::Outcome => {}
         }
     }
 

@@ -11,7 +11,7 @@ use opus_core::Time;
 
 use super::{
     ctx::Ctx,
-    wire::{Prices, Renew},
+    wire::{HopPrices, Renew},
 };
 use crate::Cell;
 
@@ -125,7 +125,7 @@ impl Recovery {
     pub(crate) fn recent_merges(&mut self, ctx: &Ctx) -> Vec<(Cell, Cell)> {
         let (now, lasts) = (ctx.local.round(), ctx.local.config.epoch_rounds);
         self.merges.retain(|&cell, (_, since)| {
-            now.saturating_sub(*since) <= lasts && ctx.views.asks(cell) == Prices::NEVER
+            now.saturating_sub(*since) <= lasts && ctx.views.asks(cell) == HopPrices::NEVER
         });
         self.merges
             .iter()

@@ -13,9 +13,12 @@ use super::{
     calls::Key,
     command::Limit,
     ctx::Ctx,
-    wire::{Body, COUNT_MAX, Exit, Exits, Give, Gone, Price, Quote, RATES, Rates, Slots},
+    wire::{
+        COUNT_MAX, Give, Gone, Payload, Price, Quote, RATES, Rates, ReleaseOffer, ReleaseReport,
+        Slots,
+    },
 };
-use crate::{Cell, Money, Pair};
+use crate::{Bidder, Cell, Money};
 
 mod book;
 mod certificate;
@@ -74,7 +77,7 @@ pub(crate) struct PendingTransfer {
 
 impl Seller {
     /// Starts a term as agent, with the holders that the cell's leases show.
-    pub(crate) fn open(&mut self, ctx: &mut Ctx, holders: Vec<(Pair, u32)>) {
+    pub(crate) fn open(&mut self, ctx: &mut Ctx, holders: Vec<(Bidder, u32)>) {
         let cell = ctx.local.cell;
         self.epoch_prices = EpochPrices::default();
         if let Some(view) = ctx.views.get(cell) {
@@ -158,18 +161,18 @@ impl Seller {
         ctx: &mut Ctx,
         key: Key,
         cell: Cell,
-        report: &Exits,
+        report: &ReleaseReport,
     ) {
         self.apply_release_report(cell, report, key.1);
-        ctx.reply(key, Body::Done(Few::default()));
-        let known = |exit: &Exit| self.book.holds(exit.bidder);
+        ctx.reply(key, Payload::Done(Few::default()));
+        let known = |exit: &ReleaseOffer| self.book.holds(exit.bidder);
         if !report.offers.0.iter().all(known) {
             self.disputed.insert(cell);
         }
     }
 
     /// Applies the release prices of the bidders of `cell`. `serial` orders their reports.
-    pub(crate) fn apply_release_report(&mut self, cell: Cell, report: &Exits, serial: u64) {
+    pub(crate) fn apply_release_report(&mut self, cell: Cell, report: &ReleaseReport, serial: u64) {
         self.epoch_prices.unserved_bid = self.epoch_prices.unserved_bid.max(report.unserved_bid);
         let matching = report.offers.0.iter();
         for exit in matching.filter(|exit| exit.bidder.home() == cell) {
@@ -179,7 +182,7 @@ impl Seller {
 
     /// Adds slots that a joining node has already leased. Returns how many of them a local bidder
     /// gains; a remote region gets a report later.
-    pub(crate) fn add_found(&mut self, ctx: &Ctx, bidder: Pair, slots: u32) -> u32 {
+    pub(crate) fn add_found(&mut self, ctx: &Ctx, bidder: Bidder, slots: u32) -> u32 {
         let slots = slots.min(self.book.free());
         if !ctx.local.leads || slots == 0 {
             return 0;
@@ -194,7 +197,7 @@ impl Seller {
 
     /// Removes slots whose node left, and returns the notice for their region. Locked slots stay in
     /// the book until their trade ends; the cell is then oversold and sells no more.
-    pub(crate) fn remove_lost(&mut self, ctx: &Ctx, bidder: Pair, slots: u32) -> Option<Gone> {
+    pub(crate) fn remove_lost(&mut self, ctx: &Ctx, bidder: Bidder, slots: u32) -> Option<Gone> {
         let slots = slots.min(self.book.open_of(bidder));
         if !ctx.local.leads || slots == 0 {
             return None;
@@ -215,7 +218,7 @@ impl Seller {
         ctx: &Ctx,
         cell: Cell,
         successor: Cell,
-    ) -> Vec<(Pair, u32)> {
+    ) -> Vec<(Bidder, u32)> {
         let mut gained = Vec::new();
         let holders = self
             .book

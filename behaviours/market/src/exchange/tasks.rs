@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use opus_core::NodeId;
 
 use super::{
-    buyers::concession::Concession, calls::Key, config::Config, seller::sale::Sale, wire::Body,
+    buyers::concession::Concession, calls::Key, config::Config, seller::sale::Sale, wire::Payload,
 };
-use crate::Pair;
+use crate::Bidder;
 
 /// Incoming requests that are in progress or may be repeated.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) enum Task {
     /// A local bidder is asked to release slots.
     Concession(Box<Concession>),
     /// The request is finished; duplicates get this reply.
-    Finished(Body),
+    Finished(Payload),
 }
 
 impl Tasks {
@@ -107,7 +107,7 @@ impl Tasks {
 
 impl Task {
     /// The number of slots that this request may make `bidder` give up.
-    pub(crate) fn drops(&self, bidder: Pair) -> Option<u32> {
+    pub(crate) fn drops(&self, bidder: Bidder) -> Option<u32> {
         match self {
             Self::Concession(of) => of.drops(bidder),
             Self::Sale(_) | Self::Finished(_) => None,

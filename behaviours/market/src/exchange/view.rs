@@ -6,7 +6,7 @@ use opus_core::{FlatMap, NodeId, Time};
 
 use crate::{
     Cell, Money,
-    exchange::wire::{Price, Prices, Quote, RATES, Rates},
+    exchange::wire::{HopPrices, Price, Quote, RATES, Rates},
 };
 
 /// The cells that this agent knows.
@@ -145,8 +145,9 @@ impl Views {
         self.cells.get(&cell)
     }
 
-    pub(crate) fn asks(&self, cell: Cell) -> Prices {
-        self.get(cell).map_or(Prices::NEVER, |view| view.quote.asks)
+    pub(crate) fn asks(&self, cell: Cell) -> HopPrices {
+        self.get(cell)
+            .map_or(HopPrices::NEVER, |view| view.quote.asks)
     }
 
     pub(crate) fn agent(&self, cell: Cell) -> Option<NodeId> {
@@ -228,7 +229,7 @@ impl Views {
     /// Marks a cell as not for sale until a newer price arrives.
     pub(crate) fn close(&mut self, cell: Cell) {
         if let Some(view) = self.cells.get_mut(&cell) {
-            view.quote.asks = Prices::NEVER;
+            view.quote.asks = HopPrices::NEVER;
             self.change(cell);
         }
     }
@@ -271,7 +272,7 @@ fn clamped(quote: Quote) -> Quote {
     let reserve = quote.reserve.max(Money::ZERO);
     Quote {
         reserve,
-        asks: Prices(quote.asks.0.map(|ask| ask.max(reserve))),
+        asks: HopPrices(quote.asks.0.map(|ask| ask.max(reserve))),
         ..quote
     }
 }
@@ -294,7 +295,7 @@ mod tests {
         Quote {
             version,
             reserve: Money(1),
-            asks: Prices([Money(ask); crate::exchange::wire::PRICES]),
+            asks: HopPrices([Money(ask); crate::exchange::wire::PRICES]),
             free: crate::exchange::wire::Slots(1),
             leaves: None,
             liked: crate::exchange::wire::Savings::default(),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::savings::{SAVINGS_MAX, Savings};
 pub use crate::slots::{COUNT_MAX, Slots};
-use crate::{Cell, Money, Pair};
+use crate::{Bidder, Cell, Money};
 
 mod savings;
 
@@ -31,11 +31,9 @@ pub const ASKED_MAX: usize = 4;
 /// Maximum length of a bid's path: the buyer and two sets of asked holders.
 pub const PATH_MAX: usize = 1 + 2 * ASKED_MAX;
 /// Bidders in one message of release prices.
-// RENAME-PUB EXITS_MAX RELEASE_OFFERS_MAX
-pub const EXITS_MAX: usize = 20;
+pub const RELEASE_OFFERS_MAX: usize = 20;
 /// Bidders in one message of slot counts.
-// RENAME-PUB PAIRS_MAX BIDDERS_MAX
-pub const PAIRS_MAX: usize = 64;
+pub const BIDDERS_MAX: usize = 64;
 /// Preferred cells that one bidder may list.
 pub const LIKED_MAX: usize = 16;
 
@@ -49,16 +47,14 @@ pub struct Message {
     /// All requests of the sender below this number are finished.
     pub floor: u64,
     /// The content.
-    pub body: Body,
+    pub body: Payload,
 }
 
 /// The content of a message. The first five variants and `Gone` are requests and get a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Body Payload
-pub enum Body {
+pub enum Payload {
     /// Region to cell: the release prices of its bidders.
-    // RENAME-PUB Exits ReleaseReport
-    Exits(Exits),
+    ReleaseReport(ReleaseReport),
     /// Buyer to cell.
     Bid(Box<Bid>),
     /// Cell to a holder's region: a request to release slots.
@@ -74,7 +70,7 @@ pub enum Body {
     /// Requester to voter: the trade is cancelled.
     Abort,
     /// Confirms a commit or another request.
-    Done(Few<(Pair, Slots), SLOTS_MAX>),
+    Done(Few<(Bidder, Slots), SLOTS_MAX>),
     /// Voter to requester: a query for the outcome after a yes vote.
     Outcome,
     /// Cell to region: slots of a bidder are lost.
@@ -83,10 +79,9 @@ pub enum Body {
 
 /// A price for each number of hops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Prices HopPrices
-pub struct Prices(pub [Money; PRICES]);
+pub struct HopPrices(pub [Money; PRICES]);
 
-impl Prices {
+impl HopPrices {
     /// Not for sale.
     pub const NEVER: Self = Self([Money::NEVER; PRICES]);
 
@@ -99,7 +94,7 @@ impl Prices {
     }
 }
 
-impl Pack for Prices {
+impl Pack for HopPrices {
     fn pack(&self, to: &mut Writer) {
         for price in &self.0 {
             price.pack(to);
@@ -117,32 +112,30 @@ impl Pack for Prices {
 
 /// A region's release prices and highest unserved bid for one cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Exits ReleaseReport
-pub struct Exits {
+pub struct ReleaseReport {
     /// The highest unserved bid, if it exceeds the cell's ask.
     pub unserved_bid: Money,
     /// The bidders whose release prices changed.
-    pub offers: Few<Exit, EXITS_MAX>,
+    pub offers: Few<ReleaseOffer, RELEASE_OFFERS_MAX>,
 }
 
-packed!(Exits {
+packed!(ReleaseReport {
     unserved_bid,
     offers
 });
 
 /// The prices at which a bidder would release its slots in a cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Exit ReleaseOffer
-pub struct Exit {
+pub struct ReleaseOffer {
     /// The holder.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// Release prices for one slot.
-    pub release_prices: Prices,
+    pub release_prices: HopPrices,
     /// Cells with a lower delay cost and the saving per slot, largest saving first.
     pub liked: Few<(Cell, Money), LIKED_MAX>,
 }
 
-packed!(Exit {
+packed!(ReleaseOffer {
     bidder,
     release_prices,
     liked
@@ -156,12 +149,12 @@ pub struct Quote {
     /// Minimum price; below it, slots stay idle.
     pub reserve: Money,
     /// The asks by hop count, each at least the reserve.
-    pub asks: Prices,
+    pub asks: HopPrices,
     /// Number of free slots. With 0, a holder must make room.
     pub free: Slots,
     /// The holder that would make room at this price. `None` if a slot is free or the cell is
     /// closed.
-    pub leaves: Option<Pair>,
+    pub leaves: Option<Bidder>,
     /// The cells that holders would prefer.
     pub liked: Savings,
 }
@@ -251,7 +244,7 @@ pub struct Bid {
     /// The trade that the bid belongs to.
     pub trade: Trade,
     /// The buyer.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// The value of each further slot in this cell, in descending order.
     pub values: Few<Money, SLOTS_MAX>,
     /// The price above which another cell is better.
@@ -259,7 +252,7 @@ pub struct Bid {
     /// Number of further moves allowed to make room; below [`HOPS`].
     pub hops: u8,
     /// Bidders that already take part in the trade and must not be asked.
-    pub path: Few<Pair, PATH_MAX>,
+    pub path: Few<Bidder, PATH_MAX>,
     /// The source cell, if the trade began as a move.
     pub origin: Option<Origin>,
 }
@@ -280,7 +273,7 @@ pub struct Prepare {
     /// The buyer's bid. `stop` is the highest price that the holder may ask.
     pub bid: Bid,
     /// The holder.
-    pub holder: Pair,
+    pub holder: Bidder,
 }
 
 packed!(Prepare { bid, holder });
@@ -291,11 +284,11 @@ pub struct Vote {
     /// The cost of each slot, in ascending order. Empty for a refusal.
     pub costs: Few<Money, SLOTS_MAX>,
     /// The reason why the vote offers no more slots.
-    pub why: Why,
+    pub why: VoteReason,
     /// From a cell: its prices after this vote.
     pub quote: Option<Quote>,
     /// From a region: the holder's release prices after this vote.
-    pub release_prices: Option<Prices>,
+    pub release_prices: Option<HopPrices>,
 }
 
 packed!(Vote {
@@ -307,8 +300,7 @@ packed!(Vote {
 
 /// The reason why a vote offers no more slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Why VoteReason
-pub enum Why {
+pub enum VoteReason {
     /// No more slots are available at this price.
     Short,
     /// Another trade has reserved the slots.
@@ -321,7 +313,7 @@ pub enum Why {
     Unserved,
 }
 
-impl Pack for Why {
+impl Pack for VoteReason {
     fn pack(&self, to: &mut Writer) {
         (*self as u8).pack(to);
     }
@@ -344,12 +336,12 @@ pub struct Renew {
     /// The round of the counts.
     pub round: u64,
     /// The range starts after this bidder, or at the beginning if `None`.
-    pub after: Option<Pair>,
+    pub after: Option<Bidder>,
     /// Whether the range is open-ended. Otherwise it ends at the last listed bidder.
     pub last: bool,
     /// The slots of each bidder, in ascending order of bidders. `None` marks an unsettled count.
     /// Unlisted bidders in the range hold no slots.
-    pub counts: Few<(Pair, Option<Slots>), PAIRS_MAX>,
+    pub counts: Few<(Bidder, Option<Slots>), BIDDERS_MAX>,
 }
 
 packed!(Renew {
@@ -365,7 +357,7 @@ pub struct Commit {
     /// Number of slots, at most as many as were offered.
     pub slots: Slots,
     /// The buyer's release prices for these slots.
-    pub release_prices: Prices,
+    pub release_prices: HopPrices,
 }
 
 packed!(Commit {
@@ -377,9 +369,9 @@ packed!(Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Give {
     /// The current holder.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// The new holder; `None` frees the slots.
-    pub to: Option<Pair>,
+    pub to: Option<Bidder>,
     /// Number of slots.
     pub slots: Slots,
 }
@@ -390,7 +382,7 @@ packed!(Give { bidder, to, slots });
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gone {
     /// The former holder.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// Number of slots.
     pub slots: Slots,
     /// For a failed transfer: the region that promised the slots but does not have them.
@@ -405,7 +397,7 @@ packed!(Gone {
 
 macro_rules! bodies {
     ($($kind:literal $name:ident),* ; $($bare:literal $word:ident),*) => {
-        impl Body {
+        impl Payload {
             /// The byte that identifies the variant on the wire.
             pub const fn kind(&self) -> u8 {
                 match self {
@@ -415,7 +407,7 @@ macro_rules! bodies {
             }
         }
 
-        impl Pack for Body {
+        impl Pack for Payload {
             fn pack(&self, to: &mut Writer) {
                 match self {
                     $(Self::$name(body) => {
@@ -438,7 +430,7 @@ macro_rules! bodies {
 }
 
 bodies!(
-    0 Exits, 1 Bid, 2 Prepare, 3 Give, 4 Renew, 5 Vote, 6 Commit, 7 Done, 10 Gone;
+    0 ReleaseReport, 1 Bid, 2 Prepare, 3 Give, 4 Renew, 5 Vote, 6 Commit, 7 Done, 10 Gone;
     8 Abort, 9 Outcome
 );
 
@@ -465,20 +457,20 @@ impl Wire for Message {
     /// Rejects unsorted values and costs, which clamping cannot repair.
     fn check(&mut self) -> Result<(), Malformed> {
         let ordered = match &self.body {
-            Body::Bid(bid) => bid.is_valid(ASKED_MAX),
-            Body::Prepare(prepare) => {
+            Payload::Bid(bid) => bid.is_valid(ASKED_MAX),
+            Payload::Prepare(prepare) => {
                 let bid = &prepare.bid;
                 bid.is_valid(ASKED_MAX * usize::from(bid.hops))
             }
-            Body::Vote(vote) => vote.costs.0.is_sorted(),
-            Body::Exits(_)
-            | Body::Give(_)
-            | Body::Renew(_)
-            | Body::Commit(_)
-            | Body::Done(_)
-            | Body::Abort
-            | Body::Outcome
-            | Body::Gone(_) => true,
+            Payload::Vote(vote) => vote.costs.0.is_sorted(),
+            Payload::ReleaseReport(_)
+            | Payload::Give(_)
+            | Payload::Renew(_)
+            | Payload::Commit(_)
+            | Payload::Done(_)
+            | Payload::Abort
+            | Payload::Outcome
+            | Payload::Gone(_) => true,
         };
         if ordered {
             Ok(())

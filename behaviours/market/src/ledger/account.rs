@@ -8,8 +8,8 @@ use opus_core::{
     packed,
 };
 
-use super::{Entry, Wrong};
-use crate::Pair;
+use super::{LedgerEntry, LedgerError};
+use crate::Bidder;
 
 /// Accounts of bidders. Overflow: the least recently charged is merged into its application's
 /// account.
@@ -24,8 +24,7 @@ pub const ACCOUNTS_MAX: usize = BIDDERS_MAX + APPS_MAX + 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Account {
     /// An application, for users in one region.
-    // RENAME-PUB Pair Bidder
-    Pair(Pair),
+    Bidder(Bidder),
     /// An application, for regions whose own accounts were merged.
     App(OverlayId),
     /// Applications whose own accounts were merged.
@@ -34,8 +33,7 @@ pub enum Account {
 
 /// The charges and usage of an account. An addition that would overflow is rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Sums Totals
-pub struct Sums {
+pub struct Totals {
     /// Charges before refunds, in millionths.
     pub charged: u64,
     /// Refunds, in millionths.
@@ -52,7 +50,7 @@ pub struct Sums {
     pub epoch: u64,
 }
 
-packed!(Sums {
+packed!(Totals {
     charged,
     refunded,
     slot_ms,
@@ -64,13 +62,13 @@ packed!(Sums {
 
 /// All accounts of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Accounts(BTreeMap<Account, Sums>);
+pub(super) struct Accounts(BTreeMap<Account, Totals>);
 
 impl Account {
     /// The application, if it is known.
     pub const fn app(&self) -> Option<OverlayId> {
         match self {
-            Self::Pair(bidder) => Some(bidder.app),
+            Self::Bidder(bidder) => Some(bidder.app),
             Self::App(app) => Some(*app),
             Self::Others => None,
         }
@@ -79,15 +77,15 @@ impl Account {
     /// The account that this one is merged into on overflow.
     const fn wider(&self) -> Self {
         match self {
-            Self::Pair(bidder) => Self::App(bidder.app),
+            Self::Bidder(bidder) => Self::App(bidder.app),
             Self::App(_) | Self::Others => Self::Others,
         }
     }
 }
 
-impl Sums {
+impl Totals {
     /// The totals of a single entry.
-    pub fn of(entry: &Entry) -> Self {
+    pub fn of(entry: &LedgerEntry) -> Self {
         let used = &entry.used;
         Self {
             charged: entry.charge.0.unsigned_abs(),
@@ -100,9 +98,9 @@ impl Sums {
         }
     }
 
-    /// Adds two totals. Errors: [`Wrong::Overflow`].
-    pub fn plus(&self, other: &Self) -> Result<Self, Wrong> {
-        let add = |a: u64, b: u64| a.checked_add(b).ok_or(Wrong::Overflow);
+    /// Adds two totals. Errors: [`LedgerError::Overflow`].
+    pub fn plus(&self, other: &Self) -> Result<Self, LedgerError> {
+        let add = |a: u64, b: u64| a.checked_add(b).ok_or(LedgerError::Overflow);
         Ok(Self {
             charged: add(self.charged, other.charged)?,
             refunded: add(self.refunded, other.refunded)?,
@@ -122,20 +120,20 @@ impl Sums {
 
 impl Accounts {
     /// Adds to an account. The caller must have checked that the total does not overflow.
-    pub(super) fn charge(&mut self, account: Account, sums: &Sums) {
+    pub(super) fn charge(&mut self, account: Account, sums: &Totals) {
         let known = self.0.contains_key(&account);
         let after = self.0.entry(account).or_default();
         *after = after.plus(sums).expect("the total fits, so each part does");
         if !known {
-            self.merge_oldest(|account| matches!(account, Account::Pair(_)), BIDDERS_MAX);
+            self.merge_oldest(|account| matches!(account, Account::Bidder(_)), BIDDERS_MAX);
             self.merge_oldest(|account| matches!(account, Account::App(_)), APPS_MAX);
         }
     }
 
-    /// All accounts together. Errors: [`Wrong::Overflow`].
-    pub(super) fn total(&self) -> Result<Sums, Wrong> {
+    /// All accounts together. Errors: [`LedgerError::Overflow`].
+    pub(super) fn total(&self) -> Result<Totals, LedgerError> {
         let mut sums = self.0.values();
-        sums.try_fold(Sums::default(), |total, sums| total.plus(sums))
+        sums.try_fold(Totals::default(), |total, sums| total.plus(sums))
     }
 
     /// Caps the latest epoch of all accounts at `epoch`.
@@ -145,7 +143,7 @@ impl Accounts {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Account, &Sums)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Account, &Totals)> {
         self.0.iter()
     }
 
@@ -170,7 +168,7 @@ impl Accounts {
 impl Pack for Account {
     fn pack(&self, to: &mut Writer) {
         match self {
-            Self::Pair(bidder) => {
+            Self::Bidder(bidder) => {
                 to.raw(&[0]);
                 bidder.pack(to);
             }
@@ -184,7 +182,7 @@ impl Pack for Account {
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         match from.byte()? {
-            0 => Pack::unpack(from).map(Self::Pair),
+            0 => Pack::unpack(from).map(Self::Bidder),
             1 => Pack::unpack(from).map(|app| Self::App(OverlayId(app))),
             2 => Ok(Self::Others),
             _ => Err(Malformed::Invalid("unknown account kind")),
@@ -199,7 +197,7 @@ impl Pack for Accounts {
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let Few(rows) = Few::<(Account, Sums), ACCOUNTS_MAX>::unpack(from)?;
+        let Few(rows) = Few::<(Account, Totals), ACCOUNTS_MAX>::unpack(from)?;
         if !rows.is_sorted_by(|(a, _), (b, _)| a < b) {
             return Err(Malformed::Invalid("accounts out of order"));
         }

@@ -4,8 +4,8 @@ use opus_core::{NodeId, packed};
 
 use super::{
     Head, SET_BACK,
-    account::{Account, Accounts, Sums},
-    entry::{Entry, Wrong},
+    account::{Account, Accounts, Totals},
+    entry::{LedgerEntry, LedgerError},
     leases::Leases,
 };
 
@@ -21,7 +21,7 @@ pub struct Books {
     /// The first epoch that is not sealed; 0 before the first seal.
     open_from: u64,
     /// The node's side.
-    earned: Sums,
+    earned: Totals,
     /// The applications' side.
     accounts: Accounts,
     leases: Leases,
@@ -39,12 +39,11 @@ packed!(Books {
 /// The first record of a chain that violates a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("record {record}: {error}")]
-// RENAME-PUB Broken InvalidRecord
-pub struct Broken {
+pub struct InvalidRecord {
     /// The index of the record in the chain, counted from 0.
     pub record: u64,
     /// The violated rule.
-    pub error: Wrong,
+    pub error: LedgerError,
 }
 
 impl Books {
@@ -54,7 +53,7 @@ impl Books {
             node,
             head: Head::default(),
             open_from: 0,
-            earned: Sums::default(),
+            earned: Totals::default(),
             accounts: Accounts::default(),
             leases: Leases::default(),
         }
@@ -71,19 +70,19 @@ impl Books {
     }
 
     /// The node's total income.
-    pub const fn earned(&self) -> &Sums {
+    pub const fn earned(&self) -> &Totals {
         &self.earned
     }
 
     /// The totals of each account, in ascending order of accounts.
-    pub fn accounts(&self) -> impl Iterator<Item = (&Account, &Sums)> {
+    pub fn accounts(&self) -> impl Iterator<Item = (&Account, &Totals)> {
         self.accounts.iter()
     }
 
-    /// Checks that the charges equal the income. Errors: [`Wrong::Carried`], [`Wrong::Overflow`].
-    pub fn balance(&self) -> Result<(), Wrong> {
+    /// Checks that the charges equal the income. Errors: [`LedgerError::Carried`], [`LedgerError::Overflow`].
+    pub fn balance(&self) -> Result<(), LedgerError> {
         let balanced = self.accounts.total()? == self.earned;
-        balanced.then_some(()).ok_or(Wrong::Carried)
+        balanced.then_some(()).ok_or(LedgerError::Carried)
     }
 
     /// Reopens `epoch` and all later epochs, even sealed ones, after a large backward clock
@@ -104,16 +103,16 @@ impl Books {
         true
     }
 
-    /// Posts one entry on both sides. Errors: [`Wrong`]; state is unchanged.
-    fn post(&mut self, entry: &Entry) -> Result<(), Wrong> {
+    /// Posts one entry on both sides. Errors: [`LedgerError`]; state is unchanged.
+    fn post(&mut self, entry: &LedgerEntry) -> Result<(), LedgerError> {
         entry.check()?;
         if entry.used.epoch < self.open_from {
-            return Err(Wrong::Sealed(entry.used.epoch));
+            return Err(LedgerError::Sealed(entry.used.epoch));
         }
         self.leases.admit(&entry.used)?;
-        let sums = Sums::of(entry);
+        let sums = Totals::of(entry);
         self.earned = self.earned.plus(&sums)?;
-        let account = Account::Pair(entry.used.bidder);
+        let account = Account::Bidder(entry.used.bidder);
         self.accounts.charge(account, &sums);
         self.leases.charged(&entry.used);
         Ok(())

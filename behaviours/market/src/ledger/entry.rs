@@ -2,7 +2,7 @@
 
 use opus_core::packed;
 
-use crate::{Money, Pair, Slots};
+use crate::{Bidder, Money, Slots};
 
 /// Length of an epoch in milliseconds: ten rounds of one second, as in the default
 /// configuration of the exchange. Changing it requires a new ledger version.
@@ -14,12 +14,11 @@ const REQUESTS_MAX: u64 = 1 << 40;
 
 /// The usage of a lease in one epoch, as measured by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Used LeaseUsage
-pub struct Used {
+pub struct LeaseUsage {
     /// The number of the lease. Unique per node and mostly increasing.
     pub lease: u64,
     /// The payer.
-    pub bidder: Pair,
+    pub bidder: Bidder,
     /// The epoch. Each lease has one entry per epoch.
     pub epoch: u64,
     /// Whether the lease ended in this epoch, so that no later entry follows.
@@ -40,7 +39,7 @@ pub struct Used {
     pub bytes: u64,
 }
 
-packed!(Used {
+packed!(LeaseUsage {
     lease,
     bidder,
     epoch,
@@ -56,17 +55,16 @@ packed!(Used {
 
 /// A line of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Entry LedgerEntry
-pub struct Entry {
+pub struct LedgerEntry {
     /// The usage.
-    pub used: Used,
+    pub used: LeaseUsage,
     /// Its cost; see [`charge`].
     pub charge: Money,
     /// The refunded part of the charge; see [`refund`].
     pub refund: Money,
 }
 
-packed!(Entry {
+packed!(LedgerEntry {
     used,
     charge,
     refund
@@ -74,8 +72,7 @@ packed!(Entry {
 
 /// The reason why an entry or record is rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME-PUB Wrong LedgerError
-pub enum Wrong {
+pub enum LedgerError {
     /// The slot time exceeds the capacity of the epoch.
     #[error("lease {lease}: slot time of {slot_ms} ms exceeds the maximum of {most} ms")]
     Time {
@@ -112,8 +109,7 @@ pub enum Wrong {
     },
     /// An earlier entry ended the lease.
     #[error("lease {0} has ended")]
-    // RENAME-PUB Over Ended
-    Over(u64),
+    Ended(u64),
     /// An agent has already sealed the epoch.
     #[error("epoch {0} is sealed")]
     Sealed(u64),
@@ -134,21 +130,21 @@ pub enum Wrong {
     Carried,
 }
 
-impl Entry {
-    /// Computes the entry for `used`. Errors: [`Wrong`].
-    pub fn new(used: Used) -> Result<Self, Wrong> {
+impl LedgerEntry {
+    /// Computes the entry for `used`. Errors: [`LedgerError`].
+    pub fn new(used: LeaseUsage) -> Result<Self, LedgerError> {
         let most = u64::from(used.slots.0) * EPOCH_MS;
         if used.slot_ms > most {
-            return Err(Wrong::Time {
+            return Err(LedgerError::Time {
                 lease: used.lease,
                 slot_ms: used.slot_ms,
                 most,
             });
         }
         if used.in_time > used.served || used.served > REQUESTS_MAX || used.promised > 1_000 {
-            return Err(Wrong::Counts(used.lease));
+            return Err(LedgerError::Counts(used.lease));
         }
-        let charge = charge(used.price, used.slot_ms).ok_or(Wrong::Price(used.lease))?;
+        let charge = charge(used.price, used.slot_ms).ok_or(LedgerError::Price(used.lease))?;
         Ok(Self {
             used,
             charge,
@@ -156,13 +152,13 @@ impl Entry {
         })
     }
 
-    /// Checks the amounts against price, time and counts. Errors: [`Wrong`].
-    pub(super) fn check(&self) -> Result<(), Wrong> {
+    /// Checks the amounts against price, time and counts. Errors: [`LedgerError`].
+    pub(super) fn check(&self) -> Result<(), LedgerError> {
         let due = Self::new(self.used)?;
         if due == *self {
             return Ok(());
         }
-        Err(Wrong::Charge {
+        Err(LedgerError::Charge {
             lease: self.used.lease,
             charged: self.charge - self.refund,
             due: due.charge - due.refund,
@@ -185,7 +181,7 @@ pub fn charge(price: Money, slot_ms: u64) -> Option<Money> {
 
 /// The refund for a charge, rounded down to whole millionths. It is due if the fraction of requests
 /// in time is at least 10 points below the promise, and is proportional to the shortfall.
-pub fn refund(charge: Money, used: &Used) -> Money {
+pub fn refund(charge: Money, used: &LeaseUsage) -> Money {
     let (served, in_time) = (u128::from(used.served), u128::from(used.in_time));
     let promised = u128::from(used.promised) * served;
     let short = promised.saturating_sub(1_000 * in_time);

@@ -7,7 +7,7 @@ use opus_core::{
     pack::{Few, Pack, Reader, Writer},
 };
 
-use super::{Used, Wrong};
+use super::{LeaseUsage, LedgerError};
 
 /// Leases that may be charged again. Overflow: the least recently charged counts as ended.
 const OPEN_MAX: usize = 4_096;
@@ -26,18 +26,20 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// Checks that `used` may be charged. Errors: [`Wrong::Over`], [`Wrong::Twice`].
-    pub(super) fn admit(&self, used: &Used) -> Result<(), Wrong> {
+    /// Checks that `used` may be charged. Errors: [`LedgerError::Ended`], [`LedgerError::Twice`].
+    pub(super) fn admit(&self, used: &LeaseUsage) -> Result<(), LedgerError> {
         let (lease, epoch) = (used.lease, used.epoch);
         match self.open.get(&lease) {
-            Some(&last) if epoch <= last => Err(Wrong::Twice { lease, epoch }),
-            None if lease < self.floor || self.over.contains(&lease) => Err(Wrong::Over(lease)),
+            Some(&last) if epoch <= last => Err(LedgerError::Twice { lease, epoch }),
+            None if lease < self.floor || self.over.contains(&lease) => {
+                Err(LedgerError::Ended(lease))
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Records a charge.
-    pub(super) fn charged(&mut self, used: &Used) {
+    pub(super) fn charged(&mut self, used: &LeaseUsage) {
         if used.ended {
             self.open.remove(&used.lease);
             self.end(used.lease);

@@ -7,7 +7,7 @@ use opus_core::{
     packed,
 };
 
-use super::{Books, Entry, Hash, Head, Wrong};
+use super::{Books, Hash, Head, LedgerEntry, LedgerError};
 
 /// Entries per record. Further entries go into the next record.
 pub const ENTRIES_MAX: usize = 256;
@@ -22,17 +22,15 @@ const SEAL_DOMAIN: &[u8] = b"opus/ledger-seal/1";
 
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME-PUB Body RecordBody
-pub enum Body {
+pub enum RecordBody {
     /// A snapshot of the books, at which a reader may start.
     Opened(Box<Books>),
     /// Usage of leases.
-    Used(Few<Entry, ENTRIES_MAX>),
+    Used(Few<LedgerEntry, ENTRIES_MAX>),
     /// An agent signed the head before this record.
     Sealed(Seal),
     /// This number of corrupt bytes was dropped. The chain continues from the last complete record.
-    // RENAME-PUB Mended Repaired
-    Mended(u64),
+    Repaired(u64),
 }
 
 /// One record of a chain.
@@ -41,7 +39,7 @@ pub struct Record {
     /// The hash of the previous record.
     pub before: Hash,
     /// The content.
-    pub body: Body,
+    pub body: RecordBody,
     signature: [u8; 64],
 }
 
@@ -109,7 +107,7 @@ impl Signer {
         }
     }
 
-    pub(super) fn record(&self, before: Hash, body: Body) -> Record {
+    pub(super) fn record(&self, before: Hash, body: RecordBody) -> Record {
         let signature = self.sign(DOMAIN, &signed_bytes(&before, &body));
         Record {
             before,
@@ -125,8 +123,8 @@ impl Signer {
 }
 
 impl Seal {
-    /// Verifies the agent's signature for the chain of `node`. Errors: [`Wrong::Signature`].
-    pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), Wrong> {
+    /// Verifies the agent's signature for the chain of `node`. Errors: [`LedgerError::Signature`].
+    pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), LedgerError> {
         let signed_bytes = to_bytes(&(*node, (self.epoch, self.head)));
         let message = message(SEAL_DOMAIN, network, &signed_bytes);
         verify(&self.agent, &message, &self.signature)
@@ -135,9 +133,9 @@ impl Seal {
 
 impl Record {
     /// Verifies the signature of `node`, and the agent's signature if the record is a seal. Through
-    /// the hash chain, the signature covers all earlier records. Errors: [`Wrong::Signature`].
-    pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), Wrong> {
-        if let Body::Sealed(seal) = &self.body {
+    /// the hash chain, the signature covers all earlier records. Errors: [`LedgerError::Signature`].
+    pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), LedgerError> {
+        if let RecordBody::Sealed(seal) = &self.body {
             seal.verify(node, network)?;
         }
         let message = message(DOMAIN, network, &signed_bytes(&self.before, &self.body));
@@ -150,7 +148,7 @@ impl Record {
     }
 }
 
-fn signed_bytes(before: &Hash, body: &Body) -> Vec<u8> {
+fn signed_bytes(before: &Hash, body: &RecordBody) -> Vec<u8> {
     let mut writer = Writer::default();
     before.pack(&mut writer);
     body.pack(&mut writer);
@@ -163,14 +161,14 @@ fn message(domain: &[u8], network: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Verifies strictly, so that each signature has only one valid form.
-fn verify(signer: &NodeId, message: &[u8], signature: &[u8; 64]) -> Result<(), Wrong> {
-    let key = VerifyingKey::from_bytes(&signer.0).map_err(|_| Wrong::Signature)?;
+fn verify(signer: &NodeId, message: &[u8], signature: &[u8; 64]) -> Result<(), LedgerError> {
+    let key = VerifyingKey::from_bytes(&signer.0).map_err(|_| LedgerError::Signature)?;
     let signature = Signature::from_bytes(signature);
     let fits = key.verify_strict(message, &signature);
-    fits.map_err(|_| Wrong::Signature)
+    fits.map_err(|_| LedgerError::Signature)
 }
 
-impl Pack for Body {
+impl Pack for RecordBody {
     fn pack(&self, to: &mut Writer) {
         match self {
             Self::Opened(books) => {
@@ -185,7 +183,7 @@ impl Pack for Body {
                 to.raw(&[2]);
                 seal.pack(to);
             }
-            Self::Mended(bytes) => {
+            Self::Repaired(bytes) => {
                 to.raw(&[3]);
                 bytes.pack(to);
             }
@@ -197,7 +195,7 @@ impl Pack for Body {
             0 => Pack::unpack(from).map(Self::Opened),
             1 => Pack::unpack(from).map(Self::Used),
             2 => Pack::unpack(from).map(Self::Sealed),
-            3 => Pack::unpack(from).map(Self::Mended),
+            3 => Pack::unpack(from).map(Self::Repaired),
             _ => Err(Malformed::Invalid("unknown record kind")),
         }
     }

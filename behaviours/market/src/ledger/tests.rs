@@ -7,7 +7,7 @@ use opus_core::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Cell, Money, Pair, Region, Slots};
+use crate::{Bidder, Cell, Money, Region, Slots};
 
 const NET: &str = "main";
 
@@ -15,8 +15,8 @@ fn signer(seed: u8) -> Signer {
     Signer::new(&[seed; 32], NET)
 }
 
-fn bidder(app: u64, cell: u64) -> Pair {
-    Pair {
+fn bidder(app: u64, cell: u64) -> Bidder {
+    Bidder {
         region: Region {
             cell: Cell(cell),
             part: 0,
@@ -26,8 +26,8 @@ fn bidder(app: u64, cell: u64) -> Pair {
 }
 
 /// Two slots for a whole epoch at 0.25 per second: 5 credits.
-fn used(lease: u64, epoch: u64) -> Used {
-    Used {
+fn used(lease: u64, epoch: u64) -> LeaseUsage {
+    LeaseUsage {
         lease,
         bidder: bidder(1, 7),
         epoch,
@@ -70,7 +70,7 @@ fn charge_is_price_times_time_rounded_down() {
 #[test]
 fn refunds_shortfall_from_ten_points_below_promise() {
     let refunded = |promised, in_time| {
-        let used = Used {
+        let used = LeaseUsage {
             promised,
             in_time,
             ..used(1, 1)
@@ -82,7 +82,7 @@ fn refunds_shortfall_from_ten_points_below_promise() {
     assert_eq!(refunded(900, 800), Money(1_000_000));
     assert_eq!(refunded(900, 0), Money(9_000_000));
     assert_eq!(refunded(0, 0), Money::ZERO);
-    let idle = Used {
+    let idle = LeaseUsage {
         served: 0,
         in_time: 0,
         ..used(1, 1)
@@ -94,19 +94,19 @@ fn refunds_shortfall_from_ten_points_below_promise() {
 fn rejects_invalid_usage_and_charges_the_rest() {
     let node = signer(1);
     let mut books = Books::new(node.node());
-    let long = Used {
+    let long = LeaseUsage {
         slot_ms: 20_001,
         ..used(3, 1)
     };
-    let many = Used {
+    let many = LeaseUsage {
         in_time: 1_001,
         ..used(4, 1)
     };
-    let free = Used {
+    let free = LeaseUsage {
         price: Money(-1),
         ..used(5, 1)
     };
-    let last = Used {
+    let last = LeaseUsage {
         ended: true,
         ..used(1, 2)
     };
@@ -133,17 +133,26 @@ fn seal_closes_epoch_and_matches_only_one_head() {
     let (_, mut books) = chain(5);
     let (records, refused) = books.charge(&[used(3, 5)], &node);
     assert!(records.is_empty());
-    assert_eq!(refused[0].1, Wrong::Sealed(5));
+    assert_eq!(refused[0].1, LedgerError::Sealed(5));
     let old = books.head();
     books.charge(&[used(3, 6)], &node);
     let seals = [
-        (agent.seal(&node.node(), 6, old), Wrong::Link),
-        (agent.seal(&node.node(), 5, books.head()), Wrong::Sealed(5)),
-        (agent.seal(&node.node(), 7, books.head()), Wrong::Ahead(7)),
-        (agent.seal(&agent.node(), 6, books.head()), Wrong::Signature),
+        (agent.seal(&node.node(), 6, old), LedgerError::Link),
+        (
+            agent.seal(&node.node(), 5, books.head()),
+            LedgerError::Sealed(5),
+        ),
+        (
+            agent.seal(&node.node(), 7, books.head()),
+            LedgerError::Ahead(7),
+        ),
+        (
+            agent.seal(&agent.node(), 6, books.head()),
+            LedgerError::Signature,
+        ),
         (
             Signer::new(&[2; 32], "other").seal(&node.node(), 6, books.head()),
-            Wrong::Signature,
+            LedgerError::Signature,
         ),
     ];
     for (seal, error) in seals {
@@ -182,9 +191,9 @@ fn audit_locates_missing_duplicated_or_swapped_records() {
     let (records, _) = chain(5);
     let node = signer(1).node();
     let link = |record| {
-        Err(Some(Broken {
+        Err(Some(InvalidRecord {
             record,
-            error: Wrong::Link,
+            error: LedgerError::Link,
         }))
     };
     let mut fewer = records.clone();
@@ -197,7 +206,7 @@ fn audit_locates_missing_duplicated_or_swapped_records() {
     other.swap(5, 6);
     assert_eq!(Books::audit(&other, &node, NET), link(5));
     let foreign = Books::audit(&records, &signer(3).node(), NET);
-    assert_eq!(foreign.unwrap_err().unwrap().error, Wrong::Signature);
+    assert_eq!(foreign.unwrap_err().unwrap().error, LedgerError::Signature);
     assert!(Books::audit(&records, &node, "other").is_err());
     assert_eq!(Books::audit(&records[1..], &node, NET), Err(None));
 }
@@ -207,9 +216,9 @@ fn audit_detects_signed_wrong_amounts() {
     let node = signer(1);
     let mut books = Books::new(node.node());
     let opened = books.carry(&node);
-    let mut entry = Entry::new(used(1, 1)).unwrap();
+    let mut entry = LedgerEntry::new(used(1, 1)).unwrap();
     entry.charge = entry.charge + Money(1);
-    let body = Body::Used(opus_core::pack::Few(vec![entry]));
+    let body = RecordBody::Used(opus_core::pack::Few(vec![entry]));
     let greedy = node.record(books.head().hash, body);
     let found = Books::audit([&opened, &greedy], &node.node(), NET).unwrap_err();
     let text = found.unwrap().to_string();
@@ -223,14 +232,14 @@ fn audit_detects_signed_wrong_amounts() {
 fn full(node: &Signer) -> Books {
     let mut books = Books::new(node.node());
     let far = u64::MAX - 100_000;
-    let used = |n: u64| Used {
+    let used = |n: u64| LeaseUsage {
         lease: far + n,
         bidder: bidder(far + n / 3, far + n),
         epoch: far + n,
         ended: n < 2_000,
         ..used(0, 0)
     };
-    let all: Vec<Used> = (0..8_000).map(used).collect();
+    let all: Vec<LeaseUsage> = (0..8_000).map(used).collect();
     let (_, refused) = books.charge(&all, node);
     assert!(refused.is_empty());
     books
@@ -260,13 +269,13 @@ fn books_that_do_not_balance_are_not_opened() {
     more[earned] += 1;
     let mut more: Books = from_bytes(&more).unwrap();
     assert_eq!(more.earned().charged, books.earned().charged + 1);
-    assert_eq!(more.balance(), Err(Wrong::Carried));
+    assert_eq!(more.balance(), Err(LedgerError::Carried));
     assert_eq!(Books::open(&more.carry(&node)), None);
 }
 
 /// Reference model: the entries that the rules accept.
-fn expected(all: &[Used]) -> Vec<Used> {
-    let mut taken: Vec<Used> = Vec::new();
+fn expected(all: &[LeaseUsage]) -> Vec<LeaseUsage> {
+    let mut taken: Vec<LeaseUsage> = Vec::new();
     for used in all {
         let of_lease = || taken.iter().filter(|before| before.lease == used.lease);
         let fits = of_lease().all(|before| !before.ended && before.epoch < used.epoch);
@@ -282,8 +291,8 @@ prop_compose! {
         lease in 0_u64..6, epoch in 0_u64..9, app in 0_u64..3, cell in 0_u64..3,
         ended in prop::bool::weighted(0.2), slots in 0_u32..4, slot_ms in 0_u64..35_000,
         price in 0_i64..3_000_000, promised in 0_u32..=1_000, in_time in 0_u64..=50,
-    ) -> Used {
-        Used {
+    ) -> LeaseUsage {
+        LeaseUsage {
             lease, bidder: bidder(app, cell), epoch, ended, slots: Slots(slots), slot_ms,
             price: Money(price), promised, served: 50, in_time, bytes: 3,
         }
@@ -305,7 +314,7 @@ proptest! {
         let taken = expected(&all);
         prop_assert_eq!(books.balance(), Ok(()));
         for (account, sums) in books.accounts() {
-            let of = taken.iter().filter(|used| Account::Pair(used.bidder) == *account);
+            let of = taken.iter().filter(|used| Account::Bidder(used.bidder) == *account);
             let (mut charged, mut slot_ms, mut bytes) = (0, 0, 0);
             for used in of {
                 let price = u128::from(used.price.0.unsigned_abs());

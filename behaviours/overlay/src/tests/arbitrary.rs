@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use super::OVERLAY;
 use crate::{
-    MeshSums, Message, Sums,
+    BranchSums, MeshSums, Message,
     price::Price,
     spanner::wire::{
         self as mesh, Distance, MARKS_MAX, MeshMessage, NEWS_EDGES_MAX, NEWS_ROWS_MAX, ROUTE_MAX,
@@ -328,7 +328,7 @@ pub(super) fn up(rng: &mut Rng) -> Up {
         cap: rng.random_bool(0.5).then(|| rng.random()),
         room: rng.random(),
         slack_us: rng.random(),
-        sums: Sums {
+        sums: BranchSums {
             covered: rng.random(),
             cost_us: rng.random(),
             excess_us: rng.random(),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{NodeId, testing::test_seed};
 
 use super::{OVERLAY, World, id};
-use crate::{Command, Event, Kind};
+use crate::{Command, Event, OverlayKind};
 
 #[test]
 fn a_newcomer_is_attached_within_five_round_trips() {
@@ -139,7 +139,7 @@ fn two_overlays_measure_a_pair_once() {
             id: 3,
             overlay: opus_core::OverlayId(OVERLAY.0 + 1),
             root: super::contact(0),
-            kind: Kind::Last { alpha_milli: 1_500 },
+            kind: OverlayKind::Last { alpha_milli: 1_500 },
             cap: 12,
         };
         world.net.command(id(index), join);

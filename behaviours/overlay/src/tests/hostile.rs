@@ -17,7 +17,7 @@ use super::{
     feed, fire_due, id, machine,
 };
 use crate::{
-    Command, Config, Kind, Message,
+    Command, Config, Message, OverlayKind,
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,
         ParentOffer, Purpose, RTT_US_MAX, SwitchDecision, SwitchReply,
@@ -101,9 +101,9 @@ fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
         overlay: OVERLAY,
         root: super::contact(0),
         kind: if rng.random_bool(0.5) {
-            Kind::Last { alpha_milli: 1_500 }
+            OverlayKind::Last { alpha_milli: 1_500 }
         } else {
-            Kind::Spanner { k_milli: 1_500 }
+            OverlayKind::Spanner { k_milli: 1_500 }
         },
         cap: 4,
     };
@@ -214,7 +214,7 @@ fn clamps_sums_when_a_child_overstates_its_branch() {
         id: 1,
         overlay: OVERLAY,
         root: super::contact(0),
-        kind: Kind::Last { alpha_milli: 1_500 },
+        kind: OverlayKind::Last { alpha_milli: 1_500 },
         cap: 4,
     };
     feed(&mut root, Time::ZERO, Input::Command(join));

@@ -7,7 +7,7 @@ use opus_model::{Matrix, Stretch, Weights, last};
 
 use super::{OVERLAY, World, contact, feed, id, machine};
 use crate::{
-    Command, Inside, Kind, Message,
+    Command, Message, OverlayKind, Provider,
     price::{COST_US_MAX, HALF_US_MAX, Price},
     wire::{Body, GossipEntry, Heartbeat},
 };
@@ -73,7 +73,7 @@ fn children_leave_expensive_parents_within_the_bound() {
 fn provider_discounts_give_cost_near_the_central_last() {
     let mut world = World::new(test_seed(2), 120);
     world.set_all(|index| {
-        Command::Provider(Some(Inside {
+        Command::Provider(Some(Provider {
             label: 1 + u32::try_from(index % PROVIDERS).unwrap(),
             permille: 300,
         }))
@@ -154,7 +154,7 @@ fn neutral_prices_change_no_decision() {
         if priced {
             world.set_all(|_| Command::Price { half_us: 0 });
             world.set_all(|_| {
-                Command::Provider(Some(Inside {
+                Command::Provider(Some(Provider {
                     label: 1,
                     permille: 1_000,
                 }))
@@ -229,7 +229,7 @@ fn accepts_prices_before_the_first_join() {
             id: 1,
             overlay: OVERLAY,
             root: contact(0),
-            kind: Kind::Last { alpha_milli: 1_500 },
+            kind: OverlayKind::Last { alpha_milli: 1_500 },
             cap: 4,
         },
     ] {

@@ -3,7 +3,7 @@
 use opus_core::{Input, Output, Seed, Time};
 
 use super::{OVERLAY, feed, machine};
-use crate::{Command, Event, Kind, Refusal};
+use crate::{Command, Event, OverlayKind, Refusal};
 
 #[test]
 fn refusals_carry_the_command_id_and_reason() {
@@ -12,7 +12,7 @@ fn refusals_carry_the_command_id_and_reason() {
         id,
         overlay: OVERLAY,
         root: super::contact(0),
-        kind: Kind::Last { alpha_milli },
+        kind: OverlayKind::Last { alpha_milli },
         cap: 4,
     };
     let knob = |id| Command::SetKnob {

@@ -4,7 +4,7 @@ use opus_core::{Input, Machine as _, NodeId, Output, Seed, Time};
 
 use super::{OVERLAY, contact, feed, id, machine};
 use crate::{
-    Command, Event, Kind, Message, Overlay,
+    Command, Event, Message, Overlay, OverlayKind,
     wire::{
         Body, Down, Gossip, GossipEntry, Heartbeat, Hop, Leave, LeaveReason, OfferKind,
         ParentOffer, Pressure, Purpose, Reason, SwitchClaim, SwitchDecision, SwitchReply,
@@ -27,7 +27,7 @@ impl Bench {
             id: 1,
             overlay: OVERLAY,
             root: contact(0),
-            kind: Kind::Last { alpha_milli: 1_500 },
+            kind: OverlayKind::Last { alpha_milli: 1_500 },
             cap: 4,
         }));
         for peer in 0..10 {

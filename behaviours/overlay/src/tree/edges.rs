@@ -6,7 +6,7 @@ use opus_model::Position;
 use crate::{
     local::Local,
     price::Price,
-    sums::Sums,
+    sums::BranchSums,
     wire::{Down, Hop, ParentOffer, Pressure, Up},
 };
 
@@ -44,7 +44,7 @@ pub(crate) struct Child {
     pub(crate) slack_us: i64,
     /// The knob epoch in which the slack was computed.
     pub(super) epoch: u32,
-    pub(crate) sums: Sums,
+    pub(crate) sums: BranchSums,
     /// See [`Up::next_best_us`].
     pub(crate) next_best_us: Option<u32>,
     pub(crate) slots: ChildSlots,
@@ -126,7 +126,7 @@ impl Child {
             position: offer.position,
             slack_us: offer.slack_us,
             epoch,
-            sums: Sums::default(),
+            sums: BranchSums::default(),
             next_best_us: None,
             slots: ChildSlots {
                 free: 0,

@@ -11,7 +11,7 @@ use super::TreeState;
 use crate::{
     local::Local,
     price,
-    sums::Sums,
+    sums::BranchSums,
     wire::{Body, Down, HINTED_HOPS, HOPS_MAX, Heartbeat, Hop, LeaveReason, Pressure, Up},
 };
 
@@ -147,7 +147,7 @@ impl TreeState {
         &self,
         local: &mut Local,
         slack_us: i64,
-        sums: Sums,
+        sums: BranchSums,
         next_best_us: Option<u32>,
     ) {
         let Some(parent) = &self.parent else {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{LossHistory, positions};
-use crate::{hint::Hint, ring::Link};
+use crate::{hint::Hint, ring::LinkId};
 
 /// The links that each hint applies to.
-pub type Hinted = BTreeMap<Hint, BTreeSet<Link>>;
+pub type Hinted = BTreeMap<Hint, BTreeSet<LinkId>>;
 
 /// Pairs that share a hint, by row index.
 #[derive(Debug)]

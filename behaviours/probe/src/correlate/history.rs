@@ -1,6 +1,6 @@
 //! The loss history of one link, with its loss rate and burstiness.
 
-use crate::ring::Link;
+use crate::ring::LinkId;
 
 /// Slots without a joint loss that end an episode: 1.6 s, or six probes of an idle link.
 const GAP: usize = 16;
@@ -12,7 +12,7 @@ const WORD_STRIDE: usize = 8;
 /// A link's slots in ascending order, 64 per word.
 #[derive(Debug)]
 pub(super) struct LossHistory {
-    pub(super) link: Link,
+    pub(super) link: LinkId,
     /// Slots with a known outcome.
     pub(super) known: Vec<u64>,
     /// Slots with a loss.
@@ -35,7 +35,7 @@ struct Lag {
 
 impl LossHistory {
     /// `slots` holds the `known` and `up` bits of each word, and `weights` the weight of its slots.
-    pub(super) fn new(link: Link, slots: Vec<(u64, u64)>, weights: &[f64]) -> Self {
+    pub(super) fn new(link: LinkId, slots: Vec<(u64, u64)>, weights: &[f64]) -> Self {
         let slots = slots.into_iter().map(|(known, up)| (known, known & !up));
         let (known, lost) = slots.unzip();
         let mut row = Self {
@@ -144,9 +144,9 @@ pub(super) fn weighted_count(words: impl IntoIterator<Item = u64>, weights: &[f6
 /// Ascending indices of `links` in the sorted `rows`. Links without a row are omitted.
 pub(super) fn positions<'a>(
     rows: &[LossHistory],
-    links: impl IntoIterator<Item = &'a Link>,
+    links: impl IntoIterator<Item = &'a LinkId>,
 ) -> Vec<usize> {
-    let find = |link: &Link| rows.binary_search_by(|row| row.link.cmp(link)).ok();
+    let find = |link: &LinkId| rows.binary_search_by(|row| row.link.cmp(link)).ok();
     links.into_iter().filter_map(find).collect()
 }
 

@@ -7,10 +7,10 @@ use rand::RngExt;
 
 use super::*;
 use crate::hint::Hint;
-use crate::ring::Word;
+use crate::ring::SlotWord;
 
-fn link(index: u32) -> Link {
-    Link {
+fn link(index: u32) -> LinkId {
+    LinkId {
         from: NodeId::from_index(index),
         to: NodeId::from_index(1_000),
     }
@@ -64,7 +64,7 @@ fn ring(plant: Plant, seed: u64) -> (Ring, u64) {
         .collect();
     let mut ring = Ring::new(65_536, 1_000);
     let slots = plant.probed * 5 / 2;
-    let mut words = vec![Word::default(); own.len()];
+    let mut words = vec![SlotWord::default(); own.len()];
     for slot in 0..slots {
         let out = shared.step(&mut draws);
         for (index, (own, word)) in (0..).zip(own.iter_mut().zip(&mut words)) {

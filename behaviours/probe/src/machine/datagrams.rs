@@ -26,7 +26,7 @@ impl Probe {
             job.phase = Phase::Datagram(flight);
             self.timers
                 .set(Timer::Job(peer), now + self.config.datagram.timeout);
-            let message = Message::Ask {
+            let message = Message::DatagramPing {
                 nonce: flight.nonce,
                 coordinate: self.locator.coordinate().into(),
                 rtt_us: self.locator.rtt_us(peer),
@@ -92,7 +92,7 @@ impl Probe {
         if let Some(path) = self.paths.get_mut(from) {
             path.coordinate = Some(coordinate);
         }
-        let message = Message::Told {
+        let message = Message::DatagramPong {
             nonce,
             coordinate: self.locator.coordinate().into(),
         };

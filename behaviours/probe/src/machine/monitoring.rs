@@ -94,7 +94,7 @@ impl Probe {
             return;
         };
         let (newest, in_time) = receiver.arrivals.record(now, number, sent_us, slack_us);
-        let message = Message::Tried {
+        let message = Message::LinkProbeReply {
             newest,
             in_time,
             sent_us: clock_us(now),
@@ -162,11 +162,11 @@ impl Probe {
         let next = link.next(now).max(now + Duration::from_micros(1));
         self.timers.set(Timer::Monitor(peer), next);
         if let Some(liveness) = change {
-            let event = Event::Pulse { peer, liveness };
+            let event = Event::Liveness { peer, liveness };
             self.outputs.push_back(Output::Event(event));
         }
         for number in probes.into_iter().filter(|_| connected) {
-            let message = Message::Try {
+            let message = Message::LinkProbe {
                 number,
                 sent_us: clock_us(now),
                 slack_us,

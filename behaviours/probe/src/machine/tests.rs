@@ -424,18 +424,18 @@ fn inputs() -> impl Strategy<Value = Vec<contract::Timed<Probe>>> {
             rtt_us: 0,
         },
         1 => Message::Pong { nonce, coordinate },
-        2 => Message::Ask {
+        2 => Message::DatagramPing {
             nonce,
             coordinate,
             rtt_us: 9,
         },
-        3 => Message::Told { nonce, coordinate },
-        4 => Message::Try {
+        3 => Message::DatagramPong { nonce, coordinate },
+        4 => Message::LinkProbe {
             number: coordinate.1,
             sent_us: coordinate.1,
             slack_us: 9,
         },
-        _ => Message::Tried {
+        _ => Message::LinkProbeReply {
             newest: u32::from(coordinate.2 % 8),
             in_time: u64::MAX,
             sent_us: coordinate.1,
@@ -452,9 +452,9 @@ fn inputs() -> impl Strategy<Value = Vec<contract::Timed<Probe>>> {
         peer.clone()
             .prop_map(|peer| Input::Command(Command::Unwatch(peer))),
         peer.clone()
-            .prop_map(|peer| Input::Command(Command::Follow(peer))),
+            .prop_map(|peer| Input::Command(Command::Monitor(peer))),
         peer.clone()
-            .prop_map(|peer| Input::Command(Command::Unfollow(peer))),
+            .prop_map(|peer| Input::Command(Command::Unmonitor(peer))),
         (peer.clone(), frames())
             .prop_map(|(peer, frames)| Input::Command(Command::Frames { peer, frames })),
         peer.clone().prop_map(Input::Connected),
@@ -484,7 +484,7 @@ proptest! {
         datagrams in any::<bool>(),
     ) {
         let last = inputs.last().unwrap().0 + Duration::from_secs(5);
-        inputs.extend((1..6).map(|peer| (last, Input::Command(Command::Unfollow(id(peer))))));
+        inputs.extend((1..6).map(|peer| (last, Input::Command(Command::Unmonitor(id(peer))))));
         let end = last + Duration::from_secs(300);
         inputs.push((end, Input::Command(Command::Unwatch(id(1)))));
         let config = Config {

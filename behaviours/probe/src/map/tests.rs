@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     delay::Quantiles,
     loss::LossRates,
-    ring::{SLOT, Word},
+    ring::{SLOT, SlotWord},
     state::{ReportedLoss, tests::valid_states},
 };
 
@@ -16,19 +16,19 @@ fn id(index: u32) -> NodeId {
     NodeId::from_index(index)
 }
 
-fn link(from: u32, to: u32) -> Link {
-    Link {
+fn link(from: u32, to: u32) -> LinkId {
+    LinkId {
         from: id(from),
         to: id(to),
     }
 }
 
-fn state(to: u32, outage: f64, slots: Word) -> LinkState {
+fn state(to: u32, outage: f64, slots: SlotWord) -> LinkState {
     let reported = ReportedLoss::from(LossRates { loss: 0.01, outage });
     LinkState {
         to: id(to),
         delay: Quantiles {
-            least_us: 9_000,
+            min_us: 9_000,
             mean_us: 10_000,
             p95_us: 12_000,
             p99_us: 14_000,
@@ -53,7 +53,7 @@ fn at(slot: u64) -> Time {
 
 /// Merges a report of node `from` at `slot`, with lossless links to `to`.
 fn report_lossless(map: &mut LinkMap, slot: u64, from: u32, hints: &[Hint], to: &[u32]) -> bool {
-    let up = Word {
+    let up = SlotWord {
         known: u64::MAX,
         up: u64::MAX,
     };
@@ -142,7 +142,7 @@ fn correlated_failures_create_a_shared_risk_group() {
         for to in 1..=4 {
             let known = rng.random::<u64>() | rng.random::<u64>() | rng.random::<u64>();
             let down = if to <= 2 { shared } else { 0 };
-            let word = Word {
+            let word = SlotWord {
                 known,
                 up: known & !down,
             };

@@ -13,7 +13,7 @@ use crate::{
     loss::Losses,
     monitor::pairs::{Lateness, Pairs},
     outage::Prior,
-    ring::{SLOT_US, Slots, Word},
+    ring::{SLOT_US, SlotWord, Slots},
 };
 
 /// Interval between pairs: four per second, in slots 0, 2, 5 and 7 of every ten.
@@ -257,7 +257,7 @@ impl MonitoredLink {
     }
 
     /// The slots up to and including `newest`.
-    pub(crate) fn word(&self, newest: u64) -> Word {
+    pub(crate) fn word(&self, newest: u64) -> SlotWord {
         self.slots.word(newest)
     }
 }

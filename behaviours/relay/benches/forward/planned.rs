@@ -9,7 +9,9 @@ use bytes::{Bytes, BytesMut};
 use divan::{Bencher, counter::ItemsCount};
 use opus_core::{NodeId, Time, pack::Few};
 use opus_model::Class;
-use opus_relay::{After, Before, Command, Config, FlowId, Forward, Hot, Install};
+use opus_relay::{
+    Command, Config, FlowId, Forward, InboundLink, Install, OutboundLink, PrimaryLink,
+};
 
 use crate::{BATCH, BOOT, OVERLAY, fetch, id, open};
 
@@ -19,14 +21,14 @@ const DEADLINE: Duration = Duration::from_millis(100);
 
 /// Builds a plan part. Frames arrive from `before` and leave over the first `hot` links of `after`.
 fn install(before: Option<u32>, after: &[u32], hot: u8, mends: bool) -> Install {
-    let link = |&peer: &u32| After {
+    let link = |&peer: &u32| OutboundLink {
         peer: id(peer),
         delay_us: 10_000,
         timeout_us: 22_700,
         remaining_us: 10_000,
     };
     let awaits = mends;
-    let before = before.map(|peer| Before {
+    let before = before.map(|peer| InboundLink {
         peer: id(peer),
         awaits,
     });
@@ -45,10 +47,12 @@ fn install(before: Option<u32>, after: &[u32], hot: u8, mends: bool) -> Install 
         rate: RATE,
         burst: 4_096,
         deadline: DEADLINE,
-        before: Few(before.into_iter().collect()),
-        after: Few(after.iter().map(link).collect()),
-        hot: Few((0..hot).map(|link| Hot { link, lazy: false }).collect()),
-        mends,
+        inbound: Few(before.into_iter().collect()),
+        outbound: Few(after.iter().map(link).collect()),
+        primary: Few((0..hot)
+            .map(|link| PrimaryLink { link, lazy: false })
+            .collect()),
+        retransmits: mends,
         standby: Few((hot..).take(spare).collect()),
         serves: false,
     }

@@ -9,10 +9,10 @@ use super::{
     slots_max,
 };
 use crate::{
-    command::{Event, Verdict},
+    command::{Event, FrameResult},
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
-    header::{FLAG_ACK_NOW, FLAG_COMPLETE, Header, Kind},
+    header::{FLAG_ACK_NOW, FLAG_COMPLETE, FrameKind, Header},
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
 };
@@ -29,13 +29,13 @@ impl Complete {
         header: &Header,
         digest: &Digest,
         hop_received: u64,
-    ) -> Verdict {
+    ) -> FrameResult {
         let here = Presence::Here(from);
         let Some(index) = self.links.iter().position(|link| link.presence == here) else {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         };
         if self.links[index].is_stale(header.hop_seq) {
-            return Verdict::Duplicate;
+            return FrameResult::Duplicate;
         }
         self.rewind_for(ctx, index, digest);
         self.keep_orphans(ctx, index, digest);
@@ -49,7 +49,7 @@ impl Complete {
         self.mark_ready(ctx, index);
         self.release_holds();
         self.on_acked(ctx);
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     /// Rewinds the ring if a child needs earlier frames, and requests them from upstream.
@@ -75,12 +75,12 @@ impl Complete {
         header: &Header,
         top: &Top,
         sinks: &mut [LocalSink],
-    ) -> Verdict {
+    ) -> FrameResult {
         let Some(up) = self.upstreams.iter_mut().find(|up| up.peer == from) else {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         };
         if is_overtaken(&mut up.last_hop, header.hop_seq) {
-            return Verdict::Duplicate;
+            return FrameResult::Duplicate;
         }
         up.confirmed = true;
         up.unanswered = 0;
@@ -113,7 +113,7 @@ impl Complete {
             self.evict_stable(ctx);
         }
         ctx.arm_tick();
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     fn digest(&self, ctx: &Ctx<'_>, up: PeerIndex) -> Digest {
@@ -186,7 +186,7 @@ impl Complete {
         up.unanswered = up.unanswered.saturating_add(1);
         up.backoff_ticks = up.unanswered.min(BACKOFF_TICKS_MAX);
         let control = ControlHeader {
-            kind: Kind::Digest,
+            kind: FrameKind::Digest,
             flags: FLAG_COMPLETE,
             seq: digest.position.unwrap_or(0),
         };
@@ -218,7 +218,7 @@ impl Complete {
             segments: self.ring.segments(),
         };
         let control = ControlHeader {
-            kind: Kind::Top,
+            kind: FrameKind::Top,
             flags: FLAG_COMPLETE | if needs_digest { FLAG_ACK_NOW } else { 0 },
             seq: self.ring.position().unwrap_or(0),
         };

@@ -10,7 +10,7 @@ use crate::{
     header::{BODY_BYTES, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, sealed},
     segments::incarnation,
     sink::LocalSink,
-    source::{Batch, SendError, Sent, data_header, ms_since},
+    source::{Batch, SendError, SentBatch, data_header, ms_since},
 };
 
 impl Complete {
@@ -36,7 +36,7 @@ impl Complete {
         ctx: &mut Ctx<'_>,
         batch: &Batch<'_>,
         sinks: &mut [LocalSink],
-    ) -> Result<Sent, SendError> {
+    ) -> Result<SentBatch, SendError> {
         let first = self.ring.position().ok_or(SendError::NoSource)?;
         let fit = self.fitting(ctx, batch.frames);
         let n = batch.frames.len();
@@ -73,7 +73,7 @@ impl Complete {
         self.advance_stable(ctx);
         self.distribute(ctx, sinks);
         ctx.arm_tick();
-        Ok(Sent { seq: first, n: fit })
+        Ok(SentBatch { seq: first, n: fit })
     }
 
     /// Number of `frames` that fit in the window; at least one if nothing is outstanding.
@@ -138,7 +138,7 @@ impl Complete {
         if self.window.blocked && open {
             self.window.blocked = false;
             let overlay = self.name.id.overlay;
-            ctx.out.emit(Event::Room { overlay });
+            ctx.out.emit(Event::WindowOpen { overlay });
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use opus_core::{NodeId, Time};
 
-use crate::header::{FLAG_COMPLETE, FRAME_MAX, Header, Kind, LEFT_UNIT_US};
+use crate::header::{FLAG_COMPLETE, FRAME_MAX, FrameKind, Header, LEFT_UNIT_US};
 
 /// Maximum buffered frames. Overflow: the oldest is dropped.
 const FRAMES_MAX: usize = 256;
@@ -50,7 +50,7 @@ impl EarlyFrames {
         frame: Bytes,
         transit: Duration,
     ) {
-        let is_timed = header.kind == Kind::Data && header.flags & FLAG_COMPLETE == 0;
+        let is_timed = header.kind == FrameKind::Data && header.flags & FLAG_COMPLETE == 0;
         if !is_timed {
             return;
         }
@@ -106,7 +106,7 @@ mod tests {
             hop_clock: 0,
             left: left_ms * 100,
             hop_limit: 1,
-            kind: Kind::Data,
+            kind: FrameKind::Data,
             flags: 0,
             flow: 0,
             seq: 1,

@@ -5,10 +5,10 @@ use opus_core::{Offence, Time};
 
 use super::Forward;
 use crate::{
-    command::Verdict,
+    command::FrameResult,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, Header, Kind, low, u64_at},
+    header::{BODY_BYTES, FrameKind, Header, low, u64_at},
     peer::PeerIndex,
 };
 
@@ -20,7 +20,7 @@ impl Forward {
         peer: PeerIndex,
         header: &Header,
         frame: &Bytes,
-    ) -> Verdict {
+    ) -> FrameResult {
         let state = self.peers.get(peer);
         let from = state.id;
         let Some(digest) = Digest::decode(&frame[BODY_BYTES..]) else {
@@ -31,7 +31,7 @@ impl Forward {
         let verdict = self.with_slot(now, at.overlay, |overlay, ctx| {
             overlay.on_digest(ctx, at, peer, header, &digest, hop_received)
         });
-        verdict.unwrap_or(Verdict::Dropped)
+        verdict.unwrap_or(FrameResult::Dropped)
     }
 
     pub(super) fn on_top(
@@ -41,7 +41,7 @@ impl Forward {
         peer: PeerIndex,
         header: &Header,
         frame: &Bytes,
-    ) -> Verdict {
+    ) -> FrameResult {
         let Some(top) = Top::decode(&frame[BODY_BYTES..]) else {
             let from = self.peers.get(peer).id;
             return self.offence(from, Offence::Malformed);
@@ -49,7 +49,7 @@ impl Forward {
         let verdict = self.with_slot(now, at.overlay, |overlay, ctx| {
             overlay.on_top(ctx, at, peer, header, &top)
         });
-        verdict.unwrap_or(Verdict::Dropped)
+        verdict.unwrap_or(FrameResult::Dropped)
     }
 
     /// Handles an `Ack`, `Nack` or `Cannot` frame.
@@ -60,28 +60,32 @@ impl Forward {
         peer: PeerIndex,
         header: &Header,
         frame: &Bytes,
-    ) -> Verdict {
+    ) -> FrameResult {
         let body = &frame[BODY_BYTES..];
-        let expected = if header.kind == Kind::Cannot { 0 } else { 8 };
+        let expected = if header.kind == FrameKind::Cannot {
+            0
+        } else {
+            8
+        };
         if body.len() != expected {
             let from = self.peers.get(peer).id;
             return self.offence(from, Offence::Malformed);
         }
         self.peers.get_mut(peer).losses.on_reply(now);
-        if header.kind == Kind::Nack {
+        if header.kind == FrameKind::Nack {
             self.on_nack(now, peer, low(header.seq), u64_at(body, 0));
-            return Verdict::Accepted;
+            return FrameResult::Accepted;
         }
         self.with_slot(now, at.overlay, |overlay, ctx| {
             overlay.with_route(at, |route, stats| {
-                if header.kind == Kind::Ack {
+                if header.kind == FrameKind::Ack {
                     route.on_ack(ctx.now, peer, header.seq, u64_at(body, 0));
                 } else {
                     route.on_cannot(ctx, peer, header.seq, stats);
                 }
             });
         });
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     /// Retransmits frames that `peer` reports as lost. Bit i of `lost` stands for hop sequence

@@ -190,8 +190,8 @@ impl Forward {
             return Err(InstallError::NotSource);
         }
         let me = self.me;
-        let before = install.before.0.iter().map(|before| before.peer);
-        let mut peers = before.chain(install.after.0.iter().map(|after| after.peer));
+        let before = install.inbound.0.iter().map(|before| before.peer);
+        let mut peers = before.chain(install.outbound.0.iter().map(|after| after.peer));
         if peers.any(|peer| peer == me) {
             return Err(InstallError::Invalid("links this node to itself"));
         }

@@ -18,7 +18,7 @@ use crate::{
     command::Event,
     context::ControlHeader,
     flow::FlowRef,
-    header::{BODY_BYTES, DELAY_ACK, Header, Hop, Kind, PARALLEL, rewrite, tag_and_seq},
+    header::{BODY_BYTES, DELAY_ACK, FrameKind, Header, Hop, PARALLEL, rewrite, tag_and_seq},
     peer::{PeerIndex, PendingControl},
 };
 
@@ -32,8 +32,7 @@ impl Forward {
     ///
     /// `outs` has an empty buffer for each writable stream. Together they receive up to `budget`
     /// bytes plus one frame. Returns whether more such frames are pending.
-    // RENAME-PUB poll_stripes poll_parallel
-    pub fn poll_stripes(
+    pub fn poll_parallel(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -94,8 +93,8 @@ impl Forward {
         out: &mut BytesMut,
     ) {
         let (at, kind) = match pending {
-            PendingControl::Digest(at) => (at, Kind::Digest),
-            PendingControl::Top(at) => (at, Kind::Top),
+            PendingControl::Digest(at) => (at, FrameKind::Digest),
+            PendingControl::Top(at) => (at, FrameKind::Top),
             PendingControl::Ack(at, _)
             | PendingControl::Cannot(at, _)
             | PendingControl::Nack(at, ..) => {
@@ -148,7 +147,7 @@ impl Forward {
         let peer = self.peers.get_mut(at);
         let round_trip = 2 * peer.delay;
         while let Some(slot) = peer.losses.settled(now, round_trip) {
-            self.out.emit(Event::Tried {
+            self.out.emit(Event::LinkOutcomes {
                 peer: peer.id,
                 sent_at: slot.sent_at,
                 first: slot.first,
@@ -182,9 +181,11 @@ impl Forward {
                 return;
             };
             let (kind, seq, payload) = match pending {
-                PendingControl::Ack(_, seq) => (Kind::Ack, seq, Some(flow.seen_before(seq))),
-                PendingControl::Nack(_, highest, lost) => (Kind::Nack, highest.into(), Some(lost)),
-                PendingControl::Cannot(_, seq) => (Kind::Cannot, seq, None),
+                PendingControl::Ack(_, seq) => (FrameKind::Ack, seq, Some(flow.seen_before(seq))),
+                PendingControl::Nack(_, highest, lost) => {
+                    (FrameKind::Nack, highest.into(), Some(lost))
+                }
+                PendingControl::Cannot(_, seq) => (FrameKind::Cannot, seq, None),
                 PendingControl::Digest(_) | PendingControl::Top(_) => return,
             };
             let control = ControlHeader {

@@ -10,12 +10,12 @@ use super::{
     flows::{Flow, SourceFlows},
 };
 use crate::{
-    command::Verdict,
+    command::FrameResult,
     complete::ring::RingEntry,
     context::Ctx,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{Header, Kind, LEFT_UNIT_US},
+    header::{FrameKind, Header, LEFT_UNIT_US},
     peer::PeerIndex,
     queue::Queued,
     stats::FlowStats,
@@ -31,9 +31,9 @@ impl OpenOverlay {
         header: &Header,
         frame: Bytes,
         transit: Duration,
-    ) -> Verdict {
+    ) -> FrameResult {
         if self.flow(ctx, at).is_none() || header.hop_limit == 0 {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         // A planned frame can arrive from any node. The parent has its own supply, so skip it.
         let is_down = header.epoch != 0 && at.stream as usize == self.current;
@@ -67,7 +67,7 @@ impl OpenOverlay {
                 let item = Queued::new(ctx.now, frame, expires, header.hop_limit - 1);
                 flow.on_data(ctx, from, header, item, targets, &mut self.sinks)
             }
-            None => Verdict::Dropped,
+            None => FrameResult::Dropped,
         }
     }
 
@@ -79,9 +79,9 @@ impl OpenOverlay {
         from: PeerIndex,
         header: &Header,
         top: &Top,
-    ) -> Verdict {
+    ) -> FrameResult {
         if self.flow(ctx, at).is_none() {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         let mesh = self.mesh.as_ref().map(|mesh| mesh.neighbours());
         let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
@@ -90,7 +90,7 @@ impl OpenOverlay {
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => flow.on_top(ctx, from, header, top, &mut self.sinks),
             Some(Flow::Timed(flow)) => flow.on_top(ctx, top, targets),
-            None => Verdict::Dropped,
+            None => FrameResult::Dropped,
         }
     }
 
@@ -103,11 +103,11 @@ impl OpenOverlay {
         header: &Header,
         digest: &Digest,
         hop_received: u64,
-    ) -> Verdict {
+    ) -> FrameResult {
         match self.flow(ctx, at) {
             Some(Flow::Complete(flow)) => flow.on_digest(ctx, from, header, digest, hop_received),
             Some(Flow::Timed(flow)) => flow.on_digest(ctx, from, digest),
-            None => Verdict::Dropped,
+            None => FrameResult::Dropped,
         }
     }
 
@@ -166,13 +166,13 @@ impl OpenOverlay {
         &mut self,
         ctx: &mut Ctx<'_>,
         at: FlowRef,
-        kind: Kind,
+        kind: FrameKind,
         peer: PeerIndex,
         out: &mut BytesMut,
     ) {
         let stream = self.streams[at.stream as usize].as_mut();
         let flow = stream.and_then(|stream| stream.flows[at.flow as usize].as_mut());
-        match (flow, kind == Kind::Digest) {
+        match (flow, kind == FrameKind::Digest) {
             (Some(Flow::Complete(flow)), true) => flow.write_digest(ctx, peer, out),
             (Some(Flow::Complete(flow)), false) => flow.write_top(ctx, peer, out),
             (Some(Flow::Timed(flow)), true) => flow.write_digest(ctx, peer, out),

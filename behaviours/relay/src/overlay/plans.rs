@@ -10,7 +10,7 @@ use super::{
 use crate::{
     context::Ctx,
     flow::{FlowId, FlowRef},
-    header::{Header, Kind},
+    header::{FrameKind, Header},
     install::{Install, InstallError},
     peer::{PeerIndex, PendingControl},
     route::PlanRouter,
@@ -100,21 +100,21 @@ impl OpenOverlay {
         let stream = at.stream as usize;
         let route = self.timed(at).and_then(|flow| flow.route.as_deref());
         match header.kind {
-            Kind::Data | Kind::Top => {
+            FrameKind::Data | FrameKind::Top => {
                 let is_before = route.is_some_and(|route| route.is_inbound(peer));
                 let may = is_before || self.is_upstream(now, stream, peer);
                 // If this node has lost its plan, planned frames can arrive from any peer.
                 let is_planned = header.epoch != 0
-                    || (header.kind == Kind::Top && self.class != Class::Complete);
+                    || (header.kind == FrameKind::Top && self.class != Class::Complete);
                 (may || !is_planned).then_some(may)
             }
-            Kind::Digest => Some(self.is_downstream(now, stream, peer)),
-            Kind::Ack | Kind::Cannot | Kind::Nack => {
+            FrameKind::Digest => Some(self.is_downstream(now, stream, peer)),
+            FrameKind::Ack | FrameKind::Cannot | FrameKind::Nack => {
                 // A child that the newest plan omits still replies according to its old part.
                 let may = route?.is_outbound(peer);
                 (may || !self.children.contains(&peer)).then_some(may)
             }
-            Kind::Parity => None,
+            FrameKind::Parity => None,
         }
     }
 

@@ -166,9 +166,9 @@ impl PlanPart {
         inbound: &[PeerIndex],
         outbound: &[PeerIndex],
     ) -> Self {
-        let awaits = install.before.0.iter().map(|before| before.awaits);
+        let awaits = install.inbound.0.iter().map(|before| before.awaits);
         let us = |us: u32| Duration::from_micros(us.into());
-        let links = install.after.0.iter().zip(outbound);
+        let links = install.outbound.0.iter().zip(outbound);
         Self {
             epoch: install.epoch,
             until,
@@ -187,12 +187,12 @@ impl PlanPart {
                 })
                 .collect(),
             primary: install
-                .hot
+                .primary
                 .0
                 .iter()
                 .map(|hot| (hot.link.into(), hot.lazy))
                 .collect(),
-            retransmits: install.mends,
+            retransmits: install.retransmits,
             serves: install.serves,
             standby: install.standby.0.iter().map(|&link| link.into()).collect(),
             down: 0,

@@ -7,10 +7,10 @@ use bytes::BytesMut;
 
 use super::{ReportedCounts, Timed, eager::MeshRequest, source::TOP_PERIOD};
 use crate::{
-    command::{Event, Verdict},
+    command::{Event, FrameResult},
     context::{ControlHeader, Ctx},
     digest::{Digest, Top},
-    header::{Header, Kind},
+    header::{FrameKind, Header},
     peer::{PeerIndex, PendingControl},
     queue::Queued,
 };
@@ -29,7 +29,7 @@ impl Timed {
         if ctx.now - self.reported.at < TOP_PERIOD {
             return true;
         }
-        ctx.out.emit(Event::Flowed {
+        ctx.out.emit(Event::FlowCounts {
             flow: self.name.id,
             offered: offered - self.reported.offered,
             on_time: on_time - self.reported.on_time,
@@ -72,7 +72,7 @@ impl Timed {
 
     fn write_one(&self, ctx: &mut Ctx<'_>, peer: PeerIndex, digest: &Digest, out: &mut BytesMut) {
         let control = ControlHeader {
-            kind: Kind::Digest,
+            kind: FrameKind::Digest,
             flags: 0,
             seq: 0,
         };
@@ -85,7 +85,7 @@ impl Timed {
         ctx: &mut Ctx<'_>,
         from: PeerIndex,
         digest: &Digest,
-    ) -> Verdict {
+    ) -> FrameResult {
         let now = ctx.now;
         match (&mut self.eager, digest.requested_start, digest.position) {
             (Some(eager), Some(GRAFT), _) => {
@@ -102,9 +102,9 @@ impl Timed {
                 let epoch = u16::try_from(epoch).unwrap_or(0);
                 self.served.note(now, from, epoch);
             }
-            (Some(_) | None, _, _) => return Verdict::Dropped,
+            (Some(_) | None, _, _) => return FrameResult::Dropped,
         }
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     /// Grafts all neighbours because frame `missing` has not arrived.
@@ -168,15 +168,15 @@ impl Timed {
         ctx: &mut Ctx<'_>,
         top: &Top,
         targets: &[PeerIndex],
-    ) -> Verdict {
+    ) -> FrameResult {
         let Some(&(_, end)) = top.segments.runs().last() else {
-            return Verdict::Accepted;
+            return FrameResult::Accepted;
         };
         // Tops are not authenticated. One may count up to a window of frames as lost, but never
         // moves the window.
         let is_plausible = end.saturating_sub(self.window.top()) < self.window.bits();
         if end <= self.top || !is_plausible {
-            return Verdict::Dropped;
+            return FrameResult::Dropped;
         }
         self.top = end;
         // Tops also arrive from pruned neighbours, so they reveal missing frames.
@@ -184,7 +184,7 @@ impl Timed {
             self.graft(ctx, end);
         }
         self.queue_tops(ctx, targets);
-        Verdict::Accepted
+        FrameResult::Accepted
     }
 
     fn queue_tops(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex]) {
@@ -206,7 +206,7 @@ impl Timed {
             let mut top = Top::default();
             top.segments.push(self.top, self.top);
             let control = ControlHeader {
-                kind: Kind::Top,
+                kind: FrameKind::Top,
                 flags: 0,
                 seq: self.top,
             };

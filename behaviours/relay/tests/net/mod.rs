@@ -18,8 +18,8 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Rng, Seed, Time};
 use opus_model::Class;
 use opus_relay::{
-    Command, Config, Delivery, Event, FlowId, FlowStats, Forward, Header, Kind, SendError, Sent,
-    Verdict,
+    Command, Config, Delivery, Event, FlowId, FlowStats, Forward, FrameKind, FrameResult, Header,
+    SendError, SentBatch,
 };
 use rand::RngExt;
 
@@ -294,7 +294,7 @@ impl Net {
         self.nodes[node].forward = self.fresh(node);
     }
 
-    pub(crate) fn send(&mut self, node: usize, frames: &[Bytes]) -> Result<Sent, SendError> {
+    pub(crate) fn send(&mut self, node: usize, frames: &[Bytes]) -> Result<SentBatch, SendError> {
         let sent = self.nodes[node]
             .forward
             .send(self.now, OVERLAY, 0, frames, false, true);
@@ -360,12 +360,12 @@ impl Net {
         }
         let verdict = self.nodes[to].forward.on_frame(self.now, id(from), frame);
         let name = match verdict {
-            Verdict::Accepted => "accepted",
-            Verdict::Duplicate => "duplicate",
-            Verdict::Late => "late",
-            Verdict::Dropped => "dropped",
-            Verdict::Forged => "forged",
-            Verdict::Offence => "offence",
+            FrameResult::Accepted => "accepted",
+            FrameResult::Duplicate => "duplicate",
+            FrameResult::Late => "late",
+            FrameResult::Dropped => "dropped",
+            FrameResult::Forged => "forged",
+            FrameResult::Offence => "offence",
         };
         *self.nodes[to].verdicts.entry(name).or_default() += 1;
         self.drain(to);
@@ -445,7 +445,7 @@ impl Net {
         self.bytes_sent += frame.len() as u64 + 4;
         let faults = self.others.get(&(from, to)).copied();
         let faults = faults.unwrap_or(self.faults);
-        let is_data = Header::read(frame).is_ok_and(|header| header.kind == Kind::Data);
+        let is_data = Header::read(frame).is_ok_and(|header| header.kind == FrameKind::Data);
         self.bytes_of[usize::from(is_data)] += frame.len() as u64 + 4;
         if is_data {
             *self.sends.entry((from, to)).or_default() += 1;

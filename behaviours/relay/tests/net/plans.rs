@@ -7,7 +7,7 @@ use opus_model::{
     Class, Flow, Link, Network,
     flow::{Plan, Reach, Standby},
 };
-use opus_relay::{Config, Terms, parts};
+use opus_relay::{Config, PlanParams, split_plan};
 
 use super::{BOOT, Faults, LOSSLESS, Net, flow_of, id};
 
@@ -45,13 +45,13 @@ pub(crate) fn planned(reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
 
 pub(crate) fn install(net: &mut Net, reach: &Reach<'_>, plan: &Plan, epoch: u64) {
     let names: Vec<NodeId> = (0..net.nodes.len()).map(id).collect();
-    let terms = Terms {
+    let terms = PlanParams {
         flow: flow_of(0),
         epoch,
         rate: 60_000,
         burst: 2 * BATCH,
     };
-    for (node, install) in parts(reach, plan, &names, terms) {
+    for (node, install) in split_plan(reach, plan, &names, terms) {
         let forward = &mut net.nodes[node].forward;
         let installed = forward.install(net.now, id(0), &install);
         assert_eq!(installed, Ok(()));

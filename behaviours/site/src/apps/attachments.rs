@@ -3,7 +3,7 @@
 use opus_apps::AppRef;
 use opus_core::{BoundedMap, NodeId, OverlayId};
 
-use crate::{policy::Duty, wire::Role};
+use crate::{policy::Participation, wire::Role};
 
 /// Attachments by id.
 #[derive(Debug)]
@@ -70,13 +70,13 @@ impl Attachments {
     }
 
     /// Returns the reason for taking part in `overlay` that its attachments give, if it has any.
-    pub(crate) fn participation(&self, overlay: OverlayId) -> Option<Duty> {
+    pub(crate) fn participation(&self, overlay: OverlayId) -> Option<Participation> {
         let programs = self.by_id.values().filter(|it| it.overlay == overlay);
         let reasons = programs.map(|it| {
             if it.in_slot {
-                Duty::Slots
+                Participation::Slots
             } else {
-                Duty::Attached
+                Participation::Attached
             }
         });
         reasons.min()

@@ -9,7 +9,7 @@ use opus_model::{Class, audience::Audience, grant::Grant, utility::Curve};
 
 use crate::{
     command::Refusal,
-    wire::{DigestEntry, PAGE_MAX, RootNote},
+    wire::{DigestEntry, PAGE_MAX, RootAnnouncement},
 };
 
 /// Known applications, by overlay.
@@ -23,7 +23,7 @@ pub(crate) struct Directory {
 #[derive(Clone, Debug)]
 pub(crate) struct KnownApp {
     pub(crate) app: App,
-    pub(crate) root: Option<RootNote>,
+    pub(crate) root: Option<RootAnnouncement>,
     /// The utility curve within the application's grant. With `None`, the limits of a network
     /// without an authority apply.
     pub(crate) utility: Option<Curve>,
@@ -118,7 +118,7 @@ impl Directory {
 
     /// Stores a root announcement if its application is known and it outranks the stored one.
     /// Returns whether it was stored.
-    pub(crate) fn learn_root(&mut self, announcement: &RootNote) -> bool {
+    pub(crate) fn learn_root(&mut self, announcement: &RootAnnouncement) -> bool {
         let Some(known) = self.apps.get_mut(&announcement.overlay) else {
             return false;
         };
@@ -136,7 +136,10 @@ impl Directory {
     ///
     /// Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
     pub(crate) fn find(&self, app: &AppRef) -> Result<&KnownApp, Refusal> {
-        let mut matching = self.apps.values().filter(|known| app.means(&known.app.app));
+        let mut matching = self
+            .apps
+            .values()
+            .filter(|known| app.matches(&known.app.app));
         let first = matching
             .next()
             .ok_or_else(|| Refusal::NotFound(app.to_string()))?;
@@ -158,12 +161,12 @@ impl Directory {
     }
 
     /// Returns the latest root announcement of an overlay.
-    pub(crate) fn root(&self, overlay: OverlayId) -> Option<&RootNote> {
+    pub(crate) fn root(&self, overlay: OverlayId) -> Option<&RootAnnouncement> {
         self.apps.get(&overlay)?.root.as_ref()
     }
 
     /// Returns the latest root announcement of an overlay, unless that root has withdrawn.
-    pub(crate) fn live_root(&self, overlay: OverlayId) -> Option<&RootNote> {
+    pub(crate) fn live_root(&self, overlay: OverlayId) -> Option<&RootAnnouncement> {
         self.root(overlay).filter(|announcement| !announcement.gone)
     }
 
@@ -172,7 +175,7 @@ impl Directory {
     }
 
     pub(crate) fn has_many_senders(&self, overlay: OverlayId) -> bool {
-        self.spec(overlay).is_some_and(Spec::has_many)
+        self.spec(overlay).is_some_and(Spec::has_many_senders)
     }
 
     pub(crate) fn is_timed(&self, overlay: OverlayId) -> bool {
@@ -215,7 +218,7 @@ impl Directory {
             .map(|(&overlay, known)| DigestEntry {
                 overlay,
                 version: known.app.spec.version,
-                root: known.root.as_ref().map(RootNote::rank),
+                root: known.root.as_ref().map(RootAnnouncement::rank),
             })
             .collect();
         (entries, rest.next().is_some())
@@ -226,7 +229,7 @@ impl Directory {
         let is_newer = |entry: &&DigestEntry| {
             self.apps.get(&entry.overlay).is_none_or(|known| {
                 entry.version > known.app.spec.version
-                    || entry.root > known.root.as_ref().map(RootNote::rank)
+                    || entry.root > known.root.as_ref().map(RootAnnouncement::rank)
             })
         };
         entries
@@ -249,20 +252,20 @@ impl From<Rejected> for Refusal {
 
 #[cfg(test)]
 mod tests {
-    use opus_apps::{Kind, Spec};
+    use opus_apps::{AppKind, Spec};
     use opus_core::{Contact, NodeId};
 
     use super::*;
 
     fn signed(name: &str, version: u64, retired: bool) -> Vec<u8> {
-        let mut spec = Spec::new(name, Kind::Multicast, version).unwrap();
+        let mut spec = Spec::new(name, AppKind::Multicast, version).unwrap();
         spec.retired = retired;
         SignedApp::sign(&spec, "main", &[1; 32]).unwrap().encode()
     }
 
-    fn announcement(directory: &Directory, name: &str, epoch: u64, root: u32) -> RootNote {
+    fn announcement(directory: &Directory, name: &str, epoch: u64, root: u32) -> RootAnnouncement {
         let app = name.parse().unwrap();
-        RootNote {
+        RootAnnouncement {
             overlay: directory.find(&app).unwrap().app.overlay,
             root: Contact::bare(NodeId::from_index(root)),
             epoch,

@@ -15,7 +15,7 @@ use crate::{
     command::{Event, Refusal},
     ctx::Ctx,
     timer::{Timer, jitter},
-    wire::{DigestEntry, Message, RootNote},
+    wire::{DigestEntry, Message, RootAnnouncement},
 };
 
 /// The effects of a new spec version on this node's part in the application.
@@ -107,7 +107,11 @@ fn spread_spec(
 }
 
 /// Stores and pushes a root announcement if it outranks the known one. Returns whether it did.
-pub(crate) fn spread_root(ctx: &mut Ctx, from: Option<NodeId>, announcement: &RootNote) -> bool {
+pub(crate) fn spread_root(
+    ctx: &mut Ctx,
+    from: Option<NodeId>,
+    announcement: &RootAnnouncement,
+) -> bool {
     if !ctx.directory.learn_root(announcement) {
         return false;
     }

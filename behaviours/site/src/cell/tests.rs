@@ -77,15 +77,15 @@ fn former_agent_clears_its_directory() {
 #[test]
 fn members_of_former_cell_are_apart_not_gone() {
     use opus_dicast::Event;
-    let mut watch = Watch::default();
-    let gone = |watch: &mut Watch| watch.on_event(&Event::MemberDown(node(3)));
-    assert_eq!(gone(&mut watch), Some(CellNews::Gone(node(3))));
+    let mut watch = CellWatcher::default();
+    let gone = |watch: &mut CellWatcher| watch.on_event(&Event::MemberDown(node(3)));
+    assert_eq!(gone(&mut watch), Some(CellEvent::Gone(node(3))));
     let cluster = ClusterRef { id: 7, epoch: 1 };
     assert_eq!(watch.on_event(&Event::Joined(cluster)), None);
-    assert_eq!(gone(&mut watch), Some(CellNews::Apart(node(3))));
+    assert_eq!(gone(&mut watch), Some(CellEvent::Apart(node(3))));
     let agent = watch.on_event(&Event::AgentChanged(contact(5)));
-    assert_eq!(agent, Some(CellNews::Agent(contact(5))));
-    assert_eq!(gone(&mut watch), Some(CellNews::Gone(node(3))));
+    assert_eq!(agent, Some(CellEvent::Agent(contact(5))));
+    assert_eq!(gone(&mut watch), Some(CellEvent::Gone(node(3))));
 }
 
 #[test]
@@ -93,13 +93,13 @@ fn founder_is_reported_as_agent_once() {
     use opus_core::{Input, Machine};
     let config = opus_dicast::Config::default();
     let mut dicast = Dicast::new(config, contact(1), 1, Seed::new(1).rng());
-    let mut watch = Watch::default();
-    assert_eq!(watch.look(&dicast), None);
+    let mut watch = CellWatcher::default();
+    assert_eq!(watch.poll(&dicast), None);
     let start = opus_dicast::Command::Start {
         id: 0,
         seeds: Vec::new(),
     };
     dicast.handle(Time::ZERO, Input::Command(start));
-    assert_eq!(watch.look(&dicast), Some(CellNews::Agent(contact(1))));
-    assert_eq!(watch.look(&dicast), None);
+    assert_eq!(watch.poll(&dicast), Some(CellEvent::Agent(contact(1))));
+    assert_eq!(watch.poll(&dicast), None);
 }

@@ -3,21 +3,20 @@
 use opus_core::Contact;
 use opus_dicast::Dicast;
 
-use crate::command::CellNews;
+use crate::command::CellEvent;
 
-/// Derives [`CellNews`] from the events and state of dicast.
+/// Derives [`CellEvent`] from the events and state of dicast.
 #[derive(Clone, Debug, Default)]
-// RENAME-PUB Watch CellWatcher
-pub struct Watch {
+pub struct CellWatcher {
     /// Whether this node has just joined a cluster. dicast then reports the members of the previous
     /// cluster as down, although they are alive.
     moving: bool,
     agent: Option<Contact>,
 }
 
-impl Watch {
+impl CellWatcher {
     /// Returns the change of the cell that a dicast event implies, if any.
-    pub fn on_event(&mut self, event: &opus_dicast::Event) -> Option<CellNews> {
+    pub fn on_event(&mut self, event: &opus_dicast::Event) -> Option<CellEvent> {
         use opus_dicast::Event;
         match event {
             Event::Joined(_) => {
@@ -27,14 +26,14 @@ impl Watch {
             Event::AgentChanged(agent) => {
                 self.moving = false;
                 self.agent = Some(agent.clone());
-                Some(CellNews::Agent(agent.clone()))
+                Some(CellEvent::Agent(agent.clone()))
             }
-            Event::MemberUp(contact) => Some(CellNews::Up(contact.clone())),
-            Event::MemberDown(peer) if self.moving => Some(CellNews::Apart(*peer)),
-            Event::MemberDown(peer) => Some(CellNews::Gone(*peer)),
+            Event::MemberUp(contact) => Some(CellEvent::Up(contact.clone())),
+            Event::MemberDown(peer) if self.moving => Some(CellEvent::Apart(*peer)),
+            Event::MemberDown(peer) => Some(CellEvent::Gone(*peer)),
             Event::Left => {
                 *self = Self::default();
-                Some(CellNews::Alone)
+                Some(CellEvent::Alone)
             }
             Event::Refused { .. }
             | Event::Measure { .. }
@@ -42,7 +41,7 @@ impl Watch {
             | Event::WantSeeds
             | Event::Want(_)
             | Event::Publish { .. }
-            | Event::Deposed(_)
+            | Event::AgentRemoved(_)
             | Event::Unresponsive(_)
             | Event::RootChanged(_) => None,
         }
@@ -52,14 +51,13 @@ impl Watch {
     /// events are queued.
     ///
     /// The founder of a tree is its own agent, and a new member list may name a different agent.
-    // RENAME-PUB look poll
-    pub fn look(&mut self, dicast: &Dicast) -> Option<CellNews> {
+    pub fn poll(&mut self, dicast: &Dicast) -> Option<CellEvent> {
         let (view, _) = dicast.leaf()?;
         self.moving = false;
         if self.agent.as_ref() == Some(&view.agent) {
             return None;
         }
         self.agent = Some(view.agent.clone());
-        Some(CellNews::Agent(view.agent.clone()))
+        Some(CellEvent::Agent(view.agent.clone()))
     }
 }

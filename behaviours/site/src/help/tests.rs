@@ -24,7 +24,7 @@ fn net(nodes: u32) -> Net<Help> {
 }
 
 fn lend(net: &mut Net<Help>, at: u32, overlays_max: usize) {
-    let reach = Reach {
+    let reach = Reachability {
         public: true,
         overlays_max,
     };
@@ -72,7 +72,7 @@ fn asks_helpers_in_order_until_one_agrees() {
         lend(&mut net, at, 1);
     }
     helpers(&mut net, 0, &[2, 1, 3]);
-    net.command(node(0), Command::Seek(Box::new(call(0))));
+    net.command(node(0), Command::Search(Box::new(call(0))));
     net.run_for(Duration::from_secs(1));
     assert_eq!(asked(&net), [node(2)]);
     answer(&mut net, 2, Some(Refusal::Busy));
@@ -92,7 +92,7 @@ fn private_nodes_refuse_and_name_others() {
     lend(&mut net, 2, 1);
     helpers(&mut net, 1, &[2]);
     helpers(&mut net, 0, &[1]);
-    net.command(node(0), Command::Seek(Box::new(call(0))));
+    net.command(node(0), Command::Search(Box::new(call(0))));
     net.run_for(Duration::from_secs(1));
     let refused = Event::Refused {
         overlay: OVERLAY,
@@ -109,7 +109,7 @@ fn skips_unresponsive_helper() {
     lend(&mut net, 1, 1);
     lend(&mut net, 2, 1);
     helpers(&mut net, 0, &[1, 2]);
-    net.command(node(0), Command::Seek(Box::new(call(0))));
+    net.command(node(0), Command::Search(Box::new(call(0))));
     net.run_for(Duration::from_secs(24));
     assert_eq!(asked(&net), [node(1)]);
     net.run_for(Duration::from_secs(2));
@@ -122,10 +122,10 @@ fn public_root_needs_no_helper() {
     lend(&mut net, 0, 1);
     lend(&mut net, 1, 1);
     helpers(&mut net, 0, &[1]);
-    net.command(node(0), Command::Seek(Box::new(call(0))));
+    net.command(node(0), Command::Search(Box::new(call(0))));
     net.run_for(Duration::from_secs(1));
     assert_eq!(asked(&net), []);
-    net.command(node(0), Command::Seek(Box::new(call(1))));
+    net.command(node(0), Command::Search(Box::new(call(1))));
     net.run_for(Duration::from_secs(1));
     assert_eq!(asked(&net), [node(1)]);
 }
@@ -135,7 +135,7 @@ fn stopped_request_ignores_the_answer() {
     let mut net = net(2);
     lend(&mut net, 1, 1);
     helpers(&mut net, 0, &[1]);
-    net.command(node(0), Command::Seek(Box::new(call(0))));
+    net.command(node(0), Command::Search(Box::new(call(0))));
     net.run_for(Duration::from_secs(1));
     net.command(node(0), Command::Stop(OVERLAY));
     answer(&mut net, 1, None);

@@ -33,9 +33,9 @@ impl Fixture {
     }
 
     /// Applies a change as a driver would.
-    fn apply(&mut self, change: Change) {
+    fn apply(&mut self, change: KeyChange) {
         self.command(change.command(7));
-        assert!(change.is_in(NOW, self.me, &self.dicast), "{change:?}");
+        assert!(change.is_applied(NOW, self.me, &self.dicast), "{change:?}");
         self.programs.apply(change);
     }
 
@@ -126,12 +126,15 @@ fn function_names_round_trip() {
         Function::Quantiles,
         Function::Distinct,
     ] {
-        assert_eq!(function(&word(function_)), Some(function_));
+        assert_eq!(parse_function(&function_name(function_)), Some(function_));
     }
-    assert_eq!(function("weighted-mean"), Some(Function::WeightedMean));
-    assert_eq!(function("top-3"), Some(Function::TopK(3)));
+    assert_eq!(
+        parse_function("weighted-mean"),
+        Some(Function::WeightedMean)
+    );
+    assert_eq!(parse_function("top-3"), Some(Function::TopK(3)));
     for word in ["", "average", "top", "top 300", "Sum"] {
-        assert_eq!(function(word), None, "{word}");
+        assert_eq!(parse_function(word), None, "{word}");
     }
 }
 
@@ -268,15 +271,15 @@ fn withdraws_value_when_function_changes() {
         spec: finer,
     });
     assert_eq!(
-        fixture.programs.look(&fixture.dicast),
+        fixture.programs.reconcile(&fixture.dicast),
         [],
         "the value still fits the key"
     );
     let spec = KeySpec::new(Function::Sum, (-40.0, 60.0), 0.25);
     fixture.command(Command::Spec { id: 1, key, spec });
     let withdrawn = [(key, "t".to_owned())];
-    assert_eq!(fixture.programs.look(&fixture.dicast), withdrawn);
-    assert_eq!(fixture.programs.look(&fixture.dicast), []);
+    assert_eq!(fixture.programs.reconcile(&fixture.dicast), withdrawn);
+    assert_eq!(fixture.programs.reconcile(&fixture.dicast), []);
     let none = Refusal::NoValue("t".to_owned());
     assert_eq!(fixture.programs.unset(1, "t"), Err(none));
 }
@@ -350,7 +353,7 @@ fn change_refused_by_dicast_is_not_applied() {
     let change = change.unwrap();
     while fixture.dicast.poll_output().is_some() {}
     fixture.command(change.command(7));
-    assert!(!change.is_in(NOW, fixture.me, &fixture.dicast));
+    assert!(!change.is_applied(NOW, fixture.me, &fixture.dicast));
     let outputs = std::iter::from_fn(|| fixture.dicast.poll_output());
     let refused = Event::Refused {
         id: 7,
@@ -380,7 +383,7 @@ fn unused_key_expires_and_frees_capacity() {
         fixture.dicast.handle_timeout(due.at);
         while fixture.dicast.poll_output().is_some() {}
     }
-    assert_eq!(fixture.programs.look(&fixture.dicast), []);
+    assert_eq!(fixture.programs.reconcile(&fixture.dicast), []);
     let names = (0..KEYS_MAX).map(|n| number_of(&format!("key-{n}")).unwrap());
     let known: Vec<_> = names.map(|key| fixture.programs.name_of(key)).collect();
     assert_eq!(known, [Some("key-0"), None, None, None]);

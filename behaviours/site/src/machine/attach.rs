@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, Kind, Spec};
+use opus_apps::{AppKind, AppRef, Spec};
 use opus_core::{NodeId, OverlayId, Time};
 
 use super::Site;
@@ -13,7 +13,7 @@ use crate::{
     membership::{Membership, Phase},
     policy::Restraint,
     timer::Timer,
-    wire::{Role, RootNote},
+    wire::{Role, RootAnnouncement},
 };
 
 impl Site {
@@ -321,7 +321,7 @@ impl Site {
         let overlay = call.overlay;
         self.may_help(overlay)?;
         if call.epoch > self.ctx.directory.root(overlay).map_or(0, |it| it.epoch) {
-            let announcement = RootNote {
+            let announcement = RootAnnouncement {
                 overlay,
                 root: call.root.clone(),
                 epoch: call.epoch,
@@ -408,7 +408,7 @@ impl Site {
 /// Returns whether programs may attach to the application in `role`.
 fn supports(spec: &Spec, role: Role) -> bool {
     match role {
-        Role::Peer => spec.has_many(),
-        Role::Source | Role::Sink => spec.kind != Kind::Service,
+        Role::Peer => spec.has_many_senders(),
+        Role::Source | Role::Sink => spec.kind != AppKind::Service,
     }
 }

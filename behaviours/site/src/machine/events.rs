@@ -8,7 +8,7 @@ use opus_probe::{Frames, outage::Acks};
 
 use super::Site;
 use crate::{
-    command::CellNews,
+    command::CellEvent,
     help,
     membership::{Edges, Membership},
     policy::Lending,
@@ -54,18 +54,18 @@ impl Site {
                 self.measurements.on_refused(&mut self.ctx, now, *id);
             }
             // The relay detects outages itself, from missing acknowledgements.
-            opus_probe::Event::Pulse { .. } => {}
+            opus_probe::Event::Liveness { .. } => {}
             opus_probe::Event::LinkStates(states) => self.plans().on_own_links(now, states),
         }
     }
 
-    pub(super) fn on_cell(&mut self, now: Time, event: CellNews) {
+    pub(super) fn on_cell(&mut self, now: Time, event: CellEvent) {
         match &event {
-            CellNews::Up(contact) if contact.id != self.ctx.me.id => {
+            CellEvent::Up(contact) if contact.id != self.ctx.me.id => {
                 self.measurements.cancel_check(contact.id);
             }
-            CellNews::Gone(peer) => self.suspect(*peer),
-            CellNews::Up(_) | CellNews::Agent(_) | CellNews::Apart(_) | CellNews::Alone => {}
+            CellEvent::Gone(peer) => self.suspect(*peer),
+            CellEvent::Up(_) | CellEvent::Agent(_) | CellEvent::Apart(_) | CellEvent::Alone => {}
         }
         self.cell.on_event(&mut self.ctx, now, event);
     }
@@ -195,7 +195,7 @@ impl Site {
     pub(super) fn on_relay(&mut self, now: Time, event: &opus_relay::Event) {
         match event {
             // The node passes these on to its clients.
-            opus_relay::Event::Stable { .. } | opus_relay::Event::Room { .. } => {}
+            opus_relay::Event::Stable { .. } | opus_relay::Event::WindowOpen { .. } => {}
             opus_relay::Event::SlowSink { att, .. } => {
                 let msg = format!("sink {att} is too slow and was detached");
                 self.ctx.log("warn", "relay", msg);
@@ -220,12 +220,12 @@ impl Site {
                 let what = format!("is not carried in full: {reason}");
                 self.log_overlay(*overlay, "warn", &what);
             }
-            opus_relay::Event::Flowed {
+            opus_relay::Event::FlowCounts {
                 flow,
                 offered,
                 on_time,
             } => self.plans().on_frames(now, *flow, *offered, *on_time),
-            &opus_relay::Event::Tried {
+            &opus_relay::Event::LinkOutcomes {
                 peer,
                 sent_at,
                 first,

@@ -11,8 +11,8 @@ use crate::{
     command::Refusal,
     membership::{Membership, Phase},
     plans::PlanView,
-    policy::{Carry, Duty, Restraint},
-    root::Weighed,
+    policy::{Carry, Participation, Restraint},
+    root::KnobChoice,
     summary::Summary,
     uplink::Shortage,
     view::{AppRow, AppState, AttachmentRow, MemberView},
@@ -88,14 +88,16 @@ impl Site {
 
     /// Returns why this node takes part in `overlay`, or `None` if it does not.
     ///
-    /// A root whose source has left counts as [`Duty::Attached`] until it leaves the overlay.
-    // RENAME-PUB duty participation
-    pub fn duty(&self, overlay: OverlayId) -> Option<Duty> {
+    /// A root whose source has left counts as [`Participation::Attached`] until it leaves the overlay.
+    pub fn participation(&self, overlay: OverlayId) -> Option<Participation> {
         let by_attachment = self.ctx.attachments.participation(overlay);
         by_attachment.or_else(|| match self.memberships.get(overlay) {
-            Some(membership) if membership.is_helper() => Some(Duty::Plan),
-            Some(_) => Some(Duty::Attached),
-            None => self.assignments.contains(overlay).then_some(Duty::Plan),
+            Some(membership) if membership.is_helper() => Some(Participation::Plan),
+            Some(_) => Some(Participation::Attached),
+            None => self
+                .assignments
+                .contains(overlay)
+                .then_some(Participation::Plan),
         })
     }
 
@@ -135,8 +137,7 @@ impl Site {
     }
 
     /// Returns the latest automatic knob choice for an overlay rooted here.
-    // RENAME-PUB weighed knob_choice
-    pub fn weighed(&self, overlay: OverlayId) -> Option<Weighed> {
+    pub fn knob_choice(&self, overlay: OverlayId) -> Option<KnobChoice> {
         self.memberships.get(overlay)?.root.knob_choice()
     }
 

@@ -1,6 +1,6 @@
 //! Following, becoming and replacing the root of an overlay.
 //!
-//! A source makes its own node the root, and publishes a [`RootNote`]. The announcement
+//! A source makes its own node the root, and publishes a [`RootAnnouncement`]. The announcement
 //! with the highest rank wins. Before a source overrides another root, it starts a *claim*, which
 //! asks that node whether its source is alive. A positive reply refuses the new source as busy. A
 //! negative reply, a failed dial or a timeout lets it take over with a higher epoch. A root that
@@ -23,7 +23,7 @@ use crate::{
     membership::{JoinRequest, Phase, Welcome},
     root::Roster,
     timer::Timer,
-    wire::{JoinRefusal, Message, Role, RootNote},
+    wire::{JoinRefusal, Message, Role, RootAnnouncement},
 };
 
 /// Maximum roster size at which each join updates the announced rate immediately. Larger trees wait
@@ -32,7 +32,12 @@ const RATE_PER_JOIN_MEMBERS_MAX: usize = 256;
 
 impl Site {
     /// Handles a root announcement from a peer.
-    pub(super) fn on_announcement(&mut self, now: Time, from: NodeId, announcement: &RootNote) {
+    pub(super) fn on_announcement(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        announcement: &RootAnnouncement,
+    ) {
         let (ctx, overlay, root) = (&mut self.ctx, announcement.overlay, &announcement.root);
         if !sync::spread_root(ctx, Some(from), announcement) {
             return;
@@ -65,7 +70,7 @@ impl Site {
     }
 
     /// Returns the announcement of a live root other than this node.
-    pub(super) fn other_root(&self, overlay: OverlayId) -> Option<&RootNote> {
+    pub(super) fn other_root(&self, overlay: OverlayId) -> Option<&RootAnnouncement> {
         let announcement = self.ctx.directory.live_root(overlay);
         announcement.filter(|it| it.root.id != self.ctx.me.id)
     }
@@ -84,7 +89,7 @@ impl Site {
             self.follow_root_as_helper(now, overlay);
             return;
         }
-        let Some(RootNote { root, epoch, .. }) = announcement else {
+        let Some(RootAnnouncement { root, epoch, .. }) = announcement else {
             membership.stop_joining(&mut self.ctx);
             self.leave_tree(now, overlay);
             self.memberships.existing(overlay).phase = Phase::Waiting;
@@ -261,7 +266,7 @@ impl Site {
         from: NodeId,
         overlay: OverlayId,
         why: JoinRefusal,
-        root: Option<RootNote>,
+        root: Option<RootAnnouncement>,
     ) {
         let asked = self.memberships.get(overlay).and_then(|it| it.joining_at());
         if asked.is_none_or(|asked| asked.id != from) {

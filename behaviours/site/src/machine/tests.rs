@@ -18,7 +18,7 @@ mod suspicion;
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, Kind, SignedApp, Spec, owner_of};
+use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Input, NodeId, Offence, OverlayId, Rng, Seed, Time,
     testing::{Net, contract},
@@ -60,7 +60,7 @@ fn net_with_app(nodes: u32) -> (Net<Site>, OverlayId) {
 }
 
 fn spec(name: &str, version: u64) -> Spec {
-    let mut spec = Spec::new(name, Kind::Multicast, version).unwrap();
+    let mut spec = Spec::new(name, AppKind::Multicast, version).unwrap();
     spec.sla.reliability = 1.0;
     spec
 }

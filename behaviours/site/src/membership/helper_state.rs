@@ -34,7 +34,7 @@ pub(super) struct HelperSearch {
 impl HelperSearch {
     pub(super) fn request(&mut self, ctx: &mut Ctx, call: HelpRequest) {
         self.requests = self.requests.saturating_add(1);
-        ctx.emit(Event::Help(help::Command::Seek(Box::new(call))));
+        ctx.emit(Event::Help(help::Command::Search(Box::new(call))));
     }
 
     pub(super) fn stop(&mut self, ctx: &mut Ctx, overlay: OverlayId) {

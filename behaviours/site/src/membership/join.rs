@@ -1,6 +1,6 @@
 //! Joining an overlay, admitting others as its root, and leaving it.
 
-use opus_apps::{KNOB_MILLI_DEFAULT, Kind, Spec};
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, Spec};
 use opus_core::{Contact, NodeId, Time};
 use opus_overlay::{Command, Rate};
 use rand::RngExt;
@@ -13,7 +13,9 @@ use crate::{
     root,
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
-    wire::{EPOCH_MAX, JoinRefusal, MemberState, Message, Role, RootNote, SAMPLE_MAX, Uplink},
+    wire::{
+        EPOCH_MAX, JoinRefusal, MemberState, Message, Role, RootAnnouncement, SAMPLE_MAX, Uplink,
+    },
 };
 
 /// Unanswered joins after which a sender suspects that the root is dead, and starts a claim.
@@ -163,7 +165,7 @@ impl Membership {
         };
         let (id, role, generation) = (join.contact.id, join.role, join.generation);
         let spec = ctx.directory.spec(self.overlay);
-        let is_unicast = spec.is_some_and(|spec| spec.kind == Kind::Unicast);
+        let is_unicast = spec.is_some_and(|spec| spec.kind == AppKind::Unicast);
         let roster = &mut self.root.roster;
         if is_unicast && roster.iter().any(|(other, _)| other != id) {
             return Err(JoinRefusal::Taken);
@@ -233,7 +235,7 @@ impl Membership {
     }
 
     fn spread_own_root(&self, ctx: &mut Ctx, epoch: u64, gone: bool) {
-        let announcement = RootNote {
+        let announcement = RootAnnouncement {
             overlay: self.overlay,
             root: ctx.me.clone(),
             epoch,
@@ -308,12 +310,14 @@ impl Membership {
 }
 
 /// Returns the topology that an application needs, or a tree if its spec is unknown.
-fn overlay_kind(spec: Option<&Spec>) -> opus_overlay::Kind {
+fn overlay_kind(spec: Option<&Spec>) -> opus_overlay::OverlayKind {
     let alpha_milli = spec.map_or(KNOB_MILLI_DEFAULT, Spec::knob_milli);
     match spec.map(|spec| spec.kind) {
-        Some(Kind::MultiSender | Kind::Service) => opus_overlay::Kind::Spanner {
+        Some(AppKind::MultiSender | AppKind::Service) => opus_overlay::OverlayKind::Spanner {
             k_milli: alpha_milli,
         },
-        Some(Kind::Multicast | Kind::Unicast) | None => opus_overlay::Kind::Last { alpha_milli },
+        Some(AppKind::Multicast | AppKind::Unicast) | None => {
+            opus_overlay::OverlayKind::Last { alpha_milli }
+        }
     }
 }

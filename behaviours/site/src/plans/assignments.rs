@@ -119,7 +119,7 @@ impl Assignments {
                 let count = self.monitored.entry(peer.id).or_default();
                 *count += 1;
                 if *count == 1 {
-                    ctx.probe(opus_probe::Command::Follow(peer.id));
+                    ctx.probe(opus_probe::Command::Monitor(peer.id));
                 }
             }
         }
@@ -135,7 +135,7 @@ impl Assignments {
             *count -= 1;
             if *count == 0 {
                 self.monitored.remove(&peer);
-                ctx.probe(opus_probe::Command::Unfollow(peer));
+                ctx.probe(opus_probe::Command::Unmonitor(peer));
             }
         }
     }

@@ -44,7 +44,7 @@ impl<'a> Plans<'a> {
             .ctx
             .directory
             .spec(overlay)
-            .filter(|spec| !spec.has_many())?;
+            .filter(|spec| !spec.has_many_senders())?;
         let Class::Timed { deadline } = spec.class() else {
             return None;
         };

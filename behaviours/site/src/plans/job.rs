@@ -16,11 +16,11 @@ use opus_model::{
 };
 use opus_probe::{
     map::{LinkMap, Overlay},
-    ring::Link,
+    ring::LinkId,
 };
-use opus_relay::{FlowId, Install, Terms, parts};
+use opus_relay::{FlowId, Install, PlanParams, split_plan};
 
-use super::target::{Aim, TargetSearch};
+use super::target::{PlanTarget, TargetSearch};
 
 /// Minimum safety margin on the deadline, for queues and timers at the nodes.
 const MARGIN: Duration = Duration::from_millis(2);
@@ -66,7 +66,7 @@ pub struct Planned {
     pub(crate) paths: PlannedPaths,
     pub(crate) forecasts: Vec<Forecast>,
     /// The target, if it exceeds the promise.
-    pub(crate) aim: Option<Aim>,
+    pub(crate) aim: Option<PlanTarget>,
 }
 
 /// The expected delivery to one sink under a plan.
@@ -96,8 +96,8 @@ impl Forecast {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PlannedPaths {
     /// The primary links, each with the miss probability that the plan assumed.
-    hot: Vec<(Link, Mode, f64)>,
-    standby: Vec<(NodeId, Vec<Link>)>,
+    hot: Vec<(LinkId, Mode, f64)>,
+    standby: Vec<(NodeId, Vec<LinkId>)>,
     /// Sinks that need no frames over the tree.
     served: BTreeSet<NodeId>,
 }
@@ -143,7 +143,7 @@ impl Job {
     }
 
     fn result(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &Many) -> Planned {
-        let terms = Terms {
+        let terms = PlanParams {
             flow: FlowId {
                 overlay: self.overlay,
                 source: self.source,
@@ -165,7 +165,7 @@ impl Job {
         });
         let served: BTreeSet<NodeId> = served.map(|sink| overlay.nodes[sink.sink]).collect();
         let mut installs = BTreeMap::new();
-        for (node, mut part) in parts(&reach, &many.plan, &overlay.nodes, terms) {
+        for (node, mut part) in split_plan(&reach, &many.plan, &overlay.nodes, terms) {
             let node = overlay.nodes[node];
             part.deadline = self.deadline;
             part.serves = served.contains(&node);
@@ -206,14 +206,14 @@ impl PlannedPaths {
     }
 
     /// Returns the miss probability that the plan assumed for a primary link.
-    pub(crate) fn miss(&self, link: Link) -> Option<f64> {
+    pub(crate) fn miss(&self, link: LinkId) -> Option<f64> {
         let hot = self.hot.iter().find(|(hot, ..)| *hot == link);
         hot.map(|&(_, _, miss)| miss)
     }
 
     /// Converts the plan to the indices of `overlay`. Returns `None` if a primary link is missing.
     fn on(&self, overlay: &Overlay) -> Option<Plan> {
-        let link = |link: &Link| overlay.links.binary_search(link).ok();
+        let link = |link: &LinkId| overlay.links.binary_search(link).ok();
         let hot = self.hot.iter().map(|(name, mode, _)| {
             let (link, mode) = (link(name)?, *mode);
             Some(Hot { link, mode })

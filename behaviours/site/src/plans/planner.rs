@@ -9,8 +9,8 @@ use opus_core::{Contact, NodeId, OverlayId, Time};
 use opus_model::{Position, feedback::Feedback};
 use opus_probe::{
     map::LinkMap,
-    ring::Link,
-    state::{Chance, LinkStates},
+    ring::LinkId,
+    state::{LinkStates, Probability},
 };
 use opus_relay::FlowId;
 
@@ -20,7 +20,7 @@ use super::{
     mesh,
     nodes::{Candidates, DueAssignments, RELAY_NODES_MAX, RelayNodes},
     rollout::Rollout,
-    target::{Aim, TargetSearch},
+    target::{PlanTarget, TargetSearch},
     view::PlanView,
 };
 use crate::{
@@ -67,7 +67,7 @@ pub(crate) struct Planner {
     /// Sinks for which a second path pays off, although they get the promised reliability.
     worthwhile: BTreeSet<NodeId>,
     /// The target above the promise, and when it was last evaluated.
-    target: Option<Aim>,
+    target: Option<PlanTarget>,
     target_evaluated: Option<Time>,
     forecasts: Vec<Forecast>,
     /// Number of the running job.
@@ -211,7 +211,7 @@ impl Planner {
 
     /// Returns the prior loss and outage probabilities for new links, in billionths.
     pub(super) fn prior(&self) -> Option<[u32; 2]> {
-        let billionths = |chance| Chance::new(chance).billionths();
+        let billionths = |chance| Probability::new(chance).billionths();
         let prior = self.links.prior()?;
         Some([billionths(prior.loss), billionths(prior.outage)])
     }
@@ -259,7 +259,7 @@ impl Planner {
             return;
         };
         let has_degraded = states.links.0.iter().any(|link| {
-            let assumed = current.paths.miss(Link { from, to: link.to });
+            let assumed = current.paths.miss(LinkId { from, to: link.to });
             let (loss, outage) = (link.planned.loss.get(), link.planned.outage.get());
             let miss = 1.0 - (1.0 - loss) * (1.0 - outage);
             assumed.is_some_and(|it| miss > it + DEGRADED_BY && miss > it * DEGRADED_FACTOR)
@@ -407,8 +407,8 @@ impl Planner {
         let plan = self.rollout.current().or(self.rollout.next())?;
         let (mut hot, mut standby) = (Vec::new(), Vec::new());
         for (&from, part) in &plan.parts {
-            let edge = |link: u8| Some((from, part.after.0.get(usize::from(link))?.peer));
-            hot.extend(part.hot.0.iter().filter_map(|hot| edge(hot.link)));
+            let edge = |link: u8| Some((from, part.outbound.0.get(usize::from(link))?.peer));
+            hot.extend(part.primary.0.iter().filter_map(|hot| edge(hot.link)));
             standby.extend(part.standby.0.iter().filter_map(|&link| edge(link)));
         }
         let sinks = self.forecasts.iter().map(|&forecast| {

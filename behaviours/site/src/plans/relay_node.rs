@@ -10,7 +10,7 @@ use std::time::Duration;
 use opus_core::{NodeId, Offence, OverlayId, Time};
 use opus_probe::{
     outage::Prior,
-    state::{Chance, LinkStates},
+    state::{LinkStates, Probability},
 };
 use opus_relay::{Command, FlowId, Install, InstallError};
 
@@ -63,7 +63,11 @@ impl Plans<'_> {
             });
         }
         if let Some([loss, outage]) = enlistment.prior {
-            let chance = |billionths| Chance::of_billionths(billionths).get().min(PRIOR_MAX);
+            let chance = |billionths| {
+                Probability::from_billionths(billionths)
+                    .get()
+                    .min(PRIOR_MAX)
+            };
             let prior = Prior {
                 loss: chance(loss),
                 outage: chance(outage),
@@ -105,7 +109,7 @@ impl Plans<'_> {
             self.ctx.penalise(from, Offence::Forged);
             return;
         }
-        let (overlay, primary_links) = (part.flow.overlay, part.hot.0.len());
+        let (overlay, primary_links) = (part.flow.overlay, part.primary.0.len());
         let rate = self.assignments.rate(overlay);
         if self.link_budget(overlay, from, rate) < primary_links.max(1) {
             self.refuse(now, overlay, from, rate.is_some());

@@ -8,7 +8,7 @@ use std::{
 };
 
 use opus_core::{NodeId, OverlayId, Time};
-use opus_relay::{After, Before, Command, FlowId, Install};
+use opus_relay::{Command, FlowId, InboundLink, Install, OutboundLink};
 
 use super::job::{Planned, PlannedPaths};
 use crate::{ctx::Ctx, wire::Message};
@@ -162,7 +162,7 @@ impl Rollout {
         let plans = self.current.iter().chain(&self.next);
         let parts = plans.filter_map(|plan| plan.parts.get(&node));
         parts
-            .flat_map(|part| part.after.0.iter().map(|after| after.peer))
+            .flat_map(|part| part.outbound.0.iter().map(|after| after.peer))
             .collect()
     }
 }
@@ -223,25 +223,25 @@ fn is_same(sent: &Install, part: &Install) -> bool {
         })
         && hot(sent) == hot(part)
         && heads(sent, sent.standby.0.iter()) == heads(part, part.standby.0.iter())
-        && sent.mends == part.mends
+        && sent.retransmits == part.retransmits
         && sent.serves == part.serves
 }
 
-fn before(part: &Install) -> Vec<Before> {
-    let mut before = part.before.0.clone();
+fn before(part: &Install) -> Vec<InboundLink> {
+    let mut before = part.inbound.0.clone();
     before.sort_by_key(|before| before.peer);
     before
 }
 
-fn after(part: &Install) -> Vec<After> {
-    let mut after = part.after.0.clone();
+fn after(part: &Install) -> Vec<OutboundLink> {
+    let mut after = part.outbound.0.clone();
     after.sort_by_key(|after| after.peer);
     after
 }
 
 /// Returns the target of each primary link, and whether the link is lazy.
 fn hot(part: &Install) -> Vec<(Option<NodeId>, bool)> {
-    let hot = || part.hot.0.iter();
+    let hot = || part.primary.0.iter();
     let heads = heads(part, hot().map(|hot| &hot.link));
     let mut all: Vec<_> = heads.into_iter().zip(hot().map(|hot| hot.lazy)).collect();
     if hot().all(|hot| !hot.lazy) {
@@ -251,28 +251,28 @@ fn hot(part: &Install) -> Vec<(Option<NodeId>, bool)> {
 }
 
 fn heads<'a>(part: &Install, links: impl Iterator<Item = &'a u8>) -> Vec<Option<NodeId>> {
-    let head = |&link: &u8| Some(part.after.0.get(usize::from(link))?.peer);
+    let head = |&link: &u8| Some(part.outbound.0.get(usize::from(link))?.peer);
     links.map(head).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use opus_core::{OverlayId, pack::Few};
-    use opus_relay::{FlowId, Hot};
+    use opus_relay::{FlowId, PrimaryLink};
 
     use super::*;
 
     /// Returns a part that sends to `peers`, with the last one as standby.
     fn part(peers: &[u32], lazy: bool) -> Install {
         let node = NodeId::from_index;
-        let after = |&peer: &u32| After {
+        let after = |&peer: &u32| OutboundLink {
             peer: node(peer),
             delay_us: 10_000,
             timeout_us: 21_000 + peer,
             remaining_us: 5_000,
         };
         let links = 0..u8::try_from(peers.len()).unwrap();
-        let before = peers.iter().map(|&peer| Before {
+        let before = peers.iter().map(|&peer| InboundLink {
             peer: node(100 + peer),
             awaits: true,
         });
@@ -286,10 +286,13 @@ mod tests {
             rate: 1,
             burst: 1,
             deadline: Duration::from_millis(100),
-            mends: true,
-            before: Few(before.collect()),
-            after: Few(peers.iter().map(after).collect()),
-            hot: Few(links.clone().map(|link| Hot { link, lazy }).collect()),
+            retransmits: true,
+            inbound: Few(before.collect()),
+            outbound: Few(peers.iter().map(after).collect()),
+            primary: Few(links
+                .clone()
+                .map(|link| PrimaryLink { link, lazy })
+                .collect()),
             standby: Few(links.rev().take(1).collect()),
             serves: true,
         }

@@ -22,8 +22,7 @@ const MARGIN: f64 = 0.1;
 
 /// The reliability target of a plan, with its utility and cost.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Aim PlanTarget
-pub struct Aim {
+pub struct PlanTarget {
     /// Fraction of frames that each sink should receive in time.
     pub target: f64,
     /// Utility per second of the frames to all sinks.
@@ -51,7 +50,7 @@ impl TargetSearch {
         &self,
         promise: f64,
         plan: impl Fn(f64) -> (Many, Choice),
-    ) -> (Option<Aim>, Many) {
+    ) -> (Option<PlanTarget>, Many) {
         let beyond = TARGETS.into_iter().filter(|&aim| aim > promise);
         let targets: Vec<f64> = std::iter::once(promise).chain(beyond).collect();
         let present = self.present.unwrap_or(promise);
@@ -65,7 +64,7 @@ impl TargetSearch {
             }
         }
         let (target, (many, choice)) = best;
-        let aim = Aim {
+        let aim = PlanTarget {
             target,
             value: choice.value,
             cost: self.price * choice.cost,

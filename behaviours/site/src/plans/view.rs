@@ -2,7 +2,7 @@
 
 use opus_core::NodeId;
 
-use super::{Aim, Forecast};
+use super::{Forecast, PlanTarget};
 
 /// A plan as the node displays it.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,5 +20,5 @@ pub struct PlanView {
     /// Expected delivery to each sink.
     pub sinks: Vec<Forecast>,
     /// The target, if link prices made it worthwhile to exceed the promise.
-    pub aim: Option<Aim>,
+    pub aim: Option<PlanTarget>,
 }

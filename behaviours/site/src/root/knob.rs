@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, Kind};
+use opus_apps::{AppKind, AppRef};
 use opus_core::{OverlayId, Time};
 use opus_model::{
     Matrix, Stretch,
@@ -45,8 +45,7 @@ const GAIN_MIN: f64 = 0.02;
 
 /// The result of a root's latest knob evaluation.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Weighed KnobChoice
-pub struct Weighed {
+pub struct KnobChoice {
     /// The chosen knob, in thousandths.
     pub knob_milli: u32,
     /// Utility per second of the frames to the sampled members.
@@ -59,11 +58,11 @@ pub struct Weighed {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnobTuner {
     evaluated_at: Option<Time>,
-    choice: Option<Weighed>,
+    choice: Option<KnobChoice>,
 }
 
 impl KnobTuner {
-    pub(super) const fn choice(&self) -> Option<Weighed> {
+    pub(super) const fn choice(&self) -> Option<KnobChoice> {
         self.choice
     }
 
@@ -80,7 +79,8 @@ impl KnobTuner {
         let Some(spec) = ctx.directory.spec(overlay) else {
             return;
         };
-        let is_fixed = price <= 0.0 || spec.sla.knob_milli.is_some() || spec.kind == Kind::Unicast;
+        let is_fixed =
+            price <= 0.0 || spec.sla.knob_milli.is_some() || spec.kind == AppKind::Unicast;
         if is_fixed
             || self
                 .evaluated_at
@@ -94,7 +94,7 @@ impl KnobTuner {
         let present = self
             .choice
             .map_or(spec.knob_milli(), |choice| choice.knob_milli);
-        let meshed = spec.has_many();
+        let meshed = spec.has_many_senders();
         let own = ctx.position.map(Coordinate::from);
         let joined = roster.with_positions().map(|(_, _, place)| place);
         let size = if meshed { MESH_MAX } else { TREE_MAX };
@@ -111,7 +111,7 @@ impl KnobTuner {
         let is_first = self.choice.replace(choice).is_none();
         if is_first || choice.knob_milli != present {
             let knob = f64::from(choice.knob_milli) / 1e3;
-            let Weighed { value, cost, .. } = choice;
+            let KnobChoice { value, cost, .. } = choice;
             let msg =
                 format!("set the knob of {app} to {knob}: utility {value:.3}/s, cost {cost:.3}/s");
             ctx.log("info", "overlay", msg);
@@ -141,7 +141,7 @@ fn best_knob(
     audience: &Audience,
     price: f64,
     present: u32,
-) -> Option<Weighed> {
+) -> Option<KnobChoice> {
     let delay = |u: usize, v: usize| places[u].estimate_ms(&places[v]);
     let matrix = Matrix::from_fn(places.len(), delay).ok()?;
     let knobs: Vec<u32> = KNOBS.into_iter().chain([present]).collect();
@@ -161,7 +161,7 @@ fn best_knob(
     } else {
         kept
     };
-    Some(Weighed {
+    Some(KnobChoice {
         knob_milli: knobs[chosen],
         value: choices[chosen].value,
         cost: price * choices[chosen].cost,

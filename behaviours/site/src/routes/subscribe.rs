@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::Kind;
+use opus_apps::AppKind;
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
@@ -104,7 +104,7 @@ impl Router<'_> {
     ) {
         let (is_root, settled) = (self.is_root(overlay), self.is_settled(now, overlay));
         let spec = self.ctx.directory.spec(overlay);
-        let is_service = spec.is_some_and(|spec| spec.kind == Kind::Service && !spec.retired);
+        let is_service = spec.is_some_and(|spec| spec.kind == AppKind::Service && !spec.retired);
         if !is_service || (!is_root && !self.cell.contains(from)) {
             if let Some(route) = self.services.routes.get_mut(&overlay) {
                 route.unsubscribe(from);

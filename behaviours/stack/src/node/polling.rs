@@ -21,7 +21,7 @@ impl Polling {
             site: SiteTracker::default(),
             apps: AppTracker::default(),
             apps_due: Time::ZERO + AppTracker::INTERVAL,
-            summary_due: Time::ZERO + summary::LOOK,
+            summary_due: Time::ZERO + summary::PUBLISH_INTERVAL,
         }
     }
 
@@ -48,7 +48,7 @@ impl Polling {
             commands.extend(self.apps.poll(&overlays.site, &grants));
         }
         if self.summary_due <= now {
-            self.summary_due = now + summary::LOOK;
+            self.summary_due = now + summary::PUBLISH_INTERVAL;
             if dicast.leaf().is_some() {
                 let flows = overlays.relay.flows();
                 let flows = flows.iter().map(|(_, stats)| stats);

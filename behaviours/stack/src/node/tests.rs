@@ -5,7 +5,7 @@ mod overlays;
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, Kind, SignedApp, Spec, overlay_of, owner_of};
+use opus_apps::{AppKind, AppRef, SignedApp, Spec, overlay_of, owner_of};
 use opus_core::{
     Contact, NodeId, Seed,
     testing::{Net, test_seed},
@@ -47,7 +47,7 @@ fn start(seed: u64) -> Net<Node> {
     net
 }
 
-fn deploy(net: &mut Net<Node>, id: u64, name: &str, kind: Kind) {
+fn deploy(net: &mut Net<Node>, id: u64, name: &str, kind: AppKind) {
     let spec = Spec::new(name, kind, 1).unwrap();
     let deploy = opus_site::Command::Deploy {
         id,
@@ -61,8 +61,8 @@ fn deploy(net: &mut Net<Node>, id: u64, name: &str, kind: Kind) {
 fn all_machines_run_together() {
     let seed = test_seed(1);
     let mut net = start(seed);
-    deploy(&mut net, 10, "stream", Kind::Multicast);
-    deploy(&mut net, 11, "shop", Kind::Service);
+    deploy(&mut net, 10, "stream", AppKind::Multicast);
+    deploy(&mut net, 11, "shop", AppKind::Service);
     net.run_for(Duration::from_secs(30));
 
     for index in 0..NODES {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_apps::Spec;
 use opus_core::{NodeId, OverlayId};
 use opus_dicast::{Dicast, cluster::View};
-use opus_market::cell::{AppTerms, Command, Post, Standing, Trader};
+use opus_market::cell::{AppTerms, Command, HierarchyPosition, HubRole, Trader};
 use opus_model::{
     Coordinate, Place,
     coordinate::ERROR_MAX,
@@ -22,7 +22,7 @@ use super::MachineCommand;
 /// Keeps the trader informed of the node's position in the hierarchy.
 #[derive(Debug, Default)]
 pub struct PositionTracker {
-    reported: Standing,
+    reported: HierarchyPosition,
 }
 
 impl PositionTracker {
@@ -33,7 +33,7 @@ impl PositionTracker {
             return None;
         }
         self.reported.clone_from(&position);
-        let command = Command::Standing(Box::new(position));
+        let command = Command::Position(Box::new(position));
         Some(MachineCommand::Trader(command))
     }
 }
@@ -61,7 +61,7 @@ impl Grants<'_> {
 
     fn has_expired(&self, spec: &Spec) -> bool {
         let grant = spec.grant.as_ref();
-        grant.is_some_and(|grant| grant.is_over(self.now_s))
+        grant.is_some_and(|grant| grant.is_expired(self.now_s))
     }
 }
 
@@ -93,7 +93,7 @@ impl AppTracker {
             let current = versions.get(&app);
             if current.is_some() && self.reported.get(&app) != current {
                 let (terms, _) = grants.terms(app, &row.app.spec);
-                for_site.push(opus_site::Command::Worth {
+                for_site.push(opus_site::Command::Utility {
                     overlay: app,
                     curve: Box::new(terms.worth.curve.clone()),
                 });
@@ -112,27 +112,27 @@ impl AppTracker {
 }
 
 /// The node's current position in the hierarchy and in the coordinate space.
-fn position(dicast: &Dicast, coordinate: &Coordinate) -> Standing {
+fn position(dicast: &Dicast, coordinate: &Coordinate) -> HierarchyPosition {
     let me = dicast.id();
     let Some((leaf, _)) = dicast.leaf() else {
-        return Standing::default();
+        return HierarchyPosition::default();
     };
     // A coordinate is meaningless until the first measurement.
     let known = coordinate.error() < ERROR_MAX;
-    let above = |level| dicast.seat_above(level).map(|(view, _)| view.agent.id);
-    let own = dicast.posts().find(|view| view.level == 1);
-    let posts = dicast.posts().filter(|view| view.level > 1);
+    let above = |level| dicast.parent_view(level).map(|(view, _)| view.agent.id);
+    let own = dicast.agent_views().find(|view| view.level == 1);
+    let posts = dicast.agent_views().filter(|view| view.level > 1);
     let view = own.unwrap_or(leaf);
-    Standing {
+    HierarchyPosition {
         cell: Some(view.cluster),
         agent: Some(own.map_or(leaf.agent.id, |_| me)),
         size: u32::try_from(view.roster.len()).unwrap_or(u32::MAX),
-        mates: own.map(members).unwrap_or_default(),
+        members: own.map(members).unwrap_or_default(),
         hub: own.and_then(|_| above(1)),
-        posts: posts
-            .map(|view| Post {
+        hub_roles: posts
+            .map(|view| HubRole {
                 level: view.level,
-                seats: view
+                children: view
                     .roster
                     .iter()
                     .map(|(at, seat)| (seat.id(), at))

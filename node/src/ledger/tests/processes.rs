@@ -103,13 +103,13 @@ async fn appends_to_a_full_disk() {
         // The last allocated page still has space for a few records.
         assert!(epoch < 40 || why.unwrap().contains("No space left"));
     }
-    assert!(ledger.trouble().is_some());
+    assert!(ledger.write_failure().is_some());
     let rows = ledger.usage(Filter::default()).await.unwrap();
     assert_eq!(rows[0].sums.paid(), 100_000_000);
     fs::remove_file(filler).unwrap();
     ledger.append(101, vec![used(1, 101)]).unwrap();
     assert_eq!(ledger.flush().await, None);
-    assert_eq!(ledger.trouble(), None);
+    assert_eq!(ledger.write_failure(), None);
     let (writer, report) = open::open(&dir, signer());
     assert_eq!(report, None);
     assert!(epochs(&writer).into_iter().eq(1..=101));

@@ -159,7 +159,7 @@ impl Circuits {
         self.held.remove(&relay);
         if was_held {
             let msg = format!("the reservation at relay {relay} ended");
-            ctx.log.tell(Level::Info, "reach", msg);
+            ctx.log.record(Level::Info, "reach", msg);
         } else {
             let until = ctx.now() + REFUSED_FOR;
             self.refused.insert(relay, until);

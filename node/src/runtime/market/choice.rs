@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use opus_core::OverlayId;
-use opus_market::cell::{Choice, Command};
+use opus_market::cell::{AppFilter, Command};
 use opus_site::Restraint;
 
 use super::Market;
@@ -28,7 +28,7 @@ impl Market {
         let allowed =
             |(&app, &runs): (&OverlayId, &bool)| (app, runs && site.carries(app) && !is_new(app));
         let apps = runnable.iter().map(allowed).collect();
-        let choice = Choice::new(&apps, only || !site.carries_any());
+        let choice = AppFilter::new(&apps, only || !site.carries_any());
         if self.choice == choice {
             return;
         }
@@ -37,7 +37,7 @@ impl Market {
         for (&app, _) in runnable.iter().filter(|(_, runs)| only && !**runs) {
             let name = ctx.name_of(app);
             let msg = format!("apps.only names {name}, but none of its programs can run here");
-            ctx.log.tell(Level::Warn, "market", msg);
+            ctx.log.record(Level::Warn, "market", msg);
         }
     }
 

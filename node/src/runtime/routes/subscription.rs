@@ -16,8 +16,7 @@ use tokio::{sync::watch, time::timeout};
 
 /// A service that local clients use. Shared with the tasks that answer these clients.
 #[derive(Debug)]
-// RENAME-PUB Followed Subscription
-pub struct Followed {
+pub struct Subscription {
     /// `name.owner`.
     pub app: AppRef,
     /// Its overlay.
@@ -27,14 +26,13 @@ pub struct Followed {
     pub(super) lookups: AtomicU64,
     /// Whether there has been no recent lookup.
     pub(super) idle: AtomicBool,
-    pub(super) found: watch::Sender<Found>,
+    pub(super) found: watch::Sender<ReplicaSet>,
     pub(super) rng: Mutex<Rng>,
 }
 
 /// The last known replicas of a service.
 #[derive(Clone, Debug, Default)]
-// RENAME-PUB Found ReplicaSet
-pub struct Found {
+pub struct ReplicaSet {
     /// The best replicas for this node; at most sixteen.
     pub replicas: Arc<[Replica]>,
     /// The relative share of this node's clients for each replica.
@@ -45,8 +43,7 @@ pub struct Found {
 
 /// A replica chosen for a client.
 #[derive(Clone, Debug)]
-// RENAME-PUB Drawn ChosenReplica
-pub struct Drawn {
+pub struct ChosenReplica {
     /// The replica.
     pub replica: Replica,
     /// The fraction of the clients that it should get, 0 to 1.
@@ -55,10 +52,10 @@ pub struct Drawn {
     pub trip_ms: Option<f64>,
 }
 
-impl Followed {
+impl Subscription {
     /// Counts a lookup, and returns up to `n` replicas in the order to try them. They are drawn by
     /// weight, which spreads the clients. `near`: the client's position, if it is not at this node.
-    pub fn ask(&self, n: usize, near: Option<Position>) -> Vec<Drawn> {
+    pub fn ask(&self, n: usize, near: Option<Position>) -> Vec<ChosenReplica> {
         self.count(1);
         let found = self.found.borrow().clone();
         self.draw(&found, n, near)
@@ -87,12 +84,12 @@ impl Followed {
     }
 
     /// Subscribes to the replicas and their changes.
-    pub fn watch(&self) -> watch::Receiver<Found> {
+    pub fn watch(&self) -> watch::Receiver<ReplicaSet> {
         self.found.subscribe()
     }
 
     /// Chooses replicas like [`Self::ask`], without counting a lookup.
-    pub fn draw(&self, found: &Found, n: usize, near: Option<Position>) -> Vec<Drawn> {
+    pub fn draw(&self, found: &ReplicaSet, n: usize, near: Option<Position>) -> Vec<ChosenReplica> {
         let place = near.or(found.place);
         let weights = match near {
             Some(_) => weigh(found.replicas.iter(), near, self.latency_ms()).into(),
@@ -104,7 +101,7 @@ impl Followed {
         let drawn = drawn.into_iter().map(|index| {
             let replica = found.replicas[index].clone();
             let trip = replica.place.zip(place);
-            Drawn {
+            ChosenReplica {
                 share: weights[index] / all,
                 trip_ms: trip.map(|(theirs, ours)| f64::from(theirs.estimate_us(ours)) / 1e3),
                 replica,

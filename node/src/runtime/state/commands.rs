@@ -18,17 +18,17 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Core;
 use crate::{
-    config::{Apps, LinkPrices, Offer},
+    config::{Apps, LinkPrices, MarketOffer},
     ledger::{Ended, Ledger},
     net::{Behaviour, NetOptions, endpoint::Endpoint},
     runtime::{
         attachments::{AttachReply, DeployReply},
-        endpoints::Sought,
+        endpoints::EndpointCandidate,
         event_log::Level,
         keys::KeyReply,
         limits::{MONTH_USED_UP, Permits},
-        replicas::Report,
-        routes::Followed,
+        replicas::ReplicaReport,
+        routes::Subscription,
     },
     traffic::{Activity, AppTable},
 };
@@ -46,8 +46,7 @@ impl Core {
 
     /// Searches Kademlia for the peers closest to `near`, to fill the mesh or to find a peer's
     /// address.
-    // RENAME-PUB seek find_peers_near
-    pub fn seek(&mut self, near: PeerId) {
+    pub fn find_peers_near(&mut self, near: PeerId) {
         self.ctx.find_peers_near(near);
     }
 
@@ -83,8 +82,7 @@ impl Core {
 
     /// Sets the slots that a program declares an application needs for the requests at this node.
     /// Returns `false` if there are too many such demands.
-    // RENAME-PUB want_slots set_demand
-    pub fn want_slots(&mut self, conn: u64, app: OverlayId, slots: f64) -> bool {
+    pub fn set_demand(&mut self, conn: u64, app: OverlayId, slots: f64) -> bool {
         self.market.set_demand(&mut self.ctx, conn, app, slots)
     }
 
@@ -94,22 +92,19 @@ impl Core {
     }
 
     /// Sets the ledger that records the charges for leases.
-    // RENAME-PUB keep_ledger set_ledger
-    pub fn keep_ledger(&mut self, ledger: Ledger) {
+    pub fn set_ledger(&mut self, ledger: Ledger) {
         self.market.keep_ledger(ledger);
     }
 
     /// Sets the programs that can run in this node's slots.
-    // RENAME-PUB serve_as set_program_policy
-    pub fn serve_as(&mut self, programs: Apps) {
+    pub fn set_program_policy(&mut self, programs: Apps) {
         self.market.set_program_policy(&mut self.ctx, programs);
     }
 
     /// Subscribes to the replicas of a service for local clients.
     ///
     /// Errors: the application is unknown, or is not a service.
-    // RENAME-PUB follow subscribe
-    pub fn follow(&mut self, app: &AppRef) -> Result<Arc<Followed>, Refusal> {
+    pub fn subscribe(&mut self, app: &AppRef) -> Result<Arc<Subscription>, Refusal> {
         self.routes.subscribe(&mut self.ctx, app)
     }
 
@@ -122,14 +117,12 @@ impl Core {
 
     /// Sets the addresses of the gateways. They never count as addresses of a replica, whatever a
     /// program reports, because that would create a loop.
-    // RENAME-PUB set_fronts set_gateways
-    pub fn set_fronts(&mut self, fronts: Vec<SocketAddr>) {
+    pub fn set_gateways(&mut self, fronts: Vec<SocketAddr>) {
         self.replicas.set_gateways(fronts);
     }
 
     /// Takes the receiver of endpoints to try; `None` after the first call.
-    // RENAME-PUB sought take_endpoint_candidates
-    pub fn sought(&mut self) -> Option<mpsc::Receiver<Sought>> {
+    pub fn take_endpoint_candidates(&mut self) -> Option<mpsc::Receiver<EndpointCandidate>> {
         self.endpoints.take_candidates()
     }
 
@@ -154,8 +147,7 @@ impl Core {
     }
 
     /// Applies `permits`. Call it about once a second, and after each change.
-    // RENAME-PUB obey apply_limits
-    pub fn obey(&mut self, permits: Permits) {
+    pub fn apply_limits(&mut self, permits: Permits) {
         let lending = self.limits.with_upload(&self.ctx, permits.lending);
         let is_open = lending.carry == Carry::All;
         let continues = is_open && lending.restraint < Restraint::Shed;
@@ -248,7 +240,7 @@ impl Core {
         if !std::mem::replace(&mut self.ctx.draining, true) {
             self.ctx
                 .log
-                .tell(Level::Info, "life", "draining: leaving every overlay");
+                .record(Level::Info, "life", "draining: leaving every overlay");
             self.ctx.site_command(Command::Drain);
             self.market.drain(&mut self.ctx);
             self.hierarchy.leave(&mut self.ctx);
@@ -279,7 +271,7 @@ impl Core {
     pub fn set_prices(&mut self, prices: LinkPrices) {
         if self.ctx.prices.set(self.ctx.swarm.behaviour_mut(), prices) {
             let msg = "link prices changed until the node stops; see opus-node prices";
-            self.ctx.log.tell(Level::Info, "overlay", msg);
+            self.ctx.log.record(Level::Info, "overlay", msg);
         }
     }
 
@@ -304,8 +296,7 @@ impl Core {
     }
 
     /// Stores a program and serves it to other nodes.
-    // RENAME-PUB hold store_program
-    pub fn hold(&mut self, bytes: Bytes) {
+    pub fn store_program(&mut self, bytes: Bytes) {
         self.ctx
             .behaviour()
             .opus
@@ -314,7 +305,7 @@ impl Core {
     }
 
     /// Changes the slots and the reserve price that the node offers.
-    pub fn set_offer(&mut self, offer: Offer) {
+    pub fn set_offer(&mut self, offer: MarketOffer) {
         self.ctx.trader_command(trader::Command::Slots {
             slots: offer.slots,
             reserve: Money(micro(offer.reserve)),
@@ -344,7 +335,7 @@ impl Core {
     }
 
     /// Records an attached program's report of its work.
-    pub fn report(&mut self, overlay: OverlayId, att: u32, report: Report) {
+    pub fn report(&mut self, overlay: OverlayId, att: u32, report: ReplicaReport) {
         let counts = [report.served, report.in_time];
         self.ctx
             .trader_command(trader::Command::Served(overlay, counts));
@@ -368,7 +359,7 @@ impl Core {
         self.ctx.prepare_dial(to);
         let opus = &mut self.ctx.behaviour().opus;
         if !opus.tunnels.reaches(to.id) {
-            opus.site.command(Command::Meet {
+            opus.site.command(Command::DialBack {
                 overlay: service,
                 replica: to.id,
             });

@@ -11,7 +11,7 @@ use super::Core;
 use crate::{
     net::{addr, datagrams::Heard},
     runtime::{attachments::MemberChange, downloads, event_log::Level, hierarchy},
-    traffic::{Payload, Why},
+    traffic::{Payload, SendReason},
 };
 
 impl Core {
@@ -67,13 +67,13 @@ impl Core {
             } => self
                 .routes
                 .on_replicas(&mut self.ctx, overlay, replicas, need),
-            SiteEvent::Told { level, kind, msg } => {
+            SiteEvent::Log { level, kind, msg } => {
                 let level = if level == "warn" {
                     Level::Warn
                 } else {
                     Level::Info
                 };
-                self.ctx.log.tell(level, kind, msg);
+                self.ctx.log.record(level, kind, msg);
             }
             SiteEvent::Member {
                 overlay,
@@ -148,11 +148,11 @@ impl Core {
                 let peer = opus_swarm::peer_id(&peer);
                 self.ctx.behaviour().links.addresses.forget(&peer);
                 let msg = format!("{peer} left this node's cluster");
-                self.ctx.log.tell(Level::Debug, "dicast", msg);
+                self.ctx.log.record(Level::Debug, "dicast", msg);
             }
             DicastEvent::Joined(cluster) => hierarchy::log_joined(&self.ctx, cluster.id),
             DicastEvent::Left => hierarchy::log_left(&self.ctx),
-            DicastEvent::Deposed(agent) => hierarchy::log_removed_agent(&self.ctx, agent),
+            DicastEvent::AgentRemoved(agent) => hierarchy::log_removed_agent(&self.ctx, agent),
             DicastEvent::RootChanged(cluster) => hierarchy::log_root(&self.ctx, cluster.id),
             DicastEvent::Refused { id, reason } => {
                 if !self.keys.on_refused(id, reason) {
@@ -191,7 +191,7 @@ impl Core {
                 is_given,
             } => self.ctx.guard.traffic().note(Payload {
                 overlay: downloads::app_of_item(&self.ctx, &digest),
-                why: Why::Program,
+                why: SendReason::Program,
                 to: Some(to),
                 is_own: is_given,
                 bytes: bytes as u64,

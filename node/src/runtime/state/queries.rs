@@ -26,12 +26,12 @@ use crate::{
     runtime::{
         addresses,
         attachments::MemberChange,
-        availability::Shares,
+        availability::AvailabilityWindows,
         directory::DirectoryCounts,
-        health::Ailment,
-        leases::LeaseNews,
+        health::HealthProblem,
+        leases::LeaseUpdate,
         peers::{ConnectedPeer, PeerRow},
-        prices::Prices,
+        prices::PriceSettings,
     },
 };
 
@@ -103,21 +103,18 @@ impl Core {
     }
 
     /// Cause and remedy, while neighbours report another process with this node's identity.
-    // RENAME-PUB twin duplicate_identity
-    pub fn twin(&self) -> Option<(&'static str, &'static str)> {
+    pub fn duplicate_identity(&self) -> Option<(&'static str, &'static str)> {
         self.health.twin(&self.ctx)
     }
 
     /// The connectivity problem that has lasted long enough to report. A bootstrap address that
     /// fails at the start is reported immediately, because it is probably wrong.
-    // RENAME-PUB ailment health_problem
-    pub fn ailment(&self) -> Option<Ailment> {
+    pub fn health_problem(&self) -> Option<HealthProblem> {
         self.health.problem(&self.ctx)
     }
 
     /// Cause and remedy of a node without peers.
-    // RENAME-PUB why_alone explain_isolation
-    pub fn why_alone(&self) -> (String, String) {
+    pub fn explain_isolation(&self) -> (String, String) {
         self.health.explain_isolation(&self.ctx)
     }
 
@@ -144,8 +141,7 @@ impl Core {
 
     /// The local addresses of this node's replica of a service. Loopback comes last, because some
     /// programs trust connections from there.
-    // RENAME-PUB places_of_replica replica_addresses
-    pub fn places_of_replica(&self, service: OverlayId) -> Vec<SocketAddr> {
+    pub fn replica_addresses(&self, service: OverlayId) -> Vec<SocketAddr> {
         self.replicas.addresses(&self.ctx, service)
     }
 
@@ -155,7 +151,7 @@ impl Core {
     }
 
     /// The availability of a flow with the counters `stats`; `None` at its source.
-    pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<Shares> {
+    pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<AvailabilityWindows> {
         self.histories.availability(&self.ctx, flow, stats)
     }
 
@@ -209,7 +205,7 @@ impl Core {
     }
 
     /// The prices of this node's links.
-    pub fn prices(&self) -> &Prices {
+    pub fn prices(&self) -> &PriceSettings {
         &self.ctx.prices
     }
 
@@ -224,12 +220,12 @@ impl Core {
     }
 
     /// The active and the draining slots of an application on this node.
-    pub fn leases_of(&self, app: OverlayId) -> Vec<LeaseNews> {
+    pub fn leases_of(&self, app: OverlayId) -> Vec<LeaseUpdate> {
         self.market.leases().of_app(self.ctx.now(), app)
     }
 
     /// Subscribes to the lease changes of all applications.
-    pub fn watch_leases(&self) -> broadcast::Receiver<LeaseNews> {
+    pub fn watch_leases(&self) -> broadcast::Receiver<LeaseUpdate> {
         self.market.leases().subscribe()
     }
 

@@ -86,7 +86,7 @@ impl Core {
             SwarmEvent::ListenerError { error, .. } => {
                 self.ctx
                     .log
-                    .tell(Level::Warn, "reach", format!("a listener failed: {error}"));
+                    .record(Level::Warn, "reach", format!("a listener failed: {error}"));
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "dial failed");
@@ -112,7 +112,7 @@ impl Core {
             Level::Info
         };
         let msg = format!("{what} {address}");
-        self.ctx.log.tell(level, "reach", msg);
+        self.ctx.log.record(level, "reach", msg);
     }
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
@@ -202,14 +202,14 @@ impl Core {
                 }
                 self.ctx
                     .log
-                    .tell(Level::Debug, "reach", format!("UPnP: {event:?}"));
+                    .record(Level::Debug, "reach", format!("UPnP: {event:?}"));
             }
             ReachEvent::Dcutr(event) => {
                 let outcome = event
                     .result
                     .map_or_else(|e| e.to_string(), |_| "direct".to_owned());
                 let peer = event.remote_peer_id;
-                self.ctx.log.tell(
+                self.ctx.log.record(
                     Level::Info,
                     "reach",
                     format!("hole punch to {peer}: {outcome}"),
@@ -223,7 +223,7 @@ impl Core {
                 self.addresses.on_reservation(&self.ctx, &relay_peer_id);
                 if !renewal {
                     let msg = format!("reachable through relay {relay_peer_id}");
-                    self.ctx.log.tell(Level::Info, "reach", msg);
+                    self.ctx.log.record(Level::Info, "reach", msg);
                 }
             }
             ReachEvent::Mdns(mdns::Event::Expired(_))
@@ -248,7 +248,7 @@ impl Core {
             let end = link.and_then(|link| link.connections.values().next());
             let address = end.map(|end| end.address.clone());
             self.health.on_other_network(&self.ctx, address, &theirs);
-            self.ctx.log.tell(
+            self.ctx.log.record(
                 Level::Debug,
                 "peer",
                 format!("{peer_id} belongs to another network ({theirs:?}); disconnected"),

@@ -91,13 +91,13 @@ async fn identity_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
 }
 
 fn specs_check(ctx: &Ctx) -> Option<Check> {
-    let trouble = ctx.process.specs.as_ref()?.trouble();
+    let trouble = ctx.process.specs.as_ref()?.problem();
     let check = trouble.map(|trouble| bad("specs", trouble.cause, trouble.fix.to_owned()));
     Some(check.unwrap_or_else(|| good("specs")))
 }
 
 fn ledger_check(ctx: &Ctx) -> Option<Check> {
-    let trouble = ctx.process.ledger.as_ref()?.trouble();
+    let trouble = ctx.process.ledger.as_ref()?.write_failure();
     let check = trouble.map(|why| {
         let cause = format!("{why}: new records of the ledger wait in memory");
         let fix = "free some disk space; the node then writes them".to_owned();

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use opus_apps::{Kind as AppKind, Spec, owner_of};
+use opus_apps::{AppKind, Spec, owner_of};
 
 use super::*;
 

@@ -9,7 +9,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Context;
 use clap::Args;
 use opus_report::console::put;
-use opus_sim::{Figure5, RelayExpect, RelayScenario, Row, Trial, run_relay};
+use opus_sim::{Figure5, Figure5Row, RelayExpect, RelayScenario, RelayTrial, run_relay};
 
 /// Options of Figure 5.
 #[derive(Args, Debug)]
@@ -84,7 +84,7 @@ pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
         name: "fig5".to_owned(),
         claim: String::new(),
         seeds: vec![args.seed],
-        trial: Trial::Figure5(Figure5 {
+        trial: RelayTrial::Figure5(Figure5 {
             frames: args.frames,
         }),
         expect: RelayExpect::default(),
@@ -96,7 +96,7 @@ pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
         let row = rows.iter().find(|row| row.name == told.name)?;
         Some((told, row))
     });
-    let pairs: Vec<(&Told, &Row)> = pairs.collect();
+    let pairs: Vec<(&Told, &Figure5Row)> = pairs.collect();
     std::fs::create_dir_all(&args.out)
         .with_context(|| format!("cannot make the folder {}", args.out.display()))?;
     for (file, text) in [("fig5.svg", svg(&pairs)), ("fig5.csv", csv(&pairs))] {
@@ -116,11 +116,11 @@ pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn on_time(row: &Row) -> f64 {
+fn on_time(row: &Figure5Row) -> f64 {
     row.on_time as f64 / row.offered as f64
 }
 
-fn csv(pairs: &[(&Told, &Row)]) -> String {
+fn csv(pairs: &[(&Told, &Figure5Row)]) -> String {
     let mut csv = String::from(
         "row,frames,on_time_paper,on_time_computed,on_time_measured,join_sends_computed,\
          join_sends_measured,all_sends_measured\n",
@@ -144,7 +144,7 @@ fn csv(pairs: &[(&Told, &Row)]) -> String {
     csv
 }
 
-fn table(pairs: &[(&Told, &Row)]) -> String {
+fn table(pairs: &[(&Told, &Figure5Row)]) -> String {
     let mut text = format!(
         "{:<42}{:>22}{:>28}\n{:<42}{:>7}{:>10}{:>10}{:>12}{:>10}\n",
         "",
@@ -191,7 +191,7 @@ const STEP: f64 = 38.0;
 const LEAST: f64 = 0.92;
 
 /// The paper's network, and below it the rows: on time as dots, sends from J as numbers.
-fn svg(pairs: &[(&Told, &Row)]) -> String {
+fn svg(pairs: &[(&Told, &Figure5Row)]) -> String {
     let bottom = FIRST + STEP * pairs.len() as f64;
     let height = bottom + 50.0;
     let mut svg = format!(
@@ -238,7 +238,7 @@ fn svg(pairs: &[(&Told, &Row)]) -> String {
     svg
 }
 
-fn row_of(svg: &mut String, (told, row): (&Told, &Row), y: f64, x: impl Fn(f64) -> f64) {
+fn row_of(svg: &mut String, (told, row): (&Told, &Figure5Row), y: f64, x: impl Fn(f64) -> f64) {
     let measured = on_time(row);
     put(
         svg,

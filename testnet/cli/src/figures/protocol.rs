@@ -12,7 +12,7 @@ use std::sync::{
 use anyhow::{Context, ensure};
 use opus_model::{Stretch, Tree};
 use opus_sim::{
-    Delays, Expect, Manner, Scenario,
+    Delays, Expect, RunOptions, Scenario,
     scenario::{App, Topology, Transport},
 };
 
@@ -87,7 +87,7 @@ fn in_parallel<T: Send>(jobs: usize, run: impl Fn(usize) -> T + Sync) -> Vec<T> 
 fn tree(world: &World, alpha: f64, seed: u64) -> anyhow::Result<Tree> {
     let scenario = scenario(alpha.min(ALPHA_MAX));
     let delays = Delays::Matrix(world.matrix.clone());
-    let (outcome, _) = opus_sim::run(&scenario, &delays, seed, Manner::default())?;
+    let (outcome, _) = opus_sim::run(&scenario, &delays, seed, RunOptions::default())?;
     // The figure is about the trees at the end; what went wrong on the way is not hidden.
     if let Some(first) = outcome.broken.first() {
         let (count, at_s) = (outcome.broken_total, first.at.as_micros() / 1_000_000);

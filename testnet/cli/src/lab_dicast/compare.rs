@@ -15,13 +15,13 @@ use opus_market::cell as trader;
 use opus_model::money::value;
 use opus_net::Network;
 use opus_sim::{
-    Driver, Options, Transport,
+    Driver, DriverOptions, Transport,
     driver::{
         account::{DIAL_BYTES, Snapshot},
         id_of,
     },
 };
-use opus_site::summary::{LOOK, Publisher, Summary, Trade};
+use opus_site::summary::{PUBLISH_INTERVAL, Publisher, Summary, Trade};
 use opus_stack::{DicastNode, NodeEvent};
 use rand::seq::index;
 use serde::Serialize;
@@ -242,11 +242,11 @@ impl Simulated {
     fn new(config: &LabConfig) -> Result<Self, BesideError> {
         let nodes = config.topology.len();
         let network = Network::new(config.topology.clone(), config.conditions, config.seed)?;
-        let options = Options {
+        let options = DriverOptions {
             transport: Transport::Streams,
             recent: 0,
             idle: Lab::IDLE,
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let mut run = Self {
             driver: Driver::new(network, options),
@@ -303,7 +303,7 @@ impl Simulated {
     fn second(&mut self) {
         self.seconds += 1;
         self.driver.run_until(Time::from_secs(self.seconds));
-        if self.seconds.is_multiple_of(LOOK.as_secs()) {
+        if self.seconds.is_multiple_of(PUBLISH_INTERVAL.as_secs()) {
             self.publish();
         }
         while let Some((node, event)) = self.driver.poll_event() {
@@ -331,7 +331,7 @@ impl Simulated {
             if host.dicast().leaf().is_none() {
                 continue;
             }
-            let commands = self.publishers[node].look(idle_site(), host.dicast());
+            let commands = self.publishers[node].update(idle_site(), host.dicast());
             for command in commands {
                 self.driver.command(node, command);
             }

@@ -4,7 +4,7 @@ use anyhow::Context;
 use opus_core::OverlayId;
 use opus_lab::{Lab, TreeReport};
 use opus_model::{Stretch, mst, spanner};
-use opus_sim::spanner::{Pairs, cost_ms, edges};
+use opus_sim::spanner::{StretchStats, cost_ms, edges};
 use serde::Serialize;
 
 use super::{Kind, LabOverlayArgs, SLACK_MS};
@@ -89,7 +89,7 @@ impl Figures {
                 let claims = lab.mesh(overlay).await;
                 let edges = edges(&claims);
                 let members: Vec<usize> = (0..lab.len()).collect();
-                let pairs = Pairs::of(&matrix, &edges, &members, knob, 1);
+                let pairs = StretchStats::of(&matrix, &edges, &members, knob, 1);
                 let cost = cost_ms(&matrix, &edges);
                 Built::Spanner {
                     edges: edges.len(),

@@ -8,9 +8,9 @@ use opus_report::{
 };
 use opus_sim::{
     Outcome, Spread,
-    outcome::Row,
+    outcome::HistoryRow,
     spreads,
-    tree::{Claim, chain},
+    tree::{ReportedPosition, chain},
 };
 
 use super::Plan;
@@ -146,15 +146,15 @@ fn figures(html: &mut String, outcomes: &[Outcome]) {
 /// The claimed tree of an outcome, over the members that the root reaches.
 fn tree(plan: &Plan, outcome: &Outcome) -> Option<TreeReport> {
     let topology = opus_sim::topology(&plan.scenario, &plan.delays, outcome.seed).ok()?;
-    let claims: Vec<Option<Claim>> = outcome
+    let claims: Vec<Option<ReportedPosition>> = outcome
         .parent
         .iter()
         .enumerate()
         .map(|(node, &parent)| {
             let member = parent.is_some() || node == outcome.root;
-            member.then(|| Claim {
+            member.then(|| ReportedPosition {
                 parent,
-                ..Claim::default()
+                ..ReportedPosition::default()
             })
         })
         .collect();
@@ -187,7 +187,12 @@ fn tree(plan: &Plan, outcome: &Outcome) -> Option<TreeReport> {
     })
 }
 
-fn over_time(html: &mut String, title: &str, history: &[Row], value: impl Fn(&Row) -> f64) {
+fn over_time(
+    html: &mut String,
+    title: &str,
+    history: &[HistoryRow],
+    value: impl Fn(&HistoryRow) -> f64,
+) {
     let points = history.iter();
     let points = points.map(|row| (f64::from(row.at_s), Some(value(row))));
     let line = Line {

@@ -18,12 +18,12 @@ const MOMENTS_MAX: usize = 64;
 
 /// Who reckons the best allotments of a run on a second core.
 struct Beside {
-    moments: mpsc::SyncSender<market::Leased>,
+    moments: mpsc::SyncSender<market::LeaseSnapshot>,
     shares: thread::JoinHandle<Vec<f64>>,
 }
 
-impl market::Judge for Beside {
-    fn submit(&mut self, leased: market::Leased) {
+impl market::Evaluator for Beside {
+    fn submit(&mut self, leased: market::LeaseSnapshot) {
         // If he has failed, that shows in the end.
         self.moments.send(leased).ok();
     }
@@ -35,7 +35,7 @@ impl market::Judge for Beside {
     }
 }
 
-fn beside(mut best: market::Best) -> Box<dyn market::Judge> {
+fn beside(mut best: market::OptimumSolver) -> Box<dyn market::Evaluator> {
     let (moments, coming) = mpsc::sync_channel(MOMENTS_MAX);
     let shares = thread::spawn(move || coming.iter().map(|leased| best.share(leased)).collect());
     Box::new(Beside { moments, shares })
@@ -179,7 +179,7 @@ impl Kind for market::Scenario {
     }
 
     fn run(&self, seed: u64) -> anyhow::Result<market::Outcome> {
-        Ok(market::run_beside(self, seed, &beside)?)
+        Ok(market::run_with_evaluator(self, seed, &beside)?)
     }
 
     fn title(&self) -> (&str, &str) {

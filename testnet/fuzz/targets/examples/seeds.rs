@@ -19,7 +19,7 @@ use opus_core::{
     testing::{LinkFault, Net},
 };
 use opus_model::Position;
-use opus_relay::{Header, Kind};
+use opus_relay::{FrameKind, Header};
 
 /// Encoded messages, grouped by kind.
 type Captured = Rc<RefCell<BTreeMap<String, Vec<Vec<u8>>>>>;
@@ -147,12 +147,12 @@ fn dicast(directory: &Path) -> io::Result<()> {
 }
 
 fn overlay(directory: &Path) -> io::Result<()> {
-    use opus_overlay::Kind;
-    build(directory, Kind::Last { alpha_milli: 1_500 })?;
-    build(directory, Kind::Spanner { k_milli: 1_500 })
+    use opus_overlay::OverlayKind;
+    build(directory, OverlayKind::Last { alpha_milli: 1_500 })?;
+    build(directory, OverlayKind::Spanner { k_milli: 1_500 })
 }
 
-fn build(directory: &Path, kind: opus_overlay::Kind) -> io::Result<()> {
+fn build(directory: &Path, kind: opus_overlay::OverlayKind) -> io::Result<()> {
     use opus_overlay::{Command, Config, Event, Overlay};
     let overlay = OverlayId(0);
     let machine = |index| {
@@ -222,7 +222,7 @@ fn probe(directory: &Path) -> io::Result<()> {
 }
 
 fn relay(directory: &Path) -> io::Result<()> {
-    for kind in [Kind::Data, Kind::Digest, Kind::Top] {
+    for kind in [FrameKind::Data, FrameKind::Digest, FrameKind::Top] {
         let header = Header {
             hop_seq: 7,
             hop_clock: 1_000_000,
@@ -241,8 +241,8 @@ fn relay(directory: &Path) -> io::Result<()> {
 }
 
 fn site(root: &Path) -> io::Result<()> {
-    use opus_site::{Message, RootNote};
-    let mut spec = Spec::new("stream", spec::Kind::Multicast, 3).map_err(io::Error::other)?;
+    use opus_site::{Message, RootAnnouncement};
+    let mut spec = Spec::new("stream", spec::AppKind::Multicast, 3).map_err(io::Error::other)?;
     spec.sla.reliability = 0.99;
     spec.sla.knob_milli = Some(1_500);
     let signed = SignedApp::sign(&spec, "fuzz", &[7; 32])
@@ -258,7 +258,7 @@ fn site(root: &Path) -> io::Result<()> {
     let toml = "name = \"stream\"\nkind = \"multicast\"\nversion = 1\n[sla]\nknob = 1.5\n";
     write(&directory, "toml", toml.as_bytes())?;
     let overlay = OverlayId(9);
-    let note = RootNote {
+    let note = RootAnnouncement {
         overlay,
         root: Contact::bare(NodeId::from_index(1)),
         epoch: 1 << 16,

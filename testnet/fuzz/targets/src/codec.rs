@@ -11,7 +11,7 @@ use opus_core::{
 };
 use opus_dicast::{
     Definition,
-    aggregate::{Down, Report},
+    aggregate::{PushedRecord, ValueReport},
     cluster::{Path, View},
 };
 use opus_relay::{HEADER_BYTES, Header};
@@ -75,8 +75,8 @@ pub fn core_pack(bytes: &[u8]) {
         0 => packed::<(u64, (i32, Option<u16>))>(body, true),
         1 => packed::<Few<(f64, f32), 9>>(body, true),
         2 => packed::<Few<Contact, 5>>(body, true),
-        3 => packed::<Report>(body, false),
-        4 => packed::<Down>(body, false),
+        3 => packed::<ValueReport>(body, false),
+        4 => packed::<PushedRecord>(body, false),
         5 => packed::<Definition>(body, false),
         6 => packed::<View>(body, false),
         _ => packed::<Path>(body, true),

@@ -2,9 +2,9 @@
 
 use opus_core::{Contact, Input, LEVELS_MAX, NodeId, Seed, testing::Draw};
 use opus_dicast::{
-    Command, Config, Dicast, Name,
+    Command, Config, Dicast, DirectoryName,
     aggregate::{KeyId, Sample},
-    cluster::SEATS_MAX,
+    cluster::SLOTS_MAX,
     testing,
 };
 use opus_model::Position;
@@ -58,9 +58,9 @@ fn script(bytes: &[u8]) -> u64 {
 
 /// Checks that peer-controlled state stays bounded and that the machine's views are consistent.
 fn assert_invariants(dicast: &Dicast) {
-    assert!(dicast.posts().count() <= usize::from(LEVELS_MAX) + 2);
-    for view in dicast.posts() {
-        assert!(view.roster.len() <= SEATS_MAX);
+    assert!(dicast.agent_views().count() <= usize::from(LEVELS_MAX) + 2);
+    for view in dicast.agent_views() {
+        assert!(view.roster.len() <= SLOTS_MAX);
         assert_eq!(
             view.agent.id,
             dicast.id(),
@@ -79,7 +79,7 @@ fn command(draw: &mut Draw<'_>) -> Command {
         },
         1..3 => Command::Found {
             id,
-            name: draw.maybe(|_| Name::Root),
+            name: draw.maybe(|_| DirectoryName::Root),
             contacts: draw.contacts(20),
         },
         3..6 => Command::Measured {

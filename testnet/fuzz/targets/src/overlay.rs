@@ -2,7 +2,7 @@
 
 use opus_core::{Input, NodeId, OverlayId, Seed, testing::Draw};
 use opus_model::Coordinate;
-use opus_overlay::{Command, Config, Inside, Kind, Overlay};
+use opus_overlay::{Command, Config, Overlay, OverlayKind, Provider};
 
 use crate::drive::{self, Drive};
 
@@ -75,12 +75,12 @@ fn join(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
 }
 
 /// The last of the four overlays is a spanner.
-fn kind(draw: &mut Draw<'_>, overlay: OverlayId) -> Kind {
+fn kind(draw: &mut Draw<'_>, overlay: OverlayId) -> OverlayKind {
     let milli = if draw.share(2) { draw.any() } else { 1_500 };
     if overlay == OverlayId(3) {
-        Kind::Spanner { k_milli: milli }
+        OverlayKind::Spanner { k_milli: milli }
     } else {
-        Kind::Last { alpha_milli: milli }
+        OverlayKind::Last { alpha_milli: milli }
     }
 }
 
@@ -121,7 +121,7 @@ fn command(draw: &mut Draw<'_>) -> Command {
         13 => Command::Price {
             half_us: draw.any(),
         },
-        14 => Command::Provider(draw.maybe(|draw| Inside {
+        14 => Command::Provider(draw.maybe(|draw| Provider {
             label: draw.small(),
             permille: draw.any(),
         })),

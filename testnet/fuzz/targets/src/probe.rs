@@ -58,7 +58,7 @@ fn command(draw: &mut Draw<'_>) -> Command {
 fn following(draw: &mut Draw<'_>) -> Command {
     let peer = draw.peer();
     match draw.below(4) {
-        0 => Command::Unfollow(peer),
+        0 => Command::Unmonitor(peer),
         1 => Command::Hints(vec![Hint::System(draw.any()), Hint::FirstHop(draw.any())]),
         2 => Command::Frames {
             peer,
@@ -74,7 +74,7 @@ fn following(draw: &mut Draw<'_>) -> Command {
                 rtt: Some(Duration::from_micros(draw.any())),
             },
         },
-        _ => Command::Follow(peer),
+        _ => Command::Monitor(peer),
     }
 }
 
@@ -82,12 +82,12 @@ fn message(draw: &mut Draw<'_>) -> Message {
     let coordinate = position(draw);
     let nonce = draw.any();
     match draw.below(6) {
-        4 => Message::Try {
+        4 => Message::LinkProbe {
             number: draw.any(),
             sent_us: draw.any(),
             slack_us: draw.any(),
         },
-        5 => Message::Tried {
+        5 => Message::LinkProbeReply {
             // Numbers begin at 0.
             newest: draw.below(16),
             in_time: nonce,
@@ -99,8 +99,8 @@ fn message(draw: &mut Draw<'_>) -> Message {
             coordinate,
             rtt_us: draw.any(),
         },
-        2 => Message::Told { nonce, coordinate },
-        _ => Message::Ask {
+        2 => Message::DatagramPong { nonce, coordinate },
+        _ => Message::DatagramPing {
             nonce,
             coordinate,
             rtt_us: draw.any(),

@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time, pack::Few, testing::Draw};
 use opus_model::Class;
 use opus_relay::{
-    After, Before, Command, Config, FLAG_COMPLETE, FlowId, Forward, HEADER_BYTES, Header, Hot,
-    Install, Kind, flow_tag,
+    Command, Config, FLAG_COMPLETE, FlowId, Forward, FrameKind, HEADER_BYTES, Header, InboundLink,
+    Install, OutboundLink, PrimaryLink, flow_tag,
 };
 
 use crate::drive;
@@ -171,7 +171,7 @@ impl CoreUnderTest {
                 // This peer uses parallel streams, as over QUIC.
                 let mut outs = [0; 3].map(|_| BytesMut::new());
                 self.forward
-                    .poll_stripes(self.now, peer, &mut outs, 4 << 10);
+                    .poll_parallel(self.now, peer, &mut outs, 4 << 10);
                 for out in &outs {
                     assert_whole_frames(out);
                     out.hash(&mut self.output_hash);
@@ -289,33 +289,33 @@ fn flow(draw: &mut Draw<'_>, overlay: OverlayId) -> FlowId {
 fn install(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
     let flow = flow(draw, overlay);
     let links = draw.below(4);
-    let after = (0..links).map(|_| After {
+    let after = (0..links).map(|_| OutboundLink {
         peer: draw.node(),
         delay_us: draw.any(),
         timeout_us: draw.any::<u32>().max(1_000),
         remaining_us: draw.any(),
     });
-    let after: Vec<After> = after.collect();
-    let before = (0..draw.below(4)).map(|_| Before {
+    let after: Vec<OutboundLink> = after.collect();
+    let before = (0..draw.below(4)).map(|_| InboundLink {
         peer: draw.node(),
         awaits: draw.flag(),
     });
-    let before: Vec<Before> = before.collect();
-    let hot = (0..draw.below(4)).map(|_| Hot {
+    let before: Vec<InboundLink> = before.collect();
+    let hot = (0..draw.below(4)).map(|_| PrimaryLink {
         link: draw.any::<u8>() % 4,
         lazy: draw.flag(),
     });
-    let hot: Vec<Hot> = hot.collect();
+    let hot: Vec<PrimaryLink> = hot.collect();
     let part = Install {
         flow,
         epoch: u64::from(draw.small()),
         rate: draw.small(),
         burst: draw.small(),
         deadline: Duration::from_millis(u64::from(draw.any::<u16>())),
-        before: Few(before),
-        after: Few(after),
-        hot: Few(hot),
-        mends: draw.flag(),
+        inbound: Few(before),
+        outbound: Few(after),
+        primary: Few(hot),
+        retransmits: draw.flag(),
         standby: Few((0..draw.below(4)).map(|_| draw.any::<u8>() % 4).collect()),
         serves: draw.flag(),
     };
@@ -340,7 +340,12 @@ fn sequence(draw: &mut Draw<'_>) -> u64 {
 /// Draws a frame with arbitrary fields. Its tag is almost never valid, so data is accepted only
 /// where tags are not checked.
 fn frame(draw: &mut Draw<'_>) -> Bytes {
-    let kinds = [Kind::Data, Kind::Digest, Kind::Top, Kind::Nack];
+    let kinds = [
+        FrameKind::Data,
+        FrameKind::Digest,
+        FrameKind::Top,
+        FrameKind::Nack,
+    ];
     let kind = kinds[usize::from(draw.any::<u8>()) % kinds.len()];
     let payload = payload(draw, kind);
     let header = Header {
@@ -366,9 +371,9 @@ fn frame(draw: &mut Draw<'_>) -> Bytes {
 }
 
 /// Draws a well-formed control payload or arbitrary bytes.
-fn payload(draw: &mut Draw<'_>, kind: Kind) -> Vec<u8> {
+fn payload(draw: &mut Draw<'_>, kind: FrameKind) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if kind == Kind::Data || draw.share(2) {
+    if kind == FrameKind::Data || draw.share(2) {
         bytes.extend_from_slice(draw.raw(100));
         return bytes;
     }
@@ -379,7 +384,7 @@ fn payload(draw: &mut Draw<'_>, kind: Kind) -> Vec<u8> {
     };
     words(draw, 3);
     let count = draw.any::<u8>() % 4;
-    if kind == Kind::Top {
+    if kind == FrameKind::Top {
         bytes.extend_from_slice(&u64::from(count).to_le_bytes());
         for _ in 0..2 * count {
             bytes.extend_from_slice(&sequence(draw).to_le_bytes());

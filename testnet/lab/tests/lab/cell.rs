@@ -13,7 +13,9 @@ const NODES: usize = 12;
 async fn members_of_an_overlay_meet_through_the_directory_of_their_cell() {
     let party = Party::start(NODES, seed(51)).await;
     let handles = (0..NODES).map(|node| party.lab.handle(node).unwrap());
-    let mut heard: Vec<_> = handles.map(|handle| handle.tellers().listen()).collect();
+    let mut heard: Vec<_> = handles
+        .map(|handle| handle.event_log().subscribe())
+        .collect();
     // All are seated, and it is clear who is the agent.
     sleep(Duration::from_secs(30)).await;
     let source = party.source().await;

@@ -27,7 +27,7 @@ async fn the_root_writes_where_it_is_and_others_keep_it() {
             roots += 1;
             assert!(counts.published >= 1, "seed {seed}: {counts:?}");
         }
-        kept += counts.kept;
+        kept += counts.stored;
     }
     assert_eq!(roots, 1, "seed {seed}");
     // Each record is sent to eight others.

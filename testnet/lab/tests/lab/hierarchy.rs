@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use opus_core::{NodeId, Seed};
 use opus_dicast::{
     Scope,
-    aggregate::{Answer, KeyId},
+    aggregate::{AggregateAnswer, KeyId},
 };
 use opus_ipc::message::{DicastView, KeyName, Scope as Part};
 use opus_lab::{Lab, LabConfig};
@@ -17,7 +17,7 @@ use crate::common::{client, seed};
 #[derive(Debug)]
 struct Said {
     node: usize,
-    count: Option<Answer>,
+    count: Option<AggregateAnswer>,
     /// The cluster at the top.
     root: Option<u64>,
     /// Whom it has in the rosters of its posts and of its own cluster.
@@ -28,7 +28,9 @@ async fn ask(lab: &Lab, node: usize) -> Option<Said> {
     let clock = lab.handle(node)?.clock();
     let question = lab.handle(node)?.ask(move |core| {
         let dicast = core.dicast();
-        let views = dicast.posts().chain(dicast.leaf().map(|(view, _)| view));
+        let views = dicast
+            .agent_views()
+            .chain(dicast.leaf().map(|(view, _)| view));
         let seats = views.flat_map(|view| view.roster.iter().map(|(_, seat)| seat.id()));
         Said {
             node,

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_ipc::{
     client::Attachment,
     message::{As, Frame},
@@ -64,7 +64,7 @@ async fn send(source: &Attachment, numbers: Range<u64>) {
 /// nothing.
 async fn two_branches_bear(fault: Fault, seed: u64) {
     let config = LabConfig::wide_area(7, opus_core::Seed::new(seed)).unwrap();
-    let kind = Kind::Multicast;
+    let kind = AppKind::Multicast;
     let spec = Spec {
         kind,
         ..lowloss::spec().unwrap()

@@ -173,8 +173,7 @@ impl ConsistencyScenario {
     }
 
     /// Whether `text` declares this kind of scenario.
-    // RENAME-PUB is_meant matches_kind
-    pub fn is_meant(text: &str) -> bool {
+    pub fn matches_kind(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         let kind = |table: toml::Table| table.get("kind")?.as_str().map(str::to_owned);
         table.ok().and_then(kind).as_deref() == Some("consistency")

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
-use opus_dicast::Name;
+use opus_dicast::DirectoryName;
 use rand::RngExt;
 
 /// Record lifetime: three times the republish interval.
@@ -19,7 +19,7 @@ const WAIT_US: (u64, u64) = (200_000, 800_000);
 #[derive(Debug)]
 pub(super) struct Directory {
     rng: Rng,
-    records: BTreeMap<Name, (Vec<Contact>, Time)>,
+    records: BTreeMap<DirectoryName, (Vec<Contact>, Time)>,
 }
 
 impl Directory {
@@ -35,11 +35,11 @@ impl Directory {
         Duration::from_micros(self.rng.random_range(WAIT_US.0..WAIT_US.1))
     }
 
-    pub(super) fn publish(&mut self, now: Time, name: Name, contacts: Vec<Contact>) {
+    pub(super) fn publish(&mut self, now: Time, name: DirectoryName, contacts: Vec<Contact>) {
         self.records.insert(name, (contacts, now + LIFETIME));
     }
 
-    pub(super) fn contacts(&self, now: Time, name: Name) -> Vec<Contact> {
+    pub(super) fn contacts(&self, now: Time, name: DirectoryName) -> Vec<Contact> {
         let record = self.records.get(&name).filter(|(_, until)| now < *until);
         record
             .map(|(contacts, _)| contacts.clone())
@@ -58,10 +58,10 @@ mod tests {
         let mut directory = Directory::new(Seed::new(1));
         let contact = |index| vec![Contact::bare(NodeId::from_index(index))];
         let at = Time::from_secs;
-        assert!(directory.contacts(at(0), Name::Root).is_empty());
-        directory.publish(at(0), Name::Root, contact(1));
-        directory.publish(at(10), Name::Root, contact(2));
-        assert_eq!(directory.contacts(at(909), Name::Root), contact(2));
-        assert!(directory.contacts(at(910), Name::Root).is_empty());
+        assert!(directory.contacts(at(0), DirectoryName::Root).is_empty());
+        directory.publish(at(0), DirectoryName::Root, contact(1));
+        directory.publish(at(10), DirectoryName::Root, contact(2));
+        assert_eq!(directory.contacts(at(909), DirectoryName::Root), contact(2));
+        assert!(directory.contacts(at(910), DirectoryName::Root).is_empty());
     }
 }

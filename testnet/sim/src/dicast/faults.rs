@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
-use opus_dicast::{Command, Name};
+use opus_dicast::{Command, DirectoryName};
 use opus_net::CutId;
 use opus_stack::DicastNode;
 use rand::{RngExt, seq::IndexedRandom};
@@ -41,7 +41,7 @@ pub(super) enum Action {
     /// The node restarts.
     Return(usize),
     /// The node receives the reply to a directory lookup.
-    Answer(usize, Name),
+    Answer(usize, DirectoryName),
 }
 
 /// The sampled faults and the faults currently in effect.
@@ -184,7 +184,7 @@ impl DicastRun<'_> {
         // Restart the highest agents first, because their loss is the most disruptive.
         let posts = |&node: &usize| {
             let host = self.driver.host(node);
-            host.map_or(0, |host| host.dicast().posts().count())
+            host.map_or(0, |host| host.dicast().agent_views().count())
         };
         let Some(node) = public.into_iter().max_by_key(posts) else {
             return;
@@ -205,7 +205,7 @@ impl DicastRun<'_> {
             return;
         };
         let has_other_above = |host: &DicastNode| {
-            let above = host.dicast().seat_above(1);
+            let above = host.dicast().parent_view(1);
             above.is_some_and(|(view, _)| view.agent.id != host.dicast().id())
         };
         let agents = self
@@ -350,13 +350,13 @@ impl DicastRun<'_> {
     }
 
     /// Schedules the reply to a directory lookup.
-    pub(super) fn look_up(&mut self, node: usize, name: Name) {
+    pub(super) fn look_up(&mut self, node: usize, name: DirectoryName) {
         let at = self.driver.now() + self.directory.wait();
         self.schedule(at, Action::Answer(node, name));
     }
 
     /// Delivers the reply to a directory lookup, if a record exists.
-    pub(super) fn answer(&mut self, node: usize, name: Name) {
+    pub(super) fn answer(&mut self, node: usize, name: DirectoryName) {
         let contacts = self.directory.contacts(self.driver.now(), name);
         if !contacts.is_empty() {
             self.driver.command(node, found(Some(name), contacts));
@@ -373,7 +373,7 @@ impl DicastRun<'_> {
     }
 }
 
-const fn found(name: Option<Name>, contacts: Vec<Contact>) -> Command {
+const fn found(name: Option<DirectoryName>, contacts: Vec<Contact>) -> Command {
     let id = 4;
     Command::Found { id, name, contacts }
 }

@@ -2,8 +2,7 @@
 
 /// The state at the end of one virtual second. Unmeasured values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Moment HistorySample
-pub struct Moment {
+pub struct HistorySample {
     /// Virtual seconds.
     pub at_s: u64,
     /// Running nodes.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use opus_core::Rng;
-use opus_net::{Place, Regions};
+use opus_net::{Point, Regions};
 use rand::RngExt;
 
 /// Iterations of k-means. Further iterations change the mean by less than 1 %.
@@ -37,7 +37,7 @@ pub(super) fn leaf_rtt_ratio(
 
 /// Returns the one-way delay from each leaf to its baseline agent, in microseconds.
 fn baseline(regions: &Regions, nodes: &[usize], count: usize, rng: &mut Rng) -> Vec<f64> {
-    let places: Vec<Place> = nodes.iter().map(|&node| regions.place(node)).collect();
+    let places: Vec<Point> = nodes.iter().map(|&node| regions.place(node)).collect();
     let mut members = vec![Vec::new(); count];
     for (node, cluster) in nodes.iter().zip(k_means(&places, count, rng)) {
         members[cluster].push(*node);
@@ -58,7 +58,7 @@ fn baseline(regions: &Regions, nodes: &[usize], count: usize, rng: &mut Rng) -> 
 }
 
 /// Returns the cluster of each position. `count` must be positive unless `places` is empty.
-fn k_means(places: &[Place], count: usize, rng: &mut Rng) -> Vec<usize> {
+fn k_means(places: &[Point], count: usize, rng: &mut Rng) -> Vec<usize> {
     let points: Vec<[f64; 2]> = places
         .iter()
         .map(|place| [f64::from(place.x_us), f64::from(place.y_us)])
@@ -139,7 +139,7 @@ mod tests {
     /// The agents that the baseline would choose.
     fn baseline_agents(regions: &Regions, count: usize) -> BTreeMap<usize, usize> {
         let nodes: Vec<usize> = (0..regions.len()).collect();
-        let places: Vec<Place> = nodes.iter().map(|&node| regions.place(node)).collect();
+        let places: Vec<Point> = nodes.iter().map(|&node| regions.place(node)).collect();
         let of = k_means(&places, count, &mut Seed::new(1).rng());
         let mut agents = BTreeMap::new();
         for &node in &nodes {

@@ -6,7 +6,7 @@
 use opus_core::{Rng, pack::Few};
 use opus_dicast::{
     Message,
-    aggregate::{Change, KeyId, KeySpec, Record, Summary},
+    aggregate::{KeyId, KeySpec, Record, Summary, ValueChange},
 };
 use opus_stack::DicastEnvelope;
 use rand::RngExt;
@@ -58,7 +58,7 @@ pub(super) fn misreport_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
         .iter_mut()
         .flat_map(|report| &mut report.sets.0);
     for change in sets.flat_map(|Few(changes)| changes) {
-        if !matches!(change, Change::Record(LOAD, _)) {
+        if !matches!(change, ValueChange::Record(LOAD, _)) {
             continue;
         }
         let Some(mut record) = change.record(0, &spec) else {
@@ -68,21 +68,21 @@ pub(super) fn misreport_as_agent(message: &mut DicastEnvelope, _: &mut Rng) {
             && record.count <= CLUSTER_MAX
         {
             *sum += record.count as f64 * (RANGE.1 - RANGE.0) / 10.0;
-            *change = Change::of_record(LOAD, &record);
+            *change = ValueChange::of_record(LOAD, &record);
         }
     }
 }
 
-fn forged_change(key: KeyId, rng: &mut Rng) -> Change {
+fn forged_change(key: KeyId, rng: &mut Rng) -> ValueChange {
     if rng.random_ratio(1, MALFORMED_ONE_IN) {
-        return Change::Value(key, f32::NAN);
+        return ValueChange::Value(key, f32::NAN);
     }
     match rng.random_range(0..6) {
-        0 => Change::Value(key, f32::MAX),
-        1 => Change::Value(key, -f32::MAX),
-        2 => Change::Value(key, rng.random_range(0.0..200.0)),
-        3 => Change::Weighted(key, 1e9, 1e9),
-        4 => Change::Withdrawn(key),
+        0 => ValueChange::Value(key, f32::MAX),
+        1 => ValueChange::Value(key, -f32::MAX),
+        2 => ValueChange::Value(key, rng.random_range(0.0..200.0)),
+        3 => ValueChange::Weighted(key, 1e9, 1e9),
+        4 => ValueChange::Withdrawn(key),
         _ => {
             let many = Record {
                 summary: Summary::Sum(1e9),
@@ -90,7 +90,7 @@ fn forged_change(key: KeyId, rng: &mut Rng) -> Change {
                 missing: 1_000_000,
                 ..Record::NOTHING
             };
-            Change::of_record(key, &many)
+            ValueChange::of_record(key, &many)
         }
     }
 }

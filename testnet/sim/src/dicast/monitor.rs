@@ -19,7 +19,7 @@ use self::{
     partition::Partition, recovery::Recovery,
 };
 use super::{
-    CrashRecovery, DicastOutcome, DicastScenario, MARKS, Moment, Weigh,
+    CrashRecovery, DicastOutcome, DicastScenario, HistorySample, MARKS, Weigh,
     history::percentile,
     leaf_delay::leaf_rtt_ratio,
     oracle::Participation,
@@ -161,10 +161,10 @@ impl Monitor {
         }
         self.check_sizes(hierarchy, second, size_min);
         self.check_sites(driver, hierarchy, second, size_min);
-        self.measure_crash(census.covered, census.alive, census.dead_seats, second);
-        let mut sample = Moment {
+        self.measure_crash(census.covered, census.alive, census.dead_members, second);
+        let mut sample = HistorySample {
             at_s: second,
-            ..Moment::default()
+            ..HistorySample::default()
         };
         self.check_memberships(driver, hierarchy, &mut sample);
         self.measure_coverage(&census, hierarchy.roots, &mut sample);
@@ -192,7 +192,7 @@ impl Monitor {
         self.out.leaf_rtt_ratio = leaf_rtt_ratio(regions, &agents, &mut rng);
     }
 
-    fn measure_coverage(&mut self, census: &Census, roots: usize, sample: &mut Moment) {
+    fn measure_coverage(&mut self, census: &Census, roots: usize, sample: &mut HistorySample) {
         let share = census.covered as f64 / census.alive.max(1) as f64;
         self.out.coverage_end = Some(share);
         if sample.at_s >= ANSWER_CHECK_FROM_S {
@@ -201,10 +201,15 @@ impl Monitor {
         sample.alive = census.alive;
         sample.covered = census.covered;
         sample.roots = roots;
-        sample.dead_seats = census.dead_seats;
+        sample.dead_seats = census.dead_members;
     }
 
-    fn measure_bytes(&mut self, driver: &Driver<DicastNode>, second: u64, sample: &mut Moment) {
+    fn measure_bytes(
+        &mut self,
+        driver: &Driver<DicastNode>,
+        second: u64,
+        sample: &mut HistorySample,
+    ) {
         let now = driver.traffic();
         let running = || (0..self.parts.len()).filter(|&node| driver.is_running(node));
         if let Some(latest) = &self.latest {
@@ -330,7 +335,7 @@ impl Monitor {
 fn state_bytes(driver: Driver<DicastNode>, weigh: Weigh<'_>) -> Option<u64> {
     let leaves = driver
         .into_hosts()
-        .filter(|(_, host)| host.dicast().posts().next().is_none());
+        .filter(|(_, host)| host.dicast().agent_views().next().is_none());
     let mut bytes: Vec<u64> = leaves
         .map(|(_, host)| {
             let mut host = Some(host);

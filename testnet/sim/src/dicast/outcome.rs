@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::Moment;
+use super::HistorySample;
 
 /// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
 /// fills in `wall_s` and `peak_rss_bytes`.
@@ -111,7 +111,7 @@ pub struct DicastOutcome {
     pub expect_failed: Vec<&'static str>,
     /// One sample per second.
     #[serde(skip)]
-    pub history: Vec<Moment>,
+    pub history: Vec<HistorySample>,
 }
 
 /// Convergence times around a partition, in whole seconds.

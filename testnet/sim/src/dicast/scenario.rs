@@ -249,8 +249,7 @@ impl DicastScenario {
     }
 
     /// Whether `text` declares this kind of scenario.
-    // RENAME-PUB is_meant matches_kind
-    pub fn is_meant(text: &str) -> bool {
+    pub fn matches_kind(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("dicast"))
     }

@@ -15,7 +15,7 @@ use super::{
     connection_table::ConnectionEnd,
     state::{Index, Scheduled},
 };
-use crate::{driver::id_of, trace::Kind};
+use crate::{driver::id_of, trace::TraceKind};
 
 /// Time that a hidden node needs to dial back over a circuit. In libp2p it is 1 to 5 s.
 const DIAL_BACK: Duration = Duration::from_secs(2);
@@ -178,7 +178,7 @@ impl<H: Host> Driver<H> {
             self.nodes[node].links.insert(peer, connection, link);
         }
         for (node, peer) in [(one, other), (other, one)] {
-            self.trace_event(node, Kind::Connected, Some(peer), &[]);
+            self.trace_event(node, TraceKind::Connected, Some(peer), &[]);
             if relayed {
                 self.circuit(node, peer, true);
             } else {
@@ -200,7 +200,7 @@ impl<H: Host> Driver<H> {
         self.counts.dials_failed += 1;
         self.redial_later(from, to);
         if self.nodes[from].wanted.contains(&to) {
-            self.trace_event(from, Kind::DialFailed, Some(to), &[]);
+            self.trace_event(from, TraceKind::DialFailed, Some(to), &[]);
             self.input(from, Input::DialFailed(id_of(to)));
         }
     }
@@ -236,7 +236,7 @@ impl<H: Host> Driver<H> {
         let relayed = link.is_some_and(|link| link.relayed);
         self.nodes[node].links.remove(peer);
         self.drop_held(node, peer);
-        self.trace_event(node, Kind::Disconnected, Some(peer), &[]);
+        self.trace_event(node, TraceKind::Disconnected, Some(peer), &[]);
         self.redial_later(node, peer);
         if relayed {
             self.circuit(node, peer, false);

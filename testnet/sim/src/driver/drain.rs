@@ -8,7 +8,7 @@ use super::{
     Driver, Host,
     state::{Index, Scheduled},
 };
-use crate::trace::Kind;
+use crate::trace::TraceKind;
 
 impl<H: Host> Driver<H> {
     pub(super) fn on_timeout(&mut self, node: usize) {
@@ -32,7 +32,7 @@ impl<H: Host> Driver<H> {
             self.arm(node);
             return;
         };
-        self.trace_event(node, Kind::Timeout, None, reason.as_bytes());
+        self.trace_event(node, TraceKind::Timeout, None, reason.as_bytes());
         if let Some(host) = &mut self.nodes[node].host {
             host.handle_timeout(now);
             if host.poll_timeout().is_some_and(|next| next.at <= now) {

@@ -12,7 +12,7 @@ use super::{
     connections::CLOSE_BYTES,
     state::{Index, Scheduled},
 };
-use crate::trace::Kind;
+use crate::trace::TraceKind;
 
 impl<H: Host> Driver<H> {
     /// Kills the host of `node`. Its peers see the connection close after a one-way delay. If
@@ -22,7 +22,7 @@ impl<H: Host> Driver<H> {
         if self.nodes[node].host.take().is_none() {
             return false;
         }
-        self.trace_event(node, Kind::Crashed, None, &[]);
+        self.trace_event(node, TraceKind::Crashed, None, &[]);
         self.end_stall(node);
         self.nodes[node].armed = None;
         self.nodes[node].wanted.clear();

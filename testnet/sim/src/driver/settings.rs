@@ -18,8 +18,7 @@ pub enum Transport {
 
 /// Settings of a driver.
 #[derive(Clone, Debug)]
-// RENAME-PUB Options DriverOptions
-pub struct Options {
+pub struct DriverOptions {
     /// How messages travel.
     pub transport: Transport,
     /// Whether each message is decoded from its bytes at the receiver.
@@ -43,7 +42,7 @@ pub struct Options {
     pub redial: Duration,
 }
 
-impl Default for Options {
+impl Default for DriverOptions {
     fn default() -> Self {
         Self {
             transport: Transport::Streams,
@@ -61,8 +60,7 @@ impl Default for Options {
 
 /// Counters over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Counts DriverCounts
-pub struct Counts {
+pub struct DriverCounts {
     /// Control messages sent.
     pub messages: u64,
     /// Encoded bytes of these messages. A datagram counts with its sealed size.

@@ -155,7 +155,7 @@ impl Host for ScriptedHost {
 }
 
 /// Three nodes, 20 ms of round trip between any two.
-fn driver_with(conditions: Conditions, options: Options) -> Driver<ScriptedHost> {
+fn driver_with(conditions: Conditions, options: DriverOptions) -> Driver<ScriptedHost> {
     let matrix = Matrix::parse("0 20 20\n20 0 20\n20 20 0").unwrap();
     let network = Network::new(matrix.into(), conditions, Seed::new(1)).unwrap();
     let mut driver = Driver::new(network, options);
@@ -166,7 +166,7 @@ fn driver_with(conditions: Conditions, options: Options) -> Driver<ScriptedHost>
 }
 
 fn driver() -> Driver<ScriptedHost> {
-    driver_with(Conditions::default(), Options::default())
+    driver_with(Conditions::default(), DriverOptions::default())
 }
 
 /// Runs until `ms` and returns each event with its time in milliseconds and its node.
@@ -181,7 +181,7 @@ fn events_until(driver: &mut Driver<ScriptedHost>, ms: u64) -> Vec<(u64, usize, 
 }
 
 fn connected(conditions: Conditions) -> Driver<ScriptedHost> {
-    let mut driver = driver_with(conditions, Options::default());
+    let mut driver = driver_with(conditions, DriverOptions::default());
     driver.command(0, Script::Dial(1));
     events_until(&mut driver, 100);
     assert!(driver.is_connected(0, 1) && driver.is_connected(1, 0));
@@ -322,9 +322,9 @@ fn loss_delays_streams_and_drops_datagrams() {
         ..Conditions::default()
     };
     let arrived = |transport| {
-        let options = Options {
+        let options = DriverOptions {
             transport,
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let mut driver = driver_with(conditions, options);
         driver.command(0, Script::Dial(1));

@@ -17,7 +17,7 @@ use super::{
     packets::{Content, Packet, PacketKey},
     state::{Index, Scheduled},
 };
-use crate::{driver::id_of, host::Tally, trace::Kind};
+use crate::{driver::id_of, host::Tally, trace::TraceKind};
 
 /// Bytes pulled from a host at a time, and the maximum backlog of a link.
 const BUDGET: usize = 64 << 10;
@@ -256,7 +256,7 @@ impl<H: Host> Driver<H> {
             Content::Frames(frames) => {
                 self.packets.free(key, bytes);
                 self.nodes[to].traffic.frames_received += wire_bytes(frames.len());
-                self.trace_event(to, Kind::Frames, Some(from), &frames);
+                self.trace_event(to, TraceKind::Frames, Some(from), &frames);
                 self.read_frames(to, id_of(from), frames);
                 self.drain(to);
                 return;
@@ -270,7 +270,7 @@ impl<H: Host> Driver<H> {
             bytes.len()
         };
         self.nodes[to].traffic.message_received(size);
-        self.trace_event(to, Kind::Received, Some(from), &bytes);
+        self.trace_event(to, TraceKind::Received, Some(from), &bytes);
         let message = message.or_else(|| self.read(from, &bytes));
         self.packets.free(key, bytes);
         if let Some(message) = message {

@@ -9,7 +9,7 @@ use opus_stack::OverlayNode;
 
 use super::{at, measure::Measurements, whole};
 use crate::{
-    checks::Broken,
+    checks::Violation,
     driver::Driver,
     outcome::Outcome,
     programs::Programs,
@@ -51,7 +51,7 @@ impl Application {
     }
 
     /// Runs the per-second checks.
-    pub(super) fn observe(&mut self, driver: &Driver<OverlayNode>) -> Vec<Broken> {
+    pub(super) fn observe(&mut self, driver: &Driver<OverlayNode>) -> Vec<Violation> {
         let sent = (self.programs.sent, self.programs.given());
         self.measure.observe(driver, self.programs.overlay, sent)
     }

@@ -9,7 +9,7 @@ use rand::{RngExt, seq::SliceRandom};
 use super::{Action, Experiment, ExperimentError, application::Application, at, measure};
 use crate::{
     programs::RETRY,
-    scenario::{Fault, FaultKind},
+    scenario::{FaultKind, ScheduledFault},
     tree,
 };
 
@@ -118,7 +118,7 @@ impl Experiment<'_> {
 
     /// Returns the nodes that a fault lists, or samples running nodes other than sources. Inner
     /// nodes are those of the first application's tree.
-    fn nodes_of(&self, fault: &Fault, index: usize) -> Vec<usize> {
+    fn nodes_of(&self, fault: &ScheduledFault, index: usize) -> Vec<usize> {
         if fault.share <= 0.0 {
             return fault.nodes.clone();
         }
@@ -188,7 +188,7 @@ impl Experiment<'_> {
         Ok(cuts)
     }
 
-    fn plan_churn(&mut self, fault: &Fault, index: usize) {
+    fn plan_churn(&mut self, fault: &ScheduledFault, index: usize) {
         let mut rng = self.seed.derive("churn", index as u64).rng();
         let crashes = count(fault.share * fault.for_s / 60.0, self.driver.len());
         for _ in 0..crashes {

@@ -7,14 +7,14 @@ use opus_stack::OverlayNode;
 
 use super::{knob, nat};
 use crate::{
-    checks::{Broken, TreeChecks},
+    checks::{TreeChecks, Violation},
     driver::Driver,
     experiment::knob::{Effort, Turns},
-    outcome::{Figures, Outcome, Row},
+    outcome::{HistoryRow, Outcome, OverlayFigures},
     programs::Programs,
     scenario::Scenario,
-    spanner::{self, Pairs},
-    tree::{self, Claim, TreeMetrics},
+    spanner::{self, StretchStats},
+    tree::{self, ReportedPosition, TreeMetrics},
 };
 
 /// Checks per history row. A row every five seconds matches the tick rate of an idle member.
@@ -47,7 +47,7 @@ pub(super) struct Measurements {
     /// Per node: whether it has crashed and not restarted.
     pub(super) down: Vec<bool>,
     check_count: u32,
-    history: Vec<Row>,
+    history: Vec<HistoryRow>,
     /// Start of the current wait for all members to attach.
     awaited_since: Option<Time>,
     attached_at: Option<Time>,
@@ -57,11 +57,14 @@ pub(super) struct Measurements {
 }
 
 /// Returns the tree position that each node currently reports.
-pub(super) fn claims(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Option<Claim>> {
+pub(super) fn claims(
+    driver: &Driver<OverlayNode>,
+    overlay: OverlayId,
+) -> Vec<Option<ReportedPosition>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let claim = |node| {
         let status = driver.host(node)?.overlay().status(overlay)?;
-        Some(Claim {
+        Some(ReportedPosition {
             parent: status.parent.map(index),
             path: status.path.iter().copied().map(index).collect(),
             children: status
@@ -132,7 +135,7 @@ impl Measurements {
         driver: &Driver<OverlayNode>,
         overlay: OverlayId,
         (sent, given): (u64, u64),
-    ) -> Vec<Broken> {
+    ) -> Vec<Violation> {
         let claims = claims(driver, overlay);
         let reachable = |one: usize, other: usize| {
             let both = driver.is_running(one) && other < driver.len() && driver.is_running(other);
@@ -144,7 +147,7 @@ impl Measurements {
         self.check_count += 1;
         if self.check_count.is_multiple_of(CHECKS_PER_TICK) {
             let truth = self.truth(driver, &claims);
-            let mut row = Row {
+            let mut row = HistoryRow {
                 tick: self.check_count / CHECKS_PER_TICK,
                 at_s: self.check_count,
                 violators: truth.violators,
@@ -170,11 +173,11 @@ impl Measurements {
         driver: &Driver<OverlayNode>,
         overlay: OverlayId,
         k: f64,
-        row: &mut Row,
+        row: &mut HistoryRow,
     ) {
         let edges = spanner::edges(&meshes(driver, overlay));
         let members = self.members();
-        let pairs = Pairs::of(
+        let pairs = StretchStats::of(
             &self.matrix,
             &edges,
             &members,
@@ -227,16 +230,21 @@ impl Measurements {
         self.turns.begin(driver.now(), alpha, effort);
     }
 
-    fn truth(&self, driver: &Driver<OverlayNode>, claims: &[Option<Claim>]) -> TreeMetrics {
+    fn truth(
+        &self,
+        driver: &Driver<OverlayNode>,
+        claims: &[Option<ReportedPosition>],
+    ) -> TreeMetrics {
         let wanted: Vec<bool> = self.present().collect();
         let topology = driver.network().topology();
-        let mut truth = tree::truth(topology, claims, &wanted, self.root, self.alpha);
+        let mut truth = tree::evaluate(topology, claims, &wanted, self.root, self.alpha);
         if let Some(costs) = &self.costs {
             let attached = truth.delay_us.iter().zip(claims).enumerate();
-            let edge = |(node, (delay, claim)): (usize, (&Option<u64>, &Option<Claim>))| {
-                let parent = claim.as_ref()?.parent.filter(|_| delay.is_some())?;
-                Some(costs.rtt_ms(node, parent))
-            };
+            let edge =
+                |(node, (delay, claim)): (usize, (&Option<u64>, &Option<ReportedPosition>))| {
+                    let parent = claim.as_ref()?.parent.filter(|_| delay.is_some())?;
+                    Some(costs.rtt_ms(node, parent))
+                };
             truth.cost_ms = attached.filter_map(edge).sum();
         }
         truth
@@ -298,7 +306,7 @@ impl Measurements {
     ) {
         let edges = spanner::edges(&meshes(driver, overlay));
         let members = self.members();
-        let pairs = Pairs::of(&self.matrix, &edges, &members, k, 1);
+        let pairs = StretchStats::of(&self.matrix, &edges, &members, k, 1);
         let cost_ms = spanner::cost_ms(&self.matrix, &edges);
         let figures = &mut out.figures;
         let among = self.matrix.restricted_to(&members).ok();
@@ -326,7 +334,7 @@ impl Measurements {
     pub(super) fn outcome(&self, driver: &Driver<OverlayNode>, programs: &Programs) -> Outcome {
         let claims = claims(driver, programs.overlay);
         let nodes = driver.len();
-        let believed = |claim: &Claim| {
+        let believed = |claim: &ReportedPosition| {
             let direct = claim.direct_us.filter(|&us| us > 0)?;
             claim
                 .parent
@@ -353,7 +361,7 @@ impl Measurements {
             probes: tallies.clone().map(|tallies| tallies.probes).collect(),
             messages: tallies.map(|tallies| tallies.overlay).collect(),
             history: self.history.clone(),
-            figures: Figures {
+            figures: OverlayFigures {
                 turn_s: knob::worst(&turns, |turn| turn.settled_s),
                 turn_moves: knob::worst(&turns, |turn| Some(turn.moves)),
                 turn_probes: knob::worst(&turns, |turn| Some(turn.probes)),
@@ -373,7 +381,7 @@ impl Measurements {
         driver: &Driver<OverlayNode>,
         programs: &Programs,
         truth: &TreeMetrics,
-    ) -> Figures {
+    ) -> OverlayFigures {
         let nodes = driver.len();
         let mean = |sum: u64| sum as f64 / nodes as f64;
         let seconds = driver.now().as_micros() as f64 / 1e6;
@@ -390,7 +398,7 @@ impl Measurements {
             .and_then(|(delay, cost)| Weights::new(delay, cost).ok());
         let got = Deliveries::of(programs);
         let counts = driver.counts();
-        Figures {
+        OverlayFigures {
             violators_end: truth.violators,
             unattached_end: truth.unattached,
             last_cost,

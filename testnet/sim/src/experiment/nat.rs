@@ -1,13 +1,13 @@
 //! Nodes behind home routers, and the public nodes that relay for them.
 
 use opus_core::Contact;
-use opus_site::help::{Command, Reach};
+use opus_site::help::{Command, Reachability};
 use opus_stack::MachineCommand;
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::Experiment;
 use crate::{
-    checks::Broken,
+    checks::Violation,
     driver::id_of,
     scenario::{Homes, Scenario},
 };
@@ -50,7 +50,7 @@ impl Experiment<'_> {
         };
         for node in 0..self.driver.len() {
             let public = !self.driver.is_hidden(node);
-            let reach = Reach {
+            let reach = Reachability {
                 public,
                 overlays_max: homes.helped_max,
             };
@@ -63,11 +63,11 @@ impl Experiment<'_> {
     }
 
     /// Returns a violation for each public node that helps more overlays than its limit.
-    pub(super) fn overloaded_helpers(&self) -> Vec<Broken> {
+    pub(super) fn overloaded_helpers(&self) -> Vec<Violation> {
         let Some(homes) = self.scenario.homes else {
             return Vec::new();
         };
-        let helps = |node, count| Broken {
+        let helps = |node, count| Violation {
             node,
             sentence: "a public node helps as many overlays as it may",
             expected: format!("at most {}", homes.helped_max),

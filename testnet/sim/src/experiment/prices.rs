@@ -3,10 +3,10 @@
 use opus_core::Seed;
 use opus_model::{Matrix, MatrixError};
 use opus_net::Topology;
-use opus_overlay::{Command, Inside};
+use opus_overlay::{Command, Provider};
 use rand::RngExt;
 
-use crate::scenario::{self, Fault};
+use crate::scenario::{self, ScheduledFault};
 
 /// The current provider prices.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ struct Tariff {
 
 impl ProviderPrices {
     /// Assigns nodes to random providers, which all start with the same tariff.
-    pub(super) fn new(prices: scenario::Prices, nodes: usize, seed: &Seed) -> Self {
+    pub(super) fn new(prices: scenario::ProviderSettings, nodes: usize, seed: &Seed) -> Self {
         let mut rng = seed.derive("providers", 0).rng();
         let providers = index(prices.providers);
         let tariff = Tariff {
@@ -39,7 +39,7 @@ impl ProviderPrices {
     }
 
     /// Applies a price fault to the providers that it lists.
-    pub(super) fn change(&mut self, fault: &Fault) {
+    pub(super) fn change(&mut self, fault: &ScheduledFault) {
         for &provider in &fault.providers {
             let Some(tariff) = self.tariffs.get_mut(index(provider)) else {
                 continue;
@@ -60,7 +60,7 @@ impl ProviderPrices {
             half_us,
             inside_permille,
         } = self.tariffs[provider];
-        let inside = Inside {
+        let inside = Provider {
             label: u32::try_from(provider + 1).unwrap_or(u32::MAX),
             permille: inside_permille,
         };
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn assignment_is_seeded_and_matches_the_commands() {
-        let settings = scenario::Prices {
+        let settings = scenario::ProviderSettings {
             providers: 8,
             inside: 0.3,
         };
@@ -132,7 +132,7 @@ mod tests {
             ProviderPrices::new(settings, 200, &Seed::new(1)).provider
         );
         assert!((0..8).all(|provider| prices.provider.contains(&provider)));
-        let inside = Inside {
+        let inside = Provider {
             label: u32::try_from(prices.provider[7] + 1).unwrap(),
             permille: 300,
         };

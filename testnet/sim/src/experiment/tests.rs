@@ -14,7 +14,7 @@ fn scenario(more: &str) -> Scenario {
 const PUBLISHING: &str = "[app]\nrate = 10.0\npayload = 100\npublish_s = [12.0, 30.0]\n";
 
 fn outcome(scenario: &Scenario, seed: u64, encode: bool) -> Outcome {
-    let run_options = Manner {
+    let run_options = RunOptions {
         encode,
         record: false,
     };
@@ -110,13 +110,13 @@ fn tree_forms_despite_datagram_loss() {
 fn invalid_node_count_returns_an_error() {
     let mut scenario = scenario(PUBLISHING);
     scenario.nodes = Some(1);
-    let run = run(&scenario, &Delays::Generated, 1, Manner::default());
+    let run = run(&scenario, &Delays::Generated, 1, RunOptions::default());
     assert!(matches!(
         run,
         Err(ExperimentError::Field { field: "nodes", .. })
     ));
     scenario.nodes = Some(20);
     let matrix = Matrix::parse("0 1\n1 0").unwrap();
-    let run = super::run(&scenario, &Delays::Matrix(matrix), 1, Manner::default());
+    let run = super::run(&scenario, &Delays::Matrix(matrix), 1, RunOptions::default());
     assert!(matches!(run, Err(ExperimentError::Members(_))));
 }

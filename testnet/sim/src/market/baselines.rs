@@ -20,12 +20,12 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, Shock, World,
-    outcome::{Other, Outcome},
+    MarketWorld, RunTotals, Shock,
+    outcome::{Outcome, PolicyResult},
     phase::{TradingPhase, fraction, reached, solve},
 };
 use crate::market::{
-    exchange::Weather,
+    exchange::ExchangeConditions,
     replay::{Replay, Scene},
 };
 
@@ -50,9 +50,9 @@ impl Others {
 
     pub(super) fn run(
         self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let before = world.draw(seed);
@@ -108,9 +108,9 @@ impl Others {
     }
 }
 
-fn row(name: &str, utility: &[i128], top: i128) -> Other {
+fn row(name: &str, utility: &[i128], top: i128) -> PolicyResult {
     let shares = utility.iter().skip(1).map(|&now| fraction(now, top));
-    Other {
+    PolicyResult {
         name: name.to_owned(),
         start: fraction(utility[0], top),
         rounds_to_99: reached(utility, top, 0.99),
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn baselines_are_feasible_and_below_the_optimum() {
-        let world = World {
+        let world = MarketWorld {
             nodes: 240,
             apps: 12,
             load: 1.0,

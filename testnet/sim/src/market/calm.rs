@@ -5,11 +5,11 @@ use opus_market::exchange::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, Shock, World,
+    MarketWorld, RunTotals, Shock,
     outcome::Outcome,
     phase::{PhaseResult, TradingPhase, solve},
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// Settings of the constant-input trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +38,9 @@ impl Calm {
 
     pub(super) fn run(
         self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);

@@ -11,11 +11,11 @@ use rand::{RngExt, seq::index};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, Shock, World,
+    MarketWorld, RunTotals, Shock,
     outcome::Outcome,
     phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// Rounds until another node takes over the agent role.
 const VACANT_ROUNDS: u32 = 3;
@@ -45,9 +45,9 @@ impl Crash {
 
     pub(super) fn run(
         &self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);
@@ -82,7 +82,7 @@ impl Crash {
             if round == VACANT_ROUNDS {
                 leases.clear();
                 for &at in &dead {
-                    phase.network.succeed(at, &phase.scene);
+                    phase.network.replace_agent(at, &phase.scene);
                 }
             }
             let mut books = phase.network.books();

@@ -9,9 +9,9 @@ use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Beside, RunTotals,
+    EvaluatorFactory, RunTotals,
     deployment::{self, Deployment, Observer, register_apps, set_demand},
-    optimum::Best,
+    optimum::OptimumSolver,
     outcome::Outcome,
 };
 use crate::driver::Driver;
@@ -136,7 +136,12 @@ impl Day {
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(&self, seed: Seed, evaluator: &Beside<'_>, out: &mut Outcome) -> RunTotals {
+    pub(super) fn run(
+        &self,
+        seed: Seed,
+        evaluator: &EvaluatorFactory<'_>,
+        out: &mut Outcome,
+    ) -> RunTotals {
         let parameters = RegionParameters::default();
         let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
@@ -150,7 +155,8 @@ impl Day {
             register_apps(&mut driver, node, &setup.apps, &setup.demand[node]);
         }
         driver.run_until(Time::from_secs(WARM_S));
-        let (mut observer, mut evaluator) = (Observer::default(), evaluator(Best::new(&setup)));
+        let (mut observer, mut evaluator) =
+            (Observer::default(), evaluator(OptimumSolver::new(&setup)));
         observer.drain_events(&mut driver, self.slots);
         // Moves during the initial allotment are not counted.
         observer.moves = 0;

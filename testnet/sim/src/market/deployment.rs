@@ -25,8 +25,8 @@ use opus_probe as probe;
 use opus_stack::{MachineCommand, MarketNode, NodeEvent};
 use rand::RngExt;
 
-use super::{ledgers::Ledgers, optimum::Leased};
-use crate::driver::{Driver, Options, id_of};
+use super::{ledgers::Ledgers, optimum::LeaseSnapshot};
+use crate::driver::{Driver, DriverOptions, id_of};
 
 /// Reserve price, below which slots stay idle.
 pub(super) const RESERVE: f64 = 0.001;
@@ -112,9 +112,9 @@ pub(super) fn start(
 ) -> Driver<MarketNode> {
     let network = Network::new(deployment.topology.clone(), Conditions::default(), seed);
     let network = network.expect("the default conditions are valid");
-    let options = Options {
+    let options = DriverOptions {
         recent: 0,
-        ..Options::default()
+        ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
     let nodes = driver.len();
@@ -220,7 +220,7 @@ impl Observer {
         driver: &Driver<MarketNode>,
         deployment: &Deployment,
         slots: u32,
-    ) -> Leased {
+    ) -> LeaseSnapshot {
         for (_, host) in driver.hosts() {
             let (all, taken) = host.trader().slots();
             self.oversold += u64::from(taken > all);
@@ -254,7 +254,7 @@ impl Observer {
             cell,
             slots,
         });
-        Leased {
+        LeaseSnapshot {
             rows: rows.collect(),
             agents,
             demand,

@@ -6,12 +6,12 @@ use opus_model::money::micro;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, World,
+    MarketWorld, RunTotals,
     outcome::Outcome,
     phase::{TradingPhase, fraction, solve},
     world::log_normal,
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// Settings of the drift trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,9 +43,9 @@ impl Drift {
 
     pub(super) fn run(
         &self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);

@@ -12,20 +12,19 @@ use std::{
 
 use opus_core::{Deadline, Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time};
 use opus_market::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::{
-        Certificate, Command, Config, Event, Lead, Market, Message, Moved, Standing,
+        Certificate, Command, Config, Event, Explanation, Lead, Market, Message, Moved,
         wire::{Price, RATES, Trade},
     },
 };
 use rand::RngExt;
 
-use super::replay::{Deed, Scene};
+use super::replay::{Scene, TradeRecord};
 
 /// Network conditions for messages and prices.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Weather ExchangeConditions
-pub struct Weather {
+pub struct ExchangeConditions {
     /// Seed of all random draws.
     pub seed: u64,
     /// Extra rounds by which prices are delayed.
@@ -40,7 +39,7 @@ pub struct Weather {
     pub jitter: Duration,
 }
 
-impl Default for Weather {
+impl Default for ExchangeConditions {
     fn default() -> Self {
         Self {
             seed: 0,
@@ -55,8 +54,7 @@ impl Default for Weather {
 
 /// Message and event counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Counts ExchangeCounts
-pub struct Counts {
+pub struct ExchangeCounts {
     /// Price announcements. Each goes to all agents.
     pub prices: u64,
     /// Messages between agents, including lost and duplicated ones.
@@ -84,9 +82,8 @@ enum Arrival {
 
 /// One agent machine per cell, and the messages in flight between them.
 #[derive(Debug)]
-// RENAME-PUB Network ExchangeNetwork
-pub struct Network {
-    conditions: Weather,
+pub struct ExchangeNetwork {
+    conditions: ExchangeConditions,
     config: Config,
     rng: Rng,
     now: Time,
@@ -96,33 +93,38 @@ pub struct Network {
     /// Current agent of each cell. Its index also encodes the number of predecessors.
     nodes: Vec<NodeId>,
     /// Leases of cells without an agent.
-    leases: BTreeMap<usize, Vec<(Pair, u32)>>,
+    leases: BTreeMap<usize, Vec<(Bidder, u32)>>,
     /// Partition side of each cell. Messages do not cross between sides.
     sides: Vec<u8>,
     /// Next timeout of each agent.
     due: Vec<Option<Time>>,
     wake: BTreeSet<(Time, usize)>,
-    pairs: Vec<Pair>,
+    pairs: Vec<Bidder>,
     /// Index of each pair.
-    index: BTreeMap<Pair, usize>,
+    index: BTreeMap<Bidder, usize>,
     /// Committed trades in decision order, with their time and verified gain.
     committed: Vec<(Time, Trade, Money)>,
     moves: BTreeMap<Trade, Vec<Moved>>,
-    counts: Counts,
+    counts: ExchangeCounts,
     certificates: BTreeMap<u64, Vec<Certificate>>,
 }
 
-impl Network {
+impl ExchangeNetwork {
     /// Creates the agents of `scene` with their books and bidders. All agents start out knowing
     /// `prices`, which has one entry per cell.
-    pub fn new(scene: &Scene, prices: &[Money], config: &Config, conditions: Weather) -> Self {
+    pub fn new(
+        scene: &Scene,
+        prices: &[Money],
+        config: &Config,
+        conditions: ExchangeConditions,
+    ) -> Self {
         let seed = Seed::new(conditions.seed);
         let count = scene.cells.len();
         let agent = |index: usize| {
             let rng = seed.derive("agent", index as u64).rng();
             Market::new(node(index), config.clone(), rng)
         };
-        let pair = |demand: &super::replay::Demand| Pair {
+        let pair = |demand: &super::replay::Demand| Bidder {
             region: Region {
                 cell: cell(demand.home),
                 part: demand.region,
@@ -151,7 +153,7 @@ impl Network {
             pairs,
             committed: Vec::new(),
             moves: BTreeMap::new(),
-            counts: Counts::default(),
+            counts: ExchangeCounts::default(),
             certificates: BTreeMap::new(),
         };
         network.connect();
@@ -239,7 +241,7 @@ impl Network {
                 quote: opus_market::exchange::wire::Quote {
                     version: 0,
                     reserve,
-                    asks: opus_market::exchange::wire::Prices(
+                    asks: opus_market::exchange::wire::HopPrices(
                         [ask; opus_market::exchange::wire::PRICES],
                     ),
                     free: opus_market::exchange::wire::Slots(slots.saturating_sub(held[at])),
@@ -259,7 +261,7 @@ impl Network {
     }
 
     /// Messages so far.
-    pub const fn counts(&self) -> Counts {
+    pub const fn counts(&self) -> ExchangeCounts {
         self.counts
     }
 
@@ -274,8 +276,7 @@ impl Network {
 
     /// Replaces a crashed agent with another node. The successor knows the cell's leases and its
     /// bidders' values, but not their holdings in other cells.
-    // RENAME-PUB succeed replace_agent
-    pub fn succeed(&mut self, at: usize, scene: &Scene) {
+    pub fn replace_agent(&mut self, at: usize, scene: &Scene) {
         let Some(book) = self.leases.remove(&at) else {
             return;
         };
@@ -304,8 +305,7 @@ impl Network {
     }
 
     /// Partitions the network. `sides` gives the side of each cell.
-    // RENAME-PUB part partition
-    pub fn part(&mut self, sides: Vec<u8>) {
+    pub fn partition(&mut self, sides: Vec<u8>) {
         self.sides = sides;
     }
 
@@ -437,7 +437,7 @@ impl Network {
                 let of = self.certificates.entry(certificate.epoch).or_default();
                 of.push(certificate);
             }
-            Event::Mended { .. } => self.counts.mended += 1,
+            Event::Corrected { .. } => self.counts.mended += 1,
             Event::Silent(_) => self.counts.silent += 1,
             Event::Refused { .. } | Event::Unserved { .. } => {}
         }
@@ -445,8 +445,7 @@ impl Network {
 
     /// Returns the trades decided before `end`, in decision order. The moves of the most recent
     /// trades are complete only a few rounds later.
-    // RENAME-PUB deeds trades
-    pub fn deeds(&self, end: Time) -> Vec<Deed> {
+    pub fn trades(&self, end: Time) -> Vec<TradeRecord> {
         let round = self.config.round.as_micros();
         let decided = self.committed.iter().filter(|(at, ..)| *at < end);
         let trade_record = |&(at, trade, verified): &(Time, Trade, Money)| {
@@ -456,7 +455,7 @@ impl Network {
                 let pair = self.index[&moved.bidder];
                 (pair, place(moved.from), place(moved.to), moved.slots)
             });
-            Deed {
+            TradeRecord {
                 round: u32::try_from(u128::from(at.as_micros()) / round).unwrap_or(0) + 1,
                 verified,
                 gain: 0,
@@ -533,7 +532,7 @@ impl Network {
 
     /// Returns the agent's explanation of a bidder's holdings, or `None` if the bidder's cell has
     /// no agent.
-    pub fn explain(&self, scene: &Scene, pair: usize) -> Option<Standing> {
+    pub fn explain(&self, scene: &Scene, pair: usize) -> Option<Explanation> {
         let agent = self.agents[scene.pairs[pair].home].as_ref()?;
         agent.explain(self.pairs[pair])
     }

@@ -18,7 +18,7 @@ use super::{
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// The two applications. The paper's curves have no numbers, so these values are our own.
 pub const CLIMBERS: [Climber; 2] = [
@@ -75,7 +75,12 @@ impl Figure3 {
         Ok(())
     }
 
-    pub(super) fn run(self, _: Seed, conditions: Weather, out: &mut Outcome) -> RunTotals {
+    pub(super) fn run(
+        self,
+        _: Seed,
+        conditions: ExchangeConditions,
+        out: &mut Outcome,
+    ) -> RunTotals {
         let instance = self.instance();
         let (after, top) = solve(&instance);
         let even = [self.slots.div_ceil(2), self.slots / 2];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use opus_market::ledger::{Books, EPOCH_MS, Record, Signer, Used};
+use opus_market::ledger::{Books, EPOCH_MS, LeaseUsage, Record, Signer};
 
 /// Name of the network for which records are signed.
 const NETWORK: &str = "main";
@@ -22,7 +22,7 @@ struct Ledger {
     books: Books,
     records: Vec<Record>,
     /// Unwritten bills in order: at most [`WAITING`] plus those of one epoch.
-    waiting: Vec<Used>,
+    waiting: Vec<LeaseUsage>,
 }
 
 impl Ledger {
@@ -57,7 +57,7 @@ impl Ledger {
 
 impl Ledgers {
     /// Records one epoch of lease usage for a node with `slots` slots.
-    pub(super) fn bill(&mut self, node: usize, slots: u32, used: &[Used]) {
+    pub(super) fn bill(&mut self, node: usize, slots: u32, used: &[LeaseUsage]) {
         let ledger = self.of.entry(node).or_insert_with(|| Ledger::of(node));
         ledger.waiting.extend(used);
         if ledger.waiting.len() >= WAITING {

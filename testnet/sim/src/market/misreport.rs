@@ -5,12 +5,12 @@ use opus_market::{Money, exchange::Config};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, World,
+    MarketWorld, RunTotals,
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
 use crate::market::{
-    exchange::Weather,
+    exchange::ExchangeConditions,
     replay::{Demand, Scene},
 };
 
@@ -28,7 +28,7 @@ pub struct Misreport {
 }
 
 impl Misreport {
-    pub(super) fn check(self, world: &World) -> Result<(), (&'static str, &'static str)> {
+    pub(super) fn check(self, world: &MarketWorld) -> Result<(), (&'static str, &'static str)> {
         if !(1..=world.apps).contains(&self.liars) {
             return Err(("liars", "must be between 1 and the number of applications"));
         }
@@ -40,9 +40,9 @@ impl Misreport {
 
     pub(super) fn run(
         self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let truth = world.draw(seed);

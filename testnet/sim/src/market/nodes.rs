@@ -5,7 +5,7 @@
 //! the true delays.
 
 use opus_core::{Seed, Time};
-use opus_market::cell::Verdict;
+use opus_market::cell::OptimalityGap;
 use opus_net::{RegionParameters, Regions};
 use opus_stack::MarketNode;
 use rand::RngExt;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     RunTotals,
     deployment::{self, Deployment, Observer, register_apps, set_demand},
-    optimum::Best,
+    optimum::OptimumSolver,
     outcome::Outcome,
 };
 use crate::driver::Driver;
@@ -97,7 +97,7 @@ impl Nodes {
         for (node, demand) in deployment.demand.iter().enumerate() {
             register_apps(&mut driver, node, &deployment.apps, demand);
         }
-        let (mut observer, mut best) = (Observer::default(), Best::new(&deployment));
+        let (mut observer, mut best) = (Observer::default(), OptimumSolver::new(&deployment));
         driver.run_until(Time::from_secs(WARM_S));
         observer.drain_events(&mut driver, self.slots);
         let before = best.share(observer.snapshot(&driver, &deployment, self.slots));
@@ -132,9 +132,9 @@ impl Nodes {
         out.moves = Some(observer.moves);
         let verdicts = driver
             .hosts()
-            .filter_map(|(_, host)| host.trader().verdict());
+            .filter_map(|(_, host)| host.trader().optimality_gap());
         let newest = verdicts.max_by_key(|verdict| verdict.epoch);
-        out.cert_gap = newest.and_then(Verdict::gap);
+        out.cert_gap = newest.and_then(OptimalityGap::gap);
         let mut totals = RunTotals {
             rounds: WARM_S + u64::from(self.rounds),
             cells,

@@ -20,15 +20,14 @@ use super::deployment::{Deployment, LATENCY_MS, RESERVE};
 
 /// A snapshot of all cells, ordered by agent, with their demand and their running slots.
 #[derive(Debug)]
-// RENAME-PUB Leased LeaseSnapshot
-pub struct Leased {
+pub struct LeaseSnapshot {
     pub(super) agents: Vec<usize>,
     pub(super) demand: Vec<Vec<f64>>,
     pub(super) slots: Vec<u64>,
     pub(super) rows: Vec<Row>,
 }
 
-impl Leased {
+impl LeaseSnapshot {
     /// Returns the number of cells and the total number of slots.
     pub(super) fn size(&self) -> (usize, u64) {
         (self.agents.len(), self.slots.iter().sum())
@@ -37,8 +36,7 @@ impl Leased {
 
 /// An exact solver with global knowledge.
 #[derive(Debug)]
-// RENAME-PUB Best OptimumSolver
-pub struct Best {
+pub struct OptimumSolver {
     apps: Vec<AppTerms>,
     topology: Topology,
     /// The agents, slots and solved market of the previous snapshot.
@@ -46,19 +44,18 @@ pub struct Best {
 }
 
 /// Computes the utility of a run's snapshots as fractions of the optimum.
-// RENAME-PUB Judge Evaluator
-pub trait Judge {
+pub trait Evaluator {
     /// Submits the next snapshot.
-    fn submit(&mut self, leased: Leased);
+    fn submit(&mut self, leased: LeaseSnapshot);
     /// Returns one fraction per snapshot, in order.
     fn shares(self: Box<Self>) -> Vec<f64>;
 }
 
 /// Evaluates each snapshot synchronously.
-struct InlineEvaluator(Best, Vec<f64>);
+struct InlineEvaluator(OptimumSolver, Vec<f64>);
 
-impl Judge for InlineEvaluator {
-    fn submit(&mut self, leased: Leased) {
+impl Evaluator for InlineEvaluator {
+    fn submit(&mut self, leased: LeaseSnapshot) {
         let share = self.0.share(leased);
         self.1.push(share);
     }
@@ -69,11 +66,11 @@ impl Judge for InlineEvaluator {
 }
 
 /// Returns an evaluator that runs on the calling thread.
-pub(super) fn inline_evaluator(best: Best) -> Box<dyn Judge> {
+pub(super) fn inline_evaluator(best: OptimumSolver) -> Box<dyn Evaluator> {
     Box::new(InlineEvaluator(best, Vec::new()))
 }
 
-impl Best {
+impl OptimumSolver {
     pub(super) fn new(deployment: &Deployment) -> Self {
         Self {
             apps: deployment.apps.clone(),
@@ -84,8 +81,8 @@ impl Best {
 
     /// Returns the utility of `leased` as a fraction of the optimum. Snapshots must be in time
     /// order.
-    pub fn share(&mut self, leased: Leased) -> f64 {
-        let Leased {
+    pub fn share(&mut self, leased: LeaseSnapshot) -> f64 {
+        let LeaseSnapshot {
             agents,
             demand,
             slots,

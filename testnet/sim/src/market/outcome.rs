@@ -91,7 +91,7 @@ pub struct Outcome {
     /// Agents that crashed.
     pub crashes: Option<u64>,
     /// Both sides of a partition.
-    pub sides: Option<Vec<Side>>,
+    pub sides: Option<Vec<PartitionSide>>,
     /// Largest gain from misreporting, relative to the surplus from truthful reporting.
     pub surplus: Option<f64>,
     /// Holdings of the two applications of figure 3 after each trade.
@@ -99,7 +99,7 @@ pub struct Outcome {
     /// Distance of their final split from the optimum, in slots.
     pub slots_off: Option<u32>,
     /// Results of the market and of the baseline policies.
-    pub others: Option<Vec<Other>>,
+    pub others: Option<Vec<PolicyResult>>,
     /// Description of the first invalid trade.
     pub fault: Option<String>,
     /// Names of the failed expectations.
@@ -108,8 +108,7 @@ pub struct Outcome {
 
 /// One side of a partition, relative to the optimum of that side alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-// RENAME-PUB Side PartitionSide
-pub struct Side {
+pub struct PartitionSide {
     /// Its cells.
     pub cells: usize,
     /// Initial utility.
@@ -122,8 +121,7 @@ pub struct Side {
 
 /// The result of one policy after a flash crowd.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-// RENAME-PUB Other PolicyResult
-pub struct Other {
+pub struct PolicyResult {
     /// Name of the policy.
     pub name: String,
     /// Initial utility.

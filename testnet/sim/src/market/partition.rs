@@ -6,11 +6,11 @@ use opus_optimum::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, World,
-    outcome::{Outcome, Side},
+    MarketWorld, RunTotals,
+    outcome::{Outcome, PartitionSide},
     phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// Settings of the partition trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,9 +37,9 @@ impl Partition {
 
     pub(super) fn run(
         &self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let instance = world.draw(seed);
@@ -49,7 +49,7 @@ impl Partition {
         let cells = instance.cells.len();
         let few = self.share * cells as f64;
         let sides: Vec<u8> = (0..cells).map(|at| u8::from(at as f64 >= few)).collect();
-        phase.network.part(sides.clone());
+        phase.network.partition(sides.clone());
         let mut oversold = 0;
         let mut worth = [Vec::new(), Vec::new()];
         for _ in 0..=self.parted {
@@ -65,7 +65,7 @@ impl Partition {
         }
         let found = (0..).zip(&worth).map(|(side, worth)| {
             let (_, top) = solve(&restrict_to_side(&instance, &sides, side));
-            Side {
+            PartitionSide {
                 cells: (0..cells).filter(|&cell| sides[cell] == side).count(),
                 start: fraction(worth[0], top),
                 rounds_to_99: reached(worth, top, 0.99),
@@ -74,7 +74,7 @@ impl Partition {
         });
         out.sides = Some(found.collect());
 
-        phase.network.part(vec![0; cells]);
+        phase.network.partition(vec![0; cells]);
         let mut utility = vec![phase.worth(phase.network.books())];
         for _ in 0..self.healed {
             oversold += phase.round(|_| {});

@@ -11,8 +11,8 @@ use opus_optimum::{
 
 use super::outcome::Outcome;
 use crate::market::{
-    exchange::{Counts, Network, Weather},
-    replay::{Deed, Fault, Replay, Scene, bound},
+    exchange::{ExchangeConditions, ExchangeCounts, ExchangeNetwork},
+    replay::{Replay, ReplayError, Scene, TradeRecord, bound},
 };
 
 /// Samples of the books per round.
@@ -45,7 +45,7 @@ pub(super) fn solve(instance: &Instance) -> (Allotment, i128) {
 #[derive(Debug)]
 pub(super) struct TradingPhase {
     pub(super) scene: Scene,
-    pub(super) network: Network,
+    pub(super) network: ExchangeNetwork,
     /// Utility of the optimal allotment.
     pub(super) top: i128,
     regions: usize,
@@ -61,8 +61,8 @@ pub(super) struct PhaseResult {
     /// Applications below their floor after each round.
     pub(super) short: Vec<u64>,
     /// Trades in decision order, with their true gains.
-    pub(super) trades: Vec<Deed>,
-    pub(super) counts: Counts,
+    pub(super) trades: Vec<TradeRecord>,
+    pub(super) counts: ExchangeCounts,
     pub(super) drops: u64,
     pub(super) negative: u64,
     pub(super) oversold: u64,
@@ -81,16 +81,16 @@ impl TradingPhase {
         held: &Allotment,
         top: i128,
         config: &Config,
-        conditions: Weather,
+        conditions: ExchangeConditions,
     ) -> Self {
         let scene = Scene::new(instance, &held.rows);
         let config = Config {
             cells_max: scene.cells.len(),
-            pairs_max: scene.pairs.len(),
+            bidders_max: scene.pairs.len(),
             ..config.clone()
         };
         Self {
-            network: Network::new(&scene, &held.prices, &config, conditions),
+            network: ExchangeNetwork::new(&scene, &held.prices, &config, conditions),
             regions: instance.regions.len(),
             scene,
             top,
@@ -106,7 +106,7 @@ impl TradingPhase {
         let (end, counts) = (self.network.now(), self.network.counts());
         self.network.finish();
         result.counts = counts;
-        self.replay(rounds, self.network.deeds(end), &mut result);
+        self.replay(rounds, self.network.trades(end), &mut result);
         self.certify(rounds, &mut result);
         result.unbalanced = disputed_slots(&self.network);
         result
@@ -114,7 +114,7 @@ impl TradingPhase {
 
     /// Runs one round and calls `observe` at each sample of the books. Returns the number of
     /// oversold cells observed.
-    pub(super) fn round(&mut self, mut observe: impl FnMut(&Network)) -> u64 {
+    pub(super) fn round(&mut self, mut observe: impl FnMut(&ExchangeNetwork)) -> u64 {
         let mut oversold = 0;
         for _ in 0..SAMPLES_PER_ROUND {
             let round = Config::default().round;
@@ -153,7 +153,7 @@ impl TradingPhase {
         Replay::new(&self.scene).map_or(0, |replay| replay.utility())
     }
 
-    fn replay(&self, rounds: u32, deeds: Vec<Deed>, result: &mut PhaseResult) {
+    fn replay(&self, rounds: u32, deeds: Vec<TradeRecord>, result: &mut PhaseResult) {
         let mut replay = Replay::new(&self.scene).expect("the initial holdings are feasible");
         let mut deeds = deeds.into_iter().peekable();
         let mut bids = self.bids(&replay);
@@ -165,8 +165,10 @@ impl TradingPhase {
                     let describe = || format!("round {round}: {fault}, moves {:?}", trade.moves);
                     result.fault.get_or_insert_with(describe);
                     match fault {
-                        Fault::Worse { .. } => result.negative += 1,
-                        Fault::Oversold(_) | Fault::NotHeld { .. } => result.oversold += 1,
+                        ReplayError::Worse { .. } => result.negative += 1,
+                        ReplayError::Oversold(_) | ReplayError::NotHeld { .. } => {
+                            result.oversold += 1;
+                        }
                     }
                 }
                 moves += trade.moves.iter().map(|to| u64::from(to.3)).sum::<u64>();
@@ -260,7 +262,7 @@ pub(super) fn fraction(one: i128, of: i128) -> f64 {
 }
 
 /// Counts the slots on which bidders and cells disagree.
-pub(super) fn disputed_slots(network: &Network) -> u64 {
+pub(super) fn disputed_slots(network: &ExchangeNetwork) -> u64 {
     let mut slots = std::collections::BTreeMap::new();
     for (rows, sign) in [(network.held(), 1), (network.books(), -1)] {
         for (pair, cell, count) in rows {

@@ -41,8 +41,7 @@ pub struct Demand {
 
 /// A committed trade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Deed TradeRecord
-pub struct Deed {
+pub struct TradeRecord {
     /// Round of the decision, counted from 1.
     pub round: u32,
     /// The gain that the coordinator verified.
@@ -55,8 +54,7 @@ pub struct Deed {
 
 /// An invalid trade.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME-PUB Fault ReplayError
-pub enum Fault {
+pub enum ReplayError {
     /// A bidder released slots that it did not hold.
     #[error("pair {pair} gives slots of cell {cell} that it does not hold")]
     NotHeld {
@@ -89,7 +87,7 @@ pub struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     /// Starts from the initial holdings of `scene`. Errors: they oversell a cell.
-    pub fn new(scene: &'a Scene) -> Result<Self, Fault> {
+    pub fn new(scene: &'a Scene) -> Result<Self, ReplayError> {
         let mut replay = Self {
             scene,
             held: vec![BTreeMap::new(); scene.pairs.len()],
@@ -122,7 +120,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies a trade and stores its true gain in it.
-    pub fn apply(&mut self, trade: &mut Deed) -> Result<(), Fault> {
+    pub fn apply(&mut self, trade: &mut TradeRecord) -> Result<(), ReplayError> {
         let mut pairs: Vec<_> = trade.moves.iter().map(|&(pair, ..)| pair).collect();
         pairs.sort_unstable();
         pairs.dedup();
@@ -136,7 +134,7 @@ impl<'a> Replay<'a> {
             if let Some(cell) = from {
                 let held = self.held[pair].entry(cell).or_default();
                 let left = held.checked_sub(slots);
-                *held = left.ok_or(Fault::NotHeld { pair, cell })?;
+                *held = left.ok_or(ReplayError::NotHeld { pair, cell })?;
                 self.used[cell] -= slots;
             }
         }
@@ -153,18 +151,18 @@ impl<'a> Replay<'a> {
         let gain = bid_after - bid_before;
         if gain < i128::from(trade.verified.0) {
             let verified = trade.verified;
-            return Err(Fault::Worse { gain, verified });
+            return Err(ReplayError::Worse { gain, verified });
         }
         Ok(())
     }
 
-    fn check_cells(&self) -> Result<(), Fault> {
+    fn check_cells(&self) -> Result<(), ReplayError> {
         let cells = self.used.iter().zip(&self.scene.cells);
         match cells
             .enumerate()
             .find(|(_, (used, (slots, _)))| *used > slots)
         {
-            Some((cell, _)) => Err(Fault::Oversold(cell)),
+            Some((cell, _)) => Err(ReplayError::Oversold(cell)),
             None => Ok(()),
         }
     }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Calm, Crash, Day, Drift, Figure3, Misreport, Nodes, Others, Partition, Shock, World,
+    Calm, Crash, Day, Drift, Figure3, MarketWorld, Misreport, Nodes, Others, Partition, Shock,
     expect::Expect,
 };
 use crate::{
     ci::{CiOverrides, override_trial},
-    market::exchange::Weather,
+    market::exchange::ExchangeConditions,
 };
 
 /// A market scenario.
@@ -27,12 +27,12 @@ pub struct Scenario {
     pub seeds: Vec<u64>,
     /// The generated market. Absent for trials that build their own.
     #[serde(default)]
-    pub world: Option<World>,
+    pub world: Option<MarketWorld>,
     /// Network conditions for messages and prices.
     #[serde(default)]
     pub weather: NetworkSettings,
     /// The experiment to run.
-    pub trial: Trial,
+    pub trial: MarketTrial,
     /// Bounds on the results.
     #[serde(default)]
     pub expect: Expect,
@@ -44,8 +44,7 @@ pub struct Scenario {
 /// The experiment to run, selected by the table `[trial.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME-PUB Trial MarketTrial
-pub enum Trial {
+pub enum MarketTrial {
     /// The paper's figure 3.
     Figure3(Figure3),
     /// A flash crowd on complete nodes.
@@ -103,16 +102,16 @@ impl NetworkSettings {
         Ok(())
     }
 
-    pub(super) fn of_seed(&self, seed: u64) -> Weather {
+    pub(super) fn of_seed(&self, seed: u64) -> ExchangeConditions {
         let [min, max] = self.staleness;
         let span = u64::from(max - min) + 1;
-        Weather {
+        ExchangeConditions {
             seed,
             staleness: min + u32::try_from(seed % span).expect("the remainder is at most 1,000"),
             loss: self.loss,
             copies: self.copies,
             jitter: Duration::from_millis(self.jitter_ms.into()),
-            ..Weather::default()
+            ..ExchangeConditions::default()
         }
     }
 }
@@ -132,8 +131,7 @@ impl Scenario {
     }
 
     /// Whether `text` declares this kind of scenario.
-    // RENAME-PUB is_meant matches_kind
-    pub fn is_meant(text: &str) -> bool {
+    pub fn matches_kind(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("market"))
     }
@@ -180,10 +178,10 @@ impl Scenario {
 
     fn check_trial(&self) -> Result<(), (&'static str, &'static str)> {
         let world = match (&self.trial, &self.world) {
-            (Trial::Figure3(trial), None) => return trial.check(),
-            (Trial::Nodes(trial), None) => return trial.check(),
-            (Trial::Day(trial), None) => return trial.check(),
-            (Trial::Figure3(_) | Trial::Nodes(_) | Trial::Day(_), Some(_)) => {
+            (MarketTrial::Figure3(trial), None) => return trial.check(),
+            (MarketTrial::Nodes(trial), None) => return trial.check(),
+            (MarketTrial::Day(trial), None) => return trial.check(),
+            (MarketTrial::Figure3(_) | MarketTrial::Nodes(_) | MarketTrial::Day(_), Some(_)) => {
                 return Err(("world", "must be absent; this trial builds its own market"));
             }
             (_, None) => return Err(("world", "is missing")),
@@ -191,16 +189,16 @@ impl Scenario {
         };
         world.check()?;
         match &self.trial {
-            Trial::Figure3(trial) => trial.check(),
-            Trial::Nodes(trial) => trial.check(),
-            Trial::Day(trial) => trial.check(),
-            Trial::Shock(trial) => trial.check(world),
-            Trial::Crash(trial) => trial.check(),
-            Trial::Partition(trial) => trial.check(),
-            Trial::Drift(trial) => trial.check(),
-            Trial::Calm(trial) => trial.check(),
-            Trial::Misreport(trial) => trial.check(world),
-            Trial::Others(trial) => trial.check(),
+            MarketTrial::Figure3(trial) => trial.check(),
+            MarketTrial::Nodes(trial) => trial.check(),
+            MarketTrial::Day(trial) => trial.check(),
+            MarketTrial::Shock(trial) => trial.check(world),
+            MarketTrial::Crash(trial) => trial.check(),
+            MarketTrial::Partition(trial) => trial.check(),
+            MarketTrial::Drift(trial) => trial.check(),
+            MarketTrial::Calm(trial) => trial.check(),
+            MarketTrial::Misreport(trial) => trial.check(world),
+            MarketTrial::Others(trial) => trial.check(),
         }
     }
 }

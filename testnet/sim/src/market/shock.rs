@@ -7,11 +7,11 @@ use rand::seq::index;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals, World,
+    MarketWorld, RunTotals,
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
-use crate::market::exchange::Weather;
+use crate::market::exchange::ExchangeConditions;
 
 /// Floor of each application that has one, as a fraction of all slots.
 const FLOOR_SHARE: f64 = 0.02;
@@ -55,7 +55,7 @@ impl Default for Shock {
 }
 
 impl Shock {
-    pub(super) fn check(&self, world: &World) -> Result<(), (&'static str, &'static str)> {
+    pub(super) fn check(&self, world: &MarketWorld) -> Result<(), (&'static str, &'static str)> {
         let cells = world.cells();
         let times = [self.crowd_times, self.demand_times];
         let checks = [
@@ -96,9 +96,9 @@ impl Shock {
 
     pub(super) fn run(
         &self,
-        world: &World,
+        world: &MarketWorld,
         seed: Seed,
-        conditions: Weather,
+        conditions: ExchangeConditions,
         out: &mut Outcome,
     ) -> RunTotals {
         let mut instance = world.draw(seed);

@@ -28,8 +28,7 @@ const APPS_MAX: usize = 1_000;
 /// Parameters of a generated market.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME-PUB World MarketWorld
-pub struct World {
+pub struct MarketWorld {
     /// Number of nodes. Every 24 form a cell.
     pub nodes: usize,
     /// Number of applications. Each has demand in every region.
@@ -46,7 +45,7 @@ const fn one() -> f64 {
     1.0
 }
 
-impl World {
+impl MarketWorld {
     /// Validates the parameters. The error holds the field name and the problem.
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(2 * CELL_NODES..=NODES_MAX).contains(&self.nodes) {
@@ -198,7 +197,7 @@ fn groups(regions: &Regions, cells: usize) -> Vec<Vec<usize>> {
             continue;
         }
         let place = |node: usize| regions.place(node);
-        let width = |along: fn(opus_net::Place) -> i32| {
+        let width = |along: fn(opus_net::Point) -> i32| {
             let places = nodes.iter().map(|&node| along(place(node)));
             let (min, max) = (places.clone().min(), places.max());
             max.unwrap_or(0) - min.unwrap_or(0)
@@ -234,7 +233,7 @@ mod tests {
 
     #[test]
     fn cells_are_compact_and_demand_matches_the_load() {
-        let world = World {
+        let world = MarketWorld {
             nodes: 600,
             apps: 12,
             load: 1.5,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Seed, Time};
 use opus_model::Class;
-use opus_relay::{Command, Config, Event, FlowId, Forward, Header, Kind};
+use opus_relay::{Command, Config, Event, FlowId, Forward, FrameKind, Header};
 
 use super::{
     frame_log::FrameLog,
@@ -263,11 +263,11 @@ impl CoreNetwork {
             return;
         }
         let peer = id_of(from);
-        let kind = trace::Kind::Frames;
+        let kind = trace::TraceKind::Frames;
         self.trace
             .note(self.now, to, kind, Some(peer.index()), &frame);
         let header = Header::read(&frame).expect("cores write frames that can be read");
-        if header.kind == Kind::Data {
+        if header.kind == FrameKind::Data {
             self.ledger.on_arrival(header.seq, from, to);
         }
         self.nodes[to].forward.on_frame(self.now, peer, frame);
@@ -284,7 +284,8 @@ impl CoreNetwork {
             of.woken_at = None;
         }
         if of.forward.poll_timeout().is_some_and(|due| due.at <= now) {
-            self.trace.note(now, node, trace::Kind::Timeout, None, &[]);
+            self.trace
+                .note(now, node, trace::TraceKind::Timeout, None, &[]);
             of.forward.handle_timeout(now);
         }
         self.drain(node);
@@ -360,7 +361,7 @@ impl CoreNetwork {
     fn transmit(&mut self, at: usize, frame: Bytes) {
         let header = Header::read(&frame).expect("cores write frames that can be read");
         // Frames that only carry counters are never dropped, because no result depends on them.
-        if header.kind != Kind::Top && self.loses(at, header.kind == Kind::Data) {
+        if header.kind != FrameKind::Top && self.loses(at, header.kind == FrameKind::Data) {
             return;
         }
         let arrives = self.now + self.lines.get(at).delay;

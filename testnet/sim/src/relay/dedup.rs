@@ -1,7 +1,7 @@
 //! Tests the deduplication window with a long flow of reordered and duplicated frames.
 
 use opus_core::Seed;
-use opus_relay::{Dedup, Seen};
+use opus_relay::{Dedup, DedupResult};
 use rand::{RngExt, seq::SliceRandom};
 use serde::{Deserialize, Serialize};
 
@@ -54,8 +54,8 @@ impl Copies {
                 let (seq, is_first) = (block[at], at < first);
                 let result = window.mark(seq);
                 counts.copies += 1;
-                counts.taken_twice += u64::from(!is_first && result == Seen::First);
-                counts.dropped_in_time += u64::from(is_first && result != Seen::First);
+                counts.taken_twice += u64::from(!is_first && result == DedupResult::First);
+                counts.dropped_in_time += u64::from(is_first && result != DedupResult::First);
                 if is_first && rng.random_ratio(1, COPIES) {
                     duplicates.push(seq);
                 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_core::{NodeId, Seed, Time};
 use opus_model::Matrix;
 use opus_net::{Conditions, Loss, Shape, Topology};
@@ -70,7 +70,7 @@ impl Drift {
     }
 
     pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> (DriftRow, Vec<SinkRow>) {
-        let mut spec = Spec::new("drift", Kind::Multicast, 1).expect("the name is valid");
+        let mut spec = Spec::new("drift", AppKind::Multicast, 1).expect("the name is valid");
         spec.sla.reliability = self.target;
         (spec.sla.deadline_ms, spec.sla.latency_ms) = (DEADLINE_MS, DEADLINE_MS);
         let topology = self.topology(seed);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::outcome::{CopyCounts, RelayOutcome, Row, SharedRow, TargetRow};
+use super::outcome::{CopyCounts, Figure5Row, RelayOutcome, SharedRow, TargetRow};
 
 /// Bounds on the results. Absent bounds are not checked. A bound on an unmeasured value fails.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -150,7 +150,7 @@ impl RelayExpect {
 }
 
 impl RowExpect {
-    fn failed(&self, row: &Row) -> Vec<&'static str> {
+    fn failed(&self, row: &Figure5Row) -> Vec<&'static str> {
         let on_time = row.on_time as f64 / row.offered as f64;
         let near = |expected: Option<f64>, value: f64, by: f64| {
             expected.is_none_or(|expected| (value - expected).abs() <= by)
@@ -222,13 +222,13 @@ mod tests {
 
     #[test]
     fn names_failed_and_missing_rows() {
-        let row = Row {
+        let row = Figure5Row {
             name: "one".to_owned(),
             offered: 1_000,
             on_time: 980,
             lost: 20,
             tx_per_frame: 3.0,
-            ..Row::default()
+            ..Figure5Row::default()
         };
         let out = RelayOutcome {
             rows: Some(vec![row]),

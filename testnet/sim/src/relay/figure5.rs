@@ -16,7 +16,7 @@ use super::{
     Totals,
     flow_run::{FlowRun, node_ids, plan_parts},
     frame_log::{FrameCounts, Join},
-    outcome::Row,
+    outcome::Figure5Row,
 };
 
 /// S, A, B, J and D.
@@ -62,7 +62,7 @@ impl Figure5 {
         Ok(())
     }
 
-    pub(super) fn run(self, seed: Seed, totals: &mut Totals) -> Vec<Row> {
+    pub(super) fn run(self, seed: Seed, totals: &mut Totals) -> Vec<Figure5Row> {
         let network = network();
         let of = |deadline_ms| {
             let flow = Flow {
@@ -128,9 +128,9 @@ fn network() -> Network {
     Network::new(NODES, there.chain(back).collect(), Vec::new()).expect("the links are valid")
 }
 
-fn row(name: &str, counts: FrameCounts, net: &super::core_network::CoreNetwork) -> Row {
+fn row(name: &str, counts: FrameCounts, net: &super::core_network::CoreNetwork) -> Figure5Row {
     let per_frame = |count: u64| count as f64 / counts.offered as f64;
-    Row {
+    Figure5Row {
         name: name.to_owned(),
         offered: counts.offered,
         on_time: counts.on_time,

@@ -7,7 +7,7 @@ use opus_model::{
     Network,
     flow::{Plan, Reach},
 };
-use opus_relay::{Config, Install, Terms, parts};
+use opus_relay::{Config, Install, PlanParams, split_plan};
 
 use super::{
     core_network::{CoreNetwork, SEQ_FIRST, flow_of},
@@ -191,14 +191,14 @@ pub(super) fn plan_parts(
     plan: &Plan,
     names: &[NodeId],
 ) -> Vec<(usize, Install)> {
-    let terms = Terms {
+    let terms = PlanParams {
         flow: flow_of(names[reach.flow.source].index() as usize),
         epoch: EPOCH,
         // Higher than any trial's rate, because delayed frames may arrive in a burst.
         rate: 5_000,
         burst: 100,
     };
-    let parts = parts(reach, plan, names, terms).into_iter();
+    let parts = split_plan(reach, plan, names, terms).into_iter();
     let parts = parts.map(|(node, part)| (names[node].index() as usize, part));
     parts.collect()
 }

@@ -23,7 +23,7 @@ use super::{
     flow_run::{FlowRun, node_ids, plan_parts},
     link::OUTAGE,
     outcome::{FlowRow, SharedRow, TargetRow},
-    shared_risk::{Findings, LinkPair, Shared, without_shared_risk},
+    shared_risk::{Findings, LinkPair, SharedRisk, without_shared_risk},
     survey::{Survey, planned},
 };
 
@@ -44,7 +44,7 @@ pub struct Flows {
     pub measured_s: u32,
     /// Replaces the link faults with uniform outages and one shared-risk pair per flow.
     #[serde(default)]
-    pub shared: Option<Shared>,
+    pub shared: Option<SharedRisk>,
     /// Maximum frames per flow. A flow stops early once its result is statistically clear.
     pub frames: u32,
 }
@@ -210,7 +210,7 @@ impl Flows {
 
 impl Case {
     /// `shared` holds [`Flows::shared`] and the target used to select the shared-risk pair.
-    fn new(id: usize, set: u64, shared: Option<(Shared, f64)>) -> Self {
+    fn new(id: usize, set: u64, shared: Option<(SharedRisk, f64)>) -> Self {
         let (mut network, flow) = flow(id, set);
         let pair = shared.map(|(shared, target)| {
             let (planted, pair) = shared.plant(&network, flow, target);

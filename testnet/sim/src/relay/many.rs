@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_core::Seed;
 use opus_net::{Conditions, Loss, Parameters, Topology, TransitStub};
 use serde::{Deserialize, Serialize};
@@ -90,7 +90,7 @@ impl Many {
             loss: Loss::Bernoulli { rate: self.loss },
             ..Conditions::default()
         };
-        let mut spec = Spec::new("many", Kind::MultiSender, 1).expect("the name is valid");
+        let mut spec = Spec::new("many", AppKind::MultiSender, 1).expect("the name is valid");
         spec.sla.reliability = self.target;
         spec.sla.deadline_ms = self.deadline_ms;
         spec.sla.latency_ms = spec.sla.latency_ms.min(self.deadline_ms);

@@ -15,7 +15,7 @@ use opus_stack::{MachineCommand, NodeEvent, OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Totals, outcome::SinkRow};
-use crate::driver::{Driver, Options, Transport, id_of};
+use crate::driver::{Driver, DriverOptions, Transport, id_of};
 
 /// Name of the network that all nodes join.
 const NETWORK: &str = "main";
@@ -68,9 +68,9 @@ impl NodeNetwork {
     ) -> Self {
         let nodes = topology.len();
         let network = Network::new(topology, conditions, seed);
-        let options = Options {
+        let options = DriverOptions {
             transport: Transport::Datagrams,
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let secret = seed.derive("owner", 0).bytes();
         let owner = spec::owner_of(&secret);

@@ -27,7 +27,7 @@ pub struct RelayOutcome {
     /// Hash of all events.
     pub trace_hash: String,
     /// Figure 5 of the paper, one row per forwarding strategy.
-    pub rows: Option<Vec<Row>>,
+    pub rows: Option<Vec<Figure5Row>>,
     /// One row per flow and target.
     pub flows: Option<Vec<FlowRow>>,
     /// Summary of the feasible flows.
@@ -54,8 +54,7 @@ pub struct RelayOutcome {
 
 /// One forwarding strategy of figure 5. `offered = on_time + late + lost`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-// RENAME-PUB Row Figure5Row
-pub struct Row {
+pub struct Figure5Row {
     /// `single`, `forward_one`, `forward_each`, `resend`, `auto_tight` or `auto_slack`.
     pub name: String,
     /// Frames that the source sent.

@@ -21,7 +21,7 @@ pub struct RelayScenario {
     /// Seeds to run.
     pub seeds: Vec<u64>,
     /// The experiment to run.
-    pub trial: Trial,
+    pub trial: RelayTrial,
     /// Bounds on the results.
     #[serde(default)]
     pub expect: RelayExpect,
@@ -33,8 +33,7 @@ pub struct RelayScenario {
 /// The experiment to run, selected by the table `[trial.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME-PUB Trial RelayTrial
-pub enum Trial {
+pub enum RelayTrial {
     /// The network of the paper's figure 5.
     Figure5(Figure5),
     /// The seeded set of flows.
@@ -64,8 +63,7 @@ impl RelayScenario {
     }
 
     /// Whether `text` declares this kind of scenario.
-    // RENAME-PUB is_meant matches_kind
-    pub fn is_meant(text: &str) -> bool {
+    pub fn matches_kind(text: &str) -> bool {
         let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("relay"))
     }
@@ -79,7 +77,7 @@ impl RelayScenario {
         let mut changes = Vec::new();
         let overridden = override_trial(&mut self.trial, &small.trial);
         changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
-        if let Trial::Flows(trial) = &self.trial {
+        if let RelayTrial::Flows(trial) = &self.trial {
             // Drop the expectations of targets that no longer run.
             let targets = &mut self.expect.targets;
             targets.retain(|expect| trial.targets.contains(&expect.target));
@@ -95,12 +93,12 @@ impl RelayScenario {
             return Err(invalid("seeds", "must not be empty".to_owned()));
         }
         let checked = match &self.trial {
-            Trial::Figure5(trial) => trial.check(),
-            Trial::Flows(trial) => trial.check(),
-            Trial::Failover(trial) => trial.check(),
-            Trial::Copies(trial) => trial.check(),
-            Trial::Many(trial) => trial.check(),
-            Trial::Drift(trial) => trial.check(),
+            RelayTrial::Figure5(trial) => trial.check(),
+            RelayTrial::Flows(trial) => trial.check(),
+            RelayTrial::Failover(trial) => trial.check(),
+            RelayTrial::Copies(trial) => trial.check(),
+            RelayTrial::Many(trial) => trial.check(),
+            RelayTrial::Drift(trial) => trial.check(),
         };
         checked.map_err(|(field, problem)| invalid(field, problem.to_owned()))
     }

@@ -23,8 +23,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Link faults that replace those of the generated overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME-PUB Shared SharedRisk
-pub struct Shared {
+pub struct SharedRisk {
     /// Outage fraction of each link. The pair shares its outages.
     pub outage: f64,
     /// Mean outage duration in milliseconds.
@@ -36,7 +35,7 @@ pub struct Shared {
 /// Two links of an overlay, by their ends.
 pub(super) type LinkPair = [[usize; 2]; 2];
 
-impl Shared {
+impl SharedRisk {
     pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
         if !(self.outage > 0.0 && self.outage <= 0.5) {
             return Err(("shared.outage", "must be above 0 and at most 0.5"));
@@ -129,8 +128,8 @@ impl Findings {
 }
 
 /// Converts node indices to the link id that probes use.
-fn name([from, to]: [usize; 2]) -> ring::Link {
-    ring::Link {
+fn name([from, to]: [usize; 2]) -> ring::LinkId {
+    ring::LinkId {
         from: id_of(from),
         to: id_of(to),
     }
@@ -159,7 +158,7 @@ mod tests {
     use super::*;
 
     const TARGET: f64 = 0.999;
-    const SHARED: Shared = Shared {
+    const SHARED: SharedRisk = SharedRisk {
         outage: 0.01,
         lasts_ms: 100,
         loss: 0.002,

@@ -72,7 +72,7 @@ impl Survey {
             survey.handle(node, Input::Connected(peer));
         }
         for &(node, peer) in &ends {
-            survey.handle(node, Input::Command(Command::Follow(peer)));
+            survey.handle(node, Input::Command(Command::Monitor(peer)));
         }
         let begin = survey.now;
         let end = begin + lasting;

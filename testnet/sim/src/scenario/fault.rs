@@ -9,8 +9,7 @@ use super::{INSIDE, ensure};
 /// Sources are never sampled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME-PUB Fault ScheduledFault
-pub struct Fault {
+pub struct ScheduledFault {
     /// Start time.
     pub at_s: f64,
     /// Kind of fault.
@@ -47,7 +46,7 @@ pub struct Fault {
     pub inside: Option<f64>,
 }
 
-/// Kinds of [`Fault`].
+/// Kinds of [`ScheduledFault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
@@ -74,7 +73,7 @@ pub enum FaultKind {
     Price,
 }
 
-impl Fault {
+impl ScheduledFault {
     pub(super) fn check(
         &self,
         duration_s: u32,

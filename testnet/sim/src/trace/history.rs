@@ -7,7 +7,7 @@
 
 use opus_core::Time;
 
-use super::Kind;
+use super::TraceKind;
 
 /// Typical size of an event in the ring: the header and a small message.
 const EVENT_BYTES: usize = 64;
@@ -69,7 +69,7 @@ impl History {
     pub(super) fn push(
         &mut self,
         node: usize,
-        (at, kind, peer): (Time, Kind, Option<u32>),
+        (at, kind, peer): (Time, TraceKind, Option<u32>),
         content: &[u8],
     ) {
         if !self.keeps() {
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     fn push(history: &mut History, node: usize, at: u64, content: &[u8]) {
-        history.push(node, (Time(at), Kind::Received, Some(3)), content);
+        history.push(node, (Time(at), TraceKind::Received, Some(3)), content);
     }
 
     fn times(history: &History, node: usize) -> Vec<u64> {

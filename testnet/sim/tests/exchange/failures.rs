@@ -5,26 +5,26 @@ use std::time::Duration;
 use crate::common::{best, difference, scene, worth};
 use opus_core::OverlayId;
 use opus_market::{
-    Cell, Pair, Region,
+    Bidder, Cell, Region,
     exchange::{Command, Config, Lead},
 };
 use opus_sim::market::{
-    exchange::{Network, Weather},
+    exchange::{ExchangeConditions, ExchangeNetwork},
     replay::Scene,
 };
 
-fn network(scene: &Scene, seed: u64) -> Network {
+fn network(scene: &Scene, seed: u64) -> ExchangeNetwork {
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let weather = Weather {
+    let weather = ExchangeConditions {
         seed,
         loss: 0.02,
-        ..Weather::default()
+        ..ExchangeConditions::default()
     };
-    Network::new(scene, &prices, &Config::default(), weather)
+    ExchangeNetwork::new(scene, &prices, &Config::default(), weather)
 }
 
 /// Runs the network and checks ten times per second that no cell is oversold.
-fn run(network: &mut Network, scene: &Scene, rounds: u32) {
+fn run(network: &mut ExchangeNetwork, scene: &Scene, rounds: u32) {
     for _ in 0..rounds * 10 {
         network.run_until(network.now() + Duration::from_millis(100));
         let mut used = vec![0; scene.cells.len()];
@@ -40,7 +40,7 @@ fn run(network: &mut Network, scene: &Scene, rounds: u32) {
 }
 
 /// Asserts that regions and cells agree on a nearly optimal allotment.
-fn agrees(network: &mut Network, scene: &Scene) {
+fn agrees(network: &mut ExchangeNetwork, scene: &Scene) {
     network.finish();
     let differ = difference(&network.held(), &network.books());
     assert_eq!(differ, [Vec::new(), Vec::new()], "regions and cells agree");
@@ -62,7 +62,7 @@ fn agent_crash_during_trades_neither_loses_nor_oversells_slots() {
         }
         run(&mut network, &scene, 3);
         for at in dead {
-            network.succeed(at, &scene);
+            network.replace_agent(at, &scene);
         }
         // After a change of agent, cells and regions reconcile their counts each round.
         run(&mut network, &scene, 10);
@@ -83,13 +83,13 @@ fn partitioned_market_keeps_trading_and_merges_again() {
     let mut network = network(&scene, 3);
     run(&mut network, &scene, 8);
     let before = worth(&scene, &network.held());
-    network.part((0..10).map(|at| u8::from(at % 5 < 2)).collect());
+    network.partition((0..10).map(|at| u8::from(at % 5 < 2)).collect());
     run(&mut network, &scene, 50);
     assert!(
         network.counts().silent > 0,
         "cells on the other side time out"
     );
-    network.part(vec![0; 10]);
+    network.partition(vec![0; 10]);
     run(&mut network, &scene, 40);
     agrees(&mut network, &scene);
     assert!(worth(&scene, &network.held()) * 100 >= before * 99);
@@ -103,9 +103,9 @@ fn counts_agree_after_partition_at_any_trade_step() {
         run(&mut network, &scene, 2);
         let now = network.now();
         network.run_until(now + Duration::from_millis(37 * seed));
-        network.part((0..10).map(|at| u8::from(at % 3 == 0)).collect());
+        network.partition((0..10).map(|at| u8::from(at % 3 == 0)).collect());
         run(&mut network, &scene, 8);
-        network.part(vec![0; 10]);
+        network.partition(vec![0; 10]);
         run(&mut network, &scene, 24);
         network.finish();
         let differ = difference(&network.held(), &network.books());
@@ -136,9 +136,9 @@ fn slots_of_permanently_failed_region_expire() {
 }
 
 /// The ID of a bidder of the scene. Cell IDs are indices.
-fn bidder_of(scene: &Scene, pair: usize) -> Pair {
+fn bidder_of(scene: &Scene, pair: usize) -> Bidder {
     let demand = &scene.pairs[pair];
-    Pair {
+    Bidder {
         region: Region {
             cell: Cell(demand.home as u64),
             part: demand.region,
@@ -159,7 +159,8 @@ fn transfer_of_missing_slots_is_abandoned_quickly() {
         silent_rounds: 30,
         ..Config::default()
     };
-    let mut network = Network::new(&scene, &prices, &patient, Weather::default());
+    let mut network =
+        ExchangeNetwork::new(&scene, &prices, &patient, ExchangeConditions::default());
     run(&mut network, &scene, 20);
     let home = scene.pairs[0].home;
     network.command(
@@ -203,7 +204,7 @@ fn cell_is_written_off_when_its_agent_changes_cells() {
     let scene = scene(4, 10, 4);
     let mut network = network(&scene, 4);
     run(&mut network, &scene, 20);
-    let away = |network: &Network| {
+    let away = |network: &ExchangeNetwork| {
         let rows = network.held().into_iter();
         let rows = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
         rows.map(|(_, cell, _)| cell).collect::<Vec<_>>()

@@ -9,12 +9,13 @@ use opus_core::{
     testing::{contract, test_seed},
 };
 use opus_market::{
-    Cell, Money, Pair, Region,
+    Bidder, Cell, Money, Region,
     exchange::{
         Command, Config, Event, Lead, Market, Message,
         wire::{
-            Bid, Body, Commit, Exit, Exits, Give, Gone, Origin, PRICES, Prepare, Price, Prices,
-            Quote, RATES, Renew, SAVINGS_MAX, Savings, Slots, Trade, Vote, Why,
+            Bid, Commit, Give, Gone, HopPrices, Origin, PRICES, Payload, Prepare, Price, Quote,
+            RATES, ReleaseOffer, ReleaseReport, Renew, SAVINGS_MAX, Savings, Slots, Trade, Vote,
+            VoteReason,
         },
     },
 };
@@ -29,9 +30,9 @@ fn node(cell: u64) -> NodeId {
     NodeId::from_index(u32::try_from(cell).expect("few cells"))
 }
 
-fn bidder(rng: &mut Rng) -> Pair {
+fn bidder(rng: &mut Rng) -> Bidder {
     let cell = Cell(rng.random_range(0..CELLS));
-    Pair {
+    Bidder {
         region: Region { cell, part: 0 },
         app: OverlayId(rng.random_range(0..3)),
     }
@@ -59,8 +60,8 @@ fn savings(rng: &mut Rng) -> Savings {
     pack::from_bytes(&bytes).expect("the list is terminated")
 }
 
-fn prices(rng: &mut Rng) -> Prices {
-    Prices(std::array::from_fn::<_, PRICES, _>(|_| money(rng)))
+fn prices(rng: &mut Rng) -> HopPrices {
+    HopPrices(std::array::from_fn::<_, PRICES, _>(|_| money(rng)))
 }
 
 fn bid(rng: &mut Rng) -> Bid {
@@ -88,7 +89,12 @@ fn vote(rng: &mut Rng) -> Vote {
     costs.sort_unstable();
     Vote {
         costs: Few(costs),
-        why: [Why::Short, Why::Busy, Why::Gone, Why::Epoch][rng.random_range(0..4)],
+        why: [
+            VoteReason::Short,
+            VoteReason::Busy,
+            VoteReason::Gone,
+            VoteReason::Epoch,
+        ][rng.random_range(0..4)],
         quote: rng.random_bool(0.5).then(|| Quote {
             version: rng.random_range(0..1 << 34),
             reserve: money(rng),
@@ -101,49 +107,49 @@ fn vote(rng: &mut Rng) -> Vote {
     }
 }
 
-fn body(rng: &mut Rng) -> Body {
+fn body(rng: &mut Rng) -> Payload {
     let to = rng.random_bool(0.5).then(|| bidder(rng));
     let counts = |rng: &mut Rng| (bidder(rng), rng.random_bool(0.8).then(|| slots(rng)));
     match rng.random_range(0..13) {
-        0 => Body::Exits(Exits {
+        0 => Payload::ReleaseReport(ReleaseReport {
             unserved_bid: money(rng),
-            offers: Few(vec![Exit {
+            offers: Few(vec![ReleaseOffer {
                 bidder: bidder(rng),
                 release_prices: prices(rng),
                 liked: Few(vec![(Cell(rng.random_range(0..CELLS)), money(rng))]),
             }]),
         }),
-        1 | 2 => Body::Bid(Box::new(bid(rng))),
-        3 => Body::Prepare(Box::new(Prepare {
+        1 | 2 => Payload::Bid(Box::new(bid(rng))),
+        3 => Payload::Prepare(Box::new(Prepare {
             bid: bid(rng),
             holder: bidder(rng),
         })),
-        4 => Body::Give(Give {
+        4 => Payload::Give(Give {
             bidder: bidder(rng),
             to,
             slots: slots(rng),
         }),
-        5 => Body::Renew(Renew {
+        5 => Payload::Renew(Renew {
             round: rng.random_range(0..40),
             after: to,
             last: rng.random_bool(0.7),
             counts: Few((0..rng.random_range(0..4)).map(|_| counts(rng)).collect()),
         }),
-        6 | 7 => Body::Vote(Box::new(vote(rng))),
-        8 => Body::Commit(Commit {
+        6 | 7 => Payload::Vote(Box::new(vote(rng))),
+        8 => Payload::Commit(Commit {
             slots: slots(rng),
             release_prices: prices(rng),
         }),
-        9 => Body::Done(Few(vec![(bidder(rng), slots(rng))])),
-        10 => Body::Abort,
-        11 => Body::Gone(Gone {
+        9 => Payload::Done(Few(vec![(bidder(rng), slots(rng))])),
+        10 => Payload::Abort,
+        11 => Payload::Gone(Gone {
             bidder: bidder(rng),
             slots: slots(rng),
             given: rng
                 .random_bool(0.5)
                 .then(|| Cell(rng.random_range(0..CELLS))),
         }),
-        _ => Body::Outcome,
+        _ => Payload::Outcome,
     }
 }
 
@@ -205,7 +211,7 @@ fn inputs(seed: u64, many: usize) -> Vec<TimedInput> {
     for app in 0..3 {
         commands.push(Command::Table {
             id: app,
-            bidder: Pair {
+            bidder: Bidder {
                 region: Region::default(),
                 app: OverlayId(app),
             },
@@ -288,7 +294,7 @@ fn failed_transfer_notifies_its_recipient() {
     for (now, input) in inputs(1, 0) {
         market.handle(now, input);
     }
-    let of = |cell| Pair {
+    let of = |cell| Bidder {
         region: Region {
             cell: Cell(cell),
             part: 0,
@@ -300,7 +306,7 @@ fn failed_transfer_notifies_its_recipient() {
         cell: bidder.home(),
         serial: 1 << 32,
         floor: 0,
-        body: Body::Give(Give {
+        body: Payload::Give(Give {
             bidder,
             to: Some(to),
             slots,
@@ -316,7 +322,7 @@ fn failed_transfer_notifies_its_recipient() {
         market.handle_timeout(due.at);
         while let Some(output) = market.poll_output() {
             if let Output::Send { to, message, .. } = output
-                && let Body::Gone(gone) = message.body
+                && let Payload::Gone(gone) = message.body
             {
                 notices.push((to, gone));
             }
@@ -333,7 +339,7 @@ fn failed_transfer_notifies_its_recipient() {
 #[test]
 fn failed_transfer_cannot_remove_unrelated_slots() {
     let mut market = machine(1);
-    let bidder = Pair {
+    let bidder = Bidder {
         region: Region::default(),
         app: OverlayId(1),
     };
@@ -354,7 +360,7 @@ fn failed_transfer_cannot_remove_unrelated_slots() {
             cell: at,
             serial,
             floor: 0,
-            body: Body::Gone(Gone {
+            body: Payload::Gone(Gone {
                 bidder,
                 slots,
                 given,

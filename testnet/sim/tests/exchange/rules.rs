@@ -7,7 +7,7 @@ use opus_market::{
     exchange::{BiddingConfig, Config},
 };
 use opus_sim::market::{
-    exchange::{Network, Weather},
+    exchange::{ExchangeConditions, ExchangeNetwork},
     replay::{Demand, Replay, Scene},
 };
 
@@ -36,16 +36,16 @@ fn scene(cells: &[u32], pairs: Vec<Demand>, held: &[(usize, usize, u32)]) -> Sce
     }
 }
 
-fn begin(scene: &Scene, config: &Config) -> Network {
+fn begin(scene: &Scene, config: &Config) -> ExchangeNetwork {
     let prices = vec![RESERVE; scene.cells.len()];
-    Network::new(scene, &prices, config, Weather::default())
+    ExchangeNetwork::new(scene, &prices, config, ExchangeConditions::default())
 }
 
 /// The utility of the allotment after each round.
-fn utilities(network: &Network, scene: &Scene, rounds: usize) -> Vec<i128> {
+fn utilities(network: &ExchangeNetwork, scene: &Scene, rounds: usize) -> Vec<i128> {
     let mut replay = Replay::new(scene).expect("the scene is feasible");
     let mut utilities = vec![replay.utility(); rounds];
-    for mut deed in network.deeds(network.now()) {
+    for mut deed in network.trades(network.now()) {
         replay.apply(&mut deed).expect("no trade loses");
         let from = (deed.round as usize - 1).min(rounds);
         utilities[from..].fill(replay.utility());
@@ -181,11 +181,11 @@ fn market_in_equilibrium_makes_no_trades() {
     let scene = scene(&[5, 6, 7, 8, 9, 10], pairs, &[]);
     let mut network = begin(&scene, &Config::default());
     network.run(40);
-    let (trades, before) = (network.deeds(network.now()).len(), network.counts());
+    let (trades, before) = (network.trades(network.now()).len(), network.counts());
     network.run(100);
     let after = network.counts();
     assert_eq!(
-        network.deeds(network.now()).len(),
+        network.trades(network.now()).len(),
         trades,
         "no trade in a hundred rounds"
     );

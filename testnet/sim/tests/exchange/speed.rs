@@ -4,7 +4,7 @@ use crate::common::{best, cycles::optimum, difference, scene, worth};
 use crate::crowd::flash;
 use opus_market::{Money, exchange::Config};
 use opus_sim::market::{
-    exchange::{Network, Weather},
+    exchange::{ExchangeConditions, ExchangeNetwork},
     replay::{Replay, bound},
 };
 
@@ -32,24 +32,25 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     }
     calm.held = optimum(&calm, &[]);
     let reserves: Vec<_> = calm.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let mut before = Network::new(&calm, &reserves, &Config::default(), Weather::default());
+    let config = Config::default();
+    let mut before = ExchangeNetwork::new(&calm, &reserves, &config, ExchangeConditions::default());
     before.run(5);
     before.finish();
     let prices = before.asks();
     let mut scene = flash(&calm);
     scene.held = before.held();
-    let weather = Weather {
+    let weather = ExchangeConditions {
         seed,
         staleness: u32::try_from(seed % 9).expect("below 9"),
-        ..Weather::default()
+        ..ExchangeConditions::default()
     };
-    let mut network = Network::new(&scene, &prices, &Config::default(), weather);
+    let mut network = ExchangeNetwork::new(&scene, &prices, &config, weather);
     network.run(30);
     network.finish();
     let top = best(&scene, &network.held());
     let mut replay = Replay::new(&scene).expect("the scene is feasible");
     let (mut most, mut nearly, mut moved) = (usize::MAX, usize::MAX, 0);
-    for mut deed in network.deeds(network.now()) {
+    for mut deed in network.trades(network.now()) {
         replay.apply(&mut deed).expect("no trade loses");
         assert!(deed.gain > 0, "utility never drops");
         let round = deed.round as usize;

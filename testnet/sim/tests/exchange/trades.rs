@@ -6,18 +6,18 @@ use crate::common::{best, cycles::optimum, difference, scene};
 use crate::crowd::flash;
 use opus_market::{Money, exchange::Config};
 use opus_sim::market::{
-    exchange::{Network, Weather},
+    exchange::{ExchangeConditions, ExchangeNetwork},
     replay::{Replay, Scene},
 };
 
 /// Runs from the scene's allotment and replays the trades. Panics on an invalid trade.
-fn trade(scene: &Scene, weather: Weather) -> (i128, Network) {
+fn trade(scene: &Scene, weather: ExchangeConditions) -> (i128, ExchangeNetwork) {
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let mut network = Network::new(scene, &prices, &Config::default(), weather);
+    let mut network = ExchangeNetwork::new(scene, &prices, &Config::default(), weather);
     network.run(20);
     network.finish();
     let mut replay = Replay::new(scene).expect("the scene is feasible");
-    for mut deed in network.deeds(network.now()) {
+    for mut deed in network.trades(network.now()) {
         replay.apply(&mut deed).unwrap_or_else(|fault| {
             panic!("{fault}: {deed:?} with {weather:?}");
         });
@@ -47,11 +47,11 @@ fn trade(scene: &Scene, weather: Weather) -> (i128, Network) {
 fn trades_gain_and_never_oversell_on_a_lossy_network() {
     for seed in 0..6 {
         let scene = scene(seed, 12, 4);
-        let still = Weather {
+        let still = ExchangeConditions {
             seed,
-            ..Weather::default()
+            ..ExchangeConditions::default()
         };
-        let rough = Weather {
+        let rough = ExchangeConditions {
             staleness: u32::try_from(seed).unwrap() * 3,
             loss: 0.1,
             copies: 0.05,
@@ -77,12 +77,12 @@ fn sales_do_not_starve_a_pending_transfer() {
         let calm = scene(seed, 6, 16);
         let mut crowded = flash(&calm);
         crowded.held = optimum(&calm, &[]);
-        let weather = Weather {
+        let weather = ExchangeConditions {
             seed,
             staleness: 4,
             loss: 0.1,
             jitter: Duration::from_millis(150),
-            ..Weather::default()
+            ..ExchangeConditions::default()
         };
         trade(&crowded, weather);
     }
@@ -94,7 +94,12 @@ fn slots_arrive_only_in_cells_announced_as_coming() {
     for seed in 0..4 {
         let scene = scene(seed, 10, 1);
         let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-        let mut network = Network::new(&scene, &prices, &Config::default(), Weather::default());
+        let mut network = ExchangeNetwork::new(
+            &scene,
+            &prices,
+            &Config::default(),
+            ExchangeConditions::default(),
+        );
         let away = |&(pair, cell, _): &(usize, usize, u32)| {
             (scene.pairs[pair].home != cell).then_some((pair, cell))
         };

@@ -15,7 +15,7 @@ use opus_ipc::{
     message::{Code, Fault, Frame, FramesRecv, FramesSend, Sent},
     serve::{About, Conn, Peer, Reply, Request, Server, Service, Sink},
 };
-use opus_node::data::{Data, Deliveries, Sending};
+use opus_node::data::{Data, Deliveries, SendBatch};
 use tokio::{
     net::UnixStream,
     sync::{Mutex, mpsc},
@@ -98,7 +98,7 @@ async fn program(desk: Desk) -> anyhow::Result<Client> {
     let (sends, mut queue) = mpsc::channel::<(FramesSend, Reply<Sent>)>(CALLS_MAX);
     runtime.spawn(async move {
         while let Some((params, reply)) = queue.recv().await {
-            let taken = data.send(overlay, 0, Sending::of(&params.data)).await;
+            let taken = data.send(overlay, 0, SendBatch::of(&params.data)).await;
             reply.end(match taken {
                 Ok(taken) => Ok(Sent {
                     seq: taken.seq,

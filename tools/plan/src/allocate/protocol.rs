@@ -10,8 +10,8 @@ use clap::Args;
 use opus_market::{Money, exchange::Config};
 use opus_model::money::{micro, value};
 use opus_sim::market::{
-    exchange::{Counts, Network, Weather},
-    replay::{Deed, Fault, Replay, Scene},
+    exchange::{ExchangeConditions, ExchangeCounts, ExchangeNetwork},
+    replay::{Replay, ReplayError, Scene, TradeRecord},
 };
 use serde::Serialize;
 use thiserror::Error;
@@ -68,7 +68,7 @@ pub(crate) enum RunError {
     TooLarge(usize),
     /// The protocol broke its promise.
     #[error("{0}; this is a defect of the protocol, please report it with the instance")]
-    Fault(#[from] Fault),
+    Fault(#[from] ReplayError),
 }
 
 /// The run as it stands in JSON.
@@ -142,7 +142,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Run, RunError> {
     Ok(run)
 }
 
-fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Fault> {
+fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, ReplayError> {
     let mut replay = Replay::new(scene)?;
     let start = Start {
         z: rows(scene, &replay),
@@ -150,7 +150,7 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Faul
     };
     let mut config = Config {
         cells_max: scene.cells.len(),
-        pairs_max: scene.pairs.len(),
+        bidders_max: scene.pairs.len(),
         ..Config::default()
     };
     if args.eps > 0.0 {
@@ -163,13 +163,13 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Faul
         seed,
         ..
     } = args.run;
-    let weather = Weather {
+    let weather = ExchangeConditions {
         seed,
         staleness,
         loss,
-        ..Weather::default()
+        ..ExchangeConditions::default()
     };
-    let mut network = Network::new(scene, prices, &config, weather);
+    let mut network = ExchangeNetwork::new(scene, prices, &config, weather);
     network.run(rounds);
     let (end, counts) = (network.now(), network.counts());
     network.run(END_ROUNDS);
@@ -178,7 +178,7 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Faul
     certificates.retain(|(epoch, ..)| epoch * config.epoch_rounds <= rounds.into());
     let mut utility = vec![replay.utility(); rounds as usize];
     let mut trades = Vec::new();
-    for mut deed in network.deeds(end) {
+    for mut deed in network.trades(end) {
         replay.apply(&mut deed)?;
         utility[deed.round as usize - 1..].fill(replay.utility());
         trades.push(trade(scene, &deed));
@@ -189,7 +189,7 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Faul
             let round = epoch * config.epoch_rounds;
             certificate((epoch, round), (utility, bound), &prices)
         });
-    let Counts {
+    let ExchangeCounts {
         prices: price,
         trades: trade,
         lost,
@@ -242,7 +242,7 @@ fn rows(scene: &Scene, replay: &Replay) -> Vec<[usize; 4]> {
     rows
 }
 
-fn trade(scene: &Scene, deed: &Deed) -> Trade {
+fn trade(scene: &Scene, deed: &TradeRecord) -> Trade {
     let place = |cell: Option<usize>| cell.map_or(-1, |cell| i64::try_from(cell).unwrap_or(-1));
     let moves = deed.moves.iter().map(|&(pair, from, to, slots)| {
         let demand = &scene.pairs[pair];

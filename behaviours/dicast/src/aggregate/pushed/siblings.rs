@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::{AGE_MAX, Down, KeyId, Origin, PushedValue, Up8, Up16, age_of, round16, round32};
+use super::{
+    AGE_MAX, KeyId, Origin, PushedRecord, PushedValue, Up8, Up16, age_of, round16, round32,
+};
 
 /// Capacity: 24 siblings on each of two levels, for 42 keys. Overflow: new records are dropped.
 const RECORDS_MAX: usize = 2_048;
@@ -15,7 +17,7 @@ const GROWTH_MIN: usize = 8;
 /// Number of recent timestamps searched for reuse, and of unused ones tolerated.
 const MOMENTS: usize = 16;
 
-/// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`Down`] would
+/// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`PushedRecord`] would
 /// dominate a node's memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SiblingRecords {
@@ -69,7 +71,7 @@ struct Sibling {
 
 impl Sibling {
     /// Returns `None` unless the record is a number.
-    fn of(down: &Down, moment: u16) -> Option<Self> {
+    fn of(down: &PushedRecord, moment: u16) -> Option<Self> {
         let PushedValue::Number(value) = down.body else {
             return None;
         };
@@ -106,14 +108,14 @@ impl Sibling {
     }
 
     /// Expands the record, with the given age.
-    fn down(&self, age: Duration) -> Down {
+    fn down(&self, age: Duration) -> PushedRecord {
         let (level, slot, key) = self.key_and_origin();
         let origin = Origin {
             level,
             slot,
             is_sibling: true,
         };
-        let mut down = Down {
+        let mut down = PushedRecord {
             key,
             origin,
             body: PushedValue::Number(self.value()),
@@ -135,7 +137,7 @@ fn counted(count: u32) -> f32 {
 
 impl SiblingRecords {
     /// Stores a record, or removes the sibling if the record is a tombstone.
-    pub(crate) fn take(&mut self, now: Time, down: &Down) {
+    pub(crate) fn take(&mut self, now: Time, down: &PushedRecord) {
         let origin = down.origin;
         let key_and_origin = (origin.level, origin.slot, down.key);
         let at = self
@@ -212,7 +214,7 @@ impl SiblingRecords {
     }
 
     /// Returns a sibling's record with its current age.
-    pub(crate) fn get(&self, now: Time, key: KeyId, origin: Origin) -> Option<Down> {
+    pub(crate) fn get(&self, now: Time, key: KeyId, origin: Origin) -> Option<PushedRecord> {
         let key_and_origin = (origin.level, origin.slot, key);
         let at = self
             .records
@@ -221,12 +223,12 @@ impl SiblingRecords {
     }
 
     /// Iterates over all records with their current ages.
-    pub(crate) fn iter(&self, now: Time) -> impl Iterator<Item = Down> {
+    pub(crate) fn iter(&self, now: Time) -> impl Iterator<Item = PushedRecord> {
         let records = self.records.iter();
         records.map(move |sibling| self.down(now, sibling))
     }
 
-    fn down(&self, now: Time, sibling: &Sibling) -> Down {
+    fn down(&self, now: Time, sibling: &Sibling) -> PushedRecord {
         sibling.down(self.moments[usize::from(sibling.moment)].age(now))
     }
 }

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::{
     super::{
-        answer::{Answer, Value},
-        change::Change,
+        answer::{AggregateAnswer, Value},
+        change::ValueChange,
         key::KeyId,
     },
     *,
@@ -34,7 +34,7 @@ fn fold(function: Function, children: &[(Record, f64)]) -> Record {
 }
 
 fn bounds(function: Function, record: &Record) -> (f64, f64) {
-    let answer = Answer::of(record, 0.0, &spec(function)).unwrap();
+    let answer = AggregateAnswer::of(record, 0.0, &spec(function)).unwrap();
     (answer.lo, answer.hi)
 }
 
@@ -73,7 +73,10 @@ fn missing_child_adds_neither_age_nor_width() {
     let record = fold(Function::Mean, &[(lost, 5.0)]);
     assert_eq!((record.missing, record.age), (7, Duration::ZERO));
     assert!(near(record.error_bound, 0.0));
-    assert_eq!(Answer::of(&record, 0.0, &spec(Function::Mean)), None);
+    assert_eq!(
+        AggregateAnswer::of(&record, 0.0, &spec(Function::Mean)),
+        None
+    );
 }
 
 #[test]
@@ -133,7 +136,7 @@ fn variance_is_computed_about_range_centre() {
             (Record::of_one(Summary::of(&sample, 0, &spec).unwrap()), 0.0)
         })
         .into();
-    let answer = Answer::of(&fold(Function::Variance, &records), 0.0, &spec).unwrap();
+    let answer = AggregateAnswer::of(&fold(Function::Variance, &records), 0.0, &spec).unwrap();
     let Value::Number(value) = answer.value else {
         panic!("a variance is a number");
     };
@@ -151,7 +154,7 @@ proptest! {
             double,
             ..child(Summary::Sum(123.456_789), 100, error_bound)
         };
-        let decoded = Change::of_record(KeyId(1), &record).record(0, &spec).unwrap();
+        let decoded = ValueChange::of_record(KeyId(1), &record).record(0, &spec).unwrap();
         prop_assert!(decoded.error_bound >= error_bound);
         prop_assert!(decoded.missing >= missing && decoded.double >= double);
         // Rounding must not make a record due right after it was sent.

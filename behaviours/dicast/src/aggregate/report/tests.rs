@@ -17,12 +17,12 @@ fn item<'a>(key: u16, spec: &'a KeySpec, sample: &'a Sample) -> Item<'a> {
     }
 }
 
-fn compose(reporter: &mut Reporter, value: f64) -> Report {
+fn compose(reporter: &mut Reporter, value: f64) -> ValueReport {
     let (spec, sample) = (spec(), Sample::Number(value));
     reporter.compose(TIME, &[item(1, &spec, &sample)])
 }
 
-fn lengths(report: &Report) -> Vec<usize> {
+fn lengths(report: &ValueReport) -> Vec<usize> {
     report.sets.0.iter().map(|set| set.0.len()).collect()
 }
 
@@ -90,7 +90,7 @@ fn withdraws_key_without_value() {
     let mut reporter = Reporter::new(7);
     compose(&mut reporter, 1.0);
     let report = reporter.compose(TIME, &[]);
-    assert_eq!(report.sets.0[0].0, [Change::Withdrawn(KeyId(1))]);
+    assert_eq!(report.sets.0[0].0, [ValueChange::Withdrawn(KeyId(1))]);
     assert_eq!(reporter.compose(TIME, &[]).seq, 2);
 }
 

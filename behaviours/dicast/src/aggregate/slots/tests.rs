@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::{
     super::{
-        change::Change,
+        change::ValueChange,
         key::Function,
         report::{Item, ItemSource, Reporter},
         summary::Sample,
@@ -28,24 +28,24 @@ fn table() -> Slots {
     slots
 }
 
-fn report(number: u32, seq: u32, sets: &[&[f32]]) -> Report {
-    let set = |values: &&[f32]| Few(values.iter().map(|x| Change::Value(KEY, *x)).collect());
-    Report {
+fn report(number: u32, seq: u32, sets: &[&[f32]]) -> ValueReport {
+    let set = |values: &&[f32]| Few(values.iter().map(|x| ValueChange::Value(KEY, *x)).collect());
+    ValueReport {
         number,
         seq,
         sets: Few(sets.iter().map(set).collect()),
-        ..Report::default()
+        ..ValueReport::default()
     }
 }
 
-fn full(number: u32, seq: u32, values: &[f32]) -> Report {
-    Report {
+fn full(number: u32, seq: u32, values: &[f32]) -> ValueReport {
+    ValueReport {
         full: true,
         ..report(number, seq, &[values])
     }
 }
 
-fn apply(slots: &mut Slots, ms: u64, report: &Report) -> Outcome {
+fn apply(slots: &mut Slots, ms: u64, report: &ValueReport) -> Outcome {
     let spec = spec();
     let now = Time::from_millis(ms);
     slots.apply(0, now, Term::default(), report, MS, |_| Some(&spec))
@@ -111,7 +111,7 @@ fn gap_applies_values_without_refreshing_age() {
 fn report_after_gap_can_increase_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
-    let old = Report {
+    let old = ValueReport {
         age: 900 * MS,
         ..report(9, 5, &[&[6.0]])
     };
@@ -138,7 +138,7 @@ fn ignores_old_and_duplicate_reports() {
 fn partial_report_does_not_refresh_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
-    let partial = Report {
+    let partial = ValueReport {
         partial: true,
         ..report(2, 2, &[&[4.0]])
     };

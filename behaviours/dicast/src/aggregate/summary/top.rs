@@ -14,18 +14,17 @@ use crate::aggregate::key::{KeySpec, TOP_MAX};
 
 /// A node and its value.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Entry TopEntry
-pub struct Entry {
+pub struct TopEntry {
     /// The value.
     pub value: f32,
-    /// Names the node: the first 8 bytes of its id, little-endian.
+    /// Identifies the node: the first 8 bytes of its id, big-endian.
     pub node: u64,
 }
 
 /// The largest values in descending order, with ties ordered by node. Each node appears once.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Top {
-    entries: Vec<Entry>,
+    entries: Vec<TopEntry>,
     dropped: Option<f32>,
 }
 
@@ -33,13 +32,13 @@ impl Top {
     /// The list of one node.
     pub fn of(value: f32, node: u64) -> Self {
         Self {
-            entries: vec![Entry { value, node }],
+            entries: vec![TopEntry { value, node }],
             dropped: None,
         }
     }
 
     /// The listed nodes, largest value first.
-    pub fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[TopEntry] {
         &self.entries
     }
 
@@ -88,7 +87,7 @@ impl Top {
     }
 
     fn settle(&mut self, length: u8) {
-        let descending = |a: &Entry, b: &Entry| b.value.total_cmp(&a.value);
+        let descending = |a: &TopEntry, b: &TopEntry| b.value.total_cmp(&a.value);
         self.entries
             .sort_by(|a, b| a.node.cmp(&b.node).then(descending(a, b)));
         self.entries.dedup_by_key(|entry| entry.node);
@@ -127,7 +126,7 @@ impl Pack for Top {
         let count = from.varint(u64::from(TOP_MAX))?;
         let mut top = Self::default();
         for _ in 0..count {
-            top.entries.push(Entry {
+            top.entries.push(TopEntry {
                 value: f32::unpack(from)?,
                 node: u64::from_le_bytes(Pack::unpack(from)?),
             });

@@ -69,7 +69,13 @@ fn truth(function: Function, values: &[(f64, f64)]) -> f64 {
 }
 
 /// Asserts that the answer holds for the nodes and sampling times of the shadow.
-fn check(world: &World, which: usize, answer: Option<&Answer>, shadow: &Shadow, what: &str) {
+fn check(
+    world: &World,
+    which: usize,
+    answer: Option<&AggregateAnswer>,
+    shadow: &Shadow,
+    what: &str,
+) {
     let entries: usize = shadow.values().map(Vec::len).sum();
     let Some(answer) = answer else {
         assert_eq!(entries, 0, "{what}: no answer although nodes are counted");
@@ -136,7 +142,7 @@ fn check_top(half: f64, top: &Top, value: impl Fn(usize, u64) -> f64, shadow: &S
     }
 }
 
-fn check_ranks(answer: &Answer, values: &[(f64, f64)], spec: &KeySpec, what: &str) {
+fn check_ranks(answer: &AggregateAnswer, values: &[(f64, f64)], spec: &KeySpec, what: &str) {
     let mut sorted: Vec<f64> = values.iter().map(|it| it.0).collect();
     sorted.sort_by(f64::total_cmp);
     for tenth in 0..=10 {
@@ -162,7 +168,7 @@ fn check_all(world: &World) {
         }
         for which in [0, 1] {
             let (record, shadow) = (world.record(which, agent), world.shadow(which, agent));
-            let answer = Answer::of(&record, 0.0, &world.spec);
+            let answer = AggregateAnswer::of(&record, 0.0, &world.spec);
             check(world, which, answer.as_ref(), &shadow, "an agent's answer");
             if which == 0 {
                 let lost = world.nodes[agent].lost.len() as u64;

@@ -32,25 +32,25 @@ const ORIGIN: Origin = Origin {
 #[test]
 fn value_takes_5_bytes_and_cluster_mean_18() {
     let spec = spec(Function::Mean);
-    let own = Change::of_sample(KeyId(62), &Sample::Number(1.1), &spec).unwrap();
+    let own = ValueChange::of_sample(KeyId(62), &Sample::Number(1.1), &spec).unwrap();
     assert_eq!(to_bytes(&own).len(), 5);
     let two_million = record(Summary::Sum(1e6), 2_000_000);
     assert_eq!(
-        to_bytes(&Change::of_record(KeyId(7), &two_million)).len(),
+        to_bytes(&ValueChange::of_record(KeyId(7), &two_million)).len(),
         18
     );
-    assert_eq!(to_bytes(&Change::Withdrawn(KeyId(7))).len(), 1);
-    assert_eq!(to_bytes(&Change::Withdrawn(KeyId(63))).len(), 2);
+    assert_eq!(to_bytes(&ValueChange::Withdrawn(KeyId(7))).len(), 1);
+    assert_eq!(to_bytes(&ValueChange::Withdrawn(KeyId(63))).len(), 2);
 }
 
 #[test]
 fn pushed_number_takes_16_bytes_and_bounds_its_rounding() {
     let spec = spec(Function::Mean);
     let record = record(Summary::Sum(1.000_000_1e6), 2_000_000);
-    let down = Down::of(KeyId(7), ORIGIN, &record, &spec).unwrap();
+    let down = PushedRecord::of(KeyId(7), ORIGIN, &record, &spec).unwrap();
     assert_eq!(to_bytes(&down).len(), 16);
     let (near, far) = (
-        Answer::of(&record, 0.0, &spec).unwrap(),
+        AggregateAnswer::of(&record, 0.0, &spec).unwrap(),
         down.answer(Duration::ZERO, 0.0, &spec).unwrap(),
     );
     assert!(far.lo <= near.lo && near.hi <= far.hi, "{near:?} {far:?}");
@@ -61,12 +61,12 @@ fn pushed_number_takes_16_bytes_and_bounds_its_rounding() {
 
 #[test]
 fn a_report_without_changes_takes_8_bytes() {
-    let report = Report {
+    let report = ValueReport {
         number: 9_999,
         seq: 1_000,
         round: 100,
         age: Duration::from_millis(1_500),
-        ..Report::default()
+        ..ValueReport::default()
     };
     assert_eq!(to_bytes(&report).len(), 8);
     assert_eq!(from_bytes(&to_bytes(&report)), Ok(report));
@@ -95,7 +95,7 @@ fn sibling_records_round_trip_and_exclude_lists() {
         } else {
             Summary::of(&Sample::Number(50.3), 7, &spec).unwrap()
         };
-        let down = Down::of(KeyId(7), origin, &record(summary, 1), &spec);
+        let down = PushedRecord::of(KeyId(7), origin, &record(summary, 1), &spec);
         assert_eq!(down.is_some(), is_in_snapshots, "{function:?}");
         if let Some(down) = down {
             assert!(to_bytes(&down).len() <= 12, "{function:?}");
@@ -107,12 +107,12 @@ fn sibling_records_round_trip_and_exclude_lists() {
 #[test]
 fn answer_is_absent_or_within_range() {
     let spec = spec(Function::Mean);
-    assert_eq!(Answer::of(&Record::NOTHING, 1.0, &spec), None);
+    assert_eq!(AggregateAnswer::of(&Record::NOTHING, 1.0, &spec), None);
     let wide = Record {
         error_bound: 1e30,
         ..record(Summary::Sum(50.0), 1)
     };
-    let answer = Answer::of(&wide, 1.0, &spec).unwrap();
+    let answer = AggregateAnswer::of(&wide, 1.0, &spec).unwrap();
     assert!(answer.lo >= 0.0 && answer.hi <= 100.0);
 }
 
@@ -164,17 +164,17 @@ proptest! {
             bytes[0] |= 0xc0;
             bytes[1] = kind;
         }
-        if let Some(change) = again::<Change>(&bytes)
+        if let Some(change) = again::<ValueChange>(&bytes)
             && let Some(record) = change.record(1, &spec)
         {
             check(&record, &spec);
         }
-        again::<Report>(&bytes);
+        again::<ValueReport>(&bytes);
         if bytes.len() > 3 {
             bytes[1] = 2;
             bytes[3] = kind;
         }
-        if let Some(down) = again::<Down>(&bytes)
+        if let Some(down) = again::<PushedRecord>(&bytes)
             && let Some(answer) = down.answer(Duration::ZERO, 0.0, &spec)
         {
             prop_assert!(answer.lo <= answer.hi && answer.hi.is_finite());
@@ -190,21 +190,21 @@ proptest! {
         let spec = spec(function);
         let change = |(key, x, gone): (u8, f32, bool)| {
             let key = KeyId(u16::from(key % 3));
-            if gone { Change::Withdrawn(key) } else { Change::Value(key, x) }
+            if gone { ValueChange::Withdrawn(key) } else { ValueChange::Value(key, x) }
         };
         let sets = sets.into_iter().map(|set| Few(set.into_iter().map(change).collect()));
-        let report = Report {
+        let report = ValueReport {
             number, seq,
             full: flags & 1 != 0,
             partial: flags & 2 != 0,
             sets: Few(sets.collect()),
-            ..Report::default()
+            ..ValueReport::default()
         };
         let mut slots = Slots::new();
         slots.learn(KeyId(1));
         slots.occupy(5, opus_core::Time(1), 9, Occupant::Cluster(3), Term::default());
         for number in [number, number, number + 1] {
-            let report = Report { number, ..report.clone() };
+            let report = ValueReport { number, ..report.clone() };
             let term = Term::default();
             slots.apply(5, opus_core::Time(2), term, &report, Duration::ZERO, |_| Some(&spec));
         }
@@ -219,16 +219,16 @@ fn check(record: &Record, spec: &KeySpec) {
     fold.add(record, 0.5, Duration::ZERO);
     fold.add(record, 0.0, Duration::ZERO);
     let folded = fold.finish();
-    if let Some(answer) = Answer::of(&folded, 0.0, spec) {
+    if let Some(answer) = AggregateAnswer::of(&folded, 0.0, spec) {
         assert!(answer.lo <= answer.hi, "{answer:?}");
         assert!(answer.lo.is_finite() && answer.hi.is_finite());
         if let Value::Number(value) = answer.value {
             assert!(answer.lo <= value && value <= answer.hi);
         }
     }
-    if let Some(down) = Down::of(KeyId(1), ORIGIN, &folded, spec) {
-        again::<Down>(&to_bytes(&down)).expect("an encoded record decodes");
+    if let Some(down) = PushedRecord::of(KeyId(1), ORIGIN, &folded, spec) {
+        again::<PushedRecord>(&to_bytes(&down)).expect("an encoded record decodes");
     }
-    let change = Change::of_record(KeyId(1), &folded);
-    again::<Change>(&to_bytes(&change)).expect("an encoded change decodes");
+    let change = ValueChange::of_record(KeyId(1), &folded);
+    again::<ValueChange>(&to_bytes(&change)).expect("an encoded change decodes");
 }

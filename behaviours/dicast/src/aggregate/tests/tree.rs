@@ -75,7 +75,7 @@ enum Mail {
     },
     Ask,
     Grant(u32, Vec<(KeyId, f32)>),
-    Down(Box<(u64, Down, Shadow)>),
+    Down(Box<(u64, PushedRecord, Shadow)>),
     /// Number of the confirmed push, its age and its shadow.
     AgentHeartbeat(u64, Duration, Shadow),
 }
@@ -98,8 +98,8 @@ pub(super) struct World {
     /// Chance in percent that a message is lost.
     pub(super) loss: u64,
     pub(super) down_width: f64,
-    pushed: Option<(u64, Down)>,
-    pub(super) read: Option<(u64, Down, Shadow, u64)>,
+    pushed: Option<(u64, PushedRecord)>,
+    pub(super) read: Option<(u64, PushedRecord, Shadow, u64)>,
 }
 
 impl World {
@@ -389,7 +389,7 @@ impl World {
     }
 
     fn on_report(&mut self, from: usize, to: usize, term: Term, bytes: &[u8], now: Shadows) {
-        let report: Report = pack::from_bytes(bytes).unwrap();
+        let report: ValueReport = pack::from_bytes(bytes).unwrap();
         let time = self.now();
         let agent = &mut self.nodes[to];
         // The machine identifies senders by id, so it ignores reports from a slot's former
@@ -453,11 +453,11 @@ impl World {
                 slot: 0,
                 is_sibling: false,
             };
-            let Some(down) = Down::of(KEYS[0], origin, &record, &self.spec) else {
+            let Some(down) = PushedRecord::of(KEYS[0], origin, &record, &self.spec) else {
                 self.read = None;
                 return;
             };
-            let down = pack::from_bytes::<Down>(&pack::to_bytes(&down)).unwrap();
+            let down = pack::from_bytes::<PushedRecord>(&pack::to_bytes(&down)).unwrap();
             self.pushed = Some((id, down));
         }
         let Some((id, down)) = self.pushed.clone() else {
@@ -474,7 +474,7 @@ impl World {
     }
 }
 
-fn down_age(down: &Down, spec: &KeySpec) -> Duration {
+fn down_age(down: &PushedRecord, spec: &KeySpec) -> Duration {
     down.answer(Duration::ZERO, 0.0, spec)
         .map_or(Duration::ZERO, |answer| answer.age)
 }

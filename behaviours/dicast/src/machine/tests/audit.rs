@@ -47,7 +47,7 @@ fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
 fn agent_below(world: &World) -> (NodeId, View) {
     let roles = world.clusters();
     let mut below = roles.values().filter(|(agent, view)| {
-        let above = world.net.machine(*agent).seat_above(1);
+        let above = world.net.machine(*agent).parent_view(1);
         view.level == 1 && above.is_some_and(|(above, _)| above.agent.id != *agent)
     });
     below
@@ -61,7 +61,7 @@ fn removed_agents(world: &World) -> Vec<(Time, NodeId)> {
     let events = world.net.events.iter();
     let mut removed_agents = Vec::new();
     for (at, _, event) in events {
-        if let Event::Deposed(agent) = event {
+        if let Event::AgentRemoved(agent) = event {
             removed_agents.push((*at, *agent));
         }
     }
@@ -190,7 +190,7 @@ impl ParentFixture {
     fn new() -> Self {
         let world = loaded(60, Duration::from_secs(20), 145);
         let (agent, view) = agent_below(&world);
-        let above = world.net.machine(agent).seat_above(1);
+        let above = world.net.machine(agent).parent_view(1);
         let parent = above.map(|(view, _)| view.agent.id).unwrap();
         let entries = view.roster.iter().map(|(_, entry)| entry.id());
         let members = entries.filter(|id| *id != agent && *id != parent);
@@ -248,7 +248,7 @@ fn two_accusations_pass_role_to_first_fit_deputy() {
         .world
         .net
         .machine(fixture.parent)
-        .posts()
+        .agent_views()
         .last()
         .cloned();
     let view = view.unwrap();
@@ -258,7 +258,12 @@ fn two_accusations_pass_role_to_first_fit_deputy() {
 }
 
 fn sibling_agent(fixture: &ParentFixture) -> NodeId {
-    let role = fixture.world.net.machine(fixture.parent).posts().last();
+    let role = fixture
+        .world
+        .net
+        .machine(fixture.parent)
+        .agent_views()
+        .last();
     let entries = role.unwrap().roster.iter().map(|(_, entry)| entry.id());
     let mut others = entries.filter(|id| *id != fixture.agent && *id != fixture.parent);
     others.next().unwrap()

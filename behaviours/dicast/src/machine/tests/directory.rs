@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Contact, Hint, Input, Machine, NodeId, Output, Seed, Time, testing::contract};
 
 use super::world::World;
-use crate::{Command, Config, Dicast, Event, Message, Name};
+use crate::{Command, Config, Dicast, DirectoryName, Event, Message};
 
 /// A directory that replies immediately and logs all queries and publications.
 #[derive(Default)]
 pub(super) struct Directory {
-    records: BTreeMap<Name, Vec<Contact>>,
+    records: BTreeMap<DirectoryName, Vec<Contact>>,
     seen: usize,
     /// Time and node of each query.
     wanted: Vec<(Time, NodeId)>,
@@ -39,7 +39,7 @@ impl Directory {
     }
 }
 
-fn found(name: Option<Name>, contacts: Vec<Contact>) -> Command {
+fn found(name: Option<DirectoryName>, contacts: Vec<Contact>) -> Command {
     Command::Found {
         id: 3,
         name,
@@ -100,7 +100,7 @@ fn only_root_publishes_with_growing_intervals() {
         "{late:?}"
     );
     // The record lists the root's agent first.
-    let contacts = &directory.records[&Name::Root];
+    let contacts = &directory.records[&DirectoryName::Root];
     assert_eq!(contacts[0].id, root);
 }
 
@@ -152,11 +152,12 @@ fn directory_contacts_are_asked_before_seeds() {
     world.start(0, &[1]);
     world.run(3);
     let contact = Contact::bare(World::id(2));
-    let wanted = |it: &(Time, NodeId, Event)| it.2 == Event::Want(Name::Root);
+    let wanted = |it: &(Time, NodeId, Event)| it.2 == Event::Want(DirectoryName::Root);
     assert!(world.net.events.iter().any(wanted));
-    world
-        .net
-        .command(World::id(0), found(Some(Name::Root), vec![contact]));
+    world.net.command(
+        World::id(0),
+        found(Some(DirectoryName::Root), vec![contact]),
+    );
     world.run(2);
     world.crashed.push(World::id(1));
     world.assert_one_tree();
@@ -183,7 +184,7 @@ fn many() -> Vec<Contact> {
 
 #[test]
 fn truncates_directory_results_and_drops_oversized_contacts() {
-    for name in [None, Some(Name::Root)] {
+    for name in [None, Some(DirectoryName::Root)] {
         for seeds in [Vec::new(), vec![Contact::bare(NodeId::from_index(9))]] {
             let (mut machine, mut now) = alone(seeds);
             for _ in 0..50 {

@@ -95,7 +95,7 @@ fn members_move_when_their_only_fit_member_is_gone() {
         world.run(60);
         let (root, roles) = (world.root(), world.clusters());
         let below = |agent: NodeId| {
-            let above = world.net.machine(agent).seat_above(1);
+            let above = world.net.machine(agent).parent_view(1);
             above.is_some_and(|(parent, _)| parent.agent.id != agent)
         };
         let mut clusters = roles.values().filter(|(_, view)| view.level == 1);
@@ -152,7 +152,7 @@ fn unfit_root_merges_into_the_fit_one() {
         world.net.command(fit, found);
         for _ in 0..200 {
             world.run_for(Duration::from_millis(100));
-            let holds = world.net.machine(fit).posts().next().is_some();
+            let holds = world.net.machine(fit).agent_views().next().is_some();
             assert!(holds, "seed {seed} at {:?}", world.net.now());
         }
         world.assert_one_tree();

@@ -61,14 +61,14 @@ fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
     let (agent, view) = roles.find(|(agent, view)| below(*agent, view)).unwrap();
     let member = view.deputies.0[0];
     let member = view.roster.get(member).unwrap().id();
-    assert!(world.net.machine(member).posts().next().is_none());
+    assert!(world.net.machine(member).agent_views().next().is_none());
     (*agent, view.clone(), member)
 }
 
 /// Returns a member without a role.
 fn member_without_role(world: &World, view: &View) -> NodeId {
     let mut members = view.roster.iter().map(|(_, entry)| entry.id());
-    let leaf = |id: &NodeId| world.net.machine(*id).posts().next().is_none();
+    let leaf = |id: &NodeId| world.net.machine(*id).agent_views().next().is_none();
     members.rfind(leaf).unwrap()
 }
 
@@ -154,15 +154,15 @@ fn chronically_late_agent_transfers_its_role() {
         let (slow, view, _) = cluster_below(&world);
         slow_down(&mut world, slow, 20);
         let machine = world.net.machine(slow);
-        assert_eq!(machine.posts().count(), 0, "{seed}");
+        assert_eq!(machine.agent_views().count(), 0, "{seed}");
         let (successor, after) = world.clusters()[&view.cluster.next()].clone();
         assert_ne!(successor, slow);
         let entry = after.roster.find(slow).and_then(|at| after.roster.get(at));
-        assert!(entry.is_some_and(|entry| !entry.marks().fit), "{seed}");
+        assert!(entry.is_some_and(|entry| !entry.flags().fit), "{seed}");
         // It gets no role while it is slow, even if its successor crashes.
         world.crash(successor.index());
         slow_down(&mut world, slow, 20);
-        assert_eq!(world.net.machine(slow).posts().count(), 0, "{seed}");
+        assert_eq!(world.net.machine(slow).agent_views().count(), 0, "{seed}");
         world.run(20);
         assert_eq!(world.net.machine(slow).ctx.health.level(), 0);
         world.assert_one_tree();
@@ -183,7 +183,7 @@ fn late_agent_still_evicts_crashed_members() {
     let roster = world
         .net
         .machine(agent)
-        .posts()
+        .agent_views()
         .next()
         .unwrap()
         .roster
@@ -211,7 +211,7 @@ fn indirectly_reachable_member_survives_one_stall() {
     world.heal();
     world.run(2);
     assert!(is_member_of(world.net.machine(member), &view));
-    let mut roles = world.net.machine(agent).posts();
+    let mut roles = world.net.machine(agent).agent_views();
     assert!(roles.any(|role| role.roster.find(member).is_some()));
 }
 

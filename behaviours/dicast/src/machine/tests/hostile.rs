@@ -15,7 +15,7 @@ use rand::RngExt;
 use super::world::World;
 use crate::{
     Command, Config, Dicast, Message,
-    cluster::{EntryStatus, MemberEntry, SEATS_MAX, View, tests::entry},
+    cluster::{EntryStatus, MemberEntry, SLOTS_MAX, View, tests::entry},
     label::MemberFlags,
     requests::{PendingPing, PingPurpose},
     testing,
@@ -153,7 +153,7 @@ impl Coverage {
             "only {} messages were accepted",
             self.count
         );
-        let entries = u8::try_from(SEATS_MAX).unwrap();
+        let entries = u8::try_from(SLOTS_MAX).unwrap();
         assert!((0..entries).all(|slot| self.slots.contains(&slot)));
         assert!(
             self.levels.iter().copied().eq(1..=LEVELS_MAX),
@@ -219,7 +219,7 @@ fn non_member_cannot_take_over_or_claim_a_cluster() {
                 voluntary,
             }));
         }
-        if world.net.machine(agent).seat_above(view.level).is_some() {
+        if world.net.machine(agent).parent_view(view.level).is_some() {
             forged.push(Message::Merge(merge));
         }
         for to in world.alive() {

@@ -261,7 +261,7 @@ impl Internet {
     fn assert_fenced(&self) {
         let mut held: BTreeMap<ClusterRef, usize> = BTreeMap::new();
         for (node, machine) in self.running() {
-            for view in machine.posts() {
+            for view in machine.agent_views() {
                 let other = held.insert(view.cluster, node);
                 assert!(other.is_none(), "{node} and {other:?} hold one cluster");
             }
@@ -416,7 +416,7 @@ impl Internet {
             | Event::MemberUp(_)
             | Event::MemberDown(_)
             | Event::AgentChanged(_)
-            | Event::Deposed(_)
+            | Event::AgentRemoved(_)
             | Event::RootChanged(_) => {}
         }
     }

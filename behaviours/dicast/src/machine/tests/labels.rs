@@ -9,7 +9,7 @@ use opus_core::{ClusterRef, Input, NodeId};
 
 use super::{directory::Directory, world::World};
 use crate::{
-    Command, Event, Message, Name, Refusal,
+    Command, DirectoryName, Event, Message, Refusal,
     cluster::View,
     label::{Label, MemberFlags},
 };
@@ -45,7 +45,7 @@ fn clusters_of(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (u
         let entries = view.roster.iter().map(|(_, entry)| entry.id());
         let of = |id: NodeId| sites[id.index() as usize] == site;
         let (ours, others): (Vec<_>, Vec<_>) = entries.partition(|id| of(*id));
-        let above = world.net.machine(*agent).seat_above(1);
+        let above = world.net.machine(*agent).parent_view(1);
         let above = above.map_or(0, |(view, _)| view.cluster.id);
         if !ours.is_empty() {
             clusters_of.insert(*cluster, (ours.len(), others.len(), above));
@@ -103,7 +103,7 @@ fn dedicated_cluster_rejects_other_labels() {
         let mut entry = entry.clone();
         entry.set_flags(MemberFlags {
             label,
-            ..entry.marks()
+            ..entry.flags()
         });
         Message::Join(crate::wire::Join {
             target: 1,
@@ -133,7 +133,7 @@ fn labelled_node_queries_directory_before_joining() {
         .command(World::id(1), Command::Label { id: 1, label });
     world.start(1, &[0]);
     world.run(1);
-    let wanted = Event::Want(Name::Label(label.unwrap()));
+    let wanted = Event::Want(DirectoryName::Label(label.unwrap()));
     let asks = |it: &(_, NodeId, Event)| it.1 == World::id(1) && it.2 == wanted;
     assert!(world.net.events.iter().any(asks));
     assert!(

@@ -23,7 +23,9 @@ fn nodes_that_wait_for_each_other_form_one_tree() {
 
 /// Whether every contact that `machine` has for `id` carries `hint`.
 fn knows_at(machine: &Dicast, id: NodeId, hint: &Hint) -> bool {
-    let views = machine.posts().chain(machine.leaf().map(|(view, _)| view));
+    let views = machine
+        .agent_views()
+        .chain(machine.leaf().map(|(view, _)| view));
     let views: Vec<_> = views.collect();
     let entries = views.iter().flat_map(|view| view.roster.iter());
     let entries = entries.map(|(_, entry)| &entry.contact);
@@ -41,7 +43,7 @@ fn new_address_propagates_to_all_contacts() {
     world.assert_one_tree();
     let root = world.root();
     let mut leaf = world.alive().into_iter();
-    let leaf = leaf.rfind(|id| world.net.machine(*id).posts().next().is_none());
+    let leaf = leaf.rfind(|id| world.net.machine(*id).agent_views().next().is_none());
     for id in [root, leaf.unwrap()] {
         let hint = Hint([7, 7].into());
         world.net.command(id, Command::Hint(hint.clone()));

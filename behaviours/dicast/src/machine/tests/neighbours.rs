@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Command, Message, Scope,
-    aggregate::{Answer, KeyId, Value},
+    aggregate::{AggregateAnswer, KeyId, Value},
     cluster::View,
 };
 
@@ -40,7 +40,7 @@ fn sibling_nodes(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<No
     }
 }
 
-fn siblings(world: &World, node: NodeId, key: KeyId) -> BTreeMap<(u8, u8), Answer> {
+fn siblings(world: &World, node: NodeId, key: KeyId) -> BTreeMap<(u8, u8), AggregateAnswer> {
     let machine = world.net.machine(node);
     machine.siblings(world.net.now(), key).into_iter().collect()
 }

@@ -27,7 +27,7 @@ fn tree(seed: u64) -> World {
 fn deep(world: &World, roles: &Clusters) -> (NodeId, View) {
     let root = world.root();
     let deep = |agent: NodeId| {
-        let above = world.net.machine(agent).seat_above(1);
+        let above = world.net.machine(agent).parent_view(1);
         let parent = above.map(|(parent, _)| parent);
         parent.is_some_and(|parent| parent.agent.id != root && parent.agent.id != agent)
     };
@@ -37,7 +37,7 @@ fn deep(world: &World, roles: &Clusters) -> (NodeId, View) {
             let parent = world
                 .net
                 .machine(*agent)
-                .seat_above(1)
+                .parent_view(1)
                 .map(|(parent, _)| parent.agent.id);
             let apart = [Some(root), parent].into_iter().flatten();
             apart.into_iter().all(|id| view.roster.find(id).is_none())
@@ -81,9 +81,9 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
         let mut world = tree(110 + seed);
         let roles = world.clusters();
         let (agent, _) = deep(&world, &roles);
-        let (parent, _) = world.net.machine(agent).seat_above(1).unwrap();
+        let (parent, _) = world.net.machine(agent).parent_view(1).unwrap();
         let (tag, from) = (parent.cluster.tag(), parent.agent.id);
-        let above: Vec<NodeId> = parent.ancestor().posts().map(|it| it.id).collect();
+        let above: Vec<NodeId> = parent.ancestor().contacts().map(|it| it.id).collect();
         let root = world.root();
         let dead: Vec<NodeId> = above
             .into_iter()
@@ -93,7 +93,7 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
         let message = Message::NotMember(tag);
         world.net.input(agent, Input::Received { from, message });
         world.run_for(Duration::from_millis(1_500));
-        let above = world.net.machine(agent).seat_above(1);
+        let above = world.net.machine(agent).parent_view(1);
         let found = above.map(|(parent, _)| parent.agent.id);
         assert!(
             found.is_some_and(|it| !dead.contains(&it)),
@@ -108,7 +108,7 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let mut world = tree(120);
     let roles = world.clusters();
     let (agent, view) = deep(&world, &roles);
-    let (parent, slot) = world.net.machine(agent).seat_above(1).unwrap();
+    let (parent, slot) = world.net.machine(agent).parent_view(1).unwrap();
     let (above, parent) = (parent.agent.id, parent.cluster);
     let welcome = roster::welcome_for(&world.net.machine(above).ctx, 2, slot).unwrap();
     assert_eq!(welcome.view.cluster, parent);
@@ -164,7 +164,7 @@ fn bogus_announcements_cannot_extend_a_search_forever() {
     let mut world = tree(130);
     let roles = world.clusters();
     let (agent, _) = deep(&world, &roles);
-    let (parent, _) = world.net.machine(agent).seat_above(1).unwrap();
+    let (parent, _) = world.net.machine(agent).parent_view(1).unwrap();
     let (tag, from) = (parent.cluster.tag(), parent.agent.id);
     let message = Message::NotMember(tag);
     let everyone = world.alive();

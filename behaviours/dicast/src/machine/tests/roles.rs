@@ -149,7 +149,7 @@ fn root_agent_gets_no_lower_role_as_sole_deputy() {
         }
     }
     world.run(3);
-    let view = world.net.machine(agent).posts().next().cloned();
+    let view = world.net.machine(agent).agent_views().next().cloned();
     let view = view.expect("it holds the role");
     let deputies = view.deputies.0.iter();
     let deputies: Vec<_> = deputies

@@ -99,7 +99,7 @@ fn successor_that_loses_its_parent_remembers_tree_size() {
             .values()
             .find(|(agent, view)| below(*agent, view))
             .unwrap();
-        let (parent, _) = world.net.machine(*agent).seat_above(1).unwrap();
+        let (parent, _) = world.net.machine(*agent).parent_view(1).unwrap();
         let (tag, above) = (parent.cluster.tag(), parent.agent.id);
         world.mute(&[*agent]);
         let successor = loop {

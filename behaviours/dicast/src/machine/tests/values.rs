@@ -8,7 +8,7 @@ use rand::RngExt;
 use super::world::World;
 use crate::{
     Command, Event, Message, Refusal, Scope,
-    aggregate::{Answer, Function, KeyError, KeyId, KeySpec, Sample, Value},
+    aggregate::{AggregateAnswer, Function, KeyError, KeyId, KeySpec, Sample, Value},
 };
 
 pub(super) const LOAD: KeyId = KeyId(1);
@@ -68,7 +68,7 @@ impl Walk {
     }
 
     /// Asserts that the reported mean is possible for the nodes in `of`.
-    pub(super) fn assert_holds(&self, world: &World, answer: &Answer, of: &[NodeId]) {
+    pub(super) fn assert_holds(&self, world: &World, answer: &AggregateAnswer, of: &[NodeId]) {
         let start = world.net.now().since(Time::ZERO);
         let from = Time::ZERO + start.saturating_sub(answer.age);
         let n = of.len() as f64;

@@ -236,7 +236,7 @@ impl World {
     pub(super) fn clusters(&self) -> BTreeMap<ClusterRef, (NodeId, View)> {
         let mut roles = BTreeMap::new();
         for id in self.alive() {
-            for view in self.net.machine(id).posts() {
+            for view in self.net.machine(id).agent_views() {
                 let other = roles.insert(view.cluster, (id, view.clone()));
                 let other = other.map(|(other, _)| other);
                 assert!(
@@ -272,7 +272,7 @@ impl World {
         }
         for (agent, role) in roles.values() {
             let machine = self.net.machine(*agent);
-            let Some((above, slot)) = machine.seat_above(role.level) else {
+            let Some((above, slot)) = machine.parent_view(role.level) else {
                 roots.push((role.level, *agent));
                 continue;
             };

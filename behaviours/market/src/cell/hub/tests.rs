@@ -5,11 +5,11 @@ use opus_model::Position;
 use super::*;
 use crate::{
     Money,
-    exchange::wire::{PRICES, Price, Prices, Quote, RATES},
+    exchange::wire::{HopPrices, PRICES, Price, Quote, RATES},
 };
 
-fn listed(cell: u64, version: u64) -> Listed {
-    Listed {
+fn listed(cell: u64, version: u64) -> ListedCell {
+    ListedCell {
         price: Price {
             cell: Cell(cell),
             agent: id(cell),
@@ -18,7 +18,7 @@ fn listed(cell: u64, version: u64) -> Listed {
             quote: Quote {
                 version,
                 reserve: Money(1),
-                asks: Prices([Money(i64::try_from(cell).unwrap()); PRICES]),
+                asks: HopPrices([Money(i64::try_from(cell).unwrap()); PRICES]),
                 free: Slots(1),
                 leaves: None,
                 liked: crate::exchange::wire::Savings::default(),
@@ -104,12 +104,12 @@ fn sends_full_list_once_then_only_changes() {
 
 #[test]
 fn price_change_does_not_count_as_a_move() {
-    let board = |cells: &[Listed], gone: &[Cell]| Board {
+    let board = |cells: &[ListedCell], gone: &[Cell]| Board {
         cells: Few(cells.to_vec()),
         gone: Few(gone.to_vec()),
         ..Board::default()
     };
-    let at = |x_ms: i32, version| Listed {
+    let at = |x_ms: i32, version| ListedCell {
         place: Place::at(Position([x_ms * 1_000, 0, 0], 0, 10)),
         ..listed(1, version)
     };
@@ -172,16 +172,16 @@ fn sums_count_the_cells_they_cover() {
     assert_eq!(hub.demand_below(), [Demand { app: 9, slots: 4.5 }]);
     let spent = hub.spent_below();
     assert_eq!((spent[0].slots, spent[0].cost), (3.0, 1.5));
-    let verdict = Verdict {
+    let verdict = OptimalityGap {
         epoch: 4,
-        ..Verdict::default()
+        ..OptimalityGap::default()
     };
     let replicas = (9, Few(vec![Cell(1)]));
     hub.set_results(verdict, vec![(9, Slots(5))], vec![replicas.clone()]);
     let boards = hub.boards(|id| id != self::id(0));
     let before = boards.iter().map(|(_, board)| board.demand.0[0].1);
     let total = 4.5;
-    let ranges = |before| Among {
+    let ranges = |before| DemandRange {
         before,
         end: before + 1.5,
         total,
@@ -200,10 +200,10 @@ fn sums_count_the_cells_they_cover() {
 }
 
 /// Remote cells with equal prices.
-fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<Listed> {
+fn equal(cells: std::ops::Range<u64>, ask: i64, version: u64) -> Vec<ListedCell> {
     let equal = cells.map(|cell| {
         let mut listed = listed(cell, version);
-        listed.price.quote.asks = Prices([Money(ask); PRICES]);
+        listed.price.quote.asks = HopPrices([Money(ask); PRICES]);
         listed
     });
     equal.collect()

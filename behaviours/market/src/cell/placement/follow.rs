@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use opus_core::NodeId;
 
 use super::{Distances, MemberNode, Placement, crowd_ms};
-use crate::{Pair, cell::distance::UserDelays};
+use crate::{Bidder, cell::distance::UserDelays};
 
 /// Minimum delay gain that justifies starting a program on another node.
 const GAIN_MIN_MS: f32 = 25.0;
@@ -52,7 +52,7 @@ impl Placement {
 
     /// Returns the best move for a tenant. The target is always a free slot, so the new program
     /// starts before the old one ends.
-    fn best_move(&self, bidder: Pair, user_delays: &UserDelays) -> Option<SlotMove> {
+    fn best_move(&self, bidder: Bidder, user_delays: &UserDelays) -> Option<SlotMove> {
         let nodes: Vec<&MemberNode> = self.nodes.values().collect();
         let occupied = user_delays.served_ms.iter().enumerate();
         let occupied = occupied.filter_map(|(from, delays)| Some((from, delays.as_ref()?)));

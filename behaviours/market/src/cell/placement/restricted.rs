@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_core::{NodeId, OverlayId};
 
 use super::{MemberNode, Placement};
-use crate::{Pair, exchange::Limit};
+use crate::{Bidder, exchange::Limit};
 
 impl Placement {
     /// Returns the limit of each of `apps` that some nodes do not serve.
@@ -66,7 +66,7 @@ impl Placement {
     /// Frees a slot for `bidder` by moving another tenant to a node that does not serve `bidder`.
     /// Moves go in this direction only, so repeated calls terminate. Returns `false` if no tenant
     /// can move.
-    pub(super) fn make_room(&mut self, bidder: Pair, changed: &mut BTreeSet<NodeId>) -> bool {
+    pub(super) fn make_room(&mut self, bidder: Bidder, changed: &mut BTreeSet<NodeId>) -> bool {
         if self.serve_all() {
             return false;
         }
@@ -110,7 +110,7 @@ mod tests {
         *,
     };
     use crate::{
-        cell::wire::{Choice, MemberOffer, TENANTS_MAX},
+        cell::wire::{AppFilter, MemberOffer, TENANTS_MAX},
         exchange::wire::Slots,
     };
 
@@ -121,7 +121,7 @@ mod tests {
             let known = [1, 3].map(|app| (OverlayId(app), serves));
             let offer = MemberOffer {
                 slots: Slots(2),
-                choice: Choice::new(&known.into(), false),
+                choice: AppFilter::new(&known.into(), false),
                 ..MemberOffer::default()
             };
             placement.on_offer(NodeId::from_index(index), &offer);

@@ -11,7 +11,7 @@ use crate::{
         command::Event,
         ctx::Timer,
         handover::Handover,
-        position::Standing,
+        position::HierarchyPosition,
         query,
         terms::AppTerms,
         wire::{CellMerge, MemberOffer, Message},
@@ -67,7 +67,7 @@ impl Trader {
     }
 
     /// Gives up the agent role. `before` is the position in which this node had it.
-    pub(super) fn resign(&mut self, before: &Standing) {
+    pub(super) fn resign(&mut self, before: &HierarchyPosition) {
         let handover = self
             .market()
             .and_then(|exchange| Handover::new(&self.ctx, before, exchange, &self.prices));
@@ -103,7 +103,7 @@ impl Trader {
         }
         self.replicas.replace_cell(cell, successor);
         self.valuation.invalidate();
-        self.command_exchange(Command::Heir { cell, successor });
+        self.command_exchange(Command::Merged { cell, successor });
         let inherits = self.ctx.cell_id() == Some(successor) && self.ctx.is_member(from);
         let held = merge
             .held
@@ -278,7 +278,7 @@ impl Trader {
         match event {
             exchange::Event::Priced(price) => self.on_priced(price),
             exchange::Event::Moved(_) | exchange::Event::Traded { .. } => self.schedule_placement(),
-            exchange::Event::Mended { .. } => {
+            exchange::Event::Corrected { .. } => {
                 // The slots may be in a cell that has no delay cost yet.
                 self.valuation.invalidate();
                 self.schedule_placement();
@@ -289,11 +289,11 @@ impl Trader {
             }
             exchange::Event::Silent(cell) => {
                 self.ctx
-                    .event(Event::Told(format!("{cell:?} stopped responding")));
+                    .event(Event::Diagnostic(format!("{cell:?} stopped responding")));
             }
             exchange::Event::Refused { id, reason } => {
                 let text = format!("the exchange rejected the command for {id:x}: {reason}");
-                self.ctx.event(Event::Told(text));
+                self.ctx.event(Event::Diagnostic(text));
             }
         }
     }

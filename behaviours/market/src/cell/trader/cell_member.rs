@@ -7,12 +7,12 @@ use crate::cell::{
     command::Event,
     ctx::Timer,
     member::schedule_bill,
-    position::Standing,
+    position::HierarchyPosition,
     wire::{Message, Tenants},
 };
 
 impl Trader {
-    pub(super) fn on_position(&mut self, position: Standing) {
+    pub(super) fn on_position(&mut self, position: HierarchyPosition) {
         self.valuation.invalidate();
         let before = std::mem::replace(&mut self.ctx.position, position);
         if self.ctx.position.agent != before.agent {
@@ -26,8 +26,8 @@ impl Trader {
         } else if is_agent && !self.agent.has_role() {
             self.agent.take_role(&mut self.ctx, before.agent);
             self.request_offers();
-        } else if self.ctx.position.mates != before.mates {
-            self.on_members_changed(&before.mates);
+        } else if self.ctx.position.members != before.members {
+            self.on_members_changed(&before.members);
         }
         for (from, offer) in self.agent.take_early_offers(&self.ctx) {
             self.on_offer(from, &offer);
@@ -36,7 +36,7 @@ impl Trader {
             self.prices.on_hub_changed();
             self.report_price();
         }
-        if self.ctx.position.posts != before.posts {
+        if self.ctx.position.hub_roles != before.hub_roles {
             self.hubs.update_roles(&mut self.ctx);
         }
     }

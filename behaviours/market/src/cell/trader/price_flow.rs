@@ -9,7 +9,7 @@ use crate::{
         budget::{budget_ceilings, region_spending},
         hub::{total_demand, whole_ranges},
         placement::Placement,
-        wire::{Board, CertificateSums, ClusterReport, Demand, Listed, Message, narrow},
+        wire::{Board, CertificateSums, ClusterReport, Demand, ListedCell, Message, narrow},
     },
     exchange::{
         Certificate, Command,
@@ -45,7 +45,7 @@ impl Trader {
             .agent
             .placement()
             .map(|placement| placement.supply(self.ctx.price));
-        let entry = self.prices.reported().map(|price| Listed {
+        let entry = self.prices.reported().map(|price| ListedCell {
             price,
             place: self.ctx.position.place,
             near: true,

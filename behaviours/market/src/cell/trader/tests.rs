@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_core::{
     ClusterRef, NodeId, OverlayId, Rng, Seed, Time, codec, pack::Few, seed::test_seed,
     testing::contract,
@@ -17,13 +17,13 @@ use super::*;
 use crate::{
     Region,
     cell::{
-        AppTerms, Post, Standing, why,
+        AppTerms, HierarchyPosition, HubRole, why,
         wire::{
-            self, Among, Board, CellMerge, CertificateSums, Choice, ClusterReport, Demand,
+            self, AppFilter, Board, CellMerge, CertificateSums, ClusterReport, Demand, DemandRange,
             MemberOffer, Spent, Tenants,
         },
     },
-    exchange::wire::{PRICES, Price, Prices, Quote, RATES, Slots},
+    exchange::wire::{HopPrices, PRICES, Price, Quote, RATES, Slots},
 };
 
 mod cells;
@@ -60,13 +60,13 @@ fn slots(rng: &mut Rng) -> Slots {
     })
 }
 
-fn bidder(rng: &mut Rng) -> Pair {
+fn bidder(rng: &mut Rng) -> Bidder {
     let region = Region {
         cell: cell(rng),
         part: rng.random_range(0..2),
     };
     let app = OverlayId(rng.random_range(0..4));
-    Pair { region, app }
+    Bidder { region, app }
 }
 
 fn price(rng: &mut Rng) -> Price {
@@ -78,7 +78,7 @@ fn price(rng: &mut Rng) -> Price {
         quote: Quote {
             version: rng.random_range(0..9),
             reserve: money(rng),
-            asks: Prices([money(rng); PRICES]),
+            asks: HopPrices([money(rng); PRICES]),
             free: Slots(rng.random_range(0..9)),
             leaves: rng.random_bool(0.5).then(|| bidder(rng)),
             liked: (0..rng.random_range(0..9))
@@ -88,8 +88,8 @@ fn price(rng: &mut Rng) -> Price {
     }
 }
 
-fn listed(rng: &mut Rng) -> Listed {
-    Listed {
+fn listed(rng: &mut Rng) -> ListedCell {
+    ListedCell {
         price: price(rng),
         place: Place::default(),
         near: rng.random(),
@@ -98,7 +98,7 @@ fn listed(rng: &mut Rng) -> Listed {
     }
 }
 
-fn tenants<const MAX: usize>(rng: &mut Rng) -> Few<(Pair, Slots), MAX> {
+fn tenants<const MAX: usize>(rng: &mut Rng) -> Few<(Bidder, Slots), MAX> {
     let some = (0..rng.random_range(0..5)).map(|_| (bidder(rng), slots(rng)));
     let some: BTreeMap<_, _> = some.collect();
     Few(some.into_iter().collect())
@@ -112,16 +112,16 @@ fn demand<const MAX: usize>(rng: &mut Rng) -> Few<Demand, MAX> {
     Few((0..rng.random_range(0..4)).map(|_| one(rng)).collect())
 }
 
-fn demand_range(rng: &mut Rng) -> Among {
-    Among {
+fn demand_range(rng: &mut Rng) -> DemandRange {
+    DemandRange {
         end: rng.random(),
         before: rng.random_range(-1.0..1e9),
         total: rng.random_range(-1.0..1e9),
     }
 }
 
-fn verdict(rng: &mut Rng) -> Option<Verdict> {
-    rng.random_bool(0.5).then(|| Verdict {
+fn verdict(rng: &mut Rng) -> Option<OptimalityGap> {
+    rng.random_bool(0.5).then(|| OptimalityGap {
         epoch: rng.random(),
         utility: rng.random_range(-1e300..1e300),
         bound: rng.random_range(-1.0..1.0),
@@ -138,7 +138,7 @@ fn message(rng: &mut Rng) -> Message {
             slots: slots(rng),
             place: Place::at(Position([rng.random(); 3], rng.random(), rng.random()).clamped()),
             reserve: money(rng),
-            choice: Choice::new(
+            choice: AppFilter::new(
                 &(0..4).map(|app| (OverlayId(app), rng.random())).collect(),
                 rng.random_bool(0.1),
             ),
@@ -200,31 +200,31 @@ fn message(rng: &mut Rng) -> Message {
     }
 }
 
-fn position(rng: &mut Rng, me: NodeId) -> Standing {
+fn position(rng: &mut Rng, me: NodeId) -> HierarchyPosition {
     let mut mates: Vec<_> = (0..WORLD).map(NodeId::from_index).collect();
     mates.retain(|_| rng.random_bool(0.7));
     let agent = if rng.random_bool(0.6) { me } else { peer(rng) };
     if agent != me {
         mates.clear();
     }
-    let role = |level, rng: &mut Rng| Post {
+    let role = |level, rng: &mut Rng| HubRole {
         level,
-        seats: (0..WORLD)
+        children: (0..WORLD)
             .map(|node| (NodeId::from_index(node), rng.random_range(0..3)))
             .collect(),
         hub: rng.random_bool(0.5).then(|| peer(rng)),
     };
     let posts = [2, 3].map(|level| rng.random_bool(0.5).then(|| role(level, rng)));
-    Standing {
+    HierarchyPosition {
         cell: rng.random_bool(0.9).then(|| ClusterRef {
             id: rng.random_range(0..3),
             epoch: rng.random_range(1..4),
         }),
         agent: rng.random_bool(0.9).then_some(agent),
         size: rng.random_range(0..60),
-        mates,
+        members: mates,
         hub: rng.random_bool(0.5).then(|| peer(rng)),
-        posts: posts.into_iter().flatten().collect(),
+        hub_roles: posts.into_iter().flatten().collect(),
         place: Place::default(),
     }
 }
@@ -232,13 +232,13 @@ fn position(rng: &mut Rng, me: NodeId) -> Standing {
 fn command(rng: &mut Rng, me: NodeId) -> Command {
     let app = OverlayId(rng.random_range(0..4));
     match rng.random_range(0..6) {
-        0 | 1 => Command::Standing(Box::new(position(rng, me))),
+        0 | 1 => Command::Position(Box::new(position(rng, me))),
         2 => Command::Slots {
             slots: slots(rng).0,
             reserve: money(rng),
         },
         3 => {
-            let mut spec = Spec::new("app", Kind::Service, 1).unwrap();
+            let mut spec = Spec::new("app", AppKind::Service, 1).unwrap();
             spec.sla.floor = rng.random_range(0..3);
             spec.sla.consistency = [Consistency::None, Consistency::All][rng.random_range(0..2)];
             spec.sla.budget = rng.random_bool(0.5).then(|| rng.random_range(0.0..9.0));
@@ -309,7 +309,7 @@ fn largest_report_and_board_decode() {
         part: u32::MAX,
     };
     let app = OverlayId(u64::MAX);
-    let listed = Listed {
+    let listed = ListedCell {
         price: Price {
             cell: any,
             agent: NodeId([255; 32]),
@@ -318,9 +318,9 @@ fn largest_report_and_board_decode() {
             quote: Quote {
                 version: u64::MAX,
                 reserve: Money::NEVER,
-                asks: Prices::NEVER,
+                asks: HopPrices::NEVER,
                 free: Slots(u32::MAX),
-                leaves: Some(Pair { region, app }),
+                leaves: Some(Bidder { region, app }),
                 liked: (0..99).map(|cell| (Cell(cell), Money::MOST)).collect(),
             },
         },
@@ -339,11 +339,11 @@ fn largest_report_and_board_decode() {
         slots: 1.0,
         cost: 1.0,
     };
-    let verdict = Verdict {
+    let verdict = OptimalityGap {
         epoch: u64::MAX,
         cells: u32::MAX,
         of: u32::MAX,
-        ..Verdict::default()
+        ..OptimalityGap::default()
     };
     let set = (u64::MAX, Few(vec![any; wire::REPLICAS_MAX]));
     let report = ClusterReport {
@@ -361,7 +361,7 @@ fn largest_report_and_board_decode() {
         gone: Few(vec![any; wire::GONE_MAX]),
         ended: Few(vec![NodeId([255; 32]); wire::GONE_MAX]),
         verdict: Some(verdict),
-        demand: Few(vec![(u64::MAX, Among::default()); wire::DEMANDS_MAX]),
+        demand: Few(vec![(u64::MAX, DemandRange::default()); wire::DEMANDS_MAX]),
         affordable: Few(vec![(u64::MAX, Slots(u32::MAX)); wire::DEMANDS_MAX]),
         replicas: Few(vec![set; wire::SETS_MAX]),
         clock_ms: u64::MAX,
@@ -378,12 +378,12 @@ fn largest_report_and_board_decode() {
 fn slowly_rising_demand_is_reported_before_the_repeat() {
     let (me, agent) = (NodeId::from_index(0), NodeId::from_index(1));
     let mut trader = Trader::new(Config::default(), me, Seed::new(1).rng());
-    let position = Standing {
+    let position = HierarchyPosition {
         agent: Some(agent),
-        ..Standing::default()
+        ..HierarchyPosition::default()
     };
     trader.handle(Time::ZERO, Input::Connected(agent));
-    let position = Command::Standing(Box::new(position));
+    let position = Command::Position(Box::new(position));
     trader.handle(Time::ZERO, Input::Command(position));
     let (app, mut slots, mut reported) = (OverlayId(1), 3.0, 0.0);
     for second in 1..12 {

@@ -9,17 +9,16 @@ const APPS_MAX: usize = 64;
 
 /// An allow list or deny list of applications.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Choice AppFilter
-pub struct Choice {
+pub struct AppFilter {
     /// Whether `apps` is an allow list.
     only: bool,
     /// Overlay IDs.
     apps: Few<u64, APPS_MAX>,
 }
 
-packed!(Choice { only, apps });
+packed!(AppFilter { only, apps });
 
-impl Choice {
+impl AppFilter {
     /// Builds a filter from `known`, which maps applications to whether they are allowed. Unknown
     /// applications are allowed unless `only` is set.
     pub fn new(known: &BTreeMap<OverlayId, bool>, only: bool) -> Self {
@@ -59,18 +58,21 @@ mod tests {
     #[test]
     fn uses_allow_list_if_required_or_deny_list_overflows() {
         let known = |count: u64| (0..count).map(|app| (OverlayId(app), app < 2)).collect();
-        let allows = |choice: &Choice| [0, 3, 999].map(|app| choice.allows(OverlayId(app)));
-        let few = Choice::new(&known(10), false);
+        let allows = |choice: &AppFilter| [0, 3, 999].map(|app| choice.allows(OverlayId(app)));
+        let few = AppFilter::new(&known(10), false);
         assert_eq!((allows(&few), few.only), ([true, false, true], false));
-        assert_eq!(allows(&Choice::new(&known(10), true)), [true, false, false]);
         assert_eq!(
-            allows(&Choice::new(&known(99), false)),
+            allows(&AppFilter::new(&known(10), true)),
             [true, false, false]
         );
-        assert!(Choice::new(&known(2), false).is_any());
+        assert_eq!(
+            allows(&AppFilter::new(&known(99), false)),
+            [true, false, false]
+        );
+        assert!(AppFilter::new(&known(2), false).is_any());
         // If both lists overflow, no allowed application is denied.
         let half = (0..400).map(|app| (OverlayId(app), app % 2 == 0)).collect();
-        let choice = Choice::new(&half, false);
+        let choice = AppFilter::new(&half, false);
         assert!((0..400).step_by(2).all(|app| choice.allows(OverlayId(app))));
     }
 }

@@ -11,8 +11,7 @@ use crate::exchange::{Certificate, wire::RATES};
 
 /// A bound on the distance between the global allotment and the optimum.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME-PUB Verdict OptimalityGap
-pub struct Verdict {
+pub struct OptimalityGap {
     /// The epoch of the certificate.
     pub epoch: u64,
     /// The value per second of all slots, minus delay costs and reserves.
@@ -25,7 +24,7 @@ pub struct Verdict {
     pub of: u32,
 }
 
-packed!(Verdict {
+packed!(OptimalityGap {
     epoch,
     utility,
     bound,
@@ -33,7 +32,7 @@ packed!(Verdict {
     of
 });
 
-impl Verdict {
+impl OptimalityGap {
     /// The maximum distance to the optimum as a fraction of the bound. `None` if some cells are
     /// missing.
     pub fn gap(&self) -> Option<f64> {
@@ -103,8 +102,8 @@ impl CertificateSums {
     }
 
     /// The optimality gap, if these sums are global. The lowest bound applies.
-    pub(in crate::cell) fn gap(&self) -> Verdict {
-        Verdict {
+    pub(in crate::cell) fn gap(&self) -> OptimalityGap {
+        OptimalityGap {
             epoch: self.epoch,
             utility: self.utility,
             bound: self.bounds.into_iter().fold(f64::INFINITY, f64::min),

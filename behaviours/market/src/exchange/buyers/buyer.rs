@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Cell, Money,
-    exchange::{config::Config, view::Views, wire::Prices},
+    exchange::{config::Config, view::Views, wire::HopPrices},
 };
 
 /// Refusals at one price after which the backoff starts to double. By then the trades in progress
@@ -51,7 +51,7 @@ pub(super) struct Purchase {
     /// For a purchase: the expected gain per slot at the time of the bid.
     pub(super) expected_gain: Money,
     /// The release prices sent with the commit; `None` before the commit.
-    pub(super) release_prices: Option<Prices>,
+    pub(super) release_prices: Option<HopPrices>,
 }
 
 impl Purchase {
@@ -202,7 +202,7 @@ impl Buyer {
                     continue;
                 }
                 let nearer = holding.cost(from) - holding.move_cost - cost;
-                let swapped = || view.quote.liked.most(from).map(|saved| nearer + saved);
+                let swapped = || view.quote.liked.max_in(from).map(|saved| nearer + saved);
                 let pays = |gain: Money| gain > least;
                 if pays(idle - price) || swapped().is_some_and(pays) {
                     (best, most) = (Some((from, to)), gain);

@@ -140,13 +140,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::exchange::wire::{Price, Prices, Quote, RATES, Savings};
+    use crate::exchange::wire::{HopPrices, Price, Quote, RATES, Savings};
 
     fn receive(views: &mut Views, cell: u64, version: u64, ask: i64) {
         let quote = Quote {
             version,
             reserve: Money(1),
-            asks: Prices([Money(ask); PRICES]),
+            asks: HopPrices([Money(ask); PRICES]),
             free: crate::exchange::wire::Slots(1),
             leaves: None,
             liked: Savings::default(),

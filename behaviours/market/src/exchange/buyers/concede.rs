@@ -9,14 +9,14 @@ use super::{
     holding::Holding,
 };
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{
         calls::{Caller, Key, Timeout},
         command::{Event, Moved},
         ctx::Ctx,
         tasks::Task,
         view::Views,
-        wire::{Bid, Body, Commit, Prepare, Prices, Slots, Vote, Why, worthwhile},
+        wire::{Bid, Commit, HopPrices, Payload, Prepare, Slots, Vote, VoteReason, worthwhile},
     },
 };
 
@@ -25,13 +25,13 @@ impl Buyers {
     pub(crate) fn on_prepare(&mut self, ctx: &mut Ctx, key: Key, cell: Cell, prepare: Prepare) {
         let Prepare { mut bid, holder } = prepare;
         let Some(buyer) = self.by_bidder.get_mut(&holder) else {
-            return self.refuse_prepare(ctx, key, None, Why::Gone);
+            return self.refuse_prepare(ctx, key, None, VoteReason::Gone);
         };
         let holding = &mut buyer.holding;
         let open = holding.free_in(cell) as usize;
         bid.values.0.truncate(open);
         let Some(&best) = bid.values.0.first() else {
-            return self.refuse_prepare(ctx, key, Some((holder, cell)), Why::Short);
+            return self.refuse_prepare(ctx, key, Some((holder, cell)), VoteReason::Short);
         };
         let bound = u32::try_from(bid.values.0.len()).unwrap_or(0);
         let drops = drops(holding, cell, &bid, ctx.local.config.gain_min);
@@ -83,7 +83,7 @@ impl Buyers {
             .collect());
         let nothing = bid.values.0.is_empty();
         let caller = Caller::Concession(key);
-        let body = Body::Bid(Box::new(bid));
+        let body = Payload::Bid(Box::new(bid));
         let call = (!nothing)
             .then(|| ctx.call(target.cell, body, caller, Timeout::Concession))
             .flatten();
@@ -128,7 +128,7 @@ impl Buyers {
         let (bidder, cell) = (concession.holder, concession.cell);
         let Some(buyer) = self.by_bidder.get_mut(&bidder) else {
             ctx.tasks.remove(key);
-            return self.refuse_prepare(ctx, key, None, Why::Gone);
+            return self.refuse_prepare(ctx, key, None, VoteReason::Gone);
         };
         let holding = &mut buyer.holding;
         if bound {
@@ -137,9 +137,9 @@ impl Buyers {
         let costs = drops(holding, cell, &concession.bid, gain);
         if costs.is_empty() {
             let why = if holding.dropping > 0 {
-                Why::Busy
+                VoteReason::Busy
             } else {
-                Why::Short
+                VoteReason::Short
             };
             ctx.tasks.remove(key);
             return self.refuse_prepare(ctx, key, Some((bidder, cell)), why);
@@ -164,10 +164,16 @@ impl Buyers {
         if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
             buyer.holding.unbind(cell, spare);
         }
-        self.send_vote(ctx, key, Some((bidder, cell)), costs, Why::Short);
+        self.send_vote(ctx, key, Some((bidder, cell)), costs, VoteReason::Short);
     }
 
-    fn refuse_prepare(&mut self, ctx: &mut Ctx, key: Key, of: Option<(Pair, Cell)>, why: Why) {
+    fn refuse_prepare(
+        &mut self,
+        ctx: &mut Ctx,
+        key: Key,
+        of: Option<(Bidder, Cell)>,
+        why: VoteReason,
+    ) {
         self.send_vote(ctx, key, of, Vec::new(), why);
     }
 
@@ -175,9 +181,9 @@ impl Buyers {
         &mut self,
         ctx: &mut Ctx,
         key: Key,
-        of: Option<(Pair, Cell)>,
+        of: Option<(Bidder, Cell)>,
         costs: Vec<Money>,
-        why: Why,
+        why: VoteReason,
     ) {
         let release_prices = of.and_then(|(bidder, cell)| {
             let holding = &mut self.by_bidder.get_mut(&bidder)?.holding;
@@ -189,9 +195,9 @@ impl Buyers {
             costs: Few(costs),
             why,
             quote: None,
-            release_prices: Some(release_prices.unwrap_or(Prices::NEVER)),
+            release_prices: Some(release_prices.unwrap_or(HopPrices::NEVER)),
         };
-        ctx.reply(key, Body::Vote(Box::new(vote)));
+        ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
 
     pub(crate) fn on_concession_commit(&mut self, ctx: &mut Ctx, key: Key, commit: Commit) {
@@ -257,7 +263,7 @@ impl Buyers {
                 slots,
             }));
         }
-        let done = Body::Done(Few(swapped));
+        let done = Payload::Done(Few(swapped));
         ctx.tasks.insert(key, Task::Finished(done.clone()));
         ctx.reply(key, done);
     }

@@ -1,12 +1,12 @@
 //! The state of one concession: a request to a local bidder to release slots.
 
-use crate::{Cell, Money, Pair, exchange::wire::Bid};
+use crate::{Bidder, Cell, Money, exchange::wire::Bid};
 
 /// A request to release slots of a local bidder.
 #[derive(Debug)]
 pub(crate) struct Concession {
     pub(super) bid: Bid,
-    pub(super) holder: Pair,
+    pub(super) holder: Bidder,
     /// The requesting cell.
     pub(super) cell: Cell,
     /// Slots reserved for this trade.
@@ -49,14 +49,14 @@ impl Concession {
     }
 
     /// The number of slots that this concession may make `bidder` give up.
-    pub(crate) fn drops(&self, bidder: Pair) -> Option<u32> {
+    pub(crate) fn drops(&self, bidder: Bidder) -> Option<u32> {
         let is_offered =
             self.method == ReleaseMethod::Drop && self.stage != ConcessionStage::Asking;
         (is_offered && self.holder == bidder).then_some(self.bound)
     }
 
     /// The holder and the cell in which it would get replacement slots.
-    pub(crate) fn leads_to(&self) -> Option<(Pair, Cell)> {
+    pub(crate) fn leads_to(&self) -> Option<(Bidder, Cell)> {
         match self.method {
             ReleaseMethod::Swap { to } | ReleaseMethod::Move { to, .. } => Some((self.holder, to)),
             ReleaseMethod::Drop => None,

@@ -9,7 +9,7 @@ use crate::{
     exchange::{
         buyers::cheapest::{Cheapest, Memo},
         view::Views,
-        wire::{LIKED_MAX, Prices},
+        wire::{HopPrices, LIKED_MAX},
     },
 };
 
@@ -53,7 +53,7 @@ struct CellHolding {
     /// Slots that a pending trade may move or take.
     bound: u32,
     /// The release prices last sent to the cell.
-    sent: Option<Prices>,
+    sent: Option<HopPrices>,
     /// Whether the cell has a new agent that has not confirmed the slots yet.
     unconfirmed: bool,
 }
@@ -284,17 +284,17 @@ impl Holding {
         self.marginal(self.slots.saturating_sub(nth)) - self.cost(cell)
     }
 
-    /// The release prices for a slot in `cell`; [`Prices::NEVER`] if no slot is free to trade.
-    pub(crate) fn release_prices(&self, cell: Cell, views: &Views) -> Prices {
+    /// The release prices for a slot in `cell`; [`HopPrices::NEVER`] if no slot is free to trade.
+    pub(crate) fn release_prices(&self, cell: Cell, views: &Views) -> HopPrices {
         if self.free_in(cell) == 0 {
-            return Prices::NEVER;
+            return HopPrices::NEVER;
         }
         self.release_prices_if_held(cell, views)
     }
 
     /// The cost of giving up a slot or moving it at the asks of other cells. The price for `h` hops
     /// uses only asks for `h - 1` hops.
-    pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> Prices {
+    pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> HopPrices {
         // Skip the slots that a pending trade may take, since that trade ends soon.
         let lost = self.loss(cell, self.dropping) + self.move_cost;
         let here = self.cost(cell) - self.move_cost;
@@ -302,11 +302,11 @@ impl Holding {
         // The last price is for certificates, which need current asks.
         let elsewhere = [cheapest.steady_outside(cell), cheapest.outside(cell)];
         let [once, twice] = elsewhere.map(|price| (price - here).min(lost));
-        Prices([lost, once, twice])
+        HopPrices([lost, once, twice])
     }
 
     /// Records release prices that reached the cell in another message.
-    pub(crate) fn mark_sent(&mut self, cell: Cell, release_prices: Prices) {
+    pub(crate) fn mark_sent(&mut self, cell: Cell, release_prices: HopPrices) {
         if let Some(held) = self.held.get_mut(&cell) {
             held.sent = Some(release_prices);
         }
@@ -324,7 +324,7 @@ impl Holding {
         &mut self,
         views: &Views,
         threshold: PriceThreshold,
-    ) -> Vec<(Cell, Prices)> {
+    ) -> Vec<(Cell, HopPrices)> {
         let cells: Vec<_> = self.held.keys().copied().collect();
         let release_prices = cells
             .into_iter()
@@ -399,7 +399,7 @@ impl PriceThreshold {
     }
 
     /// Returns whether `new` differs enough from `old`.
-    pub(crate) fn is_exceeded(&self, old: Prices, new: Prices) -> bool {
+    pub(crate) fn is_exceeded(&self, old: HopPrices, new: HopPrices) -> bool {
         (0..self.prices).any(|hop| {
             let (old, new) = (old.0[hop], new.0[hop]);
             let share = Money(old.0.abs().min(new.0.abs())).percent(self.percent);

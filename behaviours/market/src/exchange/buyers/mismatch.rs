@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Cell, Pair};
+use crate::{Bidder, Cell};
 
 /// Rounds for which a difference must stay constant.
 const ROUNDS: u64 = 3;
@@ -15,7 +15,7 @@ const MISMATCHES_MAX: usize = 4_096;
 
 /// The current differences, by bidder and cell.
 #[derive(Debug, Default)]
-pub(crate) struct Mismatches(BTreeMap<(Pair, Cell), Mismatch>);
+pub(crate) struct Mismatches(BTreeMap<(Bidder, Cell), Mismatch>);
 
 /// A difference and the consecutive rounds in which it was observed.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ struct Mismatch {
 impl Mismatches {
     /// Records that the region counts `more` extra slots in `round`. Returns whether the difference
     /// is persistent.
-    pub(crate) fn persists(&mut self, of: (Pair, Cell), more: i64, round: u64) -> bool {
+    pub(crate) fn persists(&mut self, of: (Bidder, Cell), more: i64, round: u64) -> bool {
         let known = self.0.get(&of);
         let same = known.filter(|seen| seen.more == more && round <= seen.last + 1);
         let first = same.map_or(round, |seen| seen.first);
@@ -41,7 +41,7 @@ impl Mismatches {
     }
 
     /// Removes a difference that was repaired.
-    pub(crate) fn remove(&mut self, of: (Pair, Cell)) {
+    pub(crate) fn remove(&mut self, of: (Bidder, Cell)) {
         self.0.remove(&of);
     }
 
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn only_a_constant_difference_persists() {
-        let bidder = Pair {
+        let bidder = Bidder {
             region: Region::default(),
             app: OverlayId(1),
         };

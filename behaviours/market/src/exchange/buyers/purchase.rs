@@ -10,18 +10,18 @@ use opus_core::pack::Few;
 
 use super::{Buyers, buyer::Purchase};
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{
         calls::{self, Caller, Timeout},
         command::{Event, Moved},
         ctx::Ctx,
-        wire::{Bid, Body, Origin, SLOTS_MAX, Slots, Vote, Why, worthwhile},
+        wire::{Bid, Origin, Payload, SLOTS_MAX, Slots, Vote, VoteReason, worthwhile},
     },
 };
 
 impl Buyers {
     /// Starts all profitable trades for `bidder` that this round still allows.
-    pub(crate) fn trade_for(&mut self, ctx: &mut Ctx, may_buy: bool, bidder: Pair) {
+    pub(crate) fn trade_for(&mut self, ctx: &mut Ctx, may_buy: bool, bidder: Bidder) {
         if ctx.local.since_round() >= ctx.local.config.window || !may_buy {
             return;
         }
@@ -30,7 +30,7 @@ impl Buyers {
     }
 
     /// Bids for more slots in the cheapest cell. Returns `false` if no bid is worthwhile.
-    fn buy(&mut self, ctx: &mut Ctx, bidder: Pair) -> bool {
+    fn buy(&mut self, ctx: &mut Ctx, bidder: Bidder) -> bool {
         let config = &ctx.local.config;
         let (gain, batch) = (config.gain_min, config.bidding.batch.min(SLOTS_MAX));
         let Some(buyer) = self.by_bidder.get(&bidder) else {
@@ -85,7 +85,7 @@ impl Buyers {
     }
 
     /// Moves slots to a cell with a lower sum of delay cost and price.
-    fn relocate(&mut self, ctx: &mut Ctx, bidder: Pair) {
+    fn relocate(&mut self, ctx: &mut Ctx, bidder: Bidder) {
         let config = &ctx.local.config;
         let (gain, batch) = (config.gain_min, config.bidding.batch.min(SLOTS_MAX));
         let Some(buyer) = self.by_bidder.get(&bidder) else {
@@ -130,7 +130,7 @@ impl Buyers {
     fn bid(
         &mut self,
         ctx: &mut Ctx,
-        bidder: Pair,
+        bidder: Bidder,
         purchase: Purchase,
         values: Vec<Money>,
         stop: Money,
@@ -145,7 +145,7 @@ impl Buyers {
             path: Few(vec![bidder]),
             origin,
         };
-        let body = Body::Bid(Box::new(bid));
+        let body = Payload::Bid(Box::new(bid));
         let Some(serial) = ctx.call(purchase.cell, body, Caller::Purchase, Timeout::Purchase)
         else {
             return false;
@@ -195,12 +195,12 @@ impl Buyers {
         if taken == 0 {
             let price = ctx.views.asks(purchase.cell).last();
             let route = (purchase.from, purchase.cell);
-            if vote.is_some_and(|vote| vote.why == Why::Unserved) {
+            if vote.is_some_and(|vote| vote.why == VoteReason::Unserved) {
                 let cell = purchase.cell;
                 ctx.local.event(Event::Unserved { bidder, cell });
             }
             // A busy holder may be available again shortly, so there is no backoff.
-            if vote.is_none_or(|vote| vote.why != Why::Busy) {
+            if vote.is_none_or(|vote| vote.why != VoteReason::Busy) {
                 buyer.on_refused(route, price, &ctx.local.config);
                 buyer.backoff.on_refused(expected_gain);
             }
@@ -238,7 +238,7 @@ impl Buyers {
         ctx: &mut Ctx,
         may_buy: bool,
         serial: u64,
-        swapped: &[(Pair, Slots)],
+        swapped: &[(Bidder, Slots)],
     ) {
         let Some((bidder, purchase)) = self.end_purchase(serial) else {
             return;
@@ -285,7 +285,7 @@ impl Buyers {
     }
 
     /// Aborts uncommitted moves out of `cell`.
-    pub(crate) fn abort_moves_from(&mut self, ctx: &mut Ctx, bidder: Pair, cell: Cell) {
+    pub(crate) fn abort_moves_from(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell) {
         let purchases = self.by_bidder.get(&bidder).into_iter();
         let purchases = purchases.flat_map(|buyer| &buyer.purchases);
         let moves = purchases
@@ -306,14 +306,14 @@ impl Buyers {
         }
     }
 
-    fn end_purchase(&mut self, serial: u64) -> Option<(Pair, Purchase)> {
+    fn end_purchase(&mut self, serial: u64) -> Option<(Bidder, Purchase)> {
         let bidder = self.by_request.remove(&serial)?;
         let purchase = self.by_bidder.get_mut(&bidder)?.purchases.remove(&serial)?;
         Some((bidder, purchase))
     }
 
     /// Releases slots that are worth less than their cell's reserve.
-    pub(crate) fn release(&mut self, ctx: &mut Ctx, bidder: Pair) {
+    pub(crate) fn release(&mut self, ctx: &mut Ctx, bidder: Bidder) {
         let Some(buyer) = self.by_bidder.get_mut(&bidder) else {
             return;
         };

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use super::{Buyers, buyer::Buyer};
 use crate::{
-    Cell, Pair,
+    Bidder, Cell,
     exchange::{
         command::Event,
         ctx::Ctx,
@@ -28,7 +28,7 @@ impl Buyers {
         ctx: &mut Ctx,
         cell: Cell,
         renew: &Renew,
-    ) -> Vec<(Pair, Slots)> {
+    ) -> Vec<(Bidder, Slots)> {
         let mut differs = Vec::new();
         for (bidder, slots) in self.reported_counts(ctx, cell, renew) {
             let Some(Slots(slots)) = slots else {
@@ -44,7 +44,7 @@ impl Buyers {
     }
 
     /// Adopts the counts of the local book. Bidders that it does not list hold no slots there.
-    pub(crate) fn adopt_own_counts(&mut self, ctx: &mut Ctx, book: Vec<(Pair, Option<Slots>)>) {
+    pub(crate) fn adopt_own_counts(&mut self, ctx: &mut Ctx, book: Vec<(Bidder, Option<Slots>)>) {
         let own = ctx.local.cell;
         let holders = self
             .by_bidder
@@ -68,7 +68,7 @@ impl Buyers {
         ctx: &Ctx,
         cell: Cell,
         renew: &Renew,
-    ) -> BTreeMap<Pair, Option<Slots>> {
+    ) -> BTreeMap<Bidder, Option<Slots>> {
         let mut counts = BTreeMap::new();
         let after = renew.after.map_or(Bound::Unbounded, Bound::Excluded);
         let last = renew.counts.0.last().map(|&(bidder, _)| bidder);
@@ -95,8 +95,8 @@ impl Buyers {
 
     /// Adopts a cell's count. Returns `false` if a change is in progress or the limit of bidders is
     /// reached.
-    fn adopt_count(&mut self, ctx: &mut Ctx, bidder: Pair, cell: Cell, slots: u32) -> bool {
-        let full = self.by_bidder.len() >= ctx.local.config.pairs_max;
+    fn adopt_count(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell, slots: u32) -> bool {
+        let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
         let known = self.by_bidder.get(&bidder);
         let from = known.map_or(0, |buyer| buyer.holding.held_in(cell));
         if from == slots {
@@ -128,7 +128,7 @@ impl Buyers {
         } else {
             holding.drop_from(cell, from - slots);
         }
-        ctx.local.event(Event::Mended {
+        ctx.local.event(Event::Corrected {
             bidder,
             cell,
             from,
@@ -137,15 +137,15 @@ impl Buyers {
         true
     }
 
-    fn end_promises(&mut self, bidder: Pair, cell: Cell) {
+    fn end_promises(&mut self, bidder: Bidder, cell: Cell) {
         if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
             buyer.holding.end_promises(cell);
         }
     }
 
     /// Adds slots in `cell` that a local bidder received without a purchase.
-    pub(crate) fn gain(&mut self, ctx: &mut Ctx, bidder: Pair, cell: Cell, slots: u32) {
-        let full = self.by_bidder.len() >= ctx.local.config.pairs_max;
+    pub(crate) fn gain(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell, slots: u32) {
+        let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
         if slots == 0 || full && !self.by_bidder.contains_key(&bidder) {
             return;
         }
@@ -159,7 +159,7 @@ impl Buyers {
         let slots = slots.min(COUNT_MAX.saturating_sub(from));
         holding.buy(slots);
         holding.arrive(cell, slots);
-        ctx.local.event(Event::Mended {
+        ctx.local.event(Event::Corrected {
             bidder,
             cell,
             from,
@@ -196,7 +196,7 @@ impl Buyers {
         if gone > 0 {
             buyer.holding.drop_from(cell, gone);
             let to = from - gone;
-            ctx.local.event(Event::Mended {
+            ctx.local.event(Event::Corrected {
                 bidder,
                 cell,
                 from,

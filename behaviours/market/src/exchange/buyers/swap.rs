@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Buyers;
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{
         calls,
         command::{Event, Moved},
@@ -18,10 +18,10 @@ use crate::{
 const SWAPS_MAX: usize = 64;
 
 /// For each source and target cell: the highest delay cost that one slot saves, and its bidder.
-type BestMoves = BTreeMap<(Cell, Cell), (Money, Pair)>;
+type BestMoves = BTreeMap<(Cell, Cell), (Money, Bidder)>;
 
 /// Source cell, target cell and bidder.
-type SwapMove = (Cell, Cell, Pair);
+type SwapMove = (Cell, Cell, Bidder);
 
 impl Buyers {
     /// Performs the most profitable swaps of this round.

@@ -9,14 +9,14 @@ use opus_core::{NodeId, pack::Few};
 
 use super::Market;
 use crate::{
-    Cell, Pair,
+    Bidder, Cell,
     exchange::{
         calls::{CallStage, Key},
         command::Event,
         ctx::QUIET_ROUNDS,
         seller::PendingTransfer,
         tasks::Task,
-        wire::{Body, Gone, Renew, SLOTS_MAX},
+        wire::{Gone, Payload, Renew, SLOTS_MAX},
     },
 };
 
@@ -54,7 +54,7 @@ impl Market {
             self.recovery.on_report(cell, renew);
         }
         differs.truncate(SLOTS_MAX);
-        self.ctx.reply(key, Body::Done(Few(differs)));
+        self.ctx.reply(key, Payload::Done(Few(differs)));
     }
 
     /// Cancels abandoned transfers and applies all possible ones.
@@ -168,7 +168,7 @@ impl Market {
     }
 
     /// Adds remote slots that a local bidder inherited.
-    pub(super) fn on_inherited(&mut self, bidder: Pair, cell: Cell, slots: u32) {
+    pub(super) fn on_inherited(&mut self, bidder: Bidder, cell: Cell, slots: u32) {
         let is_local = self.ctx.local.leads && bidder.home() == self.ctx.local.cell;
         if is_local && cell != self.ctx.local.cell && self.ctx.views.get(cell).is_some() {
             self.buyers.gain(&mut self.ctx, bidder, cell, slots);
@@ -187,7 +187,7 @@ mod tests {
         Money, Region,
         exchange::{
             Command, Config, Lead,
-            wire::{PRICES, Price, Prices, Quote, RATES, Savings, Slots},
+            wire::{HopPrices, PRICES, Price, Quote, RATES, Savings, Slots},
         },
     };
 
@@ -200,7 +200,7 @@ mod tests {
             quote: Quote {
                 version: 1,
                 reserve: Money(1),
-                asks: Prices([Money(1); PRICES]),
+                asks: HopPrices([Money(1); PRICES]),
                 free: Slots(1),
                 leaves: None,
                 liked: Savings::default(),
@@ -212,7 +212,7 @@ mod tests {
     fn locked_slots_pass_to_successor_after_the_trade() {
         let [own, gone, successor] = [1, 2, 3].map(Cell);
         let region = |cell| Region { cell, part: 0 };
-        let bidder = |cell| Pair {
+        let bidder = |cell| Bidder {
             region: region(cell),
             app: OverlayId(7),
         };
@@ -231,7 +231,7 @@ mod tests {
         }));
         run(Command::Heard(price(successor)));
         market.seller.book_mut().lock(bidder(gone), 3);
-        let end = Command::Heir {
+        let end = Command::Merged {
             cell: gone,
             successor,
         };

@@ -2,12 +2,12 @@
 
 use super::Market;
 use crate::{
-    Cell, Pair,
+    Bidder, Cell,
     exchange::{
         calls::{CallStage, Caller, Key},
         local::Timer,
         tasks::Task,
-        wire::{Body, Slots, Vote, Why},
+        wire::{Payload, Slots, Vote, VoteReason},
     },
 };
 
@@ -19,7 +19,7 @@ impl Market {
         let Some(call) = self.ctx.calls.get_mut(serial) else {
             return self.ctx.abort_late(of, serial, vote);
         };
-        if call.stage == CallStage::Committed && vote.why == Why::Epoch {
+        if call.stage == CallStage::Committed && vote.why == VoteReason::Epoch {
             return self.lose_call(serial);
         }
         if call.stage != CallStage::Asked {
@@ -51,7 +51,7 @@ impl Market {
         }
     }
 
-    pub(super) fn on_done(&mut self, serial: u64, swapped: &[(Pair, Slots)]) {
+    pub(super) fn on_done(&mut self, serial: u64, swapped: &[(Bidder, Slots)]) {
         let Some(call) = self.ctx.calls.get(serial) else {
             return;
         };
@@ -84,7 +84,7 @@ impl Market {
             return;
         };
         let (caller, to, since) = (call.caller, call.to, call.since);
-        let transfers = matches!(call.body, Body::Give(_) | Body::Gone(_));
+        let transfers = matches!(call.body, Payload::Give(_) | Payload::Gone(_));
         if transfers && self.ctx.is_transfer_stale(to, since) {
             self.ctx.close_call(serial);
             return;
@@ -151,7 +151,7 @@ impl Market {
             if self.ctx.is_silent(cell) {
                 self.abort_task(key);
             } else {
-                self.ctx.reply(key, Body::Outcome);
+                self.ctx.reply(key, Payload::Outcome);
             }
         }
     }

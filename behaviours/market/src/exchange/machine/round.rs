@@ -14,7 +14,7 @@ use crate::{
         calls::{Caller, Timeout},
         command::{Event, Lead},
         local::{FIXING_ROUNDS, Timer},
-        wire::{Body, EXITS_MAX, Exits},
+        wire::{Payload, RELEASE_OFFERS_MAX, ReleaseReport},
     },
 };
 
@@ -120,7 +120,7 @@ impl Market {
             let unserved_bid = unserved_bids.get(&cell).copied().unwrap_or(Money::ZERO);
             if cell == own {
                 let offers = Few(offers);
-                let report = Exits {
+                let report = ReleaseReport {
                     unserved_bid,
                     offers,
                 };
@@ -130,9 +130,9 @@ impl Market {
             }
             let mut rest = offers.as_slice();
             loop {
-                let (some, left) = rest.split_at(rest.len().min(EXITS_MAX));
+                let (some, left) = rest.split_at(rest.len().min(RELEASE_OFFERS_MAX));
                 let offers = Few(some.to_vec());
-                let body = Body::Exits(Exits {
+                let body = Payload::ReleaseReport(ReleaseReport {
                     unserved_bid,
                     offers,
                 });

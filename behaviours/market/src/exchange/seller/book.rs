@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use opus_core::OverlayId;
 
 use crate::{
-    Cell, Money, Pair,
+    Bidder, Cell, Money,
     exchange::{
         Limit,
-        wire::{Exit, Give, HOPS, LIKED_MAX, Origin, PRICES, Prices, Savings, Slots},
+        wire::{Give, HOPS, HopPrices, LIKED_MAX, Origin, PRICES, ReleaseOffer, Savings, Slots},
     },
 };
 
@@ -22,14 +22,14 @@ pub(crate) struct Book {
     /// The current round, counted from 1.
     pub(crate) round: u64,
     /// At most one holder per slot.
-    holders: BTreeMap<Pair, Holder>,
+    holders: BTreeMap<Bidder, Holder>,
     /// Sum over all holders.
     held: u32,
     /// Free slots that are reserved for trades.
     reserved: u32,
     /// Slots that pending transfers will give away, by holder. Trades may not request them, or a
     /// sequence of trades could starve the transfer.
-    leaving: BTreeMap<Pair, u32>,
+    leaving: BTreeMap<Bidder, u32>,
     /// Whether slots were added or unlocked, which may unblock a pending transfer.
     unblocked: bool,
     /// Cache of the cells that holders prefer. Cleared when a holder leaves or changes its
@@ -51,7 +51,7 @@ struct Holder {
     locked: u32,
     /// The round in which the count last changed.
     touched: u64,
-    release_prices: Prices,
+    release_prices: HopPrices,
     /// The number of the request that carried the release prices. Older requests are ignored.
     serial: u64,
     liked: Vec<(Cell, Money)>,
@@ -63,7 +63,7 @@ impl Default for Holder {
             slots: 0,
             locked: 0,
             touched: 0,
-            release_prices: Prices::NEVER,
+            release_prices: HopPrices::NEVER,
             serial: 0,
             liked: Vec::new(),
         }
@@ -105,7 +105,7 @@ impl Book {
     }
 
     /// The holders and their slots, in ascending order.
-    pub(crate) fn holders(&self) -> impl Iterator<Item = (Pair, u32)> {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = (Bidder, u32)> {
         self.holders
             .iter()
             .map(|(&bidder, holder)| (bidder, holder.slots))
@@ -117,7 +117,7 @@ impl Book {
         &self,
         home: Cell,
         quiet: u64,
-    ) -> impl Iterator<Item = (Pair, Option<Slots>)> {
+    ) -> impl Iterator<Item = (Bidder, Option<Slots>)> {
         let matching = self
             .holders
             .iter()
@@ -128,24 +128,24 @@ impl Book {
         })
     }
 
-    pub(crate) fn holds(&self, bidder: Pair) -> bool {
+    pub(crate) fn holds(&self, bidder: Bidder) -> bool {
         self.holders.contains_key(&bidder)
     }
 
     /// Slots of `bidder` that no trade has locked.
-    pub(crate) fn open_of(&self, bidder: Pair) -> u32 {
+    pub(crate) fn open_of(&self, bidder: Bidder) -> u32 {
         self.holders
             .get(&bidder)
             .map_or(0, |holder| holder.slots - holder.locked)
     }
 
     /// Slots of `bidder` that a trade may request.
-    pub(crate) fn askable_of(&self, bidder: Pair) -> u32 {
+    pub(crate) fn askable_of(&self, bidder: Bidder) -> u32 {
         let holder = self.holders.get(&bidder);
         holder.map_or(0, |holder| self.askable(&bidder, holder))
     }
 
-    fn askable(&self, bidder: &Pair, holder: &Holder) -> u32 {
+    fn askable(&self, bidder: &Bidder, holder: &Holder) -> u32 {
         let leaving = self.leaving.get(bidder).copied().unwrap_or(0);
         (holder.slots - holder.locked).saturating_sub(leaving)
     }
@@ -165,7 +165,7 @@ impl Book {
     }
 
     /// Locks slots of `bidder` for one trade.
-    pub(crate) fn lock(&mut self, bidder: Pair, slots: u32) {
+    pub(crate) fn lock(&mut self, bidder: Bidder, slots: u32) {
         assert!(
             slots <= self.open_of(bidder),
             "only unlocked slots can be locked"
@@ -175,7 +175,7 @@ impl Book {
         }
     }
 
-    pub(crate) fn unlock(&mut self, bidder: Pair, slots: u32) {
+    pub(crate) fn unlock(&mut self, bidder: Bidder, slots: u32) {
         if let Some(holder) = self.holders.get_mut(&bidder) {
             holder.locked = holder.locked.saturating_sub(slots);
             self.unblocked |= slots > 0;
@@ -183,7 +183,7 @@ impl Book {
     }
 
     /// Adds slots to `bidder`.
-    pub(crate) fn add(&mut self, bidder: Pair, slots: u32) {
+    pub(crate) fn add(&mut self, bidder: Bidder, slots: u32) {
         if slots > 0 {
             let holder = self.holders.entry(bidder).or_default();
             holder.slots += slots;
@@ -195,7 +195,7 @@ impl Book {
     }
 
     /// Removes unlocked slots from `bidder`.
-    pub(crate) fn take(&mut self, bidder: Pair, slots: u32) {
+    pub(crate) fn take(&mut self, bidder: Bidder, slots: u32) {
         assert!(
             slots <= self.open_of(bidder),
             "only unlocked slots can be removed"
@@ -216,7 +216,7 @@ impl Book {
     /// Applies transfers and releases atomically, since one may pass on slots that another
     /// provides. Returns `false` and changes nothing if a holder lacks the slots.
     pub(crate) fn give(&mut self, transfers: &[Give]) -> bool {
-        let mut changes: BTreeMap<Pair, i64> = BTreeMap::new();
+        let mut changes: BTreeMap<Bidder, i64> = BTreeMap::new();
         for &Give { bidder, to, slots } in transfers {
             *changes.entry(bidder).or_default() -= i64::from(slots.0);
             if let Some(to) = to {
@@ -224,7 +224,7 @@ impl Book {
             }
         }
         let covered =
-            |(&bidder, &change): (&Pair, &i64)| i64::from(self.open_of(bidder)) + change >= 0;
+            |(&bidder, &change): (&Bidder, &i64)| i64::from(self.open_of(bidder)) + change >= 0;
         if !changes.iter().all(covered) {
             return false;
         }
@@ -241,7 +241,7 @@ impl Book {
 
     /// Updates a holder's release prices and preferred cells, unless a request newer than `serial`
     /// already did.
-    pub(crate) fn on_release_prices(&mut self, exit: &Exit, serial: u64) {
+    pub(crate) fn on_release_prices(&mut self, exit: &ReleaseOffer, serial: u64) {
         if let Some(holder) = self.holders.get_mut(&exit.bidder)
             && serial >= holder.serial
         {
@@ -254,7 +254,7 @@ impl Book {
         }
     }
 
-    pub(crate) fn set_release_prices(&mut self, bidder: Pair, release_prices: Prices) {
+    pub(crate) fn set_release_prices(&mut self, bidder: Bidder, release_prices: HopPrices) {
         if let Some(holder) = self.holders.get_mut(&bidder) {
             holder.release_prices = release_prices;
         }
@@ -292,24 +292,24 @@ impl Book {
     }
 
     /// The published prices of a slot.
-    pub(crate) fn asks(&self) -> Prices {
+    pub(crate) fn asks(&self) -> HopPrices {
         let mut asks = self.lowest_prices().0.map(|least| least.max(self.fading));
         if self.free() == 0 {
             for (ask, refused) in asks.iter_mut().zip(self.refused) {
                 *ask = refused.max(*ask);
             }
         }
-        Prices(asks)
+        HopPrices(asks)
     }
 
     /// The lowest possible prices: the reserve if a slot is free, otherwise the lowest release
     /// price.
-    pub(crate) fn lowest_prices(&self) -> Prices {
+    pub(crate) fn lowest_prices(&self) -> HopPrices {
         if self.slots == 0 {
-            return Prices::NEVER;
+            return HopPrices::NEVER;
         }
         if self.free() > 0 {
-            return Prices([self.reserve; PRICES]);
+            return HopPrices([self.reserve; PRICES]);
         }
         let mut asks = [Money::NEVER; PRICES];
         for (bidder, holder) in &self.holders {
@@ -319,11 +319,11 @@ impl Book {
                 }
             }
         }
-        Prices(asks.map(|ask| ask.max(self.reserve)))
+        HopPrices(asks.map(|ask| ask.max(self.reserve)))
     }
 
     /// The holder with the lowest release price, or `None` while a slot is free.
-    pub(crate) fn cheapest(&self) -> Option<Pair> {
+    pub(crate) fn cheapest(&self) -> Option<Bidder> {
         if self.free() > 0 {
             return None;
         }
@@ -348,10 +348,10 @@ impl Book {
         &self,
         hops: usize,
         worth: Money,
-        path: &[Pair],
+        path: &[Bidder],
         origin: Option<Origin>,
         many: usize,
-    ) -> Vec<(Money, Pair)> {
+    ) -> Vec<(Money, Bidder)> {
         let open = || {
             let holders = self.holders.iter().filter(|(bidder, holder)| {
                 self.askable(bidder, holder) > 0 && !path.contains(bidder)

@@ -10,11 +10,11 @@ use opus_core::pack::Few;
 
 use super::Seller;
 use crate::{
-    Cell, Pair,
+    Bidder, Cell,
     exchange::{
         calls::{Call, Caller, Timeout},
         ctx::{Ctx, QUIET_ROUNDS},
-        wire::{Body, Gone, PAIRS_MAX, Renew, Slots},
+        wire::{BIDDERS_MAX, Gone, Payload, Renew, Slots},
     },
 };
 
@@ -36,7 +36,7 @@ impl Seller {
     /// Handles the result of a `Renew`. `differs` is set if the region still disagrees or did not
     /// reply.
     pub(crate) fn on_report_result(&mut self, call: &Call, differs: bool) {
-        if differs && matches!(call.body, Body::Renew(_)) {
+        if differs && matches!(call.body, Payload::Renew(_)) {
             self.disputed.insert(call.to);
         }
     }
@@ -82,8 +82,8 @@ impl Seller {
         let mut after = None;
         let mut rest = counts.as_slice();
         loop {
-            let (some, left) = rest.split_at(rest.len().min(PAIRS_MAX));
-            let body = Body::Renew(Renew {
+            let (some, left) = rest.split_at(rest.len().min(BIDDERS_MAX));
+            let body = Payload::Renew(Renew {
                 round,
                 after,
                 last: left.is_empty(),
@@ -103,7 +103,7 @@ impl Seller {
         let home = gone.bidder.home();
         ctx.call(
             home,
-            Body::Gone(gone),
+            Payload::Gone(gone),
             Caller::Notification,
             Timeout::Delivery,
         );
@@ -140,7 +140,7 @@ impl Seller {
 
     /// The slots of each bidder of `home`. A count is `None` if it changed after round `quiet` or
     /// may still change.
-    pub(crate) fn counts(&self, home: Cell, quiet: u64) -> Vec<(Pair, Option<Slots>)> {
+    pub(crate) fn counts(&self, home: Cell, quiet: u64) -> Vec<(Bidder, Option<Slots>)> {
         let counts = self.book.counts(home, quiet);
         let waits = |bidder| {
             let mut transfers = self.transfers.iter();

@@ -1,8 +1,8 @@
 //! The state of one sale.
 
 use crate::{
-    Cell, Money, Pair,
-    exchange::wire::{Bid, Prices, Slots},
+    Bidder, Cell, Money,
+    exchange::wire::{Bid, HopPrices, Slots},
 };
 
 /// A bid that this cell is handling.
@@ -10,7 +10,7 @@ use crate::{
 pub(crate) struct Sale {
     pub(super) bid: Bid,
     /// Holders that were not asked yet, in order of preference.
-    pub(super) rest: Vec<(Money, Pair)>,
+    pub(super) rest: Vec<(Money, Bidder)>,
     /// Free slots reserved for this sale.
     pub(super) free: u32,
     /// Holders that were asked.
@@ -29,13 +29,16 @@ pub(super) enum SaleStage {
     /// The cell voted yes in this round.
     Offered { round: u64 },
     /// The buyer committed to `slots` slots, and some holders have not confirmed yet.
-    Sold { slots: u32, release_prices: Prices },
+    Sold {
+        slots: u32,
+        release_prices: HopPrices,
+    },
 }
 
 /// A holder's part in a sale.
 #[derive(Debug)]
 pub(super) struct HolderShare {
-    pub(super) holder: Pair,
+    pub(super) holder: Bidder,
     /// The number of the request to the holder's region.
     pub(super) call: u64,
     /// Slots locked in the book for this sale.
@@ -48,7 +51,7 @@ pub(super) struct HolderShare {
     /// Slots that the holder releases.
     pub(super) given: u32,
     /// Released slots whose holder moves to the origin of the buyer's move.
-    pub(super) swapped: Vec<(Pair, Slots)>,
+    pub(super) swapped: Vec<(Bidder, Slots)>,
 }
 
 impl Sale {

@@ -11,14 +11,15 @@ use super::{
     sale::{HolderShare, Sale, SaleStage},
 };
 use crate::{
-    Money, Pair,
+    Bidder, Money,
     exchange::{
         buyers::Buyers,
         calls::{Caller, Key, Timeout},
         ctx::Ctx,
         tasks::{Task, Tasks},
         wire::{
-            ASKED_MAX, Bid, Body, Commit, Prepare, Prices, SLOTS_MAX, Slots, Vote, Why, worthwhile,
+            ASKED_MAX, Bid, Commit, HopPrices, Payload, Prepare, SLOTS_MAX, Slots, Vote,
+            VoteReason, worthwhile,
         },
     },
 };
@@ -30,7 +31,7 @@ impl Seller {
         let app = bid.bidder.app;
         let limit = self.book.limits.get(&app).cloned();
         if limit.as_ref().is_some_and(|limit| !limit.served) {
-            return self.refuse_bid(ctx, buyers, key, Why::Unserved);
+            return self.refuse_bid(ctx, buyers, key, VoteReason::Unserved);
         }
         let free = limit.as_ref().map_or(self.book.free(), |limit| {
             let taken = self.book.held_by(app) + reserved_for(&ctx.tasks, app);
@@ -38,7 +39,7 @@ impl Seller {
         });
         let best = bid.values.0.first().copied().unwrap_or(Money::ZERO);
         if self.book.slots() == 0 || bid.values.0.is_empty() {
-            return self.refuse_bid(ctx, buyers, key, Why::Gone);
+            return self.refuse_bid(ctx, buyers, key, VoteReason::Gone);
         }
         let mut sale = Sale {
             rest: Vec::new(),
@@ -52,7 +53,7 @@ impl Seller {
             let costs = std::iter::repeat_n(self.book.reserve, free as usize);
             let count = worthwhile(&sale.bid.values.0, costs, gain);
             if count == 0 {
-                return self.refuse_bid(ctx, buyers, key, Why::Short);
+                return self.refuse_bid(ctx, buyers, key, VoteReason::Short);
             }
             sale.free = u32::try_from(count).unwrap_or(0);
             self.book.reserve_free(sale.free);
@@ -73,7 +74,7 @@ impl Seller {
         self.ask_holders(ctx, buyers, key);
     }
 
-    fn refuse_bid(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key, why: Why) {
+    fn refuse_bid(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key, why: VoteReason) {
         let quote = Some(self.quote(ctx, buyers));
         let vote = Vote {
             costs: Few::default(),
@@ -81,7 +82,7 @@ impl Seller {
             quote,
             release_prices: None,
         };
-        ctx.reply(key, Body::Vote(Box::new(vote)));
+        ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
 
     /// Asks the next holders in parallel, one per requested slot. Refuses the bid if no holder is
@@ -108,7 +109,7 @@ impl Seller {
             let timeout = Timeout::Sale { hops: bid.hops };
             let index = ctx.tasks.sale(key).map_or(0, |sale| sale.shares.len());
             let caller = Caller::Sale(key, index);
-            let body = Body::Prepare(Box::new(Prepare { bid, holder }));
+            let body = Payload::Prepare(Box::new(Prepare { bid, holder }));
             let Some(call) = ctx.call(holder.home(), body, caller, timeout) else {
                 continue;
             };
@@ -148,13 +149,13 @@ impl Seller {
         if let Some(vote) = vote {
             share.costs.clone_from(&vote.costs.0);
             share.costs.truncate(share.asked as usize);
-            share.busy = share.costs.is_empty() && vote.why == Why::Busy;
+            share.busy = share.costs.is_empty() && vote.why == VoteReason::Busy;
             if let Some(release_prices) = vote.release_prices {
                 self.book.set_release_prices(share.holder, release_prices);
             }
         } else {
             // Skip this holder until its agent sends new release prices.
-            self.book.set_release_prices(share.holder, Prices::NEVER);
+            self.book.set_release_prices(share.holder, HopPrices::NEVER);
         }
         self.conclude(ctx, buyers, key);
     }
@@ -193,10 +194,10 @@ impl Seller {
         } else if nothing {
             ctx.tasks.remove(key);
             if busy {
-                return self.refuse_bid(ctx, buyers, key, Why::Busy);
+                return self.refuse_bid(ctx, buyers, key, VoteReason::Busy);
             }
             self.book.on_refused(hops, worth - gain);
-            self.refuse_bid(ctx, buyers, key, Why::Short);
+            self.refuse_bid(ctx, buyers, key, VoteReason::Short);
         } else {
             self.offer(ctx, buyers, key);
         }
@@ -230,11 +231,11 @@ impl Seller {
         sale.stage = SaleStage::Offered { round };
         let vote = Vote {
             costs: Few(sale.offer.iter().map(|&(cost, _)| cost).collect()),
-            why: Why::Short,
+            why: VoteReason::Short,
             quote: Some(quote),
             release_prices: None,
         };
-        ctx.reply(key, Body::Vote(Box::new(vote)));
+        ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
 
     /// Commits the cheapest slots of the offer. The last cell in the chain hands over first, so no
@@ -270,7 +271,7 @@ impl Seller {
         let commits: Vec<_> = givers.map(|share| (share.call, share.given)).collect();
         self.unlock_unused(ctx, key);
         for (call, slots) in commits {
-            ctx.commit_call(call, slots, Prices::NEVER);
+            ctx.commit_call(call, slots, HopPrices::NEVER);
         }
         self.hand_over(ctx, key);
     }
@@ -282,7 +283,7 @@ impl Seller {
         ctx: &mut Ctx,
         key: Key,
         at: usize,
-        swapped: &[(Pair, Slots)],
+        swapped: &[(Bidder, Slots)],
     ) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
@@ -324,7 +325,7 @@ impl Seller {
             // The buyer's agent has changed, and the new one may not know about this trade.
             self.disputed.insert(buyer.home());
         }
-        let done = Body::Done(Few(swapped));
+        let done = Payload::Done(Few(swapped));
         ctx.tasks.insert(key, Task::Finished(done.clone()));
         ctx.reply(key, done);
     }
@@ -361,7 +362,12 @@ fn reserved_for(tasks: &Tasks, app: OverlayId) -> u32 {
 /// The highest price that a holder may ask: the buyer's next best alternative. It is at least
 /// halfway from the cheapest holder to the bid, or a trade of many slots would stop after the
 /// first.
-fn stop_price(bid: &Bid, asked: &[(Money, Pair)], rest: &[(Money, Pair)], gain: Money) -> Money {
+fn stop_price(
+    bid: &Bid,
+    asked: &[(Money, Bidder)],
+    rest: &[(Money, Bidder)],
+    gain: Money,
+) -> Money {
     let next = rest
         .first()
         .map_or(Money::NEVER, |&(cost, _)| cost + cost.percent(5).max(gain));

@@ -9,12 +9,12 @@ use opus_core::{NodeId, pack::Few};
 
 use super::{PendingTransfer, Seller};
 use crate::{
-    Pair,
+    Bidder,
     exchange::{
         calls::Key,
         ctx::Ctx,
         tasks::Task,
-        wire::{Body, Give, Gone},
+        wire::{Give, Gone, Payload},
     },
 };
 
@@ -104,11 +104,11 @@ impl Seller {
         let (from, slots) = (give.bidder.home(), give.slots);
         if ctx.tasks.is_new(key) {
             ctx.tasks
-                .insert(key, Task::Finished(Body::Done(Few::default())));
+                .insert(key, Task::Finished(Payload::Done(Few::default())));
         }
         self.disputed.insert(from);
         let own = ctx.local.cell;
-        let is_reachable = |to: &Pair| to.home() == own || !ctx.is_silent(to.home());
+        let is_reachable = |to: &Bidder| to.home() == own || !ctx.is_silent(to.home());
         let bidder = give.to.filter(is_reachable)?;
         if self.notices_sent >= NOTICES_MAX {
             return None;

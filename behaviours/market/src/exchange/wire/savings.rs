@@ -39,8 +39,7 @@ impl Savings {
     }
 
     /// An upper bound of the saving of any holder in `cell`. `None` if the cell is not listed.
-    // RENAME-PUB most max_in
-    pub fn most(&self, cell: Cell) -> Option<Money> {
+    pub fn max_in(&self, cell: Cell) -> Option<Money> {
         let name = Self::hash(cell);
         let at = self.hashes.iter().position(|&known| known == name)?;
         let step = self.steps[at];

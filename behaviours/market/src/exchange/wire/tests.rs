@@ -9,13 +9,13 @@ use proptest::prelude::*;
 use super::*;
 use crate::Region;
 
-fn bidder(app: u64) -> Pair {
+fn bidder(app: u64) -> Bidder {
     let cell = Cell(u64::MAX - app);
     let region = Region {
         cell,
         part: u32::MAX,
     };
-    Pair {
+    Bidder {
         region,
         app: OverlayId(u64::MAX - app),
     }
@@ -39,7 +39,7 @@ fn bid(values: Vec<Money>, hops: u8) -> Bid {
     }
 }
 
-fn message(body: Body) -> Message {
+fn message(body: Payload) -> Message {
     Message {
         cell: Cell(u64::MAX),
         serial: u64::MAX,
@@ -51,7 +51,7 @@ fn message(body: Body) -> Message {
 /// The longest message of each kind.
 fn longest() -> Vec<Message> {
     let all = Few(vec![Money::MOST; SLOTS_MAX]);
-    let prices = Prices::NEVER;
+    let prices = HopPrices::NEVER;
     let quote = Quote {
         version: u64::MAX,
         reserve: Money::MOST,
@@ -60,49 +60,49 @@ fn longest() -> Vec<Message> {
         leaves: Some(bidder(u64::MAX)),
         liked: savings(SAVINGS_MAX as u64),
     };
-    let exit = |app| Exit {
+    let exit = |app| ReleaseOffer {
         bidder: bidder(app),
         release_prices: prices,
         liked: Few(vec![(Cell(u64::MAX), Money::MOST); LIKED_MAX]),
     };
-    let many = PAIRS_MAX as u64;
-    let offers = (0..EXITS_MAX as u64).map(exit).collect();
+    let many = BIDDERS_MAX as u64;
+    let offers = (0..RELEASE_OFFERS_MAX as u64).map(exit).collect();
     let slots = Slots(COUNT_MAX);
     let bodies = [
-        Body::Exits(Exits {
+        Payload::ReleaseReport(ReleaseReport {
             unserved_bid: Money::NEVER,
             offers: Few(offers),
         }),
-        Body::Bid(Box::new(bid(all.0.clone(), 1))),
-        Body::Prepare(Box::new(Prepare {
+        Payload::Bid(Box::new(bid(all.0.clone(), 1))),
+        Payload::Prepare(Box::new(Prepare {
             bid: bid(all.0.clone(), 0),
             holder: bidder(9),
         })),
-        Body::Give(Give {
+        Payload::Give(Give {
             bidder: bidder(1),
             to: Some(bidder(2)),
             slots,
         }),
-        Body::Renew(Renew {
+        Payload::Renew(Renew {
             round: u64::MAX,
             after: Some(bidder(0)),
             last: false,
             counts: Few((0..many).map(|app| (bidder(app), Some(slots))).collect()),
         }),
-        Body::Vote(Box::new(Vote {
+        Payload::Vote(Box::new(Vote {
             costs: all,
-            why: Why::Epoch,
+            why: VoteReason::Epoch,
             quote: Some(quote),
             release_prices: Some(prices),
         })),
-        Body::Commit(Commit {
+        Payload::Commit(Commit {
             slots,
             release_prices: prices,
         }),
-        Body::Done(Few(vec![(bidder(3), slots); SLOTS_MAX])),
-        Body::Abort,
-        Body::Outcome,
-        Body::Gone(Gone {
+        Payload::Done(Few(vec![(bidder(3), slots); SLOTS_MAX])),
+        Payload::Abort,
+        Payload::Outcome,
+        Payload::Gone(Gone {
             bidder: bidder(1),
             slots,
             given: Some(bidder(2).home()),
@@ -130,14 +130,14 @@ fn rejects_ascending_values_and_descending_costs() {
     let deep = bid(vec![Money(1)], 2);
     let falling = Vote {
         costs: Few(vec![Money(2), Money(1)]),
-        why: Why::Short,
+        why: VoteReason::Short,
         quote: None,
         release_prices: None,
     };
     for body in [
-        Body::Bid(Box::new(rising)),
-        Body::Bid(Box::new(deep)),
-        Body::Vote(Box::new(falling)),
+        Payload::Bid(Box::new(rising)),
+        Payload::Bid(Box::new(deep)),
+        Payload::Vote(Box::new(falling)),
     ] {
         let bytes = encode(&message(body));
         assert!(decode_wire::<Message>(&bytes).is_err());
@@ -168,9 +168,9 @@ proptest! {
 #[test]
 fn rejects_path_without_room_for_next_holders() {
     let mut bid = bid(vec![Money(1)], 1);
-    assert!(message(Body::Bid(Box::new(bid.clone()))).check().is_ok());
+    assert!(message(Payload::Bid(Box::new(bid.clone()))).check().is_ok());
     bid.path.0.push(bidder(99));
-    let mut offered = message(Body::Bid(Box::new(bid.clone())));
+    let mut offered = message(Payload::Bid(Box::new(bid.clone())));
     assert!(offered.check().is_err());
     let holder = bidder(1);
     for (hops, valid) in [(1, false), (0, true)] {
@@ -179,7 +179,7 @@ fn rejects_path_without_room_for_next_holders() {
             bid: bid.clone(),
             holder,
         };
-        let mut asked = message(Body::Prepare(Box::new(prepare)));
+        let mut asked = message(Payload::Prepare(Box::new(prepare)));
         assert_eq!(asked.check().is_ok(), valid, "{hops}");
     }
 }
@@ -205,18 +205,18 @@ fn savings_overestimate_by_at_most_an_eighth() {
     ] {
         let others = [saved, 1, 0].map(|saved| (here, Money(saved)));
         let savings: Savings = others.into_iter().collect();
-        let most = savings.most(here).unwrap().0;
+        let most = savings.max_in(here).unwrap().0;
         assert!(
             (saved..=saved.max(100) * 9 / 8 + 1).contains(&most),
             "{saved}: {most}"
         );
-        assert_eq!(savings.most(Cell(8)), None);
+        assert_eq!(savings.max_in(Cell(8)), None);
     }
     let savings: Savings = [(here, Money::MOST), (Cell(8), Money(-5))]
         .into_iter()
         .collect();
-    assert_eq!(savings.most(here), Some(Money::MOST));
-    assert_eq!(savings.most(Cell(8)), None);
+    assert_eq!(savings.max_in(here), Some(Money::MOST));
+    assert_eq!(savings.max_in(Cell(8)), None);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn keeps_only_the_largest_savings() {
     let all = (0..3 * SAVINGS_MAX as u64).zip((1..).map(|saved: i64| Money(saved << 20)));
     let all: Vec<_> = all.map(|(cell, saved)| (Cell(cell), saved)).collect();
     let savings: Savings = all.iter().copied().collect();
-    let named = all.iter().map(|&(cell, _)| savings.most(cell).is_some());
+    let named = all.iter().map(|&(cell, _)| savings.max_in(cell).is_some());
     let named: Vec<bool> = named.collect();
     assert_eq!(named.iter().filter(|&&named| named).count(), SAVINGS_MAX);
     // Savings in the same step are equal, so some cells of the middle third may be listed.

@@ -6,7 +6,10 @@ use super::*;
 fn net_blocking(nodes: u32, blocked: fn(u32) -> bool) -> Net<Probe> {
     let mut net = net_of(nodes, &Config::default());
     net.set_fault(move |_, _, to, message| {
-        let is_datagram = matches!(message, Message::Ask { .. } | Message::Told { .. });
+        let is_datagram = matches!(
+            message,
+            Message::DatagramPing { .. } | Message::DatagramPong { .. }
+        );
         if is_datagram && blocked(to.index()) {
             LinkFault::Lose
         } else {
@@ -120,7 +123,7 @@ fn disabled_datagrams_are_neither_sent_nor_answered() {
 fn datagram_flood_is_limited_but_not_penalised() {
     let mut net = net_blocking(2, |_| false);
     for nonce in 0..100 {
-        let message = Message::Ask {
+        let message = Message::DatagramPing {
             nonce,
             coordinate: Coordinate::default().into(),
             rtt_us: 1,
@@ -128,7 +131,7 @@ fn datagram_flood_is_limited_but_not_penalised() {
         let from = id(1);
         net.input(id(0), Input::Received { from, message });
         let coordinate = Position([i32::MAX; 3], u32::MAX, 0);
-        let message = Message::Told { nonce, coordinate };
+        let message = Message::DatagramPong { nonce, coordinate };
         net.input(id(0), Input::Received { from, message });
     }
     assert_eq!(net.sent, u64::from(Config::default().replies_burst));

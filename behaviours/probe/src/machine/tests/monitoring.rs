@@ -20,7 +20,7 @@ fn monitoring(nodes: u32) -> Net<Probe> {
     net.connect_all();
     for from in 0..2 {
         for to in 2..nodes {
-            net.command(id(from), Command::Follow(id(to)));
+            net.command(id(from), Command::Monitor(id(to)));
         }
     }
     net
@@ -81,7 +81,7 @@ fn finds_outage_shared_by_links_of_two_nodes() {
         assert!(map.take(now, slot(now), id(from), states) || states.slot == 0);
     }
     let overlay = map.overlay(slot(net.now()));
-    let link = |from, to| ring::Link {
+    let link = |from, to| ring::LinkId {
         from: id(from),
         to: id(to),
     };
@@ -127,7 +127,7 @@ fn separates_forward_outage_and_loss_from_return_path() {
         assert!((0.012..0.03).contains(&expected.outage), "{expected:?}");
         assert!(planned.loss > expected.loss && planned.outage > expected.outage);
         // The first sample may be a late one.
-        assert!(rtt.least_us == 20_000 && rtt.p99_us < 20_500, "{rtt:?}");
+        assert!(rtt.min_us == 20_000 && rtt.p99_us < 20_500, "{rtt:?}");
     }
 }
 
@@ -183,7 +183,7 @@ fn silent_link_becomes_suspect_then_down_then_recovers() {
     net.disconnect(id(0), id(2));
     net.run_for(Duration::from_secs(1));
     let changes = net.events.iter().filter_map(|(now, node, event)| {
-        let Event::Pulse { liveness, .. } = event else {
+        let Event::Liveness { liveness, .. } = event else {
             return None;
         };
         (*node == id(0)).then_some((now.as_micros() / 1_000, *liveness))
@@ -246,12 +246,12 @@ fn penalises_floods_of_probes_and_replies() {
         probes_per_s,
     } = Config::default().monitor;
     let flood = [
-        Message::Try {
+        Message::LinkProbe {
             number: 1,
             sent_us: 0,
             slack_us: 0,
         },
-        Message::Tried {
+        Message::LinkProbeReply {
             newest: 77,
             in_time: u64::MAX,
             sent_us: 0,
@@ -275,7 +275,7 @@ fn penalises_floods_of_probes_and_replies() {
 fn refuses_to_monitor_more_than_links_max() {
     let mut probe = probe(0, Config::default());
     for peer in 0..=LINKS_MAX {
-        let follow = Command::Follow(id(u32::try_from(peer).unwrap()));
+        let follow = Command::Monitor(id(u32::try_from(peer).unwrap()));
         probe.handle(Time::ZERO, Input::Command(follow));
     }
     let refused = Event::Refused {

@@ -1,7 +1,7 @@
 //! Tests of introductions within a cell.
 
 use super::*;
-use crate::{CellNews, wire::Message};
+use crate::{CellEvent, wire::Message};
 
 /// Returns the members that `at` introduced to its overlay machine from event index `since` on.
 fn introduced(net: &Net<Site>, at: u32, since: usize) -> Vec<Vec<NodeId>> {
@@ -17,13 +17,13 @@ fn introduced(net: &Net<Site>, at: u32, since: usize) -> Vec<Vec<NodeId>> {
         .collect()
 }
 
-fn cell_event(net: &mut Net<Site>, at: u32, event: CellNews) {
+fn cell_event(net: &mut Net<Site>, at: u32, event: CellEvent) {
     net.command(node(at), Command::Cell(event));
 }
 
 fn set_agent(net: &mut Net<Site>, cell: &[u32], agent: u32) {
     for &at in cell {
-        cell_event(net, at, CellNews::Agent(Contact::bare(node(agent))));
+        cell_event(net, at, CellEvent::Agent(Contact::bare(node(agent))));
     }
 }
 
@@ -31,7 +31,7 @@ fn set_agent(net: &mut Net<Site>, cell: &[u32], agent: u32) {
 fn form_cell(net: &mut Net<Site>, cell: &[u32], agent: u32) {
     for &at in cell {
         for &other in cell.iter().filter(|&&other| other != at) {
-            cell_event(net, at, CellNews::Up(Contact::bare(node(other))));
+            cell_event(net, at, CellEvent::Up(Contact::bare(node(other))));
         }
     }
     set_agent(net, cell, agent);
@@ -137,7 +137,7 @@ fn departed_member_is_not_introduced() {
         if detached {
             net.command(node(1), Command::Detach { att: 1 });
         } else {
-            cell_event(&mut net, 3, CellNews::Gone(node(1)));
+            cell_event(&mut net, 3, CellEvent::Gone(node(1)));
         }
         net.command(node(2), Command::Detach { att: 1 });
         net.run_for(Duration::from_secs(1));

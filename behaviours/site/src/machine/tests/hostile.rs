@@ -6,11 +6,11 @@ use rand::RngExt;
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::CellNews;
+use crate::CellEvent;
 use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving};
 use crate::wire::Edition;
 use crate::wire::{
-    CARRIED_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MATES_MAX, MemberRow, Rank, RootNote,
+    CARRIED_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MATES_MAX, MemberRow, Rank, RootAnnouncement,
 };
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -40,8 +40,8 @@ fn wild_contact(rng: &mut Rng) -> Contact {
     }
 }
 
-fn wild_note(rng: &mut Rng, overlay: OverlayId) -> RootNote {
-    RootNote {
+fn wild_note(rng: &mut Rng, overlay: OverlayId) -> RootAnnouncement {
+    RootAnnouncement {
         overlay,
         root: wild_contact(rng),
         epoch: wild_number(rng),
@@ -230,21 +230,21 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
 
 /// Builds a small tree and lets node 9, which is connected to all nodes and the parent of one, send
 /// random messages.
-fn run(seed: u64, kind: Kind) -> Net<Site> {
+fn run(seed: u64, kind: AppKind) -> Net<Site> {
     let mut rng = Seed::new(seed).derive("hostile", 0).rng();
     let (mut net, overlay) = net_with_app(10);
     let mut other = spec("a", 2);
     other.kind = kind;
-    if kind == Kind::MultiSender {
+    if kind == AppKind::MultiSender {
         other.sla.reliability = 0.99;
     }
     deploy(&mut net, 0, &other);
-    let service = kind == Kind::Service;
+    let service = kind == AppKind::Service;
     let roles = [[Role::Source, Role::Sink], [Role::Peer, Role::Peer]][usize::from(service)];
     attach(&mut net, 0, 1, roles[0]);
     for at in 1..6 {
         attach(&mut net, at, 2, roles[1]);
-        let follow = Command::Follow { overlay, asks: 1.0 };
+        let follow = Command::Subscribe { overlay, asks: 1.0 };
         net.command(node(at), follow);
     }
     net.run_for(Duration::from_secs(1));
@@ -253,8 +253,8 @@ fn run(seed: u64, kind: Kind) -> Net<Site> {
     edges(&mut net, overlay, 3, Some(9), &[4]);
     for at in 0..6 {
         let events = [
-            CellNews::Up(Contact::bare(node(9))),
-            CellNews::Agent(Contact::bare(node([9, at][usize::from(at % 2 == 0)]))),
+            CellEvent::Up(Contact::bare(node(9))),
+            CellEvent::Agent(Contact::bare(node([9, at][usize::from(at % 2 == 0)]))),
         ];
         for event in events {
             net.command(node(at), Command::Cell(event));
@@ -280,7 +280,7 @@ fn run(seed: u64, kind: Kind) -> Net<Site> {
 
 #[test]
 fn random_messages_cause_no_panic_or_growth() {
-    let kinds = [Kind::Multicast, Kind::MultiSender, Kind::Service];
+    let kinds = [AppKind::Multicast, AppKind::MultiSender, AppKind::Service];
     for (seed, kind) in (0..6).zip(kinds.into_iter().cycle()) {
         let net = run(opus_core::testing::test_seed(seed), kind);
         for id in net.ids() {
@@ -312,14 +312,14 @@ fn validation_rejects_oversized_lists_and_numbers() {
         place: None,
         missed: 0,
     };
-    let mut note = RootNote {
+    let mut note = RootAnnouncement {
         overlay,
         root: Contact::bare(node(1)),
         epoch: EPOCH_MAX,
         gone: false,
         revision: 0,
     };
-    let have = |note: &RootNote| Message::Have {
+    let have = |note: &RootAnnouncement| Message::Have {
         signed: None,
         root: Some(note.clone()),
     };
@@ -395,7 +395,7 @@ fn largest_valid_messages_fit_limits() {
         place: None,
         missed: 0,
     };
-    let note = RootNote {
+    let note = RootAnnouncement {
         overlay,
         root: contact.clone(),
         epoch: EPOCH_MAX,

@@ -52,7 +52,7 @@ fn senders(net: &Net<Site>, at: u32, overlay: OverlayId) -> Vec<NodeId> {
 
 /// Builds a chain of sinks below source 0.
 fn chain(nodes: u32) -> (Net<Site>, OverlayId) {
-    let (mut net, overlay) = timed(nodes, Kind::MultiSender);
+    let (mut net, overlay) = timed(nodes, AppKind::MultiSender);
     for at in 1..nodes {
         attach(&mut net, at, 1, Role::Sink);
     }
@@ -67,7 +67,7 @@ fn chain(nodes: u32) -> (Net<Site>, OverlayId) {
 
 #[test]
 fn sink_becomes_sender_despite_lost_join() {
-    let (mut net, overlay) = timed(2, Kind::MultiSender);
+    let (mut net, overlay) = timed(2, AppKind::MultiSender);
     let mut lost = false;
     net.set_fault(move |_, _, _, message| match message {
         Message::Join {
@@ -114,7 +114,7 @@ fn many_senders_use_two_copies_when_worth_it() {
         };
         let mut net = Net::new((0..3).map(priced));
         net.connect_all();
-        let mut spec = timed_spec(Kind::MultiSender, 1, 300);
+        let mut spec = timed_spec(AppKind::MultiSender, 1, 300);
         spec.sla.reliability = 0.9;
         deploy(&mut net, 0, &spec);
         let overlay = overlay_of("a", &owner_of(&OWNER));
@@ -122,7 +122,7 @@ fn many_senders_use_two_copies_when_worth_it() {
             scale: worth,
             ..Curve::linear()
         });
-        net.command(node(0), Command::Worth { overlay, curve });
+        net.command(node(0), Command::Utility { overlay, curve });
         attach(&mut net, 0, 1, Role::Source);
         net.run_for(Duration::from_secs(1));
         for at in 0..3 {
@@ -192,7 +192,7 @@ fn accepts_older_list_only_if_parent_repeats_it() {
 
 #[test]
 fn root_survives_short_outage() {
-    let (mut net, overlay) = timed(3, Kind::MultiSender);
+    let (mut net, overlay) = timed(3, AppKind::MultiSender);
     net.set_fault(|_, from, to, _| {
         if [from, to].contains(&node(2)) {
             LinkFault::Deliver
@@ -211,7 +211,7 @@ fn root_survives_short_outage() {
 
 #[test]
 fn disconnected_senders_do_not_alternate_as_root() {
-    let (mut net, _) = timed(4, Kind::MultiSender);
+    let (mut net, _) = timed(4, AppKind::MultiSender);
     attach(&mut net, 2, 1, Role::Sink);
     attach(&mut net, 3, 1, Role::Source);
     net.run_for(Duration::from_secs(5));
@@ -239,7 +239,7 @@ fn disconnected_senders_do_not_alternate_as_root() {
 
 #[test]
 fn single_sender_app_ignores_sender_lists() {
-    let (mut net, overlay) = timed(2, Kind::Multicast);
+    let (mut net, overlay) = timed(2, AppKind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     edges(&mut net, overlay, 1, Some(0), &[]);
@@ -304,7 +304,7 @@ fn list_of_winning_root_prevails_at_equal_epochs() {
     let lives = [(0, 5), (1, 1), (2, 1), (3, 1)];
     let mut net = Net::new(lives.map(|(at, boots)| (node(at), site(at, boots))));
     net.connect_all();
-    deploy(&mut net, 0, &timed_spec(Kind::MultiSender, 1, 300));
+    deploy(&mut net, 0, &timed_spec(AppKind::MultiSender, 1, 300));
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
     let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
@@ -357,7 +357,7 @@ fn descendant_sender_replaces_lost_root() {
 
 #[test]
 fn full_sender_list_keeps_earlier_senders() {
-    let (mut net, overlay) = timed(1, Kind::MultiSender);
+    let (mut net, overlay) = timed(1, AppKind::MultiSender);
     let limit = u32::try_from(SENDERS_MAX).unwrap();
     let join = |net: &mut Net<Site>, from: u32| {
         net.input(node(0), Input::Connected(node(from)));
@@ -387,7 +387,7 @@ fn full_sender_list_keeps_earlier_senders() {
 
 #[test]
 fn reordered_join_does_not_demote_sender() {
-    let (mut net, overlay) = timed(1, Kind::MultiSender);
+    let (mut net, overlay) = timed(1, AppKind::MultiSender);
     net.input(node(0), Input::Connected(node(7)));
     for (role, generation) in [(Role::Source, 2), (Role::Sink, 1)] {
         let contact = Contact::bare(node(7));
@@ -410,7 +410,7 @@ fn reordered_join_does_not_demote_sender() {
 
 #[test]
 fn root_without_source_keeps_role_for_its_members() {
-    let (mut net, overlay) = timed(3, Kind::MultiSender);
+    let (mut net, overlay) = timed(3, AppKind::MultiSender);
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
     net.command(node(0), Command::Detach { att: 1 });
@@ -424,7 +424,7 @@ fn root_without_source_keeps_role_for_its_members() {
 
 #[test]
 fn many_senders_use_no_plan() {
-    let (mut net, overlay) = timed(2, Kind::MultiSender);
+    let (mut net, overlay) = timed(2, AppKind::MultiSender);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     flowed(&mut net, overlay, 0, (1_000, 0));

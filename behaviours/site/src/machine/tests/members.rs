@@ -244,7 +244,7 @@ fn unicast_accepts_one_sink() {
     let mut net = net(3);
     net.connect_all();
     let mut unicast = spec("a", 1);
-    unicast.kind = Kind::Unicast;
+    unicast.kind = AppKind::Unicast;
     deploy(&mut net, 0, &unicast);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));

@@ -7,16 +7,16 @@ use opus_core::{pack::Few, testing::LinkFault};
 use opus_model::Class;
 use opus_probe::{
     delay::Quantiles,
-    ring::Word,
+    ring::SlotWord,
     state::{LinkState, LinkStates, ReportedLoss},
 };
 use opus_relay::FlowId;
 
 use super::*;
-use crate::{CellNews, plans::Job, wire::Enlistment};
+use crate::{CellEvent, plans::Job, wire::Enlistment};
 
 /// Returns a network in which node 0 is the source of a timed application that all nodes know.
-pub(super) fn timed(nodes: u32, kind: Kind) -> (Net<Site>, OverlayId) {
+pub(super) fn timed(nodes: u32, kind: AppKind) -> (Net<Site>, OverlayId) {
     started(nodes, &timed_spec(kind, 1, 300))
 }
 
@@ -30,7 +30,7 @@ fn started(nodes: u32, spec: &Spec) -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-pub(super) fn timed_spec(kind: Kind, version: u64, deadline_ms: u32) -> Spec {
+pub(super) fn timed_spec(kind: AppKind, version: u64, deadline_ms: u32) -> Spec {
     let mut spec = Spec::new("a", kind, version).unwrap();
     spec.sla.reliability = 0.999;
     (spec.sla.latency_ms, spec.sla.deadline_ms) = (deadline_ms, deadline_ms);
@@ -69,7 +69,7 @@ pub(super) fn flowed(
         source: node(0),
         flow: 0,
     };
-    let event = opus_relay::Event::Flowed {
+    let event = opus_relay::Event::FlowCounts {
         flow,
         offered,
         on_time,
@@ -79,12 +79,12 @@ pub(super) fn flowed(
 
 #[test]
 fn duplicate_peer_is_monitored_and_released_once() {
-    let (mut net, overlay) = timed(2, Kind::Multicast);
+    let (mut net, overlay) = timed(2, AppKind::Multicast);
     enlist(&mut net, overlay, vec![Contact::bare(node(7)); 2]);
     net.run_for(Duration::from_secs(61));
     let emitted = events(&net, 1, |event| match event {
-        Event::Probe(opus_probe::Command::Follow(peer)) => Some((*peer, true)),
-        Event::Probe(opus_probe::Command::Unfollow(peer)) => Some((*peer, false)),
+        Event::Probe(opus_probe::Command::Monitor(peer)) => Some((*peer, true)),
+        Event::Probe(opus_probe::Command::Unmonitor(peer)) => Some((*peer, false)),
         _ => None,
     });
     assert_eq!(emitted, [(node(7), true), (node(7), false)]);
@@ -92,9 +92,9 @@ fn duplicate_peer_is_monitored_and_released_once() {
 
 #[test]
 fn relay_node_uses_class_of_newest_spec() {
-    let (mut net, overlay) = timed(2, Kind::Multicast);
+    let (mut net, overlay) = timed(2, AppKind::Multicast);
     enlist(&mut net, overlay, Vec::new());
-    deploy(&mut net, 0, &timed_spec(Kind::Multicast, 2, 900));
+    deploy(&mut net, 0, &timed_spec(AppKind::Multicast, 2, 900));
     net.run_for(Duration::from_secs(1));
     enlist(&mut net, overlay, Vec::new());
     let emitted = events(&net, 1, |event| match event {
@@ -111,9 +111,9 @@ fn relay_node_uses_class_of_newest_spec() {
 
 #[test]
 fn unresponsive_relay_node_is_excluded() {
-    let (mut net, overlay) = timed(4, Kind::Multicast);
+    let (mut net, overlay) = timed(4, AppKind::Multicast);
     for mate in 1..4 {
-        let up = CellNews::Up(Contact::bare(node(mate)));
+        let up = CellEvent::Up(Contact::bare(node(mate)));
         net.command(node(0), Command::Cell(up));
     }
     let present = |net: &Net<Site>| {
@@ -137,7 +137,7 @@ fn unresponsive_relay_node_is_excluded() {
 
 #[test]
 fn complaining_sink_releases_root_when_frames_end() {
-    let (mut net, overlay) = timed(2, Kind::Multicast);
+    let (mut net, overlay) = timed(2, AppKind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     flowed(&mut net, overlay, 1, (1_000, 500));
@@ -152,7 +152,7 @@ fn complaining_sink_releases_root_when_frames_end() {
 
 #[test]
 fn accepts_plan_parts_only_from_source() {
-    let (mut net, overlay) = timed(3, Kind::Multicast);
+    let (mut net, overlay) = timed(3, AppKind::Multicast);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
     let part = opus_relay::Install {
@@ -165,10 +165,10 @@ fn accepts_plan_parts_only_from_source() {
         rate: 1,
         burst: 1,
         deadline: Duration::from_millis(300),
-        before: Few(Vec::new()),
-        after: Few(Vec::new()),
-        hot: Few(Vec::new()),
-        mends: false,
+        inbound: Few(Vec::new()),
+        outbound: Few(Vec::new()),
+        primary: Few(Vec::new()),
+        retransmits: false,
         standby: Few(Vec::new()),
         serves: true,
     };
@@ -187,7 +187,7 @@ fn accepts_plan_parts_only_from_source() {
 
 /// Returns a network with source 0 and sink 1 in the tree.
 fn with_sink(reliability: f64) -> (Net<Site>, OverlayId) {
-    let mut spec = timed_spec(Kind::Multicast, 1, 300);
+    let mut spec = timed_spec(AppKind::Multicast, 1, 300);
     spec.sla.reliability = reliability;
     let (mut net, overlay) = started(2, &spec);
     attach(&mut net, 1, 1, Role::Sink);
@@ -206,7 +206,7 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
         let slot = net.now().as_micros() / 100_000;
         for (at, to) in [(0, 1), (1, 0)] {
             let delay = Quantiles {
-                least_us: 10_000,
+                min_us: 10_000,
                 mean_us: 10_000,
                 p95_us: 10_000,
                 p99_us: 10_000,
@@ -216,7 +216,7 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
                 delay,
                 planned: ReportedLoss::default(),
                 expected: ReportedLoss::default(),
-                slots: Word {
+                slots: SlotWord {
                     known: u64::MAX,
                     up: u64::MAX,
                 },
@@ -389,7 +389,7 @@ fn keeps_complaint_between_frames_of_slow_flow() {
 
 #[test]
 fn dials_requested_by_root_are_rate_limited() {
-    let (mut net, overlay) = timed(2, Kind::Multicast);
+    let (mut net, overlay) = timed(2, AppKind::Multicast);
     for ask in 0..100 {
         let peers = (0..24).map(|peer| Contact::bare(node(1_000 + ask * 24 + peer)));
         enlist(&mut net, overlay, peers.collect());

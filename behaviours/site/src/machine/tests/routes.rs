@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    CellNews,
+    CellEvent,
     routes::{Port, RouteMessage, Serving},
 };
 
@@ -27,7 +27,7 @@ fn service(nodes: u32, replicas: &[u32]) -> (Net<Site>, OverlayId) {
     let mut net = net(nodes);
     net.connect_all();
     let mut spec = spec("a", 1);
-    spec.kind = Kind::Service;
+    spec.kind = AppKind::Service;
     deploy(&mut net, 0, &spec);
     net.run_for(Duration::from_secs(1));
     let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
@@ -40,7 +40,7 @@ fn service(nodes: u32, replicas: &[u32]) -> (Net<Site>, OverlayId) {
 }
 
 fn subscribe(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
-    net.command(node(at), Command::Follow { overlay, asks });
+    net.command(node(at), Command::Subscribe { overlay, asks });
 }
 
 /// Returns the latest replicas that node `at` emitted, and the slots needed per lookup.
@@ -79,9 +79,9 @@ fn agent_subscribes_for_cell_and_forwards_departures() {
     let (mut net, overlay) = service(5, &[0, 1]);
     for at in [3, 4] {
         let other = Contact::bare(node(7 - at));
-        net.command(node(at), Command::Cell(CellNews::Up(other)));
+        net.command(node(at), Command::Cell(CellEvent::Up(other)));
         let agent = Contact::bare(node(3));
-        net.command(node(at), Command::Cell(CellNews::Agent(agent)));
+        net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
     }
     subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
@@ -186,9 +186,9 @@ fn lookups_count_once_after_agent_change() {
     let set_agent = |net: &mut Net<Site>, agent: u32| {
         for at in [3, 4] {
             let other = Contact::bare(node(7 - at));
-            net.command(node(at), Command::Cell(CellNews::Up(other)));
+            net.command(node(at), Command::Cell(CellEvent::Up(other)));
             let agent = Contact::bare(node(agent));
-            net.command(node(at), Command::Cell(CellNews::Agent(agent)));
+            net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
         }
         net.run_for(Duration::from_secs(5));
     };
@@ -239,10 +239,13 @@ fn replica_dials_back_to_subscriber() {
     let (mut net, overlay) = service(6, &[0, 1]);
     // Node 3 is the agent of node 4. Node 5 subscribes directly at the root.
     let other = Contact::bare(node(3));
-    net.command(node(4), Command::Cell(CellNews::Up(other.clone())));
-    net.command(node(4), Command::Cell(CellNews::Agent(other.clone())));
-    net.command(node(3), Command::Cell(CellNews::Up(Contact::bare(node(4)))));
-    net.command(node(3), Command::Cell(CellNews::Agent(other)));
+    net.command(node(4), Command::Cell(CellEvent::Up(other.clone())));
+    net.command(node(4), Command::Cell(CellEvent::Agent(other.clone())));
+    net.command(
+        node(3),
+        Command::Cell(CellEvent::Up(Contact::bare(node(4)))),
+    );
+    net.command(node(3), Command::Cell(CellEvent::Agent(other)));
     let has_dialled = |net: &Net<Site>, replica, guest| {
         let meetings = net.machine(replica).services.dial_backs();
         meetings.contains_key(&(overlay, node(guest)))
@@ -253,7 +256,7 @@ fn replica_dials_back_to_subscriber() {
         assert_eq!(replicas(&net, asks), [node(0), node(1)]);
         // The first replica is the root itself.
         for replica in [node(0), node(1)] {
-            net.command(node(asks), Command::Meet { overlay, replica });
+            net.command(node(asks), Command::DialBack { overlay, replica });
             net.run_for(Duration::from_secs(1));
             assert!(has_dialled(&net, replica, asks), "{asks} is dialled");
             net.run_for(Duration::from_secs(15));

@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::wire::RootNote;
+use crate::wire::RootAnnouncement;
 
 /// A chain 0 - 1 - 2 - 3.
 fn chain() -> Net<Site> {
@@ -89,7 +89,7 @@ fn deploy_replies_by_id_and_dry_run_changes_nothing() {
 fn refuses_invalid_attachments_with_reason() {
     let (mut net, _) = net_with_app(1);
     let mut service = spec("svc", 1);
-    service.kind = Kind::Service;
+    service.kind = AppKind::Service;
     deploy(&mut net, 0, &service);
     let mut attach_to = |att, name: &str, role| {
         let app = name.parse().unwrap();
@@ -172,7 +172,7 @@ fn knob_change_keeps_attachments() {
     let others = |net: &Net<Site>, at| {
         events(net, at, |event| match event {
             Event::Overlay(opus_overlay::Command::SetKnob { .. })
-            | Event::Told { .. }
+            | Event::Log { .. }
             | Event::Deployed { .. } => None,
             Event::Overlay(_) | Event::Relay(_) | Event::Attached { .. } | Event::Ended { .. } => {
                 Some(format!("{event:?}"))
@@ -240,7 +240,7 @@ fn penalises_forged_spec_and_flood() {
 #[test]
 fn drops_root_announcement_of_unknown_app() {
     let (mut net, _) = net_with_app(2);
-    let note = RootNote {
+    let note = RootAnnouncement {
         overlay: OverlayId(99),
         root: Contact::bare(node(1)),
         epoch: 1,
@@ -279,7 +279,7 @@ fn complete_multi_sender_app_has_spanner_and_one_source() {
     let mut net = net(3);
     net.connect_all();
     let mut talk = spec("a", 1);
-    talk.kind = Kind::MultiSender;
+    talk.kind = AppKind::MultiSender;
     deploy(&mut net, 0, &talk);
     net.run_for(Duration::from_secs(1));
     attach(&mut net, 0, 1, Role::Source);
@@ -292,7 +292,10 @@ fn complete_multi_sender_app_has_spanner_and_one_source() {
             Event::Overlay(opus_overlay::Command::Join { kind, .. }) => Some(*kind),
             _ => None,
         });
-        assert_eq!(kinds, [opus_overlay::Kind::Spanner { k_milli: 2_000 }]);
+        assert_eq!(
+            kinds,
+            [opus_overlay::OverlayKind::Spanner { k_milli: 2_000 }]
+        );
     }
     assert_eq!(refusals(&net, 2), [Refusal::Busy(app().to_string())]);
 }

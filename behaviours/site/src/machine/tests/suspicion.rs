@@ -1,7 +1,7 @@
 //! Tests that a node which leaves the cell is probed before it is removed from overlays.
 
 use super::*;
-use crate::CellNews;
+use crate::CellEvent;
 
 /// Root 0 with child 1, whose child is 2; 3 is a sink without an edge to any of these.
 fn tree() -> (Net<Site>, OverlayId) {
@@ -19,7 +19,7 @@ fn tree() -> (Net<Site>, OverlayId) {
 }
 
 fn leaves_cell(net: &mut Net<Site>, at: u32, peer: u32) {
-    net.command(node(at), Command::Cell(CellNews::Gone(node(peer))));
+    net.command(node(at), Command::Cell(CellEvent::Gone(node(peer))));
 }
 
 /// Returns the id of the latest liveness check of `peer` that node `at` requested.
@@ -167,7 +167,7 @@ fn retries_check_refused_by_busy_probe() {
 fn suspect_that_rejoins_cell_is_kept() {
     let (mut net, _) = tree();
     leaves_cell(&mut net, 1, 2);
-    let back = CellNews::Up(Contact::bare(node(2)));
+    let back = CellEvent::Up(Contact::bare(node(2)));
     net.command(node(1), Command::Cell(back));
     finish_check(&mut net, 1, 2, false);
     assert_eq!(retired(&net, 1), []);
@@ -176,7 +176,7 @@ fn suspect_that_rejoins_cell_is_kept() {
 #[test]
 fn no_suspicion_after_own_move_or_without_overlays() {
     let (mut net, _) = tree();
-    let apart = CellNews::Apart(node(2));
+    let apart = CellEvent::Apart(node(2));
     net.command(node(1), Command::Cell(apart));
     assert_eq!(suspected(&net, 1), []);
     net.command(node(3), Command::Detach { att: 1 });

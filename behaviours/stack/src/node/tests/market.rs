@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use opus_apps::{Kind, Spec};
+use opus_apps::{AppKind, Spec};
 use opus_core::{Contact, NodeId, OverlayId, Seed, seed::test_seed, testing::Net};
 use opus_market::{
-    Money, Pair,
-    cell::{AppTerms, Command, Config, Event, Trader, Verdict},
+    Bidder, Money,
+    cell::{AppTerms, Command, Config, Event, OptimalityGap, Trader},
 };
 use opus_model::{availability::Consistency, grant::Grant};
 
@@ -20,7 +20,7 @@ struct Market {
 }
 
 fn terms(scale: f64) -> Box<AppTerms> {
-    let mut spec = Spec::new("app", Kind::Service, 1).unwrap();
+    let mut spec = Spec::new("app", AppKind::Service, 1).unwrap();
     spec.sla.curve.scale = scale;
     spec.sla.drain_ms = 1_000;
     Box::new(AppTerms::of(&spec, &Grant::open(0)).0)
@@ -102,7 +102,7 @@ impl Market {
     /// Slots that an application holds on all nodes.
     fn slots_of(&self, number: u64) -> u32 {
         let tenants = self.traders().flat_map(Trader::tenants);
-        let own = tenants.filter(|(Pair { app, .. }, _)| app.0 == number);
+        let own = tenants.filter(|(Bidder { app, .. }, _)| app.0 == number);
         own.map(|(_, slots)| slots).sum()
     }
 
@@ -152,7 +152,7 @@ fn application_gets_the_slots_that_its_users_need() {
     assert_eq!(trader.price(), Money(1_000), "free slots cost the reserve");
     market.run(20);
     let trader = market.net.machine(NodeId::from_index(5)).trader();
-    let verdict = trader.verdict().unwrap();
+    let verdict = trader.optimality_gap().unwrap();
     assert_eq!(verdict.gap(), Some(0.0), "{verdict:?}");
     market.want(3, 1, 0.0);
     market.run(70);
@@ -304,8 +304,8 @@ fn full_cell_buys_slots_from_other_cells() {
     assert_eq!(market.slots_of(1), 100, "seed {}", market.seed);
     market.check();
     market.run(30);
-    let traders = market.traders().filter_map(Trader::verdict);
-    let gaps: Vec<_> = traders.map(Verdict::gap).collect();
+    let traders = market.traders().filter_map(Trader::optimality_gap);
+    let gaps: Vec<_> = traders.map(OptimalityGap::gap).collect();
     let small = |gap: &Option<f64>| gap.is_some_and(|gap| gap < 0.01);
     assert!(gaps.len() == 40 && gaps.iter().all(small), "{gaps:?}");
 }

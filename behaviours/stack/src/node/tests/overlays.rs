@@ -16,14 +16,14 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use opus_apps::{AppRef, Kind, SignedApp, Spec, owner_of};
+use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Deadline, Input, Lane, Limits, Machine, Malformed, NodeId, Output, OverlayId, Rng,
     Seed, Time, Wire,
     testing::{Net, Wake, test_seed},
 };
-use opus_relay::{SendError, Sent};
-use opus_site::{CellNews, Command, Event, MemberState, Role, Site};
+use opus_relay::{SendError, SentBatch};
+use opus_site::{CellEvent, Command, Event, MemberState, Role, Site};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -44,7 +44,7 @@ struct TestNode {
     /// Peers that are reachable only through circuits.
     circuit_peers: BTreeSet<NodeId>,
     /// Result of the last [`TestCommand::Publish`].
-    published: Option<Result<Sent, SendError>>,
+    published: Option<Result<SentBatch, SendError>>,
 }
 
 #[derive(Debug)]
@@ -228,13 +228,13 @@ struct World {
     /// Reliability target of the deployed application.
     reliability: f64,
     deadline_ms: u32,
-    kind: Kind,
+    kind: AppKind,
     /// Index of the source's node.
     source: u32,
     /// Number of starts of each node.
     boots: BTreeMap<u32, u64>,
     /// The first sequence number and the frame count of each publish call.
-    sent: Vec<Sent>,
+    sent: Vec<SentBatch>,
 }
 
 impl World {
@@ -269,7 +269,7 @@ impl World {
             nodes,
             reliability: 1.0,
             deadline_ms: 1_000,
-            kind: Kind::Multicast,
+            kind: AppKind::Multicast,
             source: 0,
             boots: BTreeMap::new(),
             sent: Vec::new(),

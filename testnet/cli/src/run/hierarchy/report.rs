@@ -5,7 +5,7 @@ use opus_report::{
     chart::{Line, chart},
     console::put,
 };
-use opus_sim::{DicastOutcome, DicastScenario, Moment};
+use opus_sim::{DicastOutcome, DicastScenario, HistorySample};
 
 use super::super::report::{STYLE, escaped};
 
@@ -59,20 +59,20 @@ fn figures(html: &mut String, run: &DicastOutcome) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn pictures(html: &mut String, history: &[Moment]) {
+fn pictures(html: &mut String, history: &[HistorySample]) {
     pictures_of_answers(html, history);
     pictures_of_nodes(html, history);
 }
 
-type Figure = fn(&Moment) -> Option<f64>;
+type Figure = fn(&HistorySample) -> Option<f64>;
 
-fn line_of(history: &[Moment], name: &'static str, value: Figure) -> Line<'static> {
-    let point = |row: &Moment| (row.at_s as f64, value(row));
+fn line_of(history: &[HistorySample], name: &'static str, value: Figure) -> Line<'static> {
+    let point = |row: &HistorySample| (row.at_s as f64, value(row));
     let points = history.iter().map(point).collect();
     Line { name, points }
 }
 
-fn pictures_of_answers(html: &mut String, history: &[Moment]) {
+fn pictures_of_answers(html: &mut String, history: &[HistorySample]) {
     let line = |name, value| line_of(history, name, value);
     chart(
         html,
@@ -112,7 +112,7 @@ fn pictures_of_answers(html: &mut String, history: &[Moment]) {
     );
 }
 
-fn pictures_of_nodes(html: &mut String, history: &[Moment]) {
+fn pictures_of_nodes(html: &mut String, history: &[HistorySample]) {
     let line = |name, value| line_of(history, name, value);
     chart(
         html,

@@ -3,7 +3,7 @@
 use opus_core::{OverlayId, testing::Draw};
 use opus_model::{Bearings, bearings::LANDMARKS_MAX};
 use opus_overlay::{
-    MeshSums, Message, Sums,
+    BranchSums, MeshSums, Message,
     price::Price,
     spanner::wire::{
         self as mesh, Distance, MARKS_MAX, MeshMessage, NEWS_ROWS_MAX, ROUTE_MAX, ROW_EDGES_MAX,
@@ -329,7 +329,7 @@ fn up(draw: &mut Draw<'_>) -> Up {
         cap: draw.maybe(Draw::any),
         room: draw.flag(),
         slack_us: slack(draw),
-        sums: Sums {
+        sums: BranchSums {
             covered: draw.any(),
             cost_us: draw.any(),
             excess_us: draw.any(),

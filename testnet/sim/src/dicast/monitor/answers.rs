@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use opus_dicast::{
     Scope,
-    aggregate::{Answer, KeyId, Value},
+    aggregate::{AggregateAnswer, KeyId, Value},
 };
 use opus_stack::DicastNode;
 
 use super::{Monitor, PAST_MAX, Workload};
 use crate::{
     dicast::{
-        LOAD, Moment,
+        HistorySample, LOAD,
         history::median_and_p99,
         oracle::{Oracle, Participation},
         workload::RANGE,
@@ -35,7 +35,7 @@ impl Monitor {
         driver: &Driver<DicastNode>,
         second: u64,
         workload: &Workload,
-        sample: &mut Moment,
+        sample: &mut HistorySample,
     ) {
         let steady = self.scenario.is_steady(second);
         let alive = driver.hosts().count();
@@ -139,18 +139,18 @@ impl Monitor {
 }
 
 /// Returns the distance of `value` from the means that honest nodes had within the aggregate's age.
-fn shift(honest: &mut Oracle<'_>, value: f64, answer: &Answer) -> f64 {
+fn shift(honest: &mut Oracle<'_>, value: f64, answer: &AggregateAnswer) -> f64 {
     let (min, max) = honest.mean(whole_seconds(answer.age), 0, 0);
     (value - max).max(min - value)
 }
 
-fn is_valid_mean(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
+fn is_valid_mean(oracle: &mut Oracle<'_>, answer: &AggregateAnswer) -> bool {
     let seconds = whole_seconds(answer.age);
     let (min, max) = oracle.mean(seconds, answer.missing_max, answer.double_max);
     answer.lo <= max + 1e-9 && answer.hi >= min - 1e-9
 }
 
-fn is_valid_count(oracle: &mut Oracle<'_>, answer: &Answer) -> bool {
+fn is_valid_count(oracle: &mut Oracle<'_>, answer: &AggregateAnswer) -> bool {
     let seconds = whole_seconds(answer.age);
     let (min, max) = oracle.count(seconds, answer.missing_max, answer.double_max);
     answer.lo <= max && answer.hi >= min

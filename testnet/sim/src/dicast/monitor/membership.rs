@@ -3,7 +3,7 @@
 use opus_stack::DicastNode;
 
 use super::Monitor;
-use crate::{dicast::Moment, driver::Driver, hierarchy::Hierarchy};
+use crate::{dicast::HistorySample, driver::Driver, hierarchy::Hierarchy};
 
 /// Seconds for which two agents may list the same node. For that long, aggregates report a joining
 /// node as a possible duplicate.
@@ -36,10 +36,10 @@ impl Monitor {
         &mut self,
         driver: &Driver<DicastNode>,
         hierarchy: &Hierarchy<'_>,
-        sample: &mut Moment,
+        sample: &mut HistorySample,
     ) {
         let mut rosters = vec![0_u32; self.parts.len()];
-        for (node, _) in hierarchy.seats() {
+        for (node, _) in hierarchy.memberships() {
             if let Some(count) = rosters.get_mut(node) {
                 *count += 1;
             }
@@ -56,7 +56,7 @@ impl Monitor {
             }
             part.gone_s = 0;
             let is_member = hierarchy.is_member(driver, node);
-            if part.member_s.is_some_and(|since| since > 0) && hierarchy.is_put_out(driver, node) {
+            if part.member_s.is_some_and(|since| since > 0) && hierarchy.is_evicted(driver, node) {
                 self.out.live_expelled += 1;
             }
             part.member_s = Some(match part.member_s {

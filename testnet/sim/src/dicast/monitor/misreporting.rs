@@ -50,7 +50,7 @@ impl Monitor {
     pub(super) fn measure_misreporting(&mut self, driver: &Driver<DicastNode>, second: u64) {
         let holds = |node: usize| {
             let host = driver.hosts().find(|(other, _)| *other == node);
-            host.is_some_and(|(_, host)| host.dicast().seat_above(1).is_some())
+            host.is_some_and(|(_, host)| host.dicast().parent_view(1).is_some())
         };
         if !self.misreporting.acting.is_empty() {
             self.misreporting.until = second + SETTLE_S;

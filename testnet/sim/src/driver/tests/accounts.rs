@@ -56,9 +56,9 @@ fn failed_dial_costs_only_the_sent_bytes() {
 
 #[test]
 fn counts_lost_message_as_sent_and_duplicate_twice() {
-    let options = Options {
+    let options = DriverOptions {
         transport: Transport::Datagrams,
-        ..Options::default()
+        ..DriverOptions::default()
     };
     let mut driver = driver_with(Conditions::default(), options);
     driver.command(0, Script::Dial(1));
@@ -101,9 +101,9 @@ fn lists_running_hosts_in_order() {
 #[test]
 fn without_a_history_the_trace_is_the_same() {
     let run = |recent| {
-        let options = Options {
+        let options = DriverOptions {
             recent,
-            ..Options::default()
+            ..DriverOptions::default()
         };
         let mut driver = driver_with(Conditions::default(), options);
         driver.command(0, Script::Dial(1));

@@ -6,9 +6,9 @@ use opus_net::Shape;
 
 use super::*;
 
-const DATAGRAMS: fn() -> Options = || Options {
+const DATAGRAMS: fn() -> DriverOptions = || DriverOptions {
     transport: Transport::Datagrams,
-    ..Options::default()
+    ..DriverOptions::default()
 };
 
 fn messages(events: &[(u64, usize, Observed)], receiver: usize) -> Vec<u64> {
@@ -185,7 +185,7 @@ fn only_datagrams_are_duplicated_and_reordered() {
     // Four standard deviations of Binomial(1000, 0.2) are 51.
     assert!((1_149..=1_251).contains(&alone.len()), "{}", alone.len());
     assert!(!alone.is_sorted());
-    let streamed = arrived(Options::default());
+    let streamed = arrived(DriverOptions::default());
     assert_eq!(streamed, (0..1_000).collect::<Vec<_>>());
 }
 
@@ -218,7 +218,7 @@ fn lost_frame_blocks_later_frames_only_on_streams() {
     // Four standard deviations of Binomial(1000, 0.3) are 58.
     assert!((642..=758).contains(&alone.len()), "{}", alone.len());
     assert!(alone.iter().all(|&(ms, _)| ms == 10), "none waits");
-    let streamed = arrived(Options::default());
+    let streamed = arrived(DriverOptions::default());
     let numbers = streamed.iter().map(|&(_, number)| number);
     assert!(numbers.eq(0..1_000), "nothing is lost");
     assert!(streamed.iter().any(|&(ms, _)| ms > 200), "some are late");
@@ -278,9 +278,9 @@ fn hidden_node_can_dial_but_cannot_be_dialled() {
 
 #[test]
 fn tampering_changes_only_messages_of_that_node() {
-    let options = Options {
+    let options = DriverOptions {
         encode: true,
-        ..Options::default()
+        ..DriverOptions::default()
     };
     let mut driver = driver_with(Conditions::default(), options);
     driver.command(0, Script::Dial(1));

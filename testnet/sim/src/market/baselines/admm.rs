@@ -205,11 +205,11 @@ mod tests {
     use opus_core::Seed;
 
     use super::*;
-    use crate::market::{World, phase::solve};
+    use crate::market::{MarketWorld, phase::solve};
 
     #[test]
     fn converges_near_the_optimum_with_fresh_replies() {
-        let world = World {
+        let world = MarketWorld {
             nodes: 120,
             apps: 8,
             load: 1.0,

@@ -43,7 +43,9 @@ impl Internet {
 
     /// Nodes that hold agent roles.
     pub(in super::super) fn agents(&self) -> BTreeSet<usize> {
-        let agents = self.running().filter(|(_, it)| it.posts().next().is_some());
+        let agents = self
+            .running()
+            .filter(|(_, it)| it.agent_views().next().is_some());
         agents.map(|(node, _)| node).collect()
     }
 
@@ -53,7 +55,7 @@ impl Internet {
             let count = self.count_of(machine);
             let agent = machine.leaf().map(|(view, _)| view.agent.id.index());
             let roles: Vec<_> = machine
-                .posts()
+                .agent_views()
                 .map(|view| (view.level, view.roster.len()))
                 .collect();
             let (home, searches) = (self.nodes[node].home, machine.ctx.tree.searches.keys());

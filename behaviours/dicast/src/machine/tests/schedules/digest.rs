@@ -136,7 +136,7 @@ impl Digest {
                 slot,
                 entry.id(),
                 entry.incarnation,
-                entry.marks().fit,
+                entry.flags().fit,
                 entry.child(),
             )
                 .hash(&mut self.0);

@@ -8,7 +8,7 @@ use super::scene::{Scene, Violation, id_of, index_of};
 use crate::{
     Dicast, Scope,
     aggregate::{KeyId, Value},
-    cluster::{Roster, SEATS_MAX, View},
+    cluster::{Roster, SLOTS_MAX, View},
     contacts::REMOTE_MAX,
     timer::{PINGS_MAX, REQUESTS_MAX},
     tree::{
@@ -139,7 +139,7 @@ pub(super) fn movable(machine: &Dicast) -> Vec<u8> {
 }
 
 fn view(view: &View, level: u8) -> Result<(), String> {
-    let valid = view.level == level && view.cluster.epoch > 0 && view.roster.len() <= SEATS_MAX;
+    let valid = view.level == level && view.cluster.epoch > 0 && view.roster.len() <= SLOTS_MAX;
     if valid {
         Ok(())
     } else {
@@ -160,7 +160,7 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
     let mut roles: BTreeMap<ClusterRef, (u8, &View)> = BTreeMap::new();
     let mut roots = Vec::new();
     for (node, it) in scene.alive() {
-        for view in it.machine.posts() {
+        for view in it.machine.agent_views() {
             roles.insert(view.cluster, (node, view));
         }
     }
@@ -178,8 +178,8 @@ pub(super) fn tree(scene: &Scene) -> Vec<String> {
         if entry.is_none_or(|entry| entry.id() != id_of(node)) {
             faults.push(format!("node {node} is not a member of {:?}", leaf.cluster));
         }
-        for view in it.machine.posts() {
-            let Some((above, slot)) = it.machine.seat_above(view.level) else {
+        for view in it.machine.agent_views() {
+            let Some((above, slot)) = it.machine.parent_view(view.level) else {
                 roots.push((node, view.level));
                 continue;
             };

@@ -123,7 +123,7 @@ pub(super) fn summarise(scene: &Scene) -> String {
             let id = view.cluster.id % 1_000;
             format!("{id}.{}/{slot}", view.cluster.epoch)
         });
-        let roles = it.machine.posts().map(|view| {
+        let roles = it.machine.agent_views().map(|view| {
             let id = view.cluster.id % 1_000;
             let entries: Vec<_> = view
                 .roster

@@ -24,7 +24,7 @@ pub(super) fn id(index: u32) -> NodeId {
 pub(super) type Cluster<'a> = (u64, &'a [u32]);
 
 pub(super) fn terms(consistency: Consistency) -> AppTerms {
-    let mut spec = Spec::new("app", Kind::Service, 1).unwrap();
+    let mut spec = Spec::new("app", AppKind::Service, 1).unwrap();
     spec.sla.consistency = consistency;
     AppTerms::of(&spec, &Grant::open(0)).0
 }
@@ -57,21 +57,21 @@ impl Cells {
             mates.sort_unstable();
             for &node in nodes {
                 let leads = node == nodes[0];
-                let role = Post {
+                let role = HubRole {
                     level: 2,
-                    seats: children.clone(),
+                    children: children.clone(),
                     hub: None,
                 };
-                let position = Standing {
+                let position = HierarchyPosition {
                     cell: Some(ClusterRef {
                         id: cluster,
                         epoch: self.epoch,
                     }),
                     agent: Some(id(nodes[0])),
                     size: u32::try_from(nodes.len()).unwrap(),
-                    mates: if leads { mates.clone() } else { Vec::new() },
+                    members: if leads { mates.clone() } else { Vec::new() },
                     hub: hub.filter(|_| leads).map(id),
-                    posts: (hub == Some(node)).then_some(role).into_iter().collect(),
+                    hub_roles: (hub == Some(node)).then_some(role).into_iter().collect(),
                     place: Place::default(),
                 };
                 self.place(node, position);
@@ -79,8 +79,8 @@ impl Cells {
         }
     }
 
-    fn place(&mut self, node: u32, position: Standing) {
-        let command = Command::Standing(Box::new(position));
+    fn place(&mut self, node: u32, position: HierarchyPosition) {
+        let command = Command::Position(Box::new(position));
         self.net.command(id(node), command);
     }
 
@@ -149,7 +149,7 @@ impl Cells {
 #[test]
 fn idle_applications_make_room_for_new_ones() {
     let mut config = Config::default();
-    config.market.pairs_max = 3;
+    config.market.bidders_max = 3;
     let mut cells = Cells::start(2, &config);
     cells.set_hierarchy(&[(1, &[0, 1])], None);
     cells.run_ms(10_000);
@@ -228,7 +228,7 @@ fn agent_keeps_leases_after_briefly_losing_its_role() {
     cells.run_ms(5_000);
     let name = cells.trader(0).cell();
     // The other nodes do not notice.
-    cells.place(0, Standing::default());
+    cells.place(0, HierarchyPosition::default());
     cells.run_ms(300);
     cells.set_hierarchy(&both, Some(3));
     assert_eq!(cells.min_slots_during(1, 4), 9);
@@ -425,12 +425,12 @@ fn restarted_hub_receives_all_prices() {
     cells.run_ms(30_000);
     assert_eq!(cells.trader(0).listed().count(), 2);
     // The other nodes do not notice.
-    cells.place(4, Standing::default());
+    cells.place(4, HierarchyPosition::default());
     cells.run_ms(300);
     cells.set_hierarchy(&three, Some(4));
     cells.run_ms(30_000);
     assert_eq!(cells.trader(0).listed().count(), 2);
-    let verdict = cells.trader(0).verdict().unwrap();
+    let verdict = cells.trader(0).optimality_gap().unwrap();
     assert_eq!((verdict.cells, verdict.of), (3, 3));
 }
 
@@ -482,7 +482,11 @@ fn members_learn_cell_id_promptly() {
     cells.run_ms(2_000);
     for node in 0..4 {
         assert!(cells.trader(node).cell().is_some(), "node {node}");
-        assert_eq!(cells.trader(node).room(), (4, 4 * SLOTS), "node {node}");
+        assert_eq!(
+            cells.trader(node).cell_capacity(),
+            (4, 4 * SLOTS),
+            "node {node}"
+        );
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
 /// Bars applications 1 and 2 from `nodes`.
 fn refuse(cells: &mut Cells, nodes: &[u32]) {
     let known = BTreeMap::from([1, 2].map(|app| (OverlayId(app), false)));
-    let serve = Command::Serve(Choice::new(&known, false));
+    let serve = Command::Serve(AppFilter::new(&known, false));
     for &node in nodes {
         cells.net.command(id(node), serve.clone());
     }

@@ -33,7 +33,7 @@ fn consistent_replicas_share_one_cell_and_survive_its_failure() {
         offers.clone()
     });
     let rows = why::explain(&terms(Consistency::All), &offers.unwrap());
-    let words: Vec<_> = rows.iter().map(why::Row::word).collect();
+    let words: Vec<_> = rows.iter().map(why::CellExplanation::keyword).collect();
     assert_eq!(words, ["held", "consistency", "consistency"]);
     // The cell fails, possibly together with the hub.
     let left: Vec<u32> = (0..3).filter(|&node| node != host[0]).collect();

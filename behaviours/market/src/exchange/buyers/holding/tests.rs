@@ -16,7 +16,7 @@ fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
         let quote = Quote {
             version: 1,
             reserve: Money(1),
-            asks: Prices([Money(ask); PRICES]),
+            asks: HopPrices([Money(ask); PRICES]),
             free: crate::exchange::wire::Slots(1),
             leaves: None,
             liked: crate::exchange::wire::Savings::default(),
@@ -49,12 +49,12 @@ fn release_price_is_last_value_or_cost_of_moving() {
     // The second slot is worth 80 less a delay of 5; a slot there costs 20 and 10 more delay.
     assert_eq!(
         holding.release_prices(HERE, &views),
-        Prices([Money(75), Money(30), Money(30)])
+        HopPrices([Money(75), Money(30), Money(30)])
     );
     holding.move_cost = Money(7);
     assert_eq!(
         holding.release_prices(HERE, &views),
-        Prices([Money(82), Money(37), Money(37)])
+        HopPrices([Money(82), Money(37), Money(37)])
     );
 }
 
@@ -66,12 +66,12 @@ fn pending_drop_prices_the_next_slot() {
     holding.dropping = 1;
     assert_eq!(
         holding.release_prices(HERE, &views),
-        Prices([Money(95), Money(30), Money(30)])
+        HopPrices([Money(95), Money(30), Money(30)])
     );
     holding.bind(HERE, 2);
     assert_eq!(
         holding.release_prices(HERE, &views),
-        Prices::NEVER,
+        HopPrices::NEVER,
         "all slots are reserved"
     );
 }
@@ -84,7 +84,7 @@ fn reports_release_price_again_after_a_refusal() {
     holding.arrive(HERE, 1);
     assert_eq!(holding.take_price_changes(&views, least).len(), 1);
     holding.bind(HERE, 1);
-    holding.mark_sent(HERE, Prices::NEVER);
+    holding.mark_sent(HERE, HopPrices::NEVER);
     assert_eq!(holding.take_price_changes(&views, least), []);
     holding.unbind(HERE, 1);
     assert_eq!(holding.take_price_changes(&views, least).len(), 1);
@@ -95,7 +95,7 @@ fn bought_slots_count_immediately_but_move_only_after_handover() {
     let (mut holding, views) = holding(&[100, 80, 60], [1, 20]);
     holding.buy(2);
     assert_eq!(holding.slots(), 2);
-    assert_eq!(holding.release_prices(HERE, &views), Prices::NEVER);
+    assert_eq!(holding.release_prices(HERE, &views), HopPrices::NEVER);
     holding.arrive(HERE, 1);
     holding.miss(1);
     assert_eq!((holding.slots(), holding.held_in(HERE)), (1, 1));

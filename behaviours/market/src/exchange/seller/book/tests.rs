@@ -6,17 +6,17 @@ use proptest::prelude::*;
 use super::*;
 use crate::Region;
 
-fn bidder(app: u64) -> Pair {
-    Pair {
+fn bidder(app: u64) -> Bidder {
+    Bidder {
         region: Region::default(),
         app: OverlayId(app),
     }
 }
 
-fn exit(app: u64, price: i64, liked: &[(Cell, Money)]) -> Exit {
-    Exit {
+fn exit(app: u64, price: i64, liked: &[(Cell, Money)]) -> ReleaseOffer {
+    ReleaseOffer {
         bidder: bidder(app),
-        release_prices: Prices([Money(price + 5), Money(price), Money(price)]),
+        release_prices: HopPrices([Money(price + 5), Money(price), Money(price)]),
         liked: Few(liked.to_vec()),
     }
 }
@@ -36,20 +36,20 @@ fn full() -> Book {
 #[test]
 fn ask_is_reserve_if_free_else_lowest_release_price() {
     let mut book = full();
-    assert_eq!(book.asks(), Prices([Money(35), Money(30), Money(30)]));
+    assert_eq!(book.asks(), HopPrices([Money(35), Money(30), Money(30)]));
     book.lock(bidder(2), 3);
     assert_eq!(
         book.asks(),
-        Prices([Money(45), Money(40), Money(40)]),
+        HopPrices([Money(45), Money(40), Money(40)]),
         "a locked holder sets no price"
     );
     book.unlock(bidder(2), 3);
     book.take(bidder(2), 1);
-    assert_eq!(book.asks(), Prices([Money(10); PRICES]));
+    assert_eq!(book.asks(), HopPrices([Money(10); PRICES]));
     book.reserve_free(1);
-    assert_eq!(book.asks(), Prices([Money(35), Money(30), Money(30)]));
+    assert_eq!(book.asks(), HopPrices([Money(35), Money(30), Money(30)]));
     book.resize(0);
-    assert_eq!(book.asks(), Prices::NEVER);
+    assert_eq!(book.asks(), HopPrices::NEVER);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn ignores_outdated_release_prices() {
     let mut book = full();
     book.on_release_prices(&exit(2, 90, &[]), 3);
     book.on_release_prices(&exit(2, 20, &[]), 2);
-    assert_eq!(book.asks(), Prices([Money(45), Money(40), Money(40)]));
+    assert_eq!(book.asks(), HopPrices([Money(45), Money(40), Money(40)]));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn candidates_prefer_swaps_and_exclude_the_path() {
         cell: Cell(7),
         reserve: Money(10),
     });
-    let asked = |path: &[Pair], origin| book.candidates(1, Money(100), path, origin, 4);
+    let asked = |path: &[Bidder], origin| book.candidates(1, Money(100), path, origin, 4);
     assert_eq!(
         asked(&[], None),
         [(Money(30), bidder(2)), (Money(40), bidder(1))]
@@ -195,7 +195,7 @@ fn pending_transfer_hides_slots_from_trades() {
     book.unlock(bidder(2), 3);
     assert!(book.take_unblocked(), "the transfer is unblocked");
     assert_eq!(book.askable_of(bidder(2)), 0);
-    assert_eq!(book.asks(), Prices([Money(45), Money(40), Money(40)]));
+    assert_eq!(book.asks(), HopPrices([Money(45), Money(40), Money(40)]));
     let origin = Some(Origin {
         cell: Cell(7),
         reserve: Money(10),

@@ -13,7 +13,7 @@ impl World {
             .map(|at| Contact::bare(node(at)))
             .collect();
         for at in homes..homes + helpers {
-            let reach = help::Reach {
+            let reach = help::Reachability {
                 public: true,
                 overlays_max,
             };
@@ -104,7 +104,7 @@ fn lease_ends_a_minute_after_the_last_child() {
 #[test]
 fn many_senders_behind_routers_receive_from_each_other() {
     let mut world = World::with_helpers(6, 2, 4, &(0..8).collect::<Vec<_>>());
-    (world.kind, world.reliability) = (Kind::MultiSender, 0.99);
+    (world.kind, world.reliability) = (AppKind::MultiSender, 0.99);
     world.start_source();
     world.run(2);
     for at in 0..6 {

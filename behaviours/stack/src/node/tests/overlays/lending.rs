@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc};
 
 use opus_core::testing::LinkFault;
-use opus_site::{Carry, Duty, Lending, Restraint, Traffic};
+use opus_site::{Carry, Lending, Participation, Restraint, Traffic};
 
 use super::*;
 
@@ -338,7 +338,7 @@ fn member_that_carries_nothing_has_one_neighbour_in_a_spanner() {
             Carry::All
         })
     });
-    limited.world.kind = Kind::MultiSender;
+    limited.world.kind = AppKind::MultiSender;
     limited.join(1..10, Duration::ZERO);
     limited.idle(130);
     for at in (0..10).filter(|&at| strict(at)) {
@@ -369,7 +369,7 @@ fn plans_avoid_nodes_that_refuse_or_lack_capacity() {
     limited.world.reliability = 0.999;
     limited.join(1..5, Duration::ZERO);
     for mate in [5, 6] {
-        let news = CellNews::Up(Contact::bare(node(mate)));
+        let news = CellEvent::Up(Contact::bare(node(mate)));
         limited.world.site(0, Command::Cell(news));
     }
     let overlay = limited.world.overlay;
@@ -382,16 +382,22 @@ fn plans_avoid_nodes_that_refuse_or_lack_capacity() {
     };
     limited.stream(12);
     assert!(senders(&limited).is_subset(&[0, 3, 4, 6].into()));
-    assert_eq!(limited.site(5).duty(overlay), None);
-    assert_eq!(limited.site(6).duty(overlay), Some(Duty::Plan));
+    assert_eq!(limited.site(5).participation(overlay), None);
+    assert_eq!(
+        limited.site(6).participation(overlay),
+        Some(Participation::Plan)
+    );
     for at in [3, 6] {
         limited.lendings.insert(at, policy(Carry::Nothing));
     }
     limited.stream(8);
-    assert_eq!(limited.site(6).duty(overlay), None);
+    assert_eq!(limited.site(6).participation(overlay), None);
     assert!(senders(&limited).is_subset(&[0, 4].into()));
     limited.assert_all_delivered(4);
     limited.lendings.insert(6, Lending::default());
     limited.stream(35);
-    assert_eq!(limited.site(6).duty(overlay), Some(Duty::Plan));
+    assert_eq!(
+        limited.site(6).participation(overlay),
+        Some(Participation::Plan)
+    );
 }

@@ -6,7 +6,7 @@ use super::*;
 /// Nodes that all receive; `senders` of them also send.
 fn world(nodes: u32, senders: &[u32], seed: u64) -> World {
     let mut world = World::new(nodes, seed);
-    (world.kind, world.reliability) = (Kind::MultiSender, 0.99);
+    (world.kind, world.reliability) = (AppKind::MultiSender, 0.99);
     world.start_source();
     world.run(2);
     for at in 0..nodes {

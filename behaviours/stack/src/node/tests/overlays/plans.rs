@@ -13,7 +13,7 @@ fn lose(world: &mut World, loss: f64) {
         let may_be_lost = match message {
             TestMessage::Frames(_) => true,
             TestMessage::Control(OverlayEnvelope::Probe(message)) => {
-                matches!(message, opus_probe::Message::Try { .. })
+                matches!(message, opus_probe::Message::LinkProbe { .. })
             }
             TestMessage::Control(_) => false,
         };
@@ -135,7 +135,7 @@ fn single_sink_is_served_through_relay_nodes() {
     world.run(2);
     world.attach(1, Role::Sink);
     for mate in 2..7 {
-        let up = CellNews::Up(Contact::bare(node(mate)));
+        let up = CellEvent::Up(Contact::bare(node(mate)));
         world.site(0, Command::Cell(up));
     }
     world.run(10);
@@ -163,7 +163,7 @@ fn new_spec_version_changes_the_delivery_class() {
     }
     world.run(20);
     stream(&mut world, 2);
-    let mut spec = Spec::new("a", Kind::Multicast, 2).unwrap();
+    let mut spec = Spec::new("a", AppKind::Multicast, 2).unwrap();
     spec.sla.reliability = 1.0;
     let signed = SignedApp::sign(&spec, "main", &OWNER).unwrap().encode();
     let deploy = Command::Deploy {

@@ -243,7 +243,7 @@ fn node_evicted_by_its_cell_is_removed_within_five_seconds() {
         .net
         .stall(node(silent), Duration::from_secs(60), Wake::InputsFirst);
     for at in (0..30).filter(|&at| at != silent) {
-        world.site(at, Command::Cell(CellNews::Gone(node(silent))));
+        world.site(at, Command::Cell(CellEvent::Gone(node(silent))));
     }
     world.run(5);
     assert!(!world.joined().contains(&node(silent)));
@@ -265,8 +265,8 @@ fn changing_cells_keeps_tree_position_and_frames() {
     };
     let before = edges(&world);
     for at in (0..30).filter(|&at| at != left) {
-        world.site(at, Command::Cell(CellNews::Gone(node(left))));
-        world.site(left, Command::Cell(CellNews::Gone(node(at))));
+        world.site(at, Command::Cell(CellEvent::Gone(node(left))));
+        world.site(left, Command::Cell(CellEvent::Gone(node(at))));
     }
     world.publish(300);
     world.run(5);
