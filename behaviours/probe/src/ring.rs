@@ -3,8 +3,8 @@
 //!
 //! Time is divided into globally numbered slots of 100 ms. Each link has one bit per slot, set if
 //! its first frame or probe in that slot arrived. A node keeps the recent slots of its own links
-//! ([`Slots`]) and reports 64 at a time ([`SlotWord`]). A planner keeps 4,096 to 65,536 slots of every
-//! reported link ([`Ring`]). Slots without a send or a report are marked as unknown.
+//! ([`Slots`]) and reports 64 at a time ([`SlotWord`]). A planner keeps 4,096 to 65,536 slots of
+//! every reported link ([`Ring`]). Slots without a send or a report are marked as unknown.
 //!
 //! Slot numbers come from system clocks, which agree to some tens of milliseconds. The links of one
 //! node are always aligned with each other.

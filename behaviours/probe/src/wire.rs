@@ -25,8 +25,8 @@ pub enum Message {
         /// The sender's coordinate.
         coordinate: Position,
     },
-    /// A ping that needs no connection, answered immediately by a [`Message::DatagramPong`]. The wire names
-    /// are short because a datagram holds only [`opus_core::datagram::BODY_BYTES`].
+    /// A ping that needs no connection, answered immediately by a [`Message::DatagramPong`]. The
+    /// wire names are short because a datagram holds only [`opus_core::datagram::BODY_BYTES`].
     #[serde(rename = "a")]
     DatagramPing {
         /// Random, as in [`Message::Ping`].
@@ -49,7 +49,8 @@ pub enum Message {
         #[serde(rename = "c")]
         coordinate: Position,
     },
-    /// One probe of a pair on a monitored link, answered immediately by a [`Message::LinkProbeReply`].
+    /// One probe of a pair on a monitored link, answered immediately by a
+    /// [`Message::LinkProbeReply`].
     #[serde(rename = "p")]
     LinkProbe {
         /// Increments by one; wraps.

@@ -10,9 +10,9 @@
 //! drops a key after ten minutes without a value. A node has one value per key, and only the
 //! connection that holds the value may change it.
 //!
-//! Requests are validated before they reach dicast. Each method returns a [`KeyChange`], whose command
-//! the driver passes to dicast. If [`KeyChange::is_applied`] confirms that dicast accepted it, the driver
-//! records it with [`Programs::apply`].
+//! Requests are validated before they reach dicast. Each method returns a [`KeyChange`], whose
+//! command the driver passes to dicast. If [`KeyChange::is_applied`] confirms that dicast accepted
+//! it, the driver records it with [`Programs::apply`].
 
 use std::collections::BTreeMap;
 

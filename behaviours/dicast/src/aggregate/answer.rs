@@ -29,7 +29,8 @@ pub enum Value {
     /// The largest values and their nodes. `lo..=hi` bounds the last entry. Every listed value, and
     /// the largest unlisted one, is accurate to `half`.
     Top(Top),
-    /// The distribution; `lo..=hi` is for the median. [`AggregateAnswer::quantile`] gives the others.
+    /// The distribution; `lo..=hi` is for the median. [`AggregateAnswer::quantile`] gives the
+    /// others.
     Quantiles(Quantiles),
 }
 

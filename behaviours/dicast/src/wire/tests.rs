@@ -226,7 +226,7 @@ fn rejects_slots_out_of_order_or_range() {
 proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(
-        kind in 0_u8..39,
+        kind in 0_u8..48,
         body in proptest::collection::vec(any::<u8>(), 0..300),
     ) {
         let mut bytes = vec![kind];

@@ -79,7 +79,8 @@ impl Books {
         self.accounts.iter()
     }
 
-    /// Checks that the charges equal the income. Errors: [`LedgerError::Carried`], [`LedgerError::Overflow`].
+    /// Checks that the charges equal the income. Errors: [`LedgerError::Carried`],
+    /// [`LedgerError::Overflow`].
     pub fn balance(&self) -> Result<(), LedgerError> {
         let balanced = self.accounts.total()? == self.earned;
         balanced.then_some(()).ok_or(LedgerError::Carried)

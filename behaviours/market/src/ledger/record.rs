@@ -133,7 +133,8 @@ impl Seal {
 
 impl Record {
     /// Verifies the signature of `node`, and the agent's signature if the record is a seal. Through
-    /// the hash chain, the signature covers all earlier records. Errors: [`LedgerError::Signature`].
+    /// the hash chain, the signature covers all earlier records. Errors:
+    /// [`LedgerError::Signature`].
     pub fn verify(&self, node: &NodeId, network: &str) -> Result<(), LedgerError> {
         if let RecordBody::Sealed(seal) = &self.body {
             seal.verify(node, network)?;

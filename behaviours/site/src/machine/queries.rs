@@ -88,7 +88,8 @@ impl Site {
 
     /// Returns why this node takes part in `overlay`, or `None` if it does not.
     ///
-    /// A root whose source has left counts as [`Participation::Attached`] until it leaves the overlay.
+    /// A root whose source has left counts as [`Participation::Attached`] until it leaves the
+    /// overlay.
     pub fn participation(&self, overlay: OverlayId) -> Option<Participation> {
         let by_attachment = self.ctx.attachments.participation(overlay);
         by_attachment.or_else(|| match self.memberships.get(overlay) {

@@ -17,8 +17,8 @@ const GROWTH_MIN: usize = 8;
 /// Number of recent timestamps searched for reuse, and of unused ones tolerated.
 const MOMENTS: usize = 16;
 
-/// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`PushedRecord`] would
-/// dominate a node's memory.
+/// Sibling records, sorted by level, slot and key. Each takes 14 bytes; a map of [`PushedRecord`]
+/// would dominate a node's memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SiblingRecords {
     records: Vec<Sibling>,

@@ -102,8 +102,8 @@ impl Books {
         (records.collect(), refused)
     }
 
-    /// Records an agent's seal. Errors: [`LedgerError`]; state is unchanged. A seal for another head
-    /// arrived too late, and the next seal covers its records.
+    /// Records an agent's seal. Errors: [`LedgerError`]; state is unchanged. A seal for another
+    /// head arrived too late, and the next seal covers its records.
     pub fn sealed(&mut self, seal: Seal, signer: &Signer) -> Result<Record, LedgerError> {
         seal.verify(&self.node, signer.network())?;
         self.seal(&seal)?;
