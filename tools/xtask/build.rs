@@ -1,4 +1,4 @@
-//! Hands the host's target triple on, for which `cargo metadata` is asked.
+//! Passes the target triple to the crate, which needs it for `cargo metadata`.
 
 fn main() {
     let target = std::env::var("TARGET").expect("cargo sets TARGET for build scripts");

@@ -29,7 +29,7 @@ async fn main() -> Result<(), Failure> {
         .await?;
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        // Answered when the node holds the line: that is the back-pressure.
+        // The call returns once the node holds the line, which provides back-pressure.
         source.send(vec![Bytes::from(line)], false).await?;
     }
     source.send(vec![Bytes::new()], true).await?;

@@ -1,4 +1,4 @@
-//! Writes each frame that comes as a line: `subscribe SOCKET APP`. Ends with the last one.
+//! Prints each received frame as a line until the stream ends: `subscribe SOCKET APP`.
 
 use std::path::PathBuf;
 
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Failure> {
         })
         .await?;
     let mut out = stdout();
-    // Flow 0, and 256 frames on their way at most; goes on when the node comes back.
+    // Receive flow 0 with up to 256 frames in flight. The stream resumes after a node restart.
     let mut frames = sink.frames(Some(0), 256);
     while let Some(frame) = frames.next().await {
         let frame = frame?;

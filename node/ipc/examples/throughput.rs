@@ -1,10 +1,9 @@
-//! Calls and frames per second over a real Unix socket, in one process:
-//! `cargo run --release -p opus-ipc --example throughput`.
+//! Measures calls and frames per second over a Unix socket within one process. Run it with `cargo
+//! run --release -p opus-ipc --example throughput`.
 //!
-//! The other end is the dispatcher with a service that answers at once, so the figures are those of
-//! framing, codec, dispatch and sockets. Each is printed beside a raw echo of as many bytes over a
-//! socket of the same kind, measured in the same run: the ratio is what does not depend on the
-//! machine.
+//! The service replies immediately, so the results cover only framing, codec, dispatch and sockets.
+//! Each is compared with a raw socket echo of the same size, which gives a machine-independent
+//! ratio.
 
 use std::{
     io,
@@ -185,7 +184,7 @@ async fn send(client: &Client) -> Result<Duration, Failure> {
     Ok(start.elapsed())
 }
 
-/// `count` messages of `size` bytes to an echo and back, `window` of them in one write.
+/// Times `count` echoed messages of `size` bytes, with `window` messages per write.
 async fn echo(size: usize, window: usize, count: u32) -> Result<Duration, Failure> {
     let (mut ours, mut theirs) = UnixStream::pair()?;
     let bytes = size * window;

@@ -1,8 +1,8 @@
-//! Puts the socket in its place without races.
+//! Binds the node's socket without races.
 //!
-//! Two locks come first: the data directory's and the socket's. The kernel drops both when the
-//! process dies, so nothing has to be cleaned by hand; the lock files stay. Then the socket is
-//! bound as `<socket>~`, gets its permissions, and is renamed. A visible socket accepts clients.
+//! The node first locks the data directory and the socket. The kernel releases both locks when the
+//! process exits, so leftover lock files need no cleanup. The socket is then bound as `<socket>~`,
+//! given its permissions, and renamed. A visible socket therefore always accepts clients.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -23,10 +23,10 @@ use rustix::{
 
 use crate::{endpoint::PATH_MAX, serve::Roles};
 
-/// For whom the socket is.
+/// The users that may open the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// The user alone: directory 0700, socket 0600.
+    /// Only the node's user: directory 0700, socket 0600.
     User,
     /// A system service: directory 0750, socket 0660, both of this group (`opus`). An access
     /// control list gives the group `opus-admin` the same rights.
@@ -36,24 +36,24 @@ pub enum Audience {
     },
 }
 
-/// A bound socket. Its name goes away with it; the locks last as long.
+/// A bound socket and its locks. Dropping it removes the socket file.
 #[derive(Debug)]
 pub struct Bound {
-    /// Listens, in blocking mode.
+    /// The listener, in blocking mode.
     pub listener: UnixListener,
     path: PathBuf,
     data_dir: PathBuf,
     audience: Audience,
-    /// Device and inode of the socket's name.
+    /// Device and inode of the socket file.
     inode: Option<(u64, u64)>,
     data_lock: File,
     socket_lock: File,
 }
 
-/// Why the socket was not bound. Other nodes are not disturbed.
+/// An error from binding the socket. Other nodes are unaffected.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another process has the data directory or the socket.
+    /// Another process holds the data directory or the socket.
     #[error(
         "{} is in use{}: stop that node, or choose another --data-dir and --socket",
         lock.display(), pid.map(|pid| format!(" by process {pid}")).unwrap_or_default()
@@ -61,10 +61,10 @@ pub enum BindError {
     Held {
         /// The lock file.
         lock: PathBuf,
-        /// Who holds it.
+        /// Process id of the holder.
         pid: Option<u32>,
     },
-    /// Others could put a socket of their own in this place.
+    /// The directory is world-writable, so another user could replace the socket.
     #[error(
         "others may write to {}: chmod o-w it, or choose another --socket", directory.display()
     )]
@@ -72,24 +72,26 @@ pub enum BindError {
         /// The socket's directory.
         directory: PathBuf,
     },
-    /// Something that is not a socket has the name.
-    #[error("{} is there and no socket: move it away, or choose another --socket", .0.display())]
+    /// The path exists and is not a socket.
+    #[error("{} exists and is not a socket: move it, or choose another --socket", .0.display())]
     Occupied(PathBuf),
-    /// The system refused.
+    /// A system call failed.
     #[error("{what} {}: {error}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// With which path.
+        /// The path that it used.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         error: io::Error,
     },
 }
 
 impl Audience {
-    /// The audience of a service whose socket is in `directory`: the group `opus`, if the process
-    /// or the directory belongs to it, or the process is root's. Otherwise the user alone.
+    /// Returns the audience of a service whose socket is in `directory`.
+    ///
+    /// This is the group `opus` if the process runs as root, or if the process or the directory
+    /// belongs to that group. Otherwise it is the user alone.
     pub fn of_service(directory: &Path) -> Self {
         let gid = Roles::app_gid();
         let owns = |gid: &u32| {
@@ -132,12 +134,12 @@ impl Bound {
         self.inode.is_some() && inode(&self.path) == self.inode
     }
 
-    /// Where it listens.
+    /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// For tokio. Call it within a runtime.
+    /// Returns a tokio listener. Must be called within a runtime.
     pub fn listener(&self) -> io::Result<tokio::net::UnixListener> {
         let listener = self.listener.try_clone()?;
         listener.set_nonblocking(true)?;
@@ -147,7 +149,7 @@ impl Bound {
 
 impl Drop for Bound {
     fn drop(&mut self) {
-        // Another node may have taken a name that had disappeared.
+        // Another node may have bound the path after our socket file was deleted.
         if self.has_name()
             && let Err(error) = fs::remove_file(&self.path)
         {
@@ -163,8 +165,8 @@ pub fn bind(data_dir: &Path, socket: &Path, audience: Audience) -> Result<Bound,
     let bytes = socket.as_os_str().len();
     if bytes > PATH_MAX {
         let why = format!(
-            "the path has {bytes} bytes, and a socket's may have {PATH_MAX}; choose a shorter one \
-             with --socket"
+            "the path has {bytes} bytes, but the limit is {PATH_MAX}; choose a shorter one with \
+             --socket"
         );
         let error = io::Error::new(io::ErrorKind::InvalidInput, why);
         return Err(failed("cannot bind", socket)(error));
@@ -210,7 +212,7 @@ fn listen(socket: &Path, audience: Audience) -> Result<UnixListener, BindError> 
         }
         _ => {}
     }
-    // Until it has its mode, the umask applies, and roles refuse other users in any case.
+    // The umask applies until the mode is set. The role check rejects other users in any case.
     let listener = UnixListener::bind(&hidden).map_err(failed("cannot bind", &hidden))?;
     match audience {
         Audience::User => permit(&hidden, 0o600, None)?,
@@ -223,7 +225,7 @@ fn listen(socket: &Path, audience: Audience) -> Result<UnixListener, BindError> 
     Ok(listener)
 }
 
-/// Creates the directory, and those above it, unless it is there.
+/// Creates the directory and its parents if they are missing.
 fn directory(path: &Path, mode: u32, gid: Option<u32>) -> Result<(), BindError> {
     if path.is_dir() {
         return Ok(());
@@ -276,10 +278,10 @@ fn admit_admins(_: &Path) {
     tracing::debug!("members of opus-admin must also be members of opus");
 }
 
-/// Refuses a directory that others may write to, unless it is sticky.
+/// Rejects a world-writable directory unless it is sticky.
 fn safe(directory: &Path) -> Result<(), BindError> {
     let mode = fs::metadata(directory)
-        .map_err(failed("cannot look at", directory))?
+        .map_err(failed("cannot stat", directory))?
         .mode();
     if mode & 0o002 != 0 && mode & 0o1000 == 0 {
         return Err(BindError::Exposed {
@@ -289,13 +291,13 @@ fn safe(directory: &Path) -> Result<(), BindError> {
     Ok(())
 }
 
-/// A name that a socket had may be taken over under the lock; anything else may not.
+/// Checks that the path is unused or a stale socket, which the lock holder may replace.
 fn free(socket: &Path) -> Result<(), BindError> {
     match fs::symlink_metadata(socket) {
         Ok(found) if !found.file_type().is_socket() => Err(BindError::Occupied(socket.to_owned())),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(failed("cannot look at", socket)(error)),
+        Err(error) => Err(failed("cannot stat", socket)(error)),
     }
 }
 

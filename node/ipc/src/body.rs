@@ -1,7 +1,7 @@
-//! Values inside a frame: written by serde into the send buffer, read from one scanned CBOR item.
+//! Encoding and decoding of the values inside a frame.
 //!
-//! A [`Body`] is read from [`Bytes`], not from `&[u8]`, so that frame payloads stay slices of the
-//! read buffer: serde alone would copy each byte string.
+//! A [`Body`] is read from [`Bytes`] instead of `&[u8]`, so that payloads remain slices of the read
+//! buffer. Plain serde would copy each byte string.
 
 use std::convert::Infallible;
 
@@ -10,9 +10,9 @@ use cbor4ii::core::enc::Write;
 use opus_core::Malformed;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A parameter, result or item: how to read it from one item that `wire` has already scanned.
+/// A parameter, result or stream item that can be decoded from a scanned CBOR item.
 pub trait Body: Serialize + Sized + Send + 'static {
-    /// Decodes and checks one item. Errors: [`Malformed`]; nothing is kept.
+    /// Decodes and validates one item.
     fn read(item: &Bytes) -> Result<Self, Malformed>;
 }
 
@@ -28,7 +28,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Body for Vec<T> {
     }
 }
 
-/// An encoded item of any shape: for tools that carry values which they do not know.
+/// An encoded item of any shape, for tools that pass values through without knowing their type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Raw(pub Bytes);
 
@@ -40,7 +40,7 @@ impl Raw {
         Self(out.freeze())
     }
 
-    /// Decodes it. Errors: [`Malformed`]; the bytes stay as they are.
+    /// Decodes the item.
     pub fn get<T: Body>(&self) -> Result<T, Malformed> {
         T::read(&self.0)
     }
@@ -82,7 +82,7 @@ macro_rules! bodies {
 }
 pub(crate) use bodies;
 
-/// Serde for `num = int / float`: any of both is read, a float is written.
+/// Serde adapter for `num = int / float`. It reads either form and writes a float.
 pub(crate) mod num {
     use std::fmt;
 
@@ -94,8 +94,8 @@ pub(crate) mod num {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
-        struct Visitor;
-        impl de::Visitor<'_> for Visitor {
+        struct NumberVisitor;
+        impl de::Visitor<'_> for NumberVisitor {
             type Value = f64;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -118,11 +118,11 @@ pub(crate) mod num {
                 Ok(value)
             }
         }
-        from.deserialize_any(Visitor)
+        from.deserialize_any(NumberVisitor)
     }
 }
 
-/// The same for two numbers.
+/// Serde adapter for a pair of numbers.
 pub(crate) mod num_pair {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -142,7 +142,7 @@ pub(crate) mod num_pair {
     }
 }
 
-/// The same for an optional number.
+/// Serde adapter for an optional number.
 pub(crate) mod maybe_num {
     use serde::{Deserialize, Deserializer, Serializer};
 

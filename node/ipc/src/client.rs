@@ -1,15 +1,14 @@
-//! The program's side: calls, streams and attachments that outlive a connection.
+//! The client side: calls, streams, and attachments that survive reconnects.
 //!
-//! A [`Client`] holds one connection. When it is lost, the next call dials again, with pauses that
-//! double, and gives up after [`Config::patience`]. A call that was in flight fails with
-//! [`CallError::Lost`], since nobody knows whether it was carried out; it is never repeated.
-//! An [`Attachment`] attaches again by itself, and its [`Frames`] go on after the last frame that
-//! came (feature `resume`).
+//! A [`Client`] holds one connection. If it is lost, the next call reconnects with exponential
+//! backoff for up to [`Config::patience`]. A call in flight fails with [`CallError::Lost`] and is
+//! never retried, because the node may have executed it. An [`Attachment`] reattaches
+//! automatically, and its [`Frames`] resume after the last received frame (feature `resume`).
 
 mod attachment;
+mod connection;
 mod dial;
 mod items;
-mod link;
 mod sealed;
 
 use std::{
@@ -30,8 +29,8 @@ pub use self::{
     items::Items,
 };
 use self::{
+    connection::{Connection, Opened, PendingCall},
     dial::Once,
-    link::{Begun, Link, Opened},
 };
 use crate::{
     body::{Body, Raw},
@@ -43,24 +42,24 @@ use crate::{
     wire::ReadError,
 };
 
-/// Items that a node sends ahead unless it is asked for more: v1's number.
+/// Default initial credit of a stream in protocol version 1.
 const CREDIT: u32 = 64;
 
-/// How a client behaves.
+/// Client settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The program's name, for the node's log and `status`.
     pub app: String,
-    /// Pause before the first new dial; doubles with each.
+    /// Delay before the first redial. It doubles with each attempt.
     pub pause: Duration,
-    /// Longest pause between dials.
+    /// Maximum delay between dials.
     pub pause_max: Duration,
-    /// How long to dial again, or to wait for a spec that the node has not seen yet.
+    /// Maximum time to keep redialling, or to wait for a spec to reach the node.
     pub patience: Duration,
 }
 
 impl Config {
-    /// 0.1 to 2 s between dials, for a minute.
+    /// Returns the defaults: a backoff from 0.1 to 2 s, for up to a minute.
     pub fn new(app: impl Into<String>) -> Self {
         Self {
             app: app.into(),
@@ -71,47 +70,47 @@ impl Config {
     }
 }
 
-/// Why there is no connection.
+/// An error from connecting to a node.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nothing answers at the endpoint.
+    /// The endpoint is unreachable.
     #[error("no node answers at {at}: {error}")]
     NoNode {
-        /// What was dialled.
+        /// The endpoint.
         at: String,
         /// The last attempt's error.
         error: std::io::Error,
     },
-    /// The node turned the client away.
+    /// The node refused the connection.
     #[error("the node refused the connection: {0}")]
     Refused(Fault),
-    /// What answers does not speak the protocol.
-    #[error("no opus-ipc/1 at the other end: {0}")]
+    /// The other end does not speak the protocol.
+    #[error("the other end does not speak opus-ipc/1: {0}")]
     Protocol(ReadError),
 }
 
-/// Why a call has no result.
+/// An error from a call.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The node said so.
+    /// The node returned a fault.
     #[error(transparent)]
     Fault(#[from] Fault),
-    /// The connection ended with the call in flight: whether it was carried out is not known.
+    /// The connection closed during the call. The node may or may not have executed it.
     #[error(
         "the connection to the node was lost{}",
         .0.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default()
     )]
     Lost(Option<Fault>),
-    /// There is no connection, and no new one within the patience.
+    /// Reconnecting failed within [`Config::patience`].
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The node answered with something else than the method's result.
-    #[error("the node's answer is not understood: {0}")]
+    /// The reply does not match the method's result type.
+    #[error("invalid reply from the node: {0}")]
     Malformed(#[from] Malformed),
 }
 
 impl CallError {
-    /// The node's fault, if it is one.
+    /// Returns the fault that the node sent, if any.
     pub fn fault(&self) -> Option<&Fault> {
         match self {
             Self::Fault(fault) | Self::Connect(ConnectError::Refused(fault)) => Some(fault),
@@ -121,7 +120,7 @@ impl CallError {
     }
 }
 
-/// A connection to a node. Clones share it; the last one that is dropped closes it.
+/// A connection to a node. Clones share it, and dropping the last clone closes it.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -131,20 +130,20 @@ pub struct Client {
 struct Inner {
     dial: Box<dyn Dial>,
     config: Config,
-    /// Held while dialling, so that one dials for all.
-    link: tokio::sync::Mutex<Arc<Link>>,
+    /// Locked while dialling, so that concurrent calls share one attempt.
+    link: tokio::sync::Mutex<Arc<Connection>>,
     welcome: Mutex<Welcome>,
 }
 
 impl Client {
-    /// Connects to the first of `paths` that answers. Does not wait for a node that is not there.
+    /// Connects to the first of `paths` that accepts. Fails at once if none does.
     #[cfg(unix)]
     pub async fn connect(paths: &[PathBuf], app: &str) -> Result<Self, ConnectError> {
         let dial = Paths::new(paths.to_vec());
         Self::with(Box::new(dial), Config::new(app)).await
     }
 
-    /// Speaks over a transport that is open already; there is no second one when it is lost.
+    /// Uses a transport that is already open. Such a client cannot reconnect.
     pub async fn over<T>(io: T, app: &str) -> Result<Self, ConnectError>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -154,7 +153,7 @@ impl Client {
         Self::with(Box::new(Once::new(io)), config).await
     }
 
-    /// Connects by any transport.
+    /// Connects through a custom transport.
     pub async fn with(dial: Box<dyn Dial>, config: Config) -> Result<Self, ConnectError> {
         let link = dial_once(&*dial, &config).await?;
         let welcome = Mutex::new(link.welcome.clone());
@@ -168,7 +167,7 @@ impl Client {
         })
     }
 
-    /// What the node said of itself, when the connection was last made.
+    /// Returns the node's WELCOME from the most recent connection.
     pub fn welcome(&self) -> Welcome {
         self.inner
             .welcome
@@ -183,14 +182,14 @@ impl Client {
         call_on(&link, params, None).await
     }
 
-    /// Begins a call and returns before its answer has come. Calls reach the node in the order in
-    /// which they began: so a program can send without a pause between batches.
+    /// Starts a call without waiting for its reply. Calls reach the node in the order in which they
+    /// start, so a program can pipeline batches.
     pub async fn begin<M: Call>(&self, params: &M) -> Result<Answer<M::Answer>, CallError> {
         let link = self.link().await?;
         begin_on(&link, params).await
     }
 
-    /// The same as [`Client::call`], but the node gives up with `deadline` after `limit`.
+    /// Like [`Client::call`], but the node fails the call with `deadline` after `limit`.
     pub async fn call_within<M: Call>(
         &self,
         params: &M,
@@ -201,20 +200,20 @@ impl Client {
         call_on(&link, params, Some(limit)).await
     }
 
-    /// Opens a stream. A refusal comes from [`Items::next`].
+    /// Opens a stream. If the node refuses it, [`Items::next`] returns the fault.
     pub async fn watch<M: Watch>(&self, params: &M) -> Result<Items<M::Item>, CallError> {
         let link = self.link().await?;
         let items = watch_on(&link, params)?;
         Ok(items.keeping(self.clone()))
     }
 
-    /// Calls a method by name with encoded params (a map): for tools.
+    /// Calls a method by name, with an encoded map of parameters.
     pub async fn call_raw(&self, method: &str, params: Raw) -> Result<Raw, CallError> {
         let link = self.link().await?;
         link.call(named(method), params).await
     }
 
-    /// Opens a stream by name with encoded params (a map): for tools.
+    /// Opens a stream by name, with an encoded map of parameters.
     pub async fn watch_raw(&self, method: &str, params: Raw) -> Result<Items<Raw>, CallError> {
         let link = self.link().await?;
         let opened = open_on(&link, named(method), params)?;
@@ -222,8 +221,8 @@ impl Client {
         Ok(items.keeping(self.clone()))
     }
 
-    /// The connection; a new one, after pauses, if it was lost.
-    async fn link(&self) -> Result<Arc<Link>, CallError> {
+    /// Returns the connection, reconnecting with backoff if it was lost.
+    async fn link(&self) -> Result<Arc<Connection>, CallError> {
         let Inner {
             dial,
             config,
@@ -245,7 +244,7 @@ impl Client {
                 }
                 Err(error) if left.is_zero() => return Err(error.into()),
                 Err(error) => {
-                    tracing::debug!(%error, ?pause, "dialling again");
+                    tracing::debug!(%error, ?pause, "reconnecting");
                     tokio::time::sleep(pause.min(left)).await;
                     left = left.saturating_sub(pause);
                     pause = (pause * 2).min(config.pause_max);
@@ -255,17 +254,17 @@ impl Client {
     }
 }
 
-/// The answer to a call that has begun. Dropped, the call is cancelled.
+/// The pending reply to a call. Dropping it cancels the call.
 #[derive(Debug)]
 pub struct Answer<A> {
-    begun: Begun,
+    pending: PendingCall,
     read: fn(&Bytes) -> Result<A, Malformed>,
 }
 
 impl<A> Answer<A> {
-    /// Waits for it.
+    /// Waits for the reply.
     pub async fn wait(self) -> Result<A, CallError> {
-        Ok((self.read)(&self.begun.answer().await?.0)?)
+        Ok((self.read)(&self.pending.answer().await?.0)?)
     }
 }
 
@@ -275,24 +274,27 @@ impl Drop for Inner {
     }
 }
 
-async fn dial_once(dial: &dyn Dial, config: &Config) -> Result<Arc<Link>, ConnectError> {
+async fn dial_once(dial: &dyn Dial, config: &Config) -> Result<Arc<Connection>, ConnectError> {
     let io = dial.dial().await.map_err(|error| ConnectError::NoNode {
         at: dial.name(),
         error,
     })?;
-    Link::open(io, &Hello::new(&config.app)).await
+    Connection::open(io, &Hello::new(&config.app)).await
 }
 
-async fn begin_on<M: Call>(link: &Arc<Link>, params: &M) -> Result<Answer<M::Answer>, CallError> {
+async fn begin_on<M: Call>(
+    link: &Arc<Connection>,
+    params: &M,
+) -> Result<Answer<M::Answer>, CallError> {
     let method = Named::Known(M::METHOD);
     Ok(Answer {
-        begun: link.begin(method, encoded(params, None)).await?,
+        pending: link.begin(method, encoded(params, None)).await?,
         read: M::Answer::read,
     })
 }
 
 async fn call_on<M: Call>(
-    link: &Arc<Link>,
+    link: &Arc<Connection>,
     params: &M,
     deadline_ms: Option<u64>,
 ) -> Result<M::Answer, CallError> {
@@ -302,12 +304,12 @@ async fn call_on<M: Call>(
     Ok(M::Answer::read(&result.0)?)
 }
 
-fn watch_on<M: Watch>(link: &Arc<Link>, params: &M) -> Result<Items<M::Item>, CallError> {
+fn watch_on<M: Watch>(link: &Arc<Connection>, params: &M) -> Result<Items<M::Item>, CallError> {
     let opened = open_on(link, Named::Known(M::METHOD), encoded(params, None))?;
     Ok(Items::new(Arc::clone(link), opened, M::Item::read))
 }
 
-fn open_on(link: &Arc<Link>, method: Named, params: Raw) -> Result<Opened, CallError> {
+fn open_on(link: &Arc<Connection>, method: Named, params: Raw) -> Result<Opened, CallError> {
     let asked = common(&params.0).ok().and_then(|common| common.credit);
     let most = u32::try_from(link.welcome.limits.credit).unwrap_or(u32::MAX);
     let window = asked

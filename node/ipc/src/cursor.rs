@@ -1,7 +1,7 @@
-//! Reading and writing CBOR heads by hand: a frame's outer array, before serde sees its inside.
+//! Reads and writes the CBOR heads of a frame's outer array without serde.
 //!
-//! The bytes have passed `opus_core::codec::scan`; `None` therefore means another shape than asked
-//! for, and a cut item cannot occur but is `None` too.
+//! The input has passed `opus_core::codec::scan`, so `None` means an unexpected type. Truncated
+//! input cannot occur, but would also give `None`.
 
 use std::ops::Range;
 
@@ -24,12 +24,12 @@ impl<'a> Cursor<'a> {
         Self { bytes, at: 0 }
     }
 
-    /// Elements of the array that begins here.
+    /// Reads an array head and returns its length.
     pub(crate) fn array(&mut self) -> Option<u64> {
         self.expect(ARRAY)
     }
 
-    /// Entries of the map that begins here.
+    /// Reads a map head and returns its number of entries.
     pub(crate) fn map(&mut self) -> Option<u64> {
         self.expect(MAP)
     }
@@ -45,7 +45,7 @@ impl<'a> Cursor<'a> {
         std::str::from_utf8(text).ok()
     }
 
-    /// Steps over one item and returns its range.
+    /// Skips one item and returns its range.
     pub(crate) fn item(&mut self) -> Option<Range<usize>> {
         let start = self.at;
         let mut left = 1_u64;
@@ -132,7 +132,7 @@ mod tests {
     use crate::body::put;
 
     #[test]
-    fn a_head_is_written_as_serde_writes_it_and_read_back() {
+    fn heads_match_serde_and_round_trip() {
         for value in [
             0,
             23,
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_stepped_over_whole() {
+    fn skips_nested_item() {
         let mut out = BytesMut::new();
         put(
             &mut out,
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn another_shape_leaves_the_cursor_where_it_was() {
+    fn type_mismatch_does_not_advance() {
         let mut cursor = Cursor::new(&[0x61, b'x']);
         assert_eq!(cursor.uint(), None);
         assert_eq!(cursor.text(), Some("x"));

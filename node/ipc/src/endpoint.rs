@@ -1,26 +1,30 @@
-//! Where the socket is: the rules of the endpoint as pure functions.
+//! Resolves the path of the node's socket, without I/O.
 //!
-//! The first that applies: `--socket` or `OPUS_SOCKET`; `$XDG_RUNTIME_DIR/opus/<network>.sock`;
-//! without that variable, and on macOS, `<data-dir>/run/<network>.sock`. A system service has
-//! `/run/opus/<network>.sock`. A node binds [`Endpoint::user`] or [`Endpoint::system`]; a client
-//! tries [`Endpoint::candidates`] in order.
+//! The first rule that applies wins:
+//!
+//! 1. `--socket` or `OPUS_SOCKET`.
+//! 2. `$XDG_RUNTIME_DIR/opus/<network>.sock`, except on macOS.
+//! 3. `<data-dir>/run/<network>.sock`.
+//!
+//! A system service uses `/run/opus/<network>.sock`. A node binds [`Endpoint::user`] or
+//! [`Endpoint::system`], and a client tries [`Endpoint::candidates`] in order.
 
 use std::path::{Path, PathBuf};
 
-/// The network's name unless it is set.
+/// The default network name.
 pub const NETWORK: &str = "main";
 
-/// Most bytes of a socket's path: `sun_path` holds 108 (macOS 104) with its zero, and a node binds
-/// one letter more (`<socket>~`).
+/// Maximum length of a socket path. `sun_path` holds 108 bytes (104 on macOS) including the
+/// terminator, and the node needs one more byte for `<socket>~`.
 pub const PATH_MAX: usize = if cfg!(target_os = "macos") { 102 } else { 106 };
 
-/// Where the system service's sockets are.
+/// Directory of the system service's sockets.
 pub const SYSTEM_DIR: &str = "/run/opus";
 
-/// Longest network name.
+/// Maximum length of a network name.
 const NETWORK_MAX: usize = 32;
 
-/// What the rules look at. Whoever fills it reads flags and environment; nothing here does.
+/// The inputs of path resolution. The caller reads them from flags and the environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// `--socket`, else `OPUS_SOCKET`: `/path` or `unix:/path`.
@@ -33,7 +37,7 @@ pub struct Endpoint {
     pub network: Option<String>,
 }
 
-/// Why there is no endpoint. Nothing was created.
+/// An error from resolving the socket path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
     /// The path does not fit in a socket address.
@@ -44,11 +48,11 @@ pub enum EndpointError {
     TooLong {
         /// The path.
         path: PathBuf,
-        /// Its bytes.
+        /// Its length in bytes.
         bytes: usize,
     },
     /// The network's name would not be a safe file name.
-    #[error("the network name {0:?} is not 1 to 32 of a-z 0-9 -: choose another with --network")]
+    #[error("invalid network name {0:?}: use 1 to 32 of a-z 0-9 - with --network")]
     Network(String),
     /// An empty path, or a scheme other than `unix:`.
     #[error("the socket {0:?} is neither /path nor unix:/path")]
@@ -56,11 +60,11 @@ pub enum EndpointError {
 }
 
 impl Endpoint {
-    /// The network's name, checked.
+    /// Returns the validated network name.
     pub fn network(&self) -> Result<&str, EndpointError> {
         let name = self.network.as_deref().unwrap_or(NETWORK);
-        let lawful = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        if name.is_empty() || name.len() > NETWORK_MAX || !name.bytes().all(lawful) {
+        let valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if name.is_empty() || name.len() > NETWORK_MAX || !name.bytes().all(valid) {
             return Err(EndpointError::Network(name.to_owned()));
         }
         Ok(name)
@@ -92,7 +96,8 @@ impl Endpoint {
         }
     }
 
-    /// What a client tries: the one that was given, or the user's and then the system's.
+    /// Returns the paths that a client tries: the explicit one, or the user's and then the
+    /// system's.
     pub fn candidates(&self) -> Result<Vec<PathBuf>, EndpointError> {
         match self.given()? {
             Some(given) => Ok(vec![given]),
@@ -138,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_socket_comes_before_everything() {
+    fn explicit_socket_takes_precedence() {
         for given in ["/a/n.sock", "unix:/a/n.sock"] {
             let endpoint = endpoint(Some(given), Some("/run/user/1"));
             assert_eq!(endpoint.user(), Ok(PathBuf::from("/a/n.sock")));
@@ -150,13 +155,13 @@ mod tests {
 
     #[test]
     #[cfg(not(target_os = "macos"))]
-    fn the_runtime_directory_comes_before_the_data_directory() {
+    fn prefers_runtime_directory_to_data_directory() {
         let with = endpoint(None, Some("/run/user/1")).user();
         assert_eq!(with, Ok(PathBuf::from("/run/user/1/opus/main.sock")));
     }
 
     #[test]
-    fn a_client_tries_the_users_node_and_then_the_systems() {
+    fn client_tries_user_socket_before_system_socket() {
         let mut endpoint = endpoint(None, None);
         endpoint.network = Some("lab-2".to_owned());
         let paths = ["/d/run/lab-2.sock", "/run/opus/lab-2.sock"].map(PathBuf::from);
@@ -164,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_the_limit_fits_and_one_byte_more_does_not() {
+    fn path_length_limit_is_exact() {
         let path = format!("/{}", "a".repeat(PATH_MAX - 1));
         assert_eq!(endpoint(Some(&path), None).user(), Ok(PathBuf::from(&path)));
         let path = format!("{path}a");
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_schemes_that_are_not_lawful_are_refused() {
+    fn rejects_invalid_names_and_schemes() {
         for name in ["", "Main", "a/b", "..", "a b"] {
             let mut endpoint = endpoint(None, None);
             endpoint.network = Some(name.to_owned());

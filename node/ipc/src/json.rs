@@ -1,7 +1,7 @@
-//! Values of the wire as JSON, for `opus-node call`, `--json` and the golden vectors.
+//! Converts wire values to and from JSON, for `opus-node call`, `--json` and the golden vectors.
 //!
-//! JSON has no byte strings: they are `{"hex": "00ff"}`, both ways. A float without fraction is
-//! written with its point (`1.0`), so that it stays a float.
+//! JSON has no byte strings, so they are written as `{"hex": "00ff"}`. Whole floats keep their
+//! decimal point (`1.0`) to remain floats.
 
 use bytes::BytesMut;
 use cbor4ii::core::Value as Cbor;
@@ -16,13 +16,13 @@ use crate::{
 /// The key of a byte string.
 const HEX: &str = "hex";
 
-/// An encoded item as JSON. Errors: it is not one item within the limits of a frame.
+/// Converts an encoded item to JSON. Fails unless it is a single item within the frame limits.
 pub fn from_raw(raw: &Raw) -> Result<Value, Malformed> {
     let value: Cbor = codec::decode(&raw.0, wire::limits(wire::FRAME_MAX))?;
     from_cbor(value)
 }
 
-/// JSON as an encoded item. Errors: a `hex` that is none, or nested too deeply for a frame.
+/// Encodes JSON as an item. Fails on an invalid `hex` string or excessive nesting.
 pub fn to_raw(value: &Value) -> Result<Raw, Malformed> {
     let mut out = BytesMut::new();
     put(&mut out, &to_cbor(value)?);
@@ -30,7 +30,7 @@ pub fn to_raw(value: &Value) -> Result<Raw, Malformed> {
     Ok(Raw(out.freeze()))
 }
 
-/// `00ff`
+/// Formats bytes as lowercase hex.
 pub fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -39,7 +39,7 @@ pub fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes of `00ff`, if it is of that form.
+/// Parses a hex string.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
     if !text.is_ascii() || !text.len().is_multiple_of(2) {
         return None;
@@ -67,13 +67,13 @@ fn from_cbor(value: Cbor) -> Result<Value, Malformed> {
             let mut map = Map::new();
             for (key, value) in entries {
                 let Cbor::Text(key) = key else {
-                    return Err(Malformed::Invalid("a key that is not text"));
+                    return Err(Malformed::Invalid("map key is not a string"));
                 };
                 map.insert(key, from_cbor(value)?);
             }
             Value::Object(map)
         }
-        Cbor::Tag(..) | _ => return Err(Malformed::Invalid("a kind of value that JSON has not")),
+        Cbor::Tag(..) | _ => return Err(Malformed::Invalid("value has no JSON representation")),
     })
 }
 
@@ -102,7 +102,7 @@ fn to_cbor(value: &Value) -> Result<Cbor, Malformed> {
                 let bytes = unhex(text);
                 return bytes
                     .map(Cbor::Bytes)
-                    .ok_or(Malformed::Invalid("hex that is none"));
+                    .ok_or(Malformed::Invalid("invalid hex string"));
             }
             let entry = |(key, value): (&String, &Value)| {
                 to_cbor(value).map(|value| (Cbor::Text(key.clone()), value))
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_survives_the_round_trip_with_bytes_and_floats() {
+    fn bytes_and_floats_round_trip() {
         let value = json!({"a": [1, -1, 1.0, 2.5, u64::MAX, null, true], "b": {"hex": "00ff"}});
         let raw = to_raw(&value).unwrap();
         assert_eq!(from_raw(&raw).unwrap(), value);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hex_that_is_none_is_refused() {
+    fn rejects_invalid_hex() {
         for hex in ["0", "0g", "é"] {
             assert!(to_raw(&json!({"hex": hex})).is_err(), "{hex}");
         }

@@ -1,20 +1,20 @@
-//! `opus-ipc/1`: how a program talks to a node over a local socket.
+//! `opus-ipc/1`: the protocol between a program and its node over a local socket.
 //!
-//! A connection carries frames: a length and one CBOR item. The client says HELLO, the node
-//! WELCOME; then the client calls methods, each call with a number of its own, and answers come in
-//! any order. A stream gives items as long as the client gives credit. All of it is in [`wire`]
-//! (framing and limits), [`message`] (frames and typed parameters, results, items) and [`method`]
-//! (which methods exist, and for whom).
+//! A connection carries frames, each a length followed by one CBOR item. The client sends HELLO,
+//! and the node replies with WELCOME. The client then makes numbered calls, whose replies may
+//! arrive in any order. A stream delivers items for as long as the client grants credit. [`wire`]
+//! defines framing and limits, [`message`] the frames and their types, and [`method`] the methods
+//! and roles.
 //!
-//! [`serve`] is the node's side, one dispatcher over any `AsyncRead + AsyncWrite`. [`client`] is
-//! the other side, for programs in Rust: it reconnects and re-attaches. [`endpoint`] says where the
-//! socket is, [`bind`] puts it there without races. Nothing here opens a path, command, URL or
-//! address that came over the wire. [`seal`] keeps payloads from the nodes, if a program wishes.
+//! [`serve`] is the node's side, a dispatcher over any `AsyncRead + AsyncWrite`. [`client`] is a
+//! Rust client that reconnects and reattaches. [`endpoint`] resolves the socket's path, and
+//! [`bind`] binds it without races. [`seal`] adds optional end-to-end encryption. This crate never
+//! opens a path, command, URL or address received over the wire.
 //!
-//! Weaknesses: tokens are refused, since no node issues them yet; Windows pipes are not there yet,
-//! though [`serve`] would run over them; values of CBOR half-precision floats are not read.
+//! Limitations: tokens are rejected, because nodes do not issue them. Windows pipes and CBOR
+//! half-precision floats are not supported.
 //!
-//! Normative: `docs/ipc/opus-ipc-1.cddl`; in prose: `docs/ipc.md`.
+//! The normative schema is `docs/ipc/opus-ipc-1.cddl`, and `docs/ipc.md` explains it.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

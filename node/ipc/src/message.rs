@@ -1,7 +1,7 @@
-//! What goes over the wire: frames, parameters, results and items of `opus-ipc/1`.
+//! The frames, parameters, results and stream items of `opus-ipc/1`.
 //!
-//! Frames are arrays with a leading kind number, written and read by hand in [`frame`]; all inside
-//! is typed here, one parameter type per method. Maps are open: unknown keys are ignored.
+//! Frames are arrays that start with a kind number, and [`frame`] encodes them. Each method has its
+//! own parameter type. Unknown map keys are ignored.
 
 pub mod activity;
 pub mod app;
@@ -55,13 +55,13 @@ pub use self::{
 
 use serde::{Deserialize, Serialize};
 
-/// The result of a method that has nothing to say: `{}`.
+/// The empty result, `{}`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Empty {}
 
 crate::body::bodies!(Empty);
 
-/// An item type that can say "n items were left out".
+/// A stream item type that can report dropped items.
 pub trait Lossy: crate::body::Body {
     /// `{lost: n}`.
     fn lost(n: u64) -> Self;

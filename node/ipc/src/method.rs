@@ -1,4 +1,4 @@
-//! The methods that exist, and who may call them.
+//! The table of methods and the roles that may call them.
 
 use crate::{
     body::Body,
@@ -16,29 +16,29 @@ use crate::{
     },
 };
 
-/// Additions to the v1 page that this crate speaks: told in WELCOME.
+/// The extensions to version 1 that this crate supports, announced in WELCOME.
 pub const FEATURES: [&str; 4] = ["last", "flush", "resume", "seq"];
 
-/// The normative description, as `ipc.schema` gives it.
+/// The normative schema, which `ipc.schema` returns.
 pub const SCHEMA: &str = include_str!("../../../docs/ipc/opus-ipc-1.cddl");
 
 /// Parameters of a method that ends with one RES or ERR.
 pub trait Call: Body {
     /// Its name.
     const METHOD: Method;
-    /// What RES holds.
+    /// The body of RES.
     type Answer: Body;
 }
 
-/// Parameters of a method that gives ITEMs until END.
+/// Parameters of a method that streams ITEMs until END.
 pub trait Watch: Body {
     /// Its name.
     const METHOD: Method;
-    /// What ITEM holds.
+    /// The body of ITEM.
     type Item: Body;
 }
 
-/// How a method answers.
+/// The reply pattern of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// One RES or ERR.
@@ -47,8 +47,8 @@ pub enum Shape {
     Stream,
 }
 
-/// Hands the table of the service's methods to a macro:
-/// parameters, name, least role, `call` or `watch`, and the type of the answer or item.
+/// Passes the method table to a macro. The columns are the parameter type, name, minimum role,
+/// `call` or `watch`, and the result or item type.
 macro_rules! for_each_method {
     ($then:ident) => {
         $then! {
@@ -125,7 +125,7 @@ macro_rules! implement {
 
 macro_rules! table {
     ($($params:ident, $name:literal, $role:ident, $shape:ident, $body:ty;)*) => {
-        /// A method of v1 that exists.
+        /// A method of protocol version 1.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Method {
             $(#[doc = concat!("`", $name, "`")] $params,)*
@@ -134,10 +134,10 @@ macro_rules! table {
         }
 
         impl Method {
-            /// All of them.
+            /// All methods.
             pub const ALL: &[Self] = &[$(Self::$params,)* Self::IpcSchema];
 
-            /// As on the wire.
+            /// Returns the name used on the wire.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$params => $name,)*
@@ -145,7 +145,7 @@ macro_rules! table {
                 }
             }
 
-            /// The method of this name.
+            /// Looks up a method by name.
             pub fn parse(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some(Self::$params),)*
@@ -154,7 +154,7 @@ macro_rules! table {
                 }
             }
 
-            /// The least role that may call it; `Admin` is the `!` of the table.
+            /// Returns the minimum role that may call the method.
             pub fn role(self) -> Role {
                 match self {
                     $(Self::$params => Role::$role,)*
@@ -162,7 +162,7 @@ macro_rules! table {
                 }
             }
 
-            /// How it answers.
+            /// Returns the method's reply pattern.
             pub fn shape(self) -> Shape {
                 match self {
                     $(Self::$params => shape!($shape),)*
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_is_found_by_its_name_alone() {
+    fn parses_exact_method_names() {
         for &method in Method::ALL {
             assert_eq!(Method::parse(method.name()), Some(method));
         }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_page_marks_is_for_admins_alone() {
+    fn admin_methods_match_the_documentation() {
         let marked: Vec<_> = Method::ALL
             .iter()
             .filter(|method| method.role() == Role::Admin)

@@ -1,21 +1,19 @@
-//! End-to-end encryption of payloads, as the choice of an application.
+//! Optional end-to-end encryption of payloads.
 //!
-//! What an application sends can be read by every node that carries it: links are encrypted, nodes
-//! are not. One that minds gives its attachments a [`Seal`]
-//! ([`Attachment::sealed`](crate::client::Attachment::sealed)): payloads are sealed before the
-//! source's node gets them, and opened when the sink's node has handed them over. How the ends come
-//! to a common key is the application's own affair.
+//! Links are encrypted, but every node that forwards a frame can read it. An application can
+//! prevent that by giving its attachments a [`Seal`] (see
+//! [`Attachment::sealed`](crate::client::Attachment::sealed)). The source's program then encrypts
+//! payloads, and the sink's program decrypts them. Key distribution is up to the application.
 //!
-//! [`SharedKey`] is a ready one: XChaCha20-Poly1305 with a key that all ends have. Each payload is
-//! bound to its [`Place`]: under another source, flow or sequence it does not open. So what was
-//! recorded cannot be played again, for a sequence never comes twice.
+//! [`SharedKey`] implements XChaCha20-Poly1305 with a key that all ends share. Each payload is
+//! bound to its [`Place`] and fails authentication under another source, flow or sequence number.
+//! Sequence numbers never repeat, so recorded frames cannot be replayed.
 //!
-//! **Why no nonce comes twice.** A nonce is 16 bytes, drawn by the system for each `SharedKey`,
-//! and a count of the payloads that this one has sealed. The sequence would do if the node could be
-//! trusted with it; but a node that lies about it would get two payloads under one nonce.
+//! A nonce consists of 16 random bytes per `SharedKey` and a counter of sealed payloads. The
+//! sequence number is unsuitable, because a malicious node could repeat it to force nonce reuse.
 //!
-//! Weaknesses: lengths, times and the number of frames are seen by all who carry them. Whoever has
-//! the key can send in the name of others. Source: relay.md section 10.
+//! Limitations: forwarding nodes see the length, timing and number of frames. Any holder of the key
+//! can impersonate other sources.
 
 use std::{
     fmt,
@@ -27,7 +25,7 @@ use chacha20poly1305::{AeadInPlace, KeyInit, Tag, XChaCha20Poly1305, XNonce};
 use opus_core::NodeId;
 use rand::{TryRng, rngs::SysRng};
 
-/// Where a payload belongs.
+/// The position of a payload in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The source's node.
@@ -38,12 +36,12 @@ pub struct Place {
     pub seq: u64,
 }
 
-/// What the ends of an application do to its payloads.
+/// Encrypts and authenticates an application's payloads.
 pub trait Seal: fmt::Debug + Send + Sync {
-    /// What nodes get instead of `payload`. It must not be larger than a frame may be.
+    /// Encrypts `payload`. The result must fit into a frame.
     fn seal(&self, at: Place, payload: &[u8]) -> Bytes;
 
-    /// The payload in `sealed`; `None` if it was not sealed for this place by one who may.
+    /// Decrypts `sealed`. Returns `None` unless it is authentic for this position.
     fn open(&self, at: Place, sealed: &[u8]) -> Option<Bytes>;
 }
 
@@ -65,13 +63,13 @@ impl SharedKey {
     const NONCE: usize = Self::SALT + size_of::<u64>();
     const TAG: usize = 16;
 
-    /// Seals and opens with `key`, which should be drawn at random, not a password.
+    /// Creates a seal from `key`, which should be random bytes and not a password.
     ///
-    /// Panics if the system has no random numbers to give.
+    /// Panics if the system's random number generator fails.
     pub fn new(key: &[u8; 32]) -> Self {
         let mut salt = [0; Self::SALT];
         let drawn = SysRng.try_fill_bytes(&mut salt);
-        drawn.expect("without random numbers nothing can be kept secret");
+        drawn.expect("the system random number generator failed");
         Self {
             cipher: XChaCha20Poly1305::new(key.into()),
             salt,
@@ -97,7 +95,7 @@ impl Seal for SharedKey {
         let nonce = XNonce::from_slice(nonce);
         let tag = self
             .cipher
-            .encrypt_in_place_detached(nonce, &said(at), text);
+            .encrypt_in_place_detached(nonce, &associated_data(at), text);
         out.put_slice(&tag.expect("a payload is far below 256 GB"));
         out.freeze()
     }
@@ -107,20 +105,20 @@ impl Seal for SharedKey {
         let (text, tag) = rest.split_at_checked(rest.len().checked_sub(Self::TAG)?)?;
         let (nonce, tag) = (XNonce::from_slice(nonce), Tag::from_slice(tag));
         let mut text = BytesMut::from(text);
-        let opened = self
-            .cipher
-            .decrypt_in_place_detached(nonce, &said(at), &mut text, tag);
+        let opened =
+            self.cipher
+                .decrypt_in_place_detached(nonce, &associated_data(at), &mut text, tag);
         opened.ok().map(|()| text.freeze())
     }
 }
 
-/// The place as authenticated bytes: source, flow, sequence, little endian.
-fn said(at: Place) -> [u8; 41] {
-    let mut said = [0; 41];
-    said[..32].copy_from_slice(&at.source.0);
-    said[32] = at.flow;
-    said[33..].copy_from_slice(&at.seq.to_le_bytes());
-    said
+/// Encodes the associated data: source, flow and little-endian sequence number.
+fn associated_data(at: Place) -> [u8; 41] {
+    let mut data = [0; 41];
+    data[..32].copy_from_slice(&at.source.0);
+    data[32] = at.flow;
+    data[33..].copy_from_slice(&at.seq.to_le_bytes());
+    data
 }
 
 #[cfg(test)]
@@ -136,21 +134,21 @@ mod tests {
     };
 
     #[test]
-    fn what_one_end_seals_the_other_opens_and_nobody_reads() {
+    fn only_the_same_key_opens_a_sealed_payload() {
         let (one, other) = (SharedKey::new(&[1; 32]), SharedKey::new(&[1; 32]));
         for payload in [&b""[..], b"x", &vec![0xab; 70_000]] {
             let sealed = one.seal(AT, payload);
             assert_eq!(sealed.len(), payload.len() + SharedKey::OVERHEAD);
             assert_eq!(other.open(AT, &sealed).unwrap(), payload);
             let shown = sealed.windows(8).any(|bytes| bytes == [0xab; 8]);
-            assert!(!shown, "a piece of the payload is in it");
+            assert!(!shown, "the ciphertext contains plaintext");
         }
         let stranger = SharedKey::new(&[2; 32]);
         assert_eq!(stranger.open(AT, &one.seal(AT, b"price")), None);
     }
 
     #[test]
-    fn no_byte_can_be_changed_or_left_out() {
+    fn rejects_modified_or_truncated_payload() {
         let key = SharedKey::new(&[1; 32]);
         let sealed = key.seal(AT, b"sell 100");
         for at in 0..sealed.len() {
@@ -162,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_opens_at_its_own_place_only() {
+    fn rejects_payload_at_another_position() {
         let key = SharedKey::new(&[1; 32]);
         let sealed = key.seal(AT, b"sell 100");
         let source = NodeId([6; 32]);
@@ -180,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn nonces_differ_also_for_the_same_place_and_between_ends() {
+    fn nonces_are_unique_across_senders() {
         let ends = [SharedKey::new(&[1; 32]), SharedKey::new(&[1; 32])];
         let nonce = |key: &SharedKey| key.seal(AT, b"")[..SharedKey::NONCE].to_vec();
         let nonces: BTreeSet<_> = (0..1_000).map(|n| nonce(&ends[n % 2])).collect();

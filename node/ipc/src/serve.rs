@@ -1,12 +1,12 @@
 //! The node's side: one dispatcher over any `AsyncRead + AsyncWrite`.
 //!
-//! The dispatcher speaks the protocol: framing, HELLO, roles, limits, credit, deadlines, cancel,
-//! back-pressure. A [`Service`] gets decoded and checked [`Request`]s only, each with the handle
-//! that answers it: [`Reply`] for a call, [`Sink`] for a stream. Both may be kept and used from
-//! any thread; a handle that is dropped unused answers `internal`.
+//! The dispatcher handles framing, HELLO, roles, limits, credit, deadlines, cancellation and
+//! back-pressure. A [`Service`] only sees validated [`Request`]s. Each comes with a handle: a
+//! [`Reply`] for a call or a [`Sink`] for a stream. Handles may be kept and used from any thread.
+//! Dropping an unused reply sends `internal`.
 //!
-//! One task drives a connection: reader and writer take turns in it, so answers to a burst of
-//! calls leave in one write. Nothing is unbounded: [`Config`] names each limit.
+//! One task drives both the reader and the writer of a connection, so the replies to a burst of
+//! calls leave in one write. [`Config`] bounds every buffer.
 
 mod barred;
 mod budget;
@@ -37,24 +37,24 @@ use crate::{
     method::Method,
 };
 
-/// What the node implements.
+/// The request handler that the node implements.
 ///
-/// `call` must not block: it answers at once, or keeps the handle and answers later.
+/// `call` must not block. It either replies at once or keeps the handle and replies later.
 pub trait Service: Send + Sync + 'static {
-    /// One request, decoded, checked and allowed for the connection's role.
+    /// Handles a request that is valid and permitted for the connection's role.
     fn call(&self, conn: &Arc<Conn>, request: Request);
 
-    /// HELLO was accepted.
+    /// Called after HELLO is accepted.
     fn opened(&self, conn: &Arc<Conn>) {
         let _: &Arc<Conn> = conn;
     }
 
-    /// The connection is gone, and with it its attachments. Called once after each `opened`.
+    /// Called once after each `opened`, when the connection and its attachments end.
     fn closed(&self, conn: &Arc<Conn>) {
         let _: &Arc<Conn> = conn;
     }
 
-    /// Something that the log and `status` should tell.
+    /// Reports an event for the log and `status`.
     fn notice(&self, notice: Notice) {
         let _: Notice = notice;
     }
@@ -65,20 +65,20 @@ pub trait Service: Send + Sync + 'static {
 pub struct Conn {
     /// Unique within the process.
     pub id: u64,
-    /// The program's own name; from HELLO, fit for a log line.
+    /// The program's name from HELLO, sanitised for logging.
     pub app: String,
-    /// Who is at the other end.
+    /// The client's identity.
     pub peer: Peer,
 }
 
-/// Who is at the other end, as the acceptor found out.
+/// The identity of a client, as determined by the acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// What it may do.
+    /// Its role.
     pub role: Role,
-    /// User id, if the transport tells.
+    /// User id, if the transport provides it.
     pub uid: Option<u32>,
-    /// Process id, if the transport tells.
+    /// Process id, if the transport provides it.
     pub pid: Option<i32>,
     /// For [`Role::Component`]: the only application that it may name.
     pub scope: Option<String>,
@@ -95,7 +95,7 @@ impl Peer {
         }
     }
 
-    /// A program of somebody who may use applications.
+    /// A program with the role `app`.
     pub fn app() -> Self {
         Self {
             role: Role::App,
@@ -113,14 +113,14 @@ impl Peer {
     }
 }
 
-/// What WELCOME says of the node.
+/// The node's details for WELCOME.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct About {
     /// libp2p peer id.
     pub node: String,
     /// The node, as in `src` of frames.
     pub id: opus_core::NodeId,
-    /// Of the program.
+    /// The node's software version.
     pub version: String,
     /// Network name.
     pub network: String,
@@ -129,25 +129,25 @@ pub struct About {
 /// The limits of all connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Calls in flight; over it the connection is not read until one ends.
+    /// Maximum calls in flight. Beyond it, reading pauses until a call ends.
     pub inflight_max: usize,
-    /// Streams of a connection; one more is answered `quota`.
+    /// Maximum streams per connection. Further streams fail with `quota`.
     pub streams_max: usize,
-    /// Credit of a stream at its start, unless it asks for more.
+    /// Default initial credit of a stream.
     pub credit: u32,
-    /// Most credit of a stream; what is over is forgotten.
+    /// Maximum credit of a stream. Excess credit is discarded.
     pub credit_max: u32,
-    /// Unsent bytes of a connection; from here on it is not read and its streams wait.
+    /// Maximum unsent bytes per connection. At the limit, reading and streams pause.
     pub unsent_bytes_max: usize,
-    /// Connections; one more is answered `busy`.
+    /// Maximum connections. Further connections fail with `busy`.
     pub connections_max: usize,
-    /// Connections of a user that is not admin; one more is answered `busy`.
+    /// Maximum connections per non-admin user. Further connections fail with `busy`.
     pub connections_per_user_max: usize,
-    /// Without progress of a write for so long, the connection is closed as `slow_consumer`.
+    /// Time without write progress after which a connection is closed as `slow_consumer`.
     pub stuck_ms_max: u64,
-    /// Time for the last words of a connection that is refused or drained.
+    /// Time allowed to flush a connection that is refused or drained.
     pub flush_ms_max: u64,
-    /// Keys that a lossy stream keeps while it waits; the oldest is given up for a new one.
+    /// Maximum keys that a lossy stream buffers. A new key evicts the oldest.
     pub pending_keys_max: usize,
 }
 
@@ -168,34 +168,34 @@ impl Default for Config {
     }
 }
 
-/// What the log and `status` should tell.
+/// An event for the log and `status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// A client did not read for [`Config::stuck_ms_max`] and was closed.
     SlowConsumer(Slow),
-    /// All connections together held too much; the worst was closed.
+    /// The shared budget was exceeded, and its largest user was closed.
     Evicted(Slow),
     /// A client broke the protocol and was closed.
     Refused {
-        /// From HELLO; empty before.
+        /// The program name from HELLO, or empty before HELLO.
         app: String,
         /// Process id, if known.
         pid: Option<i32>,
-        /// What it was told.
+        /// The error code sent to the client.
         code: Code,
-        /// What it was told.
+        /// The error message sent to the client.
         msg: String,
     },
 }
 
-/// A client that was closed because of what it left unread.
+/// A client that was closed for not reading its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slow {
     /// From HELLO.
     pub app: String,
     /// Process id, if known.
     pub pid: Option<i32>,
-    /// The call and method of the stream with most unsent bytes, if a stream is to blame.
+    /// The call and method of the stream with the most unsent bytes, if any.
     pub stream: Option<(u32, Method)>,
     /// Unsent and unfinished bytes.
     pub bytes: usize,

@@ -1,9 +1,11 @@
 //! The golden vectors: frames as bytes and as JSON, for this crate and for other languages.
 //!
-//! [`files`] makes them; `vectors/*.json` keeps them. A changed vector is a changed wire format and
-//! needs a new protocol version. `from` is `client` or `node`; `rule` names the rule of the CDDL
-//! that what a call carries obeys (the frame itself always obeys `frame`); `hex` is the frame with
-//! its length; `value` is the item, byte strings as `{"hex": ..}`.
+//! [`files`] generates them, and `vectors/*.json` stores them. Changing a vector changes the wire
+//! format and needs a new protocol version.
+//!
+//! `from` is `client` or `node`. `rule` names the CDDL rule for the call's body, while the frame
+//! itself always matches `frame`. `hex` is the frame with its length, and `value` is the item as
+//! JSON.
 
 mod malformed;
 mod methods;
@@ -19,14 +21,14 @@ use crate::{
     message::{FromClient, FromNode},
 };
 
-/// One lawful frame.
+/// One valid frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Vector {
-    /// What it shows.
+    /// A description of the case.
     pub name: String,
     /// `client` or `node`.
     pub from: String,
-    /// The CDDL rule of what the call carries; absent for frames without method.
+    /// The CDDL rule for the call's body. Absent for frames without a method.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
     /// The frame with its length.
@@ -55,12 +57,12 @@ impl Vector {
             from: from.to_owned(),
             rule,
             hex: json::hex(frame),
-            value: json::from_raw(&item).expect("what is written here is lawful"),
+            value: json::from_raw(&item).expect("the vectors are valid"),
         }
     }
 }
 
-/// All files: name and content.
+/// Returns the name and content of each file.
 pub fn files() -> Vec<(String, String)> {
     let mut files = methods::all()
         .into_iter()
@@ -70,7 +72,7 @@ pub fn files() -> Vec<(String, String)> {
     files
 }
 
-/// A JSON array with one element a line: a diff then shows the vector that changed.
+/// Formats a JSON array with one element per line, so that a diff shows the changed vector.
 fn lines<T: Serialize>(list: &[T]) -> String {
     let text = |element| serde_json::to_string(element).expect("plain data is JSON");
     let elements: Vec<_> = list.iter().map(text).collect();

@@ -1,7 +1,7 @@
 //! Framing: `u32` big-endian N, then N bytes that are exactly one CBOR item.
 //!
-//! "Check at the edge": whatever leaves this module has passed `opus_core::codec::scan` with the
-//! limits below; what does not pass ends the connection.
+//! Every item that leaves this module has passed `opus_core::codec::scan` with the limits below. An
+//! item that fails the scan ends the connection.
 
 use std::io;
 
@@ -14,41 +14,41 @@ use tokio::{
 
 use crate::message::{Code, Fault};
 
-/// Most bytes of a frame's item after HELLO.
+/// Maximum size of a frame's item after HELLO, bytes.
 pub const FRAME_MAX: usize = 1 << 20;
 
-/// Most bytes of HELLO.
+/// Maximum size of HELLO, bytes.
 pub const HELLO_MAX: usize = 4 << 10;
 
-/// Most bytes of one payload: 16 of them fill a frame.
+/// Maximum size of one payload, bytes. Sixteen of them fill a frame.
 pub const PAYLOAD_MAX: usize = 64 << 10;
 
-/// Most payloads of one `frames.send`.
+/// Maximum payloads per `frames.send`.
 pub const BATCH_MAX: usize = 256;
 
-/// A started frame is complete within this time.
+/// Time allowed to complete a started frame.
 pub const STARTED: Duration = Duration::from_secs(30);
 
-/// HELLO is complete within this time.
+/// Time allowed to complete HELLO.
 pub const HELLO: Duration = Duration::from_secs(5);
 
-/// Deepest nesting.
+/// Maximum nesting depth.
 const DEPTH_MAX: usize = 16;
 
-/// Most items of one frame: room for 7,000 overlay edges; serde builds at most about 4 MiB.
+/// Maximum items per frame. This fits 7,000 overlay edges and limits serde to about 4 MiB.
 const ITEMS_MAX: usize = 1 << 16;
 
-/// Spare room of the read buffer: small while a connection is idle (1,024 of them: 8 MiB), and so
-/// much while reads fill it.
+/// Spare capacity of the read buffer. It grows while reads fill it. 1,024 idle connections use 8
+/// MiB.
 const SPARE: std::ops::RangeInclusive<usize> = 8 << 10..=64 << 10;
 
-/// Why the node ends a connection: goes out as ERR on call 0.
+/// The reason why the node ends a connection, sent as ERR on call 0.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{msg} ({code})")]
 pub struct Refusal {
-    /// For programs.
+    /// Machine-readable error code.
     pub code: Code,
-    /// For people.
+    /// Human-readable description.
     pub msg: String,
 }
 
@@ -67,7 +67,7 @@ impl From<Refusal> for Fault {
     }
 }
 
-/// Why no frame came.
+/// An error from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The other side closed between two frames.
@@ -76,7 +76,7 @@ pub enum ReadError {
     /// The transport failed, or closed within a frame.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The bytes are not lawful.
+    /// The bytes violate the protocol.
     #[error(transparent)]
     Refused(#[from] Refusal),
 }
@@ -91,10 +91,10 @@ pub fn limits(bytes: usize) -> Limits {
     }
 }
 
-/// Splits the first whole frame off `buffer`; `None` until it is complete.
+/// Splits the first complete frame off `buffer`, if there is one.
 ///
-/// The returned item is scanned and shares the buffer's memory. Errors: the length is 0 or over
-/// `max` (known as soon as 4 bytes are there), or the item is malformed.
+/// The returned item is scanned and shares the buffer's memory. Fails if the item is malformed, or
+/// as soon as the length prefix is 0 or above `max`.
 pub fn split(buffer: &mut BytesMut, max: usize) -> Result<Option<Bytes>, Refusal> {
     let Some(length) = announced(buffer, max)? else {
         return Ok(None);
@@ -109,7 +109,7 @@ pub fn split(buffer: &mut BytesMut, max: usize) -> Result<Option<Bytes>, Refusal
     Ok(Some(item))
 }
 
-/// The code that a malformed item is answered with.
+/// Returns the error code for a malformed item.
 pub(crate) fn code_of(error: &Malformed) -> Code {
     match error {
         Malformed::TooLarge { .. } => Code::TooLarge,
@@ -139,7 +139,7 @@ fn announced(buffer: &BytesMut, max: usize) -> Result<Option<usize>, Refusal> {
     }
 }
 
-/// Frames out of a byte stream. `next` may be dropped and called again: nothing is lost.
+/// Reads frames from a byte stream. `next` is cancel safe.
 #[derive(Debug)]
 pub struct Reader<R> {
     inner: R,
@@ -162,22 +162,22 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// From the next frame on: another limit.
+    /// Changes the size limit for subsequent frames.
     pub fn limit(&mut self, max: usize) {
         self.max = max;
     }
 
-    /// Reading stops for a while by our own wish: the frame's time begins anew afterwards.
+    /// Stops the frame timeout while the caller pauses reading. It restarts with the next read.
     pub fn pause(&mut self) {
         self.due = None;
     }
 
-    /// Bytes of a frame that is not complete.
+    /// Returns the number of buffered bytes.
     pub fn unfinished(&self) -> usize {
         self.buffer.len()
     }
 
-    /// A frame that is complete already, without reading.
+    /// Returns a complete frame from the buffer without reading.
     pub fn buffered(&mut self) -> Result<Option<Bytes>, Refusal> {
         let frame = split(&mut self.buffer, self.max)?;
         if frame.is_some() {
@@ -186,7 +186,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(frame)
     }
 
-    /// The next frame. Errors: [`ReadError`]; the connection is then of no further use.
+    /// Returns the next frame. The connection is unusable after an error.
     pub async fn next(&mut self) -> Result<Bytes, ReadError> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -202,7 +202,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             Some(length) => 4 + length - self.buffer.len().min(4 + length),
             None => 0,
         };
-        // Room grows with what came, not with what was announced.
+        // Grow with the bytes received, so that a large length prefix alone cannot reserve memory.
         let grown = self.buffer.len().max(self.spare);
         self.buffer.reserve(missing.clamp(self.spare, grown));
         if !self.buffer.is_empty() && self.due.is_none() {

@@ -1,9 +1,9 @@
-//! The data path: three nodes in a chain on loopback, over TCP and over QUIC.
+//! Data path benchmark: three nodes in a chain on loopback, over TCP and QUIC.
 //!
-//! `cargo run --release --bin opus-testnet -- chain` (docs/performance.md). Each node is the full
-//! composed behaviour on a thread of its own. What is told of the middle node is the CPU time of
-//! its thread: decryption, framing, forwarding core, encryption, kernel. Frames are of the
-//! complete class, so the source is held back by the slowest node and nothing is lost.
+//! Run it with `cargo run --release --bin opus-testnet -- chain` (see docs/performance.md). Each
+//! node runs the full behaviour on its own thread. The benchmark reports the CPU time of the middle
+//! node's thread: decryption, framing, forwarding, encryption and the kernel. Frames use the
+//! complete class, so the slowest node paces the source and no frame is lost.
 
 use std::{
     io::Write,
@@ -27,14 +27,14 @@ use rustix::time::{ClockId, clock_gettime};
 
 const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
-/// Payload bytes sent for one figure, at most.
+/// Maximum payload bytes per measurement.
 const BYTES_A_RUN: usize = 1 << 30;
-/// Frames sent for one figure, at most.
+/// Maximum frames per measurement.
 const FRAMES_A_RUN: usize = 1_000_000;
-/// Frames of a latency figure: far apart, so that nothing queues.
+/// Frames per latency measurement. They are spaced out to avoid queueing.
 const PINGS: usize = 500;
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     writeln!(
@@ -64,25 +64,25 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-struct Row {
+struct Measurement {
     frames_per_s: f64,
     cpu_s_per_frame: f64,
     hop_us_p50: f64,
     hop_us_p99: f64,
 }
 
-/// One node on a thread of its own. The thread ends when the node does.
-struct Node {
+/// A node on its own thread, which ends with the node.
+struct ChainNode {
     handle: Handle,
     address: Multiaddr,
     tokio: tokio::runtime::Handle,
 }
 
 struct Chain {
-    nodes: [Node; 3],
+    nodes: [ChainNode; 3],
 }
 
-impl Node {
+impl ChainNode {
     fn start(index: u64, listen: &str) -> anyhow::Result<Self> {
         let listen: Multiaddr = listen.parse()?;
         let (ready, started) = mpsc::channel();
@@ -106,7 +106,7 @@ impl Node {
                 Box::pin(run).await;
             });
         });
-        let (handle, tokio) = started.recv().context("the node's thread ended")??;
+        let (handle, tokio) = started.recv().context("the node's thread exited")??;
         let address = tokio.block_on(async {
             loop {
                 if let Some(address) = handle.ask(|core| core.listening().pop()).await? {
@@ -162,9 +162,9 @@ fn build(index: u64, listen: Multiaddr) -> anyhow::Result<(Runtime, Handle)> {
 impl Chain {
     fn start(listen: &str) -> anyhow::Result<Self> {
         let nodes = [
-            Node::start(0, listen)?,
-            Node::start(1, listen)?,
-            Node::start(2, listen)?,
+            ChainNode::start(0, listen)?,
+            ChainNode::start(1, listen)?,
+            ChainNode::start(2, listen)?,
         ];
         for (from, to) in [(1, 0), (2, 1)] {
             let address = nodes[to].address.clone();
@@ -207,7 +207,7 @@ impl Chain {
         Ok(chain)
     }
 
-    /// A sink counts from its joining on: send until the first frame arrives.
+    /// Sends until the first frame arrives, because a sink only receives frames once it has joined.
     fn wait_until_it_flows(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
@@ -220,7 +220,7 @@ impl Chain {
             }
             ensure!(
                 began.elapsed() < Duration::from_secs(20),
-                "no frame came through the chain"
+                "no frame reached the end of the chain"
             );
         }
     }
@@ -249,16 +249,16 @@ impl Chain {
             .map_or(0, |batch| batch.len()))
     }
 
-    fn run(&self, payload: usize) -> anyhow::Result<Row> {
+    fn run(&self, payload: usize) -> anyhow::Result<Measurement> {
         let frames = FRAMES_A_RUN.min(BYTES_A_RUN / payload);
-        // A tenth first: caches, windows of QUIC and buffers grow to their size.
+        // Warm up caches, QUIC windows and buffers with a tenth of the frames.
         self.flood(payload, frames / 10)?;
         let (cpu, began) = (self.nodes[1].cpu()?, Instant::now());
         self.flood(payload, frames)?;
         let wall = began.elapsed().as_secs_f64();
         let cpu = self.nodes[1].cpu()?.saturating_sub(cpu).as_secs_f64();
         let (hop_us_p50, hop_us_p99) = self.pings(payload)?;
-        Ok(Row {
+        Ok(Measurement {
             frames_per_s: frames as f64 / wall,
             cpu_s_per_frame: cpu / frames as f64,
             hop_us_p50,
@@ -299,11 +299,11 @@ impl Chain {
         });
         let count = end.tokio.block_on(arrived)?;
         self.nodes[0].tokio.block_on(sending)??;
-        ensure!(count == frames, "{count} of {frames} frames came");
+        ensure!(count == frames, "only {count} of {frames} frames arrived");
         Ok(())
     }
 
-    /// Half the median and 99th percentile of the time over both hops, microseconds.
+    /// Returns the median and 99th percentile latency per hop, in microseconds.
     fn pings(&self, payload: usize) -> anyhow::Result<(f64, f64)> {
         let end = &self.nodes[2];
         let deliveries = end

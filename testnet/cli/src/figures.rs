@@ -1,8 +1,8 @@
-//! `opus-testnet figures`: the figures of the paper, measured here, as pictures and numbers.
+//! `opus-testnet figures`: reproduces the paper's figures as plots and tables.
 //!
-//! Exit 0: all is written; 1: a file cannot be written, or a run of the protocol did not bring all
-//! members together; 2: the data are not usable, and nothing was
-//! drawn. Where the data beside the project are missing, what needs them is left out and said so.
+//! The exit code is 1 if a file cannot be written or a protocol run leaves members unattached. It
+//! is 2 if the input data is invalid. Plots that need a missing data directory are skipped with a
+//! notice.
 
 mod consistency;
 mod fig2;
@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-/// Which figure.
+/// Options of `figures`.
 #[derive(Args, Debug)]
 pub(crate) struct FiguresArgs {
     #[command(subcommand)]
@@ -26,17 +26,17 @@ pub(crate) struct FiguresArgs {
 
 #[derive(Debug, Subcommand)]
 enum Which {
-    /// Figure 2: what a LAST costs, and how late its nodes are, against alpha.
+    /// Figure 2: cost and delay of a LAST as a function of alpha
     Fig2(fig2::Fig2Args),
-    /// Figure 3: two applications share slots by what one more is worth to each.
+    /// Figure 3: slot allocation between two applications by marginal utility
     Fig3(fig3::Fig3Args),
-    /// What more replicas give, by how they agree: as predicted and as measured.
+    /// Predicted and measured availability by replica count and consistency level
     Consistency(consistency::ConsistencyArgs),
-    /// Figure 5: how sure a frame arrives over two branches, and what that costs.
+    /// Figure 5: reliability and cost of forwarding over two branches
     Fig5(fig5::Fig5Args),
 }
 
-/// Draws a figure. Errors: a file cannot be written.
+/// Draws a figure. Fails if a file cannot be written.
 pub(crate) fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     match &args.which {
         Which::Fig2(args) => fig2::run(args),

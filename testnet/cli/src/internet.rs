@@ -1,4 +1,4 @@
-//! `opus-testnet internet`: situations that users have, with real nodes in network namespaces.
+//! `opus-testnet internet`: tests real nodes under realistic conditions in network namespaces.
 
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
@@ -24,7 +24,7 @@ pub(crate) struct InternetArgs {
     /// Log filter of the nodes, such as debug
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
-    /// This process is the first one in the namespaces of its case.
+    /// Run as the first process in a case's namespaces
     #[arg(long, hide = true)]
     inside: bool,
 }

@@ -1,10 +1,10 @@
-//! What the hierarchy costs real nodes at rest, beside what the simulator says of as many.
+//! Compares the hierarchy's idle traffic on real nodes with the simulator's estimate.
 //!
-//! `cargo run --release --bin opus-testnet -- lab-dicast 200` (docs/performance.md, "The simulator
-//! and the lab"). In virtual time, on one core.
+//! Run it with `cargo run --release --bin opus-testnet -- lab-dicast 200` (see
+//! docs/performance.md). It uses virtual time and one core.
 //!
-//! Exit 0: the lab's bytes are within the ratio; 1: they are not, or there was no tree of all; 2: a
-//! flag is not usable, and nothing ran.
+//! The exit code is 1 if the ratio exceeds its limit or no single tree forms, and 2 for invalid
+//! flags.
 
 mod compare;
 #[cfg(test)]
@@ -19,56 +19,56 @@ use opus_lab::LabConfig;
 use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
 use serde::Serialize;
 
-use self::compare::{Beside, Rest, beside};
+use self::compare::{Comparison, Phases, compare};
 
-/// The scenario whose figure stands beside both: loads walk in it, and datagrams are lost.
+/// A third data point: a scenario with changing loads and datagram loss.
 const SCENARIO: &str = include_str!("../../scenarios/dicast-10k.toml");
 
-/// The end of its steady time, before anything happens.
+/// End of that scenario's steady phase, in seconds.
 const SCENARIO_S: u32 = 120;
 
-/// A flag is wrong, or so many nodes have no network: nothing ran.
+/// Exit code for an invalid flag or node count.
 const USAGE: u8 = 2;
 
 /// Options of `lab-dicast`.
 #[derive(Args, Debug)]
 pub(crate) struct LabDicastArgs {
-    /// Number of nodes.
+    /// Number of nodes
     #[arg(default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
-    /// Everything random follows from it.
+    /// Random seed
     #[arg(long, default_value_t = 7)]
     seed: u64,
-    /// From the moment when all nodes count all until the counting of bytes begins, seconds.
+    /// Seconds to wait between convergence and the measurement
     #[arg(long, value_name = "S", default_value_t = 60)]
     settle: u64,
-    /// How long bytes are counted, seconds.
+    /// Length of the measurement, in seconds
     #[arg(long, value_name = "S", default_value_t = 120)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     window: u64,
-    /// The bytes on the lab's links over the simulator's at which it fails.
+    /// Fail if the lab sends more than this multiple of the simulator's bytes
     #[arg(long, value_name = "TIMES", default_value_t = 2.5)]
     ratio_max: f64,
-    /// Writes the figures as JSON to this file, or to standard output with `-`.
+    /// Write the results as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "OUT")]
     json: Option<PathBuf>,
 }
 
-/// The result object. Keys are a contract.
+/// The JSON result. Its keys are stable.
 #[derive(Serialize)]
-struct Figures {
+struct TrafficResult {
     schema: u32,
     seed: u64,
     settle_s: u64,
     window_s: u64,
     #[serde(flatten)]
-    beside: Beside,
-    /// Sent by a node and second in the scenario `dicast-10k` with as many nodes.
+    comparison: Comparison,
+    /// Bytes sent per node and second in the scenario `dicast-10k` with the same node count.
     scenario: Option<f64>,
     ratio_max: f64,
 }
 
-/// Measures both. Exit code 1: more than `--ratio-max`, or no tree came about.
+/// Runs the comparison. Exits with 1 if the ratio exceeds `--ratio-max` or no tree forms.
 pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
     let nodes = usize::from(args.nodes);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
     let config = match LabConfig::wide_area(nodes, Seed::new(args.seed)) {
         Ok(config) => config,
         Err(error) => {
-            // Standard error may be closed; the exit code still tells.
+            // If standard error is closed, the exit code still reports the failure.
             drop(writeln!(
                 std::io::stderr(),
                 "opus-testnet lab-dicast: {error}"
@@ -84,17 +84,17 @@ pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(USAGE));
         }
     };
-    let rest = Rest {
+    let phases = Phases {
         form_max: Duration::from_secs(300),
         settle: Duration::from_secs(args.settle),
         window: Duration::from_secs(args.window),
     };
-    let figures = Figures {
+    let figures = TrafficResult {
         schema: 1,
         seed: args.seed,
         settle_s: args.settle,
         window_s: args.window,
-        beside: runtime.block_on(beside(config, rest))?,
+        comparison: runtime.block_on(compare(config, phases))?,
         scenario: scenario(nodes, args.seed)?.bytes_per_node_per_s_mean,
         ratio_max: args.ratio_max,
     };
@@ -109,7 +109,7 @@ pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
         None => writeln!(std::io::stdout(), "{}", summary(&figures)),
     }
     .context("cannot write to standard output")?;
-    Ok(if figures.beside.ratio <= args.ratio_max {
+    Ok(if figures.comparison.ratio <= args.ratio_max {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -125,25 +125,25 @@ fn scenario(nodes: usize, seed: u64) -> anyhow::Result<DicastOutcome> {
     Ok(run_dicast(&scenario, seed, None)?)
 }
 
-fn summary(figures: &Figures) -> String {
-    let Beside {
+fn summary(figures: &TrafficResult) -> String {
+    let Comparison {
         nodes,
         lab,
         sim,
         ratio,
-    } = &figures.beside;
+    } = &figures.comparison;
     let scenario = figures.scenario.map_or_else(
         || "not measured".to_owned(),
         |bytes| format!("{bytes:.0} bytes"),
     );
     format!(
-        "{nodes} nodes at rest, seed {}, per node and second:\n\
+        "{nodes} idle nodes, seed {}, per node and second:\n\
          lab        {:.0} bytes on the links in {:.1} writes; dicast {:.0} and probe {:.0} bytes \
-         in {:.2} messages, other protocols of ours {:.0}; {:.3} dials, {:.1} peers; one tree \
+         in {:.2} messages, other Opus protocols {:.0}; {:.3} dials, {:.1} peers; one tree \
          after {:.0} s\n\
          simulator  {:.0} bytes: bodies {:.0}, headers {:.0}, dials {:.0}; {:.2} messages; one \
          tree after {:.0} s\n\
-         dicast-10k {scenario} with as many nodes, whose values move\n\
+         dicast-10k {scenario} with the same node count and changing values\n\
          ratio      {ratio:.2}, at most {}",
         figures.seed,
         lab.links,

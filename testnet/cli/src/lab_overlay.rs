@@ -1,13 +1,12 @@
-//! What real nodes build: a LAST tree or a k-spanner, measured by the emulated delays.
+//! Builds a LAST or a k-spanner with real nodes, and evaluates it against the emulated delays.
 //!
-//! `cargo run --release --bin opus-testnet -- lab-overlay 200 --kind last` (docs/performance.md,
-//! "Overlays of real nodes"). Whole swarms over emulated links, in virtual time, on one core: node
-//! 0 deploys an application and attaches as its source, a program on each other node as a sink.
-//! Bounds are those of the application; what the emulation adds to a round trip, timer steps of
-//! 1 ms a hop, is allowed beside them ([`SLACK_MS`]).
+//! Run it with `cargo run --release --bin opus-testnet -- lab-overlay 200 --kind last` (see
+//! docs/performance.md). Full swarms run over emulated links, in virtual time and on one core. Node
+//! 0 deploys an application and attaches as its source, and all other nodes attach as sinks. The
+//! overlay must meet the application's bound plus [`SLACK_MS`].
 //!
-//! Exit 0: the overlay is whole and keeps its bound; 1: it does not, and the figures are written;
-//! 2: a flag is not usable, and nothing ran.
+//! The exit code is 1 if the overlay is incomplete or exceeds its bound, and 2 for invalid flags.
+//! The results are also written with exit code 1.
 
 mod figures;
 
@@ -25,60 +24,59 @@ use opus_ipc::{
 use opus_lab::{Lab, LabConfig};
 use opus_samples::ticker;
 
-use self::figures::Figures;
+use self::figures::OverlayResult;
 use crate::run::{USAGE, complain};
 
-/// What timer steps of 1 ms a hop add to an emulated round trip, milliseconds.
+/// Allowance for the timer granularity of 1 ms per hop in an emulated RTT, in milliseconds.
 const SLACK_MS: f64 = 3.0;
-/// The network of all nodes of a lab.
+/// The network name of all lab nodes.
 const NETWORK: &str = "main";
-/// An application that a node has not heard of is tried again after this.
+/// Retry interval while a node has not received the application's spec.
 const RETRY: Duration = Duration::from_millis(200);
-/// How often it is looked whether the overlay keeps its bound.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval between checks of the overlay's bound.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Options of `lab-overlay`.
 #[derive(Args, Debug)]
 pub(crate) struct LabOverlayArgs {
-    /// Number of nodes.
+    /// Number of nodes
     #[arg(default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
-    /// What they build.
+    /// Kind of overlay
     #[arg(long, value_enum)]
-    kind: Kind,
-    /// Alpha of the tree, 1.5 unless given, or k of the spanner, 2; 1 to 16.
+    kind: OverlayKind,
+    /// Alpha of the tree or k of the spanner, 1 to 16 [default: alpha 1.5, k 2]
     #[arg(long, value_parser = knob)]
     knob: Option<f64>,
-    /// Everything random follows from it.
+    /// Random seed
     #[arg(long, default_value_t = 7)]
     seed: u64,
-    /// For how long they build, virtual seconds.
+    /// Duration of the run, in virtual seconds
     #[arg(long, value_name = "S", default_value_t = 300)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Writes the figures and all that nodes claim as JSON to this file, or to standard output
-    /// with `-`.
+    /// Write the results and edges as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "OUT")]
     json: Option<PathBuf>,
-    /// Writes the emulated round trips: a square of milliseconds, a node a row.
+    /// Write the emulated RTT matrix, in milliseconds with one row per node
     #[arg(long, value_name = "FILE")]
     dump_matrix: Option<PathBuf>,
 }
 
-/// What is built.
+/// The kind of overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
-    /// A light tree: each node within alpha times its delay from the root.
+pub(crate) enum OverlayKind {
+    /// A tree that keeps each node within alpha times its direct delay from the root
     Last,
-    /// A light mesh: each pair within k times its delay, and 5 ms.
+    /// A mesh that keeps each pair within k times its direct delay, plus 5 ms
     Spanner,
 }
 
 impl LabOverlayArgs {
     fn knob(&self) -> f64 {
         let usual = match self.kind {
-            Kind::Last => 1.5,
-            Kind::Spanner => 2.0,
+            OverlayKind::Last => 1.5,
+            OverlayKind::Spanner => 2.0,
         };
         self.knob.unwrap_or(usual)
     }
@@ -89,8 +87,7 @@ fn knob(text: &str) -> Result<f64, String> {
     knob.ok_or_else(|| "must be 1 to 16".to_owned())
 }
 
-/// Builds and measures. Exit code 1: the overlay is not whole, or breaks its bound. Errors: a node
-/// fails, or a file cannot be written.
+/// Builds and evaluates the overlay. Fails if a node fails or a file cannot be written.
 pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build()?;
@@ -108,7 +105,7 @@ pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
     }
     #[expect(
         clippy::disallowed_methods,
-        reason = "the wall time of a run is a figure of it"
+        reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
     let mut figures = runtime.block_on(build(config, args))?;
@@ -131,20 +128,20 @@ pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<Figures> {
+async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<OverlayResult> {
     let lab = Lab::start(config)?;
     let (overlay, app) = deploy(&lab, args).await?;
     let roles = |node| if node == 0 { As::Source } else { As::Sink };
     let programs: Vec<_> = (0..lab.len())
         .map(|node| {
-            let side = lab.dial_ipc(node).context("the node does not run")?;
+            let side = lab.dial_ipc(node).context("the node is not running")?;
             let app = app.clone();
             Ok(tokio::spawn(async move {
                 attach(Client::over(side, "lab-overlay").await?, &app, roles(node)).await
             }))
         })
         .collect::<anyhow::Result<_>>()?;
-    // Programs that end would leave the overlay.
+    // Keep the attachments, because dropping one leaves the overlay.
     let mut attached = Vec::new();
     for program in programs {
         attached.push(program.await??);
@@ -154,10 +151,10 @@ async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<Figur
     let end = Duration::from_secs(args.seconds);
     loop {
         let passed = begin.elapsed();
-        tokio::time::sleep(LOOK.min(end.saturating_sub(passed))).await;
+        tokio::time::sleep(POLL_INTERVAL.min(end.saturating_sub(passed))).await;
         let last = begin.elapsed() >= end;
         if last || formed_s.is_none() {
-            let mut figures = Figures::of(&lab, overlay, args).await?;
+            let mut figures = OverlayResult::of(&lab, overlay, args).await?;
             if figures.holds() {
                 formed_s = formed_s.or(Some(begin.elapsed().as_secs_f64()));
             }
@@ -169,25 +166,28 @@ async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<Figur
     }
 }
 
-/// The owner deploys an application of this kind on node 0; gives its overlay and its name.
+/// Deploys the application on node 0, and returns its overlay and name.
 async fn deploy(lab: &Lab, args: &LabOverlayArgs) -> anyhow::Result<(OverlayId, String)> {
     let kind = match args.kind {
-        Kind::Last => AppKind::Multicast,
-        Kind::Spanner => AppKind::MultiSender,
+        OverlayKind::Last => AppKind::Multicast,
+        OverlayKind::Spanner => AppKind::MultiSender,
     };
-    let mut wish = Spec::new("lab", kind, 1)?;
-    wish.sla.knob_milli = Some(milli(args.knob()));
+    let mut app_spec = Spec::new("lab", kind, 1)?;
+    app_spec.sla.knob_milli = Some(milli(args.knob()));
     let secret = Seed::new(args.seed).derive("owner", 0).bytes();
-    let overlay = spec::overlay_of(&wish.name, &spec::owner_of(&secret));
-    let signed = SignedApp::sign(&wish, NETWORK, &secret)?.encode();
-    let side = lab.dial_ipc(0).context("node 0 does not run")?;
+    let overlay = spec::overlay_of(&app_spec.name, &spec::owner_of(&secret));
+    let signed = SignedApp::sign(&app_spec, NETWORK, &secret)?.encode();
+    let side = lab.dial_ipc(0).context("node 0 is not running")?;
     let client = Client::over(side, "lab-overlay").await?;
     let params = AppDeploy {
         signed,
         dry_run: None,
     };
     let app = client.call(&params).await?.app;
-    ensure!(!app.is_empty(), "the node names no application");
+    ensure!(
+        !app.is_empty(),
+        "the node returned an empty application name"
+    );
     Ok((overlay, app))
 }
 

@@ -1,4 +1,4 @@
-//! `opus-testnet`: many Opus nodes on one machine, to look at, to measure and to break.
+//! `opus-testnet`: runs many Opus nodes on one machine for demos, measurements and fault tests.
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 mod chain;
@@ -17,42 +17,42 @@ use cap::Cap;
 use clap::{Parser, Subcommand};
 use opus_lab::run_live;
 
-/// Counts the bytes that are in use: what a node takes is what is free once it is dropped. The
-/// allocator is that of `opus-node`, or its memory would be another's.
+/// Counts allocated bytes, so that dropping a node reveals its memory use. It wraps the same
+/// allocator as `opus-node` to keep the numbers comparable.
 #[global_allocator]
 static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
 
 #[derive(Parser)]
-#[command(version, about = "Many Opus nodes on one machine")]
+#[command(version, about = "Run many Opus nodes on one machine")]
 struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Twenty nodes, three applications, a crowd, a crash; ends by itself with summary and report.
+enum Command {
+    /// Run 20 nodes and three applications through a flash crowd and a site failure
     Demo(opus_demo::DemoArgs),
-    /// Starts nodes in this process, each with a socket for opus-node and for programs.
+    /// Start a local network with one IPC socket per node
     Up(up::UpArgs),
-    /// Kills a node of a running `up`, as a power cut does.
-    Kill(up::TellArgs),
-    /// Starts a killed node of a running `up` again.
-    Restart(up::TellArgs),
-    /// Measures the data path: three full nodes in a chain on loopback, over TCP and over QUIC.
+    /// Kill a node started by `up`, simulating a power failure
+    Kill(up::ControlArgs),
+    /// Restart a killed node
+    Restart(up::ControlArgs),
+    /// Benchmark the data path with three nodes on loopback, over TCP and QUIC
     Chain,
-    /// Measures how long nodes take to join one overlay, and what a node costs.
+    /// Measure the join time and resource use of nodes in one overlay
     Scale(scale::ScaleArgs),
-    /// Measures what the hierarchy costs real nodes at rest, beside the simulator.
+    /// Compare the hierarchy's idle traffic on real nodes and in the simulator
     LabDicast(lab_dicast::LabDicastArgs),
-    /// Has real nodes build a tree or a spanner, and measures it by the emulated delays.
+    /// Build and evaluate a tree or spanner with real nodes
     LabOverlay(lab_overlay::LabOverlayArgs),
-    /// Runs a scenario in the simulator and checks its claims.
+    /// Run a scenario in the simulator and check its expectations
     Run(run::RunArgs),
-    /// Tests real nodes behind home routers, with faults, in network namespaces.
+    /// Test real nodes behind home routers, with faults, in network namespaces
     #[cfg(target_os = "linux")]
     Internet(internet::InternetArgs),
-    /// Draws a figure of the paper, measured here.
+    /// Reproduce a figure from the paper
     Figures(figures::FiguresArgs),
 }
 
@@ -66,22 +66,22 @@ fn main() -> ExitCode {
         .with_env_filter(tracing_subscriber::EnvFilter::from_env("OPUS_LOG"))
         .with_writer(std::io::stderr)
         .init();
-    let result = match Args::parse().verb {
-        Verb::Demo(args) => run_live(opus_demo::run(&args)),
-        Verb::Up(args) => run_live(up::run(&args)),
-        Verb::Kill(args) => run_live(up::tell("kill", &args)),
-        Verb::Restart(args) => run_live(up::tell("restart", &args)),
-        Verb::Chain => chain::run(),
-        Verb::Scale(args) => scale::run(&args),
-        Verb::LabDicast(args) => lab_dicast::run(&args),
-        Verb::LabOverlay(args) => lab_overlay::run(&args),
-        Verb::Run(args) => run::run(&args),
+    let result = match Args::parse().command {
+        Command::Demo(args) => run_live(opus_demo::run(&args)),
+        Command::Up(args) => run_live(up::run(&args)),
+        Command::Kill(args) => run_live(up::send_command("kill", &args)),
+        Command::Restart(args) => run_live(up::send_command("restart", &args)),
+        Command::Chain => chain::run(),
+        Command::Scale(args) => scale::run(&args),
+        Command::LabDicast(args) => lab_dicast::run(&args),
+        Command::LabOverlay(args) => lab_overlay::run(&args),
+        Command::Run(args) => run::run(&args),
         #[cfg(target_os = "linux")]
-        Verb::Internet(args) => internet::run(&args),
-        Verb::Figures(args) => figures::run(&args),
+        Command::Internet(args) => internet::run(&args),
+        Command::Figures(args) => figures::run(&args),
     };
     result.unwrap_or_else(|error| {
-        // Standard error may be closed; the exit code still tells.
+        // If standard error is closed, the exit code still reports the failure.
         drop(writeln!(std::io::stderr(), "opus-testnet: {error:#}"));
         ExitCode::FAILURE
     })

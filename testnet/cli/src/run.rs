@@ -1,7 +1,7 @@
-//! `opus-testnet run SCENARIO`: a claim, checked in the simulator.
+//! `opus-testnet run SCENARIO`: checks a scenario's expectations in the simulator.
 //!
-//! Exit 0: all that the scenario expects holds for every seed; 1: something does not, and the
-//! results are written; 2: the scenario, a file or a flag is not usable, and nothing ran.
+//! The exit code is 0 if all expectations hold for every seed, and 1 otherwise. Results are written
+//! in both cases. It is 2 if the scenario, a file or a flag is invalid.
 
 mod data;
 mod hierarchy;
@@ -27,79 +27,79 @@ use opus_sim::{
 
 pub(crate) use self::{data::folder as data_folder, write::complain};
 
-/// A flag, a file or the scenario is wrong: nothing ran.
+/// Exit code for an invalid flag, file or scenario.
 pub(crate) const USAGE: u8 = 2;
 
 /// Options of a run.
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
-    /// The scenario: a TOML file.
+    /// Scenario file (TOML)
     file: PathBuf,
-    /// Run this seed only, instead of those of the scenario.
+    /// Run only this seed instead of the scenario's seeds
     #[arg(long, env = "OPUS_SEED")]
     seed: Option<u64>,
-    /// Another number of nodes.
+    /// Override the number of nodes
     #[arg(long)]
     nodes: Option<usize>,
-    /// Another knob, 1 to 16, or inf.
+    /// Override the tree's alpha: 1 to 16, or inf
     #[arg(long)]
     alpha: Option<f64>,
-    /// Another knob of a spanner, 1 to 16; a scenario of a tree becomes one of a spanner.
+    /// Override the spanner's k, 1 to 16; turns a tree scenario into a spanner scenario
     #[arg(long, conflicts_with = "alpha")]
     k: Option<f64>,
-    /// Round trips from this file: a square of milliseconds, one node a row.
+    /// Read the RTT matrix from a file, in milliseconds with one row per node
     #[arg(long, value_name = "FILE")]
     matrix: Option<PathBuf>,
-    /// Writes the round trips of the first seed.
+    /// Write the RTT matrix of the first seed
     #[arg(long, value_name = "FILE")]
     dump_matrix: Option<PathBuf>,
-    /// As small as the scenario says for where time is short; says what differs.
+    /// Run the scenario's reduced CI variant and print the differences
     #[arg(long)]
     ci: bool,
-    /// Every message passes the real codec.
+    /// Pass every message through the real codec
     #[arg(long)]
     encode: bool,
-    /// Writes the result object; `-` is standard output.
+    /// Write the result as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Writes report.html, tree.svg, history.csv, result.json and the trace of the first seed.
+    /// Write report.html, tree.svg, history.csv, result.json and the first seed's trace
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
 impl RunArgs {
-    /// Errors: a flag is given that means nothing for scenarios of this kind.
+    /// Rejects flags that do not apply to scenarios of this kind.
     fn refuse_knobs(&self, kind: &str) -> anyhow::Result<()> {
-        let beside = [
+        let flags = [
             ("--alpha", self.alpha.is_some()),
             ("--k", self.k.is_some()),
             ("--matrix", self.matrix.is_some()),
             ("--dump-matrix", self.dump_matrix.is_some()),
             ("--encode", self.encode),
         ];
-        if let Some((flag, _)) = beside.iter().find(|(_, given)| *given) {
-            bail!("{flag} is not for scenarios of {kind}: leave it out");
+        if let Some((flag, _)) = flags.iter().find(|(_, given)| *given) {
+            bail!("{flag} does not apply to scenarios of {kind}");
         }
         Ok(())
     }
 }
 
-/// What is run: a scenario after the flags, and where its delays come from.
+/// A scenario with the flags applied, and its source of delays.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
     pub(crate) delays: Delays,
 }
 
-/// All that came of it, by seed.
+/// The results of all seeds.
 #[derive(Debug)]
 pub(crate) struct Results {
     pub(crate) outcomes: Vec<Outcome>,
-    /// Of the first seed, if it was asked for.
+    /// The trace of the first seed, if requested.
     pub(crate) trace: Option<Vec<u8>>,
 }
 
-/// Runs the scenario. Errors: a result cannot be written.
+/// Runs the scenario. Fails if a result cannot be written.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     if let Ok(text) = std::fs::read_to_string(&args.file) {
         if DicastScenario::matches_kind(&text) {
@@ -138,7 +138,7 @@ pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// One seed a thread, as many threads as cores. Errors: of the first seed that cannot run.
+/// Runs the seeds with one thread per core. Returns the error of the first seed that cannot run.
 fn sweep(plan: &Plan, args: &RunArgs) -> anyhow::Result<Results> {
     let seeds = &plan.scenario.seeds;
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -186,7 +186,7 @@ fn take<'a>(next: &AtomicUsize, seeds: &'a [u64]) -> Option<(usize, &'a u64)> {
 fn one(plan: &Plan, seed: u64, manner: RunOptions) -> anyhow::Result<(Outcome, Option<Vec<u8>>)> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the wall time of a run is a figure of it"
+        reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
     let (mut outcome, trace) = opus_sim::run(&plan.scenario, &plan.delays, seed, manner)?;

@@ -1,7 +1,7 @@
-//! How long N nodes take to join one overlay, and what a node costs: time, memory, connections.
+//! Measures the time for N nodes to join one overlay, and the memory and connections per node.
 //!
-//! `cargo run --release --bin opus-testnet -- scale 300` (docs/performance.md). In virtual time:
-//! the wall time is the CPU time of all nodes on one core.
+//! Run it with `cargo run --release --bin opus-testnet -- scale 300` (see docs/performance.md). It
+//! uses virtual time, so the wall time is the CPU time of all nodes on one core.
 
 use std::{io::Write, process::ExitCode, time::Duration};
 
@@ -20,21 +20,21 @@ use opus_samples::ticker;
 /// Options of `scale`.
 #[derive(Args, Debug)]
 pub(crate) struct ScaleArgs {
-    /// Number of nodes.
+    /// Number of nodes
     #[arg(default_value_t = 300, value_parser = clap::value_parser!(u16).range(2..=2000))]
     nodes: u16,
-    /// Fail if a node takes more memory than this, MiB.
+    /// Fail if a node uses more memory than this, in MiB
     #[arg(long, value_name = "MIB")]
     mib_max: Option<f64>,
 }
 
-/// Measures, on one core and in virtual time.
+/// Runs the measurement on one core in virtual time.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build()?;
     let mib = runtime.block_on(measure(usize::from(args.nodes)))?;
     if let Some(max) = args.mib_max.filter(|max| mib > *max) {
-        bail!("a node takes {mib:.2} MiB, more than {max}: see docs/performance.md for what it is");
+        bail!("memory per node is {mib:.2} MiB, above the limit of {max}; see docs/performance.md");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -81,7 +81,7 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
         }
         let mut ends = 0;
         for node in 0..nodes {
-            let handle = lab.handle(node).context("it runs")?;
+            let handle = lab.handle(node).context("the node is not running")?;
             ends += handle.ask(|core| core.peer_count()).await?;
         }
         let rdp = tree.tree.rdp(&tree.matrix);
@@ -91,7 +91,7 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
             std::io::stdout(),
             "{nodes} nodes: all joined after {:.1} s wall, {:.1} s virtual; all within alpha {} \
              after {:.1} s wall, {:.1} s virtual; \
-             {mib:.2} MiB a node, {:.1} connection ends a node, RDP max {:.3} mean {:.3}, \
+             {mib:.2} MiB per node, {:.1} connection ends a node, RDP max {:.3} mean {:.3}, \
              cost {:.3} x MST, {:.3} x central LAST",
             joined.0,
             joined.1,
@@ -106,11 +106,15 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
         )?;
         return Ok(mib);
     }
-    bail!("{nodes} nodes did not come to rest within 600 virtual seconds")
+    bail!("{nodes} nodes did not converge within 600 virtual seconds")
 }
 
 async fn dial(lab: &Lab, node: usize) -> anyhow::Result<Client> {
-    Ok(Client::over(lab.dial_ipc(node).context("it runs")?, "scale").await?)
+    Ok(Client::over(
+        lab.dial_ipc(node).context("the node is not running")?,
+        "scale",
+    )
+    .await?)
 }
 
 async fn attach(client: &Client, app: &str, role: As) -> anyhow::Result<Attachment> {
@@ -137,7 +141,7 @@ fn rss_bytes() -> anyhow::Result<u64> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the wall time is what is measured"
+    reason = "the wall time is part of the result"
 )]
 fn wall() -> std::time::Instant {
     std::time::Instant::now()

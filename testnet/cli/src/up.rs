@@ -1,4 +1,4 @@
-//! `opus-testnet up`: nodes in one process that programs and `opus-node` talk to by sockets.
+//! `opus-testnet up`: runs nodes in one process, each with an IPC socket.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,40 +18,40 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// Name of the socket by which `kill` and `restart` reach a running `up`.
+/// Name of the socket that `kill` and `restart` connect to.
 const CONTROL: &str = "control.sock";
-/// Longest order read from the control socket.
-const ORDER_BYTES_MAX: u64 = 64;
+/// Maximum length of a control command.
+const COMMAND_BYTES_MAX: u64 = 64;
 
-/// An order is said within this time.
-const ORDER_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout for reading a control command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options of `up`.
 #[derive(Args, Debug)]
 pub(crate) struct UpArgs {
-    /// Number of nodes.
+    /// Number of nodes
     #[arg(value_name = "N", default_value_t = 20, conflicts_with = "nodes")]
     count: u16,
-    /// The same, by name.
+    /// Number of nodes, as an alternative to N
     #[arg(long)]
     nodes: Option<u16>,
-    /// Emulated wide-area delays; without it all links are 1 ms.
+    /// Emulate wide-area delays instead of 1 ms links
     #[arg(long)]
     wan: bool,
-    /// Where the sockets n0.sock, n1.sock, .. go.
+    /// Directory for the sockets n0.sock, n1.sock, ...
     #[arg(long, default_value = "run")]
     dir: PathBuf,
-    /// Seed of network and identities.
+    /// Seed for the network and the identities
     #[arg(long, env = "OPUS_SEED", default_value_t = 7)]
     seed: u64,
 }
 
 /// Options of `kill` and `restart`.
 #[derive(Args, Debug)]
-pub(crate) struct TellArgs {
-    /// Which node, such as n7.
+pub(crate) struct ControlArgs {
+    /// Node name, such as n7
     node: String,
-    /// The `--dir` of the running `up`.
+    /// Socket directory of the running `up`
     #[arg(long, default_value = "run")]
     dir: PathBuf,
 }
@@ -60,11 +60,11 @@ pub(crate) struct TellArgs {
 pub(crate) async fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let nodes = usize::from(args.nodes.unwrap_or(args.count));
     if !(2..=1_000).contains(&nodes) {
-        bail!("{nodes} nodes: from 2 to 1000 run in one process");
+        bail!("cannot run {nodes} nodes; the number must be between 2 and 1000");
     }
     let say = Say::start();
     std::fs::create_dir_all(&args.dir)
-        .with_context(|| format!("cannot make {}", args.dir.display()))?;
+        .with_context(|| format!("cannot create {}", args.dir.display()))?;
     let control = listen(&args.dir.join(CONTROL))?;
     let mut lab = Lab::start(config(nodes, args)?)?;
     let mut sockets = Sockets {
@@ -79,13 +79,13 @@ pub(crate) async fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         args.dir.display(),
         nodes - 1
     ));
-    say.step("Ctrl-C ends them");
+    say.step("press Ctrl-C to stop");
     loop {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => break,
-            order = control.accept() => {
-                let (stream, _) = order.context("the control socket failed")?;
-                obey(stream, &mut lab, &mut sockets, &say).await;
+            command = control.accept() => {
+                let (stream, _) = command.context("the control socket failed")?;
+                handle_control(stream, &mut lab, &mut sockets, &say).await;
             }
         }
     }
@@ -102,11 +102,11 @@ fn config(nodes: usize, args: &UpArgs) -> anyhow::Result<LabConfig> {
     Ok(LabConfig::new(near.into(), seed))
 }
 
-/// A fresh socket; one that a dead `up` left behind is replaced, a live one is not.
+/// Binds a socket. Replaces a stale socket file, but fails if the socket is in use.
 fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         bail!(
-            "another opus-testnet serves {}; end it, or choose another --dir",
+            "another opus-testnet is using {}; stop it or choose another --dir",
             path.display()
         );
     }
@@ -135,7 +135,7 @@ impl Sockets {
         let listener = listen(&self.path(node))?;
         let serve = lab
             .serve_ipc(node, listener)
-            .context("the node does not run")?;
+            .context("the node is not running")?;
         self.accepting.push((node, tokio::spawn(serve)));
         Ok(())
     }
@@ -147,7 +147,7 @@ impl Sockets {
             }
             *of != node
         });
-        // It may be gone already; a next `open` replaces it in any case.
+        // The file may already be gone, and the next `open` replaces it anyway.
         drop(std::fs::remove_file(self.path(node)));
     }
 
@@ -160,16 +160,18 @@ impl Sockets {
     }
 }
 
-async fn obey(stream: UnixStream, lab: &mut Lab, sockets: &mut Sockets, say: &Say) {
+async fn handle_control(stream: UnixStream, lab: &mut Lab, sockets: &mut Sockets, say: &Say) {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
-    let mut limited = BufReader::new(tokio::io::AsyncReadExt::take(read, ORDER_BYTES_MAX));
-    // Who connects and says nothing must not hold up the others, nor Ctrl-C.
-    let read = tokio::time::timeout(ORDER_LIMIT, limited.read_line(&mut line)).await;
+    let mut limited = BufReader::new(tokio::io::AsyncReadExt::take(read, COMMAND_BYTES_MAX));
+    // A silent client must not block other clients or Ctrl-C.
+    let read = tokio::time::timeout(COMMAND_TIMEOUT, limited.read_line(&mut line)).await;
     let answer = match read {
-        Ok(Ok(_)) => carry_out(line.trim(), lab, sockets).await,
+        Ok(Ok(_)) => execute(line.trim(), lab, sockets).await,
         Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(anyhow::anyhow!("no order within {ORDER_LIMIT:?}")),
+        Err(_) => Err(anyhow::anyhow!(
+            "no command received within {COMMAND_TIMEOUT:?}"
+        )),
     };
     let text = match answer {
         Ok(()) => {
@@ -178,44 +180,49 @@ async fn obey(stream: UnixStream, lab: &mut Lab, sockets: &mut Sockets, say: &Sa
         }
         Err(error) => format!("{error:#}\n"),
     };
-    // Who asked may be gone; the order was carried out all the same.
+    // The command has run even if the client has disconnected.
     drop(write.write_all(text.as_bytes()).await);
 }
 
-async fn carry_out(order: &str, lab: &mut Lab, sockets: &mut Sockets) -> anyhow::Result<()> {
-    let (verb, name) = order.split_once(' ').context("say kill nI or restart nI")?;
+async fn execute(command: &str, lab: &mut Lab, sockets: &mut Sockets) -> anyhow::Result<()> {
+    let (action, name) = command
+        .split_once(' ')
+        .context("expected kill nI or restart nI")?;
     let node: usize = name
         .strip_prefix('n')
         .unwrap_or(name)
         .parse()
-        .context("no node's name")?;
+        .context("invalid node name")?;
     if node >= lab.len() {
-        bail!("there is no n{node}; the last is n{}", lab.len() - 1);
+        bail!("no such node n{node}; the last is n{}", lab.len() - 1);
     }
-    match verb {
+    match action {
         "kill" if lab.is_running(node) => {
             sockets.close(node);
             lab.kill(node).await;
             Ok(())
         }
         "kill" => bail!("n{node} is not running"),
-        "restart" if lab.is_running(node) => bail!("n{node} is running"),
+        "restart" if lab.is_running(node) => bail!("n{node} is already running"),
         "restart" => {
             lab.restart(node)?;
             sockets.open(lab, node)
         }
-        other => bail!("no order {other:?}; say kill nI or restart nI"),
+        other => bail!("unknown command {other:?}; expected kill nI or restart nI"),
     }
 }
 
-/// Sends an order to a running `up`.
-pub(crate) async fn tell(verb: &str, args: &TellArgs) -> anyhow::Result<ExitCode> {
+/// Sends a control command to a running `up`.
+pub(crate) async fn send_command(action: &str, args: &ControlArgs) -> anyhow::Result<ExitCode> {
     let path = args.dir.join(CONTROL);
-    let mut stream = UnixStream::connect(&path)
-        .await
-        .with_context(|| format!("no opus-testnet up answers at {}", path.display()))?;
+    let mut stream = UnixStream::connect(&path).await.with_context(|| {
+        format!(
+            "cannot connect to {}; is `opus-testnet up` running?",
+            path.display()
+        )
+    })?;
     stream
-        .write_all(format!("{verb} {}\n", args.node).as_bytes())
+        .write_all(format!("{action} {}\n", args.node).as_bytes())
         .await?;
     let mut answer = String::new();
     BufReader::new(stream).read_line(&mut answer).await?;

@@ -1,4 +1,4 @@
-//! `opus-testnet figures` as a process: what it writes, and its exit codes.
+//! Tests the output and exit codes of `opus-testnet figures`.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panic")]
 
@@ -9,7 +9,7 @@ use std::{
 
 use tempfile::TempDir;
 
-/// Runs `figures fig2` with one draw, into `out` of a folder that has no data.
+/// Runs `figures fig2` with one draw in a directory without data.
 fn fig2(folder: &TempDir, args: &[&str], required: bool) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_opus-testnet"));
     command
@@ -22,13 +22,13 @@ fn fig2(folder: &TempDir, args: &[&str], required: bool) -> Output {
 }
 
 #[test]
-fn without_data_the_generated_networks_are_drawn_and_the_rest_is_said() {
+fn missing_data_skips_original_graphs_with_a_notice() {
     let folder = TempDir::new().unwrap();
     let output = fig2(&folder, &[], false);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(
-        stderr.contains("SKIP: the original graphs are left out"),
+        stderr.contains("SKIP: the original graphs are missing"),
         "{stderr}"
     );
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -54,7 +54,7 @@ fn without_data_the_generated_networks_are_drawn_and_the_rest_is_said() {
 }
 
 #[test]
-fn data_that_are_asked_for_and_missing_end_with_2() {
+fn missing_required_data_exits_with_2() {
     let folder = TempDir::new().unwrap();
     for (args, required) in [(["--data", "elsewhere"].as_slice(), false), (&[], true)] {
         let output = fig2(&folder, args, required);
@@ -66,7 +66,7 @@ fn data_that_are_asked_for_and_missing_end_with_2() {
     assert!(!folder.path().join("out").exists(), "nothing was written");
 }
 
-/// The rows of `series` in a table: alpha, draws, and what follows.
+/// Returns the numeric columns of the CSV rows of `series`.
 fn rows(csv: &str, series: &str) -> Vec<Vec<f64>> {
     let of_series = csv.lines().filter_map(|line| line.strip_prefix(series));
     of_series
@@ -80,7 +80,7 @@ fn rows(csv: &str, series: &str) -> Vec<Vec<f64>> {
 }
 
 #[test]
-fn the_running_protocol_is_a_second_series_within_alpha_and_near_the_central_one() {
+fn protocol_series_meets_alpha_and_tracks_central_cost() {
     let folder = TempDir::new().unwrap();
     let args = ["--protocol", "--graphs", "1", "--alphas", "1.25,inf"];
     let output = fig2(&folder, &args, false);
@@ -94,19 +94,22 @@ fn the_running_protocol_is_a_second_series_within_alpha_and_near_the_central_one
     assert_eq!(protocol.len(), 2, "{cost}");
     for row in protocol {
         let central = rows(&cost, "central");
-        let beside = central.iter().find(|beside| beside[0] >= row[0]).unwrap();
+        let reference = central
+            .iter()
+            .find(|reference| reference[0] >= row[0])
+            .unwrap();
         assert!(
-            (row[2] / beside[2] - 1.0).abs() < 0.15,
-            "{row:?} {beside:?}"
+            (row[2] / reference[2] - 1.0).abs() < 0.15,
+            "{row:?} {reference:?}"
         );
-        // Nobody undercuts the bound.
+        // No tree is cheaper than the lower bound.
         assert!(row[2] >= row[4] - 1e-6, "{row:?}");
     }
     let late = rows(&rdp, "protocol");
     assert!(late[0][4] <= 1.25 * 1.001, "{late:?}");
     assert!(
         late[1][2] > late[0][2],
-        "without a bound they are later: {late:?}"
+        "delays must be higher without a bound: {late:?}"
     );
     let svg = read("cost.svg");
     assert!(

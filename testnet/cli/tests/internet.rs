@@ -1,5 +1,4 @@
-//! Situations that users have, with real nodes in network namespaces: the quick cases of
-//! `opus-testnet internet`, one at a time.
+//! Runs the quick cases of `opus-testnet internet`, one at a time.
 
 #![cfg(test)]
 #![cfg(target_os = "linux")]
@@ -14,7 +13,7 @@ use std::{
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-/// Pause between two looks at the running processes.
+/// Poll interval for the process list.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Held by the running case, because cases measure time and share the processors.
@@ -129,7 +128,7 @@ async fn killed_command_leaves_no_process() {
         .args(["internet", "reach", "--logs", mark])
         .spawn()
         .unwrap();
-    // The command, `unshare`, and the case, whose end is the end of its namespaces.
+    // Wait for three processes: the command, `unshare`, and the case that owns the namespaces.
     while processes(mark) < 3 {
         if let Some(skipped) = command.try_wait().unwrap() {
             assert!(skipped.success());

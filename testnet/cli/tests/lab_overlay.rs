@@ -1,5 +1,4 @@
-//! `opus-testnet lab-overlay` as a process: what real nodes claim, recomputed from the emulated
-//! delays that it writes.
+//! Recomputes the results of `opus-testnet lab-overlay` from the delay matrix that it writes.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panic")]
 
@@ -8,12 +7,12 @@ use std::{fs, process::Command};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What timer steps add to a round trip of the emulation.
+/// Allowance for timer granularity in an emulated RTT.
 const SLACK_MS: f64 = 3.0;
 
 /// The result object and the delays.
 struct Built {
-    /// The program says that everybody is within the bound.
+    /// Whether the program reports all members within the bound.
     within: bool,
     object: Value,
     delays_ms: Vec<Vec<f64>>,
@@ -58,7 +57,7 @@ fn assert_equal(one: f64, other: f64) {
 }
 
 #[test]
-fn the_tree_of_real_nodes_is_as_light_and_as_fast_as_it_says_and_all_are_within_alpha() {
+fn tree_meets_alpha_and_matches_reported_metrics() {
     let built = build(&["50", "--kind", "last", "--seconds", "120"]);
     assert!(built.within, "{}", built.object);
     let nodes = built.delays_ms.len();
@@ -80,7 +79,7 @@ fn the_tree_of_real_nodes_is_as_light_and_as_fast_as_it_says_and_all_are_within_
             hops += 1;
             assert!(hops < nodes, "node {node} is on a loop");
         }
-        assert_eq!(at, 0, "node {node} hangs on node {at}");
+        assert_eq!(at, 0, "the path from node {node} ends at node {at}");
         let direct_ms = built.delays_ms[node][0];
         assert!(
             way_ms <= 1.5 * direct_ms + SLACK_MS,
@@ -97,11 +96,11 @@ fn the_tree_of_real_nodes_is_as_light_and_as_fast_as_it_says_and_all_are_within_
         number(&built, "rdp_max"),
         rdps.iter().copied().fold(0.0, f64::max),
     );
-    // As the simulator's scenario of 200 nodes demands.
+    // The same limit as in the simulator's 200-node scenario.
     assert!(number(&built, "cost_over_last") < 1.25, "{}", built.object);
 }
 
-/// Checks what 40 real nodes claim; gives the pairs that are late, and how many there are.
+/// Checks a spanner of 40 real nodes. Returns the late pairs and the total number of pairs.
 fn spanner() -> (Vec<(usize, usize)>, usize) {
     let built = build(&["40", "--kind", "spanner", "--seconds", "240"]);
     let nodes = built.delays_ms.len();
@@ -144,20 +143,20 @@ fn spanner() -> (Vec<(usize, usize)>, usize) {
 }
 
 #[test]
-fn the_spanner_of_real_nodes_has_edges_that_both_ends_claim_and_hardly_a_pair_is_late() {
+fn spanner_is_symmetric_with_few_late_pairs() {
     let (late, pairs) = spanner();
     assert!(late.len() * 100 <= pairs, "{late:?}");
 }
 
 #[test]
-#[ignore = "the aim, missed with up to 3 of 780 pairs: docs/performance.md"]
-fn one_pair_of_a_thousand_at_most_is_late_over_the_spanner_of_real_nodes() {
+#[ignore = "target missed by up to 3 of 780 pairs; see docs/performance.md"]
+fn at_most_one_spanner_pair_per_thousand_is_late() {
     let (late, pairs) = spanner();
     assert!(late.len() * 1_000 <= pairs, "{late:?}");
 }
 
 #[test]
-fn an_unlawful_knob_ends_with_2() {
+fn invalid_knob_exits_with_2() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_opus-testnet"));
     let output = command
         .args(["lab-overlay", "--kind", "last", "--knob", "0.5"])

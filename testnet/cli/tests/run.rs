@@ -1,4 +1,4 @@
-//! `opus-testnet run` as a process: what it writes, and its exit codes.
+//! Tests the output and exit codes of `opus-testnet run`.
 
 use std::{fs, path::Path, process::Command};
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 const SCENARIO: &str = "name = 'small'\nclaim = 'small'\ntopology = 'transit-stub'\nnodes = 8\n\
                         duration_s = 30\nseeds = [1, 2]\n[expect]\nunattached_end = 0\n";
 
-/// Runs a scenario of this text in `folder`; exit code and standard error.
+/// Runs `scenario` in `folder`, and returns the exit code and standard error.
 fn run(folder: &Path, scenario: &str, args: &[&str]) -> (Option<i32>, String) {
     fs::write(folder.join("small.toml"), scenario).expect("a temporary folder can be written");
     let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
@@ -30,7 +30,7 @@ fn json(file: &Path) -> Value {
 }
 
 #[test]
-fn a_claim_that_holds_exits_with_0_and_writes_what_was_asked_for() {
+fn passing_scenario_exits_with_0_and_writes_outputs() {
     let folder = TempDir::new().unwrap();
     let args = [
         "--seed",
@@ -56,7 +56,7 @@ fn a_claim_that_holds_exits_with_0_and_writes_what_was_asked_for() {
     assert_eq!(
         csv.lines().count(),
         7,
-        "a head, and a row each five of 30 seconds"
+        "expected a header and one row per 5 of the 30 seconds"
     );
     let again = [
         "--seed",
@@ -72,12 +72,12 @@ fn a_claim_that_holds_exits_with_0_and_writes_what_was_asked_for() {
     let again = json(&folder.path().join("again.json"));
     assert_eq!(
         again["trace_hash"], result["trace_hash"],
-        "the same delays, the same run"
+        "equal delays must give the same run"
     );
 }
 
 #[test]
-fn a_claim_that_does_not_hold_exits_with_1_and_names_it() {
+fn failed_expectation_is_named_and_exits_with_1() {
     let folder = TempDir::new().unwrap();
     let text = format!("{SCENARIO}rdp_max = 0.5\n");
     let (code, stderr) = run(folder.path(), &text, &["--json", "r.json"]);
@@ -88,7 +88,7 @@ fn a_claim_that_does_not_hold_exits_with_1_and_names_it() {
 }
 
 #[test]
-fn what_cannot_be_used_exits_with_2_and_says_why() {
+fn invalid_input_is_explained_and_exits_with_2() {
     let folder = TempDir::new().unwrap();
     let unknown = SCENARIO.replace("duration_s", "durations");
     let cases: [(&str, &[&str], &str); 4] = [
@@ -97,10 +97,10 @@ fn what_cannot_be_used_exits_with_2_and_says_why() {
         (SCENARIO, &["--matrix", "none.txt"], "cannot read none.txt"),
         (SCENARIO, &["--bogus"], "--bogus"),
     ];
-    for (text, args, said) in cases {
+    for (text, args, message) in cases {
         let (code, stderr) = run(folder.path(), text, args);
         assert_eq!(code, Some(2), "{args:?}: {stderr}");
-        assert!(stderr.contains(said), "{args:?}: {stderr}");
+        assert!(stderr.contains(message), "{args:?}: {stderr}");
     }
 }
 
@@ -110,14 +110,14 @@ const HIERARCHY: &str = "kind = 'dicast'\nname = 'small'\nclaim = 'small'\nnodes
     [expect]\nformed_s_max = 0\nfence_violations_max = 0\n";
 
 #[test]
-fn a_scenario_of_the_hierarchy_writes_a_report_and_says_what_ci_leaves_out() {
+fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
     let folder = TempDir::new().unwrap();
     let args = ["--ci", "--out", "out", "--json", "r.json"];
     let (code, stderr) = run(folder.path(), HIERARCHY, &args);
     assert_eq!(code, Some(0), "{stderr}");
-    let told = "small: not as large as the claim: sizes [30, 40] instead of [60, 90]; formed_s_max \
-                not checked";
-    assert!(stderr.contains(told), "{stderr}");
+    let notice =
+        "small: reduced for CI: sizes [30, 40] instead of [60, 90]; formed_s_max not checked";
+    assert!(stderr.contains(notice), "{stderr}");
     let result = json(&folder.path().join("r.json"));
     assert_eq!(result["runs"][1]["nodes"], 40);
     assert_eq!(result["bytes_over_first"][0][0], 1.0);
@@ -140,7 +140,7 @@ fn a_scenario_of_the_hierarchy_writes_a_report_and_says_what_ci_leaves_out() {
 }
 
 #[test]
-fn a_scenario_of_the_market_is_judged_by_seed_and_in_the_median_of_all() {
+fn market_scenario_is_checked_per_seed_and_by_median() {
     let folder = TempDir::new().unwrap();
     let scenario = "kind = 'market'\nname = 'small'\nclaim = 'small'\nseeds = [1, 2]\n\
                     [trial.figure3]\nslots = 24\nrounds = 5\n\
@@ -149,7 +149,7 @@ fn a_scenario_of_the_market_is_judged_by_seed_and_in_the_median_of_all() {
     assert_eq!(
         code,
         Some(1),
-        "an even split is not near the best one: {stderr}"
+        "an even split is far from the optimum: {stderr}"
     );
     let result = json(&folder.path().join("r.json"));
     assert_eq!(result["expect_failed"][0], "rounds_to_99_median");

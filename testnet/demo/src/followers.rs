@@ -1,4 +1,4 @@
-//! The receiving programs of the demo, and what became of each.
+//! The demo's ticker receivers and their results.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// After the last tick was acknowledged, followers have so long to end.
+/// Time that receivers get to finish after the last tick is acknowledged.
 const END_LIMIT: Duration = Duration::from_secs(10);
 
-/// What one receiver saw.
+/// The result of one receiver.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) node: usize,
     pub(crate) followed: Followed,
-    /// Why it ended early, if it did.
+    /// The error that stopped the receiver early, if any.
     pub(crate) error: Option<String>,
-    /// Silences of more than a few ticks: when they ended, and how long they were.
+    /// End time and length of each gap longer than a few ticks.
     silences: Vec<(Instant, Duration)>,
 }
 
 impl Outcome {
-    /// Whether all of `sent` ticks came, once and in order.
+    /// Returns whether all `sent` ticks arrived exactly once and in order.
     pub(crate) fn is_whole(&self, sent: u64) -> bool {
         self.error.is_none()
             && self.followed.is_whole()
@@ -32,7 +32,7 @@ impl Outcome {
             && self.followed.ticks == sent
     }
 
-    /// The longest silence that ended after `at`.
+    /// Returns the longest gap that ended after `at`.
     pub(crate) fn silence_after(&self, at: Instant) -> Duration {
         let later = self.silences.iter().filter(|(ended, _)| *ended >= at);
         later.map(|(_, length)| *length).max().unwrap_or_default()
@@ -48,7 +48,7 @@ impl Followers {
         self.0.push((node, tokio::spawn(follow(node, client, app))));
     }
 
-    /// The outcome of every receiver but those on lost nodes.
+    /// Collects the results of all receivers except those on `lost` nodes.
     pub(super) async fn outcomes(self, lost: &[usize]) -> anyhow::Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         for (node, task) in self.0 {
@@ -57,20 +57,21 @@ impl Followers {
                 continue;
             }
             let outcome = timeout(END_LIMIT, task).await;
-            outcomes
-                .push(outcome.map_err(|_| anyhow::anyhow!("n{node} never got the last tick"))??);
+            outcomes.push(
+                outcome.map_err(|_| anyhow::anyhow!("n{node} did not receive the last tick"))??,
+            );
         }
         Ok(outcomes)
     }
 }
 
 async fn follow(node: usize, client: Client, app: String) -> Outcome {
-    /// Shorter ones are the rhythm of the market.
+    /// Shorter gaps are the ticker's normal pacing.
     const SILENCE_MIN: Duration = Duration::from_millis(10);
     let mut silences = Vec::new();
     let mut last: Option<Instant> = None;
     let followed = async {
-        // Its own node may not have the spec yet; the client asks again, with patience.
+        // The spec may not have reached this node yet, so `attach` retries.
         let attachment = attach(&client, &app, As::Sink).await?;
         ticker::follow(&attachment, |_, _| {
             let now = Instant::now();

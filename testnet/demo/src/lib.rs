@@ -1,19 +1,23 @@
-//! `opus-testnet demo`: twenty real nodes, three applications that compete, a crowd, a site that
-//! fails, one report.
+//! `opus-testnet demo`: runs three competing applications on twenty real nodes through a flash
+//! crowd and a site failure, and writes a report.
 //!
-//! The nodes run in this process over emulated wide-area links, in real time. The ticker goes from
-//! one node to all others; small frames go from one node to another at a fixed rate; a key-value
-//! service has a replica wherever the market gives it slots, and clients at each node. Clients of
-//! one place become many, and slots follow them. Then a site fails: the busiest inner node of the
-//! ticker's tree, and those beside it. The exit is 0 only if every receiver that lived got every
-//! tick that was sent while it was attached, once and in order, and the clients were served all
-//! the while.
+//! The nodes run in this process, in real time, over emulated wide-area links. The applications
+//! are:
+//!
+//! - a ticker, which one node multicasts to all others;
+//! - a fixed-rate stream of small frames between two nodes;
+//! - a key-value store with clients at every node and a replica wherever it holds slots.
+//!
+//! First the request rate rises in one region, and the market moves slots there. Then a site fails:
+//! the busiest inner node of the ticker's tree and its nearest neighbours. The demo exits with 0
+//! only if the store kept serving and every surviving receiver got every tick exactly once and in
+//! order.
 
 mod followers;
+mod network;
 mod report;
-mod shop;
-mod stage;
-mod story;
+mod sampler;
+mod store;
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
@@ -31,29 +35,28 @@ use tokio::time::{Instant, timeout};
 
 use self::{
     followers::Outcome,
-    shop::{Counted, Shop},
-    stage::Stage,
-    story::{Moment, Story},
+    network::DemoNetwork,
+    sampler::{Sample, Sampler},
+    store::{Counted, Store},
 };
 
-/// The demo ends by itself: before this, or it has failed.
+/// The demo fails if it takes longer than this.
 const LIMIT: Duration = Duration::from_secs(58);
-/// How long the tree may take to come to rest.
-const REST_LIMIT: Duration = Duration::from_secs(12);
-/// From the crowd to the failure, and from the failure to the last tick.
-const ACT: Duration = Duration::from_secs(8);
+/// Maximum time for the tree to converge.
+const CONVERGE_LIMIT: Duration = Duration::from_secs(12);
+/// Time from the flash crowd to the site failure, and from the failure to the last tick.
+const PHASE: Duration = Duration::from_secs(8);
 
-/// How long the market may take before the crowd comes, whatever it has reached.
+/// Maximum wait for the market to converge before the flash crowd starts.
 const SETTLE_LIMIT: Duration = Duration::from_secs(13);
-/// Requests a second of the store's clients at each node, and in the crowd.
+/// Store requests per second and node, normally and during the flash crowd.
 const RATE: u32 = 5;
 const CROWD: u32 = 50;
-/// Of so many nodes one stands at the site that fails, rounded up.
-const OF_A_SITE: usize = 7;
-/// Share of the requests that have to be answered once slots have followed the crowd, though a site
-/// fails.
+/// The site failure kills one node in this many, rounded up.
+const NODES_PER_FAILURE: usize = 7;
+/// Minimum fraction of the requests that the store must serve after the site failure.
 const SERVED_MIN: f64 = 0.95;
-/// Small frames from one node to another.
+/// The fixed-rate stream between two nodes.
 const STREAM: Stream = Stream {
     interval: Duration::from_millis(20),
     bytes: 64,
@@ -63,50 +66,55 @@ const STREAM: Stream = Stream {
 /// Options of the demo.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// Number of nodes.
+    /// Number of nodes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(8..=200))]
     nodes: u16,
-    /// Seed of the network, the identities and the market.
+    /// Seed for the network, the identities and the market
     #[arg(long, env = "OPUS_SEED", default_value_t = 7)]
     seed: u64,
-    /// Milliseconds between two ticks.
+    /// Interval between ticks, in milliseconds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1000))]
     interval_ms: u64,
-    /// Where the report goes.
+    /// Path of the HTML report
     #[arg(long, default_value = "out/demo.html")]
     report: PathBuf,
 }
 
-/// All that the demo measured.
+/// The measurements of one run.
 #[derive(Debug)]
-pub(crate) struct Figures {
+pub(crate) struct DemoResult {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) alpha: f64,
     pub(crate) sent: u64,
-    /// The nodes of the site that failed.
+    /// The nodes of the failed site.
     pub(crate) lost: Vec<usize>,
     pub(crate) before: TreeReport,
     pub(crate) after: TreeReport,
     pub(crate) outcomes: Vec<Outcome>,
-    /// Longest silence of a survivor after the failure, beyond the interval between ticks.
+    /// Longest gap at a surviving receiver after the failure, minus the tick interval.
     pub(crate) repair: Duration,
-    /// Of the store's clients, from the first that was served on.
+    /// Store requests, counted from the first successful one.
     pub(crate) requests: Counted,
-    /// The same when the site failed: the crowd had been there for a while.
+    /// The request counts at the time of the site failure.
     pub(crate) crowded: Counted,
-    /// All nodes, each second.
-    pub(crate) moments: Vec<Moment>,
+    /// One sample of all nodes per second.
+    pub(crate) samples: Vec<Sample>,
 }
 
 /// Runs the demo.
 pub async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let say = Say::start();
-    let figures = timeout(LIMIT, play(args, &say))
+    let figures = timeout(LIMIT, run_scenario(args, &say))
         .await
-        .with_context(|| format!("the demo did not end within {LIMIT:?} (seed {})", args.seed))??;
+        .with_context(|| {
+            format!(
+                "the demo did not finish within {LIMIT:?} (seed {})",
+                args.seed
+            )
+        })??;
     if let Some(folder) = args.report.parent() {
-        std::fs::create_dir_all(folder).context("cannot make the report's folder")?;
+        std::fs::create_dir_all(folder).context("cannot create the report directory")?;
     }
     std::fs::write(&args.report, report::html(&figures))
         .with_context(|| format!("cannot write {}", args.report.display()))?;
@@ -126,84 +134,85 @@ pub async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The three applications, and what becomes of them on the way.
-struct Play<'a> {
+/// One run of the demo's scenario.
+struct DemoRun<'a> {
     args: &'a DemoArgs,
     say: &'a Say,
-    stage: Stage,
+    network: DemoNetwork,
 }
 
-async fn play(args: &DemoArgs, say: &Say) -> anyhow::Result<Figures> {
+async fn run_scenario(args: &DemoArgs, say: &Say) -> anyhow::Result<DemoResult> {
     let nodes = usize::from(args.nodes);
-    let stage = Stage::set(nodes, args.seed)?;
+    let network = DemoNetwork::set(nodes, args.seed)?;
     say.step(&format!(
         "{nodes} nodes started over emulated wide-area links (seed {})",
         args.seed
     ));
-    Play { args, say, stage }.run().await
+    DemoRun { args, say, network }.run().await
 }
 
-impl Play<'_> {
-    async fn run(mut self) -> anyhow::Result<Figures> {
+impl DemoRun<'_> {
+    async fn run(mut self) -> anyhow::Result<DemoResult> {
         let nodes = usize::from(self.args.nodes);
         let apps = self.deploy().await?;
         self.say
             .step("deployed ticker, lowloss and kv through IPC on n0");
         let name = apps[0].app.to_string();
-        let source = self.stage.attach_source(&name).await?;
-        let followers = self.stage.follow_everywhere(&name).await?;
+        let source = self.network.attach_source(&name).await?;
+        let followers = self.network.follow_everywhere(&name).await?;
         let (far, ends) = (nodes - 1, self.compete(&apps));
-        let sites = self.stage.sites()?;
+        let sites = self.network.sites()?;
         let handles = sites.iter().map(|site| site.handle.clone()).collect();
-        let shop = Shop::open(sites, &apps[2].app, apps[2].overlay, RATE);
+        let store = Store::open(sites, &apps[2].app, apps[2].overlay, RATE);
         let overlays = apps.each_ref().map(|app| app.overlay);
-        let story = Story::begin(handles, overlays, Arc::clone(&shop.counts));
+        let sampling = Sampler::begin(handles, overlays, Arc::clone(&store.counts));
         source.all_joined(nodes - 1).await?;
         self.say
             .step(&format!("{} receivers joined the ticker", nodes - 1));
-        let before = self.stage.tree_at_rest(REST_LIMIT).await?;
+        let before = self.network.converged_tree(CONVERGE_LIMIT).await?;
         self.say.step(&report::tree_line(&before));
         let publishing =
             source.publish(self.args.seed, Duration::from_millis(self.args.interval_ms));
-        let stream = self.stage.stream(&apps[1], ends, STREAM).await?;
-        shop.is_open().await;
-        self.say.step("the store has slots, and serves clients");
-        // The first cells come and go: slots are bought again after an epoch.
-        drop(timeout(SETTLE_LIMIT, story.settles()).await);
-        let crowd = self.stage.nearest(far, nodes.div_ceil(4));
-        shop.crowd(&crowd, CROWD);
+        let stream = self.network.stream(&apps[1], ends, STREAM).await?;
+        store.wait_until_serving().await;
+        self.say.step("the store is serving clients");
+        // Early leases change hands after an epoch, so wait for the market to converge.
+        drop(timeout(SETTLE_LIMIT, sampling.settles()).await);
+        let crowd = self.network.nearest(far, nodes.div_ceil(4));
+        store.crowd(&crowd, CROWD);
         self.say
-            .step(&format!("{} times the clients around n{far}", CROWD / RATE));
-        tokio::time::sleep(ACT).await;
-        // The source, the ends of the stream, and the middle of the crowd live on.
+            .step(&format!("flash crowd: {}x load near n{far}", CROWD / RATE));
+        tokio::time::sleep(PHASE).await;
+        // Spare the source, both ends of the stream and the centre of the crowd.
         let spared = [0, ends.0, ends.1, far];
-        let busiest = stage::busiest_inner(&before, &spared);
-        let busiest = busiest.context("the tree has no inner node to lose; take more nodes")?;
-        let lost = self.stage.site(busiest, &spared, nodes.div_ceil(OF_A_SITE));
-        let (at, crowded) = (Instant::now(), shop.counts.now());
-        self.stage.cut_power(&lost).await;
+        let busiest = network::busiest_inner(&before, &spared);
+        let busiest = busiest.context("the tree has no inner node to kill; increase --nodes")?;
+        let site_size = nodes.div_ceil(NODES_PER_FAILURE);
+        let lost = self.network.site(busiest, &spared, site_size);
+        let (at, crowded) = (Instant::now(), store.counts.now());
+        self.network.kill_site(&lost).await;
         let orphans = report::orphans(&before, &lost).len();
         self.say.step(&format!(
-            "a site fails: {}; {orphans} others lose their parent in the tree",
+            "site failure: {} killed; {orphans} nodes lost their parent",
             report::names(&lost)
         ));
-        tokio::time::sleep(ACT).await;
-        let after = self.stage.tree_at_rest(REST_LIMIT).await?;
+        tokio::time::sleep(PHASE).await;
+        let after = self.network.converged_tree(CONVERGE_LIMIT).await?;
         self.say.step(&report::tree_line(&after));
         let sent = publishing.stop().await?;
         self.say
             .step(&format!("{sent} ticks sent, all acknowledged"));
-        let requests = shop.counts.now();
-        let moments = story.end().await;
+        let requests = store.counts.now();
+        let samples = sampling.end().await;
         let outcomes = followers.outcomes(&lost).await?;
         let interval = Duration::from_millis(self.args.interval_ms);
         let silences = outcomes.iter().map(|outcome| outcome.silence_after(at));
         let repair = silences.max().unwrap_or_default().saturating_sub(interval);
         stream.abort();
-        Ok(Figures {
+        Ok(DemoResult {
             seed: self.args.seed,
             nodes,
-            alpha: self.stage.alpha(),
+            alpha: self.network.alpha(),
             sent,
             lost,
             before,
@@ -212,29 +221,29 @@ impl Play<'_> {
             repair,
             requests,
             crowded,
-            moments,
+            samples,
         })
     }
 
     async fn deploy(&mut self) -> anyhow::Result<[App; 3]> {
         let mut kv_spec = kv::spec()?;
-        // What a runner would start; here it is a task.
+        // A placeholder: the demo runs replicas as tasks instead of processes.
         kv_spec.components = vec![Component::Native([0; 32])];
         Ok([
-            self.stage.deploy(&ticker::spec()?).await?,
-            self.stage.deploy(&lowloss::spec()?).await?,
-            self.stage.deploy(&kv_spec).await?,
+            self.network.deploy(&ticker::spec()?).await?,
+            self.network.deploy(&lowloss::spec()?).await?,
+            self.network.deploy(&kv_spec).await?,
         ])
     }
 
-    /// The users of ticker and lowloss want slots too; gives the ends of the stream.
+    /// Adds demand for ticker and lowloss slots, and returns the two ends of the stream.
     fn compete(&self, apps: &[App; 3]) -> (usize, usize) {
         let ends = (1, usize::from(self.args.nodes) / 2);
         for node in 0..usize::from(self.args.nodes) {
-            self.stage.want(node, &apps[0], 1.0);
+            self.network.want(node, &apps[0], 1.0);
         }
         for node in [ends.0, ends.1] {
-            self.stage.want(node, &apps[1], 5.0);
+            self.network.want(node, &apps[1], 5.0);
         }
         ends
     }

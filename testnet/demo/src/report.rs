@@ -7,12 +7,12 @@ use opus_report::{
     picture,
 };
 
-use super::{Counted, Figures, Moment};
+use super::{Counted, DemoResult, Sample};
 
-/// In the order of a moment's slots.
+/// Application names, in the order of a sample's slot counts.
 const APPS: [&str; 3] = ["ticker", "lowloss", "kv"];
 
-/// One line about a tree.
+/// Summarises a tree in one line.
 pub(super) fn tree_line(tree: &TreeReport) -> String {
     let rdp = tree.tree.rdp(&tree.matrix);
     format!(
@@ -25,13 +25,13 @@ pub(super) fn tree_line(tree: &TreeReport) -> String {
     )
 }
 
-/// Names nodes.
+/// Formats a list of nodes.
 pub(super) fn names(nodes: &[usize]) -> String {
     let names: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
     names.join(", ")
 }
 
-/// The nodes whose parent is one of `lost`, and that are not lost themselves.
+/// Returns the surviving nodes whose parent is in `lost`.
 pub(super) fn orphans(tree: &TreeReport, lost: &[usize]) -> Vec<usize> {
     let all = tree.members.iter().zip(tree.tree.children());
     let of_lost = all.filter(|(member, _)| lost.contains(&member.node));
@@ -40,8 +40,8 @@ pub(super) fn orphans(tree: &TreeReport, lost: &[usize]) -> Vec<usize> {
     orphans.filter(|node| !lost.contains(node)).collect()
 }
 
-/// The summary: a label and a value a line.
-fn rows(figures: &Figures) -> Vec<(&'static str, String)> {
+/// Returns the label and value of each summary line.
+fn rows(figures: &DemoResult) -> Vec<(&'static str, String)> {
     let delivered: u64 = figures
         .outcomes
         .iter()
@@ -57,8 +57,8 @@ fn rows(figures: &Figures) -> Vec<(&'static str, String)> {
         served,
         in_time,
     } = figures.requests;
-    let held = figures.moments.iter().map(|moment| moment.held(2));
-    let mut certified = figures.moments.iter().filter_map(|moment| moment.certified);
+    let held = figures.samples.iter().map(|sample| sample.held(2));
+    let mut certified = figures.samples.iter().filter_map(|sample| sample.certified);
     vec![
         ("frames sent", figures.sent.to_string()),
         (
@@ -77,7 +77,7 @@ fn rows(figures: &Figures) -> Vec<(&'static str, String)> {
         ("network cost / MST", format!("{cost:.3}")),
         (
             "requests served",
-            format!("{served} of {asked}, {in_time} in time"),
+            format!("{served} of {asked}, {in_time} on time"),
         ),
         (
             "after the failure",
@@ -88,26 +88,26 @@ fn rows(figures: &Figures) -> Vec<(&'static str, String)> {
             ),
         ),
         (
-            "slots of the store",
+            "store slots",
             format!("up to {}", held.max().unwrap_or_default()),
         ),
         (
             "utility / optimum",
             certified.next_back().map_or_else(
-                || "not proved yet".to_owned(),
-                |share| format!("at least {share:.3} in the end"),
+                || "no bound yet".to_owned(),
+                |share| format!("at least {share:.3} at the end"),
             ),
         ),
-        ("site that failed", names(&figures.lost)),
+        ("failed site", names(&figures.lost)),
         (
             "repair time",
-            format!("{} ms (longest silence)", figures.repair.as_millis()),
+            format!("{} ms (longest gap)", figures.repair.as_millis()),
         ),
     ]
 }
 
-/// The summary as text.
-pub(super) fn summary(figures: &Figures) -> String {
+/// Formats the summary as text.
+pub(super) fn summary(figures: &DemoResult) -> String {
     let mut text = String::new();
     for (label, value) in rows(figures) {
         put(&mut text, format_args!("\n{label:>20}  {value}"));
@@ -116,8 +116,8 @@ pub(super) fn summary(figures: &Figures) -> String {
     text
 }
 
-/// The report: one file without scripts or links.
-pub(super) fn html(figures: &Figures) -> String {
+/// Renders the report as a single file without scripts or links.
+pub(super) fn html(figures: &DemoResult) -> String {
     let mut table = String::new();
     for (label, value) in rows(figures) {
         put(
@@ -129,8 +129,8 @@ pub(super) fn html(figures: &Figures) -> String {
     for outcome in &figures.outcomes {
         let verdict = match &outcome.error {
             Some(error) => error.replace('<', "&lt;"),
-            None if outcome.is_whole(figures.sent) => "whole".to_owned(),
-            None => "NOT WHOLE".to_owned(),
+            None if outcome.is_whole(figures.sent) => "complete".to_owned(),
+            None => "INCOMPLETE".to_owned(),
         };
         let seen = &outcome.followed;
         put(
@@ -143,17 +143,17 @@ pub(super) fn html(figures: &Figures) -> String {
     }
     let (map, alpha) = (picture::Map::new(&figures.before), figures.alpha);
     format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>Opus demo</title>\
-         <style>{STYLE}</style><h1>Opus: three applications on {} nodes</h1>\
-         <p>Seed {}. Every node is a real one: libp2p, Noise, yamux, IPC; only the links are \
-         emulated. Nodes are drawn near that are near in delay.</p>\
-         <table>{table}</table>\
-         <div class=\"trees\"><figure>{}<figcaption>Before: {}</figcaption></figure>\
-         <figure>{}<figcaption>Without {}: {}</figcaption></figure></div>\
-         <p>The same trees; the distance from the centre is the delay from the source over the \
-         tree.</p><div class=\"trees\"><figure>{}</figure><figure>{}</figure></div>\
-         {}<h2>Receivers</h2><table><tr><th>node</th><th>ticks</th><th>missing</th>\
-         <th>duplicates</th><th></th></tr>{receivers}</table></html>\n",
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>Opus \
+         demo</title><style>{STYLE}</style><h1>Opus: three applications on {} nodes</h1><p>Seed \
+         {}. All nodes are real (libp2p, Noise, yamux, IPC), and only the links are emulated. \
+         Distance on the map approximates delay.</p><table>{table}</table><div \
+         class=\"trees\"><figure>{}<figcaption>Before: \
+         {}</figcaption></figure><figure>{}<figcaption>Without {}: \
+         {}</figcaption></figure></div><p>Below, the distance from the centre is the delay from \
+         the source along the tree.</p><div \
+         class=\"trees\"><figure>{}</figure><figure>{}</figure></div>{}<h2>Receivers</h2>\
+         <table><tr><th>node</th><th>ticks</th><th>missing</th><th>duplicates</th>\
+         <th></th></tr>{receivers}</table></html>\n",
         figures.nodes,
         figures.seed,
         map.tree(&figures.before, alpha, &figures.lost),
@@ -167,8 +167,8 @@ pub(super) fn html(figures: &Figures) -> String {
     )
 }
 
-/// Who has which slots, before the crowd and in it, and what became of prices.
-fn competition(figures: &Figures, map: &picture::Map) -> String {
+/// Renders the slot allocation before and during the flash crowd, and the charts.
+fn competition(figures: &DemoResult, map: &picture::Map) -> String {
     let mut html = "<h2>Three applications share the slots</h2><p>".to_owned();
     for (name, colour) in APPS.iter().zip(picture::APPS) {
         put(
@@ -177,48 +177,47 @@ fn competition(figures: &Figures, map: &picture::Map) -> String {
         );
     }
     html.push_str("</p><div class=\"trees\">");
-    let moments = &figures.moments;
-    let full = moments.iter().max_by_key(|moment| moment.held(2));
-    let first = moments.iter().find(|moment| moment.held(2) > 0);
-    for (what, moment) in [("Before the crowd", first), ("In the crowd", full)] {
-        if let Some(moment) = moment {
+    let samples = &figures.samples;
+    let full = samples.iter().max_by_key(|sample| sample.held(2));
+    let first = samples.iter().find(|sample| sample.held(2) > 0);
+    for (what, sample) in [
+        ("Before the flash crowd", first),
+        ("During the flash crowd", full),
+    ] {
+        if let Some(sample) = sample {
             put(
                 &mut html,
                 format_args!(
                     "<figure>{}<figcaption>{what}, after {:.0} s</figcaption></figure>",
-                    picture::pies(map, &moment.slots),
-                    moment.at_s
+                    picture::pies(map, &sample.slots),
+                    sample.at_s
                 ),
             );
         }
     }
     html.push_str("</div>");
-    let line = |name, value: &dyn Fn(&Moment) -> Option<f64>| Line {
+    let line = |name, value: &dyn Fn(&Sample) -> Option<f64>| Line {
         name,
-        points: moments.iter().map(|it| (it.at_s, value(it))).collect(),
+        points: samples.iter().map(|it| (it.at_s, value(it))).collect(),
     };
-    let slots = |app: usize| move |it: &Moment| Some(f64::from(it.held(app)));
+    let slots = |app: usize| move |it: &Sample| Some(f64::from(it.held(app)));
     let held = [0, 1, 2].map(|app| line(APPS[app], &slots(app)));
     chart(&mut html, "slots", &held);
-    chart(
-        &mut html,
-        "price of a slot",
-        &[line("price", &|it| it.price)],
-    );
+    chart(&mut html, "slot price", &[line("price", &|it| it.price)]);
     let certified = line("at least", &|it| it.certified);
-    chart(&mut html, "utility, as a share of the best", &[certified]);
-    let asked = rate(moments, |requests| requests.asked);
-    let in_time = rate(moments, |requests| requests.in_time);
-    let requests = [("asked", asked), ("in time", in_time)];
+    chart(&mut html, "utility / optimum", &[certified]);
+    let asked = rate(samples, |requests| requests.asked);
+    let in_time = rate(samples, |requests| requests.in_time);
+    let requests = [("sent", asked), ("on time", in_time)];
     let requests = requests.map(|(name, points)| Line { name, points });
-    chart(&mut html, "requests a second", &requests);
+    chart(&mut html, "requests per second", &requests);
     html
 }
 
-/// How many came in each second.
-fn rate(moments: &[Moment], of: impl Fn(&Counted) -> u64) -> Vec<(f64, Option<f64>)> {
-    let pairs = moments.windows(2);
-    let rate = |pair: &[Moment]| {
+/// Converts a counter into a rate per second.
+fn rate(samples: &[Sample], of: impl Fn(&Counted) -> u64) -> Vec<(f64, Option<f64>)> {
+    let pairs = samples.windows(2);
+    let rate = |pair: &[Sample]| {
         let came = of(&pair[1].requests) - of(&pair[0].requests);
         let took = pair[1].at_s - pair[0].at_s;
         (pair[1].at_s, Some(came as f64 / took.max(1e-3)))

@@ -1,4 +1,4 @@
-//! What the nodes of a lab have sent, in all and by protocol.
+//! Traffic totals and member counts of a lab.
 
 use std::collections::BTreeSet;
 
@@ -8,41 +8,41 @@ use opus_probe::Probe;
 
 use crate::{Lab, OnLinks};
 
-/// Totals of all running nodes at a moment. Only the difference of two means something, and only if
-/// no node was killed in between.
+/// A snapshot of the totals of all running nodes. Compare two only if no node was killed in
+/// between.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LabBytes {
-    /// When, on the lab's clock.
+    /// Time of the snapshot on the lab's clock.
     pub at: Time,
-    /// Over all links, below the upgrade.
+    /// Traffic on all links, including encryption and multiplexing.
     pub links: OnLinks,
-    /// Messages of the probe, encoded, with their lengths.
+    /// Bytes of probe messages, including length prefixes.
     pub probe: u64,
-    /// Messages of dicast.
+    /// Bytes of dicast messages.
     pub dicast: u64,
-    /// Messages of the other protocols of ours: the overlay's and the site manager's.
+    /// Bytes of overlay and site messages.
     pub others: u64,
-    /// How many messages of the probe and of dicast these are.
+    /// Number of probe and dicast messages.
     pub messages: u64,
-    /// Connected peers of all nodes at that moment: no total.
+    /// Current number of connected peers, summed over all nodes.
     pub peers: u64,
 }
 
-/// What the nodes of a lab, or of the simulator, say of their number.
+/// The network sizes that the nodes of a lab or simulation report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
-    /// How many say the right one.
+    /// Number of nodes that report the correct size.
     pub right: usize,
-    /// The smallest that one says; 0 of a node that does not know.
+    /// The minimum reported size. A node without a count reports 0.
     pub least: u64,
-    /// The largest.
+    /// The maximum reported size.
     pub most: u64,
-    /// Clusters that some node takes for the one at the top.
+    /// Number of distinct root clusters.
     pub roots: usize,
 }
 
 impl Lab {
-    /// What was sent so far.
+    /// Returns the traffic so far.
     pub async fn bytes(&self) -> LabBytes {
         let mut bytes = LabBytes {
             at: self.wires().now(),
@@ -69,7 +69,7 @@ impl Lab {
         bytes
     }
 
-    /// How the running nodes count each other; `nodes`: the right answer.
+    /// Compares the member counts of the running nodes with the true size `nodes`.
     pub async fn counted(&self, nodes: usize) -> Counted {
         let mut roots = BTreeSet::new();
         let mut counted = Counted {

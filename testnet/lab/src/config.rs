@@ -1,4 +1,4 @@
-//! What a lab is made of, and why it could not be made.
+//! The configuration and errors of a lab.
 
 use std::time::Duration;
 
@@ -13,35 +13,35 @@ pub struct LabConfig {
     pub topology: Topology,
     /// Jitter, loss and capacity of every link.
     pub conditions: Conditions,
-    /// Everything random follows from it.
+    /// Seed for all random choices.
     pub seed: Seed,
     /// Neighbours that each node keeps.
     pub mesh: MeshConfig,
-    /// Known nodes that each one starts from.
+    /// Number of bootstrap peers per node.
     pub bootstraps: usize,
     /// Settings of the machines.
     pub machines: MachineConfigs,
-    /// Connections of one node.
+    /// Maximum connections per node.
     pub connections_max: u32,
     /// Whether the nodes run Kademlia, as servers.
     pub kademlia: bool,
 }
 
-/// Why a lab could not be made. Nothing runs.
+/// An error from starting a lab. No nodes are left running.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    /// The generator refused.
+    /// The topology generator failed.
     #[error("the topology cannot be generated: {0}")]
     Topology(String),
     /// The conditions are out of their range.
-    #[error("the link conditions are not lawful: {0}")]
+    #[error("invalid link conditions: {0}")]
     Conditions(#[from] opus_net::BadConditions),
     /// A node could not start.
     #[error("node {node} cannot start: {reason}")]
     Node {
-        /// Which.
+        /// The node's index.
         node: usize,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }

@@ -1,6 +1,6 @@
-//! Datagrams between the nodes of a lab: delayed, lost and doubled as the emulated links have it.
+//! Datagrams between lab nodes, with the delay, loss and duplication of the emulated links.
 //!
-//! They stand in for the node's UDP socket, so all that seals and opens them is the node's own.
+//! This replaces only the UDP socket, so the node's own encryption still runs.
 
 use std::{
     io,
@@ -17,18 +17,18 @@ use tokio::sync::mpsc;
 
 use crate::Wires;
 
-/// All nodes have the same: their addresses differ.
+/// The port of every node. Nodes differ by address.
 const PORT: u16 = 1;
-/// Datagrams that wait at a node. Overflow: the newest is dropped, as from a full socket.
+/// Maximum datagrams queued per node. The newest is dropped on overflow, as in a socket buffer.
 const WAITING_MAX: usize = 256;
 
-/// Where a datagram came from, and its bytes.
+/// A datagram's source address and bytes.
 type Arrived = (SocketAddr, Vec<u8>);
 
-/// Where the datagrams to a node go.
+/// The sending end of a node's datagram queue.
 pub(crate) type Inlet = mpsc::Sender<Arrived>;
 
-/// The line of one node.
+/// The emulated datagram socket of one node.
 #[derive(Debug)]
 pub(crate) struct EmulatedLine {
     wires: Wires,
@@ -37,7 +37,7 @@ pub(crate) struct EmulatedLine {
 }
 
 impl EmulatedLine {
-    /// The line of node `me`, in place of the one that it had before it was killed.
+    /// Creates the socket of node `me`, replacing any from before a restart.
     pub(crate) fn new(me: usize, wires: Wires) -> Self {
         let (inlet, arrived) = mpsc::channel(WAITING_MAX);
         wires.inlets().insert(me, inlet);
@@ -63,7 +63,7 @@ impl EmulatedLine {
         let (wait, inlet, bytes) = (at - self.wires.now(), inlet.clone(), datagram.to_vec());
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
-            // The node may be gone, or have no room.
+            // The node may have stopped, or its queue may be full.
             drop(inlet.try_send((from, bytes)));
         });
     }
@@ -101,7 +101,7 @@ impl Line for EmulatedLine {
         cx: &mut Context<'_>,
         into: &mut [u8],
     ) -> Poll<io::Result<(usize, SocketAddr)>> {
-        // The inlet lives in the wires: there is always one.
+        // `Wires` keeps a sender, so the channel stays open.
         let Some((from, bytes)) = ready!(self.arrived.poll_recv(cx)) else {
             return Poll::Pending;
         };

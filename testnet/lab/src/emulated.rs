@@ -1,9 +1,9 @@
 //! A transport whose links have the delays, losses and cuts of an emulated network.
 //!
-//! It wraps a byte-stream transport *below* the upgrade, so that Noise, yamux and every substream
-//! share the link as they share a real one. Each end delays what it reads. The listener of an
-//! in-process transport does not see who dials, so the dialler writes its node number first.
-//! Timers are tokio's: with its clock paused, a simulated hour takes seconds.
+//! It wraps a byte-stream transport below the upgrade, so Noise, yamux and all substreams share the
+//! link. Each end delays the data that it reads. An in-process listener cannot identify the
+//! dialler, so the dialler first writes its node index. With tokio's clock paused, a simulated hour
+//! takes seconds.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,12 +33,12 @@ use tokio::time::{Instant, Sleep};
 
 use crate::datagrams::Inlet;
 
-/// Most bytes under way on one stream in one direction; beyond it the writer waits.
+/// Maximum bytes in flight per stream and direction. Beyond it, the writer blocks.
 const FLIGHT_BYTES_MAX: usize = 1 << 20;
-/// Read from the inner stream at once. On the stack: a buffer kept by each of the ten thousand
-/// connection ends of a large lab would be most of its memory.
+/// Size of the read buffer. It lives on the stack, because one per connection would dominate a
+/// large lab's memory.
 const CHUNK_BYTES: usize = 8 << 10;
-/// A stream over a cut way tries again after this time, as TCP does.
+/// Retry interval of a stream over a cut link, as in TCP.
 const HELD_RETRY: Duration = Duration::from_millis(100);
 
 /// The network and its clock, shared by all nodes of a lab.
@@ -48,11 +48,11 @@ pub struct Wires {
     start: Instant,
     port_base: u64,
     carried: Arc<Carried>,
-    /// Where datagrams to each node go; bounded by the nodes.
+    /// The datagram queue of each node.
     inlets: Arc<Mutex<BTreeMap<usize, Inlet>>>,
 }
 
-/// What passed over all links since the lab began, both ways.
+/// Traffic counters for all links, in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct Carried {
     pub(crate) bytes: AtomicU64,
@@ -60,15 +60,14 @@ pub(crate) struct Carried {
     dials: AtomicU64,
 }
 
-/// [`Wires::carried`] at a moment.
+/// A snapshot of the link traffic, from [`Wires::carried`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OnLinks {
-    /// Bytes, with all that Noise and yamux add: what a socket would be given. Headers of TCP and
-    /// IP are not among them.
+    /// Bytes including Noise and yamux overhead, but excluding TCP and IP headers.
     pub bytes: u64,
-    /// Pieces in which they were read off the links: about the packets that carry anything.
+    /// Number of chunks read from the links, which approximates the packets with a payload.
     pub writes: u64,
-    /// Connections that were dialled and came about.
+    /// Number of successful dials.
     pub dials: u64,
 }
 
@@ -84,7 +83,7 @@ impl Wires {
         }
     }
 
-    /// What passed over all links so far.
+    /// Returns the traffic on all links so far.
     pub fn carried(&self) -> OnLinks {
         OnLinks {
             bytes: self.carried.bytes.load(Relaxed),
@@ -126,8 +125,8 @@ impl Wires {
 
 /// The wrapped transport of one node.
 ///
-/// Dropped, it frees its addresses: libp2p's in-process transport does so only when asked, and a
-/// node of the lab that was killed must find its address again.
+/// Dropping it removes its listeners. libp2p's in-process transport does not do that itself, and a
+/// restarted node needs its address back.
 #[derive(Debug)]
 pub struct EmulatedTransport<T: Transport> {
     inner: T,
@@ -167,7 +166,7 @@ pub struct EmulatedStream<S> {
     flight_bytes: usize,
     /// When the end of the stream arrives, once the other side closed it.
     ends_at: Option<Time>,
-    /// Read, but the way is cut: travels when the cut ends.
+    /// Data that is held back until a cut link is repaired.
     held: Option<Bytes>,
     timer: Pin<Box<Sleep>>,
 }
@@ -187,7 +186,7 @@ impl<S: AsyncRead + Unpin> EmulatedStream<S> {
         }
     }
 
-    /// Takes what the other side wrote and asks the network when it arrives.
+    /// Reads from the inner stream and schedules the data's arrival.
     fn take_off(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while self.ends_at.is_none() && self.flight_bytes < FLIGHT_BYTES_MAX {
             let bytes = match self.held.take() {
@@ -227,12 +226,12 @@ impl<S: AsyncRead + Unpin> EmulatedStream<S> {
     fn read_chunk(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let mut chunk = [0; CHUNK_BYTES];
         let read = ready!(Pin::new(&mut self.inner).poll_read(cx, &mut chunk));
-        // A broken inner stream ends like a closed one: after what was under way.
+        // Treat an error as a close, which arrives after the data in flight.
         let count = read.unwrap_or(0);
         Poll::Ready(Ok(Bytes::copy_from_slice(&chunk[..count])))
     }
 
-    /// When something arrives next, or is worth another try.
+    /// Returns the time of the next arrival or retry.
     fn next_at(&self) -> Option<Time> {
         let arrival = self.flight.front().map(|(at, _)| *at).or(self.ends_at);
         let retry = self.held.as_ref().map(|_| self.wires.now() + HELD_RETRY);

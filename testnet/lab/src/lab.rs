@@ -1,4 +1,4 @@
-//! The nodes of a lab: start, crash, restart, attach programs, ask.
+//! Starts, kills and restarts the nodes of a lab, and connects programs to them.
 
 use std::{
     sync::{
@@ -22,15 +22,15 @@ use tokio::{io::DuplexStream, task::JoinHandle, time::Instant};
 
 use crate::{EmulatedTransport, LabConfig, LabError, Wires, datagrams::EmulatedLine};
 
-/// In-process ports of one lab: more than it has nodes.
+/// Number of in-process ports reserved per lab.
 const PORTS: u64 = 1 << 20;
-/// Bytes between a program and its node.
+/// Buffer size between a program and its node.
 const DUPLEX_BYTES: usize = 16 << 10;
 
 /// A running lab. Dropping it ends its nodes.
 #[derive(Debug)]
 pub struct Lab {
-    /// The clock that its nodes share.
+    /// Start of the clock that all nodes share.
     started: Instant,
     config: LabConfig,
     wires: Wires,
@@ -59,12 +59,12 @@ impl Drop for Running {
 }
 
 impl Lab {
-    /// A connection that nobody wants closes after this: hundreds of nodes share one memory here.
+    /// Idle connection timeout. It is short, because hundreds of nodes share one process's memory.
     pub const IDLE: Duration = Duration::from_secs(1);
 
     /// Makes the network and starts all its nodes. Must be called in a tokio runtime.
     pub fn start(config: LabConfig) -> Result<Self, LabError> {
-        // The in-process transport's ports are the process's: labs must not collide.
+        // In-process ports are global, so each lab needs its own range.
         static BASE: AtomicU64 = AtomicU64::new(1);
         let base = BASE.fetch_add(1, Ordering::Relaxed) * PORTS;
         let network = Network::new(config.topology.clone(), config.conditions, config.seed)?;
@@ -144,7 +144,7 @@ impl Lab {
                 .then_some(Some(libp2p::kad::Mode::Server)),
             address_limits: AddressLimits::default(),
             idle_timeout: Self::IDLE,
-            // Once is enough: nothing about a node of a lab changes.
+            // Lab nodes never change, so one exchange is enough.
             identify_interval: Duration::from_secs(24 * 3_600),
             ..NetOptions::isolated()
         }
@@ -208,8 +208,7 @@ impl Lab {
         Some(program)
     }
 
-    /// The way for programs into a running node, which goes on after this lab has changed; `None`
-    /// if it does not run.
+    /// Returns an IPC connector that does not borrow the lab, or `None` if the node is not running.
     pub fn door(&self, node: usize) -> Option<Door> {
         let running = self.nodes[node].running.as_ref()?;
         Some(Door(running.server.clone()))
@@ -226,14 +225,14 @@ impl Lab {
         Some(async move { server.accept(listener, Roles::of_this_machine()).await })
     }
 
-    /// Ends a node at once, as a power cut does: nothing is said to anybody, its connections just
-    /// break. Its programs lose their node.
+    /// Kills a node like a power failure, without notifying its peers. Its programs are
+    /// disconnected.
     pub async fn kill(&mut self, node: usize) {
         if let Some(mut running) = self.nodes[node].running.take() {
             self.wires.network().crash(node);
             running.server.close();
             running.task.abort();
-            // Its address is free again only when the task is gone, however it ended.
+            // The address is only free once the task has ended.
             drop((&mut running.task).await);
         }
     }
@@ -247,12 +246,12 @@ impl Lab {
     }
 }
 
-/// See [`Lab::door`].
+/// An IPC connector for one node, from [`Lab::door`].
 #[derive(Clone, Debug)]
 pub struct Door(Server);
 
 impl Door {
-    /// Connects a program as `peer`: of a node that has died, nobody answers.
+    /// Connects a program as `peer`. Calls fail if the node has been killed.
     pub fn dial(&self, peer: Peer) -> DuplexStream {
         let (program, side) = tokio::io::duplex(DUPLEX_BYTES);
         let server = self.0.clone();

@@ -1,13 +1,13 @@
 //! Hundreds of real nodes in one process, over an emulated network.
 //!
-//! Each node is the very runtime of `opus-node`: libp2p swarm, Noise, yamux, our behaviours, data
-//! plane and IPC service; only the sockets are replaced, by libp2p's in-process transport under
-//! [`EmulatedTransport`], and for datagrams by the same links. Run it under tokio's paused clock
-//! for tests, where virtual minutes take seconds and figures repeat, or in real time for the demo.
+//! Each node runs the real `opus-node` runtime: the libp2p swarm, Noise, yamux, the behaviours, the
+//! data plane and IPC. Only the sockets are replaced, by [`EmulatedTransport`] and emulated
+//! datagrams. Tests use tokio's paused clock, which is fast and reproducible. The demo runs in real
+//! time.
 //!
-//! It deliberately has no sockets, files or threads. Weaknesses: one process, so a node cannot use
-//! up a machine; losses are only late, as on real streams; what depends on the system's clock or
-//! on other threads does not follow virtual time.
+//! Limitations: all nodes share one process, so a node cannot exhaust a machine of its own. Loss on
+//! streams appears only as delay. Code that uses the system clock or other threads does not follow
+//! virtual time.
 
 mod bytes;
 mod config;

@@ -1,13 +1,13 @@
-//! The spanner that the nodes of a lab claim.
+//! Collects the spanner edges that the nodes of a lab report.
 
 use opus_core::OverlayId;
 
 use crate::Lab;
 
 impl Lab {
-    /// Asks all running nodes for the other ends of their edges in `overlay`, rising, by node.
+    /// Returns each node's sorted neighbours in `overlay`.
     ///
-    /// Empty for who does not run, is no member, or is a member of a tree.
+    /// The list is empty for a node that is stopped or not a member of a spanner.
     pub async fn mesh(&self, overlay: OverlayId) -> Vec<Vec<usize>> {
         let mut claims = vec![Vec::new(); self.len()];
         for (node, claims) in claims.iter_mut().enumerate() {

@@ -1,4 +1,4 @@
-//! The tree that the nodes of a lab claim, held against the emulated delays.
+//! Evaluates the tree that the nodes of a lab report against the emulated delays.
 
 use opus_core::{NodeId, OverlayId};
 use opus_model::{Matrix, Stretch, Tree, last, mst};
@@ -6,14 +6,14 @@ use opus_net::Topology;
 
 use crate::Lab;
 
-/// What one node says of its place in an overlay.
+/// One node's reported position in an overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeView {
-    /// Which node of the lab.
+    /// The node's index.
     pub node: usize,
     /// Its parent; `None` at the root and while it has none.
     pub parent: Option<usize>,
-    /// Tree delay that it believes, microseconds of round trip.
+    /// Its estimate of the RTT along the tree, in microseconds.
     pub delay_us: u32,
     /// Direct delay that it measured.
     pub direct_us: Option<u32>,
@@ -37,9 +37,9 @@ pub struct TreeReport {
 }
 
 impl Lab {
-    /// Asks all running nodes for their place in `overlay`, and measures the claimed tree.
+    /// Queries all running nodes and evaluates the tree of `overlay`.
     ///
-    /// `None` when no running node roots the overlay, or the root reaches nobody.
+    /// Returns `None` if the root is not running or has no attached members.
     pub async fn tree(&self, overlay: OverlayId, alpha: Stretch) -> Option<TreeReport> {
         let mut members = Vec::new();
         let mut root = None;
@@ -131,7 +131,7 @@ impl TreeReport {
             .collect()
     }
 
-    /// Largest difference between a believed and an emulated tree delay, milliseconds.
+    /// Returns the largest error in a node's estimate of its tree delay, in milliseconds.
     pub fn error_ms_max(&self) -> f64 {
         let delays = self.tree.delays_ms(&self.matrix);
         let error = |v: usize| (f64::from(self.members[v].delay_us) / 1e3 - delays[v]).abs();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_and_an_orphan_are_not_reached_by_the_root() {
+    fn loops_and_orphans_are_unattached() {
         let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
         let members = vec![
             view(1, None),

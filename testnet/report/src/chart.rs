@@ -1,4 +1,4 @@
-//! Lines over time, as SVG.
+//! Time series charts as SVG.
 
 use crate::console::put;
 
@@ -9,7 +9,7 @@ const HEIGHT: f64 = 120.0;
 /// Colours of the lines, in order; a chart has no more lines than these.
 const COLOURS: [&str; 4] = ["#1f5f99", "#c0392b", "#4c9f70", "#8e6c3a"];
 
-/// One line: its name, and points of a second and a value; where there is none it breaks.
+/// A named series of points in seconds. A missing value breaks the line.
 #[derive(Debug)]
 pub struct Line<'a> {
     pub name: &'a str,
@@ -51,7 +51,7 @@ pub fn chart(html: &mut String, title: &str, lines: &[Line<'_>]) {
     html.push_str("</svg></p>");
 }
 
-/// As many digits as tell something.
+/// Formats a value with precision suited to its magnitude.
 fn figure(value: f64) -> String {
     if value >= 100.0 {
         format!("{value:.0}")
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_breaks_where_nothing_was_seen_and_two_lines_are_named() {
+    fn breaks_at_missing_values_and_labels_multiple_lines() {
         let mut html = String::new();
         let broken = vec![
             (1.0, Some(1.0)),

@@ -1,30 +1,31 @@
-//! What a command tells the person before it: progress with the time passed, and the summary.
+//! Progress output for commands.
 
 use std::{fmt, io::Write};
 
 use tokio::time::Instant;
 
-/// Appends to a text.
+/// Appends formatted text to a string.
 pub fn put(text: &mut String, what: fmt::Arguments<'_>) {
     fmt::Write::write_fmt(text, what).expect("writing to memory cannot fail");
 }
 
-/// Lines on standard output.
+/// Prints lines to standard output.
 #[derive(Clone, Copy, Debug)]
 pub struct Say(Instant);
 
 impl Say {
-    /// Time counts from here.
+    /// Starts the clock for progress lines.
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// A line of progress.
+    /// Prints a line with the elapsed time.
     pub fn step(&self, text: &str) {
         self.line(&format!("{:6.1} s  {text}", self.0.elapsed().as_secs_f64()));
     }
 
-    /// A line as it is. A closed terminal does not stop the command: its exit code still tells.
+    /// Prints a line. Write errors are ignored, so that a closed terminal does not stop the
+    /// command.
     pub fn line(&self, text: &str) {
         drop(writeln!(std::io::stdout(), "{text}"));
     }

@@ -18,7 +18,7 @@ use crate::console::put;
 const HALF: f64 = 260.0;
 const RADIUS: f64 = 225.0;
 
-/// A drawn tree; `marked` are the nodes to draw as struck.
+/// Draws a tree, highlighting the `marked` nodes.
 pub fn tree(report: &TreeReport, marked: &[usize]) -> String {
     let delays = report.tree.delays_ms(&report.matrix);
     let farthest = delays.iter().copied().fold(1.0, f64::max);

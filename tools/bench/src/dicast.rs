@@ -1,8 +1,8 @@
-//! Our side: probe and dicast of every node in the simulator, set up as in dicast's scenarios.
+//! The Opus side: probe and dicast in the simulator, configured as in dicast's scenarios.
 //!
-//! A node's list is that of its region: the roster of its cluster of level 1, which is right if it
-//! is the agent's. Of all others it knows how many live, and the mean. Who holds a post is judged
-//! by the rosters of its posts too.
+//! A node's member list is the roster of its level-1 cluster, which is correct if it matches the
+//! agent's. For the rest of the network, a node knows the member count and the mean. Agents are
+//! also checked on the rosters of the clusters that they lead.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,25 +18,25 @@ use opus_stack::DicastNode;
 
 use crate::{
     figures::Lags,
-    side::{Look, Side},
+    side::{NodeView, Side},
     walk::{RANGE, TOLERANCE},
     world::World,
 };
 
-/// The mean.
+/// The key whose mean is tracked.
 const LOAD: KeyId = KeyId(1);
 
-/// See the module.
+/// A simulated dicast network.
 #[derive(Debug)]
 pub struct Dicast {
     driver: Driver<DicastNode>,
     world: World,
-    /// Whether the nodes have numbers.
+    /// Whether the nodes publish values.
     values: bool,
 }
 
 impl Dicast {
-    /// `values`: whether there is a mean to track.
+    /// Creates an empty network. `values` enables tracking of the mean.
     pub fn new(world: &World, values: bool) -> Self {
         let options = DriverOptions {
             transport: Transport::Datagrams,
@@ -51,7 +51,7 @@ impl Dicast {
         }
     }
 
-    /// The lists of a node: the roster of its region, and those of its posts.
+    /// Returns the rosters of a node's own cluster and of those that it leads.
     fn lists(&self, node: usize) -> impl Iterator<Item = &View> {
         let host = self.driver.host(node).into_iter();
         host.flat_map(|host| {
@@ -60,7 +60,7 @@ impl Dicast {
         })
     }
 
-    /// How many living members of the node's region its list lacks; the agent's list is the truth.
+    /// Counts the live members that are in the agent's roster but not in this node's.
     fn missing(&self, node: usize, alive: &[bool]) -> usize {
         let host = self.driver.host(node);
         let Some((view, _)) = host.and_then(|host| host.dicast().leaf()) else {
@@ -75,7 +75,7 @@ impl Dicast {
         lacking(view, post, alive)
     }
 
-    /// The same if no member holds the post: an agent of an upper cluster need not sit in it.
+    /// Like `missing`, for a cluster whose agent is not one of its members.
     fn missing_elsewhere(&self, view: &View, alive: &[bool]) -> usize {
         let hosts = self.driver.hosts();
         let mut posts = hosts.flat_map(|(_, host)| host.dicast().agent_views());
@@ -93,7 +93,7 @@ impl Dicast {
     }
 }
 
-/// Living nodes in the agent's list that are not in a member's.
+/// Counts the live nodes in the agent's roster that a member's roster lacks.
 fn lacking(view: &View, post: &View, alive: &[bool]) -> usize {
     let seats = post.roster.iter().map(|(_, seat)| seat.id());
     let lacks = |id: &_| alive[index(*id)] && view.roster.find(*id).is_none();
@@ -145,7 +145,7 @@ impl Side for Dicast {
 
     fn run_until(&mut self, at: Time) {
         self.driver.run_until(at);
-        // There is no directory: nothing that a node tells is answered.
+        // The benchmark has no directory, so events are discarded.
         while self.driver.poll_event().is_some() {}
     }
 
@@ -157,14 +157,14 @@ impl Side for Dicast {
         self.driver.traffic_of(node).sent
     }
 
-    fn look(&mut self, node: usize, alive: &[bool]) -> Look {
+    fn sample(&mut self, node: usize, alive: &[bool]) -> NodeView {
         let listed: BTreeSet<usize> = self
             .lists(node)
             .flat_map(|view| view.roster.iter().map(|(_, seat)| index(seat.id())))
             .collect();
         let living = alive.iter().filter(|alive| **alive).count();
         let count = self.number(node, KeyId::MEMBERS);
-        Look {
+        NodeView {
             missing: self.missing(node, alive),
             dead: listed.into_iter().filter(|&node| !alive[node]).count(),
             counts: count.is_some_and(|count| (count - living as f64).abs() < 0.5),

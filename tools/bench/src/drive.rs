@@ -1,4 +1,4 @@
-//! The two workloads: what is done to a side, second by second, and what is measured meanwhile.
+//! Runs the two workloads on a protocol second by second, and collects measurements.
 
 use std::collections::BTreeSet;
 
@@ -11,23 +11,25 @@ use crate::{
     world::{START, World},
 };
 
-/// How long each part lasts, in virtual seconds.
+/// The duration of each phase, in virtual seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// From the last start until something is measured.
+    /// Time from the last node's start to the measurement.
     pub settle_s: u64,
-    /// How long bytes and accuracy are measured.
+    /// Length of the measurement of bytes and accuracy.
     pub steady_s: u64,
-    /// How long all values rise.
+    /// Length of the phase in which all values rise.
     pub drift_s: u64,
-    /// How long it may take until all know of the crash.
+    /// Maximum time for all nodes to detect the crash.
     pub crash_s: u64,
 }
 
 impl Default for Plan {
-    /// Settled after a minute as in dicast-10k, measured for a minute. 600 s: SWIM with the
-    /// settings for wide-area networks waits 90 s at 1,000 nodes before it calls a suspect dead,
-    /// and who has missed the word finds out when it probes the dead itself, one node each 5 s.
+    /// Settles for a minute, as in dicast-10k, and measures for a minute.
+    ///
+    /// Crash detection gets 600 s. With WAN settings and 1,000 nodes, SWIM waits 90 s before it
+    /// declares a suspect dead. A node that misses the update must find out by probing, at one node
+    /// per 5 s.
     fn default() -> Self {
         Self {
             settle_s: 60,
@@ -42,58 +44,57 @@ struct Run<'a, S: Side> {
     side: &'a mut S,
     world: &'a World,
     alive: Vec<bool>,
-    /// The present second.
+    /// The current second.
     now: u64,
-    /// Nodes that have started.
+    /// Number of started nodes.
     started: usize,
-    telling: Telling,
-    /// What each node has told last, and in which second.
-    told: Vec<Option<(f64, u64)>>,
+    policy: PublishPolicy,
+    /// The value that each node last published, and the second when it did.
+    published: Vec<Option<(f64, u64)>>,
 }
 
-/// When a node tells its number.
+/// The conditions under which a node publishes its value.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Telling {
-    /// It is further than this from what was told last.
+pub struct PublishPolicy {
+    /// Publish when the value has changed by more than this.
     filter: f64,
-    /// Or so many seconds have passed.
+    /// Also publish after this many seconds.
     again_s: Option<u64>,
 }
 
-impl Telling {
-    /// Whenever it is another.
+impl PublishPolicy {
+    /// Publishes every change.
     pub const EACH: Self = Self {
         filter: 0.0,
         again_s: None,
     };
 
-    /// As rarely as a mean to 1 % allows, where every node holds every number. Half the tolerance:
-    /// while each number is within it of what was told, so is their mean; the other half is for
-    /// what is late. dicast has filters of its own.
+    /// Publishes as rarely as a 1 % error in the mean allows, if every node holds every value. Half
+    /// the tolerance goes to this filter and half to propagation delay. Dicast has its own filters.
     pub const FILTERED: Self = Self {
         filter: TOLERANCE / 2.0,
         again_s: None,
     };
 
-    /// The same, and again each half minute: for a protocol that tells newcomers nothing of what
-    /// was told before. Without it a node lacks numbers of others for minutes.
+    /// Like `FILTERED`, but also republishes every 30 s. Otherwise a protocol without state
+    /// transfer would leave new nodes without values for minutes.
     pub const REPEATED: Self = Self {
         again_s: Some(30),
         ..Self::FILTERED
     };
 
-    fn tells(&self, told: Option<(f64, u64)>, value: f64, now_s: u64) -> bool {
-        told.is_none_or(|(told, at_s)| {
+    fn publishes(&self, published: Option<(f64, u64)>, value: f64, now_s: u64) -> bool {
+        published.is_none_or(|(published, at_s)| {
             let late = self.again_s.is_some_and(|again_s| now_s >= at_s + again_s);
-            late || (value - told).abs() > self.filter
+            late || (value - published).abs() > self.filter
         })
     }
 }
 
-/// W1: each node's number walks, each node holds the mean; at the end all rise.
-pub fn mean<S: Side>(side: &mut S, world: &World, plan: Plan, telling: Telling) -> Mean {
+/// Runs W1: every node tracks the mean of random walks, which all rise at the end.
+pub fn mean<S: Side>(side: &mut S, world: &World, plan: Plan, policy: PublishPolicy) -> Mean {
     let mut run = Run::new(side, world);
-    run.telling = telling;
+    run.policy = policy;
     let mut walk = Walk::new(world);
     let settled = START.as_secs() + plan.settle_s;
     while run.now < settled {
@@ -105,7 +106,7 @@ pub fn mean<S: Side>(side: &mut S, world: &World, plan: Plan, telling: Telling) 
         run.values(&mut walk, 0.0);
         run.errors(&walk, &mut errors);
         for node in 0..world.nodes {
-            right.push(run.side.look(node, &run.alive).lists());
+            right.push(run.side.sample(node, &run.alive).lists());
             run.side.lags(node, &run.alive, &mut lags);
         }
     }
@@ -124,23 +125,23 @@ pub fn mean<S: Side>(side: &mut S, world: &World, plan: Plan, telling: Telling) 
     }
 }
 
-/// W2: nothing is told but who is alive; after a while a tenth crashes at once.
+/// Runs W2: membership only, with a simultaneous crash of a tenth of the nodes.
 pub fn members<S: Side>(side: &mut S, world: &World, plan: Plan) -> Members {
     let mut run = Run::new(side, world);
     while run.now < START.as_secs() + plan.settle_s {
         run.second(|_, _| {});
     }
-    // Who is taken for dead while all are still joining is not counted.
+    // Discard false positives from the join phase.
     run.side.wronged(&run.alive);
     let before = run.sent();
     let mut right = Vec::new();
-    let mut wrongs = Wrongs::default();
+    let mut wrongs = FalsePositives::default();
     for _ in 0..plan.steady_s {
         run.second(|_, _| {});
         for node in 0..world.nodes {
-            right.push(run.side.look(node, &run.alive).lists());
+            right.push(run.side.sample(node, &run.alive).lists());
         }
-        wrongs.look(run.side, &run.alive);
+        wrongs.sample(run.side, &run.alive);
     }
     let bytes = Bytes::of(&before, &run.sent(), plan.steady_s as f64);
     for node in world.victims() {
@@ -150,14 +151,14 @@ pub fn members<S: Side>(side: &mut S, world: &World, plan: Plan) -> Members {
     let mut known = (None, None);
     for second in 1..=plan.crash_s {
         run.second(|_, _| {});
-        wrongs.look(run.side, &run.alive);
+        wrongs.sample(run.side, &run.alive);
         let living: Vec<usize> = (0..world.nodes).filter(|&node| run.alive[node]).collect();
-        let mourn = |&&node: &&usize| run.side.look(node, &run.alive).mourns();
-        let mourning = living.iter().filter(mourn).count();
-        if known.0.is_none() && mourning as f64 >= 0.99 * living.len() as f64 {
+        let is_aware = |&&node: &&usize| run.side.sample(node, &run.alive).knows_all_crashes();
+        let aware = living.iter().filter(is_aware).count();
+        if known.0.is_none() && aware as f64 >= 0.99 * living.len() as f64 {
             known.0 = Some(second);
         }
-        if mourning == living.len() {
+        if aware == living.len() {
             known.1 = Some(second);
             break;
         }
@@ -172,15 +173,15 @@ pub fn members<S: Side>(side: &mut S, world: &World, plan: Plan) -> Members {
     }
 }
 
-/// Living nodes of which somebody thought otherwise.
+/// Live nodes that were wrongly declared dead or suspected.
 #[derive(Default)]
-struct Wrongs {
+struct FalsePositives {
     wronged: BTreeSet<usize>,
     suspected: Option<BTreeSet<usize>>,
 }
 
-impl Wrongs {
-    fn look<S: Side>(&mut self, side: &mut S, alive: &[bool]) {
+impl FalsePositives {
+    fn sample<S: Side>(&mut self, side: &mut S, alive: &[bool]) {
         self.wronged.extend(side.wronged(alive));
         if let Some(nodes) = side.suspected(alive) {
             self.suspected.get_or_insert_default().extend(nodes);
@@ -196,30 +197,29 @@ impl<'a, S: Side> Run<'a, S> {
             alive: vec![true; world.nodes],
             now: 0,
             started: 0,
-            telling: Telling::EACH,
-            told: vec![None; world.nodes],
+            policy: PublishPolicy::EACH,
+            published: vec![None; world.nodes],
         }
     }
 
-    /// One second in which all values change at its beginning, those of the nodes that start in it
-    /// when they start.
+    /// Advances one second, updating all values at its start. New nodes publish when they start.
     fn values(&mut self, walk: &mut Walk, drift: f64) {
         walk.step(drift);
         for node in 0..self.started {
             let value = walk.value(node);
-            if self.telling.tells(self.told[node], value, self.now) {
+            if self.policy.publishes(self.published[node], value, self.now) {
                 self.side.set(node, value);
-                self.told[node] = Some((value, self.now));
+                self.published[node] = Some((value, self.now));
             }
         }
         let (before, now_s) = (self.started, self.now);
         self.second(|side, node| side.set(node, walk.value(node)));
         for node in before..self.started {
-            self.told[node] = Some((walk.value(node), now_s));
+            self.published[node] = Some((walk.value(node), now_s));
         }
     }
 
-    /// One second passes, in which nodes start whose time it is. `started`: what is then done.
+    /// Advances one second, starting the nodes that are due and calling `started` for each.
     fn second(&mut self, started: impl Fn(&mut S, usize)) {
         let end = Time::from_secs(self.now + 1);
         while self.started < self.world.nodes && self.world.start_of(self.started) < end {
@@ -232,7 +232,7 @@ impl<'a, S: Side> Run<'a, S> {
         self.side.run_until(end);
         self.now += 1;
         if self.now == START.as_secs() + 1 {
-            self.side.acquaint();
+            self.side.preload_members();
         }
     }
 
@@ -241,19 +241,19 @@ impl<'a, S: Side> Run<'a, S> {
         nodes.map(|node| self.side.sent(node)).collect()
     }
 
-    /// How far off the means are that the nodes hold, in tolerances.
+    /// Appends each node's error in the mean, in multiples of the tolerance.
     fn errors(&mut self, walk: &Walk, errors: &mut Vec<Option<f64>>) {
         let truth = walk.mean(&self.alive);
         for node in 0..self.world.nodes {
-            let held = self.side.look(node, &self.alive).mean;
+            let held = self.side.sample(node, &self.alive).mean;
             errors.push(held.map(|mean| (mean - truth).abs() / TOLERANCE));
         }
     }
 }
 
-fn share(looks: &[bool]) -> f64 {
-    let right = looks.iter().filter(|right| **right).count();
-    right as f64 / looks.len().max(1) as f64
+fn share(samples: &[bool]) -> f64 {
+    let right = samples.iter().filter(|right| **right).count();
+    right as f64 / samples.len().max(1) as f64
 }
 
 #[cfg(test)]
@@ -261,14 +261,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_told_when_it_is_off_or_late() {
-        let told = Some((1.0, 10));
-        assert!(Telling::EACH.tells(None, 1.0, 10));
-        assert!(!Telling::EACH.tells(told, 1.0, 99));
-        assert!(Telling::EACH.tells(told, 1.0001, 11));
-        assert!(!Telling::FILTERED.tells(told, 1.004, 99));
-        assert!(Telling::FILTERED.tells(told, 0.994, 11));
-        assert!(!Telling::REPEATED.tells(told, 1.004, 39));
-        assert!(Telling::REPEATED.tells(told, 1.004, 40));
+    fn publishes_on_large_change_or_timeout() {
+        let published = Some((1.0, 10));
+        assert!(PublishPolicy::EACH.publishes(None, 1.0, 10));
+        assert!(!PublishPolicy::EACH.publishes(published, 1.0, 99));
+        assert!(PublishPolicy::EACH.publishes(published, 1.0001, 11));
+        assert!(!PublishPolicy::FILTERED.publishes(published, 1.004, 99));
+        assert!(PublishPolicy::FILTERED.publishes(published, 0.994, 11));
+        assert!(!PublishPolicy::REPEATED.publishes(published, 1.004, 39));
+        assert!(PublishPolicy::REPEATED.publishes(published, 1.004, 40));
     }
 }

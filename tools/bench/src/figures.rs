@@ -1,15 +1,15 @@
-//! What is gathered while a side runs, and what is made of it.
+//! The metrics of the membership benchmarks.
 
 use serde::Serialize;
 
-/// How far behind exact values are, in whole seconds.
+/// A histogram of value staleness, in whole seconds.
 #[derive(Clone, Debug)]
 pub struct Lags {
-    /// By seconds; the last also holds all that are later.
+    /// Count per second. The last bucket also holds all larger values.
     counts: [u64; LAGS_MAX],
 }
 
-/// Later than this is told as this.
+/// Number of buckets.
 const LAGS_MAX: usize = 121;
 
 impl Default for Lags {
@@ -21,13 +21,13 @@ impl Default for Lags {
 }
 
 impl Lags {
-    /// One value that was replaced so many seconds ago; 0: it is the present one.
+    /// Records a value that was superseded `seconds` ago. 0 means that it is current.
     pub fn add(&mut self, seconds: u64) {
         let at = usize::try_from(seconds).unwrap_or(LAGS_MAX);
         self.counts[at.min(LAGS_MAX - 1)] += 1;
     }
 
-    /// The least number of seconds within which `share` of all values are; none without values.
+    /// Returns the `share` quantile, or `None` if the histogram is empty.
     pub fn percentile(&self, share: f64) -> Option<u64> {
         let all: u64 = self.counts.iter().sum();
         let mut within = 0;
@@ -39,18 +39,17 @@ impl Lags {
     }
 }
 
-/// Shares and percentiles of how far held means were off.
+/// The accuracy of the nodes' estimates of the mean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Accuracy {
-    /// Share of looks at which a node held the mean within the tolerance.
+    /// Fraction of samples in which a node's mean was within the tolerance.
     pub within: f64,
-    /// Distance from the truth of the moment over the tolerance, 99th percentile of the looks at
-    /// which a node held one.
+    /// 99th percentile of the error in multiples of the tolerance, over samples with an estimate.
     pub error_p99: Option<f64>,
 }
 
 impl Accuracy {
-    /// `errors`: in tolerances, of each look; none where nothing was held.
+    /// Summarises per-sample errors. `None` is a sample without an estimate.
     pub fn of(errors: &[Option<f64>]) -> Self {
         let mut held: Vec<f64> = errors.iter().flatten().copied().collect();
         held.sort_unstable_by(f64::total_cmp);
@@ -62,24 +61,24 @@ impl Accuracy {
     }
 }
 
-/// Of sorted numbers the least that `share` of them do not exceed.
+/// Returns the `share` quantile of sorted numbers by nearest rank.
 fn percentile(sorted: &[f64], share: f64) -> Option<f64> {
     let needed = (share * sorted.len() as f64).ceil();
     let fits = |&(rank, _): &(usize, &f64)| rank as f64 + 1.0 >= needed;
     sorted.iter().enumerate().find(fits).map(|(_, x)| *x)
 }
 
-/// Bytes sent a second.
+/// Bytes sent per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Bytes {
     /// Mean over the nodes.
     pub mean: f64,
-    /// Of the node that sent most.
+    /// Maximum over the nodes.
     pub worst: f64,
 }
 
 impl Bytes {
-    /// `before`, `after`: sent so far, by node, at two moments `seconds` apart.
+    /// Computes rates from two per-node totals taken `seconds` apart.
     pub fn of(before: &[u64], after: &[u64], seconds: f64) -> Self {
         let passed = || {
             before
@@ -95,37 +94,37 @@ impl Bytes {
     }
 }
 
-/// W1, *track the mean*.
+/// The results of W1, tracking the mean.
 #[derive(Clone, Debug, Serialize)]
 pub struct Mean {
-    /// Sent by a node and second while values walk.
+    /// Traffic per node during the random walk.
     pub bytes: Bytes,
-    /// While values walk.
+    /// Accuracy during the random walk.
     pub walk: Accuracy,
-    /// While all values rise by the tolerance each second.
+    /// Accuracy while all values rise by the tolerance each second.
     pub drift: Accuracy,
-    /// Share of looks at which a node's lists were right, while values walk.
+    /// Fraction of samples with correct member lists during the random walk.
     pub lists: f64,
-    /// Seconds since the exact values that a node holds of others were replaced, 99th percentile;
-    /// null where a node holds none.
+    /// 99th percentile staleness of other nodes' exact values in seconds, or null if none are held.
     pub lag_s_p99: Option<u64>,
 }
 
-/// W2, *membership only*.
+/// The results of W2, membership only.
 #[derive(Clone, Debug, Serialize)]
 pub struct Members {
-    /// Sent by a node and second at rest.
+    /// Idle traffic per node.
     pub bytes: Bytes,
-    /// Share of looks at which a node's lists were right, at rest.
+    /// Fraction of samples with correct member lists before the crash.
     pub lists: f64,
-    /// Living nodes that somebody took for dead, at rest or after the crash.
+    /// Live nodes that were declared dead, before or after the crash.
     pub wronged: usize,
-    /// Living nodes that somebody suspected at one of the looks; null where suspicion is not told.
+    /// Live nodes that were suspected in any sample, or null if the protocol does not expose
+    /// suspicion.
     pub suspected: Option<usize>,
-    /// Whole seconds from the crash until 99 % of the living knew of all deaths; null: not within
-    /// the run.
+    /// Seconds until 99 % of the survivors had detected all crashes, or null if the run ended
+    /// first.
     pub known_99_s: Option<u64>,
-    /// The same until all did.
+    /// Seconds until all survivors had.
     pub known_all_s: Option<u64>,
 }
 
@@ -134,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_holds_nothing_is_not_within_the_tolerance() {
+    fn missing_estimate_counts_as_outside_tolerance() {
         let accuracy = Accuracy::of(&[Some(0.5), Some(1.0), Some(3.0), None]);
         assert!((accuracy.within - 0.5).abs() < 1e-9);
         assert_eq!(accuracy.error_p99, Some(3.0));
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_the_least_that_suffice() {
+    fn percentiles_use_nearest_rank() {
         let numbers: Vec<f64> = (1..=200).map(f64::from).collect();
         assert_eq!(percentile(&numbers, 0.99), Some(198.0));
         assert_eq!(percentile(&numbers, 0.5), Some(100.0));
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_a_difference_by_second_with_the_worst_node() {
+    fn computes_mean_and_worst_byte_rates() {
         let bytes = Bytes::of(&[100, 0], &[200, 300], 10.0);
         assert_eq!((bytes.mean, bytes.worst), (20.0, 30.0));
     }

@@ -1,10 +1,9 @@
-//! chitchat: a table of keys and values at every node, compared with three partners each second.
+//! The chitchat side: each node gossips a key-value table with three peers per second.
 //!
-//! The crate's own server runs each node on one thread of tokio, whose clock is paused and jumps
-//! from one timer to the next; `wire` stands for the sockets. Settings are those of the
-//! crate's default, and of Quickwit, for which it was made: gossip each second, phi 8, a window of
-//! 1,000 intervals; and version 1 of the wire, which compresses the digests. A node's number is a
-//! key `load` with up to six characters. Names are 32 characters.
+//! The crate's own server runs every node on one tokio thread with a paused clock, and `wire`
+//! replaces the sockets. The settings are the defaults of the crate and of Quickwit: gossip every
+//! second, phi 8, and a window of 1,000 intervals. Wire version 1 compresses the digests. A node's
+//! value is the key `load` with up to six characters, and names have 32 characters.
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
@@ -17,27 +16,27 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     figures::Lags,
-    side::{Look, Side},
+    side::{NodeView, Side},
     wire::{Wire, address_of, node_at},
     world::World,
 };
 
-/// The key of a node's number.
+/// The key of a node's value.
 const LOAD: &str = "load";
 
 /// Source: `ChitchatConfig::default` of the crate's tests, Quickwit's cluster.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// An emulated chitchat network.
 pub struct Gossip {
     world: World,
     runtime: Runtime,
     wire: Wire,
     ids: Vec<ChitchatId>,
     handles: Vec<Option<ChitchatHandle>>,
-    /// Of each node, when its key got each version: version, whole second.
+    /// For each node, the versions of its key and the second when each was set.
     set_s: Vec<Vec<(u64, u64)>>,
-    /// Of each node, which others it has had for alive.
+    /// For each node, the peers that it considered alive at the last check.
     known: Vec<Vec<bool>>,
     now: Time,
 }
@@ -51,7 +50,7 @@ impl fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// Nobody runs yet. Errors: the system gives no runtime.
+    /// Creates an empty network. Fails if the runtime cannot start.
     pub fn new(world: &World) -> std::io::Result<Self> {
         let runtime = Builder::new_current_thread()
             .enable_time()
@@ -74,20 +73,20 @@ impl Gossip {
         })
     }
 
-    /// Envelopes that did not fit into a datagram and were not sent: beyond some thousand nodes the
-    /// protocol ends there.
+    /// Returns the number of envelopes dropped for exceeding a datagram, which limits the protocol
+    /// to a few thousand nodes.
     pub fn unsent(&self) -> u64 {
         self.wire.unsent()
     }
 
-    /// What `act` finds in a node's table; none if it does not run. Between two steps of the
-    /// runtime no task holds the lock.
+    /// Runs `act` on a node's state, if the node is running. No task holds the lock between runtime
+    /// steps.
     fn with<T>(&self, node: usize, act: impl FnMut(&mut Chitchat) -> T) -> Option<T> {
         let handle = self.handles[node].as_ref()?;
         Some(self.runtime.block_on(handle.with_chitchat(act)))
     }
 
-    /// Whom a node holds for alive, itself included.
+    /// Returns which nodes `node` considers alive, including itself.
     fn listed(&self, node: usize) -> Vec<bool> {
         let listed = self.with(node, |chitchat| {
             let mut listed = vec![false; self.world.nodes];
@@ -181,7 +180,7 @@ impl Side for Gossip {
         self.wire.sent(node)
     }
 
-    fn look(&mut self, node: usize, alive: &[bool]) -> Look {
+    fn sample(&mut self, node: usize, alive: &[bool]) -> NodeView {
         let listed = self.listed(node);
         let pairs = || listed.iter().zip(alive);
         let missing = pairs().filter(|(listed, alive)| !**listed && **alive);
@@ -193,7 +192,7 @@ impl Side for Gossip {
             let values = living.filter_map(|(_, state)| state.get(LOAD)?.parse::<f64>().ok());
             values.fold((0_u32, 0.0), |(count, sum), value| (count + 1, sum + value))
         });
-        Look {
+        NodeView {
             missing,
             dead,
             counts: true,

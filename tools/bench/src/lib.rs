@@ -1,28 +1,29 @@
-//! The yardsticks: dicast beside two other protocols of membership, on one workload in one run.
+//! Benchmarks that compare dicast with two other membership protocols on the same workloads.
 //!
-//! [`drive`] runs a [`side::Side`] through one of two workloads and measures it from outside:
-//! W1, *track the mean* (each node has a number that changes each second, each holds the mean),
-//! and W2, *membership only* (who is alive, at rest and after a tenth has crashed at once). The
-//! sides are our dicast in the simulator ([`dicast`]), the crate `foca`, which is SWIM ([`swim`]),
-//! and the crate `chitchat`, which spreads a table by gossip ([`gossip`]). All see the same nodes
-//! at the same places, the same values, losses of the same rate and the same crash ([`world`],
-//! [`walk`]); a packet costs the same headers on each ([`opus_sim::driver::account`]).
+//! [`drive`] runs a [`side::Side`] through one of two workloads. In W1, every node tracks the mean
+//! of values that change each second. W2 covers membership only, before and after a tenth of the
+//! nodes crash.
 //!
-//! What the sides promise differs, and [`report`] says so with each table: foca and chitchat give
-//! every node every member, chitchat every value too. dicast gives a node the list of its own
-//! region and of the rest what is summed up. A ratio of bytes is therefore a ratio of two
-//! different services, both of which do what the workload asks for.
+//! The sides are dicast in the simulator ([`dicast`]), the SWIM crate `foca` ([`swim`]), and the
+//! gossip crate `chitchat` ([`gossip`]). All use the same topology, values, loss rate and crash
+//! ([`world`], [`walk`]), and the same header costs ([`opus_sim::driver::account`]).
 //!
-//! Equal arguments give equal figures for dicast and foca. chitchat draws its partners from the
-//! system's randomness, so its figures differ a little from run to run.
+//! The sides offer different guarantees, which [`report`] prints with the tables. Foca and chitchat
+//! give every node the full member list, and chitchat also every value. Dicast gives a node its
+//! region's list and aggregates of the rest. A byte ratio therefore compares two different services
+//! that both satisfy the workload.
 //!
-//! What that deliberately does not do: open sockets, measure CPU or memory, tune anybody beyond the
-//! settings that a crate's own documentation or default offers.
+//! Results are deterministic for dicast and foca. Chitchat picks peers with the system's random
+//! generator, so its results vary slightly.
 //!
-//! Weaknesses. Datagrams of any size are lost as a whole with the same probability, which flatters
-//! who sends large ones. Nodes take no time to compute. Looks are a second apart.
+//! The membership benchmarks do not open sockets or measure CPU or memory. They only use settings
+//! from each crate's defaults or documentation.
 //!
-//! [`relay`] is another matter: how fast frames pass real connections, beside other systems.
+//! Limitations: datagram loss is independent of size, which favours large datagrams. Computation
+//! takes no time, and samples are one second apart.
+//!
+//! [`relay`] is a separate benchmark that compares forwarding over real connections with other
+//! systems.
 //!
 //! Source: design page dicast, section 10.
 

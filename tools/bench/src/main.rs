@@ -1,4 +1,4 @@
-//! `opus-bench`: the yardsticks as a command.
+//! `opus-bench`: the command line of the comparative benchmarks.
 
 use std::{io::Write, path::PathBuf, process::ExitCode};
 
@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error::ErrorKind};
 use opus_bench::{
     dicast::Dicast,
-    drive::{self, Plan, Telling},
+    drive::{self, Plan, PublishPolicy},
     gossip::Gossip,
     relay,
     report::{Report, Row, Table},
@@ -15,57 +15,57 @@ use opus_bench::{
     world::{LOSS, NODES_MAX, World},
 };
 
-/// Runs dicast, foca and chitchat through one workload and compares what they cost and know.
+/// Compare the traffic and accuracy of dicast, foca and chitchat
 ///
-/// Exit 0: the figures are printed; 2: an argument is not usable, or the file cannot be written.
+/// Exits with 2 if an argument is invalid or the output file cannot be written.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Args {
     #[command(subcommand)]
     task: Option<Task>,
-    /// Numbers of nodes, each a run of its own; chitchat takes minutes from 1,000 on.
+    /// Network sizes, one run each; chitchat takes minutes from 1,000 nodes
     #[arg(long, value_delimiter = ',', default_values_t = [100, 300])]
     nodes: Vec<usize>,
-    /// Virtual seconds over which bytes and accuracy are measured.
+    /// Length of the measurement, in virtual seconds
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Virtual seconds from the last start until that begins.
+    /// Virtual seconds to wait after the last node starts
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     settle: u64,
-    /// What everything is drawn from.
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Workloads to run.
+    /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::ALL)]
     workloads: Vec<Workload>,
-    /// Sides to run; the first is what ratios are over.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Which::ALL)]
-    sides: Vec<Which>,
-    /// Writes all figures there, as one object.
+    /// Protocols to run; ratios are relative to the first
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Protocol::ALL)]
+    sides: Vec<Protocol>,
+    /// Write all results as JSON to a file
     #[arg(long, value_name = "OUT.json")]
     json: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Measures how fast frames pass a line of servers, beside other systems.
+    /// Compare forwarding through a chain of servers with other systems
     Relay(relay::Options),
-    /// A router that `relay` measures.
+    /// Run a zenoh router for `relay`
     #[cfg(feature = "zenoh")]
     #[command(hide = true)]
     ZenohRouter {
-        /// Its settings.
+        /// Router configuration file
         settings: PathBuf,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
-    /// Track the mean.
+    /// Track the mean
     W1,
-    /// Membership only.
+    /// Membership only
     W2,
-    /// The first with every number at every node; not for dicast, and not for foca-wan.
+    /// Like w1, with every value at every node; skipped for dicast and foca-wan
     Exact,
 }
 
@@ -74,25 +74,25 @@ impl Workload {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Which {
-    /// Ours.
+enum Protocol {
+    /// Opus's membership protocol
     Dicast,
-    /// SWIM with the settings for wide-area networks.
+    /// SWIM with WAN settings
     FocaWan,
-    /// SWIM with the settings for local networks.
+    /// SWIM with LAN settings
     FocaLan,
-    /// Gossip of a table.
+    /// Gossip of a key-value table
     Chitchat,
 }
 
-impl Which {
+impl Protocol {
     const ALL: [Self; 4] = [Self::Dicast, Self::FocaWan, Self::FocaLan, Self::Chitchat];
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(&nodes) = args.nodes.iter().find(|n| !(2..=NODES_MAX).contains(*n)) {
-        let problem = format!("--nodes {nodes} is not within 2 and {NODES_MAX}");
+        let problem = format!("--nodes {nodes} must be between 2 and {NODES_MAX}");
         Args::command()
             .error(ErrorKind::ValueValidation, problem)
             .exit();
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Standard error may be closed; the exit code still tells.
+            // If standard error is closed, the exit code still reports the failure.
             drop(writeln!(std::io::stderr(), "opus-bench: {error:#}"));
             ExitCode::from(2)
         }
@@ -114,16 +114,16 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> anyhow::Result<()> {
-    // Before minutes of work, not after.
+    // Create the file first, to fail before minutes of work.
     let file = args.json.as_ref().map(|path| {
         let file = std::fs::File::create(path);
-        file.with_context(|| format!("{} cannot be written", path.display()))
+        file.with_context(|| format!("cannot write {}", path.display()))
     });
     let file = file.transpose()?;
     let mut tables = Vec::new();
     for &nodes in &args.nodes {
         let table = table(args, nodes)?;
-        // The next takes longer.
+        // Print each table at once, because the next one takes longer.
         std::io::stdout().write_all(table.to_text().as_bytes())?;
         tables.push(table);
     }
@@ -135,22 +135,22 @@ fn run(args: &Args) -> anyhow::Result<()> {
         tables,
     };
     if let Some(file) = file {
-        serde_json::to_writer_pretty(file, &report).context("the figures cannot be written")?;
+        serde_json::to_writer_pretty(file, &report).context("cannot write the results")?;
     }
     std::io::stdout().write_all(report.notes().as_bytes())?;
     Ok(())
 }
 
 fn table(args: &Args, nodes: usize) -> anyhow::Result<Table> {
-    let world = World::new(nodes, args.seed).context("no such number of nodes")?;
+    let world = World::new(nodes, args.seed).context("invalid number of nodes")?;
     let mut rows = Vec::new();
-    for &which in &args.sides {
-        rows.push(row(args, &world, which)?);
+    for &protocol in &args.sides {
+        rows.push(row(args, &world, protocol)?);
     }
     Ok(Table { nodes, rows })
 }
 
-fn row(args: &Args, world: &World, which: Which) -> anyhow::Result<Row> {
+fn row(args: &Args, world: &World, protocol: Protocol) -> anyhow::Result<Row> {
     let swim = |settings, workload| {
         let numbers = match workload {
             Workload::W1 | Workload::W2 => Numbers::Along,
@@ -158,23 +158,27 @@ fn row(args: &Args, world: &World, which: Which) -> anyhow::Result<Row> {
         };
         Ok(Swim::new(world, settings, numbers))
     };
-    match which {
-        Which::Dicast => measure(args, world, which, |workload| {
+    match protocol {
+        Protocol::Dicast => measure(args, world, protocol, |workload| {
             Ok(Dicast::new(world, workload == Workload::W1))
         }),
-        Which::FocaWan => measure(args, world, which, |workload| swim(Settings::Wan, workload)),
-        Which::FocaLan => measure(args, world, which, |workload| swim(Settings::Lan, workload)),
-        Which::Chitchat => measure(args, world, which, |_| {
+        Protocol::FocaWan => measure(args, world, protocol, |workload| {
+            swim(Settings::Wan, workload)
+        }),
+        Protocol::FocaLan => measure(args, world, protocol, |workload| {
+            swim(Settings::Lan, workload)
+        }),
+        Protocol::Chitchat => measure(args, world, protocol, |_| {
             Gossip::new(world).context("no runtime for chitchat")
         }),
     }
 }
 
-/// Runs a fresh side through each workload that it has.
+/// Runs each supported workload on a fresh instance of a protocol.
 fn measure<S: Side>(
     args: &Args,
     world: &World,
-    which: Which,
+    protocol: Protocol,
     fresh: impl Fn(Workload) -> anyhow::Result<S>,
 ) -> anyhow::Result<Row> {
     let plan = Plan {
@@ -191,19 +195,20 @@ fn measure<S: Side>(
         exact: None,
     };
     drop(first);
-    let telling = match which {
-        Which::Dicast => Telling::EACH,
-        Which::FocaWan | Which::FocaLan => Telling::REPEATED,
-        Which::Chitchat => Telling::FILTERED,
+    let policy = match protocol {
+        Protocol::Dicast => PublishPolicy::EACH,
+        Protocol::FocaWan | Protocol::FocaLan => PublishPolicy::REPEATED,
+        Protocol::Chitchat => PublishPolicy::FILTERED,
     };
     for workload in Workload::ALL {
-        // dicast does not offer it; foca's settings make no difference to it.
-        let lacks = matches!(which, Which::Dicast | Which::FocaWan) && workload == Workload::Exact;
+        // Dicast does not support this workload, and foca's settings do not affect it.
+        let lacks =
+            matches!(protocol, Protocol::Dicast | Protocol::FocaWan) && workload == Workload::Exact;
         if lacks || !args.workloads.contains(&workload) {
             continue;
         }
         let nodes = world.nodes;
-        // Progress is for whoever waits; nobody may be there.
+        // Progress output is optional, so ignore write errors.
         drop(writeln!(
             std::io::stderr(),
             "{nodes} nodes, {workload:?}, {}",
@@ -211,9 +216,11 @@ fn measure<S: Side>(
         ));
         let mut side = fresh(workload)?;
         match workload {
-            Workload::W1 => row.mean = Some(drive::mean(&mut side, world, plan, telling)),
+            Workload::W1 => row.mean = Some(drive::mean(&mut side, world, plan, policy)),
             Workload::W2 => row.members = Some(drive::members(&mut side, world, plan)),
-            Workload::Exact => row.exact = Some(drive::mean(&mut side, world, plan, Telling::EACH)),
+            Workload::Exact => {
+                row.exact = Some(drive::mean(&mut side, world, plan, PublishPolicy::EACH));
+            }
         }
     }
     Ok(row)

@@ -1,29 +1,26 @@
-//! How fast frames pass a line of servers, beside other systems on the same machine.
+//! Compares forwarding through a chain of servers with other systems on the same machine.
 //!
-//! A *line* is a program that sends, `relays + 2` servers one behind the other, and a program that
-//! receives. The links between servers are encrypted on all sides, those of the programs are local
-//! and are not. Lines of all sides stand at the same time; in each round they are measured one
-//! after the other, each round beginning with another one, and what counts is the median of the
-//! ratios of the rounds: a busy machine slows both parts of a ratio.
+//! A *line* consists of a publisher, `relays + 2` servers in a chain, and a subscriber. Links
+//! between servers are encrypted, and the programs' local links are not. All lines run at once and
+//! are measured in turn, in a rotating order. The result is the median of the per-round ratios,
+//! because a busy machine slows both parts of a ratio.
 //!
-//! All of it is built only with the crate's feature `relay`, gossipsub only with `gossipsub`, and
-//! zenoh only with `zenoh`.
+//! This needs the feature `relay`. Gossipsub and zenoh need features of their own names.
 //!
-//! Weaknesses. All servers share one machine, so frames a second are those of the processors
-//! together, divided by the work of a whole line; the CPU time of a server in the middle says what
-//! one hop costs. One stream of frames, one subscriber. A bench that is killed hard leaves the
-//! servers of others behind.
+//! Limitations: all servers share one machine, so throughput reflects the work of the whole line.
+//! The CPU time of a middle server gives the cost of one hop. There is one stream and one
+//! subscriber. Killing the benchmark with SIGKILL leaves external servers running.
 
 #[cfg(feature = "relay")]
 mod certs;
-#[cfg(feature = "relay")]
-mod desk;
 #[cfg(feature = "relay")]
 mod drive;
 #[cfg(feature = "gossipsub")]
 mod gossipsub;
 #[cfg(feature = "relay")]
 mod host;
+#[cfg(feature = "relay")]
+mod ipc;
 #[cfg(feature = "relay")]
 mod line;
 #[cfg(feature = "relay")]
@@ -51,13 +48,13 @@ pub use self::zenoh::route;
 /// Options of `relay`.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Writes all figures there, as one object.
+    /// Write all results as JSON to a file
     #[arg(long, value_name = "OUT.json")]
     pub json: Option<PathBuf>,
-    /// How often each line is measured with each size.
+    /// Measurements per line and payload size
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub rounds: u16,
-    /// Payloads, bytes.
+    /// Payload sizes, in bytes
     #[arg(
         long,
         value_delimiter = ',',
@@ -65,7 +62,7 @@ pub struct Options {
         value_parser = clap::value_parser!(u32).range(1..=64 << 10)
     )]
     pub sizes: Vec<u32>,
-    /// Numbers of servers between the first and the last.
+    /// Numbers of servers between the first and the last
     #[arg(
         long,
         value_delimiter = ',',
@@ -73,16 +70,16 @@ pub struct Options {
         value_parser = clap::value_parser!(u16).range(1..=16)
     )]
     pub relays: Vec<u16>,
-    /// Whom to measure beside Opus; default: all that this program was built for.
+    /// Systems to compare with Opus [default: all in this build]
     #[arg(long, value_enum, value_delimiter = ',')]
     pub beside: Vec<Side>,
 }
 
-/// Who passes frames on.
+/// A system that forwards frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Side {
-    /// Ours.
+    /// Opus
     #[value(skip)]
     Opus,
     /// nats-server with leaf nodes and TLS.
@@ -96,7 +93,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// The others that this program can measure.
+    /// The other systems that this build can measure.
     pub const BUILT: &[Self] = &[
         Self::Nats,
         #[cfg(feature = "gossipsub")]
@@ -105,7 +102,7 @@ impl Side {
         Self::Zenoh,
     ];
 
-    /// As in tables and options.
+    /// Returns the name used in tables and options.
     pub fn name(self) -> &'static str {
         match self {
             Self::Opus => "opus",
@@ -118,9 +115,7 @@ impl Side {
     }
 }
 
-/// Says how to get a program that can.
-///
-/// Errors: always.
+/// Always fails, explaining how to build with the `relay` feature.
 #[cfg(not(feature = "relay"))]
 pub fn run(_: &Options) -> anyhow::Result<()> {
     anyhow::bail!(

@@ -1,4 +1,4 @@
-//! The result of a run: one object for a program, tables and what they mean for a reader.
+//! Formats the results of the membership benchmarks as JSON and text.
 
 use std::fmt::Write as _;
 
@@ -6,12 +6,12 @@ use serde::Serialize;
 
 use crate::figures::{Mean, Members};
 
-/// What was measured of one side.
+/// The results of one protocol.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// Its name.
     pub side: &'static str,
-    /// What a node knows there, and its settings.
+    /// Its guarantees and settings.
     pub promise: &'static str,
     /// W1; null if not run.
     pub mean: Option<Mean>,
@@ -26,18 +26,18 @@ pub struct Row {
 pub struct Table {
     /// Nodes.
     pub nodes: usize,
-    /// The first is dicast, if it ran: ratios are over it.
+    /// One row per protocol. Ratios are relative to the first.
     pub rows: Vec<Row>,
 }
 
-/// One run. Keys are a contract.
+/// The JSON result. Its keys are stable.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// Version of these keys.
     pub schema: u32,
     /// The seed.
     pub seed: u64,
-    /// Share of datagrams that were lost.
+    /// Fraction of datagrams lost.
     pub loss: f64,
     /// Virtual seconds over which bytes were measured.
     pub steady_s: u64,
@@ -45,22 +45,21 @@ pub struct Report {
     pub tables: Vec<Table>,
 }
 
-/// What a reader has to know before comparing.
+/// Notes on how to interpret the comparison.
 const FAIRNESS: &str = "\
-Delays 20 to 80 ms one way, 32-byte names for all. A packet costs its body and 28 bytes for each
-started 1,200; a dial of dicast 2,500 bytes at each side; foca and chitchat dial nobody. A datagram
-is lost as a whole whatever its size. foca and chitchat give every node every member; dicast gives
-a node its own region's list, and of all others the number and the mean. So \"lists right\" is about
-all nodes there and about one region here; who \"knew\" has no dead node in its lists, and in dicast
-also knows the number of the living exactly. In W1 a node of foca or chitchat tells its number when
-it is off by half the tolerance, for a mean to 1 % asks no more (foca also each 30 s: it tells
-newcomers nothing of what was told before, and is handed the list of members once all have
-started); dicast has its own filters. \"Exact everywhere\" is W1 with each change told and held by
-every node.
+Delays are 20 to 80 ms one way, and names have 32 bytes. A packet costs its body plus 28 bytes per
+started 1,200. A dial costs 2,500 bytes at each end, and only dicast dials. Datagram loss is
+independent of size. foca and chitchat give every node the full member list. dicast gives a node
+the list of its region, plus the count and mean of all nodes. \"Lists right\" therefore covers all
+nodes for foca and chitchat, and one region for dicast. A node \"knew\" once its lists held no dead
+node and, for dicast, its member count was exact. In W1, foca and chitchat publish a value once it
+has changed by half the tolerance, and dicast uses its own filters. foca sends no earlier values
+to new nodes, so it also republishes every 30 s. It is given the member list once all nodes have
+started. \"Exact everywhere\" is W1 with every change sent to every node.
 ";
 
 impl Report {
-    /// What the tables mean, for a terminal.
+    /// Returns the notes to print below the tables.
     pub fn notes(&self) -> String {
         let mut text = FAIRNESS.to_owned();
         for row in self.tables.first().into_iter().flat_map(|it| &it.rows) {
@@ -71,7 +70,7 @@ impl Report {
 }
 
 impl Table {
-    /// For a terminal.
+    /// Formats the tables as text.
     pub fn to_text(&self) -> String {
         let mut text = String::new();
         self.means(&mut text);
@@ -112,7 +111,7 @@ impl Table {
         text.push('\n');
     }
 
-    /// Who holds every number, at which price.
+    /// Formats the cost of holding every value at every node.
     fn exact(&self, text: &mut String) {
         if self.rows.iter().all(|row| row.exact.is_none()) {
             return;
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_show_ratios_over_the_first_and_who_does_not_offer_what() {
+    fn tables_show_ratios_and_unsupported_workloads() {
         let mut rows = vec![row("ours", 100.0), row("theirs", 250.0)];
         rows[1].exact = rows[1].mean.clone();
         let table = Table { nodes: 30, rows };

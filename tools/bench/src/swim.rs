@@ -1,19 +1,16 @@
-//! foca: SWIM, with each node's number as a custom broadcast.
+//! The foca side: SWIM, with each node's value as a custom broadcast.
 //!
-//! foca has no sockets and no clock of its own: it says what to send and when to call it again. So
-//! it is driven as our machines are, by one queue of what happens when.
+//! Foca does no I/O, so a single event queue drives it, like the Opus machines.
 //!
-//! A number travels as the crate's documentation has it for a set of keys and values: 32 bytes of
-//! name, a version of 4, the number of 8; a newer version of a node's number replaces an older
-//! one. It goes along with the packets that foca sends anyway ([`Numbers::Along`]), a packet of
-//! 1,400 bytes at most, each number as often as an update. Where more numbers come than fit, the
-//! newest go first and others are never sent on. [`Numbers::All`] asks foca each second for packets
-//! (`Foca::broadcast`) until nothing waits.
+//! Broadcasts follow the crate's documented key-value pattern: a 32-byte name, a 4-byte version and
+//! an 8-byte value. Newer versions replace older ones. With [`Numbers::Along`], values piggyback on
+//! foca's packets of up to 1,400 bytes, as often as membership updates. If they do not all fit, the
+//! newest go first and the rest are never forwarded. [`Numbers::All`] calls `Foca::broadcast` every
+//! second until the backlog is empty.
 //!
-//! Once all have started each is handed the list of all (`Foca::apply_many`, which is there for
-//! what is known from elsewhere). Left alone, a node finds the last of many others after minutes:
-//! with 300 nodes that start within 20 s, three of ten looks between 60 and 120 s later find a list
-//! with gaps.
+//! Once all nodes have started, each gets the full member list through `Foca::apply_many`.
+//! Discovery would otherwise take minutes. With 300 nodes that start within 20 s, 30 % of the
+//! samples between 60 and 120 s later have incomplete lists.
 
 mod node;
 
@@ -27,32 +24,32 @@ use opus_sim::driver::account::wire_bytes;
 use self::node::{Id, Node};
 use crate::{
     figures::Lags,
-    side::{Look, Side},
+    side::{NodeView, Side},
     world::{World, node_of},
 };
 
-/// Packets that a node may be asked for in one second, against a queue that never gets empty.
+/// Maximum broadcast packets per node and second, in case the backlog never empties.
 const BROADCASTS_MAX: usize = 400;
 
-/// Which of the crate's own settings.
+/// One of the crate's configuration presets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settings {
     /// `Config::new_wan`, for the number of nodes.
     Wan,
-    /// `Config::new_lan`, the same.
+    /// `Config::new_lan`, for the number of nodes.
     Lan,
 }
 
-/// How numbers travel.
+/// The way in which values are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbers {
-    /// With the packets that are sent anyway.
+    /// Piggybacked on regular packets.
     Along,
-    /// In as many packets as it takes.
+    /// In as many extra packets as needed.
     All,
 }
 
-/// See the module.
+/// An emulated foca network.
 pub struct Swim {
     world: World,
     settings: Settings,
@@ -60,16 +57,16 @@ pub struct Swim {
     network: Network,
     now: Time,
     /// By time and order.
-    queue: BTreeMap<(Time, u64), Happening>,
+    queue: BTreeMap<(Time, u64), QueuedEvent>,
     scheduled: u64,
     nodes: Vec<Option<Node>>,
     sent: Vec<u64>,
-    /// Nodes that some other has called down.
+    /// Nodes that a peer has declared down.
     downed: Vec<usize>,
     runtime: AccumulatingRuntime<Id>,
 }
 
-enum Happening {
+enum QueuedEvent {
     Arrival {
         to: usize,
         data: Vec<u8>,
@@ -78,7 +75,7 @@ enum Happening {
         node: usize,
         timer: Timer<Id>,
     },
-    /// Numbers are sent on until none waits.
+    /// Broadcast values until the backlog is empty.
     Flush {
         node: usize,
     },
@@ -93,7 +90,7 @@ impl fmt::Debug for Swim {
 }
 
 impl Swim {
-    /// Nobody runs yet.
+    /// Creates an empty network.
     pub fn new(world: &World, settings: Settings, numbers: Numbers) -> Self {
         Self {
             network: world.network(),
@@ -119,29 +116,29 @@ impl Swim {
         }
     }
 
-    fn schedule(&mut self, at: Time, what: Happening) {
+    fn schedule(&mut self, at: Time, what: QueuedEvent) {
         self.queue.insert((at, self.scheduled), what);
         self.scheduled += 1;
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: QueuedEvent) {
         let node = match what {
-            Happening::Arrival { to, data } => {
+            QueuedEvent::Arrival { to, data } => {
                 let Some(node) = &mut self.nodes[to] else {
                     return;
                 };
-                // A packet for an identity that was renewed meanwhile is refused; all is well.
+                // Foca rejects packets for an identity that has been renewed, which is harmless.
                 drop(node.foca.handle_data(&data, &mut self.runtime));
                 to
             }
-            Happening::Timer { node: at, timer } => {
+            QueuedEvent::Timer { node: at, timer } => {
                 let Some(node) = &mut self.nodes[at] else {
                     return;
                 };
                 drop(node.foca.handle_timer(timer, &mut self.runtime));
                 at
             }
-            Happening::Flush { node } => {
+            QueuedEvent::Flush { node } => {
                 self.flush(node);
                 node
             }
@@ -149,7 +146,7 @@ impl Swim {
         self.drain(node);
     }
 
-    /// Does what the runtime was told for `node`.
+    /// Executes the actions that foca queued for `node`.
     fn drain(&mut self, node: usize) {
         while let Some((to, data)) = self.runtime.to_send() {
             self.sent[node] += wire_bytes(data.len());
@@ -161,11 +158,11 @@ impl Swim {
             };
             for at in arrivals.into_iter().flatten() {
                 let data = data.to_vec();
-                self.schedule(at, Happening::Arrival { to, data });
+                self.schedule(at, QueuedEvent::Arrival { to, data });
             }
         }
         while let Some((after, timer)) = self.runtime.to_schedule() {
-            self.schedule(self.now + after, Happening::Timer { node, timer });
+            self.schedule(self.now + after, QueuedEvent::Timer { node, timer });
         }
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
@@ -220,7 +217,7 @@ impl Side for Swim {
         self.drain(node);
     }
 
-    fn acquaint(&mut self) {
+    fn preload_members(&mut self) {
         let ids = (0..self.world.nodes).map(|node| Id::new(self.world.key_of(node)));
         let ids: Vec<Id> = ids.collect();
         for node in 0..self.world.nodes {
@@ -239,10 +236,10 @@ impl Side for Swim {
         };
         running.set(self.now.as_micros() / 1_000_000, value);
         if self.numbers == Numbers::All {
-            // Not all at once: what arrives within the second goes on in the next.
+            // Stagger the flushes across the second.
             let share = node as f64 / self.world.nodes as f64;
             let at = self.now + Duration::from_secs_f64(share);
-            self.schedule(at, Happening::Flush { node });
+            self.schedule(at, QueuedEvent::Flush { node });
         }
     }
 
@@ -268,9 +265,9 @@ impl Side for Swim {
         self.sent[node]
     }
 
-    fn look(&mut self, node: usize, alive: &[bool]) -> Look {
+    fn sample(&mut self, node: usize, alive: &[bool]) -> NodeView {
         let Some(running) = &self.nodes[node] else {
-            return Look::default();
+            return NodeView::default();
         };
         let mut listed = vec![false; alive.len()];
         listed[node] = true;
@@ -281,7 +278,7 @@ impl Side for Swim {
         let missing = pairs().filter(|(listed, alive)| !**listed && **alive);
         let dead = pairs().filter(|(listed, alive)| **listed && !**alive);
         let (missing, dead) = (missing.count(), dead.count());
-        Look {
+        NodeView {
             missing,
             dead,
             counts: true,

@@ -1,37 +1,36 @@
-//! The values of all nodes: random walks as those of the load in dicast-10k.
+//! The nodes' values: random walks like the load in dicast-10k.
 //!
-//! Each second x += N(0, s) + .01 (1 - x), s of a node drawn from a Pareto distribution of shape
-//! 1.2 and mean .004 times a lognormal factor of its region. Values are rounded to four digits, a
-//! hundredth of the tolerance, so that a protocol that carries text is not charged for digits that
-//! nobody asks for. While it drifts, all values rise by .01 a second: the mean then moves by the
-//! tolerance each second, and who is late is wrong by as much.
+//! Each second, `x += N(0, s) + 0.01 (1 - x)`. A node's `s` is Pareto-distributed with shape 1.2
+//! and mean 0.004, times a lognormal factor for its region. Values are rounded to four decimals, so
+//! that text protocols do not pay for needless digits. During a drift, all values rise by 0.01 per
+//! second, so each second of delay costs one tolerance.
 
 use opus_core::Rng;
 use rand::RngExt;
 
 use crate::world::World;
 
-/// Least and greatest value.
+/// Minimum and maximum value.
 pub const RANGE: (f64, f64) = (0.0, 100.0);
-/// How far a mean may be off: 1 % of what a value is about.
+/// Allowed error of the mean: 1 % of a typical value.
 pub const TOLERANCE: f64 = 0.01;
-/// What is added to all values each second of a drift.
+/// Increase of all values per second during a drift.
 pub const DRIFT: f64 = 0.01;
 
 const STEP_MEAN: f64 = 0.004;
 const STEP_SHAPE: f64 = 1.2;
-/// How fast a value returns to 1.
+/// Rate of reversion to 1.
 const RETURN: f64 = 0.01;
 /// Values are multiples of its inverse.
 const DIGITS: f64 = 1e4;
 
-/// See the module.
+/// The random walks of all nodes.
 #[derive(Debug)]
 pub struct Walk {
     rng: Rng,
     step: Vec<f64>,
     exact: Vec<f64>,
-    /// Rounded, as the nodes have them.
+    /// The rounded values that the nodes publish.
     values: Vec<f64>,
 }
 
@@ -55,7 +54,7 @@ impl Walk {
         }
     }
 
-    /// One second passes. `drift`: added to each value.
+    /// Advances one second, adding `drift` to each value.
     pub fn step(&mut self, drift: f64) {
         for (node, x) in self.exact.iter_mut().enumerate() {
             *x += self.step[node] * normal(&mut self.rng) + RETURN * (1.0 - *x) + drift;
@@ -69,7 +68,7 @@ impl Walk {
         self.values[node]
     }
 
-    /// The mean of the nodes that live; 0 if none does.
+    /// Returns the mean of the live nodes, or 0 if there are none.
     pub fn mean(&self, alive: &[bool]) -> f64 {
         let living = || self.values.iter().zip(alive).filter(|(_, alive)| **alive);
         let sum: f64 = living().map(|(value, _)| value).sum();
@@ -77,7 +76,7 @@ impl Walk {
     }
 }
 
-/// Box and Muller.
+/// Samples a standard normal by the Box-Muller transform.
 fn normal(rng: &mut Rng) -> f64 {
     let (u, v): (f64, f64) = (rng.random_range(1e-12..1.0), rng.random_range(0.0..1.0));
     libm::sqrt(-2.0 * libm::log(u)) * libm::cos(std::f64::consts::TAU * v)
@@ -88,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_walk_and_a_drift_moves_their_mean_by_the_tolerance_a_second() {
+    fn drift_moves_mean_by_one_tolerance_per_second() {
         let world = World::new(200, 5).unwrap();
         let mut walk = Walk::new(&world);
         let alive = [true; 200];
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_is_that_of_the_living() {
+    fn mean_covers_only_live_nodes() {
         let world = World::new(2, 5).unwrap();
         let mut walk = Walk::new(&world);
         walk.step(0.0);

@@ -1,8 +1,8 @@
 //! chitchat's transport without sockets: the emulated network on tokio's paused clock.
 //!
-//! The crate does not show how it writes an envelope, so its own transport by channels carries them
-//! and tells their lengths; it delivers at once. Behind it stands a mailbox for each node, from
-//! which envelopes go on after the delay of the network, or not at all.
+//! The crate does not expose its encoding, so its channel transport carries the envelopes and
+//! reports their sizes. That transport delivers instantly to a mailbox per node, which then applies
+//! the network's delay and loss.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -24,10 +24,10 @@ use tokio::{
     time::Instant,
 };
 
-/// Envelopes that wait at a node. Overflow: the newest is dropped, as a full socket buffer does.
+/// Maximum envelopes queued per node. The newest is dropped on overflow, as in a socket buffer.
 const WAITING_MAX: usize = 4_096;
 
-/// The most that one datagram of IPv4 holds; chitchat's own limit too.
+/// Maximum UDP payload over IPv4, which is also chitchat's limit.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// Nodes listen at 10.0.0.0/8, each at an address of its own.
@@ -35,7 +35,7 @@ const NET: u32 = 0x0a00_0000;
 const PORT: u16 = 1;
 const MAILBOX_PORT: u16 = 2;
 
-/// All sockets of one run. A clone is the same.
+/// The emulated sockets of one run. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Wire {
     inner: ChannelTransport,
@@ -50,13 +50,13 @@ struct Shared {
     unsent: u64,
 }
 
-/// Where a node listens.
+/// Returns a node's address.
 pub(crate) fn address_of(node: usize) -> SocketAddr {
     let number = u32::try_from(node).expect("below NODES_MAX");
     SocketAddr::new(IpAddr::V4(Ipv4Addr::from_bits(NET + number)), PORT)
 }
 
-/// The node that listens there; any number of an address of another kind.
+/// Returns the node at `address`. The result is arbitrary for foreign addresses.
 pub(crate) const fn node_at(address: SocketAddr) -> usize {
     match address.ip() {
         IpAddr::V4(ip) => ip.to_bits().wrapping_sub(NET) as usize,
@@ -70,7 +70,7 @@ const fn mailbox_of(mut address: SocketAddr) -> SocketAddr {
 }
 
 impl Wire {
-    /// To be called on the runtime whose clock it follows.
+    /// Must be called on the runtime whose clock it follows.
     pub(crate) fn new(network: Network) -> Self {
         let shared = Shared {
             sent: vec![0; network.len()],
@@ -99,7 +99,7 @@ impl Wire {
         self.lock().unsent
     }
 
-    /// Nothing reaches the node or leaves it from now on.
+    /// Drops all further traffic to and from the node.
     pub(crate) fn crash(&self, node: usize) {
         self.lock().network.crash(node);
     }
@@ -108,17 +108,17 @@ impl Wire {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long an envelope is under way; none: it is lost.
+    /// Returns an envelope's delay, or `None` if it is lost.
     fn delay(&self, from: usize, to: usize, bytes: usize) -> Option<Duration> {
         let now = Time::ZERO + self.began.elapsed();
         match self.lock().network.send(now, from, to, bytes) {
-            // The conditions double nothing and hold nothing up.
+            // These link conditions never duplicate or hold packets.
             Fate::Deliver(at) | Fate::Twice(at, _) => Some(at.since(now)),
             Fate::Lost | Fate::Held => None,
         }
     }
 
-    /// Carries on what comes into the mailbox of `node`.
+    /// Forwards the envelopes from the mailbox of `node`.
     async fn carry(self, node: usize, mut mailbox: Box<dyn Socket>, to: Sender<RecvOutcome>) {
         while let Ok(outcome) = mailbox.recv().await {
             let from = node_at(outcome.from_addr);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_costs_its_length_and_headers_and_takes_the_delay() {
+    fn envelopes_are_charged_and_delayed() {
         let clock = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)

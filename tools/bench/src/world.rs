@@ -1,4 +1,4 @@
-//! What all sides share: where the nodes are, what they are called, when they start, who crashes.
+//! The setup shared by all protocols: topology, names, start times and crashes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,15 +6,15 @@ use opus_core::{Seed, Time};
 use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
 use rand::{RngExt, seq::SliceRandom};
 
-/// Nodes of one run. A roster of foca or chitchat is n entries at each of n nodes.
+/// Maximum nodes per run. Foca and chitchat need memory quadratic in this number.
 pub const NODES_MAX: usize = 5_000;
-/// All nodes start within this, one after the other. Source: dicast-10k.
+/// Period over which the nodes start in sequence. Source: dicast-10k.
 pub const START: Duration = Duration::from_secs(20);
-/// Contacts that a starting node is given, of those that started before it.
+/// Number of earlier nodes that a new node gets as contacts.
 const SEEDS: usize = 3;
 /// Share of datagrams that are lost. Source: design page dicast, section 10.
 pub const LOSS: f64 = 0.01;
-/// Delays vary upward by at most this share of them. Source: dicast-10k.
+/// Maximum extra delay, as a fraction of the base delay. Source: dicast-10k.
 const JITTER: f64 = 0.1;
 
 /// One setting of a comparison.
@@ -24,13 +24,13 @@ pub struct World {
     pub nodes: usize,
     /// Share of datagrams that are lost.
     pub loss: f64,
-    /// Of all that is drawn.
+    /// Seed for all random choices.
     pub seed: Seed,
     regions: Regions,
 }
 
 impl World {
-    /// `nodes` within 2 and [`NODES_MAX`]; `None` otherwise.
+    /// Returns `None` unless `nodes` is between 2 and [`NODES_MAX`].
     pub fn new(nodes: usize, seed: u64) -> Option<Self> {
         if !(2..=NODES_MAX).contains(&nodes) {
             return None;
@@ -45,7 +45,7 @@ impl World {
         })
     }
 
-    /// A network of these nodes: one for each side, all alike.
+    /// Returns a fresh network. Every protocol gets an identical one.
     pub fn network(&self) -> Network {
         let conditions = Conditions {
             jitter: JITTER,
@@ -53,7 +53,7 @@ impl World {
             ..Conditions::default()
         };
         let topology = Topology::from(self.regions.clone());
-        Network::new(topology, conditions, self.seed).expect("loss and jitter are lawful")
+        Network::new(topology, conditions, self.seed).expect("loss and jitter are valid")
     }
 
     /// Places of the nodes.
@@ -61,7 +61,7 @@ impl World {
         &self.regions
     }
 
-    /// When a node starts: node 0 at once, the others in their order.
+    /// Returns a node's start time. Nodes start in index order, from time zero.
     pub fn start_of(&self, node: usize) -> Time {
         let us = START.as_micros() as f64 * node as f64 / self.nodes as f64;
         Time::ZERO + Duration::from_secs_f64(us / 1e6)
@@ -77,8 +77,8 @@ impl World {
         seeds.into_iter().collect()
     }
 
-    /// The name of a node, 32 bytes: its number in the first four, the rest drawn, so that nobody
-    /// gains by packing zeros.
+    /// Returns a node's 32-byte name: its index in four bytes, followed by random bytes that do not
+    /// compress.
     pub fn key_of(&self, node: usize) -> [u8; 32] {
         let mut key: [u8; 32] = self.seed.derive("key", node as u64).rng().random();
         let number = u32::try_from(node).expect("below NODES_MAX");
@@ -86,7 +86,7 @@ impl World {
         key
     }
 
-    /// A tenth of all nodes, at least one.
+    /// Returns the nodes to crash: a tenth, and at least one.
     pub fn victims(&self) -> Vec<usize> {
         let mut nodes: Vec<usize> = (0..self.nodes).collect();
         nodes.shuffle(&mut self.seed.derive("crash", 0).rng());

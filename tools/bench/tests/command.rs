@@ -1,4 +1,4 @@
-//! The command: what it prints, what it writes, and how it ends.
+//! Tests the output and exit codes of `opus-bench`.
 
 use std::process::{Command, Output};
 
@@ -8,7 +8,7 @@ fn bench(args: &[&str]) -> Output {
 }
 
 #[test]
-fn a_small_run_prints_a_table_and_writes_its_figures() {
+fn small_run_prints_table_and_writes_json() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let json = dir.join("bench.json");
     let small = "--nodes 10 --seconds 3 --settle 10 --workloads w2 --sides dicast,foca-lan --json";
@@ -29,28 +29,28 @@ fn a_small_run_prints_a_table_and_writes_its_figures() {
 }
 
 #[test]
-fn what_is_not_usable_ends_with_2_and_says_why() {
+fn invalid_input_is_explained_and_exits_with_2() {
     let rows: [(&[&str], &str); 6] = [
-        (&["--nodes", "1"], "--nodes 1 is not within 2 and 5000"),
+        (&["--nodes", "1"], "--nodes 1 must be between 2 and 5000"),
         (&["--nodes", "ten"], "invalid value 'ten'"),
         (&["--sides", "raft"], "foca-wan"),
-        (&["--json", "/nowhere/at/all.json"], "cannot be written"),
+        (&["--json", "/nowhere/at/all.json"], "cannot write"),
         (&["relay", "--sizes", "0"], "0 is not in 1..="),
         (&["relay", "--beside", "carrier-pigeons"], "nats"),
     ];
     for (args, words) in rows {
         let output = bench(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}: {output:?}");
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains(words), "{args:?}: {said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(stderr.contains(words), "{args:?}: {stderr}");
     }
 }
 
 #[cfg(not(feature = "relay"))]
 #[test]
-fn a_program_without_the_other_systems_says_how_to_build_them() {
+fn relay_without_feature_explains_how_to_build() {
     let output = bench(&["relay"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("--features relay"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("--features relay"), "{stderr}");
 }

@@ -1,9 +1,9 @@
-//! Each side with 30 nodes through both workloads: what has to be known is known, the figures are
-//! those of the same run, and the comparison points where it has to.
+//! Runs each protocol through both workloads with 30 nodes, and checks accuracy, determinism and
+//! ratios.
 
 use opus_bench::{
     dicast::Dicast,
-    drive::{Plan, Telling, mean, members},
+    drive::{Plan, PublishPolicy, mean, members},
     figures::{Mean, Members},
     gossip::Gossip,
     swim::{Numbers, Settings, Swim},
@@ -20,12 +20,17 @@ const PLAN: Plan = Plan {
 };
 
 fn world(seed: u64) -> World {
-    World::new(NODES, seed).expect("30 are lawful")
+    World::new(NODES, seed).expect("30 is a valid size")
 }
 
 fn dicast(world: &World) -> (Mean, Members) {
     (
-        mean(&mut Dicast::new(world, true), world, PLAN, Telling::EACH),
+        mean(
+            &mut Dicast::new(world, true),
+            world,
+            PLAN,
+            PublishPolicy::EACH,
+        ),
         members(&mut Dicast::new(world, false), world, PLAN),
     )
 }
@@ -33,7 +38,7 @@ fn dicast(world: &World) -> (Mean, Members) {
 fn foca(world: &World) -> (Mean, Members) {
     let fresh = || Swim::new(world, Settings::Lan, Numbers::Along);
     (
-        mean(&mut fresh(), world, PLAN, Telling::REPEATED),
+        mean(&mut fresh(), world, PLAN, PublishPolicy::REPEATED),
         members(&mut fresh(), world, PLAN),
     )
 }
@@ -54,7 +59,7 @@ fn dicast_holds_the_mean_and_learns_of_a_crash() {
 }
 
 #[test]
-fn foca_holds_the_mean_and_learns_of_a_crash_at_many_times_the_bytes_for_the_mean() {
+fn foca_tracks_mean_and_crashes_at_higher_cost() {
     let (ours, theirs) = (dicast(&world(1)), foca(&world(1)));
     knows("foca", &theirs);
     let ratio = theirs.0.bytes.mean / ours.0.bytes.mean;
@@ -67,18 +72,18 @@ fn foca_holds_the_mean_and_learns_of_a_crash_at_many_times_the_bytes_for_the_mea
 fn foca_that_sends_all_values_holds_each_of_them() {
     let world = world(2);
     let mut side = Swim::new(&world, Settings::Lan, Numbers::All);
-    let exact = mean(&mut side, &world, PLAN, Telling::EACH);
+    let exact = mean(&mut side, &world, PLAN, PublishPolicy::EACH);
     assert!(exact.lag_s_p99.is_some_and(|lag| lag <= 3), "{exact:?}");
     assert!(exact.walk.within > 0.99, "{exact:?}");
 }
 
 #[test]
-fn chitchat_holds_the_mean_and_every_value_and_learns_of_a_crash() {
-    // Fewer: unoptimised, the compression of each message takes most of the time of all tests.
-    let world = World::new(12, 1).expect("12 are lawful");
+fn chitchat_tracks_all_values_and_crashes() {
+    // Use fewer nodes, because message compression is slow in debug builds.
+    let world = World::new(12, 1).expect("12 is a valid size");
     let fresh = || Gossip::new(&world).expect("a runtime without sockets");
     let figures = (
-        mean(&mut fresh(), &world, PLAN, Telling::EACH),
+        mean(&mut fresh(), &world, PLAN, PublishPolicy::EACH),
         members(&mut fresh(), &world, PLAN),
     );
     knows("chitchat", &figures);
@@ -86,7 +91,7 @@ fn chitchat_holds_the_mean_and_every_value_and_learns_of_a_crash() {
 }
 
 #[test]
-fn equal_seeds_give_equal_figures_of_dicast_and_foca_and_others_do_not() {
+fn dicast_and_foca_results_depend_only_on_seed() {
     let text = |seed| {
         let world = world(seed);
         format!("{:?} {:?}", dicast(&world), foca(&world))

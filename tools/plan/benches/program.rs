@@ -1,8 +1,7 @@
-//! How much faster the market goes on after a change than a linear program is solved: both in one
-//! run, on the same instance.
+//! Compares the incremental market solver with a linear program on the same instance.
 //!
-//! `cargo bench -p opus-plan --bench program [-- CELLS APPS NEAREST]`; 100, 20 and 16 unless given.
-//! In the program a region may use the `NEAREST` cells; at 0 there is no program.
+//! Run it with `cargo bench -p opus-plan --bench program [-- CELLS APPS NEAREST]`. The defaults are
+//! 100, 20 and 16. The linear program lets each region use its `NEAREST` cells, and 0 skips it.
 
 use std::{env, fs};
 
@@ -19,7 +18,7 @@ use market::{
     program::optimum,
 };
 
-/// Changes that are timed together.
+/// Number of changes timed together.
 const CHANGES: u32 = 20;
 
 #[expect(clippy::print_stdout, reason = "a benchmark prints")]
@@ -27,8 +26,8 @@ fn main() {
     let numbers: Vec<usize> = env::args().filter_map(|arg| arg.parse().ok()).collect();
     let number = |at: usize, default| numbers.get(at).copied().unwrap_or(default);
     let (cells, apps, nearest) = (number(0, 100), number(1, 20), number(2, 16));
-    let mut market = Market::new(instance((cells, apps, 1.0))).expect("the instance is right");
-    let anew = seconds(|| market.solve());
+    let mut market = Market::new(instance((cells, apps, 1.0))).expect("the instance is valid");
+    let full = seconds(|| market.solve());
     let mut rng = Rng::seed_from_u64(1);
     let after = seconds(|| {
         for _ in 0..CHANGES {
@@ -36,8 +35,8 @@ fn main() {
             market.solve();
         }
     }) / f64::from(CHANGES);
-    println!("{cells} cells, {apps} applications, seconds on a processor");
-    println!("from nothing to the optimum  {anew:>10.4}");
+    println!("{cells} cells, {apps} applications, CPU seconds");
+    println!("solve from scratch           {full:>10.4}");
     println!("after a change of 1 %        {after:>10.4}");
     if nearest == 0 {
         return;
@@ -45,15 +44,17 @@ fn main() {
     let mut best = 0.0;
     let program = seconds(|| best = optimum(&market, nearest));
     println!("linear program               {program:>10.4}");
-    let (anew, after) = (program / anew, program / after);
-    println!("that is {anew:.0} times as long as from nothing, {after:.0} times as after a change");
+    let (full, after) = (program / full, program / after);
+    println!(
+        "the program takes {full:.0} times as long as a full solve, {after:.0} times an update"
+    );
     println!(
         "utility over the program's   {:>10.7}",
         value(market.utility()) / best
     );
 }
 
-/// What `work` takes of a processor.
+/// Returns the CPU time of `work`, in seconds.
 fn seconds(work: impl FnOnce()) -> f64 {
     let before = on_cpu();
     work();

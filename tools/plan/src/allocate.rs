@@ -1,8 +1,8 @@
-//! `opus-plan allocate`: which application gets which slots, where, for the greatest total utility.
+//! `opus-plan allocate`: computes the slot allocation with the highest total utility.
 //!
-//! It reads an instance of the market and writes the allotment, prices at which nobody wants other
-//! slots, and how far from the optimum it can be at most. With an earlier allotment it goes on from
-//! there and tells how many slots move. Keys of the JSON and their order are a contract.
+//! The command reads a market instance and writes the allotment, equilibrium prices and a bound on
+//! the optimality gap. Given a previous allotment, it starts from there and reports how many slots
+//! move. The JSON keys and their order are stable.
 //!
 //! Source: Opus 3.2.
 
@@ -23,19 +23,19 @@ use thiserror::Error;
 use self::file::FileError;
 use crate::output::{self, Figure};
 
-/// What is written, and read again.
+/// Format of the output, which `--incremental` also reads.
 const FORMAT: &str = "opus-allotment/1";
 
-/// Options of an allotment.
+/// Options of `allocate`.
 #[derive(Args, Debug)]
 pub(crate) struct AllocateArgs {
-    /// The instance: a file of opus-market/1 JSON; `-` is standard input.
+    /// Market instance (opus-market/1 JSON), or `-` for standard input
     #[arg(value_name = "INSTANCE")]
     file: PathBuf,
-    /// An earlier answer to go on from.
+    /// Start from a previous allotment
     #[arg(long, value_name = "PREVIOUS")]
     incremental: Option<PathBuf>,
-    /// A slot of the earlier answer moves only if that gains more than this value.
+    /// Minimum gain for moving a slot of the previous allotment
     #[arg(
         long,
         value_name = "E",
@@ -44,11 +44,10 @@ pub(crate) struct AllocateArgs {
         allow_negative_numbers = true
     )]
     eps: f64,
-    /// Also says for each cell why this application has slots there or none, and what one more
-    /// would take.
+    /// Explain an application's placement in each cell, and the cost of one more slot
     #[arg(long, value_name = "APP", conflicts_with = "protocol")]
     why: Option<String>,
-    /// Writes the allotment as JSON; `-` is standard output, which has no table then.
+    /// Write the allotment as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
@@ -57,26 +56,26 @@ pub(crate) struct AllocateArgs {
 
 fn eps(text: &str) -> Result<f64, String> {
     let eps = text.parse().ok().filter(|eps| (0.0..=1e9).contains(eps));
-    eps.ok_or_else(|| "give a value, 0 to 1000000000".to_owned())
+    eps.ok_or_else(|| "must be between 0 and 1000000000".to_owned())
 }
 
-/// Why there is no allotment. Nothing is written.
+/// An error that prevents the allocation. No output is written.
 #[derive(Debug, Error)]
 pub(crate) enum AllocateError {
-    /// A file is wrong.
+    /// An input file is invalid.
     #[error(transparent)]
     File(#[from] FileError),
     /// The instance is too large.
     #[error(transparent)]
     Market(#[from] MarketError),
-    /// `--why` names no application.
-    #[error("--why {0:?} is no app of the instance; give the name of one")]
+    /// `--why` names an unknown application.
+    #[error("--why {0:?}: no such app; use an app name from the instance")]
     Why(String),
 }
 
-/// The allotment as it stands in JSON.
+/// The JSON form of the allotment.
 #[derive(Debug, Serialize)]
-struct Answer {
+struct AllotmentJson {
     format: &'static str,
     z: Vec<[usize; 4]>,
     utility: f64,
@@ -86,7 +85,7 @@ struct Answer {
     moves: u64,
     floors: Vec<AnswerFloor>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    why: Option<Vec<why::Row>>,
+    why: Option<Vec<why::WhyRow>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -96,16 +95,16 @@ struct AnswerFloor {
     met: u64,
 }
 
-/// The market in equilibrium, its prices and what moved.
+/// The market in equilibrium, its prices and the number of moved slots.
 #[derive(Debug)]
 pub(crate) struct Allotted {
     market: Market,
     prices: Vec<Micro>,
     moves: u64,
-    why: Option<Vec<why::Row>>,
+    why: Option<Vec<why::WhyRow>>,
 }
 
-/// Reads the instance and allocates. Errors: [`AllocateError`]; nothing is written.
+/// Reads the instance and computes the allocation.
 pub(crate) fn answer(args: &AllocateArgs) -> Result<Allotted, AllocateError> {
     let (instance, notes) = instance::read(&args.file)?;
     let previous = args.incremental.as_deref();
@@ -122,7 +121,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Allotted, AllocateError> {
         market.restore(&previous.rows, &previous.prices, micro(args.eps));
     }
     market.solve();
-    // Standard error may be closed; the answer does not depend on it.
+    // The result does not depend on standard error being open.
     drop(io::Write::write_all(
         &mut io::stderr(),
         instance::lines(&notes).as_bytes(),
@@ -139,7 +138,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Allotted, AllocateError> {
     })
 }
 
-/// Slots that were placed and taken between two allotments.
+/// Counts the slots added or removed between two allotments.
 fn moves(before: &[Row], after: &[Row]) -> u64 {
     let mut change: BTreeMap<[usize; 3], i64> = BTreeMap::new();
     for (rows, sign) in [(before, -1), (after, 1)] {
@@ -151,13 +150,13 @@ fn moves(before: &[Row], after: &[Row]) -> u64 {
     change.values().map(|slots| slots.unsigned_abs()).sum()
 }
 
-/// Writes the allotment where it was asked for. Errors: it cannot be written.
+/// Writes the allotment to the requested outputs.
 pub(crate) fn write(args: &AllocateArgs, allotted: &Allotted) -> anyhow::Result<()> {
-    let answer = Answer::new(allotted);
+    let answer = AllotmentJson::new(allotted);
     output::write(args.json.as_deref(), &answer, || text(allotted, &answer))
 }
 
-impl Answer {
+impl AllotmentJson {
     fn new(allotted: &Allotted) -> Self {
         let Allotted {
             market,
@@ -194,11 +193,11 @@ impl Answer {
     }
 }
 
-/// Applications and cells told to people; of more there is the JSON.
+/// Maximum applications and cells in the text output. The JSON lists all.
 const LINES_MAX: usize = 40;
 
-/// The figures for people.
-fn text(allotted: &Allotted, answer: &Answer) -> String {
+/// Formats the allotment as text.
+fn text(allotted: &Allotted, answer: &AllotmentJson) -> String {
     let instance = allotted.market.instance();
     let mut by_app = vec![0; instance.apps.len()];
     let mut by_cell = vec![0; instance.cells.len()];
@@ -211,11 +210,11 @@ fn text(allotted: &Allotted, answer: &Answer) -> String {
         writeln!(text, "{line}").expect("writing into a string cannot fail");
     };
     line(format!(
-        "Utility {} a second, {} slots moved",
+        "Utility {} per second, {} slots moved",
         answer.utility, answer.moves
     ));
     line(match (answer.upper_bound, &answer.gap) {
-        (Some(bound), Some(gap)) => format!("At most {bound} is possible: gap {}", gap.0),
+        (Some(bound), Some(gap)) => format!("Upper bound {bound}, gap {}", gap.0),
         _ => "Not all floors can be met".to_owned(),
     });
     line(format!("\n  {:<24}{:>12}", "application", "slots"));

@@ -1,4 +1,4 @@
-//! Graphs as files: `opus-graph/1`, JSON, with a source, a destination and a deadline.
+//! Reads graphs with a source, destination and deadline in the JSON format `opus-graph/1`.
 //!
 //! ```json
 //! {"format": "opus-graph/1", "nodes": 2, "groups": [{"id": 7, "outage": 0.001}],
@@ -7,9 +7,9 @@
 //!  "source": 0, "destination": 1, "deadline_ms": 100.0}
 //! ```
 //!
-//! Nodes are `0..nodes`. Links are directed; they and the shared-risk groups have ids of the file's
-//! own, any integers. `loss` and `outage` are 0 unless given, `cost` is 1, `groups` are none; no
-//! `deadline_ms` is no deadline. Other fields have no effect, and a warning says so.
+//! Nodes are numbered `0..nodes`, and links are directed. Links and shared-risk groups have
+//! arbitrary integer ids. By default, `loss` and `outage` are 0, `cost` is 1, `groups` is empty,
+//! and there is no deadline. Unknown fields are ignored with a warning.
 //!
 //! Source: Opus 3.4.
 
@@ -28,37 +28,37 @@ use thiserror::Error;
 
 const FORMAT: &str = "opus-graph/1";
 
-/// Thirty thousand years: no deadline.
+/// Deadlines from this value (30,000 years) count as infinite.
 const NEVER_MS: f64 = 1e15;
 
-/// Longer than any deadline, and so short that a million of them still have a sum.
+/// Delays are clamped to this, so that the sum of a million of them stays finite.
 const DELAY_MAX_MS: f64 = 1e300;
 
-/// Some minutes of drawing.
+/// This many samples take a few minutes.
 const SCENARIOS_MAX: u64 = 1_000_000_000;
 
-/// Nobody can tell a greater confidence from certainty, and it needs ever more scenarios.
+/// Higher confidence is indistinguishable from certainty and needs ever more samples.
 const CONFIDENCE_MAX: f64 = 0.999_999_999;
 
-/// Which graph, and what is asked of it.
+/// Options that select a graph and a flow.
 #[derive(Args, Debug)]
 pub(crate) struct GraphArgs {
-    /// The graph: a file of opus-graph/1 JSON; `-` is standard input.
+    /// Graph file (opus-graph/1 JSON), or `-` for standard input
     #[arg(value_name = "GRAPH")]
     file: PathBuf,
-    /// The node that sends, if not the graph's `source`.
+    /// Source node [default: the graph's `source`]
     #[arg(long, value_name = "NODE", allow_negative_numbers = true)]
     from: Option<i128>,
-    /// The node that must hear, if not the graph's `destination`.
+    /// Destination node [default: the graph's `destination`]
     #[arg(long, value_name = "NODE", allow_negative_numbers = true)]
     to: Option<i128>,
-    /// Milliseconds that a frame may take, if not the graph's `deadline_ms`; inf is no deadline.
+    /// Deadline in milliseconds, or inf for none [default: the graph's `deadline_ms`]
     #[arg(long, value_name = "MS", allow_negative_numbers = true)]
     deadline_ms: Option<f64>,
-    /// What scenarios are drawn by, where the answer cannot be exact.
+    /// Seed for sampling, used when an exact result is infeasible
     #[arg(long, value_name = "S", default_value_t = 0)]
     seed: u64,
-    /// How many scenarios to draw at least; as many as a narrow answer needs are drawn anyway.
+    /// Minimum number of sampled scenarios; more are used if precision requires it
     #[arg(
         long,
         value_name = "N",
@@ -66,7 +66,7 @@ pub(crate) struct GraphArgs {
         value_parser = clap::value_parser!(u64).range(..=SCENARIOS_MAX)
     )]
     scenarios: u64,
-    /// How sure it should be that the truth is between low and high.
+    /// Confidence level of the interval from low to high
     #[arg(
         long,
         value_name = "P",
@@ -78,7 +78,7 @@ pub(crate) struct GraphArgs {
 }
 
 impl GraphArgs {
-    /// How scenarios are drawn, if they are.
+    /// Returns the sampling parameters.
     pub(crate) fn sampling(&self) -> Sampling {
         Sampling {
             seed: self.seed,
@@ -92,59 +92,59 @@ impl GraphArgs {
 fn confidence(text: &str) -> Result<f64, String> {
     let is_usable = |confidence: &f64| (0.5..=CONFIDENCE_MAX).contains(confidence);
     let confidence = text.parse().ok().filter(is_usable);
-    confidence.ok_or_else(|| format!("give a probability, 0.5 to {CONFIDENCE_MAX}"))
+    confidence.ok_or_else(|| format!("must be a probability between 0.5 and {CONFIDENCE_MAX}"))
 }
 
-/// Why a graph cannot be used. Nothing is written.
+/// An error in a graph. No output is written.
 #[derive(Debug, Error)]
 pub(crate) enum GraphError {
     /// The file cannot be read.
     #[error(
-        "cannot read {}: {source}; give a text file that exists, or - for standard input",
+        "cannot read {}: {source}; use a text file, or - for standard input",
         path.display()
     )]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file is no JSON, or lacks a field.
+    /// The file is not valid JSON or lacks a field.
     #[error(
-        "{} is no graph: {source}; give {{\"format\": \"{FORMAT}\", \"nodes\": 2, \"links\": \
-         [{{\"id\": 1, \"from\": 0, \"to\": 1, \"delay_ms\": 10, \"loss\": 0.01}}], \
+        "{} is not a valid graph: {source}; example: {{\"format\": \"{FORMAT}\", \"nodes\": 2, \
+         \"links\": [{{\"id\": 1, \"from\": 0, \"to\": 1, \"delay_ms\": 10, \"loss\": 0.01}}], \
          \"source\": 0, \"destination\": 1}}",
         path.display()
     )]
     NoGraph {
         /// The file.
         path: PathBuf,
-        /// The first fault, with line and column.
+        /// The first error, with line and column.
         source: serde_json::Error,
     },
-    /// The file is of another format.
-    #[error("format {0:?} is not known; give {FORMAT:?}")]
+    /// The file has an unknown format.
+    #[error("format {0:?} is unknown; expected {FORMAT:?}")]
     Format(String),
-    /// There is no such number of nodes.
-    #[error("{0} nodes: give 1 to {NODES_MAX}")]
+    /// The number of nodes is out of range.
+    #[error("{0} nodes: expected 1 to {NODES_MAX}")]
     Nodes(i128),
-    /// Two links or groups have one id.
-    #[error("two {what} have the id {id}; give each its own")]
+    /// Two links or groups have the same id.
+    #[error("two {what} have the id {id}; ids must be unique")]
     Twice {
         /// Links or groups.
         what: &'static str,
         /// Their id.
         id: i128,
     },
-    /// A group's outage is no probability.
-    #[error("group {id} has outage {outage}; give a probability, 0 to 1")]
+    /// A group's outage is not a probability.
+    #[error("group {id} has outage {outage}; expected 0 to 1")]
     GroupOutage {
         /// Id of the group.
         id: i128,
         /// Its outage.
         outage: f64,
     },
-    /// A link begins or ends at no node.
+    /// A link refers to an unknown node.
     #[error("link {id} ends at node {node}; nodes are 0 to {}", nodes - 1)]
     LinkEnd {
         /// Id of the link.
@@ -162,44 +162,44 @@ pub(crate) enum GraphError {
         /// Id of the group.
         group: i128,
     },
-    /// A link has a value that it cannot have.
+    /// A link has an invalid value.
     #[error("link {id} {fault}")]
     Link {
         /// Id of the link.
         id: i128,
-        /// What is wrong.
+        /// The problem.
         fault: LinkFault,
     },
-    /// Nobody says where frames begin or end.
-    #[error("no {field}; give it in the graph, or a node by {flag}")]
+    /// The source or destination is missing.
+    #[error("missing {field}; set it in the graph or with {flag}")]
     NoEnd {
         /// The field of the graph.
         field: &'static str,
         /// The flag that overrides it.
         flag: &'static str,
     },
-    /// Frames begin or end at no node.
-    #[error("{field} {node} is no node; nodes are 0 to {}", nodes - 1)]
+    /// The source or destination is an unknown node.
+    #[error("{field} {node} does not exist; nodes are 0 to {}", nodes - 1)]
     End {
         /// The field of the graph.
         field: &'static str,
-        /// What was given.
+        /// The given node.
         node: i128,
         /// Number of nodes.
         nodes: usize,
     },
-    /// The deadline is no time.
-    #[error("deadline {0} ms; give 0 or more, or none")]
+    /// The deadline is negative or NaN.
+    #[error("deadline {0} ms is invalid; expected 0 or more")]
     Deadline(f64),
 }
 
-/// A graph and what is asked of it.
+/// A graph and the flow to evaluate.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct FlowQuery {
     pub(crate) network: Network,
     /// The id of each link.
     pub(crate) links: Vec<i128>,
-    /// From where to where, and by when.
+    /// The source, destination and deadline.
     pub(crate) flow: Flow,
 }
 
@@ -242,27 +242,27 @@ const fn one() -> f64 {
     1.0
 }
 
-/// Reads the graph; options go before its own fields. Errors: [`GraphError`].
-pub(crate) fn read(args: &GraphArgs) -> Result<Question, GraphError> {
+/// Reads the graph. Command-line options override its fields.
+pub(crate) fn read(args: &GraphArgs) -> Result<FlowQuery, GraphError> {
     let text = text(&args.file).map_err(|source| GraphError::Unreadable {
         path: args.file.clone(),
         source,
     })?;
-    // Some editors begin a file with the mark of its byte order, which JSON does not know.
+    // Some editors add a byte order mark, which is not valid JSON.
     let text = text.trim_start_matches('\u{feff}');
     let file = serde_json::from_str(text).map_err(|source| GraphError::NoGraph {
         path: args.file.clone(),
         source,
     })?;
-    let question = question(file, args)?;
+    let query = query(file, args)?;
     for warning in unknown::warnings(text) {
-        // Standard error may be closed; the answer does not depend on it.
+        // The result does not depend on standard error being open.
         drop(writeln!(io::stderr(), "opus-plan: {warning}"));
     }
-    Ok(question)
+    Ok(query)
 }
 
-/// All of a file; `-` is standard input.
+/// Reads a file, or standard input for `-`.
 pub(crate) fn text(file: &Path) -> io::Result<String> {
     if file != Path::new("-") {
         return std::fs::read_to_string(file);
@@ -272,7 +272,7 @@ pub(crate) fn text(file: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-fn question(file: File, args: &GraphArgs) -> Result<Question, GraphError> {
+fn query(file: File, args: &GraphArgs) -> Result<FlowQuery, GraphError> {
     if file.format != FORMAT {
         return Err(GraphError::Format(file.format));
     }
@@ -297,7 +297,7 @@ fn question(file: File, args: &GraphArgs) -> Result<Question, GraphError> {
         f64::INFINITY
     };
     positions("links", file.links.iter().map(|link| link.id))?;
-    Ok(Question {
+    Ok(FlowQuery {
         network: network(nodes, &file)?,
         links: file.links.iter().map(|link| link.id).collect(),
         flow: Flow {
@@ -327,7 +327,7 @@ fn network(nodes: usize, file: &File) -> Result<Network, GraphError> {
 }
 
 impl FileLink {
-    /// With positions for ids; its numbers are left to [`Network::new`].
+    /// Replaces ids with indices. [`Network::new`] validates the numbers.
     fn checked(&self, nodes: usize, groups: &BTreeMap<i128, usize>) -> Result<Link, GraphError> {
         let id = self.id;
         let end = |node| position(node, nodes).ok_or(GraphError::LinkEnd { id, node, nodes });
@@ -351,7 +351,7 @@ fn position(node: i128, nodes: usize) -> Option<usize> {
     usize::try_from(node).ok().filter(|&node| node < nodes)
 }
 
-/// The position of each id. Errors: two are equal.
+/// Maps each id to its index. Fails on duplicates.
 fn positions(
     what: &'static str,
     ids: impl Iterator<Item = i128>,

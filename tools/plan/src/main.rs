@@ -1,13 +1,11 @@
-//! `opus-plan`: what the best overlay would be, how sure frames arrive and who should get which
-//! slots, for who knows it all.
+//! `opus-plan`: computes overlays, reliability and slot allocations offline, with global knowledge.
 //!
-//! The algorithms of `opus-model` as a command, so that one can ask before building: which tree,
-//! what it costs, how far from the optimum it can be; how many frames are in time at best; what
-//! slots are worth to whom. It reads files and writes one answer, for people or as JSON. It starts
-//! no node and asks nobody.
+//! The command runs the algorithms of `opus-model` on input files, so that a design can be
+//! evaluated before deployment. It writes one result as text or JSON. It does not start or contact
+//! nodes.
 //!
-//! Exit 0: the answer is written; 1: it cannot be written; 2: an argument or a file is not usable,
-//! standard output is empty and standard error says why.
+//! The exit code is 1 if the result cannot be written. It is 2 for an invalid argument or file, in
+//! which case standard output is empty.
 
 mod allocate;
 mod graph;
@@ -20,75 +18,75 @@ use std::{fmt::Display, io::Write, process::ExitCode};
 
 use clap::{Parser, Subcommand};
 
-/// An argument or a file is wrong: nothing was computed.
+/// Exit code for an invalid argument or file.
 const USAGE: u8 = 2;
 
 #[derive(Debug, Parser)]
 #[command(
     version,
-    about = "The best overlay, plan or allotment, for who knows all links, delays and demand"
+    about = "Plan overlays, relay paths and slot allocations offline"
 )]
 struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
-    /// A LAST tree or a k-spanner over given delays, and how good it is.
+enum Command {
+    /// Compute a LAST tree or k-spanner from a delay matrix
     Overlay(overlay::OverlayArgs),
-    /// Which alpha of a tree pays, at a price of network cost.
+    /// Find the best alpha for a tree at a given network price
     Knob(overlay::knob::KnobArgs),
-    /// How sure a frame arrives in time if it goes over all links at once.
+    /// Compute the probability of on-time delivery when flooding all links
     Reliability(reliability::ReliabilityArgs),
-    /// Over which links frames should go, so that enough are in time for the fewest sends.
+    /// Choose the links that meet a reliability target with the fewest transmissions
     Relay(relay::RelayArgs),
-    /// Which application gets which slots, where, for the greatest total utility.
+    /// Allocate slots to applications for the highest total utility
     Allocate(allocate::AllocateArgs),
 }
 
 fn main() -> ExitCode {
-    match Args::parse().verb {
-        Verb::Overlay(args) => {
+    match Args::parse().command {
+        Command::Overlay(args) => {
             let answer = overlay::answer(&args);
             finish("opus-plan overlay", answer, |answer| {
                 overlay::write(&args, answer)
             })
         }
-        Verb::Knob(args) => {
+        Command::Knob(args) => {
             let answer = overlay::knob::answer(&args);
             finish("opus-plan knob", answer, |answer| {
                 overlay::knob::write(&args, answer)
             })
         }
-        Verb::Reliability(args) => {
+        Command::Reliability(args) => {
             let answer = reliability::answer(&args);
             finish("opus-plan reliability", answer, |answer| {
                 reliability::write(&args, answer)
             })
         }
-        Verb::Relay(args) => {
+        Command::Relay(args) => {
             let answer = relay::answer(&args);
             finish("opus-plan relay", answer, |answer| {
                 relay::write(&args, answer)
             })
         }
-        Verb::Allocate(args) if args.run.protocol => {
+        Command::Allocate(args) if args.run.protocol => {
             let run = allocate::protocol::answer(&args);
             finish("error", run, |run| {
                 allocate::protocol::write(args.json.as_ref(), run)
             })
         }
-        Verb::Allocate(args) => {
+        Command::Allocate(args) => {
             let answer = allocate::answer(&args);
             finish("error", answer, |answer| allocate::write(&args, answer))
         }
     }
 }
 
-/// Writes the answer, if there is one; else says why not.
+/// Writes the result or prints the error, and returns the exit code.
 fn finish<A, E: Display>(
-    who: &str,
+    prefix: &str,
     answer: Result<A, E>,
     write: impl FnOnce(&A) -> anyhow::Result<()>,
 ) -> ExitCode {
@@ -99,7 +97,7 @@ fn finish<A, E: Display>(
         },
         Err(error) => (ExitCode::from(USAGE), error.to_string()),
     };
-    // Standard error may be closed; the exit code still tells.
-    drop(writeln!(std::io::stderr(), "{who}: {why}"));
+    // If standard error is closed, the exit code still reports the failure.
+    drop(writeln!(std::io::stderr(), "{prefix}: {why}"));
     code
 }

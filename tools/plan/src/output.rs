@@ -1,14 +1,14 @@
-//! How answers leave: JSON in a file or on standard output, or text for people.
+//! Writes results as JSON or text.
 //!
-//! Figures are rounded to ten decimals, so that the order of a summation does not show; infinity
-//! is null.
+//! Numbers are rounded to ten decimals to hide differences in summation order. Infinity becomes
+//! null.
 
 use std::{io::Write, path::Path};
 
 use anyhow::Context;
 use serde::{Serialize, Serializer};
 
-/// A number of ten decimals.
+/// A number that serialises with at most ten decimals.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figure(pub(crate) f64);
 
@@ -18,13 +18,14 @@ impl Serialize for Figure {
     }
 }
 
-/// To ten decimals, exactly: multiplying would move the last bit of large numbers.
+/// Rounds to ten decimals through formatting, because scaling would change the last bit of large
+/// numbers.
 pub(crate) fn rounded(value: f64) -> f64 {
     format!("{value:.10}").parse().unwrap_or(value)
 }
 
-/// Writes an answer: as JSON to `json`, where `-` is standard output; and as text to standard
-/// output, unless that has the JSON. Errors: it cannot be written.
+/// Writes the JSON to `json` if given, where `-` is standard output. Prints the text unless the
+/// JSON goes there.
 pub(crate) fn write(
     json: Option<&Path>,
     answer: &impl Serialize,
@@ -32,7 +33,7 @@ pub(crate) fn write(
 ) -> anyhow::Result<()> {
     let mut out = String::new();
     if let Some(file) = json {
-        let json = serde_json::to_string(answer).context("the answer is no JSON")?;
+        let json = serde_json::to_string(answer).context("cannot encode the result as JSON")?;
         if file == Path::new("-") {
             out = json + "\n";
         } else {

@@ -1,7 +1,6 @@
-//! `opus-plan overlay`: the central algorithms of `opus-model` over the delays of a file.
+//! `opus-plan overlay`: runs the central algorithms of `opus-model` on delays from a file.
 //!
-//! Weakness: above 2,000 nodes the lower bound of a LAST is the minimum spanning tree, which knows
-//! nothing of alpha.
+//! Above 2,000 nodes, the lower bound of a LAST is the minimum spanning tree, which ignores alpha.
 //!
 //! Source: Opus 3.1; the options and the JSON are described in docs/overlay.md.
 
@@ -16,19 +15,19 @@ use clap::{Args, ValueEnum};
 use opus_model::Stretch;
 
 pub(crate) use self::input::InputError;
-use self::{figures::Answer, input::Delays};
+use self::{figures::OverlayJson, input::Delays};
 use crate::output;
 
-/// Options of an overlay.
+/// Options of `overlay`.
 #[derive(Args, Debug)]
 pub(crate) struct OverlayArgs {
-    /// Between which nodes.
+    /// The nodes and their delays
     #[command(flatten)]
     delays: Delays,
-    /// For one sender or for many.
+    /// Kind of overlay
     #[arg(long, value_enum)]
-    kind: Kind,
-    /// Of a LAST: how many times the direct delay a node may be away from the root; 1 to inf.
+    kind: OverlayKind,
+    /// For a LAST, the maximum stretch from the root: 1 to inf
     #[arg(
         long,
         value_parser = stretch,
@@ -37,7 +36,7 @@ pub(crate) struct OverlayArgs {
         conflicts_with = "k"
     )]
     alpha: Option<Stretch>,
-    /// Of a spanner: how many times its direct delay a pair may be apart; 1 to inf.
+    /// For a spanner, the maximum stretch between any pair: 1 to inf
     #[arg(
         long,
         value_parser = stretch,
@@ -45,42 +44,42 @@ pub(crate) struct OverlayArgs {
         required_if_eq("kind", "spanner")
     )]
     k: Option<Stretch>,
-    /// Writes the answer as JSON; `-` is standard output, which has no table then.
+    /// Write the result as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// Which overlay.
+/// The kind of overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Kind {
-    /// A light approximate shortest path tree from the root.
+enum OverlayKind {
+    /// A light approximate shortest-path tree, for one sender
     Last,
-    /// A graph in which no pair is far apart.
+    /// A graph with bounded stretch between all pairs, for many senders
     Spanner,
 }
 
 fn stretch(text: &str) -> Result<Stretch, String> {
     let factor: f64 = text
         .parse()
-        .map_err(|_| "not a number; give 1 or more, or inf".to_owned())?;
+        .map_err(|_| "not a number; expected 1 or more, or inf".to_owned())?;
     Stretch::new(factor).map_err(|error| error.to_string())
 }
 
-/// Reads what was given and computes. Errors: [`InputError`]; nothing is written.
-pub(crate) fn answer(args: &OverlayArgs) -> Result<Answer, InputError> {
+/// Reads the input and computes the overlay.
+pub(crate) fn answer(args: &OverlayArgs) -> Result<OverlayJson, InputError> {
     let knob = match args.kind {
-        Kind::Last => args.alpha,
-        Kind::Spanner => args.k,
+        OverlayKind::Last => args.alpha,
+        OverlayKind::Spanner => args.k,
     };
     let knob = knob.ok_or(InputError::OtherKnob)?;
     let nodes = input::read(&args.delays)?;
     Ok(match args.kind {
-        Kind::Last => Answer::Last(figures::last(&nodes, args.delays.root, knob)),
-        Kind::Spanner => Answer::Spanner(figures::spanner(&nodes, knob)),
+        OverlayKind::Last => OverlayJson::Last(figures::last(&nodes, args.delays.root, knob)),
+        OverlayKind::Spanner => OverlayJson::Spanner(figures::spanner(&nodes, knob)),
     })
 }
 
-/// Writes the answer where it was asked for. Errors: it cannot be written.
-pub(crate) fn write(args: &OverlayArgs, answer: &Answer) -> anyhow::Result<()> {
+/// Writes the result to the requested outputs.
+pub(crate) fn write(args: &OverlayArgs, answer: &OverlayJson) -> anyhow::Result<()> {
     output::write(args.json.as_deref(), answer, || table::text(answer))
 }

@@ -1,8 +1,8 @@
-//! `opus-plan relay`: over which links the frames of a flow go, so that enough are in time for the
-//! fewest sends.
+//! `opus-plan relay`: chooses the links that meet a flow's reliability target with the fewest
+//! transmissions.
 //!
-//! Hot links carry the first copy, standby links mend; what nodes do with them is the standard rule
-//! (`opus_model::rule`). Keys of the JSON and their order are a contract.
+//! Hot links carry the first copy, and standby links carry retransmissions. Nodes follow the
+//! standard forwarding rule (`opus_model::rule`). The JSON keys and their order are stable.
 //!
 //! Source: Opus 3.4.
 
@@ -18,46 +18,46 @@ use opus_model::{
 use serde::Serialize;
 
 use crate::{
-    graph::{self, GraphArgs, GraphError, Question},
+    graph::{self, FlowQuery, GraphArgs, GraphError},
     output::{self, Figure, rounded},
 };
 
-/// How far `low` and `high` of an answer may be from each other.
+/// Maximum width of the interval from `low` to `high`.
 const WIDTH_MAX: f64 = 1e-3;
 
-/// Options of a plan.
+/// Options of `relay`.
 #[derive(Args, Debug)]
 pub(crate) struct RelayArgs {
     #[command(flatten)]
     graph: GraphArgs,
-    /// Share of the frames that must be in time, 0 to 1.
+    /// Fraction of frames that must arrive on time, 0 to 1
     #[arg(long, value_name = "P", value_parser = target, allow_negative_numbers = true)]
     target: f64,
-    /// Whether nodes await acknowledgements and send again what was lost.
+    /// Whether nodes wait for acknowledgements and retransmit lost frames
     #[arg(long, value_name = "WHETHER", default_value = "on")]
     recovery: Recovery,
-    /// Writes the plan as JSON; `-` is standard output, which has no table then.
+    /// Write the plan as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Recovery {
-    /// Standby links mend.
+    /// Retransmit lost frames over standby links
     On,
-    /// Each link sends once.
+    /// Send at most once per link
     Off,
 }
 
 fn target(text: &str) -> Result<f64, String> {
     let is_probability = |target: &f64| (0.0..=1.0).contains(target);
     let target = text.parse().ok().filter(is_probability);
-    target.ok_or_else(|| "give a probability, 0 to 1".to_owned())
+    target.ok_or_else(|| "must be a probability between 0 and 1".to_owned())
 }
 
-/// The plan as it stands in JSON.
+/// The JSON form of the plan.
 #[derive(Debug, Serialize)]
-struct Answer {
+struct PlanJson {
     format: &'static str,
     feasible: bool,
     attainable: AnswerAttainable,
@@ -94,23 +94,23 @@ struct AnswerPredicted {
     method: &'static str,
 }
 
-/// What was asked and the plan for it.
+/// A query and its plan.
 #[derive(Debug)]
 pub(crate) struct Planned {
-    question: Question,
+    query: FlowQuery,
     attainable: Estimate,
     plan: Plan,
     prediction: Prediction,
 }
 
-/// Reads the graph and plans. Errors: [`GraphError`]; nothing is written.
+/// Reads the graph and computes a plan.
 pub(crate) fn answer(args: &RelayArgs) -> Result<Planned, GraphError> {
-    let question = graph::read(&args.graph)?;
+    let query = graph::read(&args.graph)?;
     let sampling = Sampling {
         width_max: WIDTH_MAX,
         ..args.graph.sampling()
     };
-    let reach = Reach::new(&question.network, question.flow);
+    let reach = Reach::new(&query.network, query.flow);
     let goal = Goal {
         target: args.target,
         recovery: args.recovery == Recovery::On,
@@ -118,36 +118,36 @@ pub(crate) fn answer(args: &RelayArgs) -> Result<Planned, GraphError> {
     let plan = plan(&reach, goal);
     let prediction = predict(&reach, &plan, sampling.seed);
     Ok(Planned {
-        attainable: opus_model::reliability(&question.network, question.flow, sampling),
+        attainable: opus_model::reliability(&query.network, query.flow, sampling),
         plan,
         prediction,
-        question,
+        query,
     })
 }
 
-/// Writes the plan where it was asked for. Errors: it cannot be written.
+/// Writes the plan to the requested outputs.
 pub(crate) fn write(args: &RelayArgs, planned: &Planned) -> anyhow::Result<()> {
-    let answer = Answer::new(planned, args.target);
+    let answer = PlanJson::new(planned, args.target);
     output::write(args.json.as_deref(), &answer, || text(planned, args.target))
 }
 
 impl Planned {
-    /// By the figure that is written: the last bits of a sum must not decide.
+    /// Compares the rounded value, so that floating-point error cannot decide the outcome.
     fn is_feasible(&self, target: f64) -> bool {
         rounded(self.prediction.reliability) >= target
     }
 }
 
-impl Answer {
+impl PlanJson {
     fn new(planned: &Planned, target: f64) -> Self {
         let Planned {
-            question,
+            query,
             attainable,
             plan,
             prediction,
         } = planned;
         let hot = plan.hot.iter().map(|hot| AnswerHot {
-            link: question.links[hot.link],
+            link: query.links[hot.link],
             mode: name(hot.mode),
         });
         let standby = plan.standby.iter().map(|standby| AnswerStandby {
@@ -155,7 +155,7 @@ impl Answer {
             links: standby
                 .links
                 .iter()
-                .map(|&link| question.links[link])
+                .map(|&link| query.links[link])
                 .collect(),
         });
         Self {
@@ -189,20 +189,20 @@ const fn name(mode: Mode) -> &'static str {
     }
 }
 
-/// The plan for people: node by node, then what to expect.
+/// Formats the plan's links and predictions as text.
 fn text(planned: &Planned, target: f64) -> String {
     let Planned {
-        question,
+        query,
         attainable,
         plan,
         prediction,
     } = planned;
-    let links = question.network.links();
+    let links = query.network.links();
     let mut text = String::new();
     let mut line = |line: String| {
         writeln!(text, "{line}").expect("writing into a string cannot fail");
     };
-    let flow = question.flow;
+    let flow = query.flow;
     let met = if planned.is_feasible(target) {
         "is met"
     } else {
@@ -214,7 +214,7 @@ fn text(planned: &Planned, target: f64) -> String {
     ));
     for hot in &plan.hot {
         let of = &links[hot.link];
-        let id = question.links[hot.link];
+        let id = query.links[hot.link];
         line(format!(
             "  hot      link {id}: {} to {}, {}",
             of.from,
@@ -233,15 +233,15 @@ fn text(planned: &Planned, target: f64) -> String {
         let ids = standby
             .links
             .iter()
-            .map(|&link| question.links[link].to_string());
+            .map(|&link| query.links[link].to_string());
         let ids = ids.collect::<Vec<_>>().join(", ");
         line(format!("  standby  at node {}: links {ids}", standby.node));
     }
     line(format!(
-        "\n  in time        {:>14.10}",
+        "\n  on time        {:>14.10}",
         prediction.reliability
     ));
-    line(format!("  sends a frame  {:>14.10}", prediction.sends));
+    line(format!("  sends/frame    {:>14.10}", prediction.sends));
     line(format!(
         "  over all links {:>14.10}",
         attainable.reliability

@@ -1,7 +1,7 @@
-//! `opus-plan reliability`: how sure a frame arrives in time over all links at once.
+//! `opus-plan reliability`: computes the probability of on-time delivery when flooding all links.
 //!
-//! Each link is used once, nothing is sent again: it is what no choice of paths can exceed. Keys of
-//! the JSON and their order are a contract.
+//! Each link is used once, without retransmissions, so no choice of paths can do better. The JSON
+//! keys and their order are stable.
 //!
 //! Source: Opus 3.4.
 
@@ -12,23 +12,23 @@ use opus_model::{Estimate, Method};
 use serde::Serialize;
 
 use crate::{
-    graph::{self, GraphArgs, GraphError, Question},
+    graph::{self, FlowQuery, GraphArgs, GraphError},
     output::{self, Figure},
 };
 
-/// Options of a reliability.
+/// Options of `reliability`.
 #[derive(Args, Debug)]
 pub(crate) struct ReliabilityArgs {
     #[command(flatten)]
     graph: GraphArgs,
-    /// Writes the answer as JSON; `-` is standard output, which has no table then.
+    /// Write the result as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// The estimate as it stands in JSON.
+/// The JSON form of the estimate.
 #[derive(Debug, Serialize)]
-struct Answer {
+struct EstimateJson {
     format: &'static str,
     method: &'static str,
     reliability: Figure,
@@ -46,32 +46,32 @@ struct AnswerBounds {
     high: Figure,
 }
 
-/// What was asked and what is the answer to it.
+/// A query and its estimate.
 #[derive(Debug)]
-pub(crate) struct Answered {
-    question: Question,
+pub(crate) struct Estimated {
+    query: FlowQuery,
     estimate: Estimate,
     seed: u64,
 }
 
-/// Reads the graph and computes. Errors: [`GraphError`]; nothing is written.
-pub(crate) fn answer(args: &ReliabilityArgs) -> Result<Answered, GraphError> {
-    let question = graph::read(&args.graph)?;
+/// Reads the graph and estimates the reliability.
+pub(crate) fn answer(args: &ReliabilityArgs) -> Result<Estimated, GraphError> {
+    let query = graph::read(&args.graph)?;
     let sampling = args.graph.sampling();
-    Ok(Answered {
-        estimate: opus_model::reliability(&question.network, question.flow, sampling),
+    Ok(Estimated {
+        estimate: opus_model::reliability(&query.network, query.flow, sampling),
         seed: sampling.seed,
-        question,
+        query,
     })
 }
 
-/// Writes the answer where it was asked for. Errors: it cannot be written.
-pub(crate) fn write(args: &ReliabilityArgs, answered: &Answered) -> anyhow::Result<()> {
-    let answer = Answer::new(&answered.estimate, answered.seed);
-    output::write(args.json.as_deref(), &answer, || text(answered))
+/// Writes the result to the requested outputs.
+pub(crate) fn write(args: &ReliabilityArgs, estimated: &Estimated) -> anyhow::Result<()> {
+    let answer = EstimateJson::new(&estimated.estimate, estimated.seed);
+    output::write(args.json.as_deref(), &answer, || text(estimated))
 }
 
-impl Answer {
+impl EstimateJson {
     fn new(estimate: &Estimate, seed: u64) -> Self {
         Self {
             format: "opus-reliability/1",
@@ -97,18 +97,17 @@ fn name(method: Method) -> &'static str {
     }
 }
 
-/// Down to ten decimals: a bound that is rounded to the nearest may be on the wrong side. What is
-/// below by the last bits of a sum alone is not below.
+/// Rounds down to ten decimals, so that a bound remains valid. Tolerates floating-point error.
 fn not_above(probability: f64) -> f64 {
     (probability * 1e10 + 1e-3).floor() / 1e10
 }
 
-/// The figures for people.
-fn text(answered: &Answered) -> String {
-    let Answered {
-        question, estimate, ..
-    } = answered;
-    let flow = question.flow;
+/// Formats the estimate as text.
+fn text(estimated: &Estimated) -> String {
+    let Estimated {
+        query, estimate, ..
+    } = estimated;
+    let flow = query.flow;
     let within = if flow.deadline_ms.is_finite() {
         format!("within {} ms", flow.deadline_ms)
     } else {
@@ -118,7 +117,7 @@ fn text(answered: &Answered) -> String {
         "Frames from node {} to node {} {within}, over {} links at once\n\n",
         flow.source,
         flow.destination,
-        question.links.len(),
+        query.links.len(),
     );
     let mut row = |name: &str, figure: f64, remark: &str| {
         let padding = if remark.is_empty() { "" } else { "  " };
@@ -127,25 +126,17 @@ fn text(answered: &Answered) -> String {
     };
     let source = match estimate.method {
         Method::Exact => "exact".to_owned(),
-        Method::Strata => format!("from {} drawn scenarios", estimate.scenarios),
+        Method::Strata => format!("from {} sampled scenarios", estimate.scenarios),
     };
-    row("in time", estimate.reliability, &source);
+    row("on time", estimate.reliability, &source);
     if estimate.method != Method::Exact {
         let sure = format!("with confidence {}", estimate.confidence);
-        row("not below", estimate.low, &sure);
-        row("not above", estimate.high, &sure);
+        row("at least", estimate.low, &sure);
+        row("at most", estimate.high, &sure);
     }
     row("late or lost", 1.0 - estimate.reliability, "");
-    row(
-        "surest path alone",
-        estimate.bounds.low,
-        "certainly not below",
-    );
-    row(
-        "likeliest cut alone",
-        estimate.bounds.high,
-        "certainly not above",
-    );
+    row("most reliable path", estimate.bounds.low, "lower bound");
+    row("most likely cut", estimate.bounds.high, "upper bound");
     text
 }
 
@@ -154,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_are_rounded_away_from_the_truth_but_not_by_a_last_bit() {
+    fn bounds_round_outward_but_ignore_float_error() {
         let is = |probability: f64, rounded: f64| {
             assert!(
                 (not_above(probability) - rounded).abs() < 1e-15,

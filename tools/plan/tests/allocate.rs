@@ -1,4 +1,4 @@
-//! `opus-plan allocate` as a process: its answers to the digit, its exit codes, and what it says.
+//! Tests the exact output, exit codes and messages of `opus-plan allocate`.
 
 mod common;
 
@@ -28,13 +28,13 @@ fn answer(instance: &str, args: &str) -> Value {
     common::answer("allocate", instance, args)
 }
 
-/// The example with another text in one place.
+/// Returns the example with one replacement.
 fn with(old: &str, new: &str) -> String {
     assert!(EXAMPLE.contains(old), "{old}");
     EXAMPLE.replacen(old, new, 1)
 }
 
-/// The first answer as a file, for a run that goes on from it.
+/// Writes a previous allotment to a file, and returns the flag that reads it.
 fn earlier(dir: &Path, answer: &str) -> String {
     let file = dir.join("earlier.json");
     std::fs::write(&file, answer).expect("the directory is there");
@@ -42,7 +42,7 @@ fn earlier(dir: &Path, answer: &str) -> String {
 }
 
 #[test]
-fn the_example_is_answered_to_the_letter() {
+fn example_output_matches_exactly() {
     let run = run(EXAMPLE, "--json -");
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
     let expected: String = ALLOTMENT.split_whitespace().collect();
@@ -50,7 +50,7 @@ fn the_example_is_answered_to_the_letter() {
 }
 
 #[test]
-fn going_on_from_an_answer_moves_only_what_changed() {
+fn incremental_run_moves_only_affected_slots() {
     let dir = tempfile::tempdir().unwrap();
     let args = earlier(dir.path(), ALLOTMENT);
     let same = answer(EXAMPLE, &args);
@@ -76,17 +76,17 @@ fn going_on_from_an_answer_moves_only_what_changed() {
 }
 
 #[test]
-fn why_says_for_each_cell_what_one_slot_more_would_take_and_who_would_lose_it() {
+fn why_reports_shortfall_and_loser_per_cell() {
     let row = |at: &str, value: f64, price: f64, short_by: f64| {
         json!({"at": at, "why": "held", "value": value, "price": price, "short_by": short_by,
             "loses": "web"})
     };
-    let told = answer(EXAMPLE, "--why web");
+    let result = answer(EXAMPLE, "--why web");
     let expected = json!([
         row("eu", 0.518_738, 0.735_171, 0.216_433),
         row("us", 0.575_171, 0.575_171, 0.0),
     ]);
-    assert_eq!(told["why"], expected);
+    assert_eq!(result["why"], expected);
     let db = answer(EXAMPLE, "--why db");
     assert_eq!(db["why"][0]["loses"], "web");
     let dead = answer(&with(r#""slots":2"#, r#""slots":0"#), "--why db");
@@ -97,12 +97,12 @@ fn why_says_for_each_cell_what_one_slot_more_would_take_and_who_would_lose_it() 
     );
     let unknown = run(EXAMPLE, "--why cache --json -");
     assert_eq!((unknown.code, unknown.stdout.as_str()), (Some(2), ""));
-    let expected = "error: --why \"cache\" is no app of the instance; give the name of one\n";
+    let expected = "error: --why \"cache\": no such app; use an app name from the instance\n";
     assert_eq!(unknown.stderr, expected);
 }
 
 #[test]
-fn dead_cells_and_missing_ways_are_not_used() {
+fn skips_empty_and_unreachable_cells() {
     let dead = answer(&with("\"slots\":2", "\"slots\":0"), "");
     let rows = dead["z"].as_array().unwrap();
     assert!(rows.iter().all(|row| row[2] == json!(1)), "{dead}");
@@ -117,7 +117,7 @@ fn dead_cells_and_missing_ways_are_not_used() {
 }
 
 #[test]
-fn floors_are_met_first_and_told_if_they_are_not() {
+fn meets_floors_first_and_reports_shortfalls() {
     let floor = |slots: u64| {
         with(
             "\"delay_cost\":0.02",
@@ -136,7 +136,7 @@ fn floors_are_met_first_and_told_if_they_are_not() {
 }
 
 #[test]
-fn nothing_is_allotted_where_nothing_is() {
+fn empty_instance_gives_empty_allotment() {
     let empty = r#"{"format":"opus-market/1","apps":[],"regions":[],"delay_ms":[],"cells":[]}"#;
     let expected = r#"{"format":"opus-allotment/1","z":[],"utility":0.0,"upper_bound":0.0,
         "gap":0.0,"prices":[],"moves":0,"floors":[]}"#;
@@ -149,7 +149,7 @@ fn nothing_is_allotted_where_nothing_is() {
     );
 }
 
-/// What stands in the example, what instead, and what is said about it.
+/// The text to replace in the example, its replacement, and the expected error.
 const BAD: &[(&str, &str, &str)] = &[
     (
         "[0.5,0.8],[1,1]",
@@ -164,7 +164,7 @@ const BAD: &[(&str, &str, &str)] = &[
     (
         "\"log\"",
         "\"cubic\"",
-        "error: app \"web\": curve \"cubic\" is not known",
+        "error: app \"web\": curve \"cubic\" is unknown",
     ),
     (
         "\"a\":6",
@@ -210,7 +210,7 @@ const BAD: &[(&str, &str, &str)] = &[
     (
         "\"reserve\":0.05",
         "\"reserve\":NaN",
-        "error: - is no instance of the market",
+        "error: - is not a valid market instance",
     ),
     (
         "\"delay_cost\":0.004",
@@ -220,39 +220,39 @@ const BAD: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn bad_instances_are_refused_with_what_is_wrong_and_an_empty_output() {
-    for (old, new, said) in BAD {
+fn rejects_invalid_instances_with_empty_output() {
+    for (old, new, message) in BAD {
         let run = run(&with(old, new), "--json -");
         assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{new}");
-        assert!(run.stderr.starts_with(said), "{new}: {}", run.stderr);
+        assert!(run.stderr.starts_with(message), "{new}: {}", run.stderr);
     }
 }
 
 #[test]
-fn an_earlier_answer_of_another_instance_is_refused() {
+fn rejects_allotment_of_another_instance() {
     let dir = tempfile::tempdir().unwrap();
-    for (old, new, said) in [
+    for (old, new, message) in [
         (
             "[0,1,1,1]",
             "[0,1,2,1]",
-            "z[2]: cell is 2, but there are 2 of them",
+            "z[2]: cell is 2, but must be below 2",
         ),
         ("[0.735171,0.575171]", "[0.7]", "prices: 1 for 2 cells"),
         (
             "opus-allotment",
             "opus-graph",
-            "format \"opus-graph/1\" is not known",
+            "format \"opus-graph/1\" is unknown",
         ),
     ] {
         let args = earlier(dir.path(), &ALLOTMENT.replace(old, new));
         let run = run(EXAMPLE, &args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{new}");
-        assert!(run.stderr.contains(said), "{new}: {}", run.stderr);
+        assert!(run.stderr.contains(message), "{new}: {}", run.stderr);
     }
 }
 
 #[test]
-fn what_does_not_hinder_is_said_beside_the_answer() {
+fn prints_warnings_alongside_the_result() {
     let hull = with(
         "[0.5,0.8],[1,1]]",
         "[0.5,0.1],[1,1]],\"hull\":true,\"colour\":1",

@@ -1,4 +1,4 @@
-//! `opus-plan overlay` as a process: its answers to the digit, its exit codes, and what it says.
+//! Tests the exact output, exit codes and messages of `opus-plan overlay`.
 
 use std::{env, fs, path::PathBuf, process::Command};
 
@@ -28,7 +28,7 @@ struct Run {
 
 /// A folder with `FOUR` as `m`, `GRAPH` as `g`, and `other` as `o`.
 fn folder(other: &str) -> TempDir {
-    let folder = TempDir::new().expect("there is room");
+    let folder = TempDir::new().expect("a temporary directory can be created");
     for (name, text) in [("m", FOUR), ("g", GRAPH), ("o", other)] {
         fs::write(folder.path().join(name), text).expect("a temporary folder can be written");
     }
@@ -37,13 +37,13 @@ fn folder(other: &str) -> TempDir {
 
 /// Runs `opus-plan overlay` in a folder.
 fn run_in(folder: &TempDir, args: &str) -> Run {
-    run_verb(folder, "overlay", args)
+    run_subcommand(folder, "overlay", args)
 }
 
-fn run_verb(folder: &TempDir, verb: &str, args: &str) -> Run {
+fn run_subcommand(folder: &TempDir, subcommand: &str, args: &str) -> Run {
     let output = Command::new(env!("CARGO_BIN_EXE_opus-plan"))
         .current_dir(folder.path())
-        .arg(verb)
+        .arg(subcommand)
         .args(args.split(' '))
         .output()
         .expect("the program was built");
@@ -70,7 +70,7 @@ fn without_space(text: &str) -> String {
 }
 
 #[test]
-fn both_examples_of_four_nodes_are_answered_to_the_letter() {
+fn four_node_examples_match_exactly() {
     let last = run("", "--matrix m --kind last --alpha 1.1 --root 0 --json -");
     assert_eq!((last.code, last.stderr.as_str()), (Some(0), ""));
     assert_eq!(last.stdout, without_space(LAST) + "\n");
@@ -80,7 +80,7 @@ fn both_examples_of_four_nodes_are_answered_to_the_letter() {
 }
 
 #[test]
-fn without_a_bound_the_knob_is_null_and_the_minimum_spanning_tree_is_the_answer() {
+fn infinite_knob_gives_minimum_spanning_tree() {
     let last = json("", "--matrix m --kind last --alpha inf --root 3 --json -");
     assert_eq!(last["alpha"], Value::Null);
     assert_eq!(last["root"], 3);
@@ -93,7 +93,7 @@ fn without_a_bound_the_knob_is_null_and_the_minimum_spanning_tree_is_the_answer(
 }
 
 #[test]
-fn without_json_there_is_a_table_and_a_file_gets_what_standard_output_would() {
+fn prints_table_and_writes_json_to_file() {
     let folder = folder("");
     let table = run_in(
         &folder,
@@ -123,7 +123,7 @@ fn without_json_there_is_a_table_and_a_file_gets_what_standard_output_would() {
 }
 
 #[test]
-fn a_matrix_is_symmetrised_and_no_delay_is_zero() {
+fn symmetrises_matrix_and_raises_zero_delays() {
     let other = "9 10 0\n30 5 8\n\n0 8 7\n";
     let last = json(other, "--matrix o --kind last --alpha 1 --json -");
     assert_eq!(last["delay_ms"], serde_json::json!([0, 8.001, 0.001]));
@@ -131,7 +131,7 @@ fn a_matrix_is_symmetrised_and_no_delay_is_zero() {
 }
 
 #[test]
-fn routers_of_a_graph_are_drawn_by_the_seed_and_listed() {
+fn samples_routers_by_seed_and_lists_them() {
     let members = |seed: u32| {
         let args =
             format!("--topology ts600:g --members 3 --seed {seed} --kind last --alpha 2 --json -");
@@ -169,8 +169,9 @@ fn routers_of_a_graph_are_drawn_by_the_seed_and_listed() {
 }
 
 #[test]
-fn with_costs_of_their_own_the_tree_is_cheap_by_these_and_as_fast_as_before() {
-    // The direct link to the far node is fast and dear, the detour within the bound free.
+fn separate_costs_are_minimised_within_delay_bound() {
+    // The direct link to the far node is fast but expensive, and the detour is cheap and within the
+    // bound.
     let costs = "0 1 50 50\n1 0 1 50\n50 1 0 1\n50 50 1 0\n";
     let last = json(
         costs,
@@ -222,7 +223,11 @@ fn bad_matrices_are_refused_with_the_line() {
         for options in ["last --alpha 2", "spanner --k 2"] {
             let refused = run(text, &format!("--matrix o --json - --kind {options}"));
             assert_refused(&refused, why);
-            assert!(refused.stderr.contains("give a square of milliseconds"));
+            assert!(
+                refused
+                    .stderr
+                    .contains("expected a square matrix of milliseconds")
+            );
         }
     }
     let wide = "1 ".repeat(12_001);
@@ -243,7 +248,7 @@ fn bad_knobs_and_roots_are_refused() {
         ("--kind last --alpha -2", "-2 is not a stretch"),
         (
             "--kind last --alpha big",
-            "not a number; give 1 or more, or inf",
+            "not a number; expected 1 or more, or inf",
         ),
         ("--kind spanner --k 0.5", "0.5 is not a stretch"),
         ("--kind spanner --k -inf", "error:"),
@@ -254,11 +259,11 @@ fn bad_knobs_and_roots_are_refused() {
         ("--kind star --alpha 2", "invalid value 'star'"),
         (
             "--kind last --alpha 2 --root 4",
-            "--root 4 is no row of 4; give 0 to 3",
+            "--root 4 is out of range; expected 0 to 3",
         ),
         (
             "--kind spanner --k 2 --root 4",
-            "--root 4 is no row of 4; give 0 to 3",
+            "--root 4 is out of range; expected 0 to 3",
         ),
         ("--kind last --alpha 2 --root -1", "error:"),
         ("--alpha 2", "--kind"),
@@ -289,24 +294,34 @@ fn bad_graphs_and_members_are_refused() {
             &GRAPH.replace("1 2 0.5", "1 2"),
             "ts600:o",
             2,
-            "line 12: no length",
+            "line 12: missing or invalid length",
         ),
         (
             &GRAPH.replace("1 2 0.5", "1 4 5"),
             "ts600:o",
             2,
-            "line 12: node 4 of 4",
+            "line 12: node 4 is out of order or not below 4",
         ),
         ("nothing", "ts600:o", 2, "not a GT-ITM graph"),
         (
             GRAPH,
             "ts600:o",
             5,
-            "5 members of 4 places: at least 2, at most all",
+            "cannot place 5 members; the number must be between 2 and 4",
         ),
-        (GRAPH, "ts600:o", 1, "1 members of 4 places"),
-        (GRAPH, "ts600:o", 0, "0 members of 4 places"),
-        (GRAPH, "o", 2, "no topology \"o\"; give ts600:FILE"),
+        (
+            GRAPH,
+            "ts600:o",
+            1,
+            "cannot place 1 members; the number must be between 2 and 4",
+        ),
+        (
+            GRAPH,
+            "ts600:o",
+            0,
+            "cannot place 0 members; the number must be between 2 and 4",
+        ),
+        (GRAPH, "o", 2, "unknown topology \"o\"; expected ts600:FILE"),
         (GRAPH, "ts600:missing", 2, "cannot read missing"),
     ];
     for (text, topology, members, why) in cases {
@@ -314,13 +329,13 @@ fn bad_graphs_and_members_are_refused() {
         assert_refused(&run(text, &format!("{options} --json -")), why);
     }
     let root = "--topology ts600:g --members 3 --kind last --alpha 2 --root 3 --json -";
-    assert_refused(&run("", root), "--root 3 is no row of 3; give 0 to 2");
+    assert_refused(&run("", root), "--root 3 is out of range; expected 0 to 2");
     let none = run("", "--topology ts600:g --kind last --alpha 2 --json -");
     assert_refused(&none, "--members");
 }
 
 #[test]
-fn an_answer_that_cannot_be_written_is_no_bad_input() {
+fn write_failure_exits_with_1() {
     let run = run("", "--matrix m --kind last --alpha 2 --json nowhere/at/all");
     assert_eq!(run.code, Some(1));
     assert!(run.stderr.contains("cannot write nowhere/at/all"));
@@ -350,7 +365,7 @@ fn figures_of_planetlab_are_exact() {
     assert_eq!(thousandths(&spanner["cost"]), "4946.817");
 }
 
-/// A file beside the project: `OPUS_DATA` says where. Says why it is missing, fails then under
+/// Locates a file in the data directory (`OPUS_DATA`). A missing file is an error, or a panic under
 /// `OPUS_REQUIRE_DATA=1`.
 fn data(name: &str) -> Result<String, String> {
     let root = env::var_os("OPUS_DATA").map_or_else(
@@ -366,9 +381,9 @@ fn data(name: &str) -> Result<String, String> {
 }
 
 #[test]
-fn the_knob_that_pays_makes_a_lighter_tree_where_the_network_is_dear() {
+fn higher_price_selects_a_lighter_tree() {
     let folder = folder("");
-    let knob = |options: &str| run_verb(&folder, "knob", options);
+    let knob = |options: &str| run_subcommand(&folder, "knob", options);
     let chosen = |price: f64| {
         let options = format!("--matrix m --latency-ms 60 --price {price} --curve log:2 --json -");
         let answer = knob(&options);

@@ -1,10 +1,10 @@
-//! `opus-plan allocate --protocol` as others call it: keys, figures, exit codes.
+//! Tests the JSON output and exit codes of `opus-plan allocate --protocol`.
 
 use std::{fs, path::PathBuf, process::Output};
 
 use serde_json::Value;
 
-/// Two applications in two regions; the demand of the first in the first region is open.
+/// Returns two applications in two regions. `demand` is that of the first in the first region.
 fn instance(demand: f64) -> String {
     format!(
         r#"{{"format":"opus-market/1",
@@ -44,7 +44,7 @@ fn json(output: &Output) -> Value {
 }
 
 #[test]
-fn more_demand_takes_one_slot_from_the_other_region_in_the_first_round() {
+fn higher_demand_moves_one_slot_in_first_round() {
     let files = Files::new();
     let before = plan(
         &files.write("before.json", &instance(3.0)),
@@ -101,7 +101,7 @@ fn more_demand_takes_one_slot_from_the_other_region_in_the_first_round() {
 }
 
 #[test]
-fn late_and_lost_messages_cost_rounds_and_not_the_result() {
+fn reaches_optimum_despite_delay_and_loss() {
     let files = Files::new();
     let file = files.write("instance.json", &instance(9.0));
     let best = json(&plan(&file, &["--json", "-"]));
@@ -123,7 +123,7 @@ fn late_and_lost_messages_cost_rounds_and_not_the_result() {
 }
 
 #[test]
-fn options_of_a_run_need_protocol_and_have_limits() {
+fn run_options_require_protocol_and_valid_values() {
     let files = Files::new();
     let file = files.write("instance.json", &instance(3.0));
     for args in [
@@ -145,7 +145,7 @@ fn options_of_a_run_need_protocol_and_have_limits() {
 }
 
 #[test]
-fn without_cells_nobody_trades() {
+fn no_trades_without_cells() {
     let files = Files::new();
     let text = r#"{"format":"opus-market/1","apps":[{"utility":{"curve":"linear"}}],
         "regions":[{"demand":[3]}],"delay_ms":[[]],"cells":[]}"#;

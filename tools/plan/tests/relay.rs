@@ -1,4 +1,4 @@
-//! `opus-plan relay` as a process: its answers to the digit, its exit codes, and what it says.
+//! Tests the exact output, exit codes and messages of `opus-plan relay`.
 
 mod common;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use self::common::Run;
 
-/// Opus figure 5, with ids that are no positions.
+/// Figure 5 of the paper, with ids that differ from their indices.
 const FIGURE_5: &str = include_str!("common/figure5.json");
 
 const TIGHT: &str = r#"{"format":"opus-relay-plan/1","feasible":true,
@@ -25,7 +25,7 @@ fn answer(graph: &str, args: &str) -> Value {
 }
 
 #[test]
-fn figure_5_without_time_to_resend_is_answered_to_the_letter() {
+fn figure_5_without_recovery_matches_exactly() {
     let run = run(
         FIGURE_5,
         "--target .98 --deadline-ms 35 --recovery off --json -",
@@ -43,12 +43,12 @@ fn with_time_to_resend_one_path_is_enough() {
     let predicted = &slack["predicted"];
     assert!(predicted["reliability"].as_f64() >= Some(0.98), "{slack}");
     assert!(predicted["tx_per_frame"].as_f64() < Some(3.2), "{slack}");
-    // Over all links at once each is used once: the same whatever the plan does.
+    // The flooding bound uses each link once, so it does not depend on the plan.
     assert_eq!(slack["attainable"]["reliability"], json!(0.986_542_118_1));
 }
 
 #[test]
-fn a_target_out_of_reach_is_said_to_be_and_nearly_all_is_still_had() {
+fn infeasible_target_is_reported_with_best_effort_plan() {
     let late = answer(FIGURE_5, "--target .999 --deadline-ms 35");
     assert_eq!(late["feasible"], json!(false));
     assert!(
@@ -69,27 +69,27 @@ fn a_target_out_of_reach_is_said_to_be_and_nearly_all_is_still_had() {
 }
 
 #[test]
-fn people_get_the_links_and_what_to_expect() {
+fn text_output_lists_links_and_predictions() {
     let run = run(FIGURE_5, "--target .98");
     assert_eq!(run.code, Some(0));
     for part in [
         "target 0.98 is met",
         "link 14: 3 to 4, eager",
-        "sends a frame",
+        "sends/frame",
     ] {
         assert!(run.stdout.contains(part), "{part} is not in {}", run.stdout);
     }
 }
 
 #[test]
-fn nodes_that_only_send_again_are_told_of() {
+fn text_output_lists_retransmitting_nodes() {
     let run = run(FIGURE_5, "--target .98");
     let again = "standby  at node 3: the same link again";
     assert!(run.stdout.contains(again), "{}", run.stdout);
 }
 
 #[test]
-fn fields_without_effect_are_warned_of_and_change_nothing() {
+fn ignores_unknown_fields_with_a_warning() {
     let typo = FIGURE_5.replacen("\"loss\"", "\"los\"", 1);
     let run = run(&typo, "--target .98 --json -");
     assert_eq!(run.code, Some(0));
@@ -101,7 +101,7 @@ fn fields_without_effect_are_warned_of_and_change_nothing() {
 }
 
 #[test]
-fn a_deadline_beyond_all_time_is_none() {
+fn huge_deadline_counts_as_infinite() {
     let long = FIGURE_5.replace("\"delay_ms\": 10.0", "\"delay_ms\": 1e308");
     assert_ne!(long, FIGURE_5);
     for deadline in ["1e308", "inf"] {
@@ -113,7 +113,7 @@ fn a_deadline_beyond_all_time_is_none() {
 }
 
 #[test]
-fn what_is_no_use_is_refused_with_its_reason() {
+fn rejects_invalid_input_with_a_reason() {
     let of = |graph: &str, args: &str| {
         let run = run(graph, args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{args}");
@@ -121,12 +121,18 @@ fn what_is_no_use_is_refused_with_its_reason() {
     };
     for target in ["1.01", "-0.1", "nan", "most"] {
         let why = of(FIGURE_5, &format!("--target {target}"));
-        assert!(why.contains("give a probability, 0 to 1"), "{why}");
+        assert!(
+            why.contains("must be a probability between 0 and 1"),
+            "{why}"
+        );
     }
     assert!(of(FIGURE_5, "").contains("--target"));
     assert!(of(FIGURE_5, "--target .9 --recovery maybe").contains("on, off"));
     let why = of("{", "--target .9");
-    assert!(why.starts_with("opus-plan relay: - is no graph"), "{why}");
+    assert!(
+        why.starts_with("opus-plan relay: - is not a valid graph"),
+        "{why}"
+    );
     let why = of(FIGURE_5, "--target .9 --to 9");
-    assert!(why.contains("destination 9 is no node"), "{why}");
+    assert!(why.contains("destination 9 does not exist"), "{why}");
 }

@@ -1,4 +1,4 @@
-//! `opus-plan reliability` as a process: answers to the digit, exit codes, and what it says.
+//! Tests the exact output, exit codes and messages of `opus-plan reliability`.
 
 mod common;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use self::common::Run;
 
-/// Opus figure 5, with ids that are no positions.
+/// Figure 5 of the paper, with ids that differ from their indices.
 const FIGURE_5: &str = include_str!("common/figure5.json");
 
 const ANSWER: &str = r#"{"format":"opus-reliability/1","method":"exact",
@@ -53,7 +53,7 @@ fn ladder(steps: usize, loss: f64) -> String {
 }
 
 #[test]
-fn figure_5_is_answered_to_the_letter() {
+fn figure_5_matches_exactly() {
     let run = run(FIGURE_5, "--json -");
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
     let answer: String = ANSWER.split_whitespace().collect();
@@ -61,7 +61,7 @@ fn figure_5_is_answered_to_the_letter() {
 }
 
 #[test]
-fn options_ask_for_another_flow() {
+fn options_override_the_flow() {
     let to_j = answer(FIGURE_5, "--to 3");
     assert_eq!(to_j["reliability"], json!(0.996_507_19));
     assert_eq!(
@@ -72,7 +72,7 @@ fn options_ask_for_another_flow() {
 }
 
 #[test]
-fn large_networks_are_answered_from_drawn_scenarios_equally_for_equal_seeds() {
+fn large_networks_are_sampled_reproducibly() {
     let graph = ladder(10, 0.2);
     let drawn = answer(&graph, "--seed 7 --confidence 0.99 --scenarios 70000");
     assert_eq!(drawn["method"], "strata");
@@ -92,7 +92,7 @@ fn large_networks_are_answered_from_drawn_scenarios_equally_for_equal_seeds() {
 }
 
 #[test]
-fn people_get_a_table() {
+fn prints_a_table_by_default() {
     let run = run(FIGURE_5, "");
     assert_eq!(run.code, Some(0));
     assert!(
@@ -104,11 +104,11 @@ fn people_get_a_table() {
 }
 
 #[test]
-fn what_cannot_be_answered_ends_with_2_and_says_why() {
+fn invalid_input_is_explained_and_exits_with_2() {
     for (old, new, args, why) in [
-        ("", "", "--to 9", "destination 9 is no node"),
+        ("", "", "--to 9", "destination 9 does not exist"),
         ("", "", "--deadline-ms nan", "deadline NaN ms"),
-        ("", "", "--confidence 1", "give a probability"),
+        ("", "", "--confidence 1", "must be a probability"),
         ("", "", "--scenarios=-1", "--scenarios"),
         (
             "\"to\": 4",
@@ -116,7 +116,12 @@ fn what_cannot_be_answered_ends_with_2_and_says_why() {
             "",
             "link 14 leads from node 3 to itself",
         ),
-        ("\"loss\": 0.01", "\"loss\": NaN", "", "is no graph"),
+        (
+            "\"loss\": 0.01",
+            "\"loss\": NaN",
+            "",
+            "is not a valid graph",
+        ),
         (
             "\"loss\": 0.01",
             "\"loss\": 1.01",
@@ -129,7 +134,7 @@ fn what_cannot_be_answered_ends_with_2_and_says_why() {
             "",
             "link 14 is in group 1",
         ),
-        ("]", "", "", "is no graph"),
+        ("]", "", "", "is not a valid graph"),
     ] {
         let run = run(&FIGURE_5.replace(old, new), args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{why}");

@@ -1,13 +1,12 @@
-//! A replicated key-value store: every replica takes reads and writes, and tells the others.
+//! A replicated key-value store in which every replica accepts reads and writes.
 //!
-//! [`Store`] is the data of one replica: the newest write of a key wins, whatever the order in
-//! which writes come. [`serve`](mod@serve) puts it between clients over TCP and the other replicas
-//! over Opus.
+//! [`Store`] holds one replica's data and resolves conflicts by last writer wins.
+//! [`serve`](mod@serve) connects it to clients over TCP and to the other replicas over Opus.
 //!
-//! Frames between replicas are timed: one may be lost. So each replica says now and then how many
-//! writes it knows of each writer and what its data is, in sixteen parts; who has another part
-//! sends it. By these counts a replica knows how far behind it is, and refuses clients rather than
-//! to break the bound of its application.
+//! Frames between replicas are timed and may be lost. Each replica therefore periodically sends a
+//! digest with its write counts and a hash for each of sixteen partitions. Replicas reply with the
+//! partitions that differ. The counts also show how far a replica lags, so it can refuse clients
+//! before it violates the staleness bound.
 
 pub mod serve;
 
@@ -17,53 +16,52 @@ use opus_apps::{Spec, SpecError};
 use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The application's spec, as an owner would sign it.
+/// The application's unsigned spec.
 pub const APP_TOML: &str = include_str!("../kv/app.toml");
 
-/// Longest key and value, bytes: a write fits a frame, whatever the other values are.
+/// Maximum length of a key or value in bytes, chosen so that a message always fits a frame.
 pub const TEXT_MAX: usize = 2 << 10;
-/// Keys of a store. Overflow: a new key is refused.
+/// Maximum keys per store. Further keys are refused.
 const KEYS_MAX: usize = 100_000;
-/// Writers that are told apart. Overflow: the writes of further ones count for no lag.
+/// Maximum writers tracked. Writes from further writers do not count towards the lag.
 const WRITERS_MAX: usize = 1_024;
-/// Parts of the data that are compared.
+/// Number of partitions in a digest.
 const PARTS: usize = 16;
-/// Entries of one message.
+/// Maximum entries per message.
 const ENTRIES_MAX: usize = 8;
 
-/// The application's spec. Errors: never for the file that is shipped.
+/// Parses the application's spec. This cannot fail for the bundled file.
 pub fn spec() -> Result<Spec, SpecError> {
     Spec::from_toml(APP_TOML)
 }
 
-/// When something was written: a clock that is ahead of all writes that its writer knew, and who it
-/// was.
+/// A Lamport timestamp and the writer's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp(pub u64, pub NodeId);
 
 /// The newest write of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Which key.
+    /// The key.
     pub key: String,
-    /// `None`: it was deleted.
+    /// The value, or `None` for a deletion.
     pub value: Option<String>,
-    /// When.
+    /// The timestamp of the write.
     pub stamp: Stamp,
-    /// How many writes its writer has made with it.
+    /// The writer's sequence number for this write.
     pub number: u64,
 }
 
-/// What replicas tell each other.
+/// A message between replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum Message {
     /// Writes, new or repeated.
     Entries(Vec<Entry>),
-    /// What the sender has.
+    /// A summary of the sender's data.
     Digest {
-        /// Writes of each writer that it knows of.
+        /// The highest known sequence number of each writer.
         writes: Vec<(NodeId, u64)>,
-        /// A hash of each part of its data.
+        /// A hash of each partition.
         parts: Vec<u64>,
     },
 }
@@ -74,7 +72,7 @@ pub struct Store {
     me: NodeId,
     entries: BTreeMap<String, Entry>,
     clock: u64,
-    /// Of each writer: writes that came here, and those that there are.
+    /// For each writer, the number of writes received and the number known to exist.
     writes: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -89,13 +87,13 @@ impl Store {
         }
     }
 
-    /// What a key has.
+    /// Returns the value of `key`.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.entries.get(key)?.value.as_deref()
     }
 
-    /// Writes a key; gives what the others are to be told. `None`: the store is full.
-    pub fn put(&mut self, key: &str, value: Option<&str>) -> Option<Word> {
+    /// Writes a key, and returns the message to broadcast, or `None` if the store is full.
+    pub fn put(&mut self, key: &str, value: Option<&str>) -> Option<Message> {
         let number = self.writes.get(&self.me).map_or(0, |(_, all)| *all) + 1;
         let entry = Entry {
             key: key.to_owned(),
@@ -103,38 +101,39 @@ impl Store {
             stamp: Stamp(self.clock + 1, self.me),
             number,
         };
-        self.take(entry.clone()).then(|| Word::Entries(vec![entry]))
+        self.take(entry.clone())
+            .then(|| Message::Entries(vec![entry]))
     }
 
-    /// Writes that this replica has not heard yet, as far as it knows.
+    /// Returns the number of known writes that have not arrived yet.
     pub fn lag(&self) -> u64 {
         let missing = self.writes.values().map(|(here, all)| all - here);
         missing.sum()
     }
 
-    /// What others may compare theirs with.
-    pub fn digest(&self) -> Word {
+    /// Returns a digest for anti-entropy.
+    pub fn digest(&self) -> Message {
         let writes = self.writes.iter().map(|(&writer, &(_, all))| (writer, all));
-        Word::Digest {
+        Message::Digest {
             writes: writes.collect(),
             parts: self.parts().into(),
         }
     }
 
-    /// Takes what another replica says; gives what it lacks.
-    pub fn hear(&mut self, word: Word) -> Vec<Word> {
-        match word {
-            Word::Entries(entries) => {
+    /// Handles a message from another replica, and returns the entries that it may lack.
+    pub fn handle(&mut self, message: Message) -> Vec<Message> {
+        match message {
+            Message::Entries(entries) => {
                 for entry in entries {
                     self.take(entry);
                 }
                 Vec::new()
             }
-            Word::Digest { writes, parts } => self.compare(&writes, &parts),
+            Message::Digest { writes, parts } => self.compare(&writes, &parts),
         }
     }
 
-    /// `false`: there is no room for the key.
+    /// Applies a write. Returns false if the store is full.
     fn take(&mut self, entry: Entry) -> bool {
         let known = self.entries.get(&entry.key);
         if known.is_none() && self.entries.len() >= KEYS_MAX {
@@ -145,7 +144,7 @@ impl Store {
         if self.writes.len() < WRITERS_MAX || self.writes.contains_key(&writer) {
             let (here, all) = self.writes.entry(writer).or_default();
             *all = entry.number.max(*all);
-            // One that repeats an old write brings nothing new; a gap stays one until data agree.
+            // Only consecutive writes advance the count. A gap remains until the digests match.
             if entry.number == *here + 1 {
                 *here = entry.number;
             }
@@ -156,7 +155,7 @@ impl Store {
         true
     }
 
-    fn compare(&mut self, writes: &[(NodeId, u64)], parts: &[u64]) -> Vec<Word> {
+    fn compare(&mut self, writes: &[(NodeId, u64)], parts: &[u64]) -> Vec<Message> {
         for &(writer, number) in writes.iter().take(WRITERS_MAX) {
             if self.writes.len() < WRITERS_MAX || self.writes.contains_key(&writer) {
                 let (_, all) = self.writes.entry(writer).or_default();
@@ -165,7 +164,7 @@ impl Store {
         }
         let own = self.parts();
         if own[..] == *parts {
-            // Equal data: whatever was written over is not missing.
+            // The data is equal, so any missed writes were overwritten.
             for (writer, number) in writes {
                 if let Some((here, _)) = self.writes.get_mut(writer) {
                     *here = (*here).max(*number);
@@ -179,10 +178,12 @@ impl Store {
         };
         let entries: Vec<Entry> = self.entries.values().filter(differs).cloned().collect();
         let chunks = entries.chunks(ENTRIES_MAX);
-        chunks.map(|chunk| Word::Entries(chunk.to_vec())).collect()
+        chunks
+            .map(|chunk| Message::Entries(chunk.to_vec()))
+            .collect()
     }
 
-    /// A hash of each part, whatever the order in which it was written.
+    /// Returns an order-independent hash of each partition.
     fn parts(&self) -> [u64; PARTS] {
         let mut parts = [0; PARTS];
         for entry in self.entries.values() {
@@ -198,7 +199,7 @@ fn part_of(key: &str) -> usize {
     usize::try_from(hash(&[key.as_bytes()]) % PARTS as u64).expect("less than sixteen")
 }
 
-/// FNV-1a: replicas of one application trust each other.
+/// FNV-1a, which suffices because the replicas of an application trust each other.
 fn hash(parts: &[&[u8]]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.iter());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
@@ -214,28 +215,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_spec_is_lawful() {
+    fn bundled_spec_is_valid() {
         assert_eq!(spec().unwrap().name, "kv");
     }
 
-    /// Replicas write at random, lose a third of what is said, and compare data in the end.
+    /// Replicas write at random, lose a third of their messages, and then exchange digests.
     #[test]
-    fn replicas_agree_in_the_end_whatever_was_lost_and_whatever_came_first() {
+    fn replicas_converge_despite_loss_and_reordering() {
         let seed = test_seed(3);
         let mut rng = Seed::new(seed).rng();
         let mut stores: Vec<Store> = (0..4).map(|n| Store::new(NodeId::from_index(n))).collect();
-        let mut words = Vec::new();
+        let mut messages = Vec::new();
         for step in 0..400 {
             let at = rng.random_range(0..4);
             let key = format!("k{}", rng.random_range(0..40));
             let value = rng.random_bool(0.8).then(|| step.to_string());
-            words.push((at, stores[at].put(&key, value.as_deref()).unwrap()));
+            messages.push((at, stores[at].put(&key, value.as_deref()).unwrap()));
         }
-        words.shuffle(&mut rng);
-        for (from, word) in words {
+        messages.shuffle(&mut rng);
+        for (from, message) in messages {
             for (at, store) in stores.iter_mut().enumerate() {
                 if at != from && rng.random_bool(0.67) {
-                    store.hear(word.clone());
+                    store.handle(message.clone());
                 }
             }
         }
@@ -244,8 +245,8 @@ mod tests {
             for from in 0..4 {
                 let digest = stores[from].digest();
                 for at in (0..4).filter(|&at| at != from) {
-                    for word in stores[at].hear(digest.clone()) {
-                        stores[from].hear(word);
+                    for message in stores[at].handle(digest.clone()) {
+                        stores[from].handle(message);
                     }
                 }
             }
@@ -257,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_write_wins_and_a_full_store_says_so() {
+    fn newest_write_wins_and_full_store_refuses_keys() {
         let (a, b) = (NodeId::from_index(1), NodeId::from_index(2));
         let (mut one, mut other) = (Store::new(a), Store::new(b));
         let first = one.put("x", Some("1")).unwrap();
-        other.hear(first.clone());
+        other.handle(first.clone());
         let second = other.put("x", Some("2")).unwrap();
-        one.hear(second);
-        one.hear(first);
+        one.handle(second);
+        one.handle(first);
         assert_eq!(one.get("x"), Some("2"));
         for key in 0..KEYS_MAX {
             one.put(&key.to_string(), Some(""));

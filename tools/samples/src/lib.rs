@@ -1,8 +1,8 @@
 //! Sample applications: small real programs over `opus-ipc/1`, used by the demo and the tests.
 //!
-//! [`ticker`] is a market-data feed: one sender, a LAST tree, every tick once and in order.
-//! [`kv`] is a replicated key-value store whose clients are sent to the best replica.
-//! [`lowloss`] sends small frames at a fixed rate to one receiver, over as many paths as it takes.
+//! [`ticker`] is a market-data feed with one sender, delivered exactly once and in order over a
+//! LAST. [`kv`] is a replicated key-value store whose clients are routed to the best replica.
+//! [`lowloss`] sends small frames at a fixed rate to one receiver, over multiple paths if needed.
 
 #![forbid(unsafe_code)]
 

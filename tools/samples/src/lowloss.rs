@@ -1,9 +1,8 @@
-//! Low loss: a voice, a game or a controller sends small frames at a fixed rate, and each is worth
-//! something for a moment only.
+//! A fixed-rate stream of small frames with a deadline, as in voice, games or control traffic.
 //!
-//! The receiver counts what came in time itself, by the numbers in the frames. Two things it asks:
-//! its node for the delays, which are known without clocks that agree, and the sender for what the
-//! plan predicts, which the source's node alone knows; the answer comes in the frames.
+//! The receiver computes the on-time rate from the numbers in the frames. It gets delays from its
+//! node, which measures them without synchronised clocks. Only the source's node knows the plan's
+//! prediction, so the sender includes it in the frames.
 
 use std::time::Duration;
 
@@ -17,13 +16,13 @@ use tokio::time::Instant;
 
 pub use crate::attach;
 
-/// The application's spec, as an owner would sign it.
+/// The application's unsigned spec.
 pub const APP_TOML: &str = include_str!("../lowloss/app.toml");
 
-/// Between two reports, and two questions to a node.
+/// Interval between reports and between queries to the node.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The application's spec. Errors: never for the file that is shipped.
+/// Parses the application's spec. This cannot fail for the bundled file.
 pub fn spec() -> Result<Spec, SpecError> {
     Spec::from_toml(APP_TOML)
 }
@@ -33,16 +32,16 @@ pub fn spec() -> Result<Spec, SpecError> {
 pub struct Beat {
     /// Counts from 0.
     pub number: u64,
-    /// Share of the frames that the plan brings in time, 0 to 1; `None` without a plan.
+    /// Predicted fraction of frames on time, or `None` without a plan.
     pub predicted: Option<f32>,
 }
 
 impl Beat {
-    /// Least bytes of one.
+    /// Minimum encoded size.
     pub const BYTES_MIN: usize = 12;
 
-    /// As a payload of `bytes`, at least the least: number, prediction (negative: none), little
-    /// endian, and zeros.
+    /// Encodes the number and prediction in little endian, padded with zeros to `bytes`. A negative
+    /// prediction means none.
     pub fn encode(&self, bytes: usize) -> Bytes {
         let mut payload = BytesMut::with_capacity(bytes.max(Self::BYTES_MIN));
         payload.put_u64_le(self.number);
@@ -51,7 +50,7 @@ impl Beat {
         payload.freeze()
     }
 
-    /// Of a payload; `None` for anything else.
+    /// Decodes a payload. Returns `None` if it is too short.
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
         (payload.len() >= Self::BYTES_MIN).then(|| Self {
             number: payload.get_u64_le(),
@@ -60,19 +59,19 @@ impl Beat {
     }
 }
 
-/// What is sent.
+/// The parameters of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stream {
-    /// Between two frames.
+    /// Interval between frames.
     pub interval: Duration,
-    /// Of each payload.
+    /// Payload size.
     pub bytes: usize,
-    /// Frames in all.
+    /// Total number of frames.
     pub count: u64,
 }
 
-/// Sends `stream`; the last frame ends it. Each second the source's node is asked what its plan
-/// predicts: a frame then waits for a word over a local socket.
+/// Sends `stream` and ends it. Once per second, a frame waits for a local query of the plan's
+/// prediction.
 pub async fn publish(
     client: &Client,
     source: &Attachment,
@@ -84,7 +83,7 @@ pub async fn publish(
         clock.tick().await;
         if asked.elapsed() >= SECOND {
             asked = Instant::now();
-            // A node that does not answer predicts nothing; frames go on.
+            // If the query fails, keep sending without a prediction.
             let view = show(client, source).await.ok();
             predicted = view.as_ref().and_then(prediction);
         }
@@ -100,7 +99,7 @@ async fn show(client: &Client, attachment: &Attachment) -> Result<AppView, CallE
     client.call(&AppShow { app }).await
 }
 
-/// What the plan brings the sink that it serves worst.
+/// Returns the plan's lowest prediction across sinks.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "a share in seven digits is exact enough to be shown"
@@ -111,28 +110,28 @@ fn prediction(view: &AppView) -> Option<f32> {
     shares.min_by(f32::total_cmp)
 }
 
-/// What a receiver has seen, in one second or in all.
+/// A receiver's statistics for one second or the whole stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Tally {
     /// Frames that were due.
     pub due: u64,
-    /// Of these, in time.
+    /// Frames that arrived on time.
     pub on_time: u64,
-    /// Frames that came and did not open: the ends have different secrets, or somebody meddles.
+    /// Frames that failed authentication, because of a wrong secret or tampering.
     pub refused: u64,
-    /// Largest delay of 99 of 100 frames since the flow began, ms.
+    /// 99th percentile delay since the flow began, ms.
     pub p99_ms: Option<f64>,
-    /// What the plan predicted last.
+    /// The plan's latest prediction.
     pub predicted: Option<f32>,
 }
 
 impl Tally {
-    /// Share of the frames in time; `None` before any.
+    /// Returns the fraction of frames on time, or `None` before the first frame.
     pub fn share(&self) -> Option<f64> {
         (self.due > 0).then(|| self.on_time as f64 / self.due as f64)
     }
 
-    /// Counts `beat`, and those that are missing before it: `next` was due.
+    /// Counts a received frame and the frames missing between `next` and it.
     fn take(&mut self, beat: Beat, next: Option<u64>) {
         let next = next.unwrap_or(beat.number);
         self.due += beat.number.saturating_sub(next) + 1;
@@ -141,8 +140,8 @@ impl Tally {
     }
 }
 
-/// Receives until the last frame, or until the node ends the attachment. Tells each second's tally,
-/// and gives that of all.
+/// Receives until the stream or the attachment ends. Reports each second's statistics and returns
+/// the totals.
 pub async fn follow(
     client: &Client,
     sink: &Attachment,
@@ -158,7 +157,7 @@ pub async fn follow(
                 second.refused = sink.refused() - all.refused;
                 all.refused += second.refused;
                 if second.due + second.refused > 0 {
-                    // A node that is away for a moment comes back, with frames if not with figures.
+                    // Keep receiving if the node is briefly unavailable.
                     let flows = show(client, sink).await.map(|view| view.flows).unwrap_or_default();
                     second.p99_ms = flows.iter().find_map(|flow| flow.p99_ms);
                     all.p99_ms = second.p99_ms.or(all.p99_ms);
@@ -186,14 +185,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_spec_is_lawful_and_timed() {
+    fn bundled_spec_is_valid_and_timed() {
         let spec = spec().unwrap();
         assert_eq!(spec.name, "lowloss");
         assert!(spec.sla.reliability < 1.0 && spec.sla.reliability > 0.995);
     }
 
     #[test]
-    fn a_beat_survives_the_round_trip_at_any_size() {
+    fn payload_round_trips_at_any_size() {
         for (bytes, predicted) in [(0, None), (12, Some(0.5)), (200, Some(1.0))] {
             let beat = Beat {
                 number: 77,

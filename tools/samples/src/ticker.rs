@@ -1,8 +1,8 @@
-//! The ticker: a market that walks by chance, and what its followers make of it.
+//! The ticker: a publisher of random-walk prices, and a receiver that verifies them.
 //!
-//! The source sends a tick a frame. A follower checks what the complete class promises (ipc.md,
-//! Delivery): each tick sent while it was joined, once, in order. A tick carries its own number,
-//! so that the check does not rely on the node's sequences.
+//! The source sends one tick per frame. A receiver checks the complete class's guarantee: every
+//! tick sent after it joined arrives once and in order. Ticks carry their own numbers, so the check
+//! does not rely on the node's sequence numbers.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use rand::{Rng, RngExt};
 
 pub use crate::attach;
 
-/// The application's spec, as an owner would sign it.
+/// The application's unsigned spec.
 pub const APP_TOML: &str = include_str!("../ticker/app.toml");
 
-/// Traded names.
+/// The traded symbols.
 const SYMBOLS: [&str; 4] = ["OPUS", "LAST", "DICA", "SPAN"];
 /// First price of each, in cents.
 const CENTS_AT_START: u32 = 10_000;
 
-/// The application's spec. Errors: never for the file that is shipped.
+/// Parses the application's spec. This cannot fail for the bundled file.
 pub fn spec() -> Result<Spec, SpecError> {
     Spec::from_toml(APP_TOML)
 }
@@ -34,7 +34,7 @@ pub fn spec() -> Result<Spec, SpecError> {
 pub struct Tick {
     /// Counts from 0.
     pub number: u64,
-    /// Index of the traded name.
+    /// Index of the symbol.
     pub symbol: u8,
     /// Price.
     pub cents: u32,
@@ -44,12 +44,12 @@ impl Tick {
     /// Bytes of one tick.
     pub const BYTES: usize = 13;
 
-    /// The traded name.
+    /// Returns the symbol's name.
     pub fn name(&self) -> &'static str {
         SYMBOLS[usize::from(self.symbol) % SYMBOLS.len()]
     }
 
-    /// As a payload: number, symbol, cents, little endian.
+    /// Encodes the number, symbol and price in little endian.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(Self::BYTES);
         bytes.put_u64_le(self.number);
@@ -58,7 +58,7 @@ impl Tick {
         bytes.freeze()
     }
 
-    /// Of a payload; `None` for anything else than a tick.
+    /// Decodes a payload. Returns `None` if it is not a tick.
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
         (payload.len() == Self::BYTES).then(|| Self {
             number: payload.get_u64_le(),
@@ -68,7 +68,7 @@ impl Tick {
     }
 }
 
-/// Prices that walk by chance: one name moves a tick by at most 1 %.
+/// Random-walk prices. Each tick moves one symbol by at most 1 %.
 #[derive(Debug)]
 pub struct Market<R> {
     rng: R,
@@ -77,7 +77,7 @@ pub struct Market<R> {
 }
 
 impl<R: Rng> Market<R> {
-    /// All names at their first price.
+    /// Creates a market with all symbols at their initial price.
     pub fn new(rng: R) -> Self {
         Self {
             rng,
@@ -103,8 +103,8 @@ impl<R: Rng> Market<R> {
     }
 }
 
-/// Sends ticks, `interval` apart, until `stop` says so; the last one ends the stream. Returns how
-/// many were sent, after every joined follower has acknowledged them.
+/// Sends a tick every `interval` until `stop` returns true. Returns the number of ticks once every
+/// joined receiver has acknowledged them.
 pub async fn publish<R: Rng>(
     attachment: &Attachment,
     market: &mut Market<R>,
@@ -124,27 +124,27 @@ pub async fn publish<R: Rng>(
     }
 }
 
-/// What one follower has seen.
+/// The statistics of one receiver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
     /// Number of the first tick.
     pub first: Option<u64>,
     /// Number of the newest tick.
     pub newest: Option<u64>,
-    /// Ticks in all.
+    /// Total number of ticks.
     pub ticks: u64,
     /// Ticks that were missing before a later one.
     pub missing: u64,
-    /// Ticks that came again, or after a later one.
+    /// Ticks that arrived twice or out of order.
     pub duplicates: u64,
-    /// Frames that were no ticks.
+    /// Frames that were not ticks.
     pub strange: u64,
     /// Whether the last tick of the stream came.
     pub ended: bool,
 }
 
 impl Followed {
-    /// Takes a frame into account; gives the tick in it.
+    /// Records a frame and returns its tick.
     pub fn take(&mut self, frame: &Frame) -> Option<Tick> {
         let Some(tick) = Tick::decode(&frame.data) else {
             self.strange += 1;
@@ -161,7 +161,7 @@ impl Followed {
         Some(tick)
     }
 
-    /// Whether everything from the first tick on came once and in order, up to the last.
+    /// Returns whether all ticks from the first to the last arrived once and in order.
     pub fn is_whole(&self) -> bool {
         self.ended && self.missing == 0 && self.duplicates == 0 && self.strange == 0
     }
@@ -206,14 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_spec_is_lawful_and_complete() {
+    fn bundled_spec_is_valid_and_complete() {
         let spec = spec().unwrap();
         assert_eq!(spec.name, "ticker");
         assert!((spec.sla.reliability - 1.0).abs() < f64::EPSILON);
     }
 
     #[test]
-    fn a_tick_survives_the_round_trip_and_nothing_else_is_one() {
+    fn tick_round_trips_and_other_payloads_are_rejected() {
         let tick = Market::new(Seed::new(1).rng()).tick();
         assert_eq!(Tick::decode(&tick.encode()), Some(tick));
         assert_eq!(Tick::decode(b"price"), None);

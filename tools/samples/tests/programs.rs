@@ -3,7 +3,7 @@
 use std::process::Command;
 
 #[test]
-fn without_a_node_each_says_where_it_looked() {
+fn missing_node_error_names_the_socket() {
     for program in [
         env!("CARGO_BIN_EXE_kv"),
         env!("CARGO_BIN_EXE_ticker"),

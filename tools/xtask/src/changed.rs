@@ -1,4 +1,4 @@
-//! The fast loop: what an edit can have broken, in about two minutes when warm.
+//! The fast loop: checks the crates that an edit affects, in about two minutes with a warm cache.
 //!
 //! The crates that changed and those that depend on them are checked by clippy and by their quick
 //! tests (layers 1 to 3 of docs/testing.md): all tests of a pure crate, the unit tests of the
@@ -19,8 +19,8 @@ use crate::{
     workspace::{self, Member},
 };
 
-/// Files that concern every crate. The lock is not one: each new dependency touches it, and `ci`
-/// tests what an update of versions breaks.
+/// Files that affect every crate. The lock file is excluded, because each new dependency touches it
+/// and `ci` covers version updates.
 const EVERYWHERE: [&str; 3] = ["Cargo.toml", "clippy.toml", "rustfmt.toml"];
 
 /// Runs the fast loop. Returns whether every step passed.
@@ -49,7 +49,7 @@ pub(crate) fn fast(root: &Path, base: Option<&str>, out: &mut impl Write) -> Res
         ];
         steps.run(root, out, "clippy", "cargo", &clippy.concat())?;
     }
-    // One call for each kind, so that cargo builds side by side.
+    // Use one invocation per kind, so that cargo builds in parallel.
     let (networked, quick): (Vec<&Member>, Vec<&Member>) = members
         .values()
         .filter(|member| all.contains(&member.name))
@@ -57,7 +57,7 @@ pub(crate) fn fast(root: &Path, base: Option<&str>, out: &mut impl Write) -> Res
     for (name, of, unit_only) in [("tests", quick, false), ("unit tests", networked, true)] {
         if !of.is_empty() {
             let mut arguments = vec!["test"];
-            // `--lib` alone is an error where there is none.
+            // `--lib` fails if no selected crate has a library.
             arguments.extend(unit_only.then_some("--bins"));
             arguments.extend((unit_only && of.iter().any(|member| member.lib)).then_some("--lib"));
             arguments.extend(of.iter().flat_map(|member| ["-p", member.name.as_str()]));
@@ -76,8 +76,8 @@ fn join(names: &BTreeSet<String>) -> String {
     }
 }
 
-/// The files that differ from `base`; without a base the uncommitted ones, or, if there are none,
-/// those of the last commit.
+/// Returns the files that differ from `base`. The default is the uncommitted files, or else those
+/// of the last commit.
 fn files(root: &Path, base: Option<&str>) -> Result<Vec<String>> {
     let since = |base: &str| -> Result<Vec<String>> {
         let mut files = git(root, &["diff", "--name-only", base])?;
@@ -112,7 +112,7 @@ fn git(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
         .collect())
 }
 
-/// The members whose files these are: the deepest directory wins, so `node/ipc` is not `node`.
+/// Returns the members that own `files`. The deepest directory wins, so `node/ipc` is not `node`.
 fn crates(members: &BTreeMap<String, Member>, files: &[String]) -> BTreeSet<String> {
     if files.iter().any(|file| EVERYWHERE.contains(&file.as_str())) {
         return members.keys().cloned().collect();

@@ -1,14 +1,13 @@
-//! The project's own tasks: `cargo xtask tidy | fast | ci | vectors | deb`.
+//! Development tasks: `cargo xtask tidy | fast | ci | vectors | deb`.
 //!
-//! `tidy` is the architecture as a test: which crate may know which, what a pure crate may not
-//! touch, how long a file may be, which words may not be committed. `fast` is the loop of one
-//! edit, `ci` all that `.ci/run` asks for, `vectors` the golden bytes of the IPC protocol, `deb`
-//! the Debian package.
+//! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
+//! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` regenerates the IPC golden vectors,
+//! and `deb` builds the Debian package.
 //!
-//! It deliberately knows no protocol and links no crate of ours, so that it builds in seconds and
-//! still runs when the rest does not compile.
+//! This crate depends on no other workspace crate, so it builds in seconds and runs even when they
+//! do not compile.
 //!
-//! Weaknesses: the source rules read tokens, not types; a name that a macro assembles escapes them.
+//! The source rules work on tokens, so they miss names that a macro assembles.
 
 mod changed;
 mod deb;
@@ -27,7 +26,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask", about = "The project's own tasks", version)]
+#[command(name = "cargo xtask", about = "Development tasks for Opus", version)]
 struct Arguments {
     #[command(subcommand)]
     task: Task,
@@ -35,23 +34,23 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Checks the rules of docs/architecture.md and docs/testing.md over the whole tree
+    /// Check the rules of docs/architecture.md and docs/testing.md
     Tidy,
-    /// fmt, tidy, clippy, and the quick tests of the changed crates and their dependants
+    /// Run fmt, tidy, clippy and the quick tests for changed crates and their dependants
     Fast {
-        /// What to compare with; default: uncommitted changes, or the last commit
+        /// Revision to compare with [default: uncommitted changes, or the last commit]
         #[arg(long)]
         base: Option<String>,
     },
-    /// All steps of .ci/run, with a summary; goes on after a failure
+    /// Run all steps of .ci/run and print a summary
     Ci,
-    /// Writes the golden vectors of opus-ipc anew
+    /// Regenerate the golden vectors of opus-ipc
     Vectors {
         /// Compare only; exit 1 if they differ
         #[arg(long)]
         check: bool,
     },
-    /// Builds target/deb/opus-node_VERSION_ARCH.deb from a release build
+    /// Build target/deb/opus-node_VERSION_ARCH.deb from a release build
     Deb {
         /// Package this program instead of building one; it must run on this machine
         #[arg(long, value_name = "FILE")]

@@ -1,10 +1,10 @@
-//! Steps that run one after the other, go on after a failure, and end in a table.
+//! Runs steps in sequence, continues after failures, and prints a summary.
 
 use std::{io::Write, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 
-/// How a step went.
+/// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Done {
     name: String,
@@ -18,7 +18,7 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
-    /// Runs `program` with `arguments` in `root` and notes its exit.
+    /// Runs `program` with `arguments` in `root` and records the result.
     pub(crate) fn run(
         &mut self,
         root: &Path,
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_step_does_not_stop_the_rest_but_the_whole_fails() {
+    fn failed_step_fails_summary_without_stopping_others() {
         let mut steps = Steps::default();
         let mut out = Vec::new();
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn when_all_pass_the_whole_passes() {
+    fn summary_passes_when_all_steps_pass() {
         let mut steps = Steps::default();
         steps.note("one", true);
         assert!(steps.summary(&mut Vec::new()).unwrap());

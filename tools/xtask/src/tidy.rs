@@ -1,7 +1,7 @@
-//! The architecture as a test. Each rule is a function from plain data (a tree of files, a table
-//! of crates) to findings, so that a made-up tree can break it.
+//! Enforces the architecture. Each rule is a function from plain data to findings, so tests can run
+//! it on a synthetic tree.
 //!
-//! A finding says where, which rule, why the rule is there, and how to mend it.
+//! A finding has a location, a rule, the rule's rationale and a suggested fix.
 
 mod layout;
 mod lex;
@@ -18,22 +18,22 @@ use anyhow::Result;
 use self::tree::Tree;
 use crate::workspace;
 
-/// A rule: its name, why it is there, how to mend a breach.
+/// A rule with its rationale and suggested fix.
 #[derive(Debug, PartialEq, Eq)]
 struct Rule {
     name: &'static str,
     why: &'static str,
-    mend: &'static str,
+    fix: &'static str,
 }
 
-/// One breach of a rule. `line` counts from 1; 0 means the file as a whole.
+/// One violation of a rule. `line` starts at 1, and 0 refers to the whole file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Finding {
     file: String,
     line: usize,
     rule: &'static Rule,
     what: String,
-    /// Told, but does not fail the check.
+    /// Whether the finding is reported without failing the check.
     warning: bool,
 }
 
@@ -80,7 +80,7 @@ fn report(findings: &[Finding], tree: &Tree, out: &mut impl Write) -> Result<boo
         let kind = if *warning { "warning" } else { "error" };
         writeln!(out, "{file}:{line}: {kind} [{}] {what}", rule.name)?;
         writeln!(out, "    why: {}", rule.why)?;
-        writeln!(out, "    mend: {}", rule.mend)?;
+        writeln!(out, "    fix: {}", rule.fix)?;
     }
     let errors = findings.iter().filter(|finding| !finding.warning).count();
     let warnings = findings.len() - errors;
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_breach_is_told_with_place_reason_and_remedy_and_fails() {
+    fn violation_fails_with_location_reason_and_fix() {
         let tree = Tree::of(&[(
             "behaviours/core/src/a.rs",
             "//! A.\nfn f() { tokio::spawn(); }\n",
@@ -110,11 +110,11 @@ mod tests {
             text.contains("behaviours/core/src/a.rs:2: error [pure-async]"),
             "{text}"
         );
-        assert!(text.contains("why: ") && text.contains("mend: "), "{text}");
+        assert!(text.contains("why: ") && text.contains("fix: "), "{text}");
     }
 
     #[test]
-    fn a_warning_is_told_but_does_not_fail() {
+    fn warning_is_reported_without_failing() {
         let long = format!("//! A long file.\n{}", "const A: u8 = 1;\n".repeat(450));
         let tree = Tree::of(&[("node/src/a.rs", &long)]);
         let mut out = Vec::new();

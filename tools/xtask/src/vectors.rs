@@ -1,20 +1,21 @@
-//! The golden vectors of opus-ipc: bytes that every client in any language must read and write.
+//! Checks or regenerates the golden vectors of opus-ipc, which clients in every language must
+//! match.
 //!
-//! The crate itself makes them, in a test that compares them with the committed ones; this only
-//! gives the test a name, and the wish to write instead.
+//! A test in that crate generates the vectors and compares them with the committed files. This task
+//! runs that test, optionally in write mode.
 
 use std::{io::Write, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 
-/// The test that knows how to make the vectors.
-const TEST: &str = "the_vectors_on_disk_are_those_that_the_code_makes";
+/// The test that generates the vectors.
+const TEST: &str = "committed_vectors_match_generated_ones";
 
 /// Makes that test write the vectors before it compares them.
 const WRITE: &str = "OPUS_VECTORS_WRITE";
 
-/// Writes the vectors anew, or compares the committed ones with what the code makes. Returns
-/// whether they were written, or are equal.
+/// Regenerates the vectors, or only compares them if `check` is set. Returns whether that
+/// succeeded.
 pub(crate) fn run(root: &Path, check: bool, out: &mut impl Write) -> Result<bool> {
     writeln!(
         out,
@@ -52,7 +53,7 @@ mod tests {
     use crate::workspace;
 
     #[test]
-    fn the_test_that_makes_the_vectors_is_there_and_knows_the_wish() {
+    fn generating_test_exists_and_supports_write_mode() {
         let path = workspace::root()
             .unwrap()
             .join("node/ipc/tests/ipc/vectors.rs");

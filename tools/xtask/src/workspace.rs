@@ -1,4 +1,4 @@
-//! The workspace as cargo sees it: its root, its members, and who needs whom.
+//! The workspace's root, members and dependency graph, from `cargo metadata`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,19 +8,19 @@ use std::{
 use anyhow::{Context, Result};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
-/// One member of the workspace and what it asks for by name.
+/// A workspace member and its dependencies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) name: String,
     /// Directory, relative to the root, with `/` between parts.
     pub(crate) dir: String,
-    /// It has a library, not only binaries.
+    /// Whether it has a library target.
     pub(crate) lib: bool,
     /// Direct dependencies that end up in the product (normal and build).
     pub(crate) normal: BTreeSet<String>,
     /// Direct dependencies of tests, examples and benches only.
     pub(crate) dev: BTreeSet<String>,
-    /// Every crate that the product part reaches, the direct ones too.
+    /// All transitive normal dependencies.
     pub(crate) reached: BTreeSet<String>,
 }
 
@@ -76,8 +76,8 @@ fn read(metadata: &Metadata) -> BTreeMap<String, Member> {
     members
 }
 
-/// Crate name -> crate names that it links, without dependencies of tests. Two versions of a crate
-/// are one here: the rules are about names.
+/// Maps each crate to its normal dependencies. Versions are merged, because the rules only use
+/// names.
 fn edges(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
     let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let Some(resolve) = &metadata.resolve else {
@@ -110,7 +110,7 @@ fn reach(edges: &BTreeMap<String, BTreeSet<String>>, from: &str) -> BTreeSet<Str
     reached
 }
 
-/// `changed` and every member that depends on one of them, directly or not, also by its tests.
+/// Returns `changed` and all members that depend on them, including through dev-dependencies.
 pub(crate) fn with_dependants(
     members: &BTreeMap<String, Member>,
     changed: &BTreeSet<String>,
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reached_includes_the_dependencies_of_dependencies() {
+    fn reach_is_transitive() {
         let to = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
         let edges = BTreeMap::from([
             ("a".to_owned(), to(&["b"])),

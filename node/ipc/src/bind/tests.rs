@@ -9,7 +9,7 @@ fn bound(root: &Path, name: &str) -> Result<Bound, BindError> {
 }
 
 #[test]
-fn a_bound_socket_is_the_users_alone_and_answers() {
+fn bound_socket_is_private_and_accepts_clients() {
     let root = tempfile::tempdir().unwrap();
     let bound = bound(root.path(), "d").unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
@@ -20,7 +20,7 @@ fn a_bound_socket_is_the_users_alone_and_answers() {
 }
 
 #[test]
-fn a_second_node_learns_who_holds_the_data_directory() {
+fn locked_data_directory_reports_holder_pid() {
     let root = tempfile::tempdir().unwrap();
     let _first = bound(root.path(), "d").unwrap();
     let other = root.path().join("other.sock");
@@ -34,7 +34,7 @@ fn a_second_node_learns_who_holds_the_data_directory() {
 }
 
 #[test]
-fn a_second_node_does_not_take_the_socket_of_a_living_one() {
+fn second_node_cannot_take_a_live_socket() {
     let root = tempfile::tempdir().unwrap();
     let first = bound(root.path(), "d").unwrap();
     let error = bound(root.path(), "e").unwrap_err();
@@ -43,7 +43,7 @@ fn a_second_node_does_not_take_the_socket_of_a_living_one() {
 }
 
 #[test]
-fn a_socket_left_by_a_killed_node_is_taken_over() {
+fn replaces_stale_socket() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("run/n.sock");
     fs::create_dir(root.path().join("run")).unwrap();
@@ -55,7 +55,7 @@ fn a_socket_left_by_a_killed_node_is_taken_over() {
 }
 
 #[test]
-fn the_name_goes_with_the_node_and_the_place_is_free_again() {
+fn drop_removes_socket_and_releases_locks() {
     let root = tempfile::tempdir().unwrap();
     let path = bound(root.path(), "d").unwrap().path().to_owned();
     assert!(!path.exists());
@@ -78,7 +78,7 @@ fn restores_a_deleted_name_unless_another_node_has_it() {
 }
 
 #[test]
-fn a_directory_open_to_others_is_refused_unless_sticky() {
+fn rejects_world_writable_directory_unless_sticky() {
     let root = tempfile::tempdir().unwrap();
     let run = root.path().join("run");
     fs::create_dir(&run).unwrap();
@@ -90,7 +90,7 @@ fn a_directory_open_to_others_is_refused_unless_sticky() {
 }
 
 #[test]
-fn a_file_with_the_sockets_name_is_not_overwritten() {
+fn keeps_regular_file_at_socket_path() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("run")).unwrap();
     let path = root.path().join("run/n.sock");

@@ -1,4 +1,4 @@
-//! An attachment that outlives its connection.
+//! Attachments that survive reconnects.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,7 +6,8 @@ use bytes::Bytes;
 use tokio::time::{Duration, sleep};
 
 use super::{
-    Answer, CallError, Client, Items, begin_on, call_on, link::Link, sealed::Sealing, watch_on,
+    Answer, CallError, Client, Items, begin_on, call_on, connection::Connection, sealed::Sealing,
+    watch_on,
 };
 use crate::{
     message::{
@@ -16,23 +17,23 @@ use crate::{
     method::Call,
 };
 
-/// An attachment to an application. After a lost connection the next use attaches again.
+/// An attachment to an application. After a lost connection, it reattaches on its next use.
 #[derive(Debug)]
 pub struct Attachment {
     client: Client,
     params: AppAttach,
-    /// The connection on which it is attached; held while attaching.
-    at: tokio::sync::Mutex<Option<(Arc<Link>, Attached)>>,
+    /// The connection that holds the attachment. Locked while attaching.
+    at: tokio::sync::Mutex<Option<(Arc<Connection>, Attached)>>,
     attached: Mutex<Attached>,
-    /// The last frame that came: where a sink goes on.
+    /// The last received frame, after which a sink resumes.
     last: Mutex<Option<Resume>>,
-    /// Keeps payloads from the nodes, if the program wishes.
+    /// End-to-end encryption state, if enabled.
     pub(super) sealing: Option<Sealing>,
 }
 
 impl Client {
-    /// Attaches to an application. A spec that the node has not seen yet is waited for, as long as
-    /// the patience lasts.
+    /// Attaches to an application. Waits for the spec to reach the node, up to the configured
+    /// patience.
     pub async fn attach(&self, params: AppAttach) -> Result<Attachment, CallError> {
         let link = self.link().await?;
         let attached = attach_on(self, &link, &params).await?;
@@ -48,7 +49,7 @@ impl Client {
 }
 
 impl Attachment {
-    /// What the node said when it was last attached.
+    /// Returns the result of the most recent attach.
     pub fn attached(&self) -> Attached {
         self.attached
             .lock()
@@ -56,24 +57,24 @@ impl Attachment {
             .clone()
     }
 
-    /// Sends frames on flow 0; `last` says that nothing follows. The answer comes when the node
-    /// holds them all. Errors: after [`CallError::Lost`] nobody knows whether they went out.
+    /// Sends frames on flow 0, and returns once the node holds them all. `last` ends the stream.
+    ///
+    /// After [`CallError::Lost`], the frames may or may not have been sent.
     pub async fn send(&self, data: Vec<Bytes>, last: bool) -> Result<Sent, CallError> {
         self.send_with(|att| FramesSend::of(att, data, last)).await
     }
 
-    /// Hands frames of flow 0 to the connection and returns before the node has answered, so that
-    /// the next ones can follow at once. They are sent in the order of the calls.
+    /// Queues frames on flow 0 without waiting for the node's reply. Frames are sent in call order.
     ///
-    /// Errors: as [`Attachment::send`]; and with a seal, which must know where the frames before
-    /// went.
+    /// Fails like [`Attachment::send`]. Also fails on a sealed attachment, because sealing needs
+    /// the sequence number from the previous reply.
     pub async fn send_ahead(
         &self,
         data: Vec<Bytes>,
         last: bool,
     ) -> Result<Answer<Sent>, CallError> {
         if self.sealing.is_some() {
-            let msg = "sealed frames are sent one batch after the other";
+            let msg = "sealed frames cannot be pipelined";
             return Err(Fault::new(Code::Unsupported, msg).into());
         }
         let (link, att) = self.att().await?;
@@ -91,7 +92,7 @@ impl Attachment {
         }
     }
 
-    /// Returns when every joined sink has acknowledged all frames sent so far.
+    /// Waits until every joined sink has acknowledged all frames sent so far.
     pub async fn flush(&self) -> Result<(), CallError> {
         let Empty {} = self.call(|att| FramesFlush { att, flow: None }).await?;
         Ok(())
@@ -111,8 +112,8 @@ impl Attachment {
         Ok(items.keeping(self.client.clone()))
     }
 
-    /// Receives frames: of one flow, or of all, with room for `credit` of them on their way. Only
-    /// frames of one flow can go on after a lost connection without a gap.
+    /// Receives the frames of one flow or all flows, with up to `credit` frames in flight. Resuming
+    /// without a gap after a reconnect only works for a single flow.
     pub fn frames(&self, flow: Option<u8>, credit: u32) -> Frames<'_> {
         Frames {
             attachment: self,
@@ -133,8 +134,8 @@ impl Attachment {
         call_on(&link, &params(att), None).await
     }
 
-    /// The attachment's number on a connection that is open; attaches again if need be.
-    pub(super) async fn att(&self) -> Result<(Arc<Link>, u64), CallError> {
+    /// Returns an open connection and the attachment's id on it, reattaching if necessary.
+    pub(super) async fn att(&self) -> Result<(Arc<Connection>, u64), CallError> {
         let mut at = self.at.lock().await;
         let link = self.client.link().await?;
         if let Some((on, attached)) = &*at
@@ -155,7 +156,7 @@ impl Attachment {
     }
 }
 
-/// Received frames. Goes on after a lost connection.
+/// A stream of received frames that resumes after a reconnect.
 #[derive(Debug)]
 pub struct Frames<'a> {
     attachment: &'a Attachment,
@@ -165,10 +166,10 @@ pub struct Frames<'a> {
 }
 
 impl Frames<'_> {
-    /// The next frame; `None` when the node ended the stream. Cancel safe.
+    /// Returns the next frame, or `None` once the node ends the stream. Cancel safe.
     ///
-    /// Errors: a fault of the node, or no node within the patience. The stream is then begun anew
-    /// by the next call.
+    /// Fails on a fault from the node, or if reconnecting fails. The next call then reopens the
+    /// stream.
     pub async fn next(&mut self) -> Option<Result<Frame, CallError>> {
         loop {
             if self.items.is_none() {
@@ -195,7 +196,7 @@ impl Frames<'_> {
         }
     }
 
-    /// The frame as its source sent it; `None` if it is not genuine.
+    /// Decrypts a sealed frame. Returns `None` if authentication fails.
     fn open_frame(&self, frame: Frame) -> Option<Frame> {
         match (&self.attachment.sealing, self.flow) {
             (Some(sealing), Some(flow)) => sealing.open(flow, frame),
@@ -217,7 +218,7 @@ impl Frames<'_> {
         watch_on(&link, &params)
     }
 
-    /// Notes where to go on. Within one flow, what came before is left out.
+    /// Records the resume position. Returns false for a duplicate within a single flow.
     fn is_new(&self, frame: &Frame) -> bool {
         let mut last = self
             .attachment
@@ -238,7 +239,7 @@ impl Frames<'_> {
 
 async fn attach_on(
     client: &Client,
-    link: &Arc<Link>,
+    link: &Arc<Connection>,
     params: &AppAttach,
 ) -> Result<Attached, CallError> {
     let (pause_min, mut left) = (client.inner.config.pause, client.inner.config.patience);

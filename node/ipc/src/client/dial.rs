@@ -1,4 +1,4 @@
-//! How a client gets a transport.
+//! Transports for the client.
 
 use std::{fmt, future::Future, io, path::PathBuf, pin::Pin, sync::Mutex};
 
@@ -11,15 +11,15 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// A transport on its way.
+/// A future that resolves to a transport.
 pub type Dialling<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send + 'a>>;
 
-/// Makes transports to one node, each time anew.
+/// Opens transports to one node.
 pub trait Dial: Send + Sync + fmt::Debug {
-    /// Tries once.
+    /// Makes one connection attempt.
     fn dial(&self) -> Dialling<'_>;
 
-    /// What is dialled, for error messages.
+    /// Describes the endpoint for error messages.
     fn name(&self) -> String;
 }
 
@@ -63,7 +63,7 @@ impl Dial for Paths {
     }
 }
 
-/// A node in the same process: each dial is a pipe to its dispatcher.
+/// Connects to a node in the same process through an in-memory pipe.
 #[derive(Clone, Debug)]
 pub struct Local {
     server: Server,
@@ -71,7 +71,7 @@ pub struct Local {
 }
 
 impl Local {
-    /// Bytes on their way in each direction.
+    /// Buffer size in each direction, in bytes.
     const PIPE: usize = 64 << 10;
 
     /// Dials `server` as `peer`. Call it within a tokio runtime.
@@ -93,7 +93,7 @@ impl Dial for Local {
     }
 }
 
-/// A transport that is open already.
+/// A transport that is already open and can be used once.
 pub(super) struct Once(Mutex<Option<Box<dyn Io>>>);
 
 impl Once {
@@ -111,7 +111,7 @@ impl fmt::Debug for Once {
 impl Dial for Once {
     fn dial(&self) -> Dialling<'_> {
         let io = self.0.lock().expect("no holder of this lock panics").take();
-        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the only transport is gone");
+        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the transport was closed");
         Box::pin(async move { io.ok_or_else(gone) })
     }
 

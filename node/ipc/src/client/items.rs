@@ -1,4 +1,4 @@
-//! A client's end of a stream.
+//! The client's end of a stream.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use opus_core::Malformed;
 
 use super::{
     CallError, Client,
-    link::{Link, Opened, StreamEvent},
+    connection::{Connection, Opened, StreamEvent},
 };
 
-/// The items of one stream. Gives credit back as they are taken; dropping it cancels the stream.
+/// The items of one stream. Reading them returns credit, and dropping this cancels the stream.
 #[derive(Debug)]
 pub struct Items<T> {
-    link: Arc<Link>,
+    link: Arc<Connection>,
     opened: Opened,
     read: fn(&Bytes) -> Result<T, Malformed>,
     /// Items taken since credit was last given.
@@ -25,7 +25,7 @@ pub struct Items<T> {
 
 impl<T> Items<T> {
     pub(super) fn new(
-        link: Arc<Link>,
+        link: Arc<Connection>,
         opened: Opened,
         read: fn(&Bytes) -> Result<T, Malformed>,
     ) -> Self {
@@ -44,9 +44,9 @@ impl<T> Items<T> {
         self
     }
 
-    /// The next item; `None` after the stream's natural end. Cancel safe.
+    /// Returns the next item, or `None` at the end of the stream. Cancel safe.
     ///
-    /// Errors: the stream's fault, or [`CallError::Lost`]; then `None`.
+    /// A fault or [`CallError::Lost`] is returned once, followed by `None`.
     pub async fn next(&mut self) -> Option<Result<T, CallError>> {
         if self.over {
             return None;

@@ -1,8 +1,8 @@
-//! Attachments whose payloads the nodes cannot read.
+//! Attachments with end-to-end encrypted payloads.
 //!
-//! A payload is bound to its sequence, which the node gives. So the client says which one it has
-//! reckoned with (feature `seq`); if another one is next, the node takes nothing and names it, and
-//! the client seals anew.
+//! A sealed payload is bound to its sequence number, which the node assigns. The client therefore
+//! sends the number that it expects (feature `seq`). On a mismatch, the node rejects the batch and
+//! returns the correct number, and the client seals the batch again.
 
 use std::sync::{
     Arc,
@@ -17,25 +17,26 @@ use crate::{
     seal::{Place, Seal},
 };
 
-/// How often a sequence is reckoned with in vain: once for the first frame, once more if the node
-/// has been started anew meanwhile. Beyond that something else sends on this attachment.
+/// Maximum attempts per batch. The first frame and a node restart each cause one mismatch. More
+/// mismatches mean that another program sends on this attachment.
 const TRIES: usize = 4;
 
-/// What an attachment with a [`Seal`] knows of its flows.
+/// The state of an attachment with a [`Seal`].
 #[derive(Debug)]
 pub(super) struct Sealing {
     seal: Arc<dyn Seal>,
-    /// The sequence that comes next, by flow. Held while sending, for the next one depends on it.
+    /// Next sequence number of each flow. Locked while sending, because the next batch depends on
+    /// it.
     next: [Mutex<u64>; 16],
-    /// Frames that did not open.
+    /// Number of frames that failed authentication.
     refused: AtomicU64,
 }
 
 impl Attachment {
-    /// Seals all payloads sent from here on and opens those received; both ends must do so.
+    /// Seals all payloads sent from now on, and opens those received. Both ends must enable it.
     ///
-    /// Frames that do not open are left out and counted by [`Attachment::refused`]. Sends on one
-    /// flow wait for each other; frames can be received by flow only.
+    /// Frames that fail authentication are dropped and counted by [`Attachment::refused`]. Sends on
+    /// one flow are serialised, and frames can only be received per flow.
     #[must_use]
     pub fn sealed(mut self, seal: Arc<dyn Seal>) -> Self {
         self.sealing = Some(Sealing {
@@ -46,8 +47,8 @@ impl Attachment {
         self
     }
 
-    /// Frames that came and did not open: changed on the way, played again elsewhere, or sealed
-    /// with another key. 0 without a seal.
+    /// Returns the number of received frames that were modified, replayed or sealed with another
+    /// key. It is 0 without a seal.
     pub fn refused(&self) -> u64 {
         let refused = self.sealing.as_ref().map(|sealing| &sealing.refused);
         refused.map_or(0, |refused| refused.load(Ordering::Relaxed))
@@ -91,13 +92,13 @@ impl Attachment {
                 return Ok(sent);
             }
         }
-        let msg = "another program sends on this attachment: sealed frames find no place";
+        let msg = "cannot send sealed frames: another program is sending on this attachment";
         Err(Fault::new(Code::Busy, msg).into())
     }
 }
 
 impl Sealing {
-    /// The frame with its payload opened; `None` if it does not open.
+    /// Decrypts a frame's payload. Returns `None` if authentication fails.
     pub(super) fn open(&self, flow: u8, mut frame: Frame) -> Option<Frame> {
         let at = Place {
             source: frame.src,

@@ -23,7 +23,7 @@ pub struct Traffic {
     pub month: u64,
 }
 
-/// The limits in force. `None`, null on the wire, is no limit.
+/// The active limits. `None` (null on the wire) means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeLimits {

@@ -1,4 +1,4 @@
-//! `app.*` and `membership.watch`: applications and who is in them.
+//! `app.*` and `membership.watch`: applications and their members.
 
 pub use cbor4ii::core::Value;
 use opus_core::{Malformed, NodeId};
@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::{bodies, maybe_num, num};
 
-/// Longest `appref`: 32 letters, a dot, 52 letters of owner.
+/// Maximum length of an `appref`: a name of 32 characters, a dot, and an owner of 52.
 const APPREF_MAX: usize = 85;
 
-/// Most ports of one attachment.
+/// Maximum ports per attachment.
 const PORTS_MAX: usize = 16;
 
-/// `app.deploy`: a new application, by its signed spec.
+/// `app.deploy`: deploys a new application from its signed spec.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppDeploy {
     /// A `signed-app`, kept as signed.
     #[serde(with = "serde_bytes")]
     pub signed: Vec<u8>,
-    /// Only say what would happen.
+    /// Return the result without applying the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,
 }
@@ -29,7 +29,7 @@ pub struct AppUpdate {
     /// A `signed-app`, kept as signed.
     #[serde(with = "serde_bytes")]
     pub signed: Vec<u8>,
-    /// Only say what would happen.
+    /// Return the result without applying the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,
 }
@@ -40,12 +40,12 @@ pub struct AppRetire {
     /// A `signed-app`, kept as signed.
     #[serde(with = "serde_bytes")]
     pub signed: Vec<u8>,
-    /// Only say what would happen.
+    /// Return the result without applying the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,
 }
 
-/// `app.program`: WebAssembly that specs name, for this node to keep and to give to others.
+/// `app.program`: uploads a WebAssembly program that this node stores and serves to peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppProgram {
     /// The program; at most 1,000,000 bytes.
@@ -56,7 +56,7 @@ pub struct AppProgram {
 /// Result of `app.program`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramKept {
-    /// BLAKE3 of it: what a spec names.
+    /// The program's BLAKE3 hash, by which specs refer to it.
     #[serde(with = "serde_bytes")]
     pub digest: Vec<u8>,
 }
@@ -64,10 +64,10 @@ pub struct ProgramKept {
 /// `app.list`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppList {
-    /// Those after this `appref`, in order.
+    /// List only applications that sort after this `appref`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
-    /// At most so many.
+    /// Maximum number of results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
 }
@@ -84,7 +84,7 @@ pub struct AppShow {
 pub struct AppAttach {
     /// `name.owner`, or `name` when no other owner has it.
     pub app: String,
-    /// The part that this program plays.
+    /// The program's role.
     #[serde(rename = "as")]
     pub role: As,
     /// A market lease; without it the attachment is an `edge`.
@@ -93,7 +93,7 @@ pub struct AppAttach {
     /// Ports of a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Port>>,
-    /// Feature `resume`: a sink of a complete application that lost its node goes on here.
+    /// Feature `resume`: the position from which a sink resumes a complete stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resume: Option<Resume>,
 }
@@ -105,7 +105,7 @@ pub struct AppDetach {
     pub att: u64,
 }
 
-/// `membership.watch`: the whole set, `{synced: true}`, then changes.
+/// `membership.watch`: streams the current members, then `{synced: true}`, then changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipWatch {
     /// From `app.attach`.
@@ -126,7 +126,7 @@ pub enum Kind {
     Service,
 }
 
-/// The part of an attachment.
+/// The role of an attachment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum As {
@@ -134,9 +134,9 @@ pub enum As {
     Source,
     /// Receives.
     Sink,
-    /// Both, in a multi-sender application.
+    /// Sends and receives in a multi-sender application.
     Peer,
-    /// Both, in a service.
+    /// Sends and receives in a service.
     Replica,
 }
 
@@ -159,19 +159,19 @@ pub enum Proto {
     Udp,
 }
 
-/// The last frame that a client has: it asks for those after it.
+/// The last frame that a client received. Delivery resumes after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resume {
     /// The source's node.
     pub src: NodeId,
-    /// Its last sequence number that arrived.
+    /// The last received sequence number.
     pub seq: u64,
 }
 
-/// What a deployment would get.
+/// The expected allocation for a deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Quote {
-    /// Whether the application is taken.
+    /// Whether the application is admitted.
     pub admitted: bool,
     /// Slots that it would get.
     #[serde(with = "num")]
@@ -179,10 +179,10 @@ pub struct Quote {
     /// Price of a slot.
     #[serde(with = "num")]
     pub price: f64,
-    /// Share of its demand that would be served, 0 to 1.
+    /// Fraction of its demand that would be served, 0 to 1.
     #[serde(with = "num")]
     pub served: f64,
-    /// Why not, or why not all.
+    /// The reason for a rejection or a partial allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -192,9 +192,9 @@ pub struct Quote {
 pub struct Deployed {
     /// `name.owner`.
     pub app: String,
-    /// The version in force.
+    /// The current version.
     pub version: u64,
-    /// What it would get.
+    /// The expected allocation.
     pub quote: Quote,
 }
 
@@ -205,12 +205,12 @@ pub struct AppLine {
     pub app: String,
     /// Its kind.
     pub kind: Kind,
-    /// The version in force.
+    /// The current version.
     pub version: u64,
     /// Slots held.
     #[serde(with = "num")]
     pub slots: f64,
-    /// For people.
+    /// Human-readable state.
     pub state: String,
 }
 
@@ -249,83 +249,83 @@ pub struct AppView {
     /// LAST alpha or spanner k.
     #[serde(with = "num")]
     pub knob: f64,
-    /// What passed through this node, by rising source and flow.
+    /// Counters of the flows through this node, sorted by source and flow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flows: Vec<FlowLine>,
-    /// At the source's node: over which links frames go, if the tree alone brings too little.
+    /// The multipath plan. Only the source's node has one, and only if the tree misses the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanView>,
 }
 
-/// How the frames of a timed application go over several paths.
+/// The multipath plan of a timed application.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlanView {
-    /// Share of the frames that each sink is to have in time, by the spec.
+    /// Fraction of frames that each sink must receive on time, from the spec.
     #[serde(with = "num")]
     pub target: f64,
-    /// Whether frames follow it already; until then they go over the tree.
+    /// Whether the plan is active. Until then, frames follow the tree.
     pub followed: bool,
-    /// Nodes that take part.
+    /// Number of participating nodes.
     pub carriers: u64,
-    /// Links that carry first copies: peer ids, from and to.
+    /// Links that carry first copies, as pairs of sender and receiver peer ids.
     pub hot: Vec<(String, String)>,
-    /// Links on which nodes fall back when an answer is missing.
+    /// Number of fallback links, used when an acknowledgement is missing.
     pub standby: u64,
     /// The sinks that it serves.
     pub sinks: Vec<PlanSink>,
 }
 
-/// What a sink is to get by a plan.
+/// A plan's prediction for one sink.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlanSink {
     /// Its peer id.
     pub node: String,
-    /// Share of the frames that it gets in time, by what is known of the links.
+    /// Predicted fraction of frames on time.
     #[serde(with = "num")]
     pub predicted: f64,
-    /// The most that any plan could give it.
+    /// Upper bound on that fraction for any plan.
     #[serde(with = "num")]
     pub attainable: f64,
-    /// Share that it got in time over the last minute or so, as its node says.
+    /// Fraction on time over about the last minute, as reported by the sink's node.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub measured: Option<f64>,
-    /// Ways from the source over hot links that share none.
+    /// Number of link-disjoint paths from the source over primary links.
     pub paths: u64,
 }
 
-/// Counters of one flow at one node, since it came to carry it.
+/// Counters of one flow since this node started carrying it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FlowLine {
     /// Peer id of the source.
     pub src: String,
     /// 0 to 15.
     pub flow: u8,
-    /// At the source: frames taken. Elsewhere: frames due to local sinks.
+    /// Frames accepted at the source, or frames due to local sinks on other nodes.
     pub offered: u64,
-    /// Frames delivered within the promise.
+    /// Frames delivered on time.
     pub on_time: u64,
     /// Frames dropped because they came after their deadline.
     pub late: u64,
-    /// Frames given up.
+    /// Frames lost.
     pub lost: u64,
-    /// At the source: frames not taken because the window was full.
+    /// Frames that the source rejected because the window was full.
     pub refused: u64,
-    /// Copies that were here already, and never went to a program.
+    /// Duplicates that were discarded.
     pub duplicates: u64,
-    /// Frames that filled a hole.
+    /// Frames that filled a gap.
     pub repaired: u64,
     /// Copies written to neighbours.
     pub copies: u64,
-    /// 99th percentile from source to sink, ms, at most 1.5 times too high; none before a frame.
+    /// 99th percentile latency from source to sink in ms, overestimated by a factor of at most 1.5.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub p99_ms: Option<f64>,
-    /// Where frames are due to programs of this node.
+    /// Availability, if this node has local sinks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub availability: Option<Availability>,
 }
 
-/// Share of the frames satisfied within the client's own requirement: `on_time / (offered +
-/// refused)`, 0 to 1. `None`: no frame was due within that time.
+/// Fraction of frames that met the client's requirement: `on_time / (offered + refused)`. A field
+/// is `None` if no frame was due in its period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Availability {
     /// Within the last 10 s.
@@ -334,28 +334,28 @@ pub struct Availability {
     /// Within the last hour.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub last_1h: Option<f64>,
-    /// Since the node came to carry the flow.
+    /// Since the node started carrying the flow.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub all: Option<f64>,
 }
 
-/// How a lease came about.
+/// The origin of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LeaseKind {
-    /// Bought.
+    /// Bought on the market.
     Market,
-    /// A local program's own.
+    /// Granted to a local program.
     Edge,
 }
 
-/// The right under which an attachment runs.
+/// The lease under which an attachment runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Its name.
+    /// The lease's id.
     #[serde(with = "serde_bytes")]
     pub id: Vec<u8>,
-    /// How it came about.
+    /// Its origin.
     pub kind: LeaseKind,
     /// Slots held.
     #[serde(with = "num")]
@@ -363,12 +363,12 @@ pub struct Lease {
     /// Price of a slot.
     #[serde(with = "num")]
     pub price: f64,
-    /// Until it ends, ms; none for `edge`.
+    /// Remaining time in ms. Absent for `edge` leases.
     pub left_ms: Option<u64>,
 }
 
 impl Lease {
-    /// An `edge` lease: no slot, no price, no end.
+    /// Returns an `edge` lease, which has no slots, price or expiry.
     pub fn edge(id: Vec<u8>) -> Self {
         Self {
             id,
@@ -383,7 +383,7 @@ impl Lease {
 /// Result of `app.attach`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Attached {
-    /// Names the attachment; ends with its connection.
+    /// The attachment's id, valid on this connection only.
     pub att: u64,
     /// `name.owner`.
     pub app: String,
@@ -391,21 +391,21 @@ pub struct Attached {
     pub node: String,
     /// This node, as in `src` of frames.
     pub id: NodeId,
-    /// The right under which it runs.
+    /// The attachment's lease.
     pub lease: Lease,
 }
 
-/// Where a member stands.
+/// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// Not yet reached by frames.
+    /// Frames do not reach the member yet.
     Joining,
-    /// Each later frame is due to it.
+    /// The member receives all subsequent frames.
     Joined,
-    /// About to go.
+    /// The member is about to leave.
     Leaving,
-    /// Gone.
+    /// The member has left.
     Gone,
 }
 
@@ -413,20 +413,20 @@ pub enum MemberState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "MemberMap", into = "MemberMap")]
 pub enum MemberItem {
-    /// A member, or a change of one.
+    /// A new or changed member.
     Member {
         /// Peer id.
         node: String,
         /// The node, as in `src` of frames.
         id: NodeId,
-        /// Its part.
+        /// Its role.
         role: As,
-        /// Where it stands.
+        /// Its state.
         state: MemberState,
-        /// Age of this news, ms.
+        /// Age of this information, ms.
         age_ms: u64,
     },
-    /// The whole set has been said.
+    /// All current members have been sent.
     Synced,
 }
 
@@ -461,9 +461,9 @@ fn attach(params: &AppAttach) -> Result<(), Malformed> {
 }
 
 pub(super) fn appref(app: &str) -> Result<(), Malformed> {
-    let lawful =
+    let valid =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
-    if app.is_empty() || app.len() > APPREF_MAX || !app.bytes().all(lawful) {
+    if app.is_empty() || app.len() > APPREF_MAX || !app.bytes().all(valid) {
         return Err(Malformed::Invalid("app is name or name.owner: a-z 0-9 - ."));
     }
     Ok(())

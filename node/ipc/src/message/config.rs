@@ -39,21 +39,21 @@ pub struct ConfigView {
     pub working_dir: String,
 }
 
-/// One key of the configuration in force.
+/// One key of the active configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     /// The key, with dots between tables.
     pub key: String,
     /// The value: a text, a number, a boolean or a list.
     pub value: serde_json::Value,
-    /// Its source, for people: a file, a variable, `command line`, `profile home`, `default`.
+    /// Human-readable source: a file, a variable, `command line`, `profile home` or `default`.
     pub origin: String,
 }
 
 /// Result of `node.reload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloaded {
-    /// Keys whose new values are in force.
+    /// Keys whose new values took effect.
     pub changed: Vec<String>,
     /// Keys whose new values wait for a restart.
     pub restart: Vec<String>,
@@ -65,7 +65,7 @@ pub struct Reloaded {
 /// Result of `node.limit_set`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsSet {
-    /// Keys whose new values are in force.
+    /// Keys whose new values took effect.
     pub changed: Vec<String>,
     /// Keys that were stored, but that a flag or a variable of the node overrides.
     pub overridden: Vec<String>,

@@ -1,4 +1,4 @@
-//! `dicast.*`: who is in the network, and how the whole is, with bounds.
+//! `dicast.*`: cluster membership and aggregates with error bounds.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -7,55 +7,56 @@ use crate::body::{bodies, maybe_num, num, num_pair};
 
 /// Highest level of a cluster.
 const LEVELS_MAX: u8 = 6;
-/// Longest name of a key, bytes.
+/// Maximum length of a key name, bytes.
 const NAME_MAX: usize = 64;
-/// Longest word for a function, bytes.
+/// Maximum length of a function name, bytes.
 const FUNCTION_MAX: usize = 32;
 
 /// `dicast.show`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DicastShow {}
 
-/// `dicast.view`: one key of one part of the tree.
+/// `dicast.view`: queries one key over one part of the tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DicastView {
-    /// Which key; the count of nodes if none is named.
+    /// The key. Defaults to the node count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<KeyName>,
-    /// Which part; the whole tree if none is named.
+    /// The scope. Defaults to the whole tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
-    /// With `above` alone: the level of the cluster, 1 to 6.
+    /// Cluster level, 1 to 6. Only valid with the scope `above`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<u8>,
-    /// Whether to tell of the node's neighbours too, one by one.
+    /// Whether to include the values of individual neighbours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<bool>,
 }
 
-/// `dicast.define`: what a key of programs' own is, for the whole network.
+/// `dicast.define`: defines a program key for the whole network.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DicastDefine {
     /// Its name.
     pub name: String,
-    /// What is made of the values, as `dicast.show` says it: such as `sum`, `mean` or `top 3`.
+    /// The aggregation function, such as `sum`, `mean` or `top 3`.
     pub function: String,
-    /// Least and greatest value of a node.
+    /// Minimum and maximum value per node.
     #[serde(with = "num_pair")]
     pub range: (f64, f64),
-    /// By how much an answer for the whole may be wrong; not at all if it is not said.
+    /// Error tolerance of the network-wide aggregate. Defaults to 0.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub eps: Option<f64>,
-    /// Whether a change travels at once, instead of with the next beat.
+    /// Whether changes are sent at once instead of with the next heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eager: Option<bool>,
-    /// Whether a node knows its own cluster exactly, as it does if nothing is said.
+    /// Whether values within a node's own cluster are exact. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exact: Option<bool>,
-    /// Whether `eps` is for three standard deviations of independent errors, not for the worst.
+    /// Whether `eps` bounds three standard deviations of independent errors instead of the worst
+    /// case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statistical: Option<bool>,
-    /// A change within `eps` is told after this all the same; 60,000 if it is not said.
+    /// Time after which even a change within `eps` is sent, ms. Defaults to 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
 }
@@ -63,15 +64,15 @@ pub struct DicastDefine {
 /// Result of `dicast.define`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Defined {
-    /// The key's number, which follows from its name.
+    /// The key's number, derived from its name.
     pub key: u16,
     /// Its name.
     pub name: String,
-    /// Whether it was not defined, or otherwise, before.
+    /// Whether the definition is new or changed.
     pub new: bool,
 }
 
-/// `dicast.set`: this node's value of a program's key, until the connection ends.
+/// `dicast.set`: sets this node's value of a program key until the connection closes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DicastSet {
     /// The key's name.
@@ -79,7 +80,7 @@ pub struct DicastSet {
     /// The value.
     #[serde(with = "num")]
     pub value: f64,
-    /// With a weighted mean alone: how much the value counts, 0 to 1; 1 if it is not said.
+    /// Weight in a weighted mean, 0 to 1. Defaults to 1.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub weight: Option<f64>,
 }
@@ -105,38 +106,38 @@ pub enum KeyName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// The node that is asked.
+    /// The queried node.
     Own,
     /// Its cluster of level 1.
     Cluster,
-    /// The cluster of a level that it is in.
+    /// Its ancestor cluster at a given level.
     Above,
     /// The whole tree.
     Root,
 }
 
-/// A value of which is known how sure it is: for `count` nodes, each at some time within the last
-/// `age_ms`, the truth lies in `lo..=hi`.
+/// An aggregate with error bounds. The true value lies in `lo..=hi` for `count` nodes, each sampled
+/// within the last `age_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The value, in the key's unit: of a list its last one, of a distribution its median.
+    /// The value in the key's unit: the last entry of a list, or the median of a distribution.
     #[serde(with = "num")]
     pub v: f64,
-    /// Not above the truth.
+    /// Lower bound.
     #[serde(with = "num")]
     pub lo: f64,
-    /// Not below the truth.
+    /// Upper bound.
     #[serde(with = "num")]
     pub hi: f64,
-    /// Whether the bounds always hold; those of a count of different items are soft.
+    /// Whether the bounds are guaranteed. The bounds of a distinct count are probabilistic.
     pub hard: bool,
-    /// Nodes it is for.
+    /// Number of nodes covered.
     pub count: u64,
-    /// At most so many known nodes are left out.
+    /// Maximum number of known nodes that are not covered.
     pub missing: u64,
-    /// At most so many nodes may count twice; the bounds hold with and without.
+    /// Maximum number of nodes counted twice. The bounds hold either way.
     pub double: u64,
-    /// No value in it is older.
+    /// Maximum age of the inputs, ms.
     pub age_ms: u64,
 }
 
@@ -145,43 +146,42 @@ pub struct Answer {
 pub struct View {
     /// The key's number.
     pub key: u16,
-    /// Its name, if it has one here.
+    /// Its name, if known to this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Of which part of the tree.
+    /// The scope of the query.
     pub scope: Scope,
-    /// With `above`: of which level.
+    /// The level, for the scope `above`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<u8>,
     /// The value and its bounds.
     pub answer: Answer,
-    /// Of a list: the greatest values and who has them.
+    /// For a list, the largest values and their nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub top: Option<Vec<TopLine>>,
-    /// Of a distribution: some of its quantiles.
+    /// For a distribution, selected quantiles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantiles: Option<Vec<QuantileLine>>,
-    /// If they were asked for: the neighbours of which something is known, the nearest level first.
+    /// The neighbours with known values, nearest level first, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<Vec<PartLine>>,
 }
 
-/// What is known of one neighbour: of a member of the node's cluster, or of a cluster beside its
-/// own or beside one above that.
+/// The value of one neighbour: a member of the node's cluster, or a sibling of one of its clusters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PartLine {
     /// 0 for a member, else the level of the cluster, to 5.
     pub level: u8,
-    /// Its seat in the cluster that both are in.
+    /// Its member index in the common cluster.
     pub seat: u64,
-    /// Of a member: who sits there.
+    /// The peer id, if it is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
     /// Its value and bounds.
     pub answer: Answer,
 }
 
-/// A line of a list of greatest values.
+/// An entry in a list of largest values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TopLine {
     /// The first eight bytes of the node's id, in hexadecimal digits.
@@ -194,16 +194,16 @@ pub struct TopLine {
 /// A quantile with its bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QuantileLine {
-    /// Share of the nodes that are not above it, 0 to 1.
+    /// Fraction of nodes at or below the value, 0 to 1.
     #[serde(with = "num")]
     pub share: f64,
     /// The value.
     #[serde(with = "num")]
     pub v: f64,
-    /// Not above the truth.
+    /// Lower bound.
     #[serde(with = "num")]
     pub lo: f64,
-    /// Not below the truth.
+    /// Upper bound.
     #[serde(with = "num")]
     pub hi: f64,
 }
@@ -211,71 +211,70 @@ pub struct QuantileLine {
 /// Result of `dicast.show`: the tree as the node knows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tree {
-    /// Its cluster of level 1; absent while it has no seat.
+    /// The node's level-1 cluster. Absent until it has joined one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterLine>,
-    /// Who sits there.
+    /// The members of that cluster.
     pub members: Vec<SeatLine>,
     /// The clusters above, from the nearest to the root.
     pub path: Vec<ClusterLine>,
-    /// The clusters whose agent the node is.
+    /// The clusters for which this node is the agent.
     pub posts: Vec<ClusterLine>,
-    /// What is aggregated.
+    /// The aggregated keys.
     pub keys: Vec<KeyLine>,
 }
 
 /// A cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterLine {
-    /// Its name, sixteen hexadecimal digits.
+    /// Its id, as 16 hexadecimal digits.
     pub id: String,
-    /// Rises with each change of the agent.
+    /// Incremented when the agent changes.
     pub epoch: u32,
-    /// From 1.
+    /// Its level, starting at 1.
     pub level: u8,
     /// Peer id of its agent.
     pub agent: String,
-    /// Peer ids of those who would take over, first come first; above the own cluster three at
-    /// most.
+    /// Peer ids of the deputies in succession order. Ancestor clusters list at most three.
     pub deputies: Vec<String>,
-    /// Seats taken, where the node knows them.
+    /// Number of members, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seats: Option<u64>,
 }
 
-/// A seat in the own cluster.
+/// A member of the node's own cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeatLine {
-    /// Its number.
+    /// Its index.
     pub slot: u8,
     /// Peer id.
     pub peer: String,
     /// `agent`, `deputy` or `member`.
     pub role: String,
-    /// Whether it may hold a post: others can dial it.
+    /// Whether it is dialable and therefore eligible as an agent.
     pub fit: bool,
-    /// The label of its site, if it is of one: 32 hexadecimal digits.
+    /// Its site label as 32 hexadecimal digits, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
 }
 
-/// A key, and what is known of it.
+/// A key and its current values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyLine {
     /// Its number.
     pub key: u16,
-    /// Its name, if it has one here.
+    /// Its name, if known to this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Such as `sum` or `mean`.
     pub function: String,
-    /// Of the node alone.
+    /// This node's value.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub own: Option<f64>,
-    /// Of its cluster.
+    /// The aggregate of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Answer>,
-    /// Of the whole tree.
+    /// The aggregate of the whole tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root: Option<Answer>,
 }
@@ -366,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_is_read_with_whole_numbers_and_refused_beyond_its_limits() {
+    fn definition_accepts_integers_and_enforces_limits() {
         let with = |key: &str, value: Value| {
             let mut params = json!({"name": "a.b", "function": "sum", "range": [0, 1.5]});
             params[key] = value;
@@ -391,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_a_number_with_a_weight_of_0_to_1() {
+    fn set_requires_number_and_valid_weight() {
         let of = |value: Value| read::<DicastSet>(&value);
         let plain = of(json!({"key": "a", "value": 7})).unwrap();
         assert_eq!(
@@ -414,15 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_of_level_0_to_5_and_a_peer_of_level_0_only() {
+    fn validates_part_level_and_peer() {
         let answer = json!({"v": 1, "lo": 1, "hi": 1, "hard": true, "count": 1, "missing": 0,
             "double": 0, "age_ms": 5});
         let view = |part: Value| {
             let parts = json!([part]);
             read::<View>(&json!({"key": 0, "scope": "root", "answer": answer, "parts": parts}))
         };
-        let lawful = view(json!({"level": 0, "seat": 63, "peer": "x", "answer": answer}));
-        assert_eq!(lawful.unwrap().parts.unwrap()[0].seat, 63);
+        let valid = view(json!({"level": 0, "seat": 63, "peer": "x", "answer": answer}));
+        assert_eq!(valid.unwrap().parts.unwrap()[0].seat, 63);
         assert!(view(json!({"level": 5, "seat": 0, "answer": answer})).is_ok());
         assert!(view(json!({"level": 6, "seat": 0, "answer": answer})).is_err());
         assert!(view(json!({"level": 1, "seat": 0, "peer": "x", "answer": answer})).is_err());

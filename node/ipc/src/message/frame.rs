@@ -24,17 +24,17 @@ use crate::{
 /// The name of the protocol in HELLO.
 pub const PROTO: &str = "opus-ipc";
 
-/// The version spoken here.
+/// The protocol version that this crate implements.
 pub const VERSION: u64 = 1;
 
-/// Longest application name kept from a HELLO, characters.
+/// Maximum characters kept of the program name in a HELLO.
 const APP_MAX: usize = 64;
 
-/// Why a call, a stream or a connection ended.
+/// The reason why a call, stream or connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
-    /// The bytes or the parameters are not lawful.
+    /// The frame or its parameters are invalid.
     BadRequest,
     /// This node has no such method or feature.
     Unsupported,
@@ -42,31 +42,31 @@ pub enum Code {
     Version,
     /// The role or the token does not allow it.
     Denied,
-    /// No such thing, perhaps not yet.
+    /// The item does not exist, or has not reached this node yet.
     NotFound,
-    /// It is there already, with other content.
+    /// The item already exists with different content.
     Exists,
-    /// Somebody else has it, or too many connections.
+    /// The resource is in use, or there are too many connections.
     Busy,
-    /// Over a limit of this connection.
+    /// A limit of this connection was exceeded.
     Quota,
     /// A frame or payload over its limit.
     TooLarge,
     /// The client did not read.
     SlowConsumer,
-    /// `deadline_ms` is over.
+    /// The call exceeded `deadline_ms`.
     Deadline,
-    /// By CANCEL.
+    /// The client sent CANCEL.
     Cancelled,
-    /// The node cannot at present.
+    /// The node is temporarily unable to serve the call.
     Unavailable,
-    /// A fault of the node. Codes of later versions are read as this one.
+    /// An internal error. Unknown codes from later versions also decode to this.
     #[serde(other)]
     Internal,
 }
 
 impl Code {
-    /// As on the wire.
+    /// Returns the name used on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Self::BadRequest => "bad_request",
@@ -93,18 +93,18 @@ impl fmt::Display for Code {
     }
 }
 
-/// What ERR says.
+/// The body of an ERR frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{msg} ({code})")]
 pub struct Fault {
-    /// For programs.
+    /// Machine-readable error code.
     pub code: Code,
-    /// For people: what happened and why.
+    /// Human-readable description.
     pub msg: String,
-    /// For people: the command that mends it.
+    /// A suggested command to fix the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub help: Option<String>,
-    /// Worth another try after this many ms.
+    /// Suggested delay before a retry, ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<u64>,
 }
@@ -120,14 +120,14 @@ impl Fault {
         }
     }
 
-    /// Adds the command that mends it.
+    /// Adds a suggested fix.
     #[must_use]
     pub fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self
     }
 
-    /// Adds when another try is worth it.
+    /// Adds a suggested retry delay.
     #[must_use]
     pub fn retry_ms(mut self, ms: u64) -> Self {
         self.retry_ms = Some(ms);
@@ -135,13 +135,13 @@ impl Fault {
     }
 }
 
-/// What END says; empty when the stream came to its natural end.
+/// The body of an END frame. It is empty if the stream ended normally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    /// Why it ended early.
+    /// The reason for an early end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<Code>,
-    /// For people.
+    /// Human-readable description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub msg: Option<String>,
 }
@@ -155,7 +155,7 @@ pub struct Hello {
     pub v: Vec<u64>,
     /// The program's name, for logs and `status`.
     pub app: String,
-    /// Narrows the connection.
+    /// A token that restricts the connection's rights.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "serde_bytes")]
     pub token: Option<[u8; 32]>,
 }
@@ -172,87 +172,87 @@ impl Hello {
     }
 }
 
-/// What a connection may do.
+/// The permission level of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Its own application only.
+    /// May only use its own application.
     Component,
-    /// Everything but what is marked `!`.
+    /// May call all methods except those for admins.
     App,
-    /// Everything.
+    /// May call all methods.
     Admin,
 }
 
-/// Limits that the node tells.
+/// The limits that the node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsSaid {
-    /// Most bytes of a frame.
+    /// Maximum frame size, bytes.
     pub frame: u64,
-    /// Most bytes of a payload.
+    /// Maximum payload size, bytes.
     pub payload: u64,
-    /// Calls in flight without a stop.
+    /// Maximum calls in flight before the node stops reading.
     pub inflight: u64,
-    /// Most streams of a connection.
+    /// Maximum streams per connection.
     pub streams: u64,
-    /// Most credit of a stream.
+    /// Maximum credit per stream.
     pub credit: u64,
 }
 
 /// The node's first frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The version used from here.
+    /// The negotiated protocol version.
     pub v: u64,
     /// libp2p peer id.
     pub node: String,
     /// The node, as in `src` of frames.
     pub id: opus_core::NodeId,
-    /// Of the program.
+    /// The node's software version.
     pub version: String,
     /// Network name.
     pub network: String,
-    /// What this connection may do.
+    /// The connection's role.
     pub role: Role,
-    /// In force.
+    /// The connection's limits.
     pub limits: LimitsSaid,
-    /// Additions to v1.
+    /// Supported extensions to version 1.
     pub features: Vec<String>,
 }
 
-/// The node is about to leave: finish, reconnect later.
+/// A notice that the node is shutting down. The client should finish and reconnect later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Goaway {
-    /// For people.
+    /// Human-readable reason.
     pub reason: String,
-    /// It closes after this many ms.
+    /// Time until the connection closes, ms.
     pub drain_ms: u64,
 }
 
 bodies!(Hello, Welcome, Fault, End, Goaway);
 
-/// A frame of the client.
+/// A frame sent by the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromClient {
-    /// First, and only once.
+    /// The first frame, sent exactly once.
     Hello(Hello),
     /// A call.
     Req {
-        /// Its number, rising.
+        /// The call number, which must increase.
         call: u32,
-        /// Its name, known or not.
+        /// The method, which may be unknown.
         method: Named,
-        /// A map, not yet looked into.
+        /// The undecoded parameter map.
         params: Raw,
     },
-    /// More items for a stream.
+    /// Grants credit to a stream.
     Credit {
         /// The stream's call.
         call: u32,
-        /// How many.
+        /// Number of additional items.
         n: u64,
     },
-    /// The client wants no more of a call.
+    /// Cancels a call.
     Cancel {
         /// Its number.
         call: u32,
@@ -262,13 +262,13 @@ pub enum FromClient {
 /// A method's name in a REQ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
-    /// One of v1.
+    /// A method of version 1.
     Known(Method),
-    /// Another.
+    /// Any other name.
     Unknown(String),
 }
 
-/// A frame of the node.
+/// A frame sent by the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromNode {
     /// Answers HELLO.
@@ -284,7 +284,7 @@ pub enum FromNode {
     Err {
         /// Its number.
         call: u32,
-        /// Why.
+        /// The error.
         fault: Fault,
     },
     /// One item of a stream.
@@ -294,19 +294,19 @@ pub enum FromNode {
         /// The item.
         item: Raw,
     },
-    /// A stream is over.
+    /// Ends a stream.
     End {
         /// The stream's call.
         call: u32,
-        /// Why.
+        /// The reason.
         end: End,
     },
-    /// The node is about to leave.
+    /// The node is shutting down.
     Goaway(Goaway),
 }
 
 impl FromClient {
-    /// Reads one scanned item. Errors: what the node answers on call 0 before it closes.
+    /// Decodes a scanned item. The node sends an error on call 0 and then closes the connection.
     pub fn read(frame: &Bytes) -> Result<Self, Refusal> {
         let mut cursor = Cursor::new(frame);
         let count = cursor.array().ok_or_else(|| shape("a frame is an array"))?;
@@ -372,7 +372,7 @@ impl FromClient {
 }
 
 impl Named {
-    /// As on the wire.
+    /// Returns the name used on the wire.
     pub fn name(&self) -> &str {
         match self {
             Self::Known(method) => method.name(),
@@ -382,7 +382,7 @@ impl Named {
 }
 
 impl FromNode {
-    /// Reads one scanned item. Errors: the node broke the protocol.
+    /// Decodes a scanned item. Fails on a protocol violation.
     pub fn read(frame: &Bytes) -> Result<Self, Refusal> {
         let mut cursor = Cursor::new(frame);
         let count = cursor.array().ok_or_else(|| shape("a frame is an array"))?;
@@ -461,16 +461,16 @@ pub(crate) fn params<P: Serialize + ?Sized>(params: &P, deadline_ms: Option<u64>
     Raw(out.freeze())
 }
 
-/// What any params may carry.
+/// Parameters that every method accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Common {
-    /// The call ends with `deadline` after so many ms.
+    /// Time after which the call fails with `deadline`, ms.
     pub(crate) deadline_ms: Option<u64>,
-    /// A stream's credit at its start.
+    /// A stream's initial credit.
     pub(crate) credit: Option<u64>,
 }
 
-/// Looks through scanned params. Errors: they are not a map, or one of the two is not a `uint`.
+/// Extracts the common parameters. Fails if `params` is not a map, or if either is not a `uint`.
 pub(crate) fn common(params: &[u8]) -> Result<Common, &'static str> {
     let mut cursor = Cursor::new(params);
     let entries = cursor.map().ok_or("params are a map")?;
@@ -487,7 +487,7 @@ pub(crate) fn common(params: &[u8]) -> Result<Common, &'static str> {
     Ok(common)
 }
 
-/// Kinds of the answers.
+/// Kind numbers of the reply frames.
 pub(crate) const RES: u64 = 2;
 pub(crate) const ERR: u64 = 3;
 pub(crate) const ITEM: u64 = 4;
@@ -521,7 +521,7 @@ fn hello(body: &[u8]) -> Result<Hello, Refusal> {
     Ok(hello)
 }
 
-/// A name fit for a log line.
+/// Truncates and sanitises a name for logging.
 fn shortened(name: &str) -> String {
     let fit = |letter: char| if letter.is_control() { '?' } else { letter };
     name.chars().take(APP_MAX).map(fit).collect()

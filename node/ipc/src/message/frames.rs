@@ -35,20 +35,20 @@ pub struct FramesSend {
     /// One member only (multi-sender, service).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
-    /// Take what fits instead of waiting.
+    /// Accept only the payloads that fit, instead of waiting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub now: Option<bool>,
     /// Feature `last`: the last of `data` ends the stream; delivered as [`Frame::LAST`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<bool>,
-    /// Feature `seq`: the sequence that the first of `data` must get. If another one is next,
-    /// nothing is taken, and the answer names that one.
+    /// Feature `seq`: the expected sequence number of the first payload. On a mismatch, the node
+    /// accepts nothing and returns the next number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
 }
 
 impl FramesSend {
-    /// Payloads of flow 0 to everybody; `last` says that nothing follows.
+    /// Returns parameters that send to all members on flow 0. `last` ends the stream.
     pub fn of(att: u64, data: Vec<Bytes>, last: bool) -> Self {
         Self {
             att,
@@ -65,11 +65,11 @@ impl FramesSend {
 /// Result of `frames.send`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sent {
-    /// Sequence number of the first frame; of the next one if none was taken.
+    /// Sequence number of the first accepted frame, or the next number if none was accepted.
     pub seq: u64,
-    /// How many were taken.
+    /// Number of accepted frames.
     pub n: u64,
-    /// Share in time that the overlay can keep, when that is less than promised.
+    /// Attainable fraction of frames on time, if it is below the target.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub attainable: Option<f64>,
 }
@@ -82,7 +82,7 @@ pub struct FramesRecv {
     /// This flow only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<u8>,
-    /// Credit to begin with instead of 64; at most 4,096.
+    /// Initial credit, at most 4,096. Defaults to 64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credit: Option<u64>,
 }
@@ -103,7 +103,7 @@ pub struct FramesFlush {
 pub struct Frame {
     /// The source's node.
     pub src: NodeId,
-    /// Rises by 1 per source and flow.
+    /// Sequence number, consecutive per source and flow.
     pub seq: u64,
     /// [`Frame::REPAIRED`], [`Frame::LOST`], [`Frame::LAST`].
     pub flags: u32,
@@ -112,11 +112,11 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// It was fetched again after a loss.
+    /// The frame was retransmitted after a loss.
     pub const REPAIRED: u32 = 1;
-    /// This slow client lost frames before it.
+    /// Earlier frames were dropped because this client read too slowly.
     pub const LOST: u32 = 2;
-    /// Feature `last`: the source says that nothing follows.
+    /// Feature `last`: this is the source's final frame.
     pub const LAST: u32 = 4;
 }
 
@@ -233,8 +233,8 @@ struct Payloads<'a>(Vec<&'a [u8]>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for Payloads<'a> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl<'de> de::Visitor<'de> for Visitor {
+        struct PayloadsVisitor;
+        impl<'de> de::Visitor<'de> for PayloadsVisitor {
             type Value = Payloads<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -253,6 +253,6 @@ impl<'de: 'a, 'a> Deserialize<'de> for Payloads<'a> {
                 Ok(Payloads(payloads))
             }
         }
-        from.deserialize_any(Visitor)
+        from.deserialize_any(PayloadsVisitor)
     }
 }

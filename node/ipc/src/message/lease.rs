@@ -1,36 +1,36 @@
-//! `lease.watch`: what becomes of the slots that an application has at a node.
+//! `lease.watch`: the state of an application's slots on this node.
 
 use serde::{Deserialize, Serialize};
 
 use super::Lease;
 
-/// `lease.watch`: what there is, then changes.
+/// `lease.watch`: streams the current leases, then changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseWatch {
     /// From `app.attach`.
     pub att: u64,
 }
 
-/// How a lease stands.
+/// The state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LeaseState {
     /// Its slots may be used.
     Active,
-    /// Its slots may be used until `left_ms` is over.
+    /// Its slots may be used for another `left_ms`.
     Draining,
-    /// There is none any more.
+    /// The lease has ended.
     Ended,
 }
 
 /// Item of `lease.watch`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeaseItem {
-    /// Which, with the slots that the item is about.
+    /// The lease, with the slots that this item concerns.
     pub lease: Lease,
-    /// How it stands.
+    /// Its state.
     pub state: LeaseState,
-    /// In a few words.
+    /// A short reason.
     pub why: String,
 }
 

@@ -1,15 +1,15 @@
-//! `app.logs`: what the components of an application printed at a node.
+//! `app.logs`: the output of an application's components on this node.
 
 use serde::{Deserialize, Serialize};
 
 use super::Lossy;
 
-/// `app.logs`: the last lines, then those that come.
+/// `app.logs`: streams recent lines, then new ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppLogs {
     /// `name` or `name.owner`.
     pub app: String,
-    /// `false`: the stream ends after the last line that there is.
+    /// If `false`, the stream ends after the existing lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<bool>,
 }
@@ -19,7 +19,7 @@ pub struct AppLogs {
 pub struct LogLine {
     /// libp2p peer id of the node where it ran.
     pub at: String,
-    /// How long ago, ms.
+    /// Age of the line, ms.
     pub age_ms: u64,
     /// The text, without its line feed.
     pub line: String,
@@ -31,7 +31,7 @@ pub struct LogLine {
 pub enum LogItem {
     /// A line.
     Line(LogLine),
-    /// So many were left out.
+    /// Number of dropped lines.
     Lost(u64),
 }
 

@@ -1,4 +1,4 @@
-//! `market.*` and `app.why`: what slots cost, who has them, and why.
+//! `market.*` and `app.why`: slot prices, leases and placement decisions.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -14,13 +14,12 @@ pub struct MarketShow {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarketWatch {}
 
-/// `market.want`: slots that an application could use for the requests that come in at this node,
-/// until the connection ends or says otherwise.
+/// `market.want`: sets an application's demand at this node until the connection closes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MarketWant {
     /// `name.owner`, or `name` when no other owner has it.
     pub app: String,
-    /// How many; 0: none any more.
+    /// Demand in slots. 0 withdraws it.
     #[serde(with = "num")]
     pub slots: f64,
 }
@@ -32,23 +31,23 @@ pub struct AppWhy {
     pub app: String,
 }
 
-/// A figure with hard bounds, for how many nodes of how many it holds, and how old it may be.
+/// A value with hard bounds, its coverage and its age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Approx {
     /// The value.
     #[serde(with = "num")]
     pub v: f64,
-    /// At least.
+    /// Lower bound.
     #[serde(with = "num")]
     pub lo: f64,
-    /// At most.
+    /// Upper bound.
     #[serde(with = "num")]
     pub hi: f64,
-    /// Nodes that it is of.
+    /// Number of nodes covered.
     pub nodes: u64,
-    /// Nodes that there are.
+    /// Total number of nodes.
     pub of: u64,
-    /// At most.
+    /// Maximum age, ms.
     pub age_ms: u64,
 }
 
@@ -57,34 +56,34 @@ pub struct Approx {
 pub struct LeaseLine {
     /// Its number at the node.
     pub id: u64,
-    /// Whose.
+    /// The application that holds it.
     pub app: String,
-    /// The cell for whose users, 16 hexadecimal digits.
+    /// The cell whose users it serves, as 16 hexadecimal digits.
     pub region: String,
-    /// How many slots.
+    /// Number of slots.
     pub slots: u64,
-    /// Of one, a second.
+    /// Price per slot-second.
     #[serde(with = "num")]
     pub price: f64,
 }
 
-/// How far the allotment of all cells is from the best at most.
+/// A bound on the distance between the global allotment and the optimum.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Certified {
-    /// Which epoch; they last ten seconds.
+    /// The epoch. Each lasts ten seconds.
     pub epoch: u64,
-    /// What all slots are worth a second, less delay and reserves.
+    /// Total value of all slots per second, minus delay costs and reserves.
     #[serde(with = "num")]
     pub utility: f64,
-    /// What no allotment exceeds.
+    /// Upper bound on the utility of any allotment.
     #[serde(with = "num")]
     pub bound: f64,
-    /// The largest distance to the best, as a share of it; none unless all cells are in it.
+    /// Maximum relative distance from the optimum. Absent unless all cells are covered.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub gap: Option<f64>,
-    /// Cells in both sums.
+    /// Number of cells covered by both sums.
     pub cells: u64,
-    /// Cells that there are.
+    /// Total number of cells.
     pub of: u64,
 }
 
@@ -95,10 +94,10 @@ pub struct CellLine {
     pub cell: String,
     /// Peer id of its agent.
     pub agent: String,
-    /// Of a slot, a second; none: nothing is for sale.
+    /// Price per slot-second. Absent if nothing is for sale.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub price: Option<f64>,
-    /// Below this its slots rather idle.
+    /// Reserve price, below which slots stay idle.
     #[serde(with = "num")]
     pub reserve: f64,
 }
@@ -106,24 +105,24 @@ pub struct CellLine {
 /// Result of `market.show`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MarketView {
-    /// The node's cell, 16 hexadecimal digits; none until its agent has spoken.
+    /// The node's cell, as 16 hexadecimal digits. Absent until its agent makes contact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<String>,
     /// Whether this node is its agent.
     pub agent: bool,
-    /// What a slot of the cell costs, a second.
+    /// The cell's price per slot-second.
     #[serde(with = "num")]
     pub price: f64,
     /// Slots that this node offers.
     pub slots: u64,
-    /// Those that somebody has.
+    /// Slots that are leased.
     pub used: u64,
-    /// By number.
+    /// The leases, sorted by id.
     pub leases: Vec<LeaseLine>,
-    /// Of the last epoch that is known.
+    /// The certificate of the latest known epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certified: Option<Certified>,
-    /// At the agent: cells that this one trades with.
+    /// The cells that this one trades with. Only the agent lists them.
     pub cells: Vec<CellLine>,
 }
 
@@ -135,17 +134,17 @@ pub enum MarketItem {
     Cell {
         /// 16 hexadecimal digits.
         cell: String,
-        /// Of a slot, a second.
+        /// Price per slot-second.
         price: Approx,
-        /// Slots of the cell that nobody has.
+        /// Free slots in the cell.
         free: Approx,
         /// See [`Certified`].
         #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
         gap: Option<f64>,
     },
-    /// So many were left out.
+    /// Items were dropped.
     Lost {
-        /// How many.
+        /// Number of dropped items.
         lost: u64,
     },
 }
@@ -156,21 +155,21 @@ impl Lossy for MarketItem {
     }
 }
 
-/// One reason.
+/// The explanation for one cell or sink.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WhyLine {
     /// A cell, 16 hexadecimal digits, or the peer id of a sink.
     pub at: String,
-    /// `held`, `below-price`, `ceiling`, `budget`, `consistency`, `no-demand`, `no-cell` or
-    /// `settling`; of paths `reached` or `short`.
+    /// For cells: `held`, `below-price`, `ceiling`, `budget`, `consistency`, `no-demand`, `no-cell`
+    /// or `settling`. For sinks: `reached` or `short`.
     pub why: String,
-    /// What the next slot would bring there a second, less delay; of paths the attainable share.
+    /// Marginal value per second minus delay cost, or for sinks the attainable fraction on time.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub value: Option<f64>,
-    /// What a slot costs there.
+    /// The cell's slot price.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub price: Option<f64>,
-    /// By how much the value is too small.
+    /// Amount by which the value falls short of the price.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub short_by: Option<f64>,
     /// Slots that it has there.
@@ -186,14 +185,14 @@ pub struct WhyLine {
 pub struct WhyView {
     /// Cells in which it has slots.
     pub placed: Vec<WhyLine>,
-    /// Others, the cheapest first.
+    /// Other cells, cheapest first.
     pub not_placed: Vec<WhyLine>,
-    /// At the node of its source: whom its frames reach in time, and how surely.
+    /// On-time delivery per sink. Only the source's node reports it.
     pub paths: Vec<WhyLine>,
-    /// Slots that its users here could use.
+    /// Local demand, in slots.
     #[serde(with = "num")]
     pub demand: f64,
-    /// Slots that it has for them.
+    /// Slots held for that demand.
     pub slots: u64,
     /// Set while the application's program keeps failing on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]

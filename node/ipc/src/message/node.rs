@@ -1,4 +1,4 @@
-//! `node.*` and `ipc.schema`: looking at a node and steering it.
+//! `node.*` and `ipc.schema`: node status and administration.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{AppTraffic, Lossy, NodeLimits, Resources, Traffic, dicast::Answer};
 use crate::body::{bodies, maybe_num};
 
-/// Longest log filter, bytes.
+/// Maximum length of a log filter, bytes.
 const FILTER_MAX: usize = 1_024;
 
 /// `node.status`
@@ -17,10 +17,10 @@ pub struct NodeStatus {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePeers {}
 
-/// `node.events`: lossy items; both filters optional.
+/// `node.events`: a lossy stream of events, with optional filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEvents {
-    /// This level and graver ones: `error`, `warn`, `info`, `debug`, `trace`.
+    /// Minimum level: `error`, `warn`, `info`, `debug` or `trace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
     /// Events of this kind only.
@@ -45,7 +45,7 @@ pub struct NodeDrain {
 pub struct NodeLogSet {
     /// A filter of `tracing`, such as `info,opus_overlay=debug`.
     pub filter: String,
-    /// After this many ms the filter from before is back.
+    /// Time after which the previous filter is restored, ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
 }
@@ -54,15 +54,15 @@ pub struct NodeLogSet {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpcSchema {}
 
-/// How a node is.
+/// The overall health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// All is well.
+    /// The node is healthy.
     Ok,
-    /// It works, but something is wrong.
+    /// The node works, but has a problem.
     Degraded,
-    /// It does not serve.
+    /// The node is not serving.
     Down,
 }
 
@@ -75,15 +75,15 @@ pub struct Status {
     pub listen: Vec<String>,
     /// Connected peers.
     pub peers: u64,
-    /// The first line of what a person sees.
+    /// Overall health.
     pub verdict: Verdict,
     /// Why the verdict is not `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// The command that mends it.
+    /// A suggested command to fix the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
-    /// Of the program.
+    /// The node's software version.
     pub version: String,
     /// Network name.
     pub network: String,
@@ -93,13 +93,13 @@ pub struct Status {
     pub socket: String,
     /// Process id.
     pub pid: u32,
-    /// Since start, ms.
+    /// Uptime, ms.
     pub uptime_ms: u64,
     /// `yes`, `no`, `relayed` or `unknown`.
     pub reach: String,
-    /// Whether it is about to leave.
+    /// Whether the node is shutting down.
     pub draining: bool,
-    /// How many nodes the network has, and how sure that is; absent while the node has no seat.
+    /// Network size with error bounds. Absent until the node has joined a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Answer>,
     /// Connected peers that are reached through a circuit relay only. Part of `peers`.
@@ -114,7 +114,7 @@ pub struct Status {
     /// Totals and current rates. Absent in replies of older nodes, as are the following fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
-    /// The limits in force.
+    /// The active limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<NodeLimits>,
     /// Use of memory and disk, and the outlook for the month.
@@ -132,7 +132,7 @@ pub struct Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Via {
-    /// A connection of our own.
+    /// A direct connection.
     Direct,
     /// Through a libp2p relay.
     Relay,
@@ -150,23 +150,23 @@ pub struct PeerLine {
     /// Smoothed round trip, ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub rtt_ms: Option<f64>,
-    /// Share of probes lost, 0 to 1.
+    /// Fraction of probes lost, 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub loss: Option<f64>,
-    /// Its program's version.
+    /// Its software version.
     pub version: String,
 }
 
 /// One line of `node.events`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventLine {
-    /// How long ago, ms.
+    /// Age of the event, ms.
     pub age_ms: u64,
     /// `error` to `trace`.
     pub level: String,
     /// A stable name.
     pub kind: String,
-    /// For people.
+    /// Human-readable description.
     pub msg: String,
 }
 
@@ -174,9 +174,9 @@ pub struct EventLine {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "EventMap", into = "EventMap")]
 pub enum EventItem {
-    /// Something happened.
+    /// An event.
     Event(EventLine),
-    /// So many were left out.
+    /// Number of dropped events.
     Lost(u64),
 }
 
@@ -189,14 +189,14 @@ impl Lossy for EventItem {
 /// One element of the result of `node.doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// What was checked.
+    /// Name of the check.
     pub name: String,
-    /// Whether it is well.
+    /// Whether it passed.
     pub ok: bool,
-    /// What is wrong.
+    /// The cause of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// The command that mends it.
+    /// A suggested command to fix the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
 }

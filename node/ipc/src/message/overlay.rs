@@ -1,7 +1,7 @@
-//! `overlay.*`: what the overlays of this node tell about themselves, and what its links cost.
+//! `overlay.*`: the state of this node's overlays, and its link prices.
 //!
-//! Every figure is of stated coverage and age. A member knows the branch below it; the root the
-//! whole.
+//! Every metric states its coverage and age. A member reports its subtree, so the root reports the
+//! whole overlay.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -20,43 +20,43 @@ pub struct OverlayShow {
     pub app: String,
 }
 
-/// Sums over the members that they are of.
+/// Metrics aggregated over a subtree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OverlaySums {
-    /// Of the whole overlay, as only its root has them; else of this node and those below it.
+    /// Whether the sums cover the whole overlay, which is only the case at the root.
     pub whole: bool,
-    /// Members that these are of.
+    /// Number of members covered.
     pub covered: u64,
-    /// At the root: members that it knows and that are not among these. They look for a parent, or
-    /// came a moment ago.
+    /// At the root, the known members that are not covered because they are new or have no parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unattached: Option<u64>,
     /// Age of the oldest part, ms.
     pub age_ms: u64,
-    /// Sum of the round trips of the edges above these members, ms.
+    /// Total RTT of the edges from these members to their parents, ms.
     #[serde(with = "num")]
     pub cost: f64,
-    /// What they would cost at least within the bound, as far as the members know, ms: too much
-    /// while they still find each other.
+    /// Estimated lower bound on the cost within the delay bound, ms. It is too high while members
+    /// are still discovering each other.
     #[serde(with = "num")]
     pub floor: f64,
-    /// The cost is at most so many times that of the best overlay within the bound, as far as the
-    /// members know; none while one in twenty moved within the last minute, and without an edge.
+    /// Estimated maximum ratio of the cost to the optimum. Absent without edges, or if one member
+    /// in twenty switched parents in the last minute.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub times: Option<f64>,
-    /// Largest relative delay penalty; none without an edge.
+    /// Maximum relative delay penalty. Absent without edges.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub rdp_max: Option<f64>,
-    /// Mean of it.
+    /// Mean relative delay penalty.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub rdp_mean: Option<f64>,
     /// Members over the bound.
     pub violators: u64,
     /// Changes of parent within the last minute.
     pub moves: u64,
-    /// Delay measurements asked for within the last minute.
+    /// Delay measurements requested within the last minute.
     pub probes: u64,
-    /// Of a spanner: its own edges. All else is of the tree that carries its knob.
+    /// The metrics of a spanner's edges. The other fields then describe the tree that distributes
+    /// its knob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<MeshSums>,
 }
@@ -69,13 +69,14 @@ pub struct MeshSums {
     /// Sum of their round trips, ms.
     #[serde(with = "num")]
     pub cost: f64,
-    /// Most edges of one member.
+    /// Maximum number of edges at one member.
     pub degree_max: u64,
-    /// Pairs that members have measured and know a way for, each counted by each end that did.
+    /// Pairs with a measured delay and a known path, counted once per end that measured it.
     pub pairs: u64,
-    /// Those of them whose way is longer than `knob` times their round trip and 5 ms.
+    /// Pairs whose path is longer than `knob` times their RTT plus 5 ms.
     pub late: u64,
-    /// The largest stretch of them: the way beyond 5 ms by the round trip. None without a pair.
+    /// Maximum stretch, computed as the path delay minus 5 ms, divided by the RTT. Absent without
+    /// pairs.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub stretch_max: Option<f64>,
 }
@@ -89,12 +90,12 @@ pub struct OverlayLine {
     pub kind: String,
     /// Peer id of the root.
     pub root: String,
-    /// LAST alpha or spanner k in force here.
+    /// The current LAST alpha or spanner k on this node.
     #[serde(with = "num")]
     pub knob: f64,
-    /// Rises with each turn of the knob.
+    /// Incremented when the knob changes.
     pub epoch: u64,
-    /// Of the whole, or of the branch.
+    /// Metrics of the whole overlay or of this node's subtree.
     pub sums: OverlaySums,
 }
 
@@ -106,11 +107,11 @@ pub struct ChildLine {
     /// Round trip of the edge, ms.
     #[serde(with = "num")]
     pub rtt_ms: f64,
-    /// Members in its branch, itself among them.
+    /// Size of its subtree, including itself.
     pub covered: u64,
 }
 
-/// Where this node stands in a tree.
+/// This node's position in a tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Place {
     /// Peer ids from the parent to the root; empty at the root, and while there is no parent.
@@ -124,13 +125,13 @@ pub struct Place {
     /// Direct round trip to the root, ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub direct_ms: Option<f64>,
-    /// The one by the other.
+    /// Relative delay penalty: `delay_ms / direct_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub rdp: Option<f64>,
-    /// How much later it may hear without breaking anyone in its branch, ms; none at the root.
+    /// Extra delay that the subtree tolerates within its bounds, ms. Absent at the root.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub slack_ms: Option<f64>,
-    /// Its children, by rising identity.
+    /// Its children, sorted by id.
     pub children: Vec<ChildLine>,
 }
 
@@ -139,7 +140,7 @@ pub struct Place {
 pub struct OverlayView {
     /// As in `overlay.list`.
     pub line: OverlayLine,
-    /// This node's own.
+    /// This node's position.
     pub place: Place,
 }
 
@@ -147,58 +148,58 @@ pub struct OverlayView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlayPrices {}
 
-/// `overlay.price_set`: what is left out stays.
+/// `overlay.price_set`: changes link prices. Omitted fields keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OverlayPriceSet {
-    /// First of all, back to what the node started with.
+    /// Restore the startup prices before applying the other fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset: Option<bool>,
-    /// One more link at this node, ms.
+    /// Cost of an additional link at this node, ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub link_price_ms: Option<f64>,
-    /// Whose lines the node hangs on; an empty text: nobody's.
+    /// The node's network provider. An empty string clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
-    /// A link inside the provider, by its round trip.
+    /// Cost of a link within the provider, as a multiple of its RTT.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub inside: Option<f64>,
-    /// Links to single peers; those that are not named stay.
+    /// Costs of links to specific peers. Other peers keep their costs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link: Vec<LinkCost>,
 }
 
-/// What links to one peer cost, whatever their delay.
+/// A fixed cost for links to one peer, independent of delay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkCost {
     /// Peer id of the far end.
     pub peer: String,
-    /// In ms; none: what their delay and both prices say.
+    /// The cost in ms. If absent, it follows from the delay and both nodes' prices.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub cost_ms: Option<f64>,
 }
 
-/// What links of a node cost, under the names of the configuration.
+/// A node's link prices, named as in the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkPrices {
-    /// One more link, ms.
+    /// Cost of an additional link, ms.
     #[serde(with = "num")]
     pub link_price_ms: f64,
-    /// Whose lines the node hangs on.
+    /// The node's network provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
-    /// A link inside the provider, by its round trip.
+    /// Cost of a link within the provider, as a multiple of its RTT.
     #[serde(with = "num")]
     pub inside: f64,
-    /// Links to single peers, by rising peer.
+    /// Costs of links to specific peers, sorted by peer.
     pub link: Vec<LinkCost>,
 }
 
 /// Result of `overlay.prices` and `overlay.price_set`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PricesView {
-    /// In force, until the node ends or they are changed.
+    /// The current prices. Not persisted.
     pub now: LinkPrices,
-    /// As the configuration had them when the node started.
+    /// The prices configured at startup.
     pub start: LinkPrices,
 }
 

@@ -1,4 +1,4 @@
-//! `route.*` and `app.report`: where the replicas of a service are, and what they did.
+//! `route.*` and `app.report`: service resolution and load reports.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -6,35 +6,35 @@ use serde::{Deserialize, Serialize};
 use super::app::appref;
 use crate::body::{bodies, maybe_num, num};
 
-/// Most replicas of one answer.
+/// Maximum replicas per reply.
 pub const NODES_MAX: u64 = 8;
-/// Shortest and longest time that a report may be of, ms.
+/// Valid range of a report's period, ms.
 const PERIOD_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
-/// Steps of a latency histogram.
+/// Maximum buckets in a latency histogram.
 const STEPS_MAX: usize = 64;
 
-/// `route.resolve`: where to send a request.
+/// `route.resolve`: returns the replicas that should receive a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteResolve {
     /// `name.owner`, or `name` when no other owner has it.
     pub app: String,
-    /// At most so many replicas, 1 to 8; 3 unless said.
+    /// Maximum number of replicas, 1 to 8. Defaults to 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n: Option<u64>,
-    /// Peer id of a node that the client is near, if it is not near this one.
+    /// Peer id of a node near the client. Defaults to this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
 }
 
-/// `route.watch`: the same, now and whenever it has changed.
+/// `route.watch`: streams the result of `route.resolve` whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteWatch {
-    /// As of [`RouteResolve`].
+    /// See [`RouteResolve::app`].
     pub app: String,
-    /// As of [`RouteResolve`].
+    /// See [`RouteResolve::n`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n: Option<u64>,
-    /// As of [`RouteResolve`].
+    /// See [`RouteResolve::near`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
 }
@@ -44,50 +44,50 @@ pub struct RouteWatch {
 pub struct RouteNode {
     /// Peer id of its node.
     pub node: String,
-    /// Where it listens: `IP:PORT` for TCP, `udp:IP:PORT` for UDP.
+    /// Its addresses: `IP:PORT` for TCP, `udp:IP:PORT` for UDP.
     pub at: Vec<String>,
-    /// The share of the clients that it should get, 0 to 1.
+    /// Fraction of clients that it should receive, 0 to 1.
     #[serde(with = "num")]
     pub weight: f64,
-    /// For people.
+    /// Human-readable reason.
     pub why: String,
 }
 
 /// Result of `route.resolve`, and item of `route.watch`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Routes {
-    /// To be tried in this order, which is drawn by weight.
+    /// The replicas in the order to try, which is a weighted random order.
     pub nodes: Vec<RouteNode>,
-    /// Ask again after this.
+    /// Time for which the result may be cached, ms.
     pub valid_ms: u64,
 }
 
-/// `app.report`: what a program did lately, each 1 to 10 s.
+/// `app.report`: a program's recent load, sent every 1 to 10 s.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AppReport {
     /// From `app.attach`.
     pub att: u64,
-    /// The time that it is of, ms.
+    /// Length of the reporting period, ms.
     pub period_ms: u64,
-    /// Requests answered in it.
+    /// Requests served in the period.
     pub served: u64,
-    /// Of these, in time.
+    /// Requests served on time.
     pub in_time: u64,
-    /// Latency: so many within each bound, ms, and above the one before.
+    /// Latency histogram with ascending, non-cumulative buckets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hist: Option<Vec<Step>>,
-    /// Share of what it could do, 0 to 1.
+    /// Utilisation, 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub load: Option<f64>,
 }
 
-/// One step of a histogram.
+/// One histogram bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step(
-    /// At most so long, ms.
+    /// Upper bound, ms.
     #[serde(with = "num")]
     pub f64,
-    /// How many.
+    /// Number of requests.
     pub u64,
 );
 

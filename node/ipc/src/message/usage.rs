@@ -1,4 +1,4 @@
-//! `node.usage`: what applications used of this node's slots, and what they were charged.
+//! `node.usage`: slot usage and charges per application.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
@@ -9,53 +9,52 @@ use crate::body::{bodies, num};
 /// `node.usage`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeUsage {
-    /// This application alone: `name.owner`, or `name` when no other owner has it.
+    /// Only this application: `name.owner`, or `name` when no other owner has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
-    /// A line for each of these too.
+    /// An additional grouping.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<UsageBy>,
-    /// This epoch and later ones, as far back as the node has single ones.
+    /// First epoch to include, limited by the node's per-epoch history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
 }
 
-/// What lines are of, beside the application.
+/// A grouping of usage in addition to the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UsageBy {
-    /// One epoch: ten seconds.
+    /// Group by epoch (ten seconds).
     Epoch,
-    /// One region of its users.
+    /// Group by the users' region.
     Region,
 }
 
 /// One element of the result of `node.usage`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UsageLine {
-    /// `name.owner`; `#` and the overlay's number, where the node has no spec of it any more; `*`:
-    /// applications of long ago together.
+    /// `name.owner`, or `#` and the overlay id if the spec is gone. `*` sums up old applications.
     pub app: String,
-    /// By epoch: which.
+    /// The epoch, if grouped by epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// By region: which; none for regions of long ago together.
+    /// The region, if grouped by region. Absent for the sum of old regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Time of active slots, added up, s.
+    /// Total active slot time, s.
     #[serde(with = "num")]
     pub slot_s: f64,
     /// Bytes carried.
     pub bytes: u64,
-    /// Charged, less what was given back.
+    /// Charges minus refunds.
     #[serde(with = "num")]
     pub credits: f64,
-    /// Given back, since service stayed below its promise.
+    /// Refunds for service below the agreed level.
     #[serde(with = "num")]
     pub refunded: f64,
     /// Requests or frames answered.
     pub served: u64,
-    /// Those of them that were in time.
+    /// Requests or frames served on time.
     pub in_time: u64,
 }
 

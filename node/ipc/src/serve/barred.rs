@@ -1,19 +1,18 @@
-//! Processes that may not use the node's own socket, though they have its user.
+//! Processes that run as the node's user but may not use its main socket.
 
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Process ids of components: each has a socket of its own, with its own rights. Clones are the
-/// same set.
+/// The process ids of components, which have their own restricted sockets. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub struct Barred(Arc<Mutex<BTreeSet<i32>>>);
 
 impl Barred {
-    /// Starts a process and bars it. Nobody is looked up meanwhile, so it cannot be faster.
+    /// Starts a process and bars it. Lookups block meanwhile, so the process cannot connect first.
     ///
-    /// Errors: those of `start`.
+    /// Returns the error of `start`.
     pub fn start<T, E>(&self, start: impl FnOnce() -> Result<(Option<i32>, T), E>) -> Result<T, E> {
         let mut pids = self.pids();
         let (pid, started) = start()?;
@@ -21,7 +20,7 @@ impl Barred {
         Ok(started)
     }
 
-    /// The process has ended, and its id may become another's.
+    /// Removes an exited process, whose id may be reused.
     pub fn end(&self, pid: i32) {
         self.pids().remove(&pid);
     }

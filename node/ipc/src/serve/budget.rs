@@ -1,4 +1,4 @@
-//! What all connections together may hold: unsent and unfinished bytes.
+//! A memory limit shared by all connections.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +8,11 @@ use std::{
     },
 };
 
-use super::{Notice, shared::Shared, state::Closing};
+use super::{Notice, shared::SharedConnection, state::Closing};
 
-/// Bytes that all connections together hold. When over its limit, the connection that holds most
-/// is closed: "64 MiB unsent or unfinished in all: closes the worst". Clones share the account, so
-/// several servers in one process can.
+/// Counts the unsent and partially received bytes of all connections. Above the limit, the
+/// connection that holds the most is closed. Clones share the count, so several servers can use one
+/// budget.
 #[derive(Clone, Debug)]
 pub struct Budget {
     account: Arc<Account>,
@@ -22,14 +22,14 @@ pub struct Budget {
 struct Account {
     bytes_max: usize,
     bytes: AtomicUsize,
-    holders: Mutex<BTreeMap<u64, Weak<Shared>>>,
+    holders: Mutex<BTreeMap<u64, Weak<SharedConnection>>>,
 }
 
 impl Budget {
     /// The limit of one node.
     pub const BYTES_MAX: usize = 64 << 20;
 
-    /// An account with a limit of `bytes_max`.
+    /// Creates a budget of `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             account: Arc::new(Account {
@@ -45,7 +45,7 @@ impl Budget {
         self.account.bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn enter(&self, shared: &Arc<Shared>) {
+    pub(super) fn enter(&self, shared: &Arc<SharedConnection>) {
         let mut holders = self.holders();
         holders.insert(shared.conn.id, Arc::downgrade(shared));
     }
@@ -65,12 +65,13 @@ impl Budget {
         self.account.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Closes the worst holders while over the limit. The caller holds no connection's lock.
+    /// Closes the largest holders until usage is within the limit. The caller must not hold a
+    /// connection's lock.
     pub(super) fn settle(&self) {
         while self.bytes() > self.account.bytes_max {
-            let held = |shared: &Arc<Shared>| shared.used.load(Ordering::Relaxed);
-            // One thread at a time, and what the worst held is given back before the next look:
-            // otherwise one offence would cost several connections.
+            let held = |shared: &Arc<SharedConnection>| shared.used.load(Ordering::Relaxed);
+            // Evict under the lock and release the bytes before checking again. Otherwise one
+            // overrun could close several connections.
             let holders = self.holders();
             if self.bytes() <= self.account.bytes_max {
                 return;
@@ -87,7 +88,7 @@ impl Budget {
         }
     }
 
-    fn holders(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Weak<Shared>>> {
+    fn holders(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Weak<SharedConnection>>> {
         self.account
             .holders
             .lock()

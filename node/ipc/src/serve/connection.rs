@@ -1,4 +1,4 @@
-//! One connection: HELLO, then reader and writer until one of them ends.
+//! The handshake, reader and writer of one connection.
 
 use std::{pin::pin, sync::Arc};
 
@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     dispatch::Dispatch,
-    shared::Shared,
+    shared::SharedConnection,
     state::{Closing, Gate},
 };
 use crate::{
@@ -18,10 +18,10 @@ use crate::{
     wire::{HELLO, ReadError, Reader, Refusal},
 };
 
-/// A send buffer of more capacity is given back when it is empty.
+/// An empty send buffer with more capacity than this is freed.
 const BUFFER_KEPT_MAX: usize = 256 << 10;
 
-/// The client's HELLO. Errors: what goes wrong before there is one.
+/// Reads the client's HELLO.
 pub(super) async fn hello<R: AsyncRead + Unpin>(
     reader: &mut Reader<R>,
 ) -> Result<Hello, ReadError> {
@@ -41,7 +41,7 @@ pub(super) async fn hello<R: AsyncRead + Unpin>(
     }
 }
 
-/// The last words of a connection that was not opened.
+/// Sends a refusal on a connection that was never opened.
 pub(super) async fn turn_away<W: AsyncWrite + Unpin>(
     write: &mut W,
     refusal: Refusal,
@@ -50,19 +50,19 @@ pub(super) async fn turn_away<W: AsyncWrite + Unpin>(
     let mut out = BytesMut::new();
     let fault = refusal.into();
     FromNode::Err { call: 0, fault }.write(&mut out);
-    let words = async {
+    let flush = async {
         write.write_all(&out).await?;
         write.shutdown().await
     };
-    match timeout(limit, words).await {
+    match timeout(limit, flush).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a refused client did not listen"),
-        Err(_) => tracing::debug!("a refused client did not read"),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to send refusal"),
+        Err(_) => tracing::debug!("timed out sending refusal"),
     }
 }
 
-/// Reader and writer of an open connection, in one task, until both have ended.
-pub(super) async fn drive<R, W>(shared: &Arc<Shared>, reader: Reader<R>, write: W)
+/// Runs the reader and writer of an open connection in one task until both end.
+pub(super) async fn drive<R, W>(shared: &Arc<SharedConnection>, reader: Reader<R>, write: W)
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -73,7 +73,7 @@ where
     shared.write_off();
 }
 
-async fn read<R: AsyncRead + Unpin>(shared: &Arc<Shared>, mut reader: Reader<R>) {
+async fn read<R: AsyncRead + Unpin>(shared: &Arc<SharedConnection>, mut reader: Reader<R>) {
     let mut held = Held::new(shared);
     let ended = serve(shared, &mut reader, &mut held).await;
     match ended {
@@ -88,7 +88,7 @@ async fn read<R: AsyncRead + Unpin>(shared: &Arc<Shared>, mut reader: Reader<R>)
 }
 
 async fn serve<R: AsyncRead + Unpin>(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedConnection>,
     reader: &mut Reader<R>,
     held: &mut Held<'_>,
 ) -> Result<(), ReadError> {
@@ -130,17 +130,17 @@ async fn serve<R: AsyncRead + Unpin>(
 
 /// Bytes in the read buffer, charged while they are there.
 struct Held<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedConnection,
     bytes: usize,
 }
 
 impl<'a> Held<'a> {
-    fn new(shared: &'a Shared) -> Self {
+    fn new(shared: &'a SharedConnection) -> Self {
         Self { shared, bytes: 0 }
     }
 
     fn set(&mut self, bytes: usize) {
-        let Shared { budget, used, .. } = self.shared;
+        let SharedConnection { budget, used, .. } = self.shared;
         if bytes > self.bytes {
             budget.charge(used, bytes - self.bytes);
             self.bytes = bytes;
@@ -158,7 +158,7 @@ impl Drop for Held<'_> {
     }
 }
 
-async fn write_out<W: AsyncWrite + Unpin>(shared: &Arc<Shared>, mut write: W) {
+async fn write_out<W: AsyncWrite + Unpin>(shared: &Arc<SharedConnection>, mut write: W) {
     let mut chunk = BytesMut::new();
     loop {
         let closing = shared.take(&mut chunk);
@@ -168,7 +168,7 @@ async fn write_out<W: AsyncWrite + Unpin>(shared: &Arc<Shared>, mut write: W) {
                 let limit = Duration::from_millis(shared.config.flush_ms_max);
                 let flushed = timeout(limit, write.write_all(&chunk)).await;
                 if !matches!(flushed, Ok(Ok(()))) {
-                    tracing::debug!(app = shared.conn.app, "last words were not read");
+                    tracing::debug!(app = shared.conn.app, "failed to flush before closing");
                 }
                 break;
             }
@@ -186,8 +186,12 @@ async fn write_out<W: AsyncWrite + Unpin>(shared: &Arc<Shared>, mut write: W) {
     }
 }
 
-/// Writes the whole chunk, unless the connection is closing meanwhile.
-async fn send<W: AsyncWrite + Unpin>(shared: &Arc<Shared>, write: &mut W, chunk: &mut BytesMut) {
+/// Writes the whole chunk, unless the connection starts closing.
+async fn send<W: AsyncWrite + Unpin>(
+    shared: &Arc<SharedConnection>,
+    write: &mut W,
+    chunk: &mut BytesMut,
+) {
     let limit = Duration::from_millis(shared.config.stuck_ms_max);
     let mut closing = pin!(shared.closing.notified());
     while !chunk.is_empty() {

@@ -1,11 +1,11 @@
-//! One frame of a client: what the protocol says to it.
+//! Dispatches the frames of a client.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::{Duration, Instant};
 
-use super::{Request, shared::Shared, ticket::Opening};
+use super::{Request, shared::SharedConnection, ticket::Opening};
 use crate::{
     body::{Body, Raw},
     message::{
@@ -16,23 +16,23 @@ use crate::{
     wire::{Refusal, code_of},
 };
 
-/// Longest deadline, ms: 30 days; a longer one is cut.
+/// Maximum deadline in ms (30 days). Longer deadlines are clamped.
 const DEADLINE_MS_MAX: u64 = 30 * 86_400_000;
 
-/// What the dispatcher remembers between two frames.
+/// The dispatcher's state for one connection.
 #[derive(Debug)]
 pub(super) struct Dispatch {
-    shared: Arc<Shared>,
-    /// The last call's number: the next one is higher.
+    shared: Arc<SharedConnection>,
+    /// The last call number. The next must be higher.
     last: u32,
 }
 
 impl Dispatch {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<SharedConnection>) -> Self {
         Self { shared, last: 0 }
     }
 
-    /// Handles one scanned frame. Errors: the connection ends with this refusal.
+    /// Handles one scanned frame. An error closes the connection.
     pub(super) fn frame(&mut self, frame: &Bytes) -> Result<(), Refusal> {
         match FromClient::read(frame)? {
             FromClient::Hello(_) => Err(Refusal::new(Code::BadRequest, "a second HELLO")),
@@ -47,7 +47,7 @@ impl Dispatch {
                 }
                 self.last = call;
                 if let Err(fault) = self.request(call, &method, &params) {
-                    self.shared.say(&FromNode::Err { call, fault });
+                    self.shared.send_frame(&FromNode::Err { call, fault });
                 }
                 Ok(())
             }
@@ -62,7 +62,7 @@ impl Dispatch {
         }
     }
 
-    /// Errors: what this call is answered; the connection goes on.
+    /// Starts a call. An error fails only this call.
     fn request(&self, call: u32, method: &Named, params: &Raw) -> Result<(), Fault> {
         let method = match method {
             Named::Known(method) => *method,
@@ -124,7 +124,7 @@ impl Dispatch {
         IpcSchema::read(&params.0)
             .map_err(|error| Fault::new(code_of(&error), error.to_string()))?;
         let result = Raw::of(SCHEMA);
-        self.shared.say(&FromNode::Res { call, result });
+        self.shared.send_frame(&FromNode::Res { call, result });
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Answers one call.
+//! The handle for replying to a call.
 
 use std::marker::PhantomData;
 
@@ -8,10 +8,10 @@ use crate::{
     message::{Code, Fault},
 };
 
-/// Answers one call with a `T` or a fault; dropped unused, it answers `internal`.
+/// Replies to one call with a `T` or a fault. Dropping it unused sends `internal`.
 ///
-/// May be kept as long as the answer takes. If the client cancelled, its deadline passed or the
-/// connection closed meanwhile, the answer is dropped.
+/// The handle may be kept indefinitely. The reply is discarded if the call was cancelled, its
+/// deadline passed or the connection closed.
 #[derive(Debug)]
 pub struct Reply<T> {
     ticket: Ticket,
@@ -37,7 +37,7 @@ impl<T: Body> Reply<T> {
         self.ticket.err(&fault);
     }
 
-    /// Ends the call either way.
+    /// Ends the call with a result or a fault.
     pub fn end(self, result: Result<T, Fault>) {
         match result {
             Ok(result) => self.ok(&result),
@@ -45,12 +45,12 @@ impl<T: Body> Reply<T> {
         }
     }
 
-    /// Whether nobody waits for the answer any more.
+    /// Returns whether the client has stopped waiting for the reply.
     pub fn is_over(&self) -> bool {
         self.ticket.is_over()
     }
 
-    /// Returns when nobody waits for the answer any more.
+    /// Waits until the client stops waiting for the reply.
     pub async fn over(&self) {
         self.ticket.over().await;
     }

@@ -1,4 +1,4 @@
-//! A call as the service gets it: typed parameters and the handle that answers it.
+//! Typed requests, each with the handle for its reply.
 
 use bytes::Bytes;
 use opus_core::Malformed;
@@ -48,21 +48,22 @@ macro_rules! requests {
         }
 
         impl Request {
-            /// Which method.
+            /// Returns the method.
             pub fn method(&self) -> Method {
                 match self {
                     $(Self::$params(..) => Method::$params,)*
                 }
             }
 
-            /// Answers with a fault, whatever the method.
+            /// Fails the request with `fault`.
             pub fn refuse(self, fault: Fault) {
                 match self {
                     $(Self::$params(_, handle) => handle.err(fault),)*
                 }
             }
 
-            /// Decodes `params`, then takes the ticket. `None`: not for the service.
+            /// Decodes `params`, then takes the ticket. Returns `None` if the dispatcher handles
+            /// the method.
             pub(super) fn read(
                 method: Method,
                 params: &Bytes,

@@ -1,4 +1,4 @@
-//! Roles by kernel peer credentials.
+//! Assigns roles from kernel peer credentials.
 //!
 //! The node's own user, root and the group `opus-admin` are `admin`; the group `opus` is `app`.
 //! A client is a member if its process has the group, or if `/etc/group` lists its user. The file
@@ -15,12 +15,12 @@ const GROUP_ADMIN: &str = "opus-admin";
 /// Group whose members may use applications.
 const GROUP_APP: &str = "opus";
 
-/// Who is who on this machine.
+/// Maps local users to roles.
 #[derive(Clone, Debug)]
 pub struct Roles {
     own_uid: u32,
     barred: Barred,
-    /// `None`: those of this machine, at the time of each request.
+    /// Fixed account files, or `None` to read the system's files for each client.
     accounts: Option<Accounts>,
 }
 
@@ -66,13 +66,13 @@ impl Roles {
         Some(Accounts::of_this_machine().group(GROUP_ADMIN)?.0)
     }
 
-    /// The same, but for processes that are nobody here, whatever their user.
+    /// Excludes the `barred` processes, regardless of their user.
     #[must_use]
     pub fn without(self, barred: Barred) -> Self {
         Self { barred, ..self }
     }
 
-    /// The peer with these credentials; `None` for others, whom the file mode should keep out.
+    /// Returns the peer with these credentials, or `None` if it has no role.
     pub fn peer(&self, uid: u32, gid: u32, pid: Option<i32>) -> Option<Peer> {
         if self.barred.holds(pid) {
             return None;
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_user_root_and_opus_admin_are_admins() {
+    fn own_user_root_and_admin_group_are_admins() {
         assert_eq!(role(1000, 5), Some(Role::Admin));
         assert_eq!(role(0, 0), Some(Role::Admin));
         assert_eq!(role(1001, 1001), Some(Role::Admin));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_component_is_nobody_until_it_has_ended() {
+    fn barred_process_has_no_role_until_it_exits() {
         let barred = Barred::default();
         let roles = roles().without(barred.clone());
         let started = barred.start(|| Ok::<_, ()>((Some(42), "started")));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_group_opus_is_app_and_strangers_are_nobody() {
+    fn opus_group_is_app_and_others_have_no_role() {
         assert_eq!(role(1002, 1002), Some(Role::App));
         assert_eq!(role(1003, 91), Some(Role::App));
         assert_eq!(role(1003, 7), None);

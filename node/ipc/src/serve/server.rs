@@ -1,4 +1,4 @@
-//! All connections of one node: places, acceptor, drain.
+//! Accepts, limits and drains the connections of one node.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use super::Roles;
 use super::{
     About, Budget, Config, Conn, Notice, Peer, Service,
     connection::{drive, hello, turn_away},
-    shared::Shared,
+    shared::SharedConnection,
     state::Closing,
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     wire::{FRAME_MAX, HELLO_MAX, PAYLOAD_MAX, ReadError, Reader, Refusal},
 };
 
-/// Serves connections. Clones are the same server.
+/// Serves connections. Clones share the same state.
 #[derive(Clone)]
 pub struct Server {
     inner: Arc<Inner>,
@@ -38,16 +38,16 @@ struct Inner {
     about: About,
     config: Config,
     budget: Budget,
-    places: Mutex<Places>,
+    registry: Mutex<Connections>,
 }
 
-/// Who is there. At most `connections_max`; one more is turned away.
+/// The open connections, at most `connections_max`. Further connections are refused.
 #[derive(Default)]
-struct Places {
+struct Connections {
     taken: usize,
     /// Connections per user that is not admin.
     per_user: BTreeMap<User, usize>,
-    open: BTreeMap<u64, Weak<Shared>>,
+    open: BTreeMap<u64, Weak<SharedConnection>>,
     going: Option<Goaway>,
 }
 
@@ -60,21 +60,21 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// A server with the default limits and an account of its own.
+    /// Creates a server with the default limits and its own budget.
     pub fn new(service: Arc<dyn Service>, about: About) -> Self {
         Self::with(service, about, Config::default(), Budget::default())
     }
 
-    /// A server with other limits, or an account shared with others in this process.
+    /// Creates a server with custom limits and a budget that may be shared.
     pub fn with(service: Arc<dyn Service>, about: About, config: Config, budget: Budget) -> Self {
-        let places = Mutex::default();
+        let registry = Mutex::default();
         Self {
             inner: Arc::new(Inner {
                 service,
                 about,
                 config,
                 budget,
-                places,
+                registry,
             }),
         }
     }
@@ -86,13 +86,13 @@ impl Server {
     {
         let (read, mut write) = tokio::io::split(io);
         let limit = Duration::from_millis(self.inner.config.flush_ms_max);
-        let place = match self.enter(&peer) {
-            Ok(place) => place,
+        let permit = match self.enter(&peer) {
+            Ok(permit) => permit,
             Err(refusal) => return turn_away(&mut write, refusal, limit).await,
         };
         let mut reader = Reader::new(read, HELLO_MAX);
-        let said = match hello(&mut reader).await {
-            Ok(said) => said,
+        let greeting = match hello(&mut reader).await {
+            Ok(greeting) => greeting,
             Err(ReadError::Refused(refusal)) => {
                 self.inner.service.notice(Notice::Refused {
                     app: String::new(),
@@ -106,17 +106,17 @@ impl Server {
         };
         reader.limit(FRAME_MAX);
         let conn = Arc::new(Conn {
-            id: place.id,
-            app: said.app,
+            id: permit.id,
+            app: greeting.app,
             peer,
         });
         let opened = self.open(&conn);
         drive(&opened.shared, reader, write).await;
         drop(opened);
-        drop(place);
+        drop(permit);
     }
 
-    /// Accepts connections for ever, each with the role of its kernel credentials.
+    /// Accepts connections forever, assigning roles from their kernel credentials.
     #[cfg(unix)]
     #[expect(clippy::infinite_loop, reason = "until its task is dropped")]
     pub async fn accept(&self, listener: tokio::net::UnixListener, roles: Roles) {
@@ -131,7 +131,7 @@ impl Server {
                     tokio::spawn(async move { server.admit(stream, peer).await });
                 }
                 Err(error) => {
-                    // Out of descriptors, most likely: others must close first.
+                    // The likely cause is descriptor exhaustion, so wait for connections to close.
                     tracing::warn!(%error, "accept");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -139,20 +139,20 @@ impl Server {
         }
     }
 
-    /// Tells all clients, those to come too, to finish and come back later. The caller closes
-    /// after `drain_ms` by [`Server::close`].
+    /// Sends GOAWAY to all current and future clients. The caller should call [`Server::close`]
+    /// after `drain_ms`.
     pub fn goaway(&self, reason: impl Into<String>, drain_ms: u64) {
         let goaway = Goaway {
             reason: reason.into(),
             drain_ms,
         };
-        self.places().going = Some(goaway.clone());
+        self.registry().going = Some(goaway.clone());
         for shared in self.all() {
             shared.goaway(&goaway);
         }
     }
 
-    /// Closes all connections; what is in their send buffers still goes out, for a short while.
+    /// Closes all connections after briefly flushing their send buffers.
     pub fn close(&self) {
         for shared in self.all() {
             shared.close(Closing::Flush);
@@ -161,14 +161,14 @@ impl Server {
 
     /// The open connections, each with the bytes that it holds.
     pub fn connections(&self) -> Vec<(Arc<Conn>, usize)> {
-        let with_bytes = |shared: Arc<Shared>| {
+        let with_bytes = |shared: Arc<SharedConnection>| {
             let bytes = shared.used.load(Ordering::Relaxed);
             (Arc::clone(&shared.conn), bytes)
         };
         self.all().into_iter().map(with_bytes).collect()
     }
 
-    /// The account of unsent and unfinished bytes.
+    /// Returns the shared memory budget.
     pub fn budget(&self) -> &Budget {
         &self.inner.budget
     }
@@ -184,29 +184,29 @@ impl Server {
         turn_away(&mut stream, Refusal::new(Code::Denied, msg), limit).await;
     }
 
-    fn enter(&self, peer: &Peer) -> Result<Place, Refusal> {
+    fn enter(&self, peer: &Peer) -> Result<ConnectionPermit, Refusal> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let Config {
             connections_max,
             connections_per_user_max,
             ..
         } = self.inner.config;
-        let mut places = self.places();
-        if places.taken >= connections_max {
+        let mut registry = self.registry();
+        if registry.taken >= connections_max {
             let msg = format!("{connections_max} connections are open");
             return Err(Refusal::new(Code::Busy, msg));
         }
         let user = (peer.role != Role::Admin).then_some(User { uid: peer.uid });
         if let Some(user) = user {
-            let count = places.per_user.entry(user).or_default();
+            let count = registry.per_user.entry(user).or_default();
             if *count >= connections_per_user_max {
                 let msg = format!("{connections_per_user_max} connections of this user are open");
                 return Err(Refusal::new(Code::Busy, msg));
             }
             *count += 1;
         }
-        places.taken += 1;
-        Ok(Place {
+        registry.taken += 1;
+        Ok(ConnectionPermit {
             server: self.clone(),
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             user,
@@ -220,18 +220,18 @@ impl Server {
             budget,
             ..
         } = &*self.inner;
-        let shared = Shared::new(
+        let shared = SharedConnection::new(
             Arc::clone(conn),
             *config,
             budget.clone(),
             Arc::clone(service),
         );
         budget.enter(&shared);
-        shared.say(&FromNode::Welcome(self.welcome(conn.peer.role)));
+        shared.send_frame(&FromNode::Welcome(self.welcome(conn.peer.role)));
         let going = {
-            let mut places = self.places();
-            places.open.insert(conn.id, Arc::downgrade(&shared));
-            places.going.clone()
+            let mut registry = self.registry();
+            registry.open.insert(conn.id, Arc::downgrade(&shared));
+            registry.going.clone()
         };
         if let Some(goaway) = going {
             shared.goaway(&goaway);
@@ -271,56 +271,56 @@ impl Server {
         }
     }
 
-    fn all(&self) -> Vec<Arc<Shared>> {
-        self.places()
+    fn all(&self) -> Vec<Arc<SharedConnection>> {
+        self.registry()
             .open
             .values()
             .filter_map(Weak::upgrade)
             .collect()
     }
 
-    fn places(&self) -> MutexGuard<'_, Places> {
+    fn registry(&self) -> MutexGuard<'_, Connections> {
         self.inner
-            .places
+            .registry
             .lock()
             .expect("no holder of this lock panics")
     }
 }
 
-/// A user; those whom the transport does not tell are one.
+/// A user. All clients without a known user id count as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct User {
     uid: Option<u32>,
 }
 
-/// A place among the connections; free again when dropped.
-struct Place {
+/// A permit for one connection, released on drop.
+struct ConnectionPermit {
     server: Server,
     id: u64,
-    /// Whom it counts against, unless an admin.
+    /// The user whose quota it counts against. Admins have no quota.
     user: Option<User>,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut places = self.server.places();
-        places.taken -= 1;
-        places.open.remove(&self.id);
+        let mut registry = self.server.registry();
+        registry.taken -= 1;
+        registry.open.remove(&self.id);
         if let Some(user) = self.user {
-            let left = places.per_user.get_mut(&user).map(|count| {
+            let left = registry.per_user.get_mut(&user).map(|count| {
                 *count -= 1;
                 *count
             });
             if left == Some(0) {
-                places.per_user.remove(&user);
+                registry.per_user.remove(&user);
             }
         }
     }
 }
 
-/// An open connection; the service learns of its end even when its task is dropped.
+/// An open connection. Notifies the service on drop, even if its task is cancelled.
 struct Opened {
-    shared: Arc<Shared>,
+    shared: Arc<SharedConnection>,
 }
 
 impl Drop for Opened {

@@ -1,7 +1,7 @@
-//! What a connection's reader, writer and answer handles share.
+//! The state shared by a connection's reader, writer and reply handles.
 //!
-//! Answers are encoded straight into one send buffer under the lock; the writer takes the buffer
-//! whole. "Nothing is sent for a call that is over": each push looks its call up first.
+//! Replies are encoded directly into one send buffer under the lock, and the writer takes the whole
+//! buffer. Each push first looks up its call, so nothing is sent for a call that has ended.
 
 use std::sync::{
     Arc, Mutex, MutexGuard,
@@ -13,7 +13,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::{
     Budget, Config, Conn, Notice, Service, Slow,
-    state::{Closing, Entry, Gate, Pending, State, Wake},
+    state::{Closing, Gate, OpenCall, Pending, State, Wake},
     ticket::{Opening, Ticket},
 };
 use crate::{
@@ -22,34 +22,34 @@ use crate::{
     wire::Refusal,
 };
 
-/// See the module.
-pub(super) struct Shared {
+/// The shared state of one connection.
+pub(super) struct SharedConnection {
     pub(super) conn: Arc<Conn>,
     pub(super) config: Config,
     pub(super) budget: Budget,
     pub(super) service: Arc<dyn Service>,
     /// Bytes charged to the budget.
     pub(super) used: AtomicUsize,
-    /// Wakes the writer: something to send, or closing.
+    /// Wakes the writer when there is data to send or the connection closes.
     pub(super) writer: Notify,
-    /// Wakes the reader: the gate may be open again, or closing.
+    /// Wakes the reader when it may resume or the connection closes.
     pub(super) reader: Notify,
-    /// Wakes a writer that is stuck in a write: closing.
+    /// Interrupts a blocked write when the connection closes.
     pub(super) closing: Notify,
-    /// Wakes who waits for the send buffer to be written.
+    /// Wakes tasks that wait for the send buffer to be written.
     pub(super) flushed: Notify,
     state: Mutex<State>,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for SharedConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared")
+        f.debug_struct("SharedConnection")
             .field("conn", &self.conn)
             .finish_non_exhaustive()
     }
 }
 
-impl Shared {
+impl SharedConnection {
     pub(super) fn new(
         conn: Arc<Conn>,
         config: Config,
@@ -70,7 +70,7 @@ impl Shared {
         })
     }
 
-    /// Opens a call. The limits were checked by [`Shared::gate`] and [`Shared::streams_left`].
+    /// Opens a call. The limits were checked by [`Self::gate`] and [`Self::streams_left`].
     pub(super) fn open(self: &Arc<Self>, call: u32, method: Method, opening: Opening) -> Ticket {
         let wake = Arc::new(Wake::default());
         let mut state = self.state();
@@ -83,7 +83,7 @@ impl Shared {
         } else {
             state.inflight += 1;
         }
-        let entry = Entry {
+        let entry = OpenCall {
             method,
             wake: Arc::clone(&wake),
             deadline: opening.deadline,
@@ -129,7 +129,7 @@ impl Shared {
     }
 
     /// Appends a frame that belongs to no open call.
-    pub(super) fn say(&self, frame: &FromNode) {
+    pub(super) fn send_frame(&self, frame: &FromNode) {
         let mut state = self.state();
         if state.closing.is_some() {
             return;
@@ -138,7 +138,7 @@ impl Shared {
         self.pushed(state, bytes);
     }
 
-    /// ERR on call 0, then the end.
+    /// Sends ERR on call 0 and closes the connection.
     pub(super) fn refuse(&self, refusal: Refusal) {
         self.service.notice(Notice::Refused {
             app: self.conn.app.clone(),
@@ -146,7 +146,7 @@ impl Shared {
             code: refusal.code,
             msg: refusal.msg.clone(),
         });
-        self.say(&FromNode::Err {
+        self.send_frame(&FromNode::Err {
             call: 0,
             fault: refusal.into(),
         });
@@ -154,7 +154,7 @@ impl Shared {
     }
 
     pub(super) fn goaway(&self, goaway: &Goaway) {
-        self.say(&FromNode::Goaway(goaway.clone()));
+        self.send_frame(&FromNode::Goaway(goaway.clone()));
     }
 
     /// Ends all calls; reader and writer stop.
@@ -174,18 +174,18 @@ impl Shared {
         self.closing.notify_one();
     }
 
-    /// The writer's verdict: no progress for too long.
+    /// Closes a connection whose writes have stalled.
     pub(super) fn stuck(&self) {
         let slow = self.slow();
         self.close(Closing::Now);
         self.service.notice(Notice::SlowConsumer(slow));
     }
 
-    /// Who is to blame, and the stream that has most bytes in the send buffer.
+    /// Describes the client and the stream with the most bytes in the send buffer.
     pub(super) fn slow(&self) -> Slow {
         let state = self.state();
         let epoch = state.out.epoch;
-        let recent = |(_, entry): &(&u32, &Entry)| entry.queued.0 == epoch && entry.queued.1 > 0;
+        let recent = |(_, entry): &(&u32, &OpenCall)| entry.queued.0 == epoch && entry.queued.1 > 0;
         let worst = state
             .calls
             .iter()
@@ -235,7 +235,7 @@ impl Shared {
         }
     }
 
-    /// Gives the writer all there is, behind what it still has in `chunk`.
+    /// Moves the send buffer to the end of the writer's `chunk`.
     pub(super) fn take(&self, chunk: &mut BytesMut) -> Option<Closing> {
         let mut state = self.state();
         if state.closing == Some(Closing::Now) {
@@ -255,10 +255,10 @@ impl Shared {
         state.closing
     }
 
-    /// The writer got rid of `bytes`.
+    /// Records that the writer wrote `bytes`.
     pub(super) fn wrote(&self, bytes: usize) {
         let mut state = self.state();
-        // Less if it was written off meanwhile.
+        // The bytes may have been written off in the meantime.
         let bytes = bytes.min(state.out.writing);
         state.out.writing -= bytes;
         state.out.written += bytes as u64;
@@ -281,7 +281,7 @@ impl Shared {
         self.reader.notify_one();
     }
 
-    /// Takes back what was charged for bytes that will never be sent.
+    /// Releases the budget for bytes that will never be sent.
     pub(super) fn write_off(&self) {
         let mut state = self.state();
         let bytes = state.out.unsent();
@@ -314,7 +314,8 @@ impl Shared {
         self.pushed(state, bytes);
     }
 
-    /// After bytes were appended: the account, the lock's end, the writer, the account's limit.
+    /// Charges newly appended bytes, unlocks, wakes the writer and enforces the budget, in that
+    /// order.
     pub(super) fn pushed(&self, mut state: MutexGuard<'_, State>, bytes: usize) {
         if bytes == 0 {
             return;

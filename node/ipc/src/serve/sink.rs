@@ -8,29 +8,29 @@ use crate::{
     message::{Code, End, Fault, Lossy},
 };
 
-/// Sends the items of one stream, as far as the client gave credit.
+/// Sends the items of one stream, within the client's credit.
 ///
-/// Two ways, one per stream: [`Sink::send`] and [`Sink::try_send`] never leave an item out and so
-/// may have to wait; [`Sink::publish`] never waits and so may leave items out. Dropped without
-/// [`Sink::finish`], [`Sink::end`] or [`Sink::err`], the stream ends with `unavailable`.
+/// A stream uses one of two modes. [`Sink::send`] and [`Sink::try_send`] never drop items but may
+/// have to wait. [`Sink::publish`] never waits but may drop items. Dropping the sink without
+/// calling [`Sink::finish`], [`Sink::end`] or [`Sink::err`] ends the stream with `unavailable`.
 #[derive(Debug)]
 pub struct Sink<T> {
     ticket: Ticket,
     body: PhantomData<fn(T)>,
 }
 
-/// The stream is over: cancelled, past its deadline, or its connection is gone.
+/// The stream was cancelled, passed its deadline, or lost its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the stream is over")]
 pub struct Over;
 
-/// Why an item was not taken. It was not sent.
+/// The reason why an item was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Full {
-    /// No credit, or too much unsent: wait for [`Sink::ready`].
-    #[error("no credit, or too much unsent")]
+    /// There is no credit or the send buffer is full. Wait for [`Sink::ready`].
+    #[error("no credit, or the send buffer is full")]
     Wait,
-    /// The stream is over.
+    /// The stream has ended.
     #[error("the stream is over")]
     Over,
 }
@@ -43,12 +43,12 @@ impl<T: Body> Sink<T> {
         }
     }
 
-    /// Waits until at least one item can be sent; returns how many the credit allows.
+    /// Waits until an item can be sent, and returns the available credit.
     pub async fn ready(&self) -> Result<usize, Over> {
         self.ticket.ready().await.ok_or(Over)
     }
 
-    /// Sends one item if that is possible at once.
+    /// Sends one item without waiting.
     pub fn try_send(&self, item: &T) -> Result<(), Full> {
         match self.ticket.item(|out| put(out, item)) {
             Push::Done => Ok(()),
@@ -57,7 +57,7 @@ impl<T: Body> Sink<T> {
         }
     }
 
-    /// Sends one item when that is possible. Cancel safe: then nothing was sent.
+    /// Sends one item, waiting if necessary. If cancelled, nothing is sent.
     pub async fn send(&self, item: &T) -> Result<(), Over> {
         loop {
             match self.try_send(item) {
@@ -68,7 +68,7 @@ impl<T: Body> Sink<T> {
         }
     }
 
-    /// Ends the stream naturally.
+    /// Ends the stream normally.
     pub fn finish(self) {
         self.ticket.end(&End::default());
     }
@@ -81,36 +81,36 @@ impl<T: Body> Sink<T> {
         });
     }
 
-    /// Ends the call by ERR: for parameters that the service refuses.
+    /// Ends the call with ERR, for parameters that the service rejects.
     #[expect(clippy::needless_pass_by_value, reason = "a fault is made to be sent")]
     pub fn err(self, fault: Fault) {
         self.ticket.err(&fault);
     }
 
-    /// Whether the client does not want it any more.
+    /// Returns whether the stream has ended.
     pub fn is_over(&self) -> bool {
         self.ticket.is_over()
     }
 
-    /// Waits until all that was sent has left for the client's socket. Cancel safe.
+    /// Waits until all sent items have been written to the socket. Cancel safe.
     pub async fn flushed(&self) -> Result<(), Over> {
         self.ticket.flushed().await.ok_or(Over)
     }
 
-    /// Whether the connection itself is gone or going.
+    /// Returns whether the connection is closing or closed.
     pub fn is_lost(&self) -> bool {
         self.ticket.shared.is_closing()
     }
 
-    /// Returns when the client does not want it any more.
+    /// Waits until the stream ends.
     pub async fn over(&self) {
         self.ticket.over().await;
     }
 }
 
 impl<T: Lossy> Sink<T> {
-    /// Sends `item`, or keeps it as the newest of `key` until the client gives credit. What is
-    /// replaced or given up is counted, and told as `{lost: n}` first. Errors: [`Over`].
+    /// Sends `item`, or buffers it as the latest value of `key` until the client grants credit.
+    /// Replaced and evicted items are counted and reported first as `{lost: n}`.
     pub fn publish(&self, key: &str, item: &T) -> Result<(), Over> {
         if self.ticket.publish(key, Raw::of(item)) {
             Ok(())

@@ -1,6 +1,6 @@
-//! The state of one connection: send buffer, open calls, what lossy streams keep.
+//! The state of one connection: its send buffer, open calls and buffered stream items.
 //!
-//! Plain data; the lock around it and the wake-ups are in `shared`.
+//! This is plain data. The lock and the notifications are in `shared`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,13 +25,13 @@ use crate::{
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
-    /// What is in the send buffer still goes out, for a short while.
+    /// Flush the send buffer for a short time first.
     Flush,
-    /// At once.
+    /// Close immediately.
     Now,
 }
 
-/// Whether the reader may go on.
+/// Whether the reader may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
     Open,
@@ -39,7 +39,7 @@ pub(super) enum Gate {
     Closing,
 }
 
-/// What became of an item.
+/// The result of pushing an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Push {
     Done,
@@ -47,17 +47,17 @@ pub(super) enum Push {
     Over,
 }
 
-/// All that the lock of a connection guards.
+/// The state behind a connection's lock.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) out: Out,
-    pub(super) calls: BTreeMap<u32, Entry>,
+    pub(super) calls: BTreeMap<u32, OpenCall>,
     pub(super) deadlines: BTreeSet<(Instant, u32)>,
-    /// Calls whose [`Ticket`] lives, streams apart.
+    /// Number of calls with a live [`Ticket`], excluding streams.
     pub(super) inflight: usize,
-    /// Streams whose [`Ticket`] lives.
+    /// Number of streams with a live [`Ticket`].
     pub(super) streams: usize,
-    /// Somebody waits for the send buffer to shrink.
+    /// Whether a task is waiting for the send buffer to shrink.
     pub(super) congested: bool,
     pub(super) closing: Option<Closing>,
 }
@@ -70,20 +70,20 @@ pub(super) struct Out {
     pub(super) writing: usize,
     /// Bytes written since the connection began.
     pub(super) written: u64,
-    /// Somebody waits for what is in the buffer to be written.
+    /// Whether a task is waiting for the buffer to be flushed.
     pub(super) awaited: bool,
-    /// Counts how often everything was sent: dates [`Entry::queued`].
+    /// Incremented whenever the buffer drains, which invalidates [`OpenCall::queued`].
     pub(super) epoch: u64,
-    /// The writer waits to be woken.
+    /// Whether the writer is waiting for data.
     pub(super) idle: bool,
 }
 
-/// Wakes the holder of a call's handle. Two, because both may be awaited at once.
+/// Notifies the holder of a call's handle. Both events may be awaited at once.
 #[derive(Debug, Default)]
 pub(super) struct Wake {
-    /// An item may be possible.
+    /// An item may be sendable.
     pub(super) ready: Notify,
-    /// The call is over.
+    /// The call has ended.
     pub(super) over: Notify,
 }
 
@@ -94,22 +94,22 @@ impl Wake {
     }
 }
 
-/// A call that is not over.
+/// An open call.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct OpenCall {
     pub(super) method: Method,
     pub(super) wake: Arc<Wake>,
     pub(super) deadline: Option<Instant>,
     pub(super) credit: u32,
-    /// Bytes of this stream pushed within the epoch.
+    /// An epoch, and the bytes that this stream pushed during it.
     pub(super) queued: (u64, usize),
     pub(super) pending: Pending,
 }
 
-/// What a lossy stream keeps while it waits.
+/// The items that a lossy stream buffers while it has no credit.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// The newest item of each key with its place in the order; at most `pending_keys_max`.
+    /// The latest item and arrival order of each key, for at most `pending_keys_max` keys.
     pub(super) newest: BTreeMap<String, (u64, Raw)>,
     pub(super) next: u64,
     pub(super) lost: u64,
@@ -120,12 +120,12 @@ impl Out {
         self.buffer.len() + self.writing
     }
 
-    /// Where [`Out::written`] will be when all that there is was written.
+    /// Returns the value of [`Out::written`] after the current contents are written.
     pub(super) fn end(&self) -> u64 {
         self.written + self.unsent() as u64
     }
 
-    /// Appends one answer; returns its bytes, or `None` if it is over the frame's limit.
+    /// Appends a reply and returns its size, or `None` if it exceeds the frame limit.
     pub(super) fn push(
         &mut self,
         kind: u64,
@@ -149,7 +149,7 @@ impl Out {
     }
 }
 
-impl Entry {
+impl OpenCall {
     pub(super) fn count(&mut self, epoch: u64, bytes: usize) {
         if self.queued.0 != epoch {
             self.queued = (epoch, 0);
@@ -157,7 +157,7 @@ impl Entry {
         self.queued.1 += bytes;
     }
 
-    /// Sends one item if credit and room allow; returns its bytes.
+    /// Sends one item if credit and buffer space allow, and returns its size.
     pub(super) fn item(
         &mut self,
         call: u32,
@@ -174,7 +174,7 @@ impl Entry {
         Ok(bytes)
     }
 
-    /// Sends what a lossy stream kept, as far as credit and room allow; returns the bytes.
+    /// Sends buffered items while credit and buffer space allow, and returns their total size.
     pub(super) fn drain(&mut self, call: u32, out: &mut Out, config: &Config) -> usize {
         let mut bytes = 0;
         loop {
@@ -214,7 +214,7 @@ impl Pending {
         {
             self.lost += 1;
         } else if self.newest.len() > keys_max {
-            let (key, _) = self.oldest().expect("one was just put in");
+            let (key, _) = self.oldest().expect("an item was just inserted");
             self.newest.remove(&key);
             self.lost += 1;
         }
@@ -227,7 +227,7 @@ impl Pending {
 }
 
 impl State {
-    pub(super) fn remove(&mut self, call: u32) -> Option<Entry> {
+    pub(super) fn remove(&mut self, call: u32) -> Option<OpenCall> {
         let entry = self.calls.remove(&call)?;
         if let Some(at) = entry.deadline {
             self.deadlines.remove(&(at, call));

@@ -1,4 +1,4 @@
-//! The right to answer one call.
+//! The exclusive right to reply to one call.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::{
-    shared::Shared,
+    shared::SharedConnection,
     state::{Out, Push, State, Wake},
 };
 use crate::{
@@ -17,19 +17,19 @@ use crate::{
     },
 };
 
-/// How a call begins.
+/// The parameters for opening a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Opening {
     pub(super) deadline: Option<Instant>,
     pub(super) credit: Option<u32>,
-    /// Bytes of its parameters: charged while the ticket lives.
+    /// Size of the parameters, charged to the budget while the ticket lives.
     pub(super) bytes: usize,
 }
 
-/// Held by `Reply` and `Sink`; frees the call's place when dropped.
+/// The core of `Reply` and `Sink`. Dropping it frees the call's share of the limits.
 #[derive(Debug)]
 pub(super) struct Ticket {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedConnection>,
     pub(super) call: u32,
     pub(super) stream: bool,
     pub(super) bytes: usize,
@@ -93,7 +93,7 @@ impl Ticket {
         }
     }
 
-    /// False when the stream is over.
+    /// Returns false if the stream has ended.
     pub(super) fn publish(&self, key: &str, item: Raw) -> bool {
         let mut state = self.shared.state();
         let State { calls, out, .. } = &mut *state;
@@ -109,7 +109,7 @@ impl Ticket {
         true
     }
 
-    /// Items that can be sent; waits for the first. `None`: the stream is over.
+    /// Waits until an item can be sent and returns the credit, or `None` if the stream has ended.
     pub(super) async fn ready(&self) -> Option<usize> {
         loop {
             {
@@ -125,7 +125,7 @@ impl Ticket {
         }
     }
 
-    /// Waits until everything in the send buffer was written. `None`: the stream is over.
+    /// Waits until the send buffer is flushed. Returns `None` if the stream has ended.
     pub(super) async fn flushed(&self) -> Option<()> {
         let mark = {
             let state = self.shared.state();
@@ -135,7 +135,7 @@ impl Ticket {
         loop {
             let wrote = self.shared.flushed.notified();
             tokio::pin!(wrote);
-            // Registered before the look, so that a write which comes in between is not missed.
+            // Register before checking, so that a write in between is not missed.
             wrote.as_mut().enable();
             {
                 let mut state = self.shared.state();

@@ -1,4 +1,4 @@
-//! Frames that are refused, each with the code due.
+//! Malformed frames and their expected error codes.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::message::Code;
 /// Bytes that a node refuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Malformed {
-    /// What is wrong.
+    /// A description of the defect.
     pub name: String,
     /// Whether HELLO and WELCOME come before it.
     pub after_hello: bool,
@@ -19,10 +19,12 @@ pub struct Malformed {
     pub code: Code,
 }
 
-/// One a line: whether the connection is new or open (behind HELLO), the ERR's call and code, the
-/// bytes, the name. Bytes are items in hexadecimal, `+` between two, each sent with its length;
-/// after `=` they are sent as they are. `STATUS:` is `node.status` on call 1 up to its params,
-/// `HELLO:` a HELLO's map up to its fourth entry, `07*32` 32 times 07.
+/// One case per line: the connection state (new, or open after HELLO), the ERR's call and code, the
+/// bytes, and the name.
+///
+/// Bytes are hexadecimal items separated by `+`, each sent with a length prefix. Bytes after `=`
+/// are sent verbatim. `STATUS:` abbreviates `node.status` on call 1 up to its parameters. `HELLO:`
+/// abbreviates a HELLO map up to its fourth entry. `07*32` repeats 07 32 times.
 const TABLE: &str = "
 new  0 bad_request =00000000 length 0 before HELLO
 new  0 too_large =00001001 HELLO over 4 KiB
@@ -103,7 +105,7 @@ open 1 bad_request 8401016b6672616d65732e72656376a16361747420 frames.recv of att
 const STATUS: &str = "8401016b6e6f64652e737461747573";
 const HELLO: &str = "8200a46570726f746f686f7075732d69706361768101636170706178";
 
-/// All of them.
+/// Returns all cases.
 pub(super) fn all() -> Vec<Malformed> {
     TABLE.trim().lines().map(row).collect()
 }

@@ -1,4 +1,4 @@
-//! At least three lawful frames for each method, and some for each frame without one.
+//! Valid frames: at least three per method, and some for each frame without a method.
 
 mod config;
 mod dicast;
@@ -32,7 +32,7 @@ const PEER: &str = "12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp";
 const APP: &str = "ticker.yqzr2wxpcbnnfcmsxy5jjugt6sjulnwa3phstnxqybi3wlvlr3ea";
 const NODE: NodeId = NodeId([7; 32]);
 
-/// By file name, without its ending.
+/// Returns the vectors by file stem.
 pub(super) fn all() -> Vec<(&'static str, Vec<Vector>)> {
     let mut all = vec![("frames", frames())];
     for &method in Method::ALL {
@@ -477,7 +477,7 @@ fn app_show(of: &mut Of) {
     );
 }
 
-/// It serves one sink, less well than was promised.
+/// A plan that serves one sink below its target.
 fn plan() -> PlanView {
     PlanView {
         target: 0.999,

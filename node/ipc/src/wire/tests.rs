@@ -1,4 +1,4 @@
-//! Frames on a stream, whole and in pieces, lawful and not.
+//! Tests framing with complete, partial and invalid input.
 
 use bytes::BufMut;
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ fn a_payload_is_a_slice_of_the_read_buffer() {
 }
 
 #[test]
-fn a_frame_is_split_off_only_when_it_is_whole() {
+fn splits_only_complete_frames() {
     let whole = frame(&[0x83, 1, 2, 3]);
     for end in 0..whole.len() {
         let mut cut = BytesMut::from(&whole[..end]);
@@ -60,7 +60,7 @@ fn a_frame_is_split_off_only_when_it_is_whole() {
 }
 
 #[test]
-fn a_length_over_the_limit_is_refused_before_the_frame_is_there() {
+fn rejects_oversized_frame_from_length_prefix() {
     let mut buffer = BytesMut::from(&[0, 0x10, 0, 1][..]);
     assert_eq!(
         split(&mut buffer, FRAME_MAX).unwrap_err().code,
@@ -71,7 +71,7 @@ fn a_length_over_the_limit_is_refused_before_the_frame_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_buffer_grows_with_what_came_not_with_what_was_announced() {
+async fn buffer_grows_with_received_bytes_only() {
     let (mut theirs, ours) = tokio::io::duplex(1 << 20);
     let mut reader = Reader::new(ours, FRAME_MAX);
     theirs.write_all(&[0, 0x10, 0, 0, 0x5a]).await.unwrap();
@@ -90,7 +90,7 @@ proptest! {
     fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let mut buffer = frame(&bytes);
         if let Ok(Some(item)) = split(&mut buffer, FRAME_MAX) {
-            // Whatever is read is written to something that is read the same.
+            // Every decoded frame must survive a round trip.
             if let Ok(read) = FromClient::read(&item) {
                 let mut again = BytesMut::new();
                 read.write(&mut again);
@@ -102,7 +102,7 @@ proptest! {
     }
 
     #[test]
-    fn a_lawful_request_with_one_byte_changed_never_panics(
+    fn mutated_request_never_panics(
         at in 0_usize..1_000,
         byte: u8,
         payload in proptest::collection::vec(any::<u8>(), 0..900),

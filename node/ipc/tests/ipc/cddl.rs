@@ -1,7 +1,7 @@
-//! As much of CDDL (RFC 8610) as the protocol's description uses, to check vectors against it.
+//! A validator for the subset of CDDL (RFC 8610) that the protocol's schema uses.
 //!
-//! The crate `cddl` 0.10 panics on byte strings where a choice holds text literals, takes 0.3 s a
-//! value here, and its newer versions cannot be resolved beside libp2p; hence by hand.
+//! The `cddl` crate is unsuitable. Version 0.10 panics on byte strings in a choice of text literals
+//! and takes 0.3 s per value. Newer versions conflict with libp2p's dependencies.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ enum Type {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Least and most occurrences.
+    /// Minimum and maximum occurrences.
     occurs: (usize, usize),
     key: Key,
     value: Type,
@@ -67,7 +67,7 @@ impl Schema {
         Self { rules }
     }
 
-    /// Whether `value` obeys the rule `name`. Errors: where it does not, and why.
+    /// Validates `value` against the rule `name`. The error describes the mismatch.
     pub(crate) fn obeys(&self, name: &str, value: &Value) -> Result<(), String> {
         self.matches(&Type::Name(name.to_owned()), value)
     }

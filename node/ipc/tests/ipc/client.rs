@@ -1,4 +1,4 @@
-//! The client against the dispatcher: over pipes, over real sockets, across a node's restart.
+//! Tests the client against the dispatcher, over pipes and sockets and across node restarts.
 
 use std::{
     path::{Path, PathBuf},
@@ -42,7 +42,7 @@ fn code(error: &CallError) -> Option<Code> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_are_answered_and_faults_are_told() {
+async fn calls_return_results_and_faults() {
     let (_, server) = server();
     let client = client(&server, Peer::app()).await;
     assert_eq!(client.welcome().role, Role::App);
@@ -61,7 +61,7 @@ async fn calls_are_answered_and_faults_are_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_dropped_is_cancelled_and_one_that_is_late_ends() {
+async fn dropped_call_is_cancelled_and_late_call_expires() {
     let (desk, server) = server();
     let client = client(&server, Peer::admin()).await;
     let drain = NodeDrain { ms: None };
@@ -77,7 +77,7 @@ async fn a_call_that_is_dropped_is_cancelled_and_one_that_is_late_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_goes_on_beyond_its_first_credit_and_ends() {
+async fn stream_continues_beyond_initial_credit() {
     let (desk, server) = server();
     desk.frames.store(10_000, Ordering::Relaxed);
     let client = client(&server, Peer::admin()).await;
@@ -96,7 +96,7 @@ async fn a_stream_goes_on_beyond_its_first_credit_and_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_stream_is_cancelled_and_a_refused_one_says_why() {
+async fn dropped_stream_is_cancelled_and_refusal_is_reported() {
     let (desk, server) = server();
     let client = client(&server, Peer::admin()).await;
     let items = client.watch(&NodeEvents::default()).await.unwrap();
@@ -125,7 +125,7 @@ async fn a_thousand_calls_at_once_are_all_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_connection_fails_what_was_in_flight_and_a_pipe_is_not_dialled_again() {
+async fn lost_pipe_fails_pending_calls_without_redial() {
     let (desk, server) = server();
     let client = client(&server, Peer::admin()).await;
     let calling = client.clone();
@@ -141,7 +141,7 @@ async fn a_lost_connection_fails_what_was_in_flight_and_a_pipe_is_not_dialled_ag
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_in_the_same_process_is_dialled_again() {
+async fn redials_in_process_node() {
     let (_, server) = server();
     let dial = Box::new(Local::new(server.clone(), Peer::admin()));
     let client = Client::with(dial, Config::new("lab")).await.unwrap();
@@ -153,7 +153,7 @@ async fn a_node_in_the_same_process_is_dialled_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_connections_are_served_and_let_go() {
+async fn serves_and_releases_a_thousand_connections() {
     let (desk, server) = server();
     let mut clients = Vec::new();
     for _ in 0..1_000 {
@@ -170,7 +170,7 @@ async fn a_thousand_connections_are_served_and_let_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_client_that_goes_closes_the_connection() {
+async fn dropping_last_client_closes_connection() {
     let (desk, server) = server();
     let client = client(&server, Peer::admin()).await;
     let items = client.watch(&NodeEvents::default()).await.unwrap();
@@ -234,7 +234,7 @@ async fn over_a_real_socket_the_nodes_user_is_admin() {
 }
 
 #[tokio::test]
-async fn a_sink_goes_on_where_it_was_when_its_node_comes_back() {
+async fn sink_resumes_after_node_restart() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path());
     let client = Client::connect(&[socket(root.path())], "test")
@@ -272,7 +272,7 @@ async fn a_source_attaches_again_but_never_sends_twice() {
     assert_eq!((sent.seq, sent.n), (1, 2));
     node.stop().await;
     let again = Node::start(root.path());
-    // The client may learn of the loss only by this call, which is then not repeated.
+    // This call may be the first to notice the lost connection, and it is not retried.
     let sent = match attachment.send(frames.clone(), true).await {
         Err(CallError::Lost(_)) => attachment.send(frames, true).await.unwrap(),
         other => other.unwrap(),
@@ -284,8 +284,8 @@ async fn a_source_attaches_again_but_never_sends_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spec_that_is_not_there_yet_is_waited_for_and_one_that_never_comes_is_not() {
-    // A node of three answers: not yet, not yet, here.
+async fn attach_waits_for_pending_spec_only() {
+    // The node replies `not_found` twice and then succeeds.
     let (ours, theirs) = duplex(64 << 10);
     let node = tokio::spawn(async move {
         let mut node = Bare::around(theirs);
@@ -310,11 +310,11 @@ async fn a_spec_that_is_not_there_yet_is_waited_for_and_one_that_never_comes_is_
 }
 
 #[tokio::test]
-async fn clients_that_do_not_read_do_not_slow_the_others_over_real_sockets() {
+async fn stuck_socket_clients_do_not_slow_others() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::start(root.path());
     let paths = [socket(root.path())];
-    // How far a good stream and a good caller come while 20 others never read a byte.
+    // Measure a healthy stream and caller while 20 other clients never read.
     let mut stuck = Vec::new();
     for _ in 0..20 {
         let stream = tokio::net::UnixStream::connect(&paths[0]).await.unwrap();
@@ -345,7 +345,7 @@ async fn clients_that_do_not_read_do_not_slow_the_others_over_real_sockets() {
             client.call(&NodeStatus {}).await.unwrap();
         }
     }
-    // 20 x 4 MiB is over the account: some were closed, never the good one, and each is named.
+    // 20 x 4 MiB exceeds the budget, so some stuck clients were closed and reported.
     assert!(node.server.budget().bytes() <= 64 << 20);
     {
         let notices = node.desk.notices.lock().unwrap();

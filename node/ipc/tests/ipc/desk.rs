@@ -1,4 +1,4 @@
-//! A node for tests: answers what it can, keeps what a test wants to answer itself.
+//! A stub node for tests. It answers some calls itself and parks others for the test to answer.
 
 use std::{
     collections::VecDeque,
@@ -19,10 +19,10 @@ use opus_ipc::{
 };
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
-/// HELLO as the page gives it.
+/// The example HELLO from the documentation.
 pub(crate) const HELLO: &str = "0000001c8200a36570726f746f686f7075732d69706361768101636170706178";
 
-/// `node.status` on call 1, as the page gives it.
+/// The example `node.status` on call 1 from the documentation.
 pub(crate) const STATUS: &str = "000000108401016b6e6f64652e737461747573a0";
 
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(crate) struct Desk {
     pub(crate) closed: AtomicU64,
     /// Payload of `frames.recv`.
     pub(crate) payload: Mutex<Bytes>,
-    /// A `frames.recv` stream ends after so many frames; 0: never.
+    /// Number of frames after which a `frames.recv` stream ends. 0 means never.
     pub(crate) frames: AtomicU64,
 }
 
@@ -124,7 +124,7 @@ impl Service for Desk {
     }
 }
 
-/// Sends frames as long as somebody takes them.
+/// Sends frames until the stream ends.
 async fn source(sink: Sink<Frame>, data: Bytes, after: u64, most: u64) {
     let mut seq = after;
     loop {
@@ -163,7 +163,7 @@ pub(crate) fn server_with(config: Config, budget: Budget) -> (Arc<Desk>, Server)
     (desk, Server::with(service, about(), config, budget))
 }
 
-/// A connection that speaks bytes.
+/// A raw connection that sends and receives bytes.
 pub(crate) struct Bare {
     reader: Reader<ReadHalf<DuplexStream>>,
     write: WriteHalf<DuplexStream>,
@@ -182,7 +182,7 @@ impl Bare {
         }
     }
 
-    /// The same, with HELLO and WELCOME behind it.
+    /// Connects and completes the handshake.
     pub(crate) async fn open(server: &Server, peer: Peer) -> Self {
         let mut bare = Self::connect(server, peer, 64 << 10);
         bare.bytes(&unhex(HELLO)).await;
@@ -191,7 +191,7 @@ impl Bare {
         bare
     }
 
-    /// Bytes may not be taken by a node that closes: no error then.
+    /// Writes bytes, ignoring errors from a node that is closing.
     pub(crate) async fn bytes(&mut self, bytes: &[u8]) {
         drop(self.write.write_all(bytes).await);
     }
@@ -216,7 +216,7 @@ impl Bare {
         }
     }
 
-    /// The next frame is ERR; its call and code.
+    /// Expects an ERR frame, and returns its call and code.
     pub(crate) async fn err(&mut self) -> (u32, Code) {
         match self.frame().await {
             Some(FromNode::Err { call, fault }) => (call, fault.code),
@@ -225,7 +225,7 @@ impl Bare {
     }
 }
 
-/// The node's side, by hand.
+/// Methods that play the node's side.
 impl Bare {
     pub(crate) fn around(io: DuplexStream) -> Self {
         let (read, write) = split(io);

@@ -1,4 +1,4 @@
-//! What the page promises, over an in-process pipe and in virtual time.
+//! Tests the documented protocol guarantees over an in-process pipe, in virtual time.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,7 +15,7 @@ use opus_ipc::{
 use serde_json::json;
 
 #[tokio::test(start_paused = true)]
-async fn the_bytes_of_the_page_are_answered() {
+async fn answers_documented_example_bytes() {
     let (_, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     bare.bytes(&unhex(STATUS)).await;
@@ -26,7 +26,7 @@ async fn the_bytes_of_the_page_are_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_that_come_one_by_one_are_the_same() {
+async fn accepts_input_byte_by_byte() {
     let (_, server) = server();
     let mut bare = Bare::connect(&server, Peer::admin(), 1);
     for byte in unhex(&format!("{HELLO}{STATUS}")) {
@@ -63,7 +63,7 @@ async fn unknown_keys_are_ignored_and_answers_may_overtake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_faulty_call_is_answered_on_its_number_and_the_connection_goes_on() {
+async fn invalid_call_fails_without_closing_connection() {
     let (_, server) = server();
     let mut bare = Bare::open(&server, Peer::app()).await;
     for (call, method, params, code) in [
@@ -106,7 +106,7 @@ async fn a_faulty_call_is_answered_on_its_number_and_the_connection_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_of_programs_are_checked_before_the_node_sees_them() {
+async fn validates_program_keys_before_dispatch() {
     let (_, server) = server();
     let mut bare = Bare::open(&server, Peer::app()).await;
     let range = json!([0, 1]);
@@ -132,7 +132,7 @@ async fn keys_of_programs_are_checked_before_the_node_sees_them() {
             Code::BadRequest,
         ),
         (5, "dicast.unset", json!({"key": 40}), Code::BadRequest),
-        // This came through; the desk has no answer to it.
+        // This request passes validation, but the stub does not implement it.
         (6, "dicast.define", lawful.clone(), Code::Unsupported),
     ] {
         bare.call(call, method, params).await;
@@ -179,7 +179,7 @@ async fn cancel_ends_a_call_and_a_stream() {
     assert_eq!(end.code, Some(Code::Cancelled));
     assert!(desk.parked.lock().unwrap()[0].is_over());
     assert!(desk.events.lock().unwrap()[0].is_over());
-    // Both are over: nothing more is said of them, whatever either side does.
+    // Both have ended, so the node sends nothing more for them.
     desk.parked
         .lock()
         .unwrap()
@@ -196,7 +196,7 @@ async fn cancel_ends_a_call_and_a_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_a_call_even_while_the_connection_is_not_read() {
+async fn deadline_expires_while_reading_is_paused() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     for call in 1..=65 {
@@ -210,7 +210,7 @@ async fn a_deadline_ends_a_call_even_while_the_connection_is_not_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn over_64_calls_the_connection_is_not_read_until_one_ends() {
+async fn pauses_reading_above_inflight_limit() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     for call in 1..=65 {
@@ -236,7 +236,7 @@ async fn over_64_calls_the_connection_is_not_read_until_one_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_call_keeps_its_place_until_the_node_let_it_go() {
+async fn cancelled_call_counts_until_handle_is_dropped() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     for call in 1..=65 {
@@ -257,7 +257,7 @@ async fn a_cancelled_call_keeps_its_place_until_the_node_let_it_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_the_node_forgets_is_internal() {
+async fn dropped_reply_sends_internal_error() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     bare.call(1, "node.drain", json!({})).await;
@@ -267,7 +267,7 @@ async fn an_answer_that_the_node_forgets_is_internal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_gives_as_many_items_as_it_has_credit_for() {
+async fn stream_stops_at_its_credit() {
     let (_, server) = server();
     for (asked, first) in [(None, 64), (Some(3), 3), (Some(1_000_000), 4_096)] {
         let mut bare = Bare::open(&server, Peer::admin()).await;
@@ -276,7 +276,7 @@ async fn a_stream_gives_as_many_items_as_it_has_credit_for() {
             params["credit"] = json!(credit);
         }
         bare.call(1, "frames.recv", params).await;
-        // A credit for another call, and the fence behind it: no more items than credit come.
+        // Use another call as a barrier to show that no items beyond the credit arrive.
         bare.call(2, "node.status", json!({})).await;
         let mut items = 0;
         let mut fenced = false;
@@ -322,7 +322,7 @@ async fn one_stream_too_many_is_over_quota() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lossy_stream_keeps_the_newest_of_each_key_and_counts_the_rest() {
+async fn lossy_stream_keeps_latest_per_key_and_counts_drops() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     bare.call(1, "node.events", json!({"credit": 1})).await;
@@ -355,7 +355,7 @@ async fn a_lossy_stream_keeps_the_newest_of_each_key_and_counts_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn goaway_reaches_those_who_are_there_and_those_to_come() {
+async fn goaway_reaches_current_and_new_clients() {
     let (desk, server) = server();
     let mut old = Bare::open(&server, Peer::admin()).await;
     old.call(1, "node.drain", json!({})).await;
@@ -368,7 +368,7 @@ async fn goaway_reaches_those_who_are_there_and_those_to_come() {
         };
         assert_eq!(goaway.drain_ms, 30_000);
     }
-    // What is under way is finished, then the node closes.
+    // Calls in progress complete before the node closes.
     desk.parked
         .lock()
         .unwrap()
@@ -411,14 +411,14 @@ async fn one_connection_too_many_is_busy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hello_and_started_frames_are_due() {
+async fn hello_and_partial_frames_time_out() {
     let (_, server) = server();
     let mut silent = Bare::connect(&server, Peer::admin(), 1 << 10);
     let start = tokio::time::Instant::now();
     assert_eq!(silent.err().await, (0, Code::Deadline));
     assert_eq!(start.elapsed().as_secs(), 5);
     let mut slow = Bare::open(&server, Peer::admin()).await;
-    // Idle between frames is fine; within one it is not.
+    // The timeout applies within a frame but not between frames.
     tokio::time::sleep(Duration::from_secs(100)).await;
     slow.bytes(&[0, 0]).await;
     let start = tokio::time::Instant::now();
@@ -428,7 +428,7 @@ async fn hello_and_started_frames_are_due() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stuck_client_is_cut_and_named_with_its_stream() {
+async fn stuck_client_is_closed_and_reported() {
     let (desk, server) = server();
     *desk.payload.lock().unwrap() = Bytes::from(vec![0; 16 << 10]);
     let peer = Peer {
@@ -454,7 +454,7 @@ async fn a_stuck_client_is_cut_and_named_with_its_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_item_is_flushed_when_the_pipe_has_all_of_it_and_never_when_the_client_is_gone() {
+async fn flush_completes_only_after_full_write() {
     let (desk, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     bare.call(1, "node.events", json!({})).await;
@@ -487,7 +487,7 @@ async fn an_item_is_flushed_when_the_pipe_has_all_of_it_and_never_when_the_clien
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_reads_slowly_but_reads_is_not_cut() {
+async fn slow_reader_stays_connected() {
     let (desk, server) = server();
     *desk.payload.lock().unwrap() = Bytes::from(vec![0; 16 << 10]);
     let mut bare = Bare::open(&server, Peer::admin()).await;
@@ -506,7 +506,7 @@ async fn a_client_that_reads_slowly_but_reads_is_not_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_all_hold_too_much_the_worst_is_closed_and_the_others_live() {
+async fn exceeding_budget_closes_only_largest_holder() {
     let (desk, server) = server_with(Config::default(), Budget::new(6 << 20));
     *desk.payload.lock().unwrap() = Bytes::from(vec![0; 16 << 10]);
     let mut small = Bare::open(&server, Peer::admin()).await;
@@ -538,7 +538,7 @@ async fn when_all_hold_too_much_the_worst_is_closed_and_the_others_live() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_calls_that_are_not_read_stops_being_taken() {
+async fn unread_replies_apply_back_pressure() {
     let (_, server) = server();
     let mut bare = Bare::open(&server, Peer::admin()).await;
     let mut taken = 0_u32;
@@ -548,7 +548,7 @@ async fn a_flood_of_calls_that_are_not_read_stops_being_taken() {
             taken = call;
         }
     };
-    // Not one answer is read: the pipe, then 4 MiB, then nothing more is taken.
+    // The client never reads, so the node stops reading once the pipe and 4 MiB are full.
     let timeout = tokio::time::timeout(Duration::from_secs(20), flood).await;
     assert!(timeout.is_err());
     let bytes = server.budget().bytes();

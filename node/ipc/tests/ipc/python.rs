@@ -1,7 +1,7 @@
-//! The Python example, run against the dispatcher at a real socket; the vectors, read by Python.
+//! Runs the Python example against the dispatcher, and checks the vectors from Python.
 //!
-//! With the package cbor2 when it is installed, else with `tests/python/fallback`. Without
-//! `python3` there is nothing to run, which the test says.
+//! The tests use cbor2 if it is installed, and `tests/python/fallback` otherwise. They are skipped
+//! with a notice if `python3` is missing.
 
 use std::{path::Path, process::Stdio, sync::atomic::Ordering};
 
@@ -14,7 +14,7 @@ use tokio::process::Command;
 
 use crate::desk::server;
 
-/// Runs `python3`; its exit and what it printed. `None`: this machine has none.
+/// Runs `python3`, and returns its success and output, or `None` if it is not installed.
 async fn python(script: &str, args: &[&str], socket: &Path) -> Option<(bool, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let has = |package: &'static str| async move {

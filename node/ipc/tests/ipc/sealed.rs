@@ -21,7 +21,7 @@ const FIRST: u64 = (3 << 40) + 1;
 /// A node that one program sends to and another receives from.
 #[derive(Debug, Default)]
 struct Carrier {
-    /// What came, as it came.
+    /// The frames as the node received them.
     frames: Mutex<Vec<Frame>>,
 }
 
@@ -93,7 +93,7 @@ async fn attached(carrier: &Arc<Carrier>, role: As, secret: u8) -> Attachment {
     attachment.sealed(Arc::new(SharedKey::new(&[secret; 32])))
 }
 
-/// What a sink with `secret` reads, and how many frames it refused.
+/// Returns the payloads that a sink with `secret` reads, and the number of rejected frames.
 async fn read(carrier: &Arc<Carrier>, secret: u8) -> (Vec<Bytes>, u64) {
     let sink = attached(carrier, As::Sink, secret).await;
     let mut frames = sink.frames(Some(0), 64);
@@ -117,7 +117,7 @@ async fn sent(payloads: &[&'static str]) -> Arc<Carrier> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_ends_read_what_was_sent_and_the_node_does_not() {
+async fn only_the_ends_see_plaintext() {
     let carrier = sent(&["buy nothing", "sell all"]).await;
     for frame in carrier.frames.lock().unwrap().iter() {
         let shown = |word: &[u8]| frame.data.windows(word.len()).any(|at| at == word);
@@ -129,7 +129,7 @@ async fn the_ends_read_what_was_sent_and_the_node_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_changed_or_played_again_is_refused_and_counted() {
+async fn rejects_and_counts_modified_or_replayed_frames() {
     let carrier = sent(&["one", "two"]).await;
     {
         let mut frames = carrier.frames.lock().unwrap();
@@ -147,7 +147,7 @@ async fn what_was_changed_or_played_again_is_refused_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_was_overtaken_seals_anew_for_the_next_sequence() {
+async fn source_reseals_after_sequence_mismatch() {
     let carrier = Arc::new(Carrier::default());
     let (one, other) = (
         attached(&carrier, As::Source, 7).await,

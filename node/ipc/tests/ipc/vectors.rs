@@ -1,4 +1,4 @@
-//! The golden vectors: unchanged, by the CDDL, and read back; the malformed ones refused.
+//! Checks the golden vectors against the code and the CDDL schema.
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
@@ -35,7 +35,7 @@ fn vectors() -> BTreeMap<String, Vec<Vector>> {
 }
 
 #[test]
-fn the_vectors_on_disk_are_those_that_the_code_makes() {
+fn committed_vectors_match_generated_ones() {
     let mut names = Vec::new();
     for (name, content) in files() {
         let path = folder().join(&name);
@@ -65,7 +65,7 @@ fn every_method_has_three_vectors_or_more() {
 }
 
 #[test]
-fn every_vector_is_read_and_written_again_byte_for_byte() {
+fn every_vector_round_trips_exactly() {
     for vector in vectors().into_values().flatten() {
         let bytes = unhex(&vector.hex);
         let mut buffer = BytesMut::from(&bytes[..]);
@@ -137,7 +137,7 @@ fn the_cddl_refuses_what_it_should() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_malformed_vector_gets_the_code_due() {
+async fn malformed_vectors_get_expected_codes() {
     let text = fs::read_to_string(folder().join("malformed.json")).unwrap();
     let all: Vec<Malformed> = serde_json::from_str(&text).unwrap();
     assert!(all.len() >= 40, "{}", all.len());

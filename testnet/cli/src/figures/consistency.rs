@@ -1,7 +1,7 @@
-//! The paper's claim about replicas: more of them may answer fewer requests.
+//! Checks the paper's claim that adding replicas can reduce availability.
 //!
-//! Section 2 tells it of TACT, and draws nothing. Here are the requests that replicas answer in the
-//! simulator against their number, one line a level of consistency, and what the model predicts.
+//! Section 2 makes this claim about TACT without a figure. This plot shows simulated and predicted
+//! availability against the number of replicas, with one line per consistency level.
 //!
 //! Source: Opus 2.
 
@@ -18,19 +18,19 @@ use opus_sim::{
 /// Options of the figure.
 #[derive(Args, Debug)]
 pub(crate) struct ConsistencyArgs {
-    /// The folder for the picture and the tables; made if it is not there.
+    /// Output directory, created if missing
     #[arg(long, value_name = "DIR", default_value = "target/figures")]
     out: PathBuf,
-    /// Requests, each of which all sets of replicas have to answer.
+    /// Number of requests per replica set
     #[arg(long, value_name = "N", default_value_t = 400_000,
           value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
     requests: u32,
-    /// Other requests and outages.
+    /// Seed for requests and outages
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 }
 
-/// Measures, draws and writes. Errors: a file cannot be written.
+/// Runs the simulation and writes the figure. Fails if a file cannot be written.
 pub(super) fn run(args: &ConsistencyArgs) -> anyhow::Result<ExitCode> {
     let scenario = ConsistencyScenario {
         kind: "consistency".to_owned(),
@@ -47,7 +47,7 @@ pub(super) fn run(args: &ConsistencyArgs) -> anyhow::Result<ExitCode> {
     let outcome = run_consistency(&scenario, args.seed)?;
     let lines = lines(&outcome.rows);
     std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot make the folder {}", args.out.display()))?;
+        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
     let files = [
         ("consistency.svg", svg(&lines, &scenario.world)),
         ("consistency.csv", csv(&outcome.rows)),
@@ -58,11 +58,11 @@ pub(super) fn run(args: &ConsistencyArgs) -> anyhow::Result<ExitCode> {
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
     let text = format!(
-        "{}picture and tables are in {}\n",
+        "{}wrote the plot and tables to {}\n",
         table(&lines),
         args.out.display()
     );
-    // Standard output may be closed; the files are what was asked for.
+    // The files are the result, so ignore a closed standard output.
     drop(std::io::Write::write_all(
         &mut std::io::stdout(),
         text.as_bytes(),
@@ -70,19 +70,19 @@ pub(super) fn run(args: &ConsistencyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A level of consistency: rows by rising number of replicas, and the set that Opus chooses.
-struct Line<'a> {
+/// The rows of one consistency level by ascending replica count, and the set that Opus chooses.
+struct LevelSeries<'a> {
     name: String,
     rows: Vec<&'a ConsistencyRow>,
     chosen: Option<&'a ConsistencyRow>,
 }
 
-fn lines(rows: &[ConsistencyRow]) -> Vec<Line<'_>> {
-    let mut lines: Vec<Line<'_>> = Vec::new();
+fn lines(rows: &[ConsistencyRow]) -> Vec<LevelSeries<'_>> {
+    let mut lines: Vec<LevelSeries<'_>> = Vec::new();
     for row in rows {
         let name = row.consistency.to_string();
         if lines.last().is_none_or(|line| line.name != name) {
-            lines.push(Line {
+            lines.push(LevelSeries {
                 name,
                 rows: Vec::new(),
                 chosen: None,
@@ -118,7 +118,7 @@ fn csv(rows: &[ConsistencyRow]) -> String {
     csv
 }
 
-fn table(lines: &[Line<'_>]) -> String {
+fn table(lines: &[LevelSeries<'_>]) -> String {
     let mut text = format!(
         "{:<14}{:>20}{:>20}{:>20}\n",
         "answered, %", "best", "in each cell", "chosen by Opus"
@@ -145,21 +145,21 @@ fn table(lines: &[Line<'_>]) -> String {
     text
 }
 
-/// Text that is not what one looks for first.
+/// Colour of secondary text.
 const GREY: &str = "#5b6673";
-/// Of the lines, in turn.
+/// Line colours, used in rotation.
 const COLOURS: [&str; 4] = ["#1f5f99", "#2e8b57", "#b8860b", "#c0392b"];
 
-/// The area of the lines.
+/// Bounds of the plot area.
 const LEFT: f64 = 66.0;
 const RIGHT: f64 = 590.0;
 const TOP: f64 = 100.0;
 const BOTTOM: f64 = 420.0;
 
-/// Marks of the upright axis.
+/// Number of ticks on the y axis.
 const MARKS: u32 = 5;
 
-/// From replicas and shares to places in the picture.
+/// Maps replica counts and fractions to plot coordinates.
 #[derive(Clone, Copy, Debug)]
 struct Scale {
     replicas: f64,
@@ -167,8 +167,8 @@ struct Scale {
 }
 
 impl Scale {
-    /// All points, with round marks below them.
-    fn of(lines: &[Line<'_>]) -> Self {
+    /// Returns a scale that covers all points with round tick values.
+    fn of(lines: &[LevelSeries<'_>]) -> Self {
         let rows = || lines.iter().flat_map(|line| &line.rows);
         let shares = rows().flat_map(|row| [row.measured, row.predicted]);
         let span = 1.0 - shares.fold(0.99, f64::min);
@@ -186,7 +186,7 @@ impl Scale {
     }
 }
 
-fn svg(lines: &[Line<'_>], world: &ConsistencyWorld) -> String {
+fn svg(lines: &[LevelSeries<'_>], world: &ConsistencyWorld) -> String {
     let scale = Scale::of(lines);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 720 480\" width=\"720\" \
@@ -246,7 +246,7 @@ fn axes(svg: &mut String, scale: Scale) {
     }
 }
 
-fn draw(svg: &mut String, scale: Scale, line: &Line<'_>, colour: &str) {
+fn draw(svg: &mut String, scale: Scale, line: &LevelSeries<'_>, colour: &str) {
     let places = |share: fn(&ConsistencyRow) -> f64| {
         let places = line
             .rows
@@ -289,8 +289,8 @@ fn draw(svg: &mut String, scale: Scale, line: &Line<'_>, colour: &str) {
     }
 }
 
-/// Names at the ends of the lines, below each other where these are near.
-fn names(svg: &mut String, scale: Scale, lines: &[Line<'_>]) {
+/// Labels the end of each line, stacking labels that would overlap.
+fn names(svg: &mut String, scale: Scale, lines: &[LevelSeries<'_>]) {
     let ends = lines.iter().zip(COLOURS.iter().cycle());
     let ends = ends.filter_map(|(line, colour)| {
         let last = line.rows.last()?;
@@ -329,11 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn points_lie_where_the_axes_say() {
+    fn points_match_the_axes() {
         let rows = [row(1, false, 1.0), row(3, false, 0.92), row(1, true, 1.0)];
         let lines = lines(&rows);
         assert_eq!((lines.len(), lines[0].rows.len()), (1, 2));
-        // Eight points below 100 % are within marks of 2 %.
+        // A range of eight percentage points gives a tick every 2 %.
         let svg = svg(&lines, &ConsistencyWorld::default());
         assert!(svg.contains("points=\"66.0,100.0 590.0,356.0\""), "{svg}");
         assert!(

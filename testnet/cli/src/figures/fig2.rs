@@ -1,10 +1,10 @@
-//! Figure 2 of the paper: network cost against alpha, relative to both ends, and RDP against alpha.
+//! Figure 2 of the paper: network cost and RDP as functions of alpha.
 //!
-//! The paper's setting: 200 of 600 routers of GT-ITM's transit-stub graphs, cost is delay. Drawn
-//! over six original graphs and over six networks of our own generator. Each way of building is a
-//! [`Series`]: the central LAST, and the running protocol if asked for, over the same worlds.
+//! As in the paper, the members are 200 of the 600 routers in a GT-ITM transit-stub graph, and cost
+//! equals delay. The figure uses six original graphs and six generated networks. Each algorithm is
+//! a [`Series`] over the same worlds: the central LAST and, optionally, the distributed protocol.
 //!
-//! Weakness: the paper's own figures are lost, so nothing here says how near these are to them.
+//! The paper's own plots are lost, so the results cannot be compared with them.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,7 +17,7 @@ use opus_model::last;
 use opus_report::console::put;
 
 use super::{
-    plot::{Line, Plot, Stroke},
+    plot::{Plot, PlotLine, Stroke},
     protocol,
     series::{Point, Series, cost_csv, rdp_csv},
     worlds::{Extent, GRAPHS, Worlds, transit_stub, ts600},
@@ -27,23 +27,23 @@ use crate::run::{USAGE, complain, data_folder};
 /// Options of Figure 2.
 #[derive(Args, Debug)]
 pub(crate) struct Fig2Args {
-    /// The folder for the pictures and tables; made if it is not there.
+    /// Output directory, created if missing
     #[arg(long, value_name = "DIR", default_value = "target/figures")]
     out: PathBuf,
-    /// The folder of the data, instead of that which `OPUS_DATA` names.
+    /// Data directory [default: `OPUS_DATA`]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Networks of each set.
+    /// Number of networks per set
     #[arg(long, value_name = "N", default_value_t = GRAPHS,
           value_parser = clap::value_parser!(u64).range(1..=GRAPHS))]
     graphs: u64,
-    /// Draws of members and root for each network; 20 unless given, 2 with `--protocol`.
+    /// Random member sets per network [default: 20, or 2 with `--protocol`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000))]
     draws: Option<u64>,
-    /// Beside the central algorithm, the trees that the running protocol builds in the simulator.
+    /// Also plot the trees that the protocol builds in the simulator
     #[arg(long)]
     protocol: bool,
-    /// Where the protocol is sampled, instead of 1.1, 1.25, 1.4, 1.5, 2 and inf.
+    /// Alpha values for the protocol [default: 1.1,1.25,1.4,1.5,2,inf]
     #[arg(long, value_name = "A,..", requires = "protocol", value_delimiter = ',',
           value_parser = alpha)]
     alphas: Vec<f64>,
@@ -59,14 +59,14 @@ impl Fig2Args {
     }
 }
 
-/// A knob that a spec may have, or no bound.
+/// Parses an alpha that is valid in a spec, or infinity.
 fn alpha(text: &str) -> Result<f64, String> {
-    let lawful = |alpha: &f64| (1.0..=16.0).contains(alpha) || alpha.is_infinite() && *alpha > 0.0;
-    let alpha = text.parse().ok().filter(lawful);
+    let valid = |alpha: &f64| (1.0..=16.0).contains(alpha) || alpha.is_infinite() && *alpha > 0.0;
+    let alpha = text.parse().ok().filter(valid);
     alpha.ok_or_else(|| "must be 1 to 16, or inf".to_owned())
 }
 
-/// Computes, draws and writes. Errors: a file cannot be written; a run of the protocol failed.
+/// Computes and writes the figure. Fails if a protocol run or a write fails.
 pub(super) fn run(args: &Fig2Args) -> anyhow::Result<ExitCode> {
     let mut kinds = Vec::new();
     match originals(args) {
@@ -79,7 +79,7 @@ pub(super) fn run(args: &Fig2Args) -> anyhow::Result<ExitCode> {
     }
     kinds.push(transit_stub(args.extent())?);
     std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot make the folder {}", args.out.display()))?;
+        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
     for worlds in &kinds {
         let mut series = vec![central(worlds)];
         if args.protocol {
@@ -88,23 +88,23 @@ pub(super) fn run(args: &Fig2Args) -> anyhow::Result<ExitCode> {
             series.push(protocol::series(&worlds.all, alphas)?);
         }
         write(&args.out, worlds, &series)?;
-        say(&table(worlds, &series));
+        print_line(&table(worlds, &series));
     }
-    say(&format!(
-        "pictures and tables are in {}",
+    print_line(&format!(
+        "wrote the plots and tables to {}",
         args.out.display()
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-/// The worlds of the original graphs; none if these are not there and nobody insists.
+/// Loads the original graphs. Returns `None` if they are missing and not required.
 fn originals(args: &Fig2Args) -> anyhow::Result<Option<Worlds>> {
     let data = args.data.clone().unwrap_or_else(data_folder);
     let required = std::env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
     if !data.is_dir() && args.data.is_none() && !required {
         complain(&format!(
-            "SKIP: the original graphs are left out, as there is no {}; --data or OPUS_DATA names \
-             the folder that holds ts600",
+            "SKIP: the original graphs are missing from {}; set --data or OPUS_DATA to the \
+             directory that contains ts600",
             data.display()
         ));
         return Ok(None);
@@ -112,7 +112,7 @@ fn originals(args: &Fig2Args) -> anyhow::Result<Option<Worlds>> {
     ts600(&data, args.extent()).map(Some)
 }
 
-/// The yardstick: LAST with all delays known.
+/// The baseline: a LAST computed with all delays known.
 fn central(worlds: &Worlds) -> Series {
     Series::of("central", &worlds.all, |world, alpha| {
         last(&world.matrix, 0, alpha)
@@ -133,7 +133,7 @@ fn write(folder: &Path, worlds: &Worlds, series: &[Series]) -> anyhow::Result<()
     Ok(())
 }
 
-/// A quantity of both panels: its name, its colour, and where it stands in a point.
+/// The name, colour and accessor of a plotted quantity.
 type Quantity = (&'static str, &'static str, fn(&Point) -> f64);
 
 const COSTS: [Quantity; 2] = [
@@ -150,7 +150,7 @@ const COSTS: [Quantity; 2] = [
 ];
 
 const PENALTIES: [Quantity; 2] = [
-    ("largest, mean over draws", "#c0392b", |point| {
+    ("maximum, averaged over draws", "#c0392b", |point| {
         point.rdp_max_mean
     }),
     ("mean", "#1f5f99", |point| point.rdp_mean),
@@ -161,16 +161,16 @@ fn cost_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
     let mut lines = lines(series, &COSTS);
     if let Some(first) = series.first() {
         lines.push(line(
-            "what no tree within alpha undercuts, relative to the minimum spanning tree".to_owned(),
+            "lower bound for alpha, relative to the minimum spanning tree".to_owned(),
             ("#8a96a3", Stroke::Dotted),
             first,
             |point| point.bound_mst,
         ));
     }
     Plot {
-        title: "What a LAST costs",
+        title: "Network cost of a LAST",
         subtitle: &worlds.what,
-        y_label: "network cost, relative",
+        y_label: "relative network cost",
         y_from: 0.0,
         lines,
     }
@@ -181,7 +181,7 @@ fn rdp_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
     let mut lines = lines(series, &PENALTIES);
     if let Some(first) = series.first() {
         let mut bound = line(
-            "alpha: what is allowed".to_owned(),
+            "bound (alpha)".to_owned(),
             ("#8a96a3", Stroke::Dotted),
             first,
             |point| point.alpha,
@@ -190,7 +190,7 @@ fn rdp_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
         lines.push(bound);
     }
     Plot {
-        title: "How late the nodes of a LAST are",
+        title: "Delay penalty of a LAST",
         subtitle: &worlds.what,
         y_label: "relative delay penalty (RDP)",
         y_from: 1.0,
@@ -198,8 +198,8 @@ fn rdp_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
     }
 }
 
-/// A line each series and quantity: colours tell quantities, strokes tell series.
-fn lines(series: &[Series], quantities: &[Quantity]) -> Vec<Line> {
+/// Returns one line per series and quantity. Colour encodes the quantity, and stroke the series.
+fn lines(series: &[Series], quantities: &[Quantity]) -> Vec<PlotLine> {
     let strokes = [Stroke::Solid, Stroke::Dashed].into_iter().cycle();
     let mut lines = Vec::new();
     for (of, stroke) in series.iter().zip(strokes) {
@@ -220,9 +220,9 @@ fn line(
     (colour, stroke): (&'static str, Stroke),
     series: &Series,
     value: fn(&Point) -> f64,
-) -> Line {
+) -> PlotLine {
     let points = series.points.iter();
-    Line {
+    PlotLine {
         name,
         colour,
         stroke,
@@ -265,8 +265,8 @@ fn table(worlds: &Worlds, series: &[Series]) -> String {
     text
 }
 
-fn say(text: &str) {
-    // Standard output may be closed; the files are what was asked for.
+fn print_line(text: &str) {
+    // The files are the result, so ignore a closed standard output.
     drop(std::io::Write::write_all(
         &mut std::io::stdout(),
         format!("{text}\n").as_bytes(),

@@ -1,8 +1,9 @@
 //! Figure 3 of the paper: two applications climb along the gradients of their utility curves.
 //!
-//! The paper draws the curves without numbers. Here they are two that the market could be given:
-//! from an even split one slot after the other goes to whom it is worth more, until a further one
-//! is worth the same to both. Where that ends is what `opus-plan allocate` calls the optimum.
+//! The paper draws the curves without numbers, so this figure uses two valid market curves.
+//! Starting from an even split, slots move one at a time to the application that values them more.
+//! The process stops when the marginal values are equal, at the optimum that `opus-plan allocate`
+//! computes.
 //!
 //! Source: Opus 3.2.
 
@@ -20,22 +21,22 @@ use opus_sim::market::{CLIMBERS, Climber};
 /// Options of Figure 3.
 #[derive(Args, Debug)]
 pub(crate) struct Fig3Args {
-    /// The folder for the picture and the table; made if it is not there.
+    /// Output directory, created if missing
     #[arg(long, value_name = "DIR", default_value = "target/figures")]
     out: PathBuf,
-    /// Slots that both share.
+    /// Total number of slots
     #[arg(long, value_name = "N", default_value_t = 24,
           value_parser = clap::value_parser!(u16).range(2..=200))]
     slots: u16,
 }
 
-/// What each further slot adds to an application.
+/// Returns an application's marginal values.
 fn table(climber: &Climber) -> Table {
     let (terms, part) = (Terms::default(), Part::default());
     Table::new(&climber.worth(), &terms, part, climber.demand, 0)
 }
 
-/// The way from an even split to the best one: what each has after each step.
+/// Returns the allocation after each step from an even split to the optimum.
 fn climb(tables: &[Table; 2], slots: usize) -> Vec<[usize; 2]> {
     let mut has = [slots.div_ceil(2), slots / 2];
     let mut path = vec![has];
@@ -53,24 +54,24 @@ fn climb(tables: &[Table; 2], slots: usize) -> Vec<[usize; 2]> {
     }
 }
 
-/// What the slot at `position` adds.
+/// Returns the marginal value of the slot at `position`.
 fn next(table: &Table, position: usize) -> Micro {
     table.worth().get(position).copied().unwrap_or(0)
 }
 
-/// What `slots` are worth, a second.
+/// Returns the total value of `slots` per second.
 fn worth(table: &Table, slots: usize) -> f64 {
     let sum = table.worth().iter().take(slots).map(|&of| i128::from(of));
     value(sum.sum())
 }
 
-/// Climbs, draws and writes. Errors: a file cannot be written.
+/// Computes and writes the figure. Fails if a file cannot be written.
 pub(super) fn run(args: &Fig3Args) -> anyhow::Result<ExitCode> {
     let slots = usize::from(args.slots);
     let tables = CLIMBERS.each_ref().map(table);
     let path = climb(&tables, slots);
     std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot make the folder {}", args.out.display()))?;
+        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
     let files = [
         ("fig3.svg", svg(&tables, &path, slots)),
         ("fig3.csv", csv(&tables, &path)),
@@ -80,11 +81,11 @@ pub(super) fn run(args: &Fig3Args) -> anyhow::Result<ExitCode> {
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
     let text = format!(
-        "{}picture and table are in {}\n",
-        told(&tables, &path),
+        "{}wrote the plot and table to {}\n",
+        summary(&tables, &path),
         args.out.display()
     );
-    // Standard output may be closed; the files are what was asked for.
+    // The files are the result, so ignore a closed standard output.
     drop(std::io::Write::write_all(
         &mut std::io::stdout(),
         text.as_bytes(),
@@ -108,10 +109,10 @@ fn csv(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
     csv
 }
 
-fn told(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
+fn summary(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
     let mut text = format!(
         "{:<10}{:>15}{:>28}{:>14}\n{:<10}{:>8}{:>7}{:>16}{:>12}{:>14}\n",
-        "", "slots", "worth of one more", "value", "", "1", "2", "1", "2", "both"
+        "", "slots", "marginal value", "value", "", "1", "2", "1", "2", "both"
     );
     let ends = [("even split", path[0]), ("best", path[path.len() - 1])];
     for (name, has) in ends {
@@ -128,24 +129,24 @@ fn told(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
     text
 }
 
-/// Text that is not what one looks for first.
+/// Colour of secondary text.
 const GREY: &str = "#5b6673";
-/// Of both applications.
+/// One colour per application.
 const COLOURS: [&str; 2] = ["#1f5f99", "#c0392b"];
 
-/// The area of the curves.
+/// Bounds of the plot area.
 const LEFT: f64 = 66.0;
 const RIGHT: f64 = 690.0;
 const TOP: f64 = 100.0;
 const BOTTOM: f64 = 420.0;
 
-/// Values between two marks of the upright axis.
+/// Tick spacing on the y axis.
 const VALUE_MARK: f64 = 25.0;
 
-/// Slots to both sides of a point over which its gradient is drawn.
+/// Half the width of a tangent line, in slots.
 const GRADIENT: f64 = 4.0;
 
-/// From slots and values to places in the picture.
+/// Maps slots and values to plot coordinates.
 #[derive(Clone, Copy, Debug)]
 struct Scale {
     slots: f64,
@@ -159,7 +160,7 @@ impl Scale {
     }
 }
 
-/// Both curves, the steps along them, and the gradients where they begin and end.
+/// Draws both curves, the steps along them, and the tangents at the first and last step.
 fn svg(tables: &[Table; 2], path: &[[usize; 2]], slots: usize) -> String {
     let most = tables.iter().map(|table| worth(table, slots));
     let scale = Scale {
@@ -176,7 +177,7 @@ fn svg(tables: &[Table; 2], path: &[[usize; 2]], slots: usize) -> String {
          <text x=\"{LEFT}\" y=\"50\" fill=\"{GREY}\">{slots} slots: from an even split \
          (\u{25cb}), one at a time, until one more is worth the same to both (\u{25cf})</text>\n\
          <path d=\"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}\" fill=\"none\" stroke=\"#9aa5b1\"/>\n\
-         <text x=\"{LEFT}\" y=\"{}\" fill=\"{GREY}\">requests answered a second</text>\n\
+         <text x=\"{LEFT}\" y=\"{}\" fill=\"{GREY}\">requests answered per second</text>\n\
          <text x=\"{RIGHT}\" y=\"{}\" text-anchor=\"end\" fill=\"{GREY}\">slots of one \
          application</text>\n",
         TOP - 14.0,
@@ -237,7 +238,7 @@ fn curve(svg: &mut String, scale: Scale, (app, table): (usize, &Table), slots: u
     );
 }
 
-/// The places along a curve, and the gradients at both ends.
+/// Draws the steps along one curve, and the tangents at both ends.
 fn steps(svg: &mut String, scale: Scale, (app, table): (usize, &Table), has: &[usize]) {
     let colour = COLOURS[app];
     let last = has.len() - 1;
@@ -286,16 +287,16 @@ mod tests {
 
     use super::*;
 
-    /// The same two in one cell, given to who allocates whole markets.
+    /// Solves the same instance with the central allocator.
     fn optimum(slots: u32) -> i128 {
         let figure = Figure3 { slots, rounds: 1 };
-        let mut market = Market::new(figure.instance()).expect("it is lawful");
+        let mut market = Market::new(figure.instance()).expect("the instance is valid");
         market.solve();
         market.utility()
     }
 
     #[test]
-    fn climbing_ends_at_the_optimum_whatever_there_is_to_share() {
+    fn climb_ends_at_optimum_for_any_slot_count() {
         let tables = CLIMBERS.each_ref().map(table);
         for slots in [2, 3, 10, 24, 41, 60] {
             let path = climb(&tables, slots as usize);
@@ -308,10 +309,10 @@ mod tests {
     }
 
     #[test]
-    fn at_the_end_a_slot_is_worth_the_same_to_both_but_for_one_slot() {
+    fn final_marginal_values_agree_within_one_slot() {
         let tables = CLIMBERS.each_ref().map(table);
         let path = climb(&tables, 24);
-        assert!(path.len() > 3, "the even split is not the best one");
+        assert!(path.len() > 3, "the even split must not be optimal");
         let has = path[path.len() - 1];
         for (one, two) in [(0, 1), (1, 0)] {
             assert!(next(&tables[one], has[one]) <= next(&tables[two], has[two] - 1));

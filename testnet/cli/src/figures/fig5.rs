@@ -1,8 +1,9 @@
-//! Figure 5 of the paper: what one copy, both copies or a resend from the join give, and cost.
+//! Figure 5 of the paper: reliability and cost of forwarding one copy, both copies, or
+//! retransmitting from the join node.
 //!
-//! The paper gives the numbers in the text of section 3.4. Beside them stand those that follow from
-//! its links, and those measured: frames through the forwarding core in the simulator.
-//! `docs/paper-map.md` says why its 99.8 % cannot be.
+//! The figure compares three sets of numbers: those in section 3.4, those computed from the link
+//! loss rates, and those measured in the simulator. `docs/paper-map.md` explains why the paper's
+//! 99.8 % is unattainable.
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -14,62 +15,62 @@ use opus_sim::{Figure5, Figure5Row, RelayExpect, RelayScenario, RelayTrial, run_
 /// Options of Figure 5.
 #[derive(Args, Debug)]
 pub(crate) struct Fig5Args {
-    /// The folder for the picture and the table; made if it is not there.
+    /// Output directory, created if missing
     #[arg(long, value_name = "DIR", default_value = "target/figures")]
     out: PathBuf,
-    /// Frames of each row.
+    /// Number of frames per strategy
     #[arg(long, value_name = "N", default_value_t = 400_000,
           value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     frames: u32,
-    /// Other frames are lost.
+    /// Seed for frame loss
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 }
 
-/// What the paper says of a row, and what follows from its links.
-struct Told {
+/// The published and computed values for one forwarding strategy.
+struct Strategy {
     name: &'static str,
     what: &'static str,
     paper: Option<f64>,
-    /// Share on time.
+    /// Fraction of frames on time.
     on_time: f64,
-    /// Sends from the join, a frame.
+    /// Transmissions from the join node per frame.
     sends: f64,
 }
 
-/// A link before the join, and the one behind it, gets so many frames through.
+/// Delivery probability of a link before the join node, and of the link after it.
 const BEFORE: f64 = 0.97;
 const BEHIND: f64 = 0.99;
 
-/// The rows that the paper is about, and the resend that it leaves out.
-fn told() -> [Told; 4] {
+/// Returns the paper's three strategies, plus retransmission.
+fn strategies() -> [Strategy; 4] {
     let way = BEFORE * BEFORE;
     let joined = 1.0 - (1.0 - way) * (1.0 - way);
     [
-        Told {
+        Strategy {
             name: "single",
-            what: "through A alone",
+            what: "via A only",
             paper: Some(0.931),
             on_time: way * BEHIND,
             sends: way,
         },
-        Told {
+        Strategy {
             name: "forward_one",
-            what: "through both, J sends one copy on",
+            what: "via both, J forwards one copy",
             paper: Some(0.987),
             on_time: joined * BEHIND,
             sends: joined,
         },
-        Told {
+        Strategy {
             name: "forward_each",
-            what: "through both, J sends each copy on",
+            what: "via both, J forwards each copy",
             paper: Some(0.998),
             on_time: 1.0 - (1.0 - way * BEHIND) * (1.0 - way * BEHIND),
             sends: 2.0 * way,
         },
-        Told {
+        Strategy {
             name: "resend",
-            what: "one copy, and once more if it got lost",
+            what: "one copy, retransmitted if lost",
             paper: None,
             on_time: joined * (1.0 - (1.0 - BEHIND) * (1.0 - BEHIND)),
             sends: joined * (2.0 - BEHIND),
@@ -77,7 +78,7 @@ fn told() -> [Told; 4] {
     ]
 }
 
-/// Measures, draws and writes. Errors: a file cannot be written.
+/// Runs the simulation and writes the figure. Fails if a file cannot be written.
 pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
     let scenario = RelayScenario {
         kind: "relay".to_owned(),
@@ -91,24 +92,24 @@ pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
         ci: None,
     };
     let rows = run_relay(&scenario, args.seed)?.rows.unwrap_or_default();
-    let told = told();
-    let pairs = told.iter().filter_map(|told| {
-        let row = rows.iter().find(|row| row.name == told.name)?;
-        Some((told, row))
+    let strategies = strategies();
+    let pairs = strategies.iter().filter_map(|strategy| {
+        let row = rows.iter().find(|row| row.name == strategy.name)?;
+        Some((strategy, row))
     });
-    let pairs: Vec<(&Told, &Figure5Row)> = pairs.collect();
+    let pairs: Vec<(&Strategy, &Figure5Row)> = pairs.collect();
     std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot make the folder {}", args.out.display()))?;
+        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
     for (file, text) in [("fig5.svg", svg(&pairs)), ("fig5.csv", csv(&pairs))] {
         let file = args.out.join(file);
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
     let text = format!(
-        "{}picture and table are in {}\n",
+        "{}wrote the plot and table to {}\n",
         table(&pairs),
         args.out.display()
     );
-    // Standard output may be closed; the files are what was asked for.
+    // The files are the result, so ignore a closed standard output.
     drop(std::io::Write::write_all(
         &mut std::io::stdout(),
         text.as_bytes(),
@@ -120,22 +121,24 @@ fn on_time(row: &Figure5Row) -> f64 {
     row.on_time as f64 / row.offered as f64
 }
 
-fn csv(pairs: &[(&Told, &Figure5Row)]) -> String {
+fn csv(pairs: &[(&Strategy, &Figure5Row)]) -> String {
     let mut csv = String::from(
         "row,frames,on_time_paper,on_time_computed,on_time_measured,join_sends_computed,\
          join_sends_measured,all_sends_measured\n",
     );
-    for (told, row) in pairs {
-        let paper = told.paper.map_or(String::new(), |paper| paper.to_string());
+    for (strategy, row) in pairs {
+        let paper = strategy
+            .paper
+            .map_or(String::new(), |paper| paper.to_string());
         put(
             &mut csv,
             format_args!(
                 "{},{},{paper},{:.6},{:.6},{:.4},{:.4},{:.4}\n",
-                told.name,
+                strategy.name,
                 row.offered,
-                told.on_time,
+                strategy.on_time,
                 on_time(row),
-                told.sends,
+                strategy.sends,
                 row.join_tx_per_frame,
                 row.tx_per_frame
             ),
@@ -144,12 +147,12 @@ fn csv(pairs: &[(&Told, &Figure5Row)]) -> String {
     csv
 }
 
-fn table(pairs: &[(&Told, &Figure5Row)]) -> String {
+fn table(pairs: &[(&Strategy, &Figure5Row)]) -> String {
     let mut text = format!(
         "{:<42}{:>22}{:>28}\n{:<42}{:>7}{:>10}{:>10}{:>12}{:>10}\n",
         "",
-        "in time, %",
-        "sends from J a frame",
+        "on time, %",
+        "sends from J per frame",
         "",
         "paper",
         "computed",
@@ -157,16 +160,16 @@ fn table(pairs: &[(&Told, &Figure5Row)]) -> String {
         "computed",
         "measured"
     );
-    for (told, row) in pairs {
-        let paper = told.paper.map_or("-".to_owned(), percent);
+    for (strategy, row) in pairs {
+        let paper = strategy.paper.map_or("-".to_owned(), percent);
         put(
             &mut text,
             format_args!(
                 "{:<42}{paper:>7}{:>10.3}{:>10.3}{:>12.4}{:>10.4}\n",
-                told.what,
-                100.0 * told.on_time,
+                strategy.what,
+                100.0 * strategy.on_time,
                 100.0 * on_time(row),
-                told.sends,
+                strategy.sends,
                 row.join_tx_per_frame
             ),
         );
@@ -178,20 +181,20 @@ fn percent(share: f64) -> String {
     format!("{:.1}", 100.0 * share)
 }
 
-/// Text that is not what one looks for first.
+/// Colour of secondary text.
 const GREY: &str = "#5b6673";
 const BLUE: &str = "#1f5f99";
 const RED: &str = "#c0392b";
 
-/// Where 92 % and 100 % are, and the first row.
+/// The x coordinates of 92 % and 100 %, and the y coordinate of the first row.
 const LEFT: f64 = 280.0;
 const RIGHT: f64 = 600.0;
 const FIRST: f64 = 292.0;
 const STEP: f64 = 38.0;
 const LEAST: f64 = 0.92;
 
-/// The paper's network, and below it the rows: on time as dots, sends from J as numbers.
-fn svg(pairs: &[(&Told, &Figure5Row)]) -> String {
+/// Draws the paper's network, and below it one row per strategy.
+fn svg(pairs: &[(&Strategy, &Figure5Row)]) -> String {
     let bottom = FIRST + STEP * pairs.len() as f64;
     let height = bottom + 50.0;
     let mut svg = format!(
@@ -199,7 +202,7 @@ fn svg(pairs: &[(&Told, &Figure5Row)]) -> String {
          height=\"{height}\" role=\"img\" font-size=\"13\" \
          font-family=\"system-ui, Helvetica, Arial, sans-serif\">\n\
          <rect width=\"720\" height=\"{height}\" fill=\"#ffffff\"/>\n\
-         <text x=\"20\" y=\"30\" font-size=\"18\" font-weight=\"600\">What a copy more is worth\
+         <text x=\"20\" y=\"30\" font-size=\"18\" font-weight=\"600\">The value of a second copy\
          </text>\n"
     );
     network(&mut svg);
@@ -222,7 +225,7 @@ fn svg(pairs: &[(&Told, &Figure5Row)]) -> String {
     put(
         &mut svg,
         format_args!(
-            "<text x=\"{LEFT}\" y=\"{0}\" fill=\"{GREY}\">in time: measured <tspan \
+            "<text x=\"{LEFT}\" y=\"{0}\" fill=\"{GREY}\">on time: measured <tspan \
              fill=\"{BLUE}\">\u{25cf}</tspan>, in the paper <tspan fill=\"{RED}\">\u{25c7}</tspan>\
              </text><text x=\"700\" y=\"{0}\" text-anchor=\"end\" fill=\"{GREY}\">sends, J to D\
              </text>\n",
@@ -230,15 +233,20 @@ fn svg(pairs: &[(&Told, &Figure5Row)]) -> String {
         ),
     );
     let mut y = FIRST;
-    for (told, row) in pairs {
-        row_of(&mut svg, (told, row), y, x);
+    for (strategy, row) in pairs {
+        row_of(&mut svg, (strategy, row), y, x);
         y += STEP;
     }
     svg.push_str("</svg>\n");
     svg
 }
 
-fn row_of(svg: &mut String, (told, row): (&Told, &Figure5Row), y: f64, x: impl Fn(f64) -> f64) {
+fn row_of(
+    svg: &mut String,
+    (strategy, row): (&Strategy, &Figure5Row),
+    y: f64,
+    x: impl Fn(f64) -> f64,
+) {
     let measured = on_time(row);
     put(
         svg,
@@ -247,14 +255,14 @@ fn row_of(svg: &mut String, (told, row): (&Told, &Figure5Row), y: f64, x: impl F
              fill=\"{BLUE}\"><title>measured {:.3} %</title></circle>\
              <text x=\"700\" y=\"{:.1}\" text-anchor=\"end\">{:.3}</text>\n",
             y + 4.5,
-            told.what,
+            strategy.what,
             x(measured),
             100.0 * measured,
             y + 4.5,
             row.join_tx_per_frame
         ),
     );
-    if let Some(paper) = told.paper {
+    if let Some(paper) = strategy.paper {
         put(
             svg,
             format_args!(
@@ -267,7 +275,7 @@ fn row_of(svg: &mut String, (told, row): (&Told, &Figure5Row), y: f64, x: impl F
     }
 }
 
-/// S, A, B, J and D.
+/// Draws the nodes S, A, B, J and D.
 fn network(svg: &mut String) {
     let nodes = [
         ("S", 130.0, 140.0),
@@ -307,11 +315,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_from_the_links_is_what_the_paper_says_but_for_each_copy() {
-        for told in told() {
-            let Some(paper) = told.paper else { continue };
-            let is_near = (told.on_time - paper).abs() < 0.001;
-            assert_eq!(is_near, told.name != "forward_each", "{}", told.name);
+    fn computed_values_match_paper_except_forward_each() {
+        for strategy in strategies() {
+            let Some(paper) = strategy.paper else {
+                continue;
+            };
+            let is_near = (strategy.on_time - paper).abs() < 0.001;
+            assert_eq!(
+                is_near,
+                strategy.name != "forward_each",
+                "{}",
+                strategy.name
+            );
         }
     }
 }

@@ -1,46 +1,46 @@
-//! Lines against a knob from 1 to infinity, as SVG that stands alone.
+//! Standalone SVG line plots over a knob that ranges from 1 to infinity.
 //!
-//! Infinity has a place of its own at the right, beyond a break of the axis; what leads there is
-//! thin, since nothing was measured between.
+//! Infinity is drawn at the right, after an axis break. The segment that leads there is thin,
+//! because it contains no measurements.
 
 use opus_report::console::put;
 
-/// Size of the picture without its legend.
+/// Size of the plot without its legend.
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 430.0;
 
-/// Around the area of the lines; at the right there is room for infinity.
+/// Margins of the plot area. The right margin holds the point at infinity.
 const LEFT: f64 = 66.0;
 const RIGHT: f64 = 92.0;
 const TOP: f64 = 72.0;
 const BOTTOM: f64 = 58.0;
 
-/// Infinity stands this far right of the last finite value.
+/// Horizontal distance from the last finite value to infinity.
 const BREAK: f64 = 58.0;
 
-/// A line of the legend.
+/// Height of a legend row.
 const LEGEND: f64 = 20.0;
 
-/// More marks on an axis than these are too many.
+/// Maximum number of ticks per axis.
 const MARKS_MAX: f64 = 8.0;
 
-/// Text that is not what one looks for first.
+/// Colour of secondary text.
 const GREY: &str = "#5b6673";
 
-/// A picture with two axes.
+/// A plot with two axes.
 #[derive(Debug)]
 pub(super) struct Plot<'a> {
     pub(super) title: &'a str,
     pub(super) subtitle: &'a str,
     pub(super) y_label: &'a str,
-    /// Where the upright axis begins.
+    /// Start of the y axis.
     pub(super) y_from: f64,
-    pub(super) lines: Vec<Line>,
+    pub(super) lines: Vec<PlotLine>,
 }
 
-/// One line, its points by rising knob; the last may be at infinity.
+/// A line with points in ascending knob order. The last point may be at infinity.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct PlotLine {
     pub(super) name: String,
     pub(super) colour: &'static str,
     pub(super) stroke: Stroke,
@@ -54,7 +54,7 @@ pub(super) enum Stroke {
     Solid,
     /// With a dot at each point.
     Dashed,
-    /// Without dots: a line to compare with.
+    /// A reference line without dots.
     Dotted,
 }
 
@@ -68,14 +68,14 @@ impl Stroke {
     }
 }
 
-/// From values to places in the picture.
+/// Maps values to plot coordinates.
 #[derive(Clone, Copy, Debug)]
 struct Scale {
     /// Largest finite knob.
     x_to: f64,
     y_from: f64,
     y_to: f64,
-    /// Upper end of the area of the lines.
+    /// Top of the plot area.
     top: f64,
 }
 
@@ -100,7 +100,7 @@ impl Scale {
 }
 
 impl Plot<'_> {
-    /// The picture.
+    /// Renders the plot.
     pub(super) fn svg(&self) -> String {
         let legend = LEGEND * self.lines.len() as f64;
         let height = HEIGHT + legend;
@@ -112,7 +112,7 @@ impl Plot<'_> {
         let scale = Scale {
             x_to: finite.fold(1.5, f64::max),
             y_from: self.y_from,
-            // A value that is hardly above a mark needs no other mark.
+            // Do not add a tick for a value that barely exceeds the last one.
             y_to: self.y_from + step * ((top - self.y_from) / step - 0.05).ceil().max(1.0),
             top: TOP + legend,
         };
@@ -123,9 +123,9 @@ impl Plot<'_> {
              <rect width=\"{WIDTH}\" height=\"{height}\" fill=\"#ffffff\"/>\n"
         );
         self.head(&mut svg);
-        upright(&mut svg, scale, step, self.y_label);
-        level(&mut svg, scale);
-        let dotted = |line: &&Line| line.stroke == Stroke::Dotted;
+        y_axis(&mut svg, scale, step, self.y_label);
+        x_axis(&mut svg, scale);
+        let dotted = |line: &&PlotLine| line.stroke == Stroke::Dotted;
         let below = self.lines.iter().filter(dotted);
         for line in below.chain(self.lines.iter().filter(|line| !dotted(line))) {
             line.draw(&mut svg, scale);
@@ -149,7 +149,7 @@ impl Plot<'_> {
         );
         let mut y = 74.0;
         for line in &self.lines {
-            let Line { colour, stroke, .. } = *line;
+            let PlotLine { colour, stroke, .. } = *line;
             put(
                 svg,
                 format_args!(
@@ -164,7 +164,7 @@ impl Plot<'_> {
     }
 }
 
-impl Line {
+impl PlotLine {
     fn draw(&self, svg: &mut String, scale: Scale) {
         let Self { colour, stroke, .. } = *self;
         let at = |&(x, y): &(f64, f64)| (scale.x(x), scale.y(y));
@@ -214,8 +214,8 @@ impl Line {
     }
 }
 
-/// The upright axis: lines across, and their values.
-fn upright(svg: &mut String, scale: Scale, step: f64, label: &str) {
+/// Draws the y axis with its grid lines and labels.
+fn y_axis(svg: &mut String, scale: Scale, step: f64, label: &str) {
     let marks = (scale.y_to - scale.y_from) / step;
     let mut mark = 0.0;
     while mark < marks + 0.5 {
@@ -238,8 +238,8 @@ fn upright(svg: &mut String, scale: Scale, step: f64, label: &str) {
     text(svg, (18.0, middle), &turned, label);
 }
 
-/// The level axis: marks, their values, the break and infinity.
-fn level(svg: &mut String, scale: Scale) {
+/// Draws the x axis with its ticks, labels and the break before infinity.
+fn x_axis(svg: &mut String, scale: Scale) {
     let bottom = scale.bottom();
     let step = step_of(scale.x_to - 1.0);
     let style = format!("text-anchor=\"middle\" fill=\"{GREY}\"");
@@ -274,11 +274,11 @@ fn level(svg: &mut String, scale: Scale) {
         svg,
         (middle, bottom + 44.0),
         "text-anchor=\"middle\"",
-        "alpha: how many times its direct delay a node may be from the root",
+        "alpha: bound on tree delay relative to direct delay",
     );
 }
 
-/// Text at a place; none of it comes from outside, so there is nothing to escape.
+/// Draws text. It never comes from user input, so it needs no escaping.
 fn text(svg: &mut String, (x, y): (f64, f64), style: &str, what: &str) {
     put(
         svg,
@@ -294,7 +294,7 @@ fn knob_text(knob: f64) -> String {
     }
 }
 
-/// The distance between marks over a span: round, and few of them.
+/// Returns a round tick spacing that covers `span` with few ticks.
 fn step_of(span: f64) -> f64 {
     let mut step = 0.001;
     let mut factors = [2.0, 2.5, 2.0].into_iter().cycle();
@@ -304,7 +304,7 @@ fn step_of(span: f64) -> f64 {
     step
 }
 
-/// As many decimals as the step between marks has.
+/// Formats `value` with the precision of `step`.
 fn decimal(value: f64, step: f64) -> String {
     let whole = |step: f64| (step - step.round()).abs() < 1e-9;
     let decimals = [0.0_f64, 1.0, 2.0, 3.0]
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     fn plot(points: Vec<(f64, f64)>) -> String {
-        let line = Line {
+        let line = PlotLine {
             name: "it".to_owned(),
             colour: "#123456",
             stroke: Stroke::Solid,
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_round_and_few() {
+    fn ticks_are_round_and_few() {
         for (span, step) in [(1.0, 0.2), (1.97, 0.5), (2.0, 0.5), (7.9, 1.0), (40.0, 5.0)] {
             assert!(
                 (step_of(span) - step).abs() < 1e-9,
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn points_lie_where_the_axes_say_and_infinity_beyond_them() {
+    fn points_match_axes_with_infinity_after_the_break() {
         let svg = plot(vec![(1.0, 2.0), (3.0, 0.0), (f64::INFINITY, 1.0)]);
         assert!(svg.contains("points=\"66.0,92.0 628.0,392.0\""), "{svg}");
         assert!(svg.contains("cx=\"686.0\" cy=\"242.0\""), "{svg}");
@@ -360,10 +360,10 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_without_points_has_axes() {
+    fn empty_plot_has_axes() {
         let svg = plot(Vec::new());
         assert!(
-            svg.contains("alpha: how many times") && !svg.contains("NaN"),
+            svg.contains("alpha: bound on") && !svg.contains("NaN"),
             "{svg}"
         );
     }

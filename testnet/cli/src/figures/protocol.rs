@@ -1,8 +1,8 @@
-//! The running protocol as a series of Figure 2: whole nodes in the simulator, which know nobody
-//! but three contacts, and build the tree by what they measure.
+//! The distributed protocol as a series of Figure 2. Simulated nodes start with three contacts and
+//! build the tree from their own measurements.
 //!
-//! Its trees are the parents that members claim when the run ends. Links are perfect and a node has
-//! room for as many children as the protocol allows, since the central LAST has no limit either.
+//! A tree consists of the parents that members report at the end of a run. Links are lossless, and
+//! the fan-out limit is at its maximum, because the central LAST has none.
 
 use std::sync::{
     Mutex, PoisonError,
@@ -22,23 +22,22 @@ use super::{
 };
 use crate::run::complain;
 
-/// Where the protocol is sampled unless asked otherwise: a run takes seconds.
+/// Default alpha values. There are few, because each run takes seconds.
 pub(super) const ALPHAS: [f64; 6] = [1.1, 1.25, 1.4, 1.5, 2.0, f64::INFINITY];
 
-/// The largest knob that a spec may have. Of a tree of a few hundred members no member is later by
-/// so much, so that it stands for infinity.
+/// The largest valid knob. It stands in for infinity, since a tree of a few hundred members never
+/// reaches this stretch.
 const ALPHA_MAX: f64 = 16.0;
 
-/// Virtual seconds of a run: as long as the scenarios `overlay-last-*` take to come to rest.
+/// Virtual seconds per run, which is the convergence time of the `overlay-last-*` scenarios.
 const DURATION_S: u32 = 400;
 
-/// The most children that a node may have.
+/// Maximum children per node.
 const CAP: u8 = 64;
 
-/// Builds all trees, a run a thread, on all cores. The seed of a run is the number of its world.
+/// Builds all trees in parallel, seeding each run with the index of its world.
 ///
-/// Errors: a member hangs on nobody at the end of a run; names the run. Invariants that broke are
-/// told on standard error.
+/// Fails if a run ends with an unattached member. Invariant violations go to standard error.
 pub(super) fn series(worlds: &[World], alphas: &[f64]) -> anyhow::Result<Series> {
     let jobs: Vec<(f64, usize)> = alphas
         .iter()
@@ -58,7 +57,7 @@ pub(super) fn series(worlds: &[World], alphas: &[f64]) -> anyhow::Result<Series>
     Ok(Series::of_trees("protocol", worlds, &trees))
 }
 
-/// What `run` gives for each of `jobs` numbers, in order.
+/// Calls `run` for each index below `jobs`, and returns the results in order.
 fn in_parallel<T: Send>(jobs: usize, run: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let next = AtomicUsize::new(0);
@@ -88,17 +87,17 @@ fn tree(world: &World, alpha: f64, seed: u64) -> anyhow::Result<Tree> {
     let scenario = scenario(alpha.min(ALPHA_MAX));
     let delays = Delays::Matrix(world.matrix.clone());
     let (outcome, _) = opus_sim::run(&scenario, &delays, seed, RunOptions::default())?;
-    // The figure is about the trees at the end; what went wrong on the way is not hidden.
+    // The figure only uses the final trees, but violations during the run are still reported.
     if let Some(first) = outcome.broken.first() {
         let (count, at_s) = (outcome.broken_total, first.at.as_micros() / 1_000_000);
         complain(&format!(
-            "at alpha {alpha}, world {seed}, {count} times an invariant did not hold, first after \
-             {at_s} s: {}",
+            "alpha {alpha}, world {seed}: {count} invariant violations, the first after {at_s} s: \
+             {}",
             first.sentence
         ));
     }
     let unattached = outcome.figures.unattached_end;
-    ensure!(unattached == 0, "{unattached} members hang on nobody");
+    ensure!(unattached == 0, "{unattached} members are unattached");
     Ok(Tree::new(outcome.parent)?)
 }
 
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_in_parallel_come_back_in_order() {
+    fn parallel_jobs_return_in_order() {
         let squares = in_parallel(50, |job| job * job);
         assert!(
             squares
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scenario_of_every_alpha_is_lawful() {
+    fn scenario_is_valid_for_every_alpha() {
         for alpha in ALPHAS {
             scenario(alpha.min(ALPHA_MAX)).check().unwrap();
         }

@@ -1,11 +1,11 @@
-//! One way to build overlays, over all worlds and knobs: a line of Figure 2 in each of its panels.
+//! The results of one tree-building algorithm across all worlds and knobs.
 
 use opus_model::{Stretch, Tree, lower_bound};
 use opus_report::console::put;
 
 use super::worlds::World;
 
-/// Where Figure 2 is sampled; denser where it bends.
+/// Alpha values of Figure 2, denser where the curves bend.
 pub(super) const ALPHAS: [f64; 15] = [
     1.0,
     1.05,
@@ -24,28 +24,28 @@ pub(super) const ALPHAS: [f64; 15] = [
     f64::INFINITY,
 ];
 
-/// What one way of building gives, by rising alpha.
+/// The results of one algorithm, by ascending alpha.
 #[derive(Debug)]
 pub(super) struct Series {
-    /// Who built: part of each row and, beside others, of each legend.
+    /// Name of the algorithm in rows and legends.
     pub(super) name: &'static str,
     pub(super) points: Vec<Point>,
 }
 
-/// One alpha, over all worlds: means, but where it says otherwise.
+/// The results for one alpha, averaged over all worlds unless noted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Point {
     /// From 1 to infinity.
     pub(super) alpha: f64,
-    /// Trees.
+    /// Number of trees.
     pub(super) draws: usize,
-    /// Cost by that of the minimum spanning tree.
+    /// Cost relative to the minimum spanning tree.
     pub(super) cost_mst: f64,
-    /// Cost by that of the lightest shortest path tree.
+    /// Cost relative to the lightest shortest path tree.
     pub(super) cost_spt: f64,
-    /// Lower bound within alpha, by the cost of the minimum spanning tree.
+    /// Lower bound for this alpha, relative to the minimum spanning tree.
     pub(super) bound_mst: f64,
-    /// Cost of the star by that of the minimum spanning tree: unicast.
+    /// Cost of the star (unicast) relative to the minimum spanning tree.
     pub(super) star_mst: f64,
     /// RDP of a node.
     pub(super) rdp_mean: f64,
@@ -55,13 +55,11 @@ pub(super) struct Point {
     pub(super) rdp_max: f64,
 }
 
-/// The trees of one way of building: for each alpha one each world, over the rows of its matrix,
-/// rooted in row 0.
+/// One tree per alpha and world. Trees span the rows of the world's matrix and are rooted at row 0.
 pub(super) type Trees = Vec<(Stretch, Vec<Tree>)>;
 
 impl Series {
-    /// What `build` makes of each world for each of [`ALPHAS`]; trees are over the rows of the
-    /// world's matrix, their root is row 0.
+    /// Calls `build` for each world and each of [`ALPHAS`]. The trees must be rooted at row 0.
     pub(super) fn of(
         name: &'static str,
         worlds: &[World],
@@ -79,7 +77,7 @@ impl Series {
         Self::of_trees(name, worlds, &trees)
     }
 
-    /// The figures of trees that are built already.
+    /// Evaluates existing trees.
     pub(super) fn of_trees(name: &'static str, worlds: &[World], trees: &Trees) -> Self {
         let points = trees
             .iter()
@@ -112,7 +110,7 @@ fn point(worlds: &[World], alpha: Stretch, trees: &[Tree]) -> Point {
     point
 }
 
-/// The panel of costs as CSV: a row each series and alpha.
+/// Formats the cost panel as CSV, with one row per series and alpha.
 pub(super) fn cost_csv(series: &[Series]) -> String {
     let head = "series,alpha,draws,cost_over_mst,cost_over_spt,bound_over_mst,star_over_mst\n";
     csv(series, head, |point| {
@@ -125,7 +123,7 @@ pub(super) fn cost_csv(series: &[Series]) -> String {
     })
 }
 
-/// The panel of delay penalties as CSV: a row each series and alpha.
+/// Formats the RDP panel as CSV, with one row per series and alpha.
 pub(super) fn rdp_csv(series: &[Series]) -> String {
     let head = "series,alpha,draws,rdp_mean,rdp_max_mean,rdp_max\n";
     csv(series, head, |point| {

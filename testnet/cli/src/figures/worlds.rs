@@ -1,4 +1,4 @@
-//! What Figure 2 is drawn over: 200 of 600 routers, drawn anew for each world.
+//! The inputs of Figure 2. A world is a random sample of 200 of a network's 600 routers.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ pub(super) const GRAPHS: u64 = 6;
 /// Members of a world; row 0 is the root.
 pub(super) const MEMBERS: usize = 200;
 
-/// Delays between the members, which are the costs too, and what the ends of a LAST cost.
+/// The delays between members, which are also the link costs, and the costs of the reference trees.
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) matrix: Matrix,
@@ -37,25 +37,25 @@ impl World {
 /// Worlds of one kind.
 #[derive(Debug)]
 pub(super) struct Worlds {
-    /// As in the names of files.
+    /// Name used in file names.
     pub(super) name: &'static str,
-    /// For people.
+    /// Human-readable description.
     pub(super) what: String,
     pub(super) all: Vec<World>,
 }
 
-/// How many worlds of a kind.
+/// The number of worlds of one kind.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
     /// Networks, 1 to [`GRAPHS`].
     pub(super) graphs: u64,
-    /// Draws of members and root, of each network.
+    /// Random samples of members and root per network.
     pub(super) draws: u64,
 }
 
-/// `draws` worlds of each of the GT-ITM graphs in the data folder.
+/// Samples `draws` worlds from each GT-ITM graph in the data directory.
 ///
-/// Errors: a graph is not there or not usable.
+/// Fails if a graph is missing or invalid.
 pub(super) fn ts600(data: &Path, extent: Extent) -> anyhow::Result<Worlds> {
     let Extent { graphs, draws } = extent;
     let mut worlds = Vec::new();
@@ -63,7 +63,8 @@ pub(super) fn ts600(data: &Path, extent: Extent) -> anyhow::Result<Worlds> {
         let file = data.join(format!("ts600/ts600-{number}.alt"));
         let text = std::fs::read_to_string(&file)
             .with_context(|| format!("cannot read {}", file.display()))?;
-        let graph = alt::parse(&text).with_context(|| format!("{} is no graph", file.display()))?;
+        let graph =
+            alt::parse(&text).with_context(|| format!("invalid graph in {}", file.display()))?;
         for draw in 0..draws {
             let seed = seed("ts600", number, draw);
             worlds.push(World::new(&Topology::of_graph(&graph, MEMBERS, seed)?)?);
@@ -76,9 +77,9 @@ pub(super) fn ts600(data: &Path, extent: Extent) -> anyhow::Result<Worlds> {
     })
 }
 
-/// `draws` worlds of each of the networks of our own generator.
+/// Samples `draws` worlds from each generated network.
 ///
-/// Errors: none with its default parameters.
+/// Cannot fail with the default parameters.
 pub(super) fn transit_stub(extent: Extent) -> anyhow::Result<Worlds> {
     let Extent { graphs, draws } = extent;
     let mut worlds = Vec::new();

@@ -1,10 +1,9 @@
-//! The bytes of the hierarchy at rest, of real nodes and of the simulator beside them.
+//! Measures the hierarchy's idle traffic in the lab and in the simulator.
 //!
-//! Both have equal nodes, places and links, start all at once from the same contacts, publish the
-//! same values of idle sites, come to one tree, settle, and are counted for a while. What the lab
-//! counts on its links is all that a node says (Noise, yamux, ping, identify, the mesh of
-//! neighbours and the other protocols too); the simulator counts messages and dials of probe and
-//! dicast by its own rule (`opus_sim::driver::account`).
+//! Both runs use the same nodes, topology and published values, and start all nodes at once. Each
+//! forms one tree, settles, and then counts bytes. The lab counts all bytes on its links, including
+//! Noise, yamux, ping, identify and the other protocols. The simulator counts only the messages and
+//! dials of probe and dicast (see `opus_sim::driver::account`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,7 +25,7 @@ use opus_stack::{DicastNode, NodeEvent};
 use rand::seq::index;
 use serde::Serialize;
 
-/// What a site with the default settings publishes while nobody wants anything of it.
+/// Returns the values that an idle site publishes with default settings.
 fn idle_site() -> Summary {
     let trader = trader::Config::default();
     Summary {
@@ -40,99 +39,97 @@ fn idle_site() -> Summary {
     }
 }
 
-/// How long to wait.
+/// The durations of a run's phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rest {
-    /// At most until all nodes count all.
+pub(super) struct Phases {
+    /// Maximum time until every node counts all members.
     pub(super) form_max: Duration,
-    /// From then until the counting begins.
+    /// Time from convergence to the start of the measurement.
     pub(super) settle: Duration,
-    /// The counting.
+    /// Length of the measurement.
     pub(super) window: Duration,
 }
 
-/// Per node and second, at rest. Bytes unless named otherwise.
+/// Idle traffic in the lab per node and second, in bytes unless noted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct LabRate {
-    /// Virtual seconds until all nodes counted all.
+    /// Virtual seconds until every node counted all members.
     pub(super) formed_s: f64,
-    /// Over the links, below the upgrade: all that is sent.
+    /// All bytes on the links, including encryption and multiplexing.
     pub(super) links: f64,
-    /// Messages of dicast with their lengths, above yamux and Noise.
+    /// Dicast messages with their length prefixes, excluding yamux and Noise.
     pub(super) dicast: f64,
-    /// Messages of the probe.
+    /// Probe messages.
     pub(super) probe: f64,
-    /// Messages of overlay and site.
+    /// Overlay and site messages.
     pub(super) others: f64,
-    /// Number of messages of dicast and probe.
+    /// Number of dicast and probe messages.
     pub(super) messages: f64,
-    /// Number of pieces on the links: about the packets with a payload.
+    /// Number of writes to the links, which approximates the packets with a payload.
     pub(super) writes: f64,
-    /// Number of connections that a node dialled.
+    /// Number of outgoing connections.
     pub(super) dials: f64,
-    /// Connected peers of a node at the end, the mean.
+    /// Mean number of connected peers at the end.
     pub(super) peers: f64,
 }
 
-/// Per node and second, at rest. Bytes unless named otherwise.
+/// Idle traffic in the simulator per node and second, in bytes unless noted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct SimRate {
-    /// Virtual seconds until all nodes counted all.
+    /// Virtual seconds until every node counted all members.
     pub(super) formed_s: f64,
-    /// Sent, by the simulator's rule.
+    /// Total bytes sent, by the simulator's accounting.
     pub(super) sent: f64,
-    /// Of it: bodies of messages of dicast and probe.
+    /// The part of `sent` in dicast and probe message bodies.
     pub(super) bodies: f64,
-    /// Of it: 28 for each datagram.
+    /// The part of `sent` in headers, at 28 bytes per datagram.
     pub(super) headers: f64,
-    /// Of it: 2,500 for each side of a dial.
+    /// The part of `sent` in dials, at 2,500 bytes per side.
     pub(super) dials: f64,
     /// Number of messages.
     pub(super) messages: f64,
 }
 
-/// Both, and how they compare.
+/// The results of both runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Beside {
-    /// Nodes of each.
+pub(super) struct Comparison {
+    /// Number of nodes in each run.
     pub(super) nodes: usize,
     /// Real nodes.
     pub(super) lab: LabRate,
     /// The simulator.
     pub(super) sim: SimRate,
-    /// All bytes on the lab's links over those that the simulator counts.
+    /// Bytes on the lab's links divided by the simulator's bytes.
     pub(super) ratio: f64,
 }
 
-/// Why there are no figures.
+/// An error that prevents the comparison.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BesideError {
+pub(super) enum CompareError {
     /// The lab could not start. Nothing runs.
     #[error(transparent)]
     Lab(#[from] LabError),
-    /// The simulator's network could not be made.
-    #[error("the link conditions are not lawful: {0}")]
+    /// The simulated network could not be created.
+    #[error("invalid link conditions: {0}")]
     Conditions(#[from] opus_net::BadConditions),
-    /// Not all nodes counted all in time.
-    #[error("after {waited:?} the nodes of the {which} do not all count all: {counted:?}")]
+    /// The member counts did not converge in time.
+    #[error("the {which} did not converge within {waited:?}: {counted:?}")]
     Form {
         /// `lab` or `simulator`.
         which: &'static str,
-        /// What they say.
+        /// The member counts that the nodes report.
         counted: Counted,
-        /// For how long they were waited for.
+        /// Time waited.
         waited: Duration,
     },
 }
 
-/// Measures both, one after the other. Needs a runtime with a paused clock.
-///
-/// Errors: [`BesideError`].
-pub(super) async fn beside(config: LabConfig, rest: Rest) -> Result<Beside, BesideError> {
+/// Runs the simulator and then the lab. Needs a runtime with a paused clock.
+pub(super) async fn compare(config: LabConfig, phases: Phases) -> Result<Comparison, CompareError> {
     let nodes = config.topology.len();
-    let sim = simulated(&config, rest)?;
-    let lab = measured(config, rest).await?;
-    Ok(Beside {
+    let sim = simulated(&config, phases)?;
+    let lab = measured(config, phases).await?;
+    Ok(Comparison {
         nodes,
         lab,
         sim,
@@ -140,7 +137,7 @@ pub(super) async fn beside(config: LabConfig, rest: Rest) -> Result<Beside, Besi
     })
 }
 
-async fn measured(config: LabConfig, rest: Rest) -> Result<LabRate, BesideError> {
+async fn measured(config: LabConfig, phases: Phases) -> Result<LabRate, CompareError> {
     let nodes = config.topology.len();
     let lab = Lab::start(config)?;
     let begin = tokio::time::Instant::now();
@@ -150,12 +147,12 @@ async fn measured(config: LabConfig, rest: Rest) -> Result<LabRate, BesideError>
         if counted.right == nodes {
             break;
         }
-        in_time("lab", counted, begin.elapsed(), rest)?;
+        in_time("lab", counted, begin.elapsed(), phases)?;
     }
     let formed = begin.elapsed();
-    tokio::time::sleep(rest.settle).await;
+    tokio::time::sleep(phases.settle).await;
     let before = lab.bytes().await;
-    tokio::time::sleep(rest.window).await;
+    tokio::time::sleep(phases.window).await;
     let after = lab.bytes().await;
     Ok(lab_rate(&before, &after, nodes, formed))
 }
@@ -176,7 +173,7 @@ fn lab_rate(before: &LabBytes, after: &LabBytes, nodes: usize, formed: Duration)
     }
 }
 
-fn simulated(config: &LabConfig, rest: Rest) -> Result<SimRate, BesideError> {
+fn simulated(config: &LabConfig, phases: Phases) -> Result<SimRate, CompareError> {
     let mut run = Simulated::new(config)?;
     let formed = loop {
         run.second();
@@ -184,11 +181,11 @@ fn simulated(config: &LabConfig, rest: Rest) -> Result<SimRate, BesideError> {
         if counted.right == run.driver.len() {
             break waited;
         }
-        in_time("simulator", counted, waited, rest)?;
+        in_time("simulator", counted, waited, phases)?;
     };
-    (0..rest.settle.as_secs()).for_each(|_| run.second());
+    (0..phases.settle.as_secs()).for_each(|_| run.second());
     let before = run.driver.traffic();
-    (0..rest.window.as_secs()).for_each(|_| run.second());
+    (0..phases.window.as_secs()).for_each(|_| run.second());
     Ok(sim_rate(&before, &run.driver.traffic(), formed))
 }
 
@@ -196,12 +193,12 @@ fn in_time(
     which: &'static str,
     counted: Counted,
     waited: Duration,
-    rest: Rest,
-) -> Result<(), BesideError> {
-    if waited < rest.form_max {
+    phases: Phases,
+) -> Result<(), CompareError> {
+    if waited < phases.form_max {
         return Ok(());
     }
-    Err(BesideError::Form {
+    Err(CompareError::Form {
         which,
         counted,
         waited,
@@ -217,7 +214,7 @@ fn sim_rate(before: &Snapshot, after: &Snapshot, formed: Duration) -> SimRate {
     let dials: u64 = passed.iter().map(|of| of.dials).sum();
     let rate = |of: u64| of as f64 / node_seconds;
     let sent = after.usage(before, 0..nodes).sent_mean;
-    // At rest no message fills a packet.
+    // Idle messages always fit into one packet.
     let headers = rate(messages * opus_sim::driver::account::HEADER_BYTES);
     let dials = rate(dials * DIAL_BYTES);
     SimRate {
@@ -230,7 +227,7 @@ fn sim_rate(before: &Snapshot, after: &Snapshot, formed: Duration) -> SimRate {
     }
 }
 
-/// The lab's nodes as the simulator has them: probe and dicast alone.
+/// The simulated counterpart of the lab, with only probe and dicast.
 struct Simulated {
     driver: Driver<DicastNode>,
     publishers: Vec<Publisher>,
@@ -239,7 +236,7 @@ struct Simulated {
 }
 
 impl Simulated {
-    fn new(config: &LabConfig) -> Result<Self, BesideError> {
+    fn new(config: &LabConfig) -> Result<Self, CompareError> {
         let nodes = config.topology.len();
         let network = Network::new(config.topology.clone(), config.conditions, config.seed)?;
         let options = DriverOptions {
@@ -272,7 +269,7 @@ impl Simulated {
         Ok(run)
     }
 
-    /// Other nodes, by chance.
+    /// Picks `count` other nodes at random.
     fn contacts(&mut self, node: usize, count: usize) -> Vec<Contact> {
         let others = index::sample(&mut self.rng, self.driver.len() - 1, count).into_iter();
         let others = others.map(|other| if other >= node { other + 1 } else { other });
@@ -322,7 +319,7 @@ impl Simulated {
         }
     }
 
-    /// As each node of the lab tells what has changed of its site.
+    /// Publishes changed site values, as the lab's nodes do.
     fn publish(&mut self) {
         for node in 0..self.publishers.len() {
             let Some(host) = self.driver.host(node) else {

@@ -1,28 +1,27 @@
-//! What a node sends at rest is what the simulator says, within a factor.
+//! Checks that the simulator predicts a real node's idle traffic within a constant factor.
 
 use std::time::Duration;
 
 use opus_core::{Seed, testing::test_seed};
 use opus_lab::LabConfig;
 
-use super::compare::{Rest, beside};
+use super::compare::{Phases, compare};
 
 #[tokio::test(start_paused = true)]
-async fn at_rest_a_node_sends_at_most_two_and_a_half_times_what_the_simulator_says() {
+async fn idle_traffic_is_within_factor_of_simulator() {
     let seed = test_seed(7);
-    // With fewer nodes the pings to the neighbours of the mesh, which a large network has no more
-    // of, are most of the bytes.
+    // With fewer nodes, the fixed cost of pinging mesh neighbours would dominate.
     let config = LabConfig::wide_area(60, Seed::new(seed)).unwrap();
-    let rest = Rest {
+    let phases = Phases {
         form_max: Duration::from_secs(120),
-        // Until nobody moves to a nearer cluster any more, which takes the lab longer.
+        // Wait until relocation between clusters has stopped, which takes longer in the lab.
         settle: Duration::from_secs(60),
         window: Duration::from_secs(120),
     };
-    let both = beside(config, rest).await.unwrap();
+    let both = compare(config, phases).await.unwrap();
     println!("{both:#?}");
     assert!(both.ratio <= 2.5, "seed {seed}: {both:#?}");
-    // Messages alone, without what libp2p and the links add, are the same within a third.
+    // Without libp2p and link overhead, the message bytes agree within a third.
     let lab = both.lab.dicast + both.lab.probe;
     let apart = lab / both.sim.bodies;
     assert!((0.75..1.35).contains(&apart), "seed {seed}: {both:#?}");

@@ -1,4 +1,4 @@
-//! What nodes claim, and what the emulated delays make of it.
+//! Evaluates the edges that nodes report against the emulated delays.
 
 use anyhow::Context;
 use opus_core::OverlayId;
@@ -7,69 +7,69 @@ use opus_model::{Stretch, mst, spanner};
 use opus_sim::spanner::{StretchStats, cost_ms, edges};
 use serde::Serialize;
 
-use super::{Kind, LabOverlayArgs, SLACK_MS};
+use super::{LabOverlayArgs, OverlayKind, SLACK_MS};
 
-/// Least share of the pairs of a spanner that are within k times their delay and 5 ms.
+/// Minimum fraction of a spanner's pairs that must be within k times their delay plus 5 ms.
 const WITHIN_MIN: f64 = 0.999;
 
-/// The result object. Keys are a contract.
+/// The JSON result. Its keys are stable.
 #[derive(Debug, Serialize)]
-pub(super) struct Figures {
+pub(super) struct OverlayResult {
     schema: u32,
     seed: u64,
     nodes: usize,
     knob: f64,
     /// Virtual seconds since all programs were attached.
     virtual_s: u64,
-    /// When the overlay was first seen whole and within its bound; looked at each 5 s.
+    /// Time when the overlay was first complete and within its bound, checked every 5 s.
     pub(super) formed_s: Option<f64>,
     /// Real seconds, on one core.
     pub(super) wall_s: f64,
-    /// Cost over that of the minimum spanning tree.
+    /// Cost relative to the minimum spanning tree.
     cost_over_mst: f64,
     #[serde(flatten)]
     built: Built,
 }
 
-/// What was built; costs in milliseconds of round trip.
+/// The resulting overlay. Costs are in milliseconds of RTT.
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 enum Built {
     /// A tree; node 0 is the root.
     Last {
-        /// By node, as each claims.
+        /// The parent that each node reports.
         parent: Vec<Option<usize>>,
         cost: f64,
         cost_over_last: f64,
         rdp_mean: f64,
         rdp_max: f64,
-        /// Members that the root does not reach by claimed edges.
+        /// Members that are unreachable from the root.
         unattached: usize,
-        /// Members over alpha times their delay by more than what the emulation adds.
+        /// Members that exceed the delay bound by more than the emulation's allowance.
         violators: usize,
-        /// Largest difference between a believed and an emulated delay over the tree.
+        /// Largest difference between a node's estimate and its emulated delay along the tree.
         believed_off_ms: f64,
     },
-    /// A mesh of the edges that both ends claim.
+    /// A mesh of the edges that both ends report.
     Spanner {
-        /// Other ends by node, as each claims.
+        /// The neighbours that each node reports.
         claims: Vec<Vec<usize>>,
         edges: usize,
-        /// Claims that the other end does not share.
+        /// Edges that only one end reports.
         one_sided: usize,
         cost: f64,
         cost_over_greedy: f64,
-        /// Share of the pairs within k times their delay and 5 ms.
+        /// Fraction of pairs within k times their delay plus 5 ms.
         pairs_within: f64,
-        /// Members that node 0 does not reach.
+        /// Members that are unreachable from node 0.
         unreached: usize,
         stretch_mean: f64,
         stretch_max: f64,
     },
 }
 
-impl Figures {
-    /// Asks all nodes and measures. Errors: node 0 is no member.
+impl OverlayResult {
+    /// Queries all nodes and evaluates the overlay. Fails if node 0 is not a member.
     pub(super) async fn of(
         lab: &Lab,
         overlay: OverlayId,
@@ -80,12 +80,12 @@ impl Figures {
         let matrix = lab.config().topology.to_matrix()?;
         let mst_ms = mst(&matrix, 0).cost(&matrix);
         let built = match args.kind {
-            Kind::Last => {
+            OverlayKind::Last => {
                 let tree = lab.tree(overlay, stretch).await;
-                let tree = tree.context("node 0 is no member")?;
+                let tree = tree.context("node 0 is not a member")?;
                 Built::of_tree(&tree, lab.len(), stretch)
             }
-            Kind::Spanner => {
+            OverlayKind::Spanner => {
                 let claims = lab.mesh(overlay).await;
                 let edges = edges(&claims);
                 let members: Vec<usize> = (0..lab.len()).collect();
@@ -117,7 +117,7 @@ impl Figures {
         })
     }
 
-    /// Whether the overlay is whole and keeps its bound.
+    /// Returns whether the overlay is complete and within its bound.
     pub(super) fn holds(&self) -> bool {
         match self.built {
             Built::Last {
@@ -134,10 +134,10 @@ impl Figures {
         }
     }
 
-    /// For people.
+    /// Formats the results as text.
     pub(super) fn summary(&self) -> String {
         let formed = self.formed_s.map_or_else(
-            || "at no look before".to_owned(),
+            || "at no time".to_owned(),
             |formed_s| format!("after {formed_s:.0} s"),
         );
         let built = match &self.built {
@@ -151,9 +151,9 @@ impl Figures {
                 believed_off_ms,
                 ..
             } => format!(
-                "tree     cost {cost:.1} ms, {cost_over_last:.3} times the central LAST\n\
-                 delays   RDP {rdp_mean:.3} mean, {rdp_max:.3} largest; {violators} over alpha, \
-                 {unattached} unattached; believed and true {believed_off_ms:.1} ms apart at most"
+                "tree     cost {cost:.1} ms, {cost_over_last:.3} times the central LAST\ndelays \
+                 RDP {rdp_mean:.3} mean, {rdp_max:.3} max; {violators} over alpha, {unattached} \
+                 unattached; estimates off by at most {believed_off_ms:.1} ms"
             ),
             Built::Spanner {
                 edges,
@@ -167,16 +167,16 @@ impl Figures {
                 ..
             } => format!(
                 "mesh     cost {cost:.1} ms, {cost_over_greedy:.3} times the central greedy \
-                 spanner; {edges} edges, {one_sided} claims of one end alone\n\
-                 delays   stretch {stretch_mean:.3} mean, {stretch_max:.1} largest; {:.3} % of \
-                 the pairs within k RTT + 5 ms, {unreached} members not reached",
+                 spanner; {edges} edges, {one_sided} one-sided\ndelays   stretch \
+                 {stretch_mean:.3} mean, {stretch_max:.1} max; {:.3} % of pairs within k RTT + 5 \
+                 ms, {unreached} members unreachable",
                 100.0 * pairs_within
             ),
         };
         format!(
             "{} real nodes, knob {}, seed {}, {} virtual s in {:.0} s\n{built}\n\
              cost     {:.3} times the minimum spanning tree\n\
-             whole and within the bound {formed}",
+             complete and within the bound {formed}",
             self.nodes, self.knob, self.seed, self.virtual_s, self.wall_s, self.cost_over_mst
         )
     }

@@ -1,4 +1,4 @@
-//! What a run reads: the scenario, its delays, and the memory that the process took.
+//! Reads a run's scenario, its delays and the memory use of the process.
 
 use std::path::{Path, PathBuf};
 
@@ -8,14 +8,14 @@ use opus_sim::{Delays, Scenario, scenario::Topology};
 
 use super::{Plan, RunArgs};
 
-/// Where data beside the project lies, unless `OPUS_DATA` says otherwise.
+/// Default data directory, which `OPUS_DATA` overrides.
 const DATA: &str = "../shared/data";
 
-/// Reads the scenario and applies the flags. Errors: a file cannot be read, a value is wrong.
+/// Reads the scenario and applies the flags. Fails on an unreadable file or an invalid value.
 pub(super) fn plan(args: &RunArgs) -> anyhow::Result<Plan> {
     let text = read(&args.file)?;
     let mut scenario = Scenario::from_toml(&text)
-        .with_context(|| format!("{} is no scenario", args.file.display()))?;
+        .with_context(|| format!("invalid scenario in {}", args.file.display()))?;
     if args.ci {
         let shrunk = scenario.shrink();
         let changes = shrunk.map_err(|(field, problem)| anyhow::anyhow!("{field} {problem}"))?;
@@ -34,38 +34,38 @@ pub(super) fn plan(args: &RunArgs) -> anyhow::Result<Plan> {
     if let Err((field, problem)) = scenario.check() {
         bail!("{field} {problem}");
     }
-    let beside = args.file.parent().unwrap_or(Path::new("."));
+    let local = args.file.parent().unwrap_or(Path::new("."));
     let delays = match &scenario.topology {
         Topology::TransitStub => Delays::Generated,
         Topology::Matrix(file) => {
             let file = if args.matrix.is_some() {
                 file.into()
             } else {
-                find(beside, file)?
+                find(local, file)?
             };
             let matrix = Matrix::parse(&read(&file)?);
-            Delays::Matrix(matrix.with_context(|| format!("{} is no matrix", file.display()))?)
+            Delays::Matrix(matrix.with_context(|| format!("invalid matrix in {}", file.display()))?)
         }
         Topology::Ts600(file) => {
-            let file = find(beside, file)?;
+            let file = find(local, file)?;
             let graph = opus_net::alt::parse(&read(&file)?);
-            Delays::Graph(graph.with_context(|| format!("{} is no graph", file.display()))?)
+            Delays::Graph(graph.with_context(|| format!("invalid graph in {}", file.display()))?)
         }
     };
     Ok(Plan { scenario, delays })
 }
 
-/// Beside the scenario, or in the data folder.
-fn find(beside: &Path, file: &str) -> anyhow::Result<PathBuf> {
-    let places = [beside.join(file), folder().join(file)];
+/// Finds a file next to the scenario or in the data directory.
+fn find(local: &Path, file: &str) -> anyhow::Result<PathBuf> {
+    let places = [local.join(file), folder().join(file)];
     let found = places.iter().find(|place| place.is_file());
     found.cloned().with_context(|| {
-        let [beside, data] = places.map(|place| place.display().to_string());
-        format!("neither {beside} nor {data} exists; set OPUS_DATA to the folder of the data")
+        let [local, data] = places.map(|place| place.display().to_string());
+        format!("neither {local} nor {data} exists; set OPUS_DATA to the data directory")
     })
 }
 
-/// Where data beside the project lies.
+/// Returns the data directory.
 pub(crate) fn folder() -> PathBuf {
     std::env::var_os("OPUS_DATA").map_or_else(|| PathBuf::from(DATA), PathBuf::from)
 }
@@ -74,7 +74,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// Largest resident memory of this process; `None` where the system does not say.
+/// Returns the peak resident memory of this process, if the system reports it.
 pub(super) fn peak_rss_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status

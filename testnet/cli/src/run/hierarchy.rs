@@ -1,5 +1,5 @@
-//! Scenarios of the hierarchy: one seed after the other, since each takes the memory of thousands
-//! of nodes.
+//! Runs hierarchy scenarios. Seeds run sequentially, because each needs memory for thousands of
+//! nodes.
 
 mod report;
 
@@ -11,17 +11,17 @@ use serde::Serialize;
 
 use super::{RunArgs, USAGE, data, write};
 
-/// All runs of one seed: one, or one for each size.
+/// The runs of one seed, one per network size.
 #[derive(Debug)]
 struct Family {
     runs: Vec<DicastOutcome>,
-    /// The bytes of the mean node over those at the first size.
+    /// Mean bytes per node, relative to the first size.
     bytes_over_first: Vec<f64>,
-    /// What is expected of all sizes together and does not hold.
+    /// The failed expectation across sizes, if any.
     failed: Option<&'static str>,
 }
 
-/// The result object of several seeds or sizes.
+/// The JSON result for several seeds or sizes.
 #[derive(Serialize)]
 struct Sweep<'a> {
     schema: u32,
@@ -33,7 +33,7 @@ struct Sweep<'a> {
     runs: Vec<&'a DicastOutcome>,
 }
 
-/// Runs the scenario of `text`. Errors: a result cannot be written.
+/// Runs the scenario in `text`. Fails if a result cannot be written.
 pub(super) fn run(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
     let families = plan(args, text).and_then(|scenario| {
         let seeds = scenario.seeds.iter();
@@ -61,7 +61,7 @@ pub(super) fn run(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
 
 fn plan(args: &RunArgs, text: &str) -> anyhow::Result<DicastScenario> {
     let mut scenario = DicastScenario::from_toml(text)
-        .with_context(|| format!("{} is no scenario", args.file.display()))?;
+        .with_context(|| format!("invalid scenario in {}", args.file.display()))?;
     args.refuse_knobs("the hierarchy")?;
     if args.ci {
         let changes = scenario.shrink()?;
@@ -98,7 +98,7 @@ fn family(scenario: &DicastScenario, seed: u64) -> anyhow::Result<Family> {
 fn one(scenario: &DicastScenario, seed: u64) -> anyhow::Result<DicastOutcome> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the wall time of a run is a figure of it"
+        reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
     let weigh: Weigh<'_> = &|drop| {
@@ -146,7 +146,7 @@ fn object(families: &[Family]) -> anyhow::Result<String> {
 
 fn folder_of(folder: &Path, scenario: &DicastScenario, families: &[Family]) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)
-        .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+        .with_context(|| format!("cannot create directory {}", folder.display()))?;
     write::put(&folder.join("result.json"), object(families)?.as_bytes())?;
     let runs: Vec<_> = families.iter().flat_map(|family| &family.runs).collect();
     write::put(
@@ -168,7 +168,7 @@ fn texts(families: &[Family]) -> anyhow::Result<String> {
     Ok(texts.join("\n"))
 }
 
-/// The figures, one a line, and what does not hold.
+/// Formats one metric per line, followed by the failed expectations.
 fn summary(outcome: &DicastOutcome) -> anyhow::Result<String> {
     let value = serde_json::to_value(outcome).context("the result is not finite")?;
     let figures = value.as_object().into_iter().flatten();
@@ -188,7 +188,7 @@ fn summary(outcome: &DicastOutcome) -> anyhow::Result<String> {
     Ok(text.join("\n"))
 }
 
-/// The bytes by size, if there are several.
+/// Formats the traffic per size, if there are several sizes.
 fn sizes(family: &Family) -> Option<String> {
     if family.runs.len() < 2 {
         return None;
@@ -196,7 +196,7 @@ fn sizes(family: &Family) -> Option<String> {
     let rows = family.runs.iter().zip(&family.bytes_over_first);
     let rows = rows.map(|(run, ratio)| format!("{ratio:.3} at {}", run.nodes));
     let rows: Vec<String> = rows.collect();
-    let mut text = format!("bytes over those of the first size: {}", rows.join(", "));
+    let mut text = format!("bytes relative to the first size: {}", rows.join(", "));
     if let Some(name) = family.failed {
         text.push_str("\ndoes not hold: ");
         text.push_str(name);

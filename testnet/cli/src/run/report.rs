@@ -1,4 +1,4 @@
-//! The report of a run: one HTML file without scripts, pictures inside.
+//! The report of an overlay scenario: one HTML file with inline charts and no scripts.
 
 use opus_lab::{TreeReport, TreeView};
 use opus_model::{Stretch, Tree, last, mst};
@@ -21,7 +21,7 @@ table{border-collapse:collapse}td,th{padding:.15em .8em;text-align:right;border-
 #e3e7ec}td:first-child,th:first-child{text-align:left}.bad{color:#c0392b}pre{background:#f4f6f8;\
 padding:.8em;overflow:auto;font-size:12px}svg{max-width:100%}";
 
-/// The report over all seeds; pictures are of the first one.
+/// Renders the report for all seeds, with charts of the first.
 pub(super) fn html(plan: &Plan, outcomes: &[Outcome]) -> String {
     let scenario = &plan.scenario;
     let mut html = format!(
@@ -42,19 +42,17 @@ pub(super) fn html(plan: &Plan, outcomes: &[Outcome]) -> String {
     figures(&mut html, outcomes);
     if let Some(first) = outcomes.first() {
         let seed = first.seed;
-        html.push_str("<h2>The tree at the end</h2>");
+        html.push_str("<h2>Final tree</h2>");
         match tree(plan, first).zip(first.alpha) {
-            _ if first.k.is_some() => html.push_str("<p>It carries the knob of the spanner.</p>"),
+            _ if first.k.is_some() => html.push_str("<p>This tree only carries the knob.</p>"),
             Some((tree, alpha)) => pictures(&mut html, &tree, alpha, seed),
             None => html.push_str("<p>The root has no members.</p>"),
         }
         html.push_str("<h2>Over time</h2>");
-        over_time(&mut html, "cost of the tree, ms", &first.history, |row| {
-            row.cost
-        });
+        over_time(&mut html, "tree cost, ms", &first.history, |row| row.cost);
         over_time(
             &mut html,
-            "members without a way to the root",
+            "members without a path to the root",
             &first.history,
             |row| row.unattached as f64,
         );
@@ -63,7 +61,7 @@ pub(super) fn html(plan: &Plan, outcomes: &[Outcome]) -> String {
         });
         over_time(
             &mut html,
-            "largest relative delay penalty",
+            "maximum relative delay penalty",
             &first.history,
             |row| row.max_rdp,
         );
@@ -73,7 +71,7 @@ pub(super) fn html(plan: &Plan, outcomes: &[Outcome]) -> String {
     html
 }
 
-/// The tree on a map of delays, and with the delay over the tree as the radius.
+/// Draws the tree on a delay map, and radially by delay along the tree.
 fn pictures(html: &mut String, tree: &TreeReport, alpha: f64, seed: u64) {
     html.push_str(&picture::Map::new(tree).tree(tree, alpha, &[]));
     let caption = picture::caption(tree, alpha);
@@ -82,7 +80,7 @@ fn pictures(html: &mut String, tree: &TreeReport, alpha: f64, seed: u64) {
     html.push_str("<p>The same tree; the radius is the delay over the tree.</p>");
 }
 
-/// The tree of the first seed as a picture of its own.
+/// Draws the tree of the first seed as a standalone SVG.
 pub(super) fn svg(plan: &Plan, outcomes: &[Outcome]) -> Option<String> {
     let first = outcomes.first()?;
     let (tree, alpha) = tree(plan, first).zip(first.alpha)?;
@@ -99,7 +97,7 @@ fn verdict(html: &mut String, outcomes: &[Outcome]) {
         .filter(|outcome| !outcome.expect_failed.is_empty())
         .count();
     if failed == 0 {
-        html.push_str("<p><b>All that the scenario expects holds, for every seed.</b></p>");
+        html.push_str("<p><b>All expectations hold for every seed.</b></p>");
         return;
     }
     push(
@@ -143,7 +141,7 @@ fn figures(html: &mut String, outcomes: &[Outcome]) {
     html.push_str("</table>");
 }
 
-/// The claimed tree of an outcome, over the members that the root reaches.
+/// Returns the reported tree, restricted to the members reachable from the root.
 fn tree(plan: &Plan, outcome: &Outcome) -> Option<TreeReport> {
     let topology = opus_sim::topology(&plan.scenario, &plan.delays, outcome.seed).ok()?;
     let claims: Vec<Option<ReportedPosition>> = outcome
@@ -210,7 +208,7 @@ fn broken(html: &mut String, outcomes: &[Outcome]) {
     if failures.is_empty() {
         return;
     }
-    html.push_str("<h2>Broken invariants</h2>");
+    html.push_str("<h2>Invariant violations</h2>");
     for failure in failures {
         push(
             html,
@@ -230,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_from_a_file_cannot_become_markup() {
+    fn escapes_markup() {
         assert_eq!(escaped("a<b & c>d"), "a&lt;b &amp; c&gt;d");
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios told as figures and tables: those of the relay, of replicas and of the market.
+//! Runs the relay, consistency and market scenarios, which report metrics and tables.
 
 use std::{fmt::Write as _, path::Path, process::ExitCode, sync::mpsc, thread};
 
@@ -13,18 +13,18 @@ use super::{
     write,
 };
 
-/// Moments that wait for their judge. Then the run waits for him too.
+/// Maximum snapshots queued for evaluation. The run blocks when the queue is full.
 const MOMENTS_MAX: usize = 64;
 
-/// Who reckons the best allotments of a run on a second core.
-struct Beside {
+/// Computes the optimal allotments of a run on a second thread.
+struct BackgroundEvaluator {
     moments: mpsc::SyncSender<market::LeaseSnapshot>,
     shares: thread::JoinHandle<Vec<f64>>,
 }
 
-impl market::Evaluator for Beside {
+impl market::Evaluator for BackgroundEvaluator {
     fn submit(&mut self, leased: market::LeaseSnapshot) {
-        // If he has failed, that shows in the end.
+        // A panic of the thread surfaces when it is joined.
         self.moments.send(leased).ok();
     }
 
@@ -35,44 +35,44 @@ impl market::Evaluator for Beside {
     }
 }
 
-fn beside(mut best: market::OptimumSolver) -> Box<dyn market::Evaluator> {
+fn spawn_evaluator(mut best: market::OptimumSolver) -> Box<dyn market::Evaluator> {
     let (moments, coming) = mpsc::sync_channel(MOMENTS_MAX);
     let shares = thread::spawn(move || coming.iter().map(|leased| best.share(leased)).collect());
-    Box::new(Beside { moments, shares })
+    Box::new(BackgroundEvaluator { moments, shares })
 }
 
 /// A kind of scenario.
-pub(super) trait Kind: Sized {
-    /// What comes of a run.
+pub(super) trait ScenarioKind: Sized {
+    /// The result of one run.
     type Outcome: Serialize;
 
-    /// Of what its scenarios are, for people.
+    /// Subject of these scenarios, for messages.
     const WHAT: &str;
 
-    /// Errors: it is no scenario of this kind.
+    /// Parses a scenario of this kind.
     fn read(text: &str) -> anyhow::Result<Self>;
-    /// Says what is changed. Errors: the file names what does not exist.
+    /// Applies the CI overrides and describes them. Fails if they name an unknown key.
     fn shrink(&mut self) -> anyhow::Result<Vec<String>>;
-    /// Errors: the number of nodes is given.
+    /// Overrides the number of nodes. Fails if the scenario has a fixed size.
     fn resize(&mut self, nodes: usize) -> anyhow::Result<()>;
-    /// Errors: a value is beyond its limits.
+    /// Checks that all values are within their limits.
     fn check(&self) -> anyhow::Result<()>;
-    /// Errors: as of `check`.
+    /// Runs one seed. Fails if `check` does.
     fn run(&self, seed: u64) -> anyhow::Result<Self::Outcome>;
     /// Name and claim.
     fn title(&self) -> (&str, &str);
     fn seeds(&mut self) -> &mut Vec<u64>;
-    /// Where who has a clock writes down seconds and bytes.
+    /// Returns the fields for wall time and peak memory, which the caller fills in.
     fn cost(outcome: &mut Self::Outcome) -> (&mut Option<f64>, &mut Option<u64>);
-    /// Seed, and names of what does not hold.
+    /// Returns the seed and the names of the failed expectations.
     fn verdict(outcome: &Self::Outcome) -> (u64, &[String]);
-    /// Names of what does not hold for all runs together.
+    /// Returns the names of the failed expectations that span all runs.
     fn failed_of_all(&self, _runs: &[Self::Outcome]) -> Vec<&'static str> {
         Vec::new()
     }
 }
 
-impl Kind for RelayScenario {
+impl ScenarioKind for RelayScenario {
     type Outcome = RelayOutcome;
 
     const WHAT: &str = "the relay";
@@ -86,7 +86,7 @@ impl Kind for RelayScenario {
     }
 
     fn resize(&mut self, _: usize) -> anyhow::Result<()> {
-        bail!("--nodes is not for scenarios of the relay: leave it out");
+        bail!("--nodes does not apply to scenarios of the relay");
     }
 
     fn check(&self) -> anyhow::Result<()> {
@@ -114,7 +114,7 @@ impl Kind for RelayScenario {
     }
 }
 
-impl Kind for ConsistencyScenario {
+impl ScenarioKind for ConsistencyScenario {
     type Outcome = ConsistencyOutcome;
 
     const WHAT: &str = "replicas";
@@ -128,7 +128,7 @@ impl Kind for ConsistencyScenario {
     }
 
     fn resize(&mut self, _: usize) -> anyhow::Result<()> {
-        bail!("--nodes is not for scenarios of replicas: leave it out");
+        bail!("--nodes does not apply to scenarios of replicas");
     }
 
     fn check(&self) -> anyhow::Result<()> {
@@ -156,7 +156,7 @@ impl Kind for ConsistencyScenario {
     }
 }
 
-impl Kind for market::Scenario {
+impl ScenarioKind for market::Scenario {
     type Outcome = market::Outcome;
 
     const WHAT: &str = "the market";
@@ -179,7 +179,7 @@ impl Kind for market::Scenario {
     }
 
     fn run(&self, seed: u64) -> anyhow::Result<market::Outcome> {
-        Ok(market::run_with_evaluator(self, seed, &beside)?)
+        Ok(market::run_with_evaluator(self, seed, &spawn_evaluator)?)
     }
 
     fn title(&self) -> (&str, &str) {
@@ -203,7 +203,7 @@ impl Kind for market::Scenario {
     }
 }
 
-/// The result object of several seeds.
+/// The JSON result for several seeds.
 #[derive(Serialize)]
 struct Sweep<'a, O> {
     schema: u32,
@@ -213,8 +213,8 @@ struct Sweep<'a, O> {
     runs: &'a [O],
 }
 
-/// Runs the scenario of `text`. Errors: a result cannot be written.
-pub(super) fn run<K: Kind>(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
+/// Runs the scenario in `text`. Fails if a result cannot be written.
+pub(super) fn run<K: ScenarioKind>(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
     let done = plan::<K>(args, text).and_then(|mut scenario| {
         let seeds = scenario.seeds().clone();
         let runs = seeds.into_iter().map(|seed| one(&scenario, seed));
@@ -243,9 +243,9 @@ pub(super) fn run<K: Kind>(args: &RunArgs, text: &str) -> anyhow::Result<ExitCod
     })
 }
 
-fn plan<K: Kind>(args: &RunArgs, text: &str) -> anyhow::Result<K> {
+fn plan<K: ScenarioKind>(args: &RunArgs, text: &str) -> anyhow::Result<K> {
     let mut scenario =
-        K::read(text).with_context(|| format!("{} is no scenario", args.file.display()))?;
+        K::read(text).with_context(|| format!("invalid scenario in {}", args.file.display()))?;
     args.refuse_knobs(K::WHAT)?;
     if args.ci {
         let changes = scenario.shrink()?;
@@ -261,10 +261,10 @@ fn plan<K: Kind>(args: &RunArgs, text: &str) -> anyhow::Result<K> {
     Ok(scenario)
 }
 
-fn one<K: Kind>(scenario: &K, seed: u64) -> anyhow::Result<K::Outcome> {
+fn one<K: ScenarioKind>(scenario: &K, seed: u64) -> anyhow::Result<K::Outcome> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the wall time of a run is a figure of it"
+        reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
     let mut outcome = scenario.run(seed)?;
@@ -274,7 +274,7 @@ fn one<K: Kind>(scenario: &K, seed: u64) -> anyhow::Result<K::Outcome> {
     Ok(outcome)
 }
 
-fn failed_names<'a, K: Kind>(scenario: &K, runs: &'a [K::Outcome]) -> Vec<&'a str> {
+fn failed_names<'a, K: ScenarioKind>(scenario: &K, runs: &'a [K::Outcome]) -> Vec<&'a str> {
     let names = runs.iter().flat_map(|run| K::verdict(run).1);
     let mut names: Vec<&str> = names.map(String::as_str).collect();
     names.extend(scenario.failed_of_all(runs));
@@ -283,7 +283,7 @@ fn failed_names<'a, K: Kind>(scenario: &K, runs: &'a [K::Outcome]) -> Vec<&'a st
     names
 }
 
-fn object<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
+fn object<K: ScenarioKind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
     let json = match runs {
         [outcome] => serde_json::to_string(outcome),
         runs => serde_json::to_string(&Sweep {
@@ -297,9 +297,13 @@ fn object<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> 
     json.context("the result is not finite")
 }
 
-fn folder_of<K: Kind>(folder: &Path, scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<()> {
+fn folder_of<K: ScenarioKind>(
+    folder: &Path,
+    scenario: &K,
+    runs: &[K::Outcome],
+) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)
-        .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+        .with_context(|| format!("cannot create directory {}", folder.display()))?;
     write::put(
         &folder.join("result.json"),
         object(scenario, runs)?.as_bytes(),
@@ -310,10 +314,10 @@ fn folder_of<K: Kind>(folder: &Path, scenario: &K, runs: &[K::Outcome]) -> anyho
     )
 }
 
-/// Figures and tables of a run, in the order of their keys.
+/// The metrics and tables of a run, in key order.
 struct Parts {
     figures: Vec<(String, String)>,
-    /// Name, head and rows.
+    /// Name, header and rows of each table.
     tables: Vec<(String, Vec<String>, Vec<Vec<String>>)>,
 }
 
@@ -328,7 +332,7 @@ impl Parts {
             let objects = value.as_array().into_iter().flatten();
             let objects: Vec<_> = objects.filter_map(Value::as_object).collect();
             if let Some(first) = objects.first() {
-                // Keys come sorted; what a row is about is said first.
+                // Keys are sorted, so move the identifying columns to the front.
                 let mut head: Vec<String> = first.keys().cloned().collect();
                 head.sort_by_key(|key| !["id", "name", "target"].contains(&key.as_str()));
                 let row =
@@ -343,7 +347,7 @@ impl Parts {
     }
 }
 
-/// A number with five digits behind the point at most, anything else as it is.
+/// Formats a table cell, with at most five decimals for numbers.
 fn cell(value: &Value) -> String {
     match value {
         Value::Number(number) if number.is_f64() => {
@@ -357,7 +361,7 @@ fn cell(value: &Value) -> String {
     }
 }
 
-fn summary<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
+fn summary<K: ScenarioKind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
     let (scenario_name, _) = scenario.title();
     let mut text = String::new();
     for run in runs {
@@ -397,7 +401,7 @@ fn summary<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String>
     Ok(text.trim_end().to_owned())
 }
 
-fn html<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
+fn html<K: ScenarioKind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
     let (name, claim) = scenario.title();
     let (name, claim) = (escaped(name), escaped(claim));
     let mut html = format!(
@@ -409,7 +413,7 @@ fn html<K: Kind>(scenario: &K, runs: &[K::Outcome]) -> anyhow::Result<String> {
         let (seed, failed) = K::verdict(run);
         html.extend([format!("<h2>Seed {seed}</h2>")]);
         let verdict = if failed.is_empty() {
-            "<p><b>All that the scenario expects holds.</b></p>".to_owned()
+            "<p><b>All expectations hold.</b></p>".to_owned()
         } else {
             let failed = escaped(&failed.join(", "));
             format!("<p class=\"bad\"><b>Does not hold: {failed}.</b></p>")

@@ -1,4 +1,4 @@
-//! What a run writes: the summary, the result object, and the folder of a report.
+//! Writes a run's summary, JSON result and report directory.
 
 use std::{
     fmt::Write as _,
@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{Plan, Results, RunArgs, report};
 
-/// The result object of several seeds.
+/// The JSON result for several seeds.
 #[derive(Serialize)]
 struct Sweep<'a> {
     schema: u32,
@@ -24,7 +24,7 @@ struct Sweep<'a> {
     runs: &'a [Outcome],
 }
 
-/// Writes all that was asked for, and the summary. Errors: a file cannot be written.
+/// Writes the summary and all requested files.
 pub(super) fn all(args: &RunArgs, plan: &Plan, results: &Results) -> anyhow::Result<()> {
     if let Some(file) = &args.dump_matrix {
         matrix(file, plan)?;
@@ -39,8 +39,8 @@ pub(super) fn all(args: &RunArgs, plan: &Plan, results: &Results) -> anyhow::Res
     Ok(())
 }
 
-/// Writes the result object to where `--json` says, and the summary to standard output unless that
-/// is taken. Errors: one of both cannot be made or written.
+/// Writes the JSON result as `--json` requests. Prints the summary unless the JSON goes to standard
+/// output.
 pub(super) fn result(
     args: &RunArgs,
     json: impl FnOnce() -> anyhow::Result<String>,
@@ -57,17 +57,17 @@ pub(super) fn result(
     writeln!(std::io::stdout(), "{text}").context("cannot write to standard output")
 }
 
-/// A line for people.
+/// Prints a line to standard error.
 pub(crate) fn complain(text: &str) {
-    // Standard error may be closed; the exit code still tells.
+    // If standard error is closed, the exit code still reports the failure.
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
-/// Says how a scenario was made smaller than its claim, if it was.
+/// Prints the CI overrides that were applied, if any.
 pub(super) fn smaller(name: &str, changes: &[String]) {
     if !changes.is_empty() {
         let changes = changes.join("; ");
-        complain(&format!("{name}: not as large as the claim: {changes}"));
+        complain(&format!("{name}: reduced for CI: {changes}"));
     }
 }
 
@@ -98,7 +98,7 @@ fn failed_names(runs: &[Outcome]) -> Vec<&'static str> {
 
 fn folder_of(folder: &Path, plan: &Plan, results: &Results) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)
-        .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+        .with_context(|| format!("cannot create directory {}", folder.display()))?;
     put(&folder.join("result.json"), object(results)?.as_bytes())?;
     put(
         &folder.join("history.csv"),

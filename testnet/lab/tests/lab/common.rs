@@ -1,4 +1,4 @@
-//! An application in a lab: deployed, attached, published, followed.
+//! Helpers that deploy an application in a lab and attach programs to it.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use opus_model::Stretch;
 use opus_samples::ticker::{self, Followed};
 use tokio::task::JoinHandle;
 
-/// What timer steps of 1 ms a hop add to an emulated round trip.
+/// Allowance for the timer granularity of 1 ms per hop in an emulated RTT.
 pub(crate) const SLACK_MS: f64 = 3.0;
 
 /// A lab with one application.
-pub(crate) struct Party {
+pub(crate) struct TestApp {
     pub(crate) lab: Lab,
     pub(crate) seed: u64,
     pub(crate) app: String,
@@ -25,12 +25,12 @@ pub(crate) struct Party {
     pub(crate) alpha: Stretch,
 }
 
-/// The seed of a test; printed when it fails, since the test's panic message carries it.
+/// Returns the test's seed, which assertions include in their messages.
 pub(crate) fn seed(default: u64) -> u64 {
     test_seed(default)
 }
 
-impl Party {
+impl TestApp {
     /// `nodes` on a generated wide-area network; the ticker is deployed on node 0.
     pub(crate) async fn start(nodes: usize, seed: u64) -> Self {
         let config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
@@ -41,7 +41,7 @@ impl Party {
         Self::of(config, seed, &ticker::spec().unwrap()).await
     }
 
-    /// Another application than the ticker.
+    /// Starts a lab with a custom application.
     pub(crate) async fn of(config: LabConfig, seed: u64, spec: &Spec) -> Self {
         let lab = Lab::start(config).unwrap();
         let owner = Seed::new(seed).derive("owner", 0).bytes();
@@ -81,15 +81,15 @@ impl Party {
 
     /// Waits until all running nodes are attached and within the bound; at most `limit` of
     /// virtual time.
-    pub(crate) async fn at_rest(&self, limit: Duration) -> TreeReport {
+    pub(crate) async fn converged(&self, limit: Duration) -> TreeReport {
         let members = (0..self.lab.len())
             .filter(|&node| self.lab.is_running(node))
             .count();
-        self.at_rest_of(members, limit).await
+        self.converged_with(members, limit).await
     }
 
-    /// The same for an overlay of `members`.
-    pub(crate) async fn at_rest_of(&self, members: usize, limit: Duration) -> TreeReport {
+    /// Like `converged`, for an overlay with `members` members.
+    pub(crate) async fn converged_with(&self, members: usize, limit: Duration) -> TreeReport {
         let mut seen = String::new();
         for _ in 0..limit.as_millis() / 500 {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -124,7 +124,7 @@ impl Party {
             }
         }
         panic!(
-            "seed {}: no rest of {members} within {limit:?}: {seen}",
+            "seed {}: {members} members did not converge within {limit:?}: {seen}",
             self.seed
         );
     }
@@ -148,7 +148,7 @@ pub(crate) async fn attach(client: &Client, app: &str, role: As) -> Result<Attac
     }
 }
 
-/// Waits until the source has been told of `count` joined sinks.
+/// Waits until the source sees `count` joined sinks.
 pub(crate) async fn joined(source: &Attachment, count: usize) {
     let mut members = source.members().await.unwrap();
     let mut joined = std::collections::BTreeSet::new();

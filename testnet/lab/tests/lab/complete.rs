@@ -1,4 +1,4 @@
-//! The complete class through real swarms: once, in order, all of it, whatever dies on the way.
+//! Tests that the complete class delivers every frame once and in order, despite failures.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use opus_lab::LabConfig;
 use opus_net::{Conditions, Loss};
 use opus_samples::ticker::{self, Market};
 
-use crate::common::{Party, attach, client, joined, seed};
+use crate::common::{TestApp, attach, client, joined, seed};
 
-async fn every_survivor_is_whole(mut party: Party, kill: bool) {
-    let source = party.source().await;
+async fn every_survivor_is_whole(mut fixture: TestApp, kill: bool) {
+    let source = fixture.source().await;
     let mut followers = Vec::new();
-    for node in 1..party.lab.len() {
-        followers.push((node, party.follow(node).await));
+    for node in 1..fixture.lab.len() {
+        followers.push((node, fixture.follow(node).await));
     }
-    joined(&source, party.lab.len() - 1).await;
-    let tree = party.at_rest(Duration::from_secs(120)).await;
-    let market_seed = Seed::new(party.seed).derive("market", 0);
+    joined(&source, fixture.lab.len() - 1).await;
+    let tree = fixture.converged(Duration::from_secs(120)).await;
+    let market_seed = Seed::new(fixture.seed).derive("market", 0);
     let publishing = tokio::spawn(async move {
         let mut market = Market::new(market_seed.rng());
         ticker::publish(&source, &mut market, Duration::from_millis(20), |n| {
@@ -35,7 +35,7 @@ async fn every_survivor_is_whole(mut party: Party, kill: bool) {
             .unwrap();
         assert!(!children[row].is_empty(), "the tree has an inner node");
         killed = Some(tree.members[row].node);
-        party.lab.kill(tree.members[row].node).await;
+        fixture.lab.kill(tree.members[row].node).await;
     }
     let sent = publishing.await.unwrap().unwrap();
     assert_eq!(sent, 1_000);
@@ -48,7 +48,7 @@ async fn every_survivor_is_whole(mut party: Party, kill: bool) {
         assert!(
             followed.is_whole(),
             "seed {} node {node}: {followed:?}",
-            party.seed
+            fixture.seed
         );
         assert_eq!(
             (followed.first, followed.ticks),
@@ -60,16 +60,16 @@ async fn every_survivor_is_whole(mut party: Party, kill: bool) {
 
 #[tokio::test(start_paused = true)]
 async fn every_receiver_gets_every_tick() {
-    every_survivor_is_whole(Party::start(20, seed(21)).await, false).await;
+    every_survivor_is_whole(TestApp::start(20, seed(21)).await, false).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_survivor_gets_every_tick_when_an_inner_node_dies() {
-    every_survivor_is_whole(Party::start(20, seed(22)).await, true).await;
+async fn survivors_get_every_tick_after_inner_node_crash() {
+    every_survivor_is_whole(TestApp::start(20, seed(22)).await, true).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn losses_and_jitter_make_nothing_missing() {
+async fn delivers_all_ticks_despite_loss_and_jitter() {
     let seed = seed(23);
     let mut config = LabConfig::wide_area(15, Seed::new(seed)).unwrap();
     config.conditions = Conditions {
@@ -77,13 +77,13 @@ async fn losses_and_jitter_make_nothing_missing() {
         loss: Loss::Bernoulli { rate: 0.02 },
         ..Conditions::default()
     };
-    let party = Party::with(config, seed).await;
-    let source = party.source().await;
+    let fixture = TestApp::with(config, seed).await;
+    let source = fixture.source().await;
     let mut followers = Vec::new();
-    for node in 1..party.lab.len() {
-        followers.push(party.follow(node).await);
+    for node in 1..fixture.lab.len() {
+        followers.push(fixture.follow(node).await);
     }
-    joined(&source, party.lab.len() - 1).await;
+    joined(&source, fixture.lab.len() - 1).await;
     let mut market = Market::new(Seed::new(seed).rng());
     let sent = ticker::publish(&source, &mut market, Duration::from_millis(20), |n| {
         n >= 499
@@ -100,12 +100,12 @@ async fn losses_and_jitter_make_nothing_missing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_sink_gets_whatever_is_sent_from_its_joining_on() {
-    let party = Party::start(10, seed(24)).await;
-    let source = party.source().await;
-    let early = party.follow(1).await;
+async fn late_sink_gets_all_ticks_after_joining() {
+    let fixture = TestApp::start(10, seed(24)).await;
+    let source = fixture.source().await;
+    let early = fixture.follow(1).await;
     joined(&source, 1).await;
-    let market_seed = Seed::new(party.seed);
+    let market_seed = Seed::new(fixture.seed);
     let publishing = tokio::spawn(async move {
         let mut market = Market::new(market_seed.rng());
         ticker::publish(&source, &mut market, Duration::from_millis(20), |n| {
@@ -114,25 +114,25 @@ async fn a_late_sink_gets_whatever_is_sent_from_its_joining_on() {
         .await
     });
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let late = party.follow(9).await;
+    let late = fixture.follow(9).await;
     publishing.await.unwrap().unwrap();
     assert_eq!(early.await.unwrap().unwrap().ticks, 500);
     let late = late.await.unwrap().unwrap();
     assert!(
         late.is_whole() && late.first > Some(0),
         "seed {}: {late:?}",
-        party.seed
+        fixture.seed
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_source_is_told_that_there_is_one() {
-    let party = Party::start(5, seed(25)).await;
-    let _source = party.source().await;
-    let _follower = party.follow(2).await;
-    party.at_rest_of(2, Duration::from_secs(60)).await;
-    let other = client(&party.lab, 2).await;
-    let refused = attach(&other, &party.app, As::Source).await.unwrap_err();
-    let fault = refused.fault().expect("the node says so");
+async fn second_source_is_refused_as_busy() {
+    let fixture = TestApp::start(5, seed(25)).await;
+    let _source = fixture.source().await;
+    let _follower = fixture.follow(2).await;
+    fixture.converged_with(2, Duration::from_secs(60)).await;
+    let other = client(&fixture.lab, 2).await;
+    let refused = attach(&other, &fixture.app, As::Source).await.unwrap_err();
+    let fault = refused.fault().expect("the error is a fault");
     assert_eq!(fault.code, opus_ipc::Code::Busy, "{fault}");
 }

@@ -1,4 +1,4 @@
-//! What a measurement costs that needs a connection, beside one by datagrams.
+//! Compares the cost of a measurement over a connection with one over datagrams.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use opus_swarm::Clock;
 /// In-process ports far from those of labs.
 const PORT_BASE: u64 = 1 << 60;
 
-/// A node's whole behaviour, which nobody asks for anything.
+/// Builds an idle node with the full behaviour.
 fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
     let seed = Seed::new(5).derive("node", index as u64);
     let keypair = Keypair::ed25519_from_bytes(seed.bytes()).unwrap();
@@ -69,7 +69,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_measurement_by_a_dial_costs_at_least_four_times_what_datagrams_do() {
+async fn dialled_measurement_costs_four_times_more_than_datagrams() {
     let topology = Topology::from(Matrix::parse("0 20\n20 0").unwrap());
     let network = Network::new(topology, Conditions::default(), Seed::new(5)).unwrap();
     let wires = Wires::new(network, PORT_BASE);
@@ -77,7 +77,7 @@ async fn a_measurement_by_a_dial_costs_at_least_four_times_what_datagrams_do() {
     let (target, mut measured) = node(1, &wires);
     let peer = opus_swarm::peer_id(&target);
     let address = wires.address(1).with(Protocol::P2p(peer));
-    // Nothing answers datagrams here, so that the probe dials.
+    // Datagrams get no reply here, so the probe dials.
     let behaviour = measuring.behaviour_mut();
     behaviour
         .links
@@ -100,7 +100,10 @@ async fn a_measurement_by_a_dial_costs_at_least_four_times_what_datagrams_do() {
     }
     let path = measuring.behaviour().opus.probe.machine();
     assert!(path.path(Clock::new().now(), target).is_some());
-    assert!(!measuring.is_connected(&peer), "nobody wants it any more");
+    assert!(
+        !measuring.is_connected(&peer),
+        "the idle connection must be closed"
+    );
     let OnLinks {
         bytes,
         writes,
@@ -108,7 +111,7 @@ async fn a_measurement_by_a_dial_costs_at_least_four_times_what_datagrams_do() {
     } = wires.carried();
     println!("{bytes} bytes in {writes} pieces, both ways, of {dials} dial");
     assert_eq!(dials, 1);
-    let questions = u64::from(opus_probe::Config::default().measure.pings);
-    let by_datagrams = 2 * questions * datagram::BYTES as u64;
+    let pings = u64::from(opus_probe::Config::default().measure.pings);
+    let by_datagrams = 2 * pings * datagram::BYTES as u64;
     assert!(bytes >= 4 * by_datagrams, "{bytes} and {by_datagrams}");
 }

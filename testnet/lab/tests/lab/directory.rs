@@ -1,4 +1,5 @@
-//! dicast's directory over libp2p's Kademlia: the root writes where it is, others keep and read it.
+//! Tests dicast's directory over Kademlia: the root publishes its address, and other nodes store
+//! it.
 
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use opus_lab::{Lab, LabConfig};
 use crate::common::seed;
 
 #[tokio::test(start_paused = true)]
-async fn the_root_writes_where_it_is_and_others_keep_it() {
+async fn root_publishes_record_and_peers_store_it() {
     let nodes = 12;
     let seed = seed(33);
     let mut config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
     config.kademlia = true;
     let lab = Lab::start(config).unwrap();
-    // A root looks soon, then at intervals that double from 10 s on, and writes after each look.
+    // The root publishes after each lookup, at intervals that start at 10 s and double.
     tokio::time::sleep(Duration::from_secs(120)).await;
     let (mut kept, mut roots) = (0, 0);
     for node in 0..nodes {

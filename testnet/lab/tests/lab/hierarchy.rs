@@ -1,4 +1,4 @@
-//! Real nodes form one tree, count each other, and miss who dies.
+//! Tests that real nodes form one tree, count each other and detect crashes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,52 +13,52 @@ use opus_node::runtime::Core;
 
 use crate::common::{client, seed};
 
-/// What one node says of the tree.
+/// One node's view of the tree.
 #[derive(Debug)]
-struct Said {
+struct NodeView {
     node: usize,
     count: Option<AggregateAnswer>,
     /// The cluster at the top.
     root: Option<u64>,
-    /// Whom it has in the rosters of its posts and of its own cluster.
+    /// The members of its own cluster and of the clusters that it leads.
     rosters: BTreeSet<NodeId>,
 }
 
-async fn ask(lab: &Lab, node: usize) -> Option<Said> {
+async fn ask(lab: &Lab, node: usize) -> Option<NodeView> {
     let clock = lab.handle(node)?.clock();
-    let question = lab.handle(node)?.ask(move |core| {
+    let query = lab.handle(node)?.ask(move |core| {
         let dicast = core.dicast();
         let views = dicast
             .agent_views()
             .chain(dicast.leaf().map(|(view, _)| view));
         let seats = views.flat_map(|view| view.roster.iter().map(|(_, seat)| seat.id()));
-        Said {
+        NodeView {
             node,
             count: dicast.view(clock.now(), KeyId::MEMBERS, Scope::Root),
             root: dicast.root().map(|root| root.cluster.id),
             rosters: seats.collect(),
         }
     });
-    question.await.ok()
+    query.await.ok()
 }
 
-async fn ask_all(lab: &Lab) -> Vec<Said> {
-    let mut said = Vec::new();
+async fn ask_all(lab: &Lab) -> Vec<NodeView> {
+    let mut reports = Vec::new();
     for node in 0..lab.len() {
-        said.extend(ask(lab, node).await);
+        reports.extend(ask(lab, node).await);
     }
-    said
+    reports
 }
 
-/// What keeps `said` from being one tree of `nodes` that all know to be as many; no dead in it.
-fn faults(lab: &Lab, said: &[Said]) -> Vec<String> {
-    let nodes = said.len() as u64;
-    let roots: BTreeSet<_> = said.iter().map(|it| it.root).collect();
+/// Lists the deviations from a single tree with correct counts and only live members.
+fn faults(lab: &Lab, reports: &[NodeView]) -> Vec<String> {
+    let nodes = reports.len() as u64;
+    let roots: BTreeSet<_> = reports.iter().map(|it| it.root).collect();
     let mut faults = Vec::new();
     if roots.len() != 1 {
         faults.push(format!("{} roots", roots.len()));
     }
-    for it in said {
+    for it in reports {
         match &it.count {
             Some(count) if count.count == nodes && count.double_max == 0 => {}
             other => faults.push(format!("node {} counts {other:?}", it.node)),
@@ -93,7 +93,7 @@ async fn one_tree(lab: &Lab, seed: u64, limit: Duration) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn real_nodes_form_one_tree_count_each_other_and_miss_the_dead() {
+async fn nodes_form_one_tree_and_remove_failed_members() {
     let seed = seed(41);
     let config = LabConfig::wide_area(40, Seed::new(seed)).unwrap();
     let mut lab = Lab::start(config).unwrap();
@@ -102,7 +102,7 @@ async fn real_nodes_form_one_tree_count_each_other_and_miss_the_dead() {
         lab.kill(node * 5).await;
     }
     one_tree(&lab, seed, Duration::from_secs(60)).await;
-    // Of those that are left, the agent of the whole tree: its posts go to others.
+    // Drain the root's agent, so that its roles move to other nodes.
     let agent = agent_at_the_top(&lab).await;
     let handle = lab.handle(agent).unwrap().clone();
     handle.ask(Core::drain).await.unwrap();
@@ -127,7 +127,7 @@ async fn agent_at_the_top(lab: &Lab) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_sites_tell_of_themselves_comes_together_at_every_node() {
+async fn site_values_aggregate_at_every_node() {
     let seed = seed(42);
     let config = LabConfig::wide_area(20, Seed::new(seed)).unwrap();
     let lab = Lab::start(config).unwrap();

@@ -1,4 +1,4 @@
-//! Timed flows of real swarms: what sinks miss when a link or a node on the way of a plan fails.
+//! Tests timed flows on real swarms when a link or node of the plan fails.
 
 use std::{
     collections::BTreeSet,
@@ -16,13 +16,13 @@ use opus_lab::LabConfig;
 use opus_net::fault::Effect;
 use opus_samples::lowloss::{self, Beat};
 
-use crate::common::{Party, attach, client, joined, seed};
+use crate::common::{TestApp, attach, client, joined, seed};
 
-/// Between two frames.
+/// Interval between frames.
 const INTERVAL: Duration = Duration::from_millis(5);
-/// Frames before the fault: a plan is followed after some five seconds.
+/// Frames sent before the fault. A plan takes about five seconds to become active.
 const BEFORE: u64 = 2_000;
-/// Frames in all.
+/// Total number of frames.
 const ALL: u64 = BEFORE + 600;
 const SINKS: usize = 5;
 
@@ -35,16 +35,19 @@ enum Fault {
 type Numbers = Arc<Mutex<BTreeSet<u64>>>;
 
 /// The numbers of the frames that come to a sink on `node`.
-async fn listen(party: &Party, node: usize) -> Numbers {
-    let (client, app) = (client(&party.lab, node).await, party.app.clone());
+async fn listen(fixture: &TestApp, node: usize) -> Numbers {
+    let (client, app) = (client(&fixture.lab, node).await, fixture.app.clone());
     let numbers = Numbers::default();
-    let heard = Arc::clone(&numbers);
+    let received = Arc::clone(&numbers);
     tokio::spawn(async move {
         let sink = attach(&client, &app, As::Sink).await.unwrap();
         let mut frames = sink.frames(Some(0), 1_024);
         while let Some(Ok(Frame { data, .. })) = frames.next().await {
             let number = Beat::decode(&data).unwrap().number;
-            assert!(heard.lock().unwrap().insert(number), "{number} came twice");
+            assert!(
+                received.lock().unwrap().insert(number),
+                "{number} came twice"
+            );
         }
     });
     numbers
@@ -60,8 +63,7 @@ async fn send(source: &Attachment, numbers: Range<u64>) {
     }
 }
 
-/// The first neighbour of the source on the plan fails; sinks that two hot links lead to miss
-/// nothing.
+/// Fails the source's first hop, and checks that sinks with two primary paths lose no frames.
 async fn two_branches_bear(fault: Fault, seed: u64) {
     let config = LabConfig::wide_area(7, opus_core::Seed::new(seed)).unwrap();
     let kind = AppKind::Multicast;
@@ -69,41 +71,43 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
         kind,
         ..lowloss::spec().unwrap()
     };
-    let mut party = Party::of(config, seed, &spec).await;
-    let source = party.source().await;
+    let mut fixture = TestApp::of(config, seed, &spec).await;
+    let source = fixture.source().await;
     let mut sinks = Vec::new();
     for node in 1..=SINKS {
-        sinks.push((node, listen(&party, node).await));
+        sinks.push((node, listen(&fixture, node).await));
     }
     joined(&source, SINKS).await;
     send(&source, 0..BEFORE).await;
-    let overlay = party.overlay;
-    let root = party.lab.handle(0).unwrap();
+    let overlay = fixture.overlay;
+    let root = fixture.lab.handle(0).unwrap();
     let plan = root.ask(move |core| core.site().plan(overlay)).await;
     let plan = plan.unwrap().expect("a target of .999 is planned for");
     assert!(plan.followed, "seed {seed}: {plan:?}");
-    let me = party.lab.id(0);
+    let me = fixture.lab.id(0);
     let next = plan.hot.iter().find(|(from, _)| *from == me).unwrap().1;
-    let next = party.lab.index_of(next).unwrap();
+    let next = fixture.lab.index_of(next).unwrap();
     match fault {
         Fault::Cut => {
-            let mut network = party.lab.wires().network();
+            let mut network = fixture.lab.wires().network();
             network.cut(&[0], &[next], Effect::Drop).unwrap();
         }
-        Fault::Kill => party.lab.kill(next).await,
+        Fault::Kill => fixture.lab.kill(next).await,
     }
     send(&source, BEFORE..ALL).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let mut borne = 0;
-    for (node, heard) in sinks {
-        let id = party.lab.id(node);
+    for (node, received) in sinks {
+        let id = fixture.lab.id(node);
         let branches = plan.hot.iter().filter(|(_, to)| *to == id).count();
-        if branches < 2 || !party.lab.is_running(node) {
+        if branches < 2 || !fixture.lab.is_running(node) {
             continue;
         }
-        let heard = heard.lock().unwrap();
-        // Those on their way when it happened count too.
-        let missed: Vec<u64> = (BEFORE - 100..ALL).filter(|n| !heard.contains(n)).collect();
+        let received = received.lock().unwrap();
+        // Include the frames that were in flight during the fault.
+        let missed: Vec<u64> = (BEFORE - 100..ALL)
+            .filter(|n| !received.contains(n))
+            .collect();
         assert!(
             missed.is_empty(),
             "seed {seed}, {fault:?} of node {next}: node {node} misses {missed:?}"
@@ -114,11 +118,11 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_two_hot_branches_no_frame_is_lost_when_a_link_is_cut() {
+async fn two_primary_paths_survive_a_cut_link() {
     two_branches_bear(Fault::Cut, seed(31)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_two_hot_branches_no_frame_is_lost_when_a_node_dies() {
+async fn two_primary_paths_survive_a_node_crash() {
     two_branches_bear(Fault::Kill, seed(31)).await;
 }

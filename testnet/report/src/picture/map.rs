@@ -1,7 +1,7 @@
-//! Trees as SVG on a map of delays: who is near in milliseconds is near on paper.
+//! Draws trees as SVG on a map where distance approximates delay.
 //!
-//! Colour is the relative delay penalty, from 1 to the bound; who is over it is red. Twenty nodes
-//! have names; of a thousand one sees the shape.
+//! Colour shows the relative delay penalty, and nodes over the bound are red. Only small trees have
+//! node labels.
 
 use opus_lab::TreeReport;
 use opus_model::{Stretch, lower_bound};
@@ -9,16 +9,16 @@ use opus_model::{Stretch, lower_bound};
 use super::places::Places;
 use crate::console::put;
 
-/// Half the side of the picture, and of what nodes fill of it.
+/// Half the side length of the picture, and of the area that holds the nodes.
 const HALF: f64 = 320.0;
 const FILLED: f64 = 285.0;
 /// Height of the legend below.
 const LEGEND: f64 = 44.0;
-/// Up to so many nodes have names.
+/// Maximum number of nodes for labels.
 const NAMED_MAX: usize = 60;
-/// Above so many, the exact bound would take too long for a picture.
+/// Maximum number of nodes for computing the lower bound, which is slow.
 const BOUND_MAX: usize = 2_000;
-/// From 1 to the bound in equal steps: told apart by those who see no red or no green, too.
+/// Colours for equal steps from 1 to the bound, safe for red-green colour blindness.
 const STEPS: [&str; 5] = ["#2c7bb6", "#35b0c8", "#9bd69b", "#f2c94c", "#e58a2b"];
 /// Over the bound.
 const OVER: &str = "#c0141c";
@@ -47,8 +47,8 @@ impl Map {
         }
     }
 
-    /// Draws a tree of these nodes; `marked` are those to draw as struck. A node that is not on the
-    /// map stands at its parent's place.
+    /// Draws a tree, highlighting the `marked` nodes. A node that is not on the map is drawn at its
+    /// parent.
     pub fn tree(&self, report: &TreeReport, alpha: f64, marked: &[usize]) -> String {
         let count = report.members.len();
         let points = self.points(report);
@@ -168,16 +168,16 @@ fn nodes(
     };
     let delays = report.tree.delays_ms(&report.matrix);
     let rdps = report.tree.rdps(&report.matrix);
-    // The root last: nothing may cover it.
+    // Draw the root last, so that it is on top.
     for row in (0..count).rev() {
         let (x, y) = points[row];
         let node = report.members[row].node;
         let struck = marked.contains(&node);
-        let said = rdps[row].map_or_else(|| ", root".to_owned(), |rdp| format!(", RDP {rdp:.3}"));
+        let label = rdps[row].map_or_else(|| ", root".to_owned(), |rdp| format!(", RDP {rdp:.3}"));
         put(
             svg,
             format_args!(
-                "<g><title>n{node}: {:.1} ms over the tree{said}</title>",
+                "<g><title>n{node}: {:.1} ms over the tree{label}</title>",
                 delays[row]
             ),
         );
@@ -225,7 +225,7 @@ fn colour(rdp: f64, alpha: f64) -> &'static str {
     STEPS[step.count()]
 }
 
-/// Cost, what it is measured by, and delays, in a sentence.
+/// Summarises a tree's cost and delays in one sentence.
 pub fn caption(report: &TreeReport, alpha: f64) -> String {
     let cost = report.cost_ms();
     let rdp = report.tree.rdp(&report.matrix);
@@ -236,7 +236,7 @@ pub fn caption(report: &TreeReport, alpha: f64) -> String {
         .map(|alpha| lower_bound(&report.matrix, 0, alpha));
     let bound = bound.map_or_else(String::new, |bound| {
         format!(
-            ", no tree within the bound is below {bound:.1} ms: at most {:.3} times the best",
+            ", lower bound {bound:.1} ms: at most {:.3} times the optimum",
             cost / bound
         )
     });
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_edge_and_node_is_drawn_the_root_apart_with_a_legend_and_a_scale() {
+    fn draws_edges_nodes_root_legend_and_scale() {
         for (count, names) in [(20, 20), (200, 1), (1_000, 1)] {
             let report = line(count);
             let svg = Map::new(&report).tree(&report, 1.5, &[]);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_rise_with_the_penalty_and_red_is_over_the_bound() {
+    fn colour_follows_penalty_with_red_over_bound() {
         assert_eq!(colour(0.9, 1.5), STEPS[0]);
         assert_eq!(colour(1.0, 1.5), STEPS[0]);
         assert_eq!(colour(1.25, 1.5), STEPS[2]);
@@ -310,17 +310,17 @@ mod tests {
     }
 
     #[test]
-    fn the_caption_says_cost_bound_and_how_far_from_the_best() {
+    fn caption_reports_cost_bound_and_optimality() {
         let text = caption(&line(20), 1.5);
         assert!(
             text.starts_with("20 members, bound 1.5: cost 190.0 ms, 1.000 x MST"),
             "{text}"
         );
-        assert!(text.contains("at most 1.000 times the best"), "{text}");
+        assert!(text.contains("at most 1.000 times the optimum"), "{text}");
     }
 
     #[test]
-    fn a_node_that_is_not_on_the_map_stands_at_its_parent() {
+    fn unmapped_node_is_drawn_at_its_parent() {
         let (small, large) = (line(5), line(6));
         let points = Map::new(&small).points(&large);
         assert_eq!(points[5].0.to_bits(), points[4].0.to_bits());

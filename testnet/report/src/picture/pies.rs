@@ -1,4 +1,4 @@
-//! Who has which part of each node, as pies on the map of delays: the paper's figure 1.
+//! Draws each node's slot allocation as a pie on the delay map, like the paper's Figure 1.
 
 use std::f64::consts::TAU;
 
@@ -13,8 +13,8 @@ const RADIUS: f64 = 17.0;
 /// Half the side of the picture.
 const HALF: f64 = 320.0;
 
-/// The map with a pie for each node; `slots` are those of each node: what each application has, and
-/// all. `None`: it is dead.
+/// Draws one pie per node. `slots` holds each node's slots per application and in total, or `None`
+/// if it is down.
 pub fn pies(map: &Map, slots: &[Option<([u32; 3], u32)>]) -> String {
     let side = 2.0 * HALF;
     let mut svg = format!(
@@ -56,7 +56,7 @@ fn pie(svg: &mut String, node: usize, (x, y): (f64, f64), slots: Option<([u32; 3
     );
 }
 
-/// From one share of the whole to another, clockwise from the top.
+/// Draws a slice between two fractions of the circle, clockwise from the top.
 fn slice(svg: &mut String, (x, y): (f64, f64), (from, to): (f64, f64), colour: &str) {
     if to - from >= 1.0 {
         put(

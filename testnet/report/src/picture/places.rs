@@ -1,30 +1,29 @@
-//! Places on paper from delays: what is near in milliseconds is drawn near.
+//! Embeds a delay matrix in the plane.
 //!
-//! Classical scaling gives the two directions in which the delays differ most; majorisation of the
-//! stress (SMACOF) then moves everybody to where its distances to all others fit best. No place is
-//! exact, for delays are no plane: [`Places::error`] says how far off.
+//! Classical scaling finds the two principal axes, and stress majorisation (SMACOF) then refines
+//! the positions. Delays are not Euclidean, so [`Places::error`] reports the remaining error.
 //!
 //! Source: Torgerson 1952, classical scaling; de Leeuw 1977, majorisation.
 
 use opus_model::Matrix;
 
-/// Rounds of power iteration for each direction: they converge fast where it matters to the eye.
+/// Rounds of power iteration per axis, enough for visual accuracy.
 const ROUNDS: usize = 60;
 /// Steps of majorisation; more change a picture by less than a pixel.
 const STEPS: usize = 40;
-/// Above so many nodes the steps are fewer: each takes the square of the nodes.
+/// Above this many nodes, fewer steps run, because each takes quadratic time.
 const MANY: usize = 400;
 
 /// Where each row of a matrix is drawn, milliseconds on both axes, about the origin.
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     pub(super) points: Vec<(f64, f64)>,
-    /// Root of the squared errors of all distances by the squared delays.
+    /// Root of the summed squared distance errors, relative to the summed squared delays.
     pub(super) error: f64,
 }
 
 impl Places {
-    /// Places for the rows of `matrix`; the same for the same matrix.
+    /// Computes positions for the rows of `matrix`, deterministically.
     pub(super) fn of(matrix: &Matrix) -> Self {
         let mut points = scaled(matrix);
         let steps = if matrix.len() > MANY {
@@ -39,7 +38,7 @@ impl Places {
         Self { points, error }
     }
 
-    /// The same with the middle of all at the origin.
+    /// Centres the bounding box on the origin.
     pub(super) fn centred(mut self) -> Self {
         let middle = |along: fn(&(f64, f64)) -> f64| {
             let all = || self.points.iter().map(along);
@@ -56,7 +55,7 @@ impl Places {
     }
 }
 
-/// The two largest directions of the doubly centred squares of the delays.
+/// Projects onto the two principal axes of the double-centred squared delays.
 fn scaled(matrix: &Matrix) -> Vec<(f64, f64)> {
     let n = matrix.len();
     let square = |u: usize, v: usize| matrix.rtt_ms(u, v) * matrix.rtt_ms(u, v);
@@ -67,7 +66,7 @@ fn scaled(matrix: &Matrix) -> Vec<(f64, f64)> {
     let centred = |u: usize, v: usize| -0.5 * (square(u, v) - means[u] - means[v] + mean);
     let mut axes: Vec<(Vec<f64>, f64)> = Vec::new();
     for axis in 0..2_usize {
-        // Any start that is not at right angles to the direction will do.
+        // Any start vector that is not orthogonal to the axis works.
         let mut vector: Vec<f64> = (0..n)
             .map(|row| ((row * 7 + axis * 3 + 1) % 11) as f64 - 4.9)
             .collect();
@@ -105,7 +104,7 @@ fn divide(vector: &mut [f64], by: f64) {
     }
 }
 
-/// One step: everybody moves to the mean of where its distance to each other would be right.
+/// Runs one SMACOF step, moving each point to the mean of its ideal positions.
 fn majorised(matrix: &Matrix, points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let n = points.len();
     let moved = |u: usize| {
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_and_many_at_one_place_are_no_matter() {
+    fn handles_two_nodes_and_coincident_nodes() {
         let two = Matrix::parse("0 10\n10 0").unwrap();
         let places = Places::of(&two);
         assert!(places.error < 0.01, "{places:?}");

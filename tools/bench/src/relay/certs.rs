@@ -6,14 +6,14 @@ use anyhow::Context;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 
-/// A directory with `ca.pem`, `cert.pem` and `key.pem`; gone when dropped.
+/// A temporary directory with `ca.pem`, `cert.pem` and `key.pem`.
 #[derive(Debug)]
 pub(super) struct Certs(TempDir);
 
 impl Certs {
-    /// An authority, and one certificate of it for 127.0.0.1 that all servers share.
+    /// Creates a CA and one certificate for 127.0.0.1, which all servers share.
     pub(super) fn make() -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir().context("no room for certificates")?;
+        let dir = tempfile::tempdir().context("cannot create the certificate directory")?;
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority_key = KeyPair::generate()?;

@@ -1,4 +1,4 @@
-//! Measures one line: as many frames as pass, then single ones.
+//! Measures the throughput and then the latency of one line.
 
 use std::{
     sync::{
@@ -21,32 +21,31 @@ use super::{
     report::Figures,
 };
 
-/// Frames flow for this long before they are counted: buffers and windows grow to their size.
+/// Warm-up time for buffers and windows.
 const WARM: Duration = Duration::from_millis(300);
-/// A line that has not done what it was asked after this time never will.
+/// Timeout for each step.
 const LIMIT: Duration = Duration::from_secs(20);
-/// Pause between two single frames: nothing of the one before is still at work.
+/// Pause between latency samples, so that they do not overlap.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Bytes under way between the two programs, the same for all sides. No side holds so many that it
-/// would drop some.
+/// Maximum bytes in flight, low enough that no system drops frames.
 const WINDOW_BYTES: usize = 2 << 20;
-/// Frames under way at most: gossipsub gives up beyond 5,000.
+/// Maximum frames in flight. Gossipsub drops frames beyond 5,000.
 const WINDOW_MAX: usize = 4_096;
-/// Bytes that a program sends at once.
+/// Maximum bytes per batch.
 const BATCH_BYTES: usize = 256 << 10;
-/// Frames that a program sends at once.
+/// Maximum frames per batch.
 const BATCH_MAX: usize = 64;
 
-/// First byte of the frame behind which there is none.
+/// First byte of the final frame.
 const LAST: u8 = 1;
 
-/// How long to look.
+/// The length of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Effort {
     /// Time over which frames are counted.
     pub(super) count: Duration,
-    /// Single frames.
+    /// Number of latency samples.
     pub(super) pings: usize,
 }
 
@@ -96,7 +95,7 @@ fn is_last(payload: &Bytes) -> bool {
     payload.first() == Some(&LAST)
 }
 
-/// Frames a second, and the CPU time for each of a server in the middle, microseconds.
+/// Returns frames per second, and a middle server's CPU time per frame in microseconds.
 async fn flood(line: &Line, payload: usize, count: Duration) -> anyhow::Result<(f64, f64)> {
     let room = (WINDOW_BYTES / payload).clamp(1, WINDOW_MAX);
     let room = Arc::new(Semaphore::new(room));
@@ -126,11 +125,11 @@ async fn flood(line: &Line, payload: usize, count: Duration) -> anyhow::Result<(
     Ok((frames / wall, cpu / frames / relays * 1e6))
 }
 
-/// What a task found; it is ended if it takes too long.
+/// Waits for a task, aborting it after a timeout.
 async fn done<T>(mut task: JoinHandle<anyhow::Result<T>>) -> anyhow::Result<T> {
     let Ok(result) = timeout(LIMIT, &mut task).await else {
         task.abort();
-        anyhow::bail!("frames were lost, or the line stands still");
+        anyhow::bail!("frames were lost, or the line has stalled");
     };
     result?
 }
@@ -174,7 +173,7 @@ async fn receive(
     }
 }
 
-/// Times from program to program for each hop, microseconds; one frame at a time.
+/// Sends one frame at a time, and returns each latency per hop in microseconds.
 async fn pings(line: &Line, payload: usize, count: usize) -> anyhow::Result<Vec<f64>> {
     let mut publisher = line.publisher.lock().await;
     let mut subscriber = line.subscriber.lock().await;
@@ -188,7 +187,7 @@ async fn pings(line: &Line, payload: usize, count: usize) -> anyhow::Result<Vec<
             subscriber.next(&mut came).await?;
             Ok(began.elapsed())
         };
-        // Side by side: an answer to the sender is no part of the way.
+        // Run both concurrently, so that the publisher's acknowledgement is not timed.
         let ((), took) = tokio::try_join!(publisher.publish(&body), arrival)?;
         times.push(took.as_secs_f64() * 1e6 / line.hops() as f64);
         ensure!(came.len() == 1, "{} frames came for one", came.len());

@@ -1,8 +1,8 @@
-//! libp2p's gossipsub over TCP with Noise and yamux, as it is by default: messages are signed by
-//! the source, and each server on the way verifies them.
+//! The gossipsub side, over TCP with Noise and yamux. By default, the source signs messages and
+//! every server verifies them.
 //!
-//! The programs are in the processes of the first and the last server, as is usual with a library:
-//! no socket is between. Frames wait longer in the queues than by default, so that none is dropped.
+//! The programs run inside the first and last server without a socket, as is usual for a library.
+//! Queue timeouts are raised so that no frame is dropped.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
             &format!("gossip-{index}"),
             move || async move {
                 tokio::select! {
-                    // An error shows as a line that stands still.
+                    // An error shows up as a stalled line.
                     _ = node.run() => {}
                     _ = end.changed() => {}
                 }
@@ -73,13 +73,13 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
 }
 
 struct Node {
-    /// The node before it.
+    /// The address of the upstream node.
     above: Option<Multiaddr>,
-    /// Is told where this one listens.
+    /// Receives this node's listen address.
     ready: Option<oneshot::Sender<Multiaddr>>,
-    /// What the program at the first one sends.
+    /// Batches to publish, on the first node.
     publish: Option<mpsc::Receiver<Vec<Bytes>>>,
-    /// Where the program at the last one receives.
+    /// Sink for received frames, on the last node.
     deliver: Option<mpsc::Sender<Bytes>>,
 }
 
@@ -117,7 +117,7 @@ impl Node {
                 batch = publish => {
                     for payload in batch.context("the program has ended")? {
                         match swarm.behaviour_mut().publish(topic.hash(), payload) {
-                            // Before the nodes have found each other.
+                            // This happens until the mesh has formed.
                             Ok(_) | Err(PublishError::NoPeersSubscribedToTopic) => {}
                             Err(error) => bail!(error),
                         }

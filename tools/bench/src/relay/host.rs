@@ -1,4 +1,4 @@
-//! Servers that are libraries: each in a runtime of its own, as in a process of its own.
+//! Runs each in-process server in its own runtime, like a separate process.
 
 use std::{
     path::PathBuf,
@@ -15,8 +15,8 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Runs the future that `server` makes; it need not be `Send`. Its threads get the `name`, so
-    /// that a profile can tell servers apart.
+    /// Runs the future that `server` returns, which need not be `Send`. `name` labels its threads
+    /// for profilers.
     pub(super) fn start<F: Future<Output = ()>>(
         name: &str,
         server: impl FnOnce() -> F + Send + 'static,
@@ -44,14 +44,14 @@ impl Host {
         &self.runtime
     }
 
-    /// Of the threads that run by now.
+    /// Returns a meter for the threads started so far.
     pub(super) fn meter(&self) -> Meter {
         let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         Meter::Threads(threads.clone())
     }
 }
 
-/// Notes the calling thread, by the directory in which the kernel tells of it.
+/// Records the `/proc` directory of the calling thread.
 fn note_thread(threads: &Mutex<Vec<PathBuf>>) {
     if let Ok(thread) = std::fs::read_link("/proc/thread-self") {
         let mut threads = threads.lock().unwrap_or_else(PoisonError::into_inner);

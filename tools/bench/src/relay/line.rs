@@ -1,4 +1,4 @@
-//! What all sides have in common: a program that sends, servers in a line, a program that receives.
+//! The interface common to all systems: a publisher, a chain of servers and a subscriber.
 
 use std::{
     fmt, fs,
@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 /// The program at the first server.
 #[async_trait]
 pub(super) trait Publisher: Send {
-    /// Sends payloads in order. Returns when more can be said, not when they have arrived.
+    /// Sends payloads in order. Returns once more can be sent, which may be before delivery.
     async fn publish(&mut self, payloads: &[Bytes]) -> anyhow::Result<()>;
 }
 
@@ -26,13 +26,13 @@ pub(super) trait Subscriber: Send {
     async fn next(&mut self, payloads: &mut Vec<Bytes>) -> anyhow::Result<()>;
 }
 
-/// A running line of servers with a program at each end. Dropped, all of it ends.
+/// A running chain of servers with a program at each end. Dropping it stops them.
 pub(super) struct Line {
     pub(super) publisher: Arc<Mutex<dyn Publisher>>,
     pub(super) subscriber: Arc<Mutex<dyn Subscriber>>,
-    /// Of the servers between the first and the last.
+    /// CPU meters of the servers between the first and the last.
     pub(super) meters: Vec<Meter>,
-    /// What runs as long as the line does.
+    /// Keeps the servers running.
     _servers: Box<dyn Send + Sync>,
 }
 
@@ -70,7 +70,7 @@ impl Line {
     }
 }
 
-/// Where the kernel counts the CPU time of a server.
+/// A source of CPU time for one server.
 #[derive(Clone, Debug)]
 pub(super) enum Meter {
     /// A process.
@@ -80,7 +80,7 @@ pub(super) enum Meter {
 }
 
 impl Meter {
-    /// Since the start. Threads that have ended do not count.
+    /// Returns the total CPU time of the threads that still run.
     fn read(&self) -> anyhow::Result<Duration> {
         match self {
             Self::Process(pid) => {
@@ -95,7 +95,7 @@ impl Meter {
 /// The first number of `schedstat`: nanoseconds on a processor.
 fn on_cpu(task: &Path) -> anyhow::Result<Duration> {
     let text = fs::read_to_string(task.join("schedstat"));
-    let text = text.context("the kernel does not tell the CPU time of threads")?;
+    let text = text.context("cannot read the thread's CPU time")?;
     let first = text.split(' ').next().unwrap_or_default();
     Ok(Duration::from_nanos(first.parse()?))
 }

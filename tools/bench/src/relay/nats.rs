@@ -1,7 +1,7 @@
-//! `nats-server`: one process a server, joined by leaf node links with mutual TLS.
+//! The NATS side: one `nats-server` process per server, joined by leaf node links with mutual TLS.
 //!
-//! Leaf nodes are the only links of NATS that pass messages on over several servers: those of a
-//! cluster go one hop. Programs connect without TLS, as ours do to their node.
+//! Only leaf node links forward over several hops in NATS. Programs connect without TLS, as they do
+//! with Opus.
 
 mod client;
 
@@ -15,20 +15,20 @@ use super::{
     server::{self, Server, free_ports},
 };
 
-/// What is started, and how to get it.
+/// The server binary, and a hint on installing it.
 const PROGRAM: &str = "nats-server";
 const HELP: &str = "on Debian: apt-get install nats-server; or leave it out of --beside";
-/// A server answers within this time.
+/// Startup timeout of a server.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
-/// Says what is missing, before minutes of work.
+/// Checks that the server is installed.
 pub(super) fn check() -> anyhow::Result<()> {
     server::find(PROGRAM, HELP)
 }
 
 /// Servers in a line, `relays` of them between the first and the last.
 pub(super) async fn start(relays: usize, certs: &Certs) -> anyhow::Result<Line> {
-    let dir = tempfile::tempdir().context("no room for the servers' settings")?;
+    let dir = tempfile::tempdir().context("cannot create the configuration directory")?;
     let count = relays + 2;
     let ports = free_ports(2 * count)?;
     let (clients, links) = ports.split_at(count);
@@ -53,8 +53,7 @@ pub(super) async fn start(relays: usize, certs: &Certs) -> anyhow::Result<Line> 
     Ok(Line::new(publisher, subscriber, meters, (servers, dir)))
 }
 
-/// The settings of one server; `below` is where it waits for the next one, `above` where the one
-/// before it waits.
+/// Returns one server's configuration. `below` is its leaf port, and `above` is its upstream's.
 fn settings(
     index: usize,
     clients: u16,

@@ -1,8 +1,8 @@
-//! Our side: whole nodes in a line over TCP with Noise and yamux, programs by `opus-ipc/1`.
+//! The Opus side: full nodes in a chain over TCP with Noise and yamux, with programs on IPC.
 //!
-//! Each node is the composed behaviour of the daemon in a runtime of its own, with as many threads
-//! as the daemon's. The line is said to the data plane, since an overlay would choose shorter
-//! trees. Frames are of the complete class: nothing is lost, and the source is held back.
+//! Each node runs the daemon's behaviour in its own runtime with the daemon's thread count. The
+//! chain is configured directly in the data plane, because an overlay would choose a shorter tree.
+//! Frames use the complete class, which is lossless and applies back-pressure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,13 +20,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{desk, host::Host, line::Line};
+use super::{host::Host, ipc, line::Line};
 
 const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
 /// The attachment of the program that receives.
 const SINK: u32 = 1;
-/// Nodes listen and find each other within this time.
+/// Startup timeout of a node.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
 /// A running node. Its threads end when the last handle is gone.
@@ -58,8 +58,8 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
         att: SINK,
         resume: None,
     });
-    let publisher = desk::publisher(first.desk()).await?;
-    let subscriber = desk::subscriber(last.desk()).await?;
+    let publisher = ipc::publisher(first.plane()).await?;
+    let subscriber = ipc::subscriber(last.plane()).await?;
     let middle = nodes[1..=relays].iter();
     let meters = middle.map(|node| node.host.meter()).collect();
     Ok(Line::new(publisher, subscriber, meters, nodes))
@@ -105,7 +105,7 @@ impl Node {
         self.handle.data().command(command);
     }
 
-    /// Takes its place in the line.
+    /// Configures the node's position in the chain.
     fn join(&self, source: NodeId, parent: Option<NodeId>, children: Vec<NodeId>) {
         self.command(Command::Open {
             overlay: OVERLAY,
@@ -129,9 +129,9 @@ impl Node {
         });
     }
 
-    /// What programs talk to.
-    fn desk(&self) -> desk::Desk {
-        desk::Desk {
+    /// Returns the parts of the node that serve a program.
+    fn plane(&self) -> ipc::DataPlane {
+        ipc::DataPlane {
             data: Arc::clone(self.handle.data()),
             runtime: self.host.runtime().clone(),
             me: self.handle.me(),

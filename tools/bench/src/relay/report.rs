@@ -1,4 +1,4 @@
-//! What was measured, and the medians of the ratios.
+//! The results of the relay benchmark, and their median ratios.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,37 +10,36 @@ use serde::Serialize;
 use super::Side;
 use crate::report::line;
 
-/// What a line did with payloads of one size.
+/// The results of one line with one payload size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Figures {
-    /// From program to program.
+    /// End-to-end throughput.
     pub frames_per_s: f64,
     /// CPU time of a server in the middle for one frame, microseconds.
     pub relay_cpu_us: f64,
-    /// Time from program to program over the number of links between servers; the median,
-    /// microseconds.
+    /// Median latency per hop, microseconds.
     pub hop_us_p50: f64,
-    /// The same; the 99th percentile.
+    /// 99th percentile latency per hop, microseconds.
     pub hop_us_p99: f64,
 }
 
 /// One measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Run {
-    /// Whose line.
+    /// The measured system.
     pub side: Side,
     /// Servers between the first and the last.
     pub relays: u16,
     /// Bytes of a payload.
     pub payload: u32,
-    /// Which round, from 0.
+    /// The round, starting at 0.
     pub round: u16,
-    /// What it did.
+    /// The results.
     #[serde(flatten)]
     pub figures: Figures,
 }
 
-/// Opus over another side: medians over the rounds.
+/// The median ratios of Opus to another system.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Ratio {
     /// The other side.
@@ -49,20 +48,20 @@ pub struct Ratio {
     pub relays: u16,
     /// Bytes of a payload.
     pub payload: u32,
-    /// Of frames a second; above 1 Opus carries more.
+    /// Throughput ratio. Above 1, Opus is faster.
     pub frames_per_s: f64,
-    /// Of frames that a server in the middle passes on for a second of CPU time.
+    /// Ratio of frames that a middle server forwards per CPU second.
     pub relay_frames_per_core_s: f64,
-    /// Of the median latency of a hop; below 1 Opus is sooner.
+    /// Ratio of median hop latency. Below 1, Opus is faster.
     pub hop_p50: f64,
 }
 
-/// All of it. Keys are a contract.
+/// The JSON result. Its keys are stable.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// Version of these keys.
     pub schema: u32,
-    /// The processor, and how many of its cores.
+    /// The processor model and core count.
     pub machine: String,
     /// In the order of the options.
     pub ratios: Vec<Ratio>,
@@ -90,7 +89,7 @@ impl fmt::Display for Run {
 }
 
 impl Report {
-    /// Of runs in which each side has as many rounds as Opus.
+    /// Builds a report. Each system must have as many rounds as Opus.
     pub fn new(runs: Vec<Run>) -> Self {
         Self {
             schema: 1,
@@ -100,7 +99,7 @@ impl Report {
         }
     }
 
-    /// For a terminal.
+    /// Formats the report as text.
     pub fn to_text(&self) -> String {
         let mut text = format!("{}\n\nMedians of the rounds\n", self.machine);
         text.push_str("side      relays payload   frames/s  us/relay  hop p50  p99 us\n");
@@ -176,7 +175,7 @@ fn ratios(runs: &[Run]) -> Vec<Ratio> {
     ratios
 }
 
-/// Of an even number of values the mean of the middle two; of none, NaN.
+/// Returns the median, or NaN if `values` is empty.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_of_ratios_within_rounds_and_not_of_figures() {
+    fn takes_median_of_per_round_ratios() {
         // The machine was ten times slower in the last round, for both.
         let report = Report::new(vec![
             run(Side::Opus, 0, 200.0, 10.0),

@@ -1,4 +1,4 @@
-//! The rounds of `relay`: starts lines, measures them in turns, ends them.
+//! Starts the lines of `relay`, measures them in turn, and stops them.
 
 use std::{
     io::{self, Write},
@@ -17,29 +17,29 @@ use super::{
     report::{Figures, Report, Run},
 };
 
-/// What one measurement takes: long enough that the kernel's scheduling evens out.
+/// The length of one measurement, long enough to even out scheduling.
 const EFFORT: Effort = Effort {
     count: Duration::from_secs(1),
     pings: 300,
 };
 
-/// How often another system may break before the bench gives up.
+/// Maximum attempts to measure another system.
 const TRIES: u32 = 5;
 
 /// Measures all lines and prints.
 ///
-/// Errors: a system is not installed, a line breaks or loses frames, or somebody interrupts.
+/// Fails if a system is missing, a line breaks or loses frames, or the run is interrupted.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    // Before minutes of work, not after.
+    // Create the file first, to fail before minutes of work.
     let file = options.json.as_ref().map(|path| {
         let file = std::fs::File::create(path);
-        file.with_context(|| format!("{} cannot be written", path.display()))
+        file.with_context(|| format!("cannot write {}", path.display()))
     });
     let file = file.transpose()?;
     let runtime = tokio::runtime::Runtime::new()?;
     let report = runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate())?;
-        // What ends here is dropped, and with it every server that was started.
+        // Dropping the measurement stops every server that it started.
         tokio::select! {
             report = measure(options) => report,
             _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
@@ -48,7 +48,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     })?;
     io::stdout().write_all(report.to_text().as_bytes())?;
     if let Some(file) = file {
-        serde_json::to_writer_pretty(file, &report).context("the figures cannot be written")?;
+        serde_json::to_writer_pretty(file, &report).context("cannot write the results")?;
     }
     Ok(())
 }
@@ -75,11 +75,12 @@ async fn measure(options: &Options) -> anyhow::Result<Report> {
         }
         for round in 0..options.rounds {
             for &payload in &options.sizes {
-                // Nobody always comes first.
+                // Rotate the order to avoid bias.
                 let first = usize::from(round) % lines.len();
                 lines.rotate_left(first);
                 for (side, line) in &mut lines {
-                    let figures = patiently(*side, line, payload, relays, &certs).await?;
+                    let figures =
+                        measure_with_retries(*side, line, payload, relays, &certs).await?;
                     let run = Run {
                         side: *side,
                         relays,
@@ -87,7 +88,7 @@ async fn measure(options: &Options) -> anyhow::Result<Report> {
                         round,
                         figures,
                     };
-                    // Progress is for whoever waits; nobody may be there.
+                    // Progress output is optional, so ignore write errors.
                     drop(writeln!(io::stderr(), "{run}"));
                     runs.push(run);
                 }
@@ -97,8 +98,8 @@ async fn measure(options: &Options) -> anyhow::Result<Report> {
     Ok(Report::new(runs))
 }
 
-/// Measures a line. That of another system is started anew when it breaks, which is told.
-async fn patiently(
+/// Measures a line. If another system's line breaks, reports the error and restarts it.
+async fn measure_with_retries(
     side: Side,
     line: &mut Line,
     payload: u32,
@@ -113,7 +114,7 @@ async fn patiently(
             figures.with_context(|| format!("{}, {payload} B, {relays} relays", side.name()));
         match figures {
             Err(error) if tries > 0 => {
-                drop(writeln!(io::stderr(), "{error:#}; once more"));
+                drop(writeln!(io::stderr(), "{error:#}; retrying"));
                 *line = start(side, relays.into(), certs).await?;
             }
             done => return done,

@@ -1,4 +1,4 @@
-//! Processes that the bench starts, and ends.
+//! Starts and stops external server processes.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,7 @@ use tokio::{
 /// Bytes of a server's log that an error quotes.
 const QUOTE_BYTES: usize = 1_000;
 
-/// A running process. Dropped, it is killed and waited for.
+/// A running process, killed and reaped on drop.
 #[derive(Debug)]
 pub(super) struct Server {
     child: Child,
@@ -50,7 +50,7 @@ impl Server {
         self.child.id()
     }
 
-    /// Returns once it takes connections at `port`.
+    /// Waits until the server accepts connections on `port`.
     pub(super) async fn answers(&self, port: u16, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
@@ -58,7 +58,7 @@ impl Server {
                 let log = fs::read(&self.log).unwrap_or_default();
                 let last = &log[log.len().saturating_sub(QUOTE_BYTES)..];
                 let last = String::from_utf8_lossy(last);
-                bail!("a server does not answer; its last words:\n{last}");
+                bail!("a server failed to start; the end of its log:\n{last}");
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -66,7 +66,7 @@ impl Server {
     }
 }
 
-/// Errors: `program` is not in the path; `help` says how to get it.
+/// Checks that `program` is on the path. The error includes `help`.
 pub(super) fn find(program: &str, help: &str) -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
@@ -75,8 +75,8 @@ pub(super) fn find(program: &str, help: &str) -> anyhow::Result<()> {
     bail!("{program} is not installed; {help}")
 }
 
-/// Ports of 127.0.0.1 that nobody uses. Somebody may take one before a server does; that server
-/// then says so.
+/// Returns unused loopback ports. Another process may take one first, in which case the server
+/// fails.
 pub(super) fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0"));
     let listeners: Vec<TcpListener> = listeners.collect::<Result<_, _>>()?;

@@ -1,7 +1,7 @@
 //! Zenoh routers in a line, joined by TLS on both ends; programs connect by plain TCP.
 //!
-//! `zenohd` is the crate and a command line. Each router is a process of its own here too: this
-//! program, which runs as a router when it is told so ([`route`]).
+//! `zenohd` is only a command line around the crate. Each router here is therefore a separate
+//! process of this program, running [`route`].
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -23,14 +23,14 @@ use super::{
 };
 
 const KEY: &str = "line";
-/// A router answers within this time.
+/// Startup timeout of a router.
 const START_LIMIT: Duration = Duration::from_secs(20);
 /// Samples between the library and the program.
 const SAMPLES_MAX: usize = 4_096;
 
 /// Routers in a line, `relays` of them between the first and the last.
 pub(super) async fn start(relays: usize, certs: &Certs) -> anyhow::Result<Line> {
-    let dir = tempfile::tempdir().context("no room for the routers' settings")?;
+    let dir = tempfile::tempdir().context("cannot create the configuration directory")?;
     let count = relays + 2;
     let ports = free_ports(2 * count)?;
     let (clients, links) = ports.split_at(count);
@@ -67,7 +67,7 @@ async fn open(settings: &str) -> anyhow::Result<Session> {
     zenoh::open(config).await.map_err(|error| anyhow!(error))
 }
 
-/// Nobody is found by itself: a line stays a line.
+/// Returns a router's configuration. Discovery is off, so that the chain has no shortcuts.
 fn router(clients: u16, links: u16, above: Option<u16>, certs: &Path) -> String {
     let above: Vec<String> = above
         .iter()

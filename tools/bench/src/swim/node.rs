@@ -1,4 +1,4 @@
-//! One node of foca: its name, the codec, and the numbers that it holds.
+//! One foca node: its identity, broadcast codec and stored values.
 
 use std::{cell::RefCell, fmt, rc::Rc};
 
@@ -11,8 +11,8 @@ use crate::world::{World, node_of};
 /// Name, version and number of a broadcast.
 const BROADCAST_BYTES: usize = 32 + 4 + 8;
 
-/// 32 bytes and a count that lets a node come back after it was called down, which the crate's
-/// documentation recommends. One byte more on the wire as long as that is rare.
+/// A 32-byte key, and a counter that lets a node rejoin after being declared down, as the crate
+/// recommends. The counter usually adds one byte on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Id {
     pub(super) key: [u8; 32],
@@ -42,7 +42,7 @@ impl Identity for Id {
     }
 }
 
-/// The numbers of all nodes, as one of them has them.
+/// One node's copy of all values.
 #[derive(Debug)]
 pub(super) struct Held {
     /// Version, above 0, and number.
@@ -50,19 +50,19 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// 0 if nothing is known.
+    /// Returns the stored version, or 0 if there is none.
     pub(super) fn version(&self, node: usize) -> u32 {
         self.of[node].0
     }
 }
 
-/// What foca calls for each broadcast that arrives.
+/// Handles incoming broadcasts.
 #[derive(Debug)]
 pub(super) struct Handler {
     held: Rc<RefCell<Held>>,
 }
 
-/// Whose number it is, and which version.
+/// The owner and version of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     node: usize,
@@ -75,27 +75,31 @@ impl Invalidates for Key {
     }
 }
 
-/// A broadcast of another length.
+/// A malformed broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Misshapen;
+pub(super) struct MalformedBroadcast;
 
-impl fmt::Display for Misshapen {
+impl fmt::Display for MalformedBroadcast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a broadcast is not a name, a version and a number")
     }
 }
 
-impl std::error::Error for Misshapen {}
+impl std::error::Error for MalformedBroadcast {}
 
 impl BroadcastHandler<Id> for Handler {
     type Key = Key;
-    type Error = Misshapen;
+    type Error = MalformedBroadcast;
 
-    fn receive_item(&mut self, data: &[u8], _: Option<&Id>) -> Result<Option<Key>, Misshapen> {
-        let (key, version, number) = unpack(data).ok_or(Misshapen)?;
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _: Option<&Id>,
+    ) -> Result<Option<Key>, MalformedBroadcast> {
+        let (key, version, number) = unpack(data).ok_or(MalformedBroadcast)?;
         let node = node_of(&key);
         let mut held = self.held.borrow_mut();
-        let known = held.of.get_mut(node).ok_or(Misshapen)?;
+        let known = held.of.get_mut(node).ok_or(MalformedBroadcast)?;
         if version <= known.0 {
             return Ok(None);
         }
@@ -120,12 +124,12 @@ fn unpack(data: &[u8]) -> Option<([u8; 32], u32, f64)> {
     Some((*key, version, number))
 }
 
-/// See the module.
+/// A foca instance and its values.
 pub(super) struct Node {
     pub(super) foca: Foca<Id, PostcardCodec, Rng, Handler>,
     pub(super) held: Rc<RefCell<Held>>,
     key: [u8; 32],
-    /// When it set each version, in whole seconds; the first has number 1.
+    /// The second when each version was set, starting with version 1.
     set_s: Vec<u64>,
 }
 
@@ -148,7 +152,7 @@ impl Node {
         }
     }
 
-    /// The node's number changes.
+    /// Publishes a new value.
     pub(super) fn set(&mut self, now_s: u64, number: f64) {
         self.set_s.push(now_s);
         let version = u32::try_from(self.set_s.len()).unwrap_or(u32::MAX);
@@ -157,13 +161,13 @@ impl Node {
         assert!(added.is_ok_and(|added| added), "a newer version is taken");
     }
 
-    /// How long ago the version of this node's number was replaced that another holds; 0: never.
+    /// Returns the seconds since `version` was superseded, or 0 if it is current.
     pub(super) fn replaced_s(&self, version: u32, now_s: u64) -> u64 {
         let next = self.set_s.get(version as usize);
         next.map_or(0, |set_s| now_s.saturating_sub(*set_s))
     }
 
-    /// The mean of the numbers at hand of the nodes that are listed.
+    /// Returns the mean of the known values of the listed nodes.
     pub(super) fn mean(&self, listed: &[bool]) -> Option<f64> {
         let held = self.held.borrow();
         let known = held.of.iter().zip(listed);

@@ -1,4 +1,4 @@
-//! Files that the market reads, and what is said if they are wrong.
+//! Parsing and errors for the input files of `allocate`.
 
 use std::path::Path;
 
@@ -6,39 +6,39 @@ use opus_optimum::instance::InstanceError;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// Why a file cannot be used. Nothing is written.
+/// An error in an input file. No output is written.
 #[derive(Debug, Error)]
 pub(crate) enum FileError {
     /// The file cannot be read.
-    #[error("cannot read {path}: {source}; give a text file that exists, or - for standard input")]
+    #[error("cannot read {path}: {source}; use a text file, or - for standard input")]
     Unreadable {
         /// The file.
         path: String,
-        /// What the system says.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file is no JSON, or lacks a field.
-    #[error("{path} is no {what}: {source}")]
+    /// The file is not valid JSON or lacks a field.
+    #[error("{path} is not a valid {what}: {source}")]
     NotOne {
         /// The file.
         path: String,
-        /// What it should be.
+        /// The expected kind of file.
         what: &'static str,
-        /// The first fault, with line and column.
+        /// The first error, with line and column.
         source: serde_json::Error,
     },
-    /// The file is of another format.
-    #[error("format {0:?} is not known; give {1:?}")]
+    /// The file has an unknown format.
+    #[error("format {0:?} is unknown; expected {1:?}")]
     Format(String, &'static str),
-    /// Something is not what it can be.
-    #[error("{whose}: {what}")]
+    /// A value is invalid.
+    #[error("{owner}: {what}")]
     Wrong {
-        /// Whose it is.
-        whose: String,
-        /// What is wrong, and what to give instead.
+        /// The object that contains the value.
+        owner: String,
+        /// The problem and its remedy.
         what: String,
     },
-    /// A number is outside its range, or lists do not fit together.
+    /// A number is out of range, or list lengths do not match.
     #[error(transparent)]
     Instance(#[from] InstanceError),
 }
@@ -50,16 +50,16 @@ pub(super) fn parse<T: DeserializeOwned>(file: &Path, what: &'static str) -> Res
         Ok(text) => text,
         Err(source) => return Err(FileError::Unreadable { path, source }),
     };
-    // Some editors begin a file with the mark of its byte order, which JSON does not know.
+    // Some editors add a byte order mark, which is not valid JSON.
     let text = text.trim_start_matches('\u{feff}');
     serde_json::from_str(text).map_err(|source| FileError::NotOne { path, what, source })
 }
 
-/// Refuses what is no whole number, or below 0.
-pub(super) fn whole(value: f64, what: &str, whose: impl Fn() -> String) -> Result<u64, FileError> {
+/// Converts `value` to an integer, rejecting fractions and negative numbers.
+pub(super) fn whole(value: f64, what: &str, owner: impl Fn() -> String) -> Result<u64, FileError> {
     if value < 0.0 || value.fract().abs() > 0.0 {
-        let what = format!("{what} is {value}; give a whole number, 0 or more");
-        return Err(wrong(whose(), what));
+        let what = format!("{what} is {value}; expected a non-negative integer");
+        return Err(wrong(owner(), what));
     }
     #[expect(
         clippy::cast_possible_truncation,
@@ -69,7 +69,7 @@ pub(super) fn whole(value: f64, what: &str, whose: impl Fn() -> String) -> Resul
     Ok(value as u64)
 }
 
-pub(super) fn wrong(whose: String, what: impl Into<String>) -> FileError {
+pub(super) fn wrong(owner: String, what: impl Into<String>) -> FileError {
     let what = what.into();
-    FileError::Wrong { whose, what }
+    FileError::Wrong { owner, what }
 }

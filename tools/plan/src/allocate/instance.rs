@@ -1,4 +1,4 @@
-//! Instances of the market as files: `opus-market/1`, JSON.
+//! Reads market instances in the JSON format `opus-market/1`.
 //!
 //! ```json
 //! {"format": "opus-market/1",
@@ -7,9 +7,8 @@
 //!  "cells": [{"name": "eu", "slots": 2, "reserve": 0.05}]}
 //! ```
 //!
-//! `demand[app]` is in slots, `delay_ms[region][cell]` in milliseconds; null where a cell cannot
-//! serve a region. A cell of 0 slots is dead. Fields that are not known have no effect, and a
-//! warning says so.
+//! `demand[app]` is in slots. `delay_ms[region][cell]` is in milliseconds, or null if the cell
+//! cannot serve the region. A cell with 0 slots is down. Unknown fields are ignored with a warning.
 //!
 //! Source: Opus 3.2.
 
@@ -40,7 +39,7 @@ struct File {
     rest: Rest,
 }
 
-/// Fields that are not known.
+/// Unknown fields.
 type Rest = BTreeMap<String, Value>;
 
 #[derive(Debug, Deserialize)]
@@ -67,7 +66,7 @@ struct FileCeiling {
     rest: Rest,
 }
 
-/// `"linear"`, or `{"model": "ps", "t": 3}`; `"shared"` in its place.
+/// Either `"linear"`, or a model such as `{"model": "ps", "t": 3}`. The other model is `"shared"`.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum FileService {
@@ -110,9 +109,9 @@ struct FileCell {
     rest: Rest,
 }
 
-/// Reads an instance, and what should be said about it beside errors. Errors: [`FileError`].
+/// Reads an instance, and returns it with its warnings.
 pub(crate) fn read(path: &Path) -> Result<(Instance, Vec<String>), FileError> {
-    let file: File = parse(path, "instance of the market")?;
+    let file: File = parse(path, "market instance")?;
     if file.format != FORMAT {
         return Err(FileError::Format(file.format, FORMAT));
     }
@@ -157,16 +156,16 @@ pub(crate) fn read(path: &Path) -> Result<(Instance, Vec<String>), FileError> {
     Ok((instance, notes.0))
 }
 
-/// Things that are said and do not hinder, each once.
+/// Deduplicated warnings and notes.
 #[derive(Default)]
 struct Notes(Vec<String>);
 
 impl Notes {
-    fn unknown(&mut self, whose: &str, rest: &Rest) {
+    fn unknown(&mut self, owner: &str, rest: &Rest) {
         for name in rest.keys() {
             let name: String = name.chars().take(40).collect();
             self.add(format!(
-                "warning: {whose} has {name:?}, which has no effect"
+                "warning: {owner} has {name:?}, which has no effect"
             ));
         }
     }
@@ -181,10 +180,11 @@ impl Notes {
 impl FileApp {
     fn checked(self, at: usize, notes: &mut Notes) -> Result<App, FileError> {
         let name = self.name.unwrap_or_else(|| at.to_string());
-        let whose = || format!("app {name:?}");
+        let owner = || format!("app {name:?}");
         if self.rest.contains_key("delay") {
-            let what = "delay: only delay_cost can be allocated, which a slot loses by its delay";
-            return Err(wrong(whose(), what));
+            let what =
+                "delay is not supported; use delay_cost, the value that a slot loses through delay";
+            return Err(wrong(owner(), what));
         }
         notes.unknown("an app", &self.rest);
         notes.unknown("a utility", &self.utility.rest);
@@ -195,20 +195,20 @@ impl FileApp {
         let slots = ceiling.and_then(|ceiling| ceiling.slots);
         let price = ceiling.and_then(|ceiling| ceiling.price);
         if let Some(price) = price.filter(|price| *price < 0.0) {
-            let what = format!("the ceiling's price is {price}; give 0 or more");
-            return Err(wrong(whose(), what));
+            let what = format!("the ceiling's price is {price}; expected 0 or more");
+            return Err(wrong(owner(), what));
         }
         let tier = self.tier.unwrap_or(f64::from(TIER_DEFAULT));
         let terms = Terms {
-            floor: whole(self.floor.unwrap_or(0.0), "floor", whose)?,
-            tier: u8::try_from(whole(tier, "tier", whose)?).unwrap_or(u8::MAX),
+            floor: whole(self.floor.unwrap_or(0.0), "floor", owner)?,
+            tier: u8::try_from(whole(tier, "tier", owner)?).unwrap_or(u8::MAX),
             ceiling: slots
-                .map(|slots| whole(slots, "the ceiling's slots", whose))
+                .map(|slots| whole(slots, "the ceiling's slots", owner))
                 .transpose()?,
             price_max: price.map(micro),
         };
         let curve = self.utility.curve(&name, notes)?;
-        let service = service(self.service).map_err(|what| wrong(whose(), what))?;
+        let service = service(self.service).map_err(|what| wrong(owner(), what))?;
         Ok(App {
             worth: Worth { curve, service },
             terms,
@@ -221,10 +221,10 @@ impl FileApp {
 
 impl FileUtility {
     fn curve(self, app: &str, notes: &mut Notes) -> Result<Curve, FileError> {
-        let whose = || format!("app {app:?}");
+        let owner = || format!("app {app:?}");
         let need = |field: &str, value: Option<f64>| {
             let what = || format!("curve {:?} needs {field:?}", self.curve);
-            value.ok_or_else(|| wrong(whose(), what()))
+            value.ok_or_else(|| wrong(owner(), what()))
         };
         let shape = match self.curve.as_str() {
             "linear" => Shape::Linear,
@@ -240,7 +240,7 @@ impl FileUtility {
                 };
                 if self.hull {
                     let (points, gap) = hull(&points).map_err(refuse)?;
-                    let raised = "points were replaced by the least concave curve above them";
+                    let raised = "points were replaced by their concave hull";
                     if gap > 0.0 {
                         notes.add(format!("note: app {app:?}: {raised}, at most {gap} higher"));
                     }
@@ -250,10 +250,10 @@ impl FileUtility {
                 }
             }
             other => {
-                let known = "give pwl, linear, power, log, sat-exp or alpha-fair";
+                let known = "expected pwl, linear, power, log, sat-exp or alpha-fair";
                 return Err(wrong(
-                    whose(),
-                    format!("curve {other:?} is not known; {known}"),
+                    owner(),
+                    format!("curve {other:?} is unknown; {known}"),
                 ));
             }
         };
@@ -277,18 +277,18 @@ fn service(file: Option<FileService>) -> Result<Service, String> {
         "shared" => Timely::shared,
         other => {
             return Err(format!(
-                "service {other:?} is not known; give linear, ps or shared"
+                "service {other:?} is unknown; expected linear, ps or shared"
             ));
         }
     };
     let Some(bound) = bound else {
         return Err(format!(
-            "service {model:?} needs a bound; give {{\"model\": {model:?}, \"t\": 3}}, in service \
-             times"
+            "service {model:?} needs a bound in service times, such as {{\"model\": {model:?}, \
+             \"t\": 3}}"
         ));
     };
     let timely = new(bound).map(Service::Timely);
-    timely.ok_or_else(|| format!("the service's t is {bound}; give service times, above 0"))
+    timely.ok_or_else(|| format!("the service's t is {bound}; expected a positive number"))
 }
 
 fn delays(
@@ -298,7 +298,7 @@ fn delays(
 ) -> Result<Vec<f64>, FileError> {
     if rows.len() != regions {
         let what = format!(
-            "{} rows for {regions} regions; give one for each",
+            "{} rows for {regions} regions; expected one per region",
             rows.len()
         );
         return Err(wrong("delay_ms".to_owned(), what));
@@ -306,7 +306,10 @@ fn delays(
     let mut delay_ms = Vec::with_capacity(regions * cells);
     for (region, row) in rows.into_iter().enumerate() {
         if row.len() != cells {
-            let what = format!("{} delays for {cells} cells; give one for each", row.len());
+            let what = format!(
+                "{} delays for {cells} cells; expected one per cell",
+                row.len()
+            );
             return Err(wrong(format!("delay_ms[{region}]"), what));
         }
         delay_ms.extend(row.into_iter().map(|ms| ms.unwrap_or(f64::INFINITY)));
@@ -314,7 +317,7 @@ fn delays(
     Ok(delay_ms)
 }
 
-/// The first of the nearest cells.
+/// Returns the nearest cell, preferring the first on ties.
 fn nearest(delay_ms: &[f64]) -> u64 {
     let delays = delay_ms.iter().enumerate();
     let nearest = delays.min_by(|a, b| a.1.total_cmp(b.1));

@@ -1,4 +1,4 @@
-//! An earlier allotment: `opus-allotment/1`, what this command wrote.
+//! Reads a previous allotment in the format `opus-allotment/1`.
 
 use std::path::Path;
 
@@ -18,25 +18,24 @@ struct File {
     prices: Vec<f64>,
 }
 
-/// Who had what, and what slots cost.
+/// The slots and prices of a previous allotment.
 #[derive(Debug)]
 pub(crate) struct Previous {
     pub(crate) rows: Vec<Row>,
-    /// By cell.
+    /// Price per cell.
     pub(crate) prices: Vec<Micro>,
 }
 
-/// Reads an allotment for an instance of the same applications, regions and cells. Errors:
-/// [`FileError`].
+/// Reads an allotment that has the same applications, regions and cells as `instance`.
 pub(crate) fn read(path: &Path, instance: &Instance) -> Result<Previous, FileError> {
-    let file: File = parse(path, "earlier allotment")?;
+    let file: File = parse(path, "allotment")?;
     if file.format != FORMAT {
         return Err(FileError::Format(file.format, FORMAT));
     }
     let cells = instance.cells.len();
     if file.prices.len() != cells {
         let what = format!(
-            "{} for {cells} cells; give an allotment of the same cells",
+            "{} for {cells} cells; use an allotment with the same cells",
             file.prices.len()
         );
         return Err(wrong(format!("{}: prices", path.display()), what));
@@ -49,13 +48,13 @@ pub(crate) fn read(path: &Path, instance: &Instance) -> Result<Previous, FileErr
     ];
     let mut rows = Vec::with_capacity(file.z.len());
     for (at, row) in file.z.into_iter().enumerate() {
-        let whose = || format!("{}: z[{at}]", path.display());
+        let owner = || format!("{}: z[{at}]", path.display());
         let mut place = [0; 4];
         for ((place, value), (what, limit)) in place.iter_mut().zip(row).zip(limits) {
-            *place = usize::try_from(whole(value, what, whose)?).unwrap_or(usize::MAX);
+            *place = usize::try_from(whole(value, what, owner)?).unwrap_or(usize::MAX);
             if *place >= limit {
-                let what = format!("{what} is {value}, but there are {limit} of them");
-                return Err(wrong(whose(), what));
+                let what = format!("{what} is {value}, but must be below {limit}");
+                return Err(wrong(owner(), what));
             }
         }
         let [app, region, cell, slots] = place;

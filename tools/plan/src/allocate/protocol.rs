@@ -1,8 +1,8 @@
-//! `--protocol`: the same instance, traded by the agents of its cells instead of solved.
+//! `--protocol`: runs the distributed market on an instance instead of solving it centrally.
 //!
-//! One machine of `opus-market` a cell, and an emulated network between them. Every trade is
-//! replayed by who knows nothing of the protocol; what is written is what that came to. Keys of the
-//! JSON and their order are a contract.
+//! Each cell runs one `opus-market` machine on an emulated network. An independent checker replays
+//! every trade, and the output is the result of that replay. The JSON keys and their order are
+//! stable.
 
 use std::{fmt::Write, path::PathBuf};
 
@@ -21,57 +21,57 @@ use crate::output::{self, Figure};
 
 const FORMAT: &str = "opus-market-run/1";
 
-/// Pairs of an application and a region, times cells: beyond it a run takes minutes.
-const WAYS_MAX: usize = 5_000_000;
-/// Rounds after the last one, in which trades that were decided come to their end.
+/// Maximum product of applications, regions and cells. Larger runs take minutes.
+const COMBINATIONS_MAX: usize = 5_000_000;
+/// Extra rounds in which committed trades complete.
 const END_ROUNDS: u32 = 4;
 
-/// Options of a run.
+/// Options of `--protocol`.
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
-    /// Lets the agents of the cells trade, and writes what they do.
+    /// Simulate the distributed protocol instead of solving centrally
     #[arg(long)]
     pub(crate) protocol: bool,
-    /// How many rounds they trade, a second each.
+    /// Number of trading rounds, one second each
     #[arg(long, value_name = "R", default_value_t = 30, requires = "protocol")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// Rounds by which prices are heard late.
+    /// Delay of price updates, in rounds
     #[arg(long, value_name = "T", default_value_t = 0, requires = "protocol")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000))]
     staleness: u32,
-    /// Share of all transmissions that are lost.
+    /// Fraction of messages lost
     #[arg(long, value_name = "L", default_value_t = 0.0, requires = "protocol")]
     #[arg(value_parser = loss)]
     loss: f64,
-    /// Equal seeds give equal runs.
+    /// Random seed
     #[arg(long, value_name = "S", default_value_t = 1, requires = "protocol")]
     seed: u64,
 }
 
 fn loss(text: &str) -> Result<f64, String> {
     let loss = text.parse().ok().filter(|loss| (0.0..=0.9).contains(loss));
-    loss.ok_or_else(|| "give a share, 0 to 0.9".to_owned())
+    loss.ok_or_else(|| "must be between 0 and 0.9".to_owned())
 }
 
-/// Why there is no run. Nothing is written.
+/// An error that prevents the run. No output is written.
 #[derive(Debug, Error)]
 pub(crate) enum RunError {
-    /// A file is wrong.
+    /// An input file is invalid.
     #[error(transparent)]
     File(#[from] FileError),
     /// The instance is too large.
     #[error(
-        "{0} pairs of app, region and cell are too many for --protocol; give at most \
-         {WAYS_MAX}, or leave it out"
+        "{0} combinations of app, region and cell exceed the limit of {COMBINATIONS_MAX} \
+         for --protocol"
     )]
     TooLarge(usize),
-    /// The protocol broke its promise.
-    #[error("{0}; this is a defect of the protocol, please report it with the instance")]
+    /// The protocol violated an invariant.
+    #[error("{0}; this is a bug in the protocol, please report it with the instance")]
     Fault(#[from] ReplayError),
 }
 
-/// The run as it stands in JSON.
+/// The JSON form of the run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Run {
     format: &'static str,
@@ -94,7 +94,7 @@ struct Start {
 struct Trade {
     round: u32,
     gain: f64,
-    /// Application, region, from, to, slots; -1 is no cell.
+    /// Application, region, source cell, target cell and slots. A cell of -1 means none.
     moves: Vec<[i64; 5]>,
 }
 
@@ -115,16 +115,16 @@ struct Messages {
     lost: u64,
 }
 
-/// Reads the instance and lets its agents trade. Errors: [`RunError`]; nothing is written.
+/// Reads the instance and runs the protocol.
 pub(crate) fn answer(args: &AllocateArgs) -> Result<Run, RunError> {
     let (instance, notes) = instance::read(&args.file)?;
     let previous = args.incremental.as_deref();
     let previous = previous
         .map(|path| previous::read(path, &instance))
         .transpose()?;
-    let ways = instance.apps.len() * instance.delay_ms.len();
-    if ways > WAYS_MAX {
-        return Err(RunError::TooLarge(ways));
+    let combinations = instance.apps.len() * instance.delay_ms.len();
+    if combinations > COMBINATIONS_MAX {
+        return Err(RunError::TooLarge(combinations));
     }
     let (rows, prices) = previous.map_or((Vec::new(), Vec::new()), |previous| {
         (previous.rows, previous.prices)
@@ -173,7 +173,7 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Repl
     network.run(rounds);
     let (end, counts) = (network.now(), network.counts());
     network.run(END_ROUNDS);
-    // The last epoch ends at this very moment.
+    // The last epoch ends exactly at the last round.
     let mut certificates = network.certificates();
     certificates.retain(|(epoch, ..)| epoch * config.epoch_rounds <= rounds.into());
     let mut utility = vec![replay.utility(); rounds as usize];
@@ -256,12 +256,12 @@ fn trade(scene: &Scene, deed: &TradeRecord) -> Trade {
     }
 }
 
-/// Writes the run where it was asked for. Errors: it cannot be written.
+/// Writes the run to the requested outputs.
 pub(crate) fn write(json: Option<&PathBuf>, run: &Run) -> anyhow::Result<()> {
     output::write(json.map(PathBuf::as_path), run, || text(run))
 }
 
-/// The figures for people.
+/// Formats the run as text.
 fn text(run: &Run) -> String {
     let mut text = String::new();
     let mut line = |line: String| {
@@ -269,7 +269,7 @@ fn text(run: &Run) -> String {
     };
     let end = run.utility.last().copied().unwrap_or(run.start.utility);
     line(format!(
-        "Utility {} a second at first, {end} in the end",
+        "Utility {} per second at the start, {end} at the end",
         run.start.utility
     ));
     let moved: i64 = run
@@ -280,12 +280,12 @@ fn text(run: &Run) -> String {
         .sum();
     let Messages { price, trade, lost } = run.messages;
     line(format!(
-        "{} trades moved {moved} slots; {price} prices told, {trade} messages, {lost} lost",
+        "{} trades moved {moved} slots; {price} price updates, {trade} messages, {lost} lost",
         run.trades.len()
     ));
     for certificate in &run.certificates {
         line(format!(
-            "After round {}: at most {} is possible, gap {}",
+            "After round {}: upper bound {}, gap {}",
             certificate.round, certificate.upper_bound, certificate.gap.0
         ));
     }

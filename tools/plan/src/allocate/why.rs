@@ -1,4 +1,4 @@
-//! `--why`: for each cell why an application has slots there or none, and what one more would take.
+//! `--why`: explains an application's placement in each cell, and the cost of one more slot.
 
 use std::fmt::Write;
 
@@ -14,24 +14,24 @@ use serde::Serialize;
 
 use super::LINES_MAX;
 
-/// What is said of one cell. Keys are a contract.
+/// The explanation for one cell. Its JSON keys are stable.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct WhyRow {
     at: String,
     why: String,
     value: Option<f64>,
     price: Option<f64>,
     short_by: Option<f64>,
-    /// The application that would have a slot less for one more.
+    /// The application that would lose a slot.
     loses: Option<String>,
 }
 
 /// One row for each cell.
-pub(super) fn rows(market: &mut Market, app: usize, prices: &[Micro]) -> Vec<Row> {
+pub(super) fn rows(market: &mut Market, app: usize, prices: &[Micro]) -> Vec<WhyRow> {
     let reasons = market.why(app, prices);
     let instance = market.instance();
     let number = |micros: Option<Micro>| micros.map(|micros| value(micros.into()));
-    let row = |(cell, of): (&Cell, &CellReason)| Row {
+    let row = |(cell, of): (&Cell, &CellReason)| WhyRow {
         at: cell.name.clone(),
         why: of.reason.why.to_string(),
         value: number(of.reason.value),
@@ -42,13 +42,13 @@ pub(super) fn rows(market: &mut Market, app: usize, prices: &[Micro]) -> Vec<Row
     instance.cells.iter().zip(&reasons).map(row).collect()
 }
 
-/// The same for people, the nearest misses first.
-pub(super) fn text(rows: &[Row]) -> String {
+/// Formats the rows as text, closest misses first.
+pub(super) fn text(rows: &[WhyRow]) -> String {
     let mut text = "\n  one slot more\n".to_owned();
-    let mut order: Vec<&Row> = rows.iter().collect();
+    let mut order: Vec<&WhyRow> = rows.iter().collect();
     let held = Why::Held.to_string();
     order.sort_by(|a, b| {
-        let short = |row: &Row| row.short_by.unwrap_or(f64::INFINITY);
+        let short = |row: &WhyRow| row.short_by.unwrap_or(f64::INFINITY);
         let by_held = (b.why == held).cmp(&(a.why == held));
         by_held.then(short(a).total_cmp(&short(b)))
     });

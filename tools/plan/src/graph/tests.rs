@@ -1,4 +1,4 @@
-//! Graphs as people write them, and what they are told where one is wrong.
+//! Tests graph parsing and its error messages.
 
 use clap::Parser;
 
@@ -10,7 +10,7 @@ struct Options {
     graph: GraphArgs,
 }
 
-/// Two links in one group and one beside them, with ids that are no positions.
+/// A graph whose ids differ from their indices, with two links in one group.
 const GRAPH: &str = r#"{"format": "opus-graph/1", "nodes": 3, "note": "passed over",
     "groups": [{"id": -7, "outage": 0.001}, {"id": 18446744073709551615, "outage": 1}],
     "links": [{"id": 10, "from": 0, "to": 1, "delay_ms": 10, "groups": [18446744073709551615, -7]},
@@ -18,12 +18,12 @@ const GRAPH: &str = r#"{"format": "opus-graph/1", "nodes": 3, "note": "passed ov
               {"id": 0, "from": 1, "to": 2, "delay_ms": 0, "outage": 0.5, "groups": [-7]}],
     "source": 0, "destination": 2, "deadline_ms": 100.0}"#;
 
-fn asked(text: &str, options: &str) -> Result<Question, String> {
+fn asked(text: &str, options: &str) -> Result<FlowQuery, String> {
     let words = ["plan", "graph.json"].into_iter();
     let args = Options::try_parse_from(words.chain(options.split_whitespace()));
     let args = args.map_err(|error| error.to_string())?;
     let file = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    question(file, &args.graph).map_err(|error| error.to_string())
+    query(file, &args.graph).map_err(|error| error.to_string())
 }
 
 fn refused(old: &str, new: &str) -> String {
@@ -32,11 +32,11 @@ fn refused(old: &str, new: &str) -> String {
 }
 
 #[test]
-fn ids_become_positions_and_what_is_not_given_has_its_default() {
-    let question = asked(GRAPH, "").unwrap();
-    assert_eq!(question.links, [10, -1, 0]);
-    assert_eq!(question.network.groups(), [0.001, 1.0]);
-    let links = question.network.links();
+fn maps_ids_to_indices_and_applies_defaults() {
+    let query = asked(GRAPH, "").unwrap();
+    assert_eq!(query.links, [10, -1, 0]);
+    assert_eq!(query.network.groups(), [0.001, 1.0]);
+    let links = query.network.links();
     assert_eq!(links[0].groups, [0, 1]);
     assert_eq!(
         (links[0].loss, links[0].outage, links[0].cost),
@@ -49,22 +49,22 @@ fn ids_become_positions_and_what_is_not_given_has_its_default() {
     assert_eq!((links[2].from, links[2].to, links[2].outage), (1, 2, 0.5));
     assert_eq!(
         (
-            question.flow.source,
-            question.flow.destination,
-            question.flow.deadline_ms
+            query.flow.source,
+            query.flow.destination,
+            query.flow.deadline_ms
         ),
         (0, 2, 100.0)
     );
 }
 
 #[test]
-fn options_go_before_the_fields_of_the_graph() {
-    let question = asked(GRAPH, "--from 1 --to 0 --deadline-ms 7.5").unwrap();
+fn options_override_graph_fields() {
+    let query = asked(GRAPH, "--from 1 --to 0 --deadline-ms 7.5").unwrap();
     assert_eq!(
         (
-            question.flow.source,
-            question.flow.destination,
-            question.flow.deadline_ms
+            query.flow.source,
+            query.flow.destination,
+            query.flow.deadline_ms
         ),
         (1, 0, 7.5)
     );
@@ -72,24 +72,24 @@ fn options_go_before_the_fields_of_the_graph() {
         r#""source": 0, "destination": 2, "deadline_ms": 100.0"#,
         r#""x": 1"#,
     );
-    let question = asked(&without, "--from 2 --to 1").unwrap();
+    let query = asked(&without, "--from 2 --to 1").unwrap();
     assert_eq!(
         (
-            question.flow.source,
-            question.flow.destination,
-            question.flow.deadline_ms
+            query.flow.source,
+            query.flow.destination,
+            query.flow.deadline_ms
         ),
         (2, 1, f64::INFINITY)
     );
     let missing = asked(&without, "--from 2").unwrap_err();
     assert_eq!(
         missing,
-        "no destination; give it in the graph, or a node by --to"
+        "missing destination; set it in the graph or with --to"
     );
 }
 
 #[test]
-fn what_is_wrong_is_told_with_the_id_and_a_remedy() {
+fn errors_name_the_id_and_a_remedy() {
     for (old, new, why) in FAULTS {
         assert_eq!(refused(old, new), why);
     }
@@ -98,33 +98,37 @@ fn what_is_wrong_is_told_with_the_id_and_a_remedy() {
     assert!(refused("\"id\": 10", "\"id\": 1.5").contains("line 3"));
 }
 
-/// What to replace in the graph, by what, and what is said then.
+/// The text to replace, its replacement, and the expected error.
 const FAULTS: [(&str, &str, &str); 16] = [
     (
         "opus-graph/1",
         "opus-graph/2",
-        "format \"opus-graph/2\" is not known; give \"opus-graph/1\"",
+        "format \"opus-graph/2\" is unknown; expected \"opus-graph/1\"",
     ),
-    ("\"nodes\": 3", "\"nodes\": 0", "0 nodes: give 1 to 1000000"),
+    (
+        "\"nodes\": 3",
+        "\"nodes\": 0",
+        "0 nodes: expected 1 to 1000000",
+    ),
     (
         "\"nodes\": 3",
         "\"nodes\": 99999999999999",
-        "99999999999999 nodes: give 1 to 1000000",
+        "99999999999999 nodes: expected 1 to 1000000",
     ),
     (
         "\"id\": -1",
         "\"id\": 10",
-        "two links have the id 10; give each its own",
+        "two links have the id 10; ids must be unique",
     ),
     (
         "\"id\": 18446744073709551615",
         "\"id\": -7",
-        "two groups have the id -7; give each its own",
+        "two groups have the id -7; ids must be unique",
     ),
     (
         "\"outage\": 0.001",
         "\"outage\": 1.5",
-        "group -7 has outage 1.5; give a probability, 0 to 1",
+        "group -7 has outage 1.5; expected 0 to 1",
     ),
     (
         "\"to\": 2",
@@ -161,7 +165,11 @@ const FAULTS: [(&str, &str, &str); 16] = [
     (
         "\"source\": 0",
         "\"source\": 3",
-        "source 3 is no node; nodes are 0 to 2",
+        "source 3 does not exist; nodes are 0 to 2",
     ),
-    ("100.0", "-1", "deadline -1 ms; give 0 or more, or none"),
+    (
+        "100.0",
+        "-1",
+        "deadline -1 ms is invalid; expected 0 or more",
+    ),
 ];

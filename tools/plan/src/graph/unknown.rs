@@ -1,5 +1,4 @@
-//! Fields of a graph that have no effect: a misspelt `loss` is no loss, and who wrote it should
-//! know.
+//! Warns about unknown fields in a graph, since a misspelt `loss` would silently mean no loss.
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
@@ -22,14 +21,14 @@ const LINK: &[&str] = &[
     "id", "from", "to", "delay_ms", "loss", "outage", "groups", "cost",
 ];
 
-/// Names told of one kind of object at most.
+/// Maximum names reported per kind of object.
 const NAMES_MAX: usize = 8;
 
-/// A line for each kind of object with fields that are not known. `text` is a graph.
+/// Returns one warning per kind of object with unknown fields. `text` must be a valid graph.
 pub(super) fn warnings(text: &str) -> Vec<String> {
     let mut names = [const { BTreeSet::new() }; 3];
     let mut reader = serde_json::Deserializer::from_str(text);
-    // It was read as a graph before, so it is an object.
+    // This cannot fail, because the text was already parsed as a graph.
     drop(Object { names: &mut names }.deserialize(&mut reader));
     let kinds = [("the graph", GRAPH), ("a group", GROUP), ("a link", LINK)];
     let unknown = names
@@ -40,7 +39,7 @@ pub(super) fn warnings(text: &str) -> Vec<String> {
         .map(|(names, (what, known))| {
             let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
             let (names, known) = (names.join(", "), known.join(", "));
-            format!("warning: {what} has {names}, which has no effect; known are {known}")
+            format!("warning: {what} has {names}, which has no effect; known fields are {known}")
         })
         .collect()
 }

@@ -1,7 +1,6 @@
-//! The answers, as they stand in JSON.
+//! The JSON results of `overlay`.
 //!
-//! Keys and their order are a contract. Figures are rounded to ten decimals, so that the order of a
-//! summation does not show; infinity is null.
+//! Keys and their order are stable. Numbers are rounded to ten decimals, and infinity becomes null.
 
 use opus_model::{Stretch, lower_bound, mst, spt, star_cost};
 use serde::{Serialize, Serializer};
@@ -9,20 +8,20 @@ use serde::{Serialize, Serializer};
 use super::input::Nodes;
 use crate::output::{Figure, rounded};
 
-/// Up to as many nodes the lower bound is the lightest arborescence: 32 MB besides the matrix.
+/// Maximum nodes for the arborescence lower bound, which then needs 32 MB on top of the matrix.
 const ARBORESCENCE_NODES_MAX: usize = 2_000;
 
-/// What was asked for.
+/// The result for either kind of overlay.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-pub(crate) enum Answer {
+pub(crate) enum OverlayJson {
     /// `--kind last`.
     Last(Last),
     /// `--kind spanner`.
     Spanner(Spanner),
 }
 
-/// A LAST. Delays are milliseconds; costs too, unless they are given apart.
+/// A LAST. Delays are in milliseconds, as are costs unless `--cost` is given.
 #[derive(Debug, Serialize)]
 pub(crate) struct Last {
     kind: &'static str,
@@ -63,7 +62,7 @@ pub(crate) struct Spanner {
     pub(super) members: Option<Vec<usize>>,
 }
 
-/// A delay: ten decimals, and none where it is whole.
+/// A delay that serialises as an integer if it is whole, and otherwise with ten decimals.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay(pub(super) f64);
 
@@ -83,7 +82,7 @@ impl Serialize for Delay {
     }
 }
 
-/// The LAST of the nodes from `root`, which is one of them.
+/// Computes the LAST rooted at `root`.
 pub(super) fn last(nodes: &Nodes, root: usize, alpha: Stretch) -> Last {
     let weights = nodes.weights();
     let (delay, cost) = (weights.delay(), weights.cost());

@@ -1,4 +1,4 @@
-//! What an overlay is computed from: delays, and costs if they are given apart, checked.
+//! Reads and validates the delays and optional costs of an overlay.
 
 use std::{
     io,
@@ -14,14 +14,14 @@ use opus_net::{
 };
 use thiserror::Error;
 
-/// Between which nodes an overlay is.
+/// Options that select the nodes and their delays.
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("delays").required(true))]
 pub(crate) struct Delays {
-    /// Delays: a square of round-trip times in milliseconds, one node a row.
+    /// RTT matrix, in milliseconds with one row per node
     #[arg(long, value_name = "FILE", group = "delays")]
     pub(super) matrix: Option<PathBuf>,
-    /// Delays: shortest paths between routers of a GT-ITM graph in alt form.
+    /// Derive delays from shortest paths in a GT-ITM graph (alt format)
     #[arg(
         long,
         value_name = "ts600:FILE",
@@ -29,83 +29,86 @@ pub(crate) struct Delays {
         requires = "members"
     )]
     pub(super) topology: Option<String>,
-    /// How many different routers of the topology are nodes.
+    /// Number of routers to sample from the topology
     #[arg(long, value_name = "N", conflicts_with = "matrix")]
     pub(super) members: Option<usize>,
-    /// What the routers are drawn by.
+    /// Seed for sampling routers
     #[arg(long, value_name = "S", default_value_t = 1, conflicts_with = "matrix")]
     pub(super) seed: u64,
-    /// What a link costs, if not its delay: a square like that of --matrix.
+    /// Link cost matrix, in the format of --matrix [default: the delays]
     #[arg(long, value_name = "FILE")]
     pub(super) cost: Option<PathBuf>,
-    /// The row of the sender; a spanner has none.
+    /// Row of the sender; unused for a spanner
     #[arg(long, value_name = "ROW", default_value_t = 0)]
     pub(super) root: usize,
 }
 
-/// Why there is no answer. Nothing is written.
+/// An error in the input. No output is written.
 #[derive(Debug, Error)]
 pub(crate) enum InputError {
-    /// The knob of the other kind is given.
-    #[error("the knob of a LAST is --alpha, that of a spanner --k; give the one of your --kind")]
+    /// The knob does not match the kind of overlay.
+    #[error("--kind last needs --alpha, and --kind spanner needs --k")]
     OtherKnob,
     /// A file cannot be read.
-    #[error("cannot read {}: {source}; give a text file that exists", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file is no matrix.
+    /// A file is not a valid matrix.
     #[error(
-        "{} is no matrix: {source}; give a square of milliseconds, one node a row, values \
-         separated by white space",
+        "{} is not a valid matrix: {source}; expected a square matrix of milliseconds, with one \
+         row per node and values separated by white space",
         path.display()
     )]
     Matrix {
         /// The file.
         path: PathBuf,
-        /// The first fault.
+        /// The first error.
         source: MatrixError,
     },
-    /// The topology is of a kind that is not known.
-    #[error("no topology {0:?}; give ts600:FILE, where FILE is a GT-ITM graph in alt form")]
+    /// The kind of topology is unknown.
+    #[error("unknown topology {0:?}; expected ts600:FILE with a GT-ITM graph in alt format")]
     Topology(String),
-    /// A file is no graph of routers.
-    #[error("{} is no graph: {source}; give a connected GT-ITM graph in alt form", path.display())]
+    /// A file is not a valid router graph.
+    #[error(
+        "{} is not a valid graph: {source}; expected a connected GT-ITM graph in alt format",
+        path.display()
+    )]
     Graph {
         /// The file.
         path: PathBuf,
-        /// The first fault.
+        /// The first error.
         source: AltError,
     },
-    /// Members cannot be drawn.
+    /// The members cannot be sampled.
     #[error("--members: {0}")]
     Members(#[from] BadMembers),
-    /// The delays between members are no matrix.
-    #[error("--members: {0}; draw fewer")]
+    /// The delay matrix of the members cannot be built.
+    #[error("--members: {0}; use fewer members")]
     Between(MatrixError),
-    /// Costs are not of the nodes that the delays are of.
-    #[error("--cost: {0}; give a square with a row for each node")]
+    /// The cost matrix and the delay matrix differ in size.
+    #[error("--cost: {0}; expected a square matrix with one row per node")]
     Costs(#[from] OtherNodes),
-    /// The root is no row.
-    #[error("--root {root} is no row of {nodes}; give 0 to {}", nodes - 1)]
+    /// The root is out of range.
+    #[error("--root {root} is out of range; expected 0 to {}", nodes - 1)]
     Root {
         /// The row.
         root: usize,
-        /// Rows.
+        /// Number of rows.
         nodes: usize,
     },
 }
 
-/// The nodes of an overlay: what is between them, and where they stand.
+/// The nodes of an overlay, with their delays and costs.
 #[derive(Debug)]
 pub(super) struct Nodes {
     delay: Matrix,
-    /// If links cost something else than their delay.
+    /// Link costs, if they differ from the delays.
     cost: Option<Matrix>,
-    /// The router of each row, if they were drawn.
+    /// The router of each row, if the nodes were sampled from a graph.
     pub(super) members: Option<Vec<usize>>,
 }
 
@@ -116,7 +119,7 @@ impl Nodes {
     }
 }
 
-/// Reads the files. Errors: [`InputError`].
+/// Reads the input files.
 pub(super) fn read(args: &Delays) -> Result<Nodes, InputError> {
     let (delay, members) = match (&args.matrix, &args.topology) {
         (Some(file), _) => (matrix(file)?, None),
@@ -149,7 +152,7 @@ fn matrix(file: &Path) -> Result<Matrix, InputError> {
     })
 }
 
-/// The delays between drawn routers, and these.
+/// Samples routers from a graph, and returns their delays and indices.
 fn drawn(
     topology: &str,
     members: usize,
@@ -161,7 +164,7 @@ fn drawn(
         path: file.to_owned(),
         source,
     })?;
-    // As `opus-testnet run` derives it: equal seeds are equal members.
+    // Derive the seed as `opus-testnet run` does, so that both pick the same members.
     let seed = Seed::new(seed).derive("members", 0);
     let topology = Topology::of_graph(&graph, members, seed)?;
     let routers = topology.routers().map(<[usize]>::to_vec);

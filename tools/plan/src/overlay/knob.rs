@@ -1,7 +1,7 @@
-//! `opus-plan knob`: which alpha pays, at a price of network cost.
+//! `opus-plan knob`: finds the alpha with the highest net value at a given network price.
 //!
-//! Each alpha makes another tree; the later frames are worth less to receivers, the lighter tree
-//! costs less. The answer has all of them, so that one sees what another price would choose.
+//! A larger alpha gives a cheaper tree, but its frames arrive later and are worth less. The result
+//! lists all candidates, which shows what another price would select.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::input::{self, Delays, InputError};
 use crate::output::{self, Figure};
 
-/// What is tried.
+/// The candidate values.
 const ALPHAS: [f64; 13] = [
     1.0,
     1.05,
@@ -33,38 +33,38 @@ const ALPHAS: [f64; 13] = [
     f64::INFINITY,
 ];
 
-/// Options of the knob.
+/// Options of `knob`.
 #[derive(Args, Debug)]
 pub(crate) struct KnobArgs {
-    /// Between which nodes.
+    /// The nodes and their delays
     #[command(flatten)]
     delays: Delays,
-    /// Frames that come later than this are worth nothing, milliseconds of round trip.
+    /// Latency at which frames become worthless, in milliseconds of RTT
     #[arg(long, value_name = "MS", value_parser = positive)]
     latency_ms: f64,
-    /// What a unit of network cost is to bring, a second.
+    /// Price per unit of network cost and second
     #[arg(long, value_name = "P", value_parser = positive)]
     price: f64,
-    /// What the time that is left is worth: linear, log:A, power:ALPHA or sat-exp:K.
+    /// Value of the remaining time: linear, log:A, power:ALPHA or sat-exp:K
     #[arg(long, value_name = "CURVE", default_value = "linear", value_parser = curve)]
     curve: Curve,
-    /// Writes the answer as JSON; `-` is standard output, which has no table then.
+    /// Write the result as JSON to a file, or to standard output with `-`
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// The answer.
+/// The JSON result.
 #[derive(Debug, Serialize)]
 pub(crate) struct Knob {
     format: &'static str,
     price: Figure,
-    /// The alpha that pays most.
+    /// The alpha with the highest net value.
     alpha: Figure,
-    choices: Vec<Row>,
+    choices: Vec<AlphaRow>,
 }
 
 #[derive(Debug, Serialize)]
-struct Row {
+struct AlphaRow {
     alpha: Figure,
     cost: Figure,
     value: Figure,
@@ -73,12 +73,12 @@ struct Row {
 
 fn positive(text: &str) -> Result<f64, String> {
     let number: Option<f64> = text.parse().ok();
-    let lawful = number.filter(|number| number.is_finite() && *number > 0.0);
-    lawful.ok_or_else(|| "must be a number above 0".to_owned())
+    let valid = number.filter(|number| number.is_finite() && *number > 0.0);
+    valid.ok_or_else(|| "must be a number above 0".to_owned())
 }
 
 fn curve(text: &str) -> Result<Curve, String> {
-    let known = "give linear, log:A, power:ALPHA or sat-exp:K";
+    let known = "expected linear, log:A, power:ALPHA or sat-exp:K";
     let (name, parameter) = text.split_once(':').unwrap_or((text, ""));
     let number = || positive(parameter).map_err(|why| format!("{name}: {why}"));
     let shape = match name {
@@ -97,7 +97,7 @@ fn curve(text: &str) -> Result<Curve, String> {
     Ok(curve)
 }
 
-/// Reads what was given and computes. Errors: [`InputError`]; nothing is written.
+/// Reads the input and evaluates each alpha.
 pub(crate) fn answer(args: &KnobArgs) -> Result<Knob, InputError> {
     let nodes = input::read(&args.delays)?;
     let weights = nodes.weights();
@@ -123,7 +123,7 @@ pub(crate) fn answer(args: &KnobArgs) -> Result<Knob, InputError> {
         price: Figure(args.price),
         alpha: Figure(ALPHAS[chosen]),
         choices: rows
-            .map(|(alpha, choice)| Row {
+            .map(|(alpha, choice)| AlphaRow {
                 alpha: Figure(alpha),
                 cost: Figure(choice.cost),
                 value: Figure(choice.value),
@@ -133,15 +133,15 @@ pub(crate) fn answer(args: &KnobArgs) -> Result<Knob, InputError> {
     })
 }
 
-/// Writes the answer where it was asked for. Errors: it cannot be written.
+/// Writes the result to the requested outputs.
 pub(crate) fn write(args: &KnobArgs, answer: &Knob) -> anyhow::Result<()> {
     output::write(args.json.as_deref(), answer, || text(answer))
 }
 
 fn text(answer: &Knob) -> String {
     let mut text = format!(
-        "alpha {} pays most at a price of {}\n\n\
-         \x20    alpha          cost         value     what is left\n",
+        "alpha {} is best at a price of {}\n\n\
+         \x20    alpha          cost         value        net value\n",
         answer.alpha.0, answer.price.0
     );
     for row in &answer.choices {

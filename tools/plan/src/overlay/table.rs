@@ -1,18 +1,18 @@
-//! The answers as text for people.
+//! Formats overlay results as text.
 
 use std::fmt::Write;
 
-use super::figures::{Answer, Last, Spanner};
+use super::figures::{Last, OverlayJson, Spanner};
 use crate::output::Figure;
 
-/// More rows than a screen holds are for programs.
+/// Maximum rows in the text output. The JSON lists all.
 const ROWS_MAX: usize = 40;
 
-/// The figures, and the tree or the edges as far as they fit on a screen.
-pub(super) fn text(answer: &Answer) -> String {
+/// Formats the metrics and the first rows of the tree or edge list.
+pub(super) fn text(answer: &OverlayJson) -> String {
     match answer {
-        Answer::Last(last) => of_last(last),
-        Answer::Spanner(spanner) => of_spanner(spanner),
+        OverlayJson::Last(last) => of_last(last),
+        OverlayJson::Spanner(spanner) => of_spanner(spanner),
     }
 }
 
@@ -36,7 +36,7 @@ fn of_last(last: &Last) -> String {
     };
     row("cost", last.cost, "");
     row(
-        "no tree costs less than",
+        "lower bound",
         last.lower_bound,
         &format!("{bound_is}; at most {:.3} times the optimum", cost / bound),
     );
@@ -51,7 +51,7 @@ fn of_last(last: &Last) -> String {
         &over("it", last.spt_cost),
     );
     row("star", last.star_cost, &over("it", last.star_cost));
-    row("largest RDP", last.max_rdp, "");
+    row("maximum RDP", last.max_rdp, "");
     row("mean RDP", last.mean_rdp, "");
     line(&mut text, "");
     of_nodes(&mut text, last);
@@ -95,7 +95,7 @@ fn of_spanner(spanner: &Spanner) -> String {
          \x20 edges                 {:>16}  at most {} at a node\n\
          \x20 cost                  {:>16.3}  {over:.3} times the minimum spanning tree\n\
          \x20 minimum spanning tree {:>16.3}\n\
-         \x20 largest stretch       {:>16.3}\n\
+         \x20 maximum stretch       {:>16.3}\n\
          \x20 mean stretch          {:>16.3}\n\n\
          \x20     edge  between rows\n",
         spanner.n,
@@ -114,12 +114,12 @@ fn of_spanner(spanner: &Spanner) -> String {
     text
 }
 
-/// Says what is not shown.
+/// Notes how many rows were omitted.
 fn rest(text: &mut String, rows: usize, what: &str) {
     if let Some(more) = rows.checked_sub(ROWS_MAX).filter(|&more| more > 0) {
         line(
             text,
-            &format!("  and {more} {what} more: --json has them all"),
+            &format!("  and {more} more {what}; use --json to list all"),
         );
     }
 }

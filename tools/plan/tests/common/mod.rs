@@ -1,4 +1,4 @@
-//! `opus-plan` as a process, for the tests of its commands over graphs.
+//! Helpers that run `opus-plan` as a process.
 
 use std::{
     io::Write,
@@ -7,17 +7,17 @@ use std::{
 
 use serde_json::Value;
 
-/// How it ended and what it said.
+/// The exit code and output of a run.
 pub(crate) struct Run {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-/// Runs `opus-plan VERB -` with a graph as its input.
-pub(crate) fn run(verb: &str, graph: &str, args: &str) -> Run {
+/// Runs `opus-plan COMMAND -` with `graph` on standard input.
+pub(crate) fn run(subcommand: &str, graph: &str, args: &str) -> Run {
     let mut child = Command::new(env!("CARGO_BIN_EXE_opus-plan"))
-        .args([verb, "-"])
+        .args([subcommand, "-"])
         .args(args.split_whitespace())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -25,7 +25,7 @@ pub(crate) fn run(verb: &str, graph: &str, args: &str) -> Run {
         .spawn()
         .expect("the program was built");
     let mut stdin = child.stdin.take().expect("it is a pipe");
-    // Who finds a wrong option does not read the graph.
+    // The program exits without reading its input if an option is invalid.
     drop(stdin.write_all(graph.as_bytes()));
     drop(stdin);
     let output = child.wait_with_output().expect("it ends");
@@ -37,9 +37,9 @@ pub(crate) fn run(verb: &str, graph: &str, args: &str) -> Run {
     }
 }
 
-/// What it answers as JSON.
-pub(crate) fn answer(verb: &str, graph: &str, args: &str) -> Value {
-    let run = run(verb, graph, &format!("--json - {args}"));
+/// Runs a command and parses its JSON output.
+pub(crate) fn answer(subcommand: &str, graph: &str, args: &str) -> Value {
+    let run = run(subcommand, graph, &format!("--json - {args}"));
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
     serde_json::from_str(&run.stdout).expect("it is JSON")
 }

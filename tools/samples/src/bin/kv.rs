@@ -1,5 +1,5 @@
-//! The key-value store as a program: `kv serve` is a replica, `kv get KEY` and `kv put KEY VALUE`
-//! are clients that ask their node where to go.
+//! The key-value store's command line. `kv serve` runs a replica, and `kv get` and `kv put` are
+//! clients that find one through their node.
 
 use std::{io::Write, os::fd::AsFd, path::PathBuf};
 
@@ -16,41 +16,40 @@ use tokio::{
 #[derive(Parser)]
 #[command(version, about = "A replicated key-value store over Opus")]
 struct Args {
-    /// The socket of the local node.
+    /// Socket of the local node
     #[arg(long, env = "OPUS_SOCKET")]
     socket: PathBuf,
-    /// The application: name or name.owner.
+    /// Application, as name or name.owner
     #[arg(long, env = "OPUS_APP", default_value = "kv")]
     app: String,
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Serves clients as a replica.
+enum Command {
+    /// Run a replica
     Serve {
-        /// Where clients come.
+        /// Address to listen on
         #[arg(long, default_value = "127.0.0.1:0")]
         listen: String,
-        /// Requests a second that one slot serves.
+        /// Requests per second that one slot serves
         #[arg(long, default_value_t = 2_000)]
         capacity: u64,
-        /// The slots that it runs in, if a node started it: then clients come by the listening
-        /// socket that is its standard input.
+        /// Lease id, set by the node, which then passes the listening socket as standard input
         #[arg(long, env = "OPUS_LEASE")]
         lease: Option<String>,
     },
-    /// Prints the value of a key.
+    /// Print the value of a key
     Get {
-        /// Which.
+        /// Key to read
         key: String,
     },
-    /// Writes a key.
+    /// Set the value of a key
     Put {
-        /// Which.
+        /// Key to write
         key: String,
-        /// What.
+        /// New value
         value: String,
     },
 }
@@ -59,8 +58,8 @@ enum Verb {
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let client = Client::connect(&[args.socket], "kv").await?;
-    match args.verb {
-        Verb::Serve {
+    match args.command {
+        Command::Serve {
             listen,
             capacity,
             lease,
@@ -72,7 +71,7 @@ async fn main() -> anyhow::Result<()> {
                 listener.with_context(|| format!("cannot listen on {listen}"))?
             };
             let lease = lease.map(|lease| HEXLOWER.decode(lease.as_bytes()));
-            say(&format!("serving at {}", listener.local_addr()?))?;
+            print_line(&format!("serving at {}", listener.local_addr()?))?;
             let options = Options {
                 app: args.app,
                 capacity,
@@ -81,22 +80,22 @@ async fn main() -> anyhow::Result<()> {
             };
             Ok(serve::serve(&client, listener, options).await?)
         }
-        Verb::Get { key } => say(&ask(&client, args.app, &format!("GET {key}")).await?),
-        Verb::Put { key, value } => {
-            say(&ask(&client, args.app, &format!("PUT {key} {value}")).await?)
+        Command::Get { key } => print_line(&ask(&client, args.app, &format!("GET {key}")).await?),
+        Command::Put { key, value } => {
+            print_line(&ask(&client, args.app, &format!("PUT {key} {value}")).await?)
         }
     }
 }
 
-/// The listening socket that a node put in place of standard input.
+/// Returns the listening socket that the node passed as standard input.
 fn inherited() -> anyhow::Result<TcpListener> {
     let handle = std::io::stdin().as_fd().try_clone_to_owned()?;
     let listener = std::net::TcpListener::from(handle);
     listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener).context("standard input is no listening socket")
+    TcpListener::from_std(listener).context("standard input is not a listening socket")
 }
 
-/// Asks the replicas that the node names, until one answers that is up to date.
+/// Tries the resolved replicas in order until an up-to-date one replies.
 async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String> {
     let resolve = RouteResolve {
         app,
@@ -116,9 +115,9 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
             return Ok(answer.trim_end().to_owned());
         }
     }
-    bail!("no replica answers that is up to date")
+    bail!("no up-to-date replica is reachable")
 }
 
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

@@ -1,4 +1,4 @@
-//! Low loss as a program: `lowloss send` on one node, `lowloss receive` on another.
+//! The low-loss sample's command line: `lowloss send` on one node, `lowloss receive` on another.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,41 +18,41 @@ use opus_samples::lowloss::{self, Beat, Stream, Tally};
 #[derive(Parser)]
 #[command(
     version,
-    about = "Small frames at a fixed rate, and how many are in time"
+    about = "Send small frames at a fixed rate and measure on-time delivery"
 )]
 struct Args {
-    /// The socket of the local node.
+    /// Socket of the local node
     #[arg(long, env = "OPUS_SOCKET")]
     socket: PathBuf,
-    /// The application: name or name.owner.
+    /// Application, as name or name.owner
     #[arg(long, default_value = "lowloss")]
     app: String,
-    /// A file of 32 random bytes that both ends have: nodes then cannot read the frames.
+    /// File with a shared 32-byte key for end-to-end encryption
     #[arg(long, value_name = "FILE")]
     secret: Option<PathBuf>,
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Sends frames.
+enum Command {
+    /// Send frames
     Send {
-        /// Frames a second.
+        /// Frames per second
         #[arg(
         long,
         default_value_t = 200,
         value_parser = clap::value_parser!(u32).range(1..=10_000)
     )]
         rate: u32,
-        /// Bytes of each.
+        /// Bytes per frame
         #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(12..))]
         bytes: u16,
-        /// For how many seconds.
+        /// Duration, in seconds
         #[arg(long, default_value_t = 60)]
         seconds: u32,
     },
-    /// Prints each second how many came in time, until the last one.
+    /// Receive frames and print the on-time rate every second
     Receive,
 }
 
@@ -60,17 +60,17 @@ enum Verb {
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let client = Client::connect(&[args.socket], "lowloss").await?;
-    let role = match args.verb {
-        Verb::Send { .. } => As::Source,
-        Verb::Receive => As::Sink,
+    let role = match args.command {
+        Command::Send { .. } => As::Source,
+        Command::Receive => As::Sink,
     };
     let attachment = lowloss::attach(&client, &args.app, role).await?;
     let attachment = match &args.secret {
         Some(file) => sealed(attachment, file)?,
         None => attachment,
     };
-    match args.verb {
-        Verb::Send {
+    match args.command {
+        Command::Send {
             rate,
             bytes,
             seconds,
@@ -81,16 +81,16 @@ async fn main() -> anyhow::Result<()> {
                 count: u64::from(rate) * u64::from(seconds),
             };
             lowloss::publish(&client, &attachment, stream).await?;
-            say(&format!("{} frames sent", stream.count))
+            print_line(&format!("{} frames sent", stream.count))
         }
-        Verb::Receive => {
-            let mut told = Ok(());
+        Command::Receive => {
+            let mut printed = Ok(());
             let all = lowloss::follow(&client, &attachment, |second| {
-                told = say(&line(second));
+                printed = print_line(&line(second));
             })
             .await?;
-            told?;
-            say(&format!("in all: {}", line(&all)))
+            printed?;
+            print_line(&format!("in all: {}", line(&all)))
         }
     }
 }
@@ -117,7 +117,7 @@ fn line(tally: &Tally) -> String {
         .map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1}"));
     let refused = match tally.refused {
         0 => String::new(),
-        refused => format!("   {refused} did not open: have both ends the same secret?"),
+        refused => format!("   {refused} failed to decrypt: do both ends use the same secret?"),
     };
     format!(
         "in time {} of {:5}   p99 {p99:>6} ms   plan {}{refused}",
@@ -127,7 +127,7 @@ fn line(tally: &Tally) -> String {
     )
 }
 
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     use std::io::Write;
     writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

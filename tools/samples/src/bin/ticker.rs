@@ -1,4 +1,4 @@
-//! The ticker as a program: `ticker publish APP` on one node, `ticker follow APP` on others.
+//! The ticker's command line: `ticker publish APP` on one node, `ticker follow APP` on others.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -9,35 +9,35 @@ use opus_ipc::{client::Client, message::As};
 use opus_samples::ticker::{self, Market};
 
 #[derive(Parser)]
-#[command(version, about = "Sends or follows prices over Opus")]
+#[command(version, about = "Publish or follow prices over Opus")]
 struct Args {
-    /// The socket of the local node.
+    /// Socket of the local node
     #[arg(long, env = "OPUS_SOCKET")]
     socket: PathBuf,
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Sends ticks.
+enum Command {
+    /// Publish ticks
     Publish {
-        /// The application: name or name.owner.
+        /// Application, as name or name.owner
         #[arg(default_value = "ticker")]
         app: String,
-        /// How many.
+        /// Number of ticks
         #[arg(long, default_value_t = 1_000)]
         count: u64,
-        /// Milliseconds between two.
+        /// Interval between ticks, in milliseconds
         #[arg(long, default_value_t = 20)]
         interval_ms: u64,
-        /// Seed of the market.
+        /// Seed for the prices
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Prints ticks until the last one.
+    /// Print ticks until the stream ends
     Follow {
-        /// The application: name or name.owner.
+        /// Application, as name or name.owner
         #[arg(default_value = "ticker")]
         app: String,
     },
@@ -47,8 +47,8 @@ enum Verb {
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let client = Client::connect(&[args.socket], "ticker").await?;
-    match args.verb {
-        Verb::Publish {
+    match args.command {
+        Command::Publish {
             app,
             count,
             interval_ms,
@@ -59,9 +59,9 @@ async fn main() -> anyhow::Result<()> {
             let interval = Duration::from_millis(interval_ms.max(1));
             let last = count.saturating_sub(1);
             let sent = ticker::publish(&attachment, &mut market, interval, |n| n >= last).await?;
-            say(&format!("{sent} ticks sent and acknowledged"))
+            print_line(&format!("{sent} ticks sent and acknowledged"))
         }
-        Verb::Follow { app } => {
+        Command::Follow { app } => {
             let attachment = ticker::attach(&client, &app, As::Sink).await?;
             let mut failed = Ok(());
             let followed = ticker::follow(&attachment, |tick, _| {
@@ -71,20 +71,20 @@ async fn main() -> anyhow::Result<()> {
                     tick.name(),
                     f64::from(tick.cents) / 1e2
                 );
-                failed = say(&line);
+                failed = print_line(&line);
             })
             .await?;
             failed?;
             anyhow::ensure!(
                 followed.is_whole(),
-                "the stream was not whole: {followed:?}"
+                "the stream was incomplete: {followed:?}"
             );
             Ok(())
         }
     }
 }
 
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     use std::io::Write;
     writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

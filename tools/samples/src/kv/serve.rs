@@ -1,8 +1,8 @@
-//! A replica at work: clients over TCP, the other replicas over Opus.
+//! Runs a replica, serving clients over TCP and replicating over Opus.
 //!
-//! A client sends lines: `GET key`, `PUT key value`, `DEL key`. It gets a line for each:
-//! `VALUE ...`, `NONE`, `OK`, `FULL`, or `BAD` and why. `STALE` comes from a replica that is too
-//! far behind, `BUSY` from one that has as much to do as its slots allow: ask another one.
+//! Clients send one command per line: `GET key`, `PUT key value` or `DEL key`. The reply is `VALUE
+//! ...`, `NONE`, `OK`, `FULL`, or `BAD` with a reason. A lagging replica replies `STALE`, and an
+//! overloaded one `BUSY`. The client should then try another replica.
 
 use std::{
     io,
@@ -26,58 +26,57 @@ use tokio::{
     time::{Instant, interval, sleep, sleep_until},
 };
 
-use super::{Store, TEXT_MAX, Word};
+use super::{Message, Store, TEXT_MAX};
 
-/// Clients at a time. Overflow: a further one waits to be accepted.
+/// Maximum concurrent clients. Further clients wait to be accepted.
 const CLIENTS_MAX: usize = 1_024;
-/// Between two reports to the node, and two comparisons with the others.
+/// Interval between load reports and between digests.
 const SECOND: Duration = Duration::from_secs(1);
-/// Writes on their way to the others. Overflow: they get them when they compare.
-const WORDS_MAX: usize = 1_024;
-/// Slower is not in time; as the spec says.
+/// Maximum queued messages. On overflow, anti-entropy delivers the dropped writes.
+const MESSAGES_MAX: usize = 1_024;
+/// The latency target from the spec.
 const IN_TIME: Duration = Duration::from_millis(200);
-/// Steps in which latencies are told, milliseconds.
+/// Bucket bounds of the latency histogram, in milliseconds.
 const STEPS_MS: [f64; 8] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 200.0, 60_000.0];
-/// What a word may be: a frame's payload.
-const WORD_LIMITS: Limits = Limits {
+/// Decoding limits for a message, which must fit a frame's payload.
+const MESSAGE_LIMITS: Limits = Limits {
     bytes: 64 << 10,
     depth: 8,
     items: 16_384,
     text_keys: true,
 };
 
-/// How a replica runs.
+/// Replica settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// name or name.owner.
     pub app: String,
-    /// Requests a second that one slot serves: the replica's load is measured by it.
+    /// Requests per second that one slot serves. Load is reported relative to it.
     pub capacity: u64,
-    /// Writes that it may have missed before it refuses clients.
+    /// Maximum missed writes before the replica refuses clients.
     pub lag_max: u64,
-    /// The slots that it runs in, if a node started it.
+    /// The lease id, if a node started the replica.
     pub lease: Option<Vec<u8>>,
 }
 
-/// What one replica shares between its tasks.
+/// The state shared by a replica's tasks.
 #[derive(Debug)]
 struct Replica {
     store: Mutex<Store>,
-    words: mpsc::Sender<Word>,
+    messages: mpsc::Sender<Message>,
     lag_max: u64,
     served: AtomicU64,
     in_time: AtomicU64,
-    /// Answers by how long they took, see [`STEPS_MS`].
+    /// Latency histogram over [`STEPS_MS`].
     steps: [AtomicU64; STEPS_MS.len()],
     slots: AtomicU64,
-    /// Requests a second of one slot.
+    /// Requests per second and slot.
     capacity: u64,
-    /// When all that was admitted is answered.
+    /// Time when all admitted requests will be done.
     free_at: Mutex<Instant>,
 }
 
-/// Serves clients of `listener` until the application has no slots here any more, or the node is
-/// gone. A replica without a lease serves until then, too.
+/// Serves clients of `listener` until the node is gone or, for a leased replica, its slots end.
 pub async fn serve(
     client: &Client,
     listener: TcpListener,
@@ -95,10 +94,10 @@ pub async fn serve(
         resume: None,
     };
     let attachment = client.attach(attach).await?;
-    let (words, told) = mpsc::channel(WORDS_MAX);
+    let (messages, outbox) = mpsc::channel(MESSAGES_MAX);
     let replica = Arc::new(Replica {
         store: Mutex::new(Store::new(attachment.attached().id)),
-        words,
+        messages,
         lag_max: options.lag_max,
         served: AtomicU64::new(0),
         in_time: AtomicU64::new(0),
@@ -109,57 +108,57 @@ pub async fn serve(
     });
     let accepting = tokio::spawn(accept(listener, Arc::clone(&replica)));
     let ended = tokio::select! {
-        ended = hear(&attachment, &replica) => ended,
-        ended = tell(&attachment, &replica, told) => ended,
+        ended = receive_messages(&attachment, &replica) => ended,
+        ended = send_messages(&attachment, &replica, outbox) => ended,
         ended = report(client, &attachment, &replica) => ended,
-        ended = keep(&attachment, &replica, options.lease.is_some()) => ended,
+        ended = track_leases(&attachment, &replica, options.lease.is_some()) => ended,
     };
     accepting.abort();
     ended
 }
 
-/// What other replicas say.
-async fn hear(attachment: &Attachment, replica: &Replica) -> Result<(), CallError> {
+/// Handles messages from other replicas.
+async fn receive_messages(attachment: &Attachment, replica: &Replica) -> Result<(), CallError> {
     let mut frames = attachment.frames(Some(0), 256);
     while let Some(frame) = frames.next().await {
-        // Whoever is of another version, or sends rubbish, is passed over.
-        let Ok(word) = codec::decode::<Word>(&frame?.data, WORD_LIMITS) else {
+        // Skip messages that are malformed or from another version.
+        let Ok(message) = codec::decode::<Message>(&frame?.data, MESSAGE_LIMITS) else {
             continue;
         };
-        let answers = replica.store().hear(word);
+        let answers = replica.store().handle(message);
         for answer in answers {
-            // The next comparison makes good what is lost here.
-            drop(replica.words.try_send(answer));
+            // The next digest repairs anything dropped here.
+            drop(replica.messages.try_send(answer));
         }
     }
     Ok(())
 }
 
-/// What others are to hear.
-async fn tell(
+/// Sends queued messages and periodic digests to the other replicas.
+async fn send_messages(
     attachment: &Attachment,
     replica: &Replica,
-    mut words: mpsc::Receiver<Word>,
+    mut messages: mpsc::Receiver<Message>,
 ) -> Result<(), CallError> {
     let mut compares = interval(SECOND);
     loop {
-        let word = tokio::select! {
-            word = words.recv() => match word {
-                Some(word) => word,
+        let message = tokio::select! {
+            message = messages.recv() => match message {
+                Some(message) => message,
                 None => return Ok(()),
             },
             _ = compares.tick() => replica.store().digest(),
         };
-        let sent = attachment.send(vec![Bytes::from(codec::encode(&word))], false);
+        let sent = attachment.send(vec![Bytes::from(codec::encode(&message))], false);
         match sent.await {
-            // As many replicas speak as may: the others hear of its data when they compare.
+            // The sender limit is reached. The others get this data through anti-entropy.
             Err(error) if error.fault().is_some_and(|fault| fault.code == Code::Busy) => {}
             sent => drop(sent?),
         }
     }
 }
 
-/// Tells the node each second what was served: it sends clients by that.
+/// Reports the load every second, which the node uses to route clients.
 async fn report(
     client: &Client,
     attachment: &Attachment,
@@ -185,8 +184,8 @@ async fn report(
     }
 }
 
-/// Follows the slots; returns once a replica that runs in some has none.
-async fn keep(
+/// Tracks the replica's slots. Returns when a leased replica has none left.
+async fn track_leases(
     attachment: &Attachment,
     replica: &Replica,
     is_leased: bool,
@@ -199,7 +198,7 @@ async fn keep(
             LeaseState::Active => {
                 held.insert(item.lease.id, item.lease.slots);
             }
-            // Those that stay are said again.
+            // The remaining slots are announced again as active.
             LeaseState::Draining => {}
             LeaseState::Ended => {
                 held.remove(&item.lease.id);
@@ -228,7 +227,7 @@ async fn accept(listener: TcpListener, replica: Arc<Replica>) {
         };
         let replica = Arc::clone(&replica);
         tokio::spawn(async move {
-            // Who goes away needs no answer.
+            // Errors only mean that the client has gone.
             drop(converse(stream, &replica).await);
             drop(place);
         });
@@ -261,7 +260,7 @@ impl Replica {
         self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An answer took so long.
+    /// Records the latency of a request.
     fn note(&self, took: Duration) {
         self.served.fetch_add(1, Ordering::Relaxed);
         if took <= IN_TIME {
@@ -274,13 +273,13 @@ impl Replica {
         }
     }
 
-    /// Requests a second that all its slots serve.
+    /// Returns the total capacity, in requests per second.
     fn able(&self) -> u64 {
         self.capacity * self.slots.load(Ordering::Relaxed).max(1)
     }
 
-    /// Waits for its turn, as on a machine of which the slots are a slice. `false`: the answer
-    /// would come too late, and cost others theirs.
+    /// Waits for the request's turn, emulating the capacity of the slots. Returns false if the
+    /// reply would be late, since serving it would also delay others.
     async fn admit(&self) -> bool {
         let takes = SECOND / u32::try_from(self.able()).unwrap_or(u32::MAX);
         let start = {
@@ -298,7 +297,7 @@ impl Replica {
 
     fn answer(&self, line: &str) -> String {
         let mut words = line.splitn(3, ' ');
-        let (verb, key, value) = (words.next(), words.next(), words.next());
+        let (command, key, value) = (words.next(), words.next(), words.next());
         let Some(key) = key.filter(|key| !key.is_empty() && key.len() <= TEXT_MAX) else {
             return "BAD say GET key, PUT key value or DEL key\n".to_owned();
         };
@@ -306,7 +305,7 @@ impl Replica {
         if store.lag() > self.lag_max {
             return "STALE\n".to_owned();
         }
-        let word = match (verb, value) {
+        let message = match (command, value) {
             (Some("GET"), None) => {
                 let value = store.get(key);
                 return value.map_or("NONE\n".to_owned(), |value| format!("VALUE {value}\n"));
@@ -315,11 +314,11 @@ impl Replica {
             (Some("DEL"), None) => store.put(key, None),
             _ => return "BAD say GET key, PUT key value or DEL key\n".to_owned(),
         };
-        let Some(word) = word else {
+        let Some(message) = message else {
             return "FULL\n".to_owned();
         };
-        // Others that miss it get it when they compare.
-        drop(self.words.try_send(word));
+        // Anti-entropy repairs a dropped message.
+        drop(self.messages.try_send(message));
         "OK\n".to_owned()
     }
 }

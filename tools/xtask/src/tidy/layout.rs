@@ -1,4 +1,4 @@
-//! How files and crates look: module docs, lengths, lints, no empty rooms, no unnamed scenario.
+//! Layout rules: module docs, file and line lengths, lints, empty files and undocumented scenarios.
 
 use std::collections::BTreeMap;
 
@@ -8,47 +8,47 @@ use super::{
 };
 use crate::workspace::Member;
 
-/// A reader keeps about this much of a file in mind.
+/// Files above this length are hard to read in one go.
 const LINES_WARN: usize = 400;
-/// Past this a file holds two subjects.
+/// Files above this length usually cover two subjects.
 const LINES_MAX: usize = 600;
 /// Two files side by side on a screen.
 const COLUMNS_MAX: usize = 100;
 
 const MODULE_DOC: Rule = Rule {
     name: "module-doc",
-    why: "the first paragraph of a file says what it is, so that nobody reads code to find out",
-    mend: "begin the file with `//!` and a sentence in the paper's words",
+    why: "the first paragraph of a file tells readers what it contains",
+    fix: "begin the file with `//!` and a sentence in the paper's words",
 };
 
 const FILE_LENGTH: Rule = Rule {
     name: "file-length",
     why: "a file is 150 to 400 lines: one subject, read in one go",
-    mend: "split it by what changes together; tests beyond 100 lines go to tests.rs beside",
+    fix: "split it by what changes together; move tests over 100 lines to tests.rs",
 };
 
 const LINE_LENGTH: Rule = Rule {
     name: "line-length",
-    why: "lines end at 100 columns, as rustfmt has it; it leaves long literals alone",
-    mend: "break the line; a string continues after `\\` at its end",
+    why: "the limit is 100 columns, and rustfmt does not wrap long literals",
+    fix: "break the line; a string continues after `\\` at its end",
 };
 
 const EMPTY: Rule = Rule {
     name: "empty-room",
-    why: "a file or crate without content promises what is not there",
-    mend: "write it or remove it; later work brings its own rooms",
+    why: "an empty file or crate misleads readers",
+    fix: "add content or remove it",
 };
 
 const LINTS: Rule = Rule {
     name: "lints",
     why: "every crate obeys the lints of the root manifest",
-    mend: "add `[lints]` with `workspace = true` to its Cargo.toml",
+    fix: "add `[lints]` with `workspace = true` to its Cargo.toml",
 };
 
 const SCENARIO: Rule = Rule {
     name: "scenario-named",
-    why: "a scenario measures a claim, and the claim stands in the docs",
-    mend: "name the scenario in docs/paper-map.md or docs/testing.md, beside what it proves",
+    why: "every scenario checks a claim that the docs state",
+    fix: "list the scenario with its claim in docs/paper-map.md or docs/testing.md",
 };
 
 /// Checks every file by itself, and the scenarios against the docs.
@@ -96,8 +96,7 @@ fn check_rust(file: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
-/// Prose wraps on the screen, an inline table of TOML cannot be broken, and CDDL is a table with
-/// one rule a line.
+/// Returns whether the column limit applies. Prose, TOML inline tables and CDDL rules are exempt.
 fn has_columns(file: &str) -> bool {
     match extension_of(file) {
         Some("rs" | "py" | "sh") => true,
@@ -109,7 +108,7 @@ fn check_columns(file: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let columns = line.chars().count();
-        // An address cannot be broken.
+        // URLs cannot be wrapped.
         if columns > COLUMNS_MAX && !line.contains("https://") {
             let what = format!("{columns} columns, more than {COLUMNS_MAX}");
             findings.push(Finding::new(file, index + 1, &LINE_LENGTH, what));
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_a_warning_and_a_very_long_one_an_error() {
+    fn file_length_warns_and_then_fails() {
         let lines = |n: usize| format!("//! A.\n{}", "mod a;\n".repeat(n - 1));
         assert_eq!(broken(&[("a.rs", &lines(400))]), []);
         assert_eq!(
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_comments_only_is_an_empty_room() {
+    fn file_with_only_comments_counts_as_empty() {
         assert_eq!(
             broken(&[("a.rs", "//! Later.\n\n// Soon.\n")]),
             [("empty-room", 0, false)]

@@ -1,17 +1,16 @@
-//! Rust source as paths with line numbers, without comments and literals: as much of the language
-//! as the rules need.
+//! A minimal Rust lexer that extracts paths with line numbers, skipping comments and literals.
 //!
-//! `use` trees are spread out, so `use std::{fs, net::IpAddr as Ip};` gives `std::fs` and
-//! `std::net::IpAddr`. Everywhere else a path is a run of names joined by `::`; a lone name or
-//! keyword is a path of one part.
+//! `use` trees are expanded, so `use std::{fs, net::IpAddr as Ip};` gives `std::fs` and
+//! `std::net::IpAddr`. Elsewhere a path is a sequence of names joined by `::`, or a single name or
+//! keyword.
 
 /// A path as the source names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Path {
-    /// From 1.
+    /// Line number, starting at 1.
     pub(super) line: usize,
     pub(super) parts: Vec<String>,
-    /// It stands in a `use` declaration.
+    /// Whether the path is in a `use` declaration.
     pub(super) imported: bool,
 }
 
@@ -62,7 +61,7 @@ pub(super) fn paths(source: &str) -> Vec<Path> {
     paths
 }
 
-/// `a::b::c` from `at` on; the index after it.
+/// Parses `a::b::c` at `at`, and returns its parts and the next index.
 fn joined(tokens: &[(Token, usize)], mut at: usize) -> (Vec<String>, usize) {
     let mut parts = Vec::new();
     while let Some((Token::Name(name), _)) = tokens.get(at) {
@@ -77,7 +76,7 @@ fn joined(tokens: &[(Token, usize)], mut at: usize) -> (Vec<String>, usize) {
     (parts, at)
 }
 
-/// One tree of a `use` from `at` on, below `prefix`; the index of the token that ends it.
+/// Parses one `use` tree at `at` below `prefix`, and returns the index of its terminating token.
 fn use_tree(
     tokens: &[(Token, usize)],
     mut at: usize,
@@ -254,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_use_tree_is_spread_out_with_the_line_of_each_leaf() {
+    fn expands_use_tree_with_line_numbers() {
         let source =
             "use std::{\n  fs::{self, File},\n  net::IpAddr as Ip,\n  time::*,\n};\nfn f() {}";
         assert_eq!(
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_literals_hide_what_is_in_them() {
+    fn skips_comments_and_literals() {
         let source = r##"
             // std::fs
             /* std::net /* nested */ tokio */

@@ -1,4 +1,4 @@
-//! The docs point at files and tests that exist.
+//! Checks that the files and tests named in the docs exist.
 
 use std::collections::BTreeSet;
 
@@ -6,23 +6,23 @@ use super::{Finding, Rule, tree::Tree};
 
 const BROKEN: Rule = Rule {
     name: "doc-link",
-    why: "the docs are the map of the tree; a reader who follows them must arrive",
-    mend: "correct the path, or remove the sentence with the file",
+    why: "readers rely on the docs to find files",
+    fix: "correct the path, or remove the sentence with the file",
 };
 
 const NO_TEST: Rule = Rule {
     name: "doc-test",
-    why: "the paper map says which test proves what; a test that is gone proves nothing",
-    mend: "name the test by the name of its function",
+    why: "the paper map cites tests as evidence, so they must exist",
+    fix: "name the test by the name of its function",
 };
 
-/// Pages whose long names in back quotes are names of tests.
+/// Pages on which long names in backticks refer to tests.
 const PROVING: [&str; 2] = ["docs/paper-map.md", "docs/testing.md"];
 
-/// A name of so many words is a sentence, and so a test's.
+/// Minimum number of words for a name to count as a test name.
 const WORDS_MIN: usize = 4;
 
-/// A path in back quotes is a claim if it begins with one of these.
+/// Paths in backticks are checked if they start with one of these.
 const OURS: [&str; 7] = [
     "behaviours/",
     "node/",
@@ -106,7 +106,7 @@ fn links(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The path, from the root, that a link on a page in `dir` means; none for addresses and anchors.
+/// Resolves a link on a page in `dir` relative to the root. Returns `None` for URLs and anchors.
 fn resolved(dir: &str, link: &str) -> Option<String> {
     let link = link.split('#').next().unwrap_or_default();
     if link.is_empty() || link.contains(':') {
@@ -140,7 +140,7 @@ fn quoted_paths(line: &str) -> impl Iterator<Item = String> {
         })
 }
 
-/// `testnet/scenarios/*.toml`: a star stands for one name, and its directory exists.
+/// Returns whether `path` is a glob, such as `testnet/scenarios/*.toml`, in an existing directory.
 fn is_pattern(path: &str, tree: &Tree) -> bool {
     let Some((before, _)) = path.split_once('*') else {
         return false;
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn links_and_quoted_paths_that_lead_nowhere_are_found() {
+    fn finds_broken_links_and_paths() {
         let gone = |path: &str| vec![(format!("`{path}`"), 1)];
         assert_eq!(
             broken("README.md", "see [a](docs/gone.md)"),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_the_paper_map_names_is_there() {
+    fn tests_named_in_paper_map_must_exist() {
         let broken = |page: &str, line: &str| {
             let source = (
                 "a.rs",
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_exists_is_somewhere_else_or_is_an_example_is_let_through() {
+    fn accepts_existing_external_and_example_paths() {
         for line in [
             "[a](ipc.md#frame) [b](https://example.org/x) [c](#here)",
             "`behaviours/core/src/id.rs:3`, `behaviours/core/`, `testnet/scenarios/*.toml`",

@@ -1,5 +1,5 @@
-//! What the source of a pure crate may not name: clock, system, threads, async, transport, and
-//! randomness without a seed.
+//! Forbids clocks, system access, threads, async, transports and unseeded randomness in pure
+//! crates.
 
 use super::{
     Finding, Rule,
@@ -10,39 +10,37 @@ use super::{
 
 const CLOCK: Rule = Rule {
     name: "pure-clock",
-    why: "time is an input; with a clock of its own a machine could be neither replayed nor run \
-          in virtual time",
-    mend: "take `now: opus_core::Time` as an argument",
+    why: "time is an input; a machine that reads a clock cannot be replayed or simulated",
+    fix: "take `now: opus_core::Time` as an argument",
 };
 
 const SYSTEM: Rule = Rule {
     name: "pure-system",
-    why: "a pure crate touches no file, socket, thread, process or environment, so that all three \
-          drivers run the same code",
-    mend: "emit an event and let the node do it; only tests read files, and only \
-           those of the data beside the project",
+    why: "pure crates avoid files, sockets, threads, processes and the environment, so that all \
+         three drivers run the same code",
+    fix: "emit an event and let the node act on it; only tests may read data files",
 };
 
 const ASYNC: Rule = Rule {
     name: "pure-async",
-    why: "a protocol is a value, not a task: inputs go in, outputs come out, nothing waits",
-    mend: "turn the wait into state and a deadline in the timer table",
+    why: "a protocol is a synchronous state machine from inputs to outputs",
+    fix: "turn the wait into state and a deadline in the timer table",
 };
 
 const RANDOM: Rule = Rule {
     name: "pure-random",
     why: "equal seeds give equal runs, byte for byte",
-    mend: "draw from an `opus_core::Rng` made from the machine's seed",
+    fix: "draw from an `opus_core::Rng` made from the machine's seed",
 };
 
 const UNSAFE: Rule = Rule {
     name: "forbid-unsafe",
     why: "a pure crate has no reason for unsafe code",
-    mend: "begin lib.rs, after the module doc, with `#![forbid(unsafe_code)]`",
+    fix: "begin lib.rs, after the module doc, with `#![forbid(unsafe_code)]`",
 };
 
-/// Modules of the standard library that are closed, and the rule that closes them.
-const CLOSED: [(&str, &Rule); 6] = [
+/// Forbidden modules of the standard library, each with its rule.
+const FORBIDDEN: [(&str, &Rule); 6] = [
     ("std::net", &SYSTEM),
     ("std::fs", &SYSTEM),
     ("std::thread", &SYSTEM),
@@ -51,11 +49,11 @@ const CLOSED: [(&str, &Rule); 6] = [
     ("std::os", &SYSTEM),
 ];
 
-/// Of these, what a test (`tests.rs`, a file below `tests/`, or `mod tests` at the end of a file)
-/// may name: it reads data that lies beside the project.
+/// The forbidden modules that tests may use to read data files. Tests are `tests.rs`, files below
+/// `tests/`, and a trailing `mod tests`.
 const OPEN_IN_TESTS: [&str; 2] = ["std::fs", "std::env"];
 
-/// (file, module that it may name), with the reason.
+/// Files that may use one forbidden module.
 const EXCEPTIONS: [(&str, &str); 4] = [
     // `OPUS_SEED` repeats a failed test; the function exists under the feature `testing` only.
     ("behaviours/core/src/seed.rs", "std::env"),
@@ -120,8 +118,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The line of `#[cfg(test)]` before an inline `mod tests`, which ends a file by our order; else
-/// the last line there can be.
+/// Returns the line where the trailing inline test module starts, or `usize::MAX` if there is none.
 fn tests_from(text: &str) -> usize {
     let mut lines = text.lines().enumerate().peekable();
     while let Some((index, line)) = lines.next() {
@@ -146,7 +143,7 @@ fn breach(path: &Path, in_tests: bool) -> Option<&'static Rule> {
                 .strip_prefix(name)
                 .is_some_and(|rest| rest.starts_with('_'))
     });
-    // A lone name may be a variable; a crate's is followed by `::` or imported.
+    // A single name may be a variable, whereas a crate name is imported or followed by `::`.
     if transport && (parts.len() > 1 || path.imported) {
         return Some(&ASYNC);
     }
@@ -157,7 +154,7 @@ fn breach(path: &Path, in_tests: bool) -> Option<&'static Rule> {
     if parts.len() > 1 && CLOCK_NAMES.contains(&first) {
         return Some(&CLOCK);
     }
-    for (closed, rule) in CLOSED {
+    for (closed, rule) in FORBIDDEN {
         if path.begins_with(closed) && !(in_tests && OPEN_IN_TESTS.contains(&closed)) {
             return Some(rule);
         }
@@ -213,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_a_closed_name_is_let_through() {
+    fn accepts_names_that_only_resemble_forbidden_ones() {
         let source = "//! On std::net and tokio.\n#![forbid(unsafe_code)]\n\
                       use std::time::Duration;\nuse crate::net::Link;\n\
                       // std::fs\nfn f(futures: u8) { g(\"async\", futures); network::tokio(); }\n";
@@ -221,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn crates_that_are_not_pure_may_wait_and_touch_the_system() {
+    fn other_crates_may_use_async_and_the_system() {
         let source = "//! Node.\nuse std::fs;\nasync fn f() { tokio::task::yield_now().await }\n";
         assert_eq!(broken("node/src/lib.rs", source), []);
         assert_eq!(broken("node/ipc/src/lib.rs", source), []);
     }
 
     #[test]
-    fn a_test_of_a_pure_crate_may_read_files_but_has_no_clock() {
+    fn pure_crate_tests_may_read_files_but_not_clocks() {
         for file in [
             "behaviours/model/tests/data.rs",
             "behaviours/model/src/last/tests.rs",

@@ -1,4 +1,4 @@
-//! Which crate may know which: the direction table of docs/architecture.md.
+//! Checks crate dependencies against the direction table of docs/architecture.md.
 //!
 //! `model` and `core` <- the protocols <- `site`; `core` <- `swarm` -> libp2p; all of them <-
 //! `node`; `core`, `site`, `net` <- `sim`; `node` as a library and `net` <- `lab`.
@@ -10,9 +10,9 @@ use crate::workspace::Member;
 
 const DIRECTION: Rule = Rule {
     name: "direction",
-    why: "cargo holds the fence between the layers; a protocol that knows a sibling, or a pure \
-          crate that knows the node, can no longer be run by all three drivers",
-    mend: "move the decision to behaviours/site, or the shared type to behaviours/core; if the \
+    why: "all three drivers must be able to run a protocol, so it cannot depend on a sibling or on \
+         the node",
+    fix: "move the decision to behaviours/site, or the shared type to behaviours/core; if the \
            architecture really changes, change ROOMS in tools/xtask/src/tidy/rooms.rs together \
            with docs/architecture.md",
 };
@@ -20,32 +20,32 @@ const DIRECTION: Rule = Rule {
 const UNKNOWN: Rule = Rule {
     name: "room",
     why: "every crate has its place in the direction table",
-    mend: "add it to ROOMS in tools/xtask/src/tidy/rooms.rs and to docs/architecture.md",
+    fix: "add it to ROOMS in tools/xtask/src/tidy/rooms.rs and to docs/architecture.md",
 };
 
 const PURE: Rule = Rule {
     name: "pure-dependency",
     why: "a pure crate runs in the simulator, the lab and the node alike, and compiles for \
           wasm32; it needs no runtime, transport, clock or system",
-    mend: "keep the I/O in node or swarm; for a crate that is pure itself, add it to \
+    fix: "keep the I/O in node or swarm; for a crate that is pure itself, add it to \
            PURE_EXTERNAL in tools/xtask/src/tidy/rooms.rs",
 };
 
 const LIBP2P: Rule = Rule {
     name: "libp2p",
-    why: "only swarm, node, lab and the testnet command line know libp2p; the others build in \
-          seconds and can be read without it",
-    mend: "go through opus-ipc (applications) or through a Machine (protocols)",
+    why: "only swarm, node, lab and the testnet command line use libp2p, so that the other crates \
+         build quickly",
+    fix: "go through opus-ipc (applications) or through a Machine (protocols)",
 };
 
-/// A crate of ours and what it may know.
+/// A workspace crate and its allowed dependencies.
 #[derive(Debug)]
 pub(super) struct Room {
     name: &'static str,
     /// Directory, relative to the root.
     pub(super) dir: &'static str,
     kind: Kind,
-    /// Crates of ours that it may depend on.
+    /// The workspace crates that it may depend on.
     may: &'static [&'static str],
 }
 
@@ -343,7 +343,7 @@ pub(super) const ROOMS: [Room; 28] = [
     room("xtask", "tools/xtask", Kind::Plain, &[]),
 ];
 
-/// Crates from outside that a pure crate may name. All are pure themselves.
+/// External crates that a pure crate may depend on. All are pure themselves.
 const PURE_EXTERNAL: [&str; 14] = [
     "aegis",
     "blake3",
@@ -361,10 +361,10 @@ const PURE_EXTERNAL: [&str; 14] = [
     "toml",
 ];
 
-/// What the tests and benches of a pure crate may name besides.
+/// Additional crates allowed in the tests and benches of a pure crate.
 const PURE_EXTERNAL_IN_TESTS: [&str; 4] = ["clarabel", "divan", "proptest", "serde_json"];
 
-/// What no pure crate reaches, not even through others.
+/// Crates that a pure crate must not depend on, even transitively.
 const RUNTIMES: [&str; 9] = [
     "async-io",
     "futures",
@@ -402,7 +402,7 @@ fn check_member(member: &Member) -> Vec<Finding> {
         }
     }
     for on in &member.dev {
-        // A crate may name itself to switch its own features on.
+        // A crate may depend on itself to enable its own features.
         if is_ours(on) && on != room.name && !room.may.contains(&on.as_str()) {
             found(
                 &DIRECTION,

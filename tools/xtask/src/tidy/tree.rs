@@ -1,4 +1,4 @@
-//! The files that the rules read: everything under version control or about to be.
+//! The files that the rules check: all tracked and untracked files that git does not ignore.
 
 use std::{
     collections::BTreeMap,
@@ -9,18 +9,17 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// Directories that are never walked when there is no git: what builds and runs leave behind.
+/// Output directories that are skipped when git is unavailable.
 const LEFT_OUT: [&str; 4] = [".git", "target", "out", "run"];
 
-/// Text files by path, relative to the root, with `/` between parts. Files that are not UTF-8
-/// (pictures, golden bytes) are not in it.
+/// The UTF-8 files by path, relative to the root and with `/` as the separator.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     files: BTreeMap<String, String>,
 }
 
 impl Tree {
-    /// Reads what git tracks or would add; without git (a tarball), what lies there.
+    /// Reads the files that git lists, or walks the directory if git is unavailable.
     pub(super) fn read(root: &Path) -> Result<Self> {
         let paths = match tracked(root) {
             Some(paths) => paths,
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_there_when_a_file_is_below_it() {
+    fn directory_exists_if_it_contains_a_file() {
         let tree = Tree::of(&[("docs/ipc/a.md", ""), ("docs/ipc.md", "")]);
         assert!(tree.has_dir("docs/ipc/"));
         assert!(!tree.has_dir("docs/ip"));

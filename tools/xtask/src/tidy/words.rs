@@ -1,21 +1,20 @@
-//! Words that no committed file holds: paths of somebody's machine, and notes that something is
-//! still to be done.
+//! Forbids machine-specific paths and markers of unfinished work in committed files.
 
 use super::{Finding, Rule, tree::Tree};
 
 const MACHINE_PATH: Rule = Rule {
     name: "machine-path",
-    why: "the project is cloned anywhere; a path of one machine is wrong on all others",
-    mend: "write the path relative to the project, or make a directory with `tempfile`",
+    why: "a machine-specific path is wrong in every other checkout",
+    fix: "write the path relative to the project, or make a directory with `tempfile`",
 };
 
 const UNFINISHED: Rule = Rule {
     name: "unfinished",
-    why: "what is committed is finished; what is not belongs in an issue",
-    mend: "do it, or open an issue and describe the limit as it is",
+    why: "unfinished work belongs in an issue",
+    fix: "do it, or open an issue and describe the limit as it is",
 };
 
-/// Roots of paths that exist on somebody's machine only.
+/// Roots of machine-specific paths.
 const MACHINE_PATHS: [&str; 5] = ["/work/", "/root/", "/tmp/", "/home/", "/Users/"];
 
 const UNFINISHED_WORDS: [&str; 6] = [
@@ -27,7 +26,7 @@ const UNFINISHED_WORDS: [&str; 6] = [
     "Room to be furnished",
 ];
 
-/// Files that must spell the words: this one; and those whose text is not ours.
+/// Exempt files: this one, and third-party or generated text.
 const EXEMPT: [&str; 4] = [
     "tools/xtask/src/tidy/words.rs",
     "LICENSE-MIT",
@@ -35,9 +34,9 @@ const EXEMPT: [&str; 4] = [
     "Cargo.lock",
 ];
 
-/// (beginning of a file's path, root of machine paths that may stand in it), with the reason.
+/// Pairs of a file prefix and a path root that those files may contain.
 const ALLOWED_PATHS: [(&str, &str); 2] = [
-    // Made-up places that settings are resolved to in tests; nothing there is opened.
+    // The tests resolve settings to fictional paths and never open them.
     ("node/src/config", "/home/"),
     ("node/src/config", "/tmp/"),
 ];
@@ -81,8 +80,8 @@ fn is_allowed(file: &str, path: &str) -> bool {
         .any(|(prefix, allowed)| *allowed == path && file.starts_with(prefix))
 }
 
-/// Whether `word` occurs in `line` with no letter, digit, `_`, `~` or dot before it and, if it
-/// ends with a letter, none after it.
+/// Returns whether `word` occurs in `line` on its own, and not within a longer word or relative
+/// path.
 fn stands_alone(line: &str, word: &str) -> bool {
     let is_word = |c: char| c == '_' || c.is_alphanumeric();
     line.match_indices(word).any(|(at, _)| {
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_only_contain_such_a_part_are_let_through() {
+    fn accepts_paths_that_only_contain_a_forbidden_root() {
         for line in [
             "frame/work/a",
             "~/work/",
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_of_the_licences_are_not_ours_to_change() {
+    fn licence_texts_are_exempt() {
         assert_eq!(broken("LICENSE-APACHE", "XXX"), [""; 0]);
     }
 }

@@ -1,4 +1,4 @@
-//! Of `dicast.*`.
+//! Vectors of `dicast.*`.
 
 use super::{Of, PEER};
 use crate::message::{

@@ -1,4 +1,4 @@
-//! Of `overlay.*`.
+//! Vectors of `overlay.*`.
 
 use super::{APP, Of, PEER};
 use crate::message::{
@@ -125,7 +125,7 @@ fn link(cost_ms: Option<f64>) -> LinkCost {
     }
 }
 
-/// Without a price, and with all that there are.
+/// Returns empty prices, and prices with every field set.
 fn plain_and_dear() -> [LinkPrices; 2] {
     let plain = LinkPrices {
         link_price_ms: 0.0,

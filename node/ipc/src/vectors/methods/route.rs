@@ -1,4 +1,4 @@
-//! Where services are, and what their replicas did.
+//! Vectors of `route.*` and `app.report`.
 
 use super::{APP, Of, PEER};
 use crate::message::{

@@ -1,4 +1,4 @@
-//! Of `node.usage` and `node.traffic`.
+//! Vectors of `node.usage` and `node.traffic`.
 
 use super::{APP, Of};
 use crate::message::{Code, Fault, NodeTraffic, NodeUsage, TrafficLine, UsageBy, UsageLine};

@@ -1,5 +1,4 @@
-//! The figure against the figures that central algorithms gave before: a table of the project's
-//! design, each column within its tolerance.
+//! Compares Figure 2 with reference values from the design, each within its tolerance.
 
 use opus_model::{Stretch, spanner};
 
@@ -19,7 +18,7 @@ const TABLE: [Row; 7] = [
     (f64::INFINITY, (1.0, 1e-9), 0.522, (1.515, 0.06), 1.0),
 ];
 
-/// The original graphs; prints SKIP where they are missing, fails then under
+/// Loads the original graphs. If they are missing, prints SKIP, or fails under
 /// `OPUS_REQUIRE_DATA=1`.
 fn graphs(draws: u64) -> Option<Vec<World>> {
     let data = std::env::var_os("OPUS_DATA").map_or_else(
@@ -43,7 +42,7 @@ fn graphs(draws: u64) -> Option<Vec<World>> {
     }
 }
 
-/// Worlds of six networks of our own.
+/// Returns worlds from six generated networks.
 fn generated(draws: u64) -> Worlds {
     transit_stub(Extent {
         graphs: GRAPHS,
@@ -57,12 +56,12 @@ fn assert_near(what: &str, alpha: f64, found: f64, (expected, tolerance): (f64, 
     let off = (found - expected).abs();
     assert!(
         off <= tolerance,
-        "{what} at {alpha}: {found}, not {expected} to {tolerance}"
+        "{what} at {alpha}: got {found}, expected {expected} within {tolerance}"
     );
 }
 
 #[test]
-fn the_graphs_of_the_literature_give_figure_2() {
+fn original_graphs_reproduce_figure_2() {
     let Some(worlds) = graphs(20) else {
         return;
     };
@@ -74,7 +73,8 @@ fn the_graphs_of_the_literature_give_figure_2() {
         let point = point.expect("the figure goes to infinity");
         assert_eq!(point.draws, 120);
         assert_near("LAST/MST", alpha, point.cost_mst, cost);
-        // No tolerance is given: half of that of the other ratio, which is of the same trees.
+        // The reference has no tolerance here, so derive one from the other ratio of the same
+        // trees.
         assert_near(
             "LAST/SPT",
             alpha,
@@ -102,7 +102,7 @@ const SPANNERS: [(f64, (f64, f64), f64, f64); 3] = [
 ];
 
 #[test]
-fn the_graphs_of_the_literature_give_light_spanners() {
+fn original_graphs_give_light_spanners() {
     let Some(worlds) = graphs(5) else {
         return;
     };
@@ -123,7 +123,7 @@ fn the_graphs_of_the_literature_give_light_spanners() {
 }
 
 #[test]
-fn generated_networks_give_a_figure_of_the_same_shape() {
+fn generated_networks_give_the_same_shape() {
     let worlds = generated(2);
     let series = central(&worlds);
     let (first, last) = (
@@ -146,7 +146,7 @@ fn generated_networks_give_a_figure_of_the_same_shape() {
 }
 
 #[test]
-fn a_second_series_has_the_same_columns_and_lines_of_its_own() {
+fn second_series_shares_columns_and_adds_lines() {
     let worlds = generated(1);
     let star = Series::of("star", &worlds.all, |world, _| {
         let rows = 0..world.matrix.len();

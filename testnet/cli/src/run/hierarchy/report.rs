@@ -1,4 +1,4 @@
-//! The report of a scenario of the hierarchy: one HTML file without scripts, pictures inside.
+//! The report of a hierarchy scenario: one HTML file with inline charts and no scripts.
 
 use anyhow::Context;
 use opus_report::{
@@ -9,7 +9,7 @@ use opus_sim::{DicastOutcome, DicastScenario, HistorySample};
 
 use super::super::report::{STYLE, escaped};
 
-/// The report over all runs, each with its pictures. Errors: a figure is not finite.
+/// Renders the report for all runs. Fails if a metric is not finite.
 pub(super) fn html(scenario: &DicastScenario, runs: &[&DicastOutcome]) -> anyhow::Result<String> {
     let mut html = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{name}</title>\
@@ -36,7 +36,7 @@ pub(super) fn html(scenario: &DicastScenario, runs: &[&DicastOutcome]) -> anyhow
 
 fn verdict(html: &mut String, run: &DicastOutcome) {
     if run.expect_failed.is_empty() {
-        html.push_str("<p><b>All that the scenario expects of this run holds.</b></p>");
+        html.push_str("<p><b>All expectations hold for this run.</b></p>");
     } else {
         put(
             html,
@@ -76,17 +76,17 @@ fn pictures_of_answers(html: &mut String, history: &[HistorySample]) {
     let line = |name, value| line_of(history, name, value);
     chart(
         html,
-        "bytes sent by the mean node in a second",
+        "mean bytes sent per node and second",
         &[line("mean", |row| Some(row.sent_mean))],
     );
     chart(
         html,
-        "bytes sent or received by the worst node in a second",
+        "maximum bytes sent or received per node and second",
         &[line("worst", |row| Some(row.traffic_max as f64))],
     );
     chart(
         html,
-        "age of the answers for the load at the root, seconds",
+        "age of the root's load aggregate, seconds",
         &[
             line("median", |row| row.age_s.map(|it| it.0)),
             line("99th percentile", |row| row.age_s.map(|it| it.1)),
@@ -94,7 +94,7 @@ fn pictures_of_answers(html: &mut String, history: &[HistorySample]) {
     );
     chart(
         html,
-        "distance of these answers from the truth of the moment, over the tolerance",
+        "error of the aggregate, relative to the tolerance",
         &[
             line("median", |row| row.error_over_eps.map(|it| it.0)),
             line("99th percentile", |row| row.error_over_eps.map(|it| it.1)),
@@ -102,7 +102,7 @@ fn pictures_of_answers(html: &mut String, history: &[HistorySample]) {
     );
     chart(
         html,
-        "half their width, over the tolerance",
+        "error bound, relative to the tolerance",
         &[
             line("median", |row| row.half_width_over_eps.map(|it| it.0)),
             line("99th percentile", |row| {
@@ -119,31 +119,29 @@ fn pictures_of_nodes(html: &mut String, history: &[HistorySample]) {
         "nodes",
         &[
             line("running", |row| Some(row.alive as f64)),
-            line("of these not covered", |row| {
-                Some((row.alive - row.covered) as f64)
-            }),
-            line("seats of the dead", |row| Some(row.dead_seats as f64)),
+            line("not covered", |row| Some((row.alive - row.covered) as f64)),
+            line("entries of failed nodes", |row| Some(row.dead_seats as f64)),
         ],
     );
     chart(
         html,
-        "share of the running nodes that is covered",
+        "fraction of running nodes covered",
         &[line("covered", |row| {
             Some(row.covered as f64 / row.alive.max(1) as f64)
         })],
     );
     chart(
         html,
-        "trees; nodes with two seats; nodes with none",
+        "trees, and nodes in two clusters or none",
         &[
             line("trees", |row| Some(row.roots as f64)),
-            line("two seats", |row| Some(row.seated_twice as f64)),
+            line("two clusters", |row| Some(row.seated_twice as f64)),
             line("none", |row| Some(row.unseated as f64)),
         ],
     );
 }
 
-/// A row a second of each run.
+/// Formats the history as CSV, with one row per run and second.
 pub(super) fn history(runs: &[&DicastOutcome]) -> String {
     let mut csv = String::from(
         "nodes,seed,at_s,alive,covered,roots,dead_seats,unseated,seated_twice,sent_mean,\

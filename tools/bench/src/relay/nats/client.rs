@@ -1,4 +1,4 @@
-//! As much of the client protocol of NATS as two programs need, with as little work as possible.
+//! A minimal, low-overhead NATS client.
 
 use anyhow::{Context, bail};
 use async_trait::async_trait;
@@ -11,7 +11,7 @@ use tokio::{
 use crate::relay::line::{Publisher, Subscriber};
 
 const SUBJECT: &str = "line";
-/// Room for each read: as much as a large burst.
+/// Read buffer size, enough for a large burst.
 const READ_BYTES: usize = 256 << 10;
 /// Longest line of the protocol that is read here; INFO is the longest.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -21,9 +21,9 @@ struct Client {
     read: BytesMut,
 }
 
-/// What a server says.
+/// A frame from the server.
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum ServerFrame {
     Message(Bytes),
     Ping,
     Pong,
@@ -69,11 +69,11 @@ impl Publisher for Source {
 impl Subscriber for Client {
     async fn next(&mut self, payloads: &mut Vec<Bytes>) -> anyhow::Result<()> {
         loop {
-            while let Some(said) = parse(&mut self.read)? {
-                match said {
-                    Said::Message(payload) => payloads.push(payload),
-                    Said::Ping => self.stream.write_all(b"PONG\r\n").await?,
-                    Said::Pong | Said::Other => {}
+            while let Some(frame) = parse(&mut self.read)? {
+                match frame {
+                    ServerFrame::Message(payload) => payloads.push(payload),
+                    ServerFrame::Ping => self.stream.write_all(b"PONG\r\n").await?,
+                    ServerFrame::Pong | ServerFrame::Other => {}
                 }
             }
             if !payloads.is_empty() {
@@ -96,12 +96,12 @@ impl Client {
         Ok(client)
     }
 
-    /// Returns when the server has done all that it was told.
+    /// Waits until the server has processed all previous commands.
     async fn settle(&mut self) -> anyhow::Result<()> {
         self.stream.write_all(b"PING\r\n").await?;
         loop {
             match parse(&mut self.read)? {
-                Some(Said::Pong) => return Ok(()),
+                Some(ServerFrame::Pong) => return Ok(()),
                 Some(_) => {}
                 None => self.read().await?,
             }
@@ -117,8 +117,8 @@ impl Client {
     }
 }
 
-/// Takes the next thing said out of `read`; `None` if it is not whole yet.
-fn parse(read: &mut BytesMut) -> anyhow::Result<Option<Said>> {
+/// Parses the next frame from `read`. Returns `None` if it is incomplete.
+fn parse(read: &mut BytesMut) -> anyhow::Result<Option<ServerFrame>> {
     let Some(end) = read.windows(2).position(|two| two == b"\r\n") else {
         if read.len() > LINE_BYTES_MAX {
             bail!("nats-server does not speak its protocol");
@@ -126,7 +126,7 @@ fn parse(read: &mut BytesMut) -> anyhow::Result<Option<Said>> {
         return Ok(None);
     };
     let line = std::str::from_utf8(&read[..end])?;
-    let said = match line.split(' ').next().unwrap_or_default() {
+    let frame = match line.split(' ').next().unwrap_or_default() {
         "MSG" => {
             let size = line.rsplit(' ').next().unwrap_or_default();
             let size: usize = size.parse().context("a message without a size")?;
@@ -136,15 +136,15 @@ fn parse(read: &mut BytesMut) -> anyhow::Result<Option<Said>> {
             read.advance(end + 2);
             let payload = read.split_to(size).freeze();
             read.advance(2);
-            return Ok(Some(Said::Message(payload)));
+            return Ok(Some(ServerFrame::Message(payload)));
         }
-        "PING" => Said::Ping,
-        "PONG" => Said::Pong,
+        "PING" => ServerFrame::Ping,
+        "PONG" => ServerFrame::Pong,
         "-ERR" => bail!("nats-server refused: {line}"),
-        _ => Said::Other,
+        _ => ServerFrame::Other,
     };
     read.advance(end + 2);
-    Ok(Some(said))
+    Ok(Some(frame))
 }
 
 #[cfg(test)]
@@ -152,26 +152,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_says_is_read_whole_at_any_cut() {
-        let said =
+    fn parses_frames_split_at_any_byte() {
+        let frame =
             b"INFO {\"a b\":1}\r\nPONG\r\nMSG line 1 4\r\n\r\n\r\n\r\nMSG line 1 0\r\n\r\nPING\r\n";
-        for cut in 0..said.len() {
-            let mut read = BytesMut::from(&said[..cut]);
+        for cut in 0..frame.len() {
+            let mut read = BytesMut::from(&frame[..cut]);
             let mut all = Vec::new();
             while let Some(one) = parse(&mut read).unwrap() {
                 all.push(one);
             }
-            read.extend_from_slice(&said[cut..]);
+            read.extend_from_slice(&frame[cut..]);
             while let Some(one) = parse(&mut read).unwrap() {
                 all.push(one);
             }
-            let message = |text| Said::Message(Bytes::from_static(text));
+            let message = |text| ServerFrame::Message(Bytes::from_static(text));
             let expected = [
-                Said::Other,
-                Said::Pong,
+                ServerFrame::Other,
+                ServerFrame::Pong,
                 message(b"\r\n\r\n"),
                 message(b""),
-                Said::Ping,
+                ServerFrame::Ping,
             ];
             assert_eq!(all, expected, "cut at {cut}");
             assert!(read.is_empty());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_and_what_is_no_protocol_are_errors() {
+    fn rejects_errors_and_malformed_input() {
         assert!(parse(&mut BytesMut::from(&b"-ERR 'no'\r\n"[..])).is_err());
         assert!(parse(&mut BytesMut::from(&b"MSG line 1 x\r\n"[..])).is_err());
         assert!(parse(&mut BytesMut::zeroed(LINE_BYTES_MAX + 1)).is_err());

@@ -1,4 +1,4 @@
-//! Made-up crates that break the direction table, each in one way.
+//! Synthetic crates that each violate the direction table in one way.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn a_protocol_may_know_core_and_model() {
 }
 
 #[test]
-fn a_protocol_must_not_know_a_sibling_not_even_in_its_tests() {
+fn rejects_sibling_dependency_even_in_tests() {
     let probe = member(
         "opus-probe",
         "behaviours/probe",
@@ -79,7 +79,7 @@ fn a_pure_crate_must_not_name_a_runtime() {
 }
 
 #[test]
-fn a_pure_crate_must_not_reach_a_runtime_through_others() {
+fn rejects_transitive_runtime_in_pure_crate() {
     let sim = member(
         "opus-sim",
         "testnet/sim",
@@ -106,7 +106,7 @@ fn an_application_must_not_reach_libp2p() {
 }
 
 #[test]
-fn a_crate_that_the_table_does_not_know_is_told() {
+fn reports_unknown_or_misplaced_crate() {
     let stray = member("opus-common", "behaviours/common", &[], &[], &[]);
     assert_eq!(broken(stray)[0].0, "room");
     let moved = member("opus-core", "core", &[], &[], &[]);

@@ -1,7 +1,7 @@
-//! The service of the demo: a replica wherever the market gives it slots, and clients at each node.
+//! The demo's key-value store: clients at every node, and a replica wherever the store holds slots.
 //!
-//! What a node's runner does with a process, a *keeper* does here with a task. Clients ask their
-//! node where to go, as any program does, and go on to the next replica when one does not answer.
+//! A task per node starts the replicas, in place of the node's process runner. Clients resolve the
+//! service through their node, like any program, and try the next replica after a timeout.
 
 use std::{
     io,
@@ -25,20 +25,20 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Requests a second that a slot serves here.
+/// Requests per second that one slot serves.
 const CAPACITY: u64 = 50;
-/// Between two looks of a keeper at the leases of its node.
-const LOOK: Duration = Duration::from_millis(200);
-/// Slower is not in time; as the spec says.
+/// Poll interval for a node's leases.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The latency target from the spec.
 const IN_TIME: Duration = Duration::from_millis(200);
-/// A replica that does not answer within this time is passed over.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Replicas that a client tries, and how often it begins anew, after a pause.
+/// Time after which a client tries the next replica.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Replicas tried per round, rounds per request, and the pause between rounds.
 const TRIES: usize = 3;
 const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(400);
 
-/// What became of the requests of all clients.
+/// Request counters shared by all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     asked: AtomicU64,
@@ -46,7 +46,7 @@ pub(crate) struct Counts {
     in_time: AtomicU64,
 }
 
-/// The same at a moment.
+/// A snapshot of the request counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     pub(crate) asked: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Counted {
 }
 
 impl Counts {
-    /// Requests under way are not in it.
+    /// Reads the counters. Requests in progress are excluded.
     pub(crate) fn now(&self) -> Counted {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Counted {
@@ -66,33 +66,33 @@ impl Counts {
     }
 }
 
-/// One node of the demo, as its programs have it.
+/// The handles that programs need to use one node.
 #[derive(Clone, Debug)]
 pub(super) struct Site {
     pub(super) handle: Handle,
     pub(super) door: Door,
-    /// Round trips from here, by node.
+    /// Round-trip time to each node.
     pub(super) trips: Arc<Vec<(NodeId, Duration)>>,
 }
 
-/// Keepers and clients of all nodes. They end when it is dropped.
+/// The replicas and clients of all nodes. Dropping it stops them.
 #[derive(Debug)]
-pub(super) struct Shop {
+pub(super) struct Store {
     pub(super) counts: Arc<Counts>,
-    /// Requests a second of the clients at each node.
+    /// Requests per second at each node.
     rates: Vec<Arc<AtomicU32>>,
     _tasks: JoinSet<()>,
 }
 
-impl Shop {
+impl Store {
     pub(super) fn open(sites: Vec<Site>, app: &AppRef, overlay: OverlayId, rate: u32) -> Self {
         let counts = Arc::new(Counts::default());
         let mut tasks = JoinSet::new();
         let mut rates = Vec::new();
         for site in sites {
             let rate = Arc::new(AtomicU32::new(rate));
-            tasks.spawn(keep(site.clone(), app.clone(), overlay));
-            tasks.spawn(visit(
+            tasks.spawn(run_replicas(site.clone(), app.clone(), overlay));
+            tasks.spawn(run_clients(
                 site,
                 app.clone(),
                 Arc::clone(&rate),
@@ -107,23 +107,23 @@ impl Shop {
         }
     }
 
-    /// Clients of these nodes send so many requests a second from here on.
+    /// Sets the request rate of `nodes`, in requests per second.
     pub(super) fn crowd(&self, nodes: &[usize], rate: u32) {
         for &node in nodes {
             self.rates[node].store(rate, Ordering::Relaxed);
         }
     }
 
-    /// Waits until somebody was served.
-    pub(super) async fn is_open(&self) {
+    /// Waits until the first request is served.
+    pub(super) async fn wait_until_serving(&self) {
         while self.counts.now().served == 0 {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Starts a replica when the application gets slots at a node; it ends when it has none.
-async fn keep(site: Site, app: AppRef, overlay: OverlayId) {
+/// Runs a replica on a node for as long as the application holds slots there.
+async fn run_replicas(site: Site, app: AppRef, overlay: OverlayId) {
     loop {
         let lease = site.handle.ask(move |core| {
             let mut leases = core.leases().filter(|lease| lease.bidder.app == overlay);
@@ -133,10 +133,10 @@ async fn keep(site: Site, app: AppRef, overlay: OverlayId) {
             return;
         };
         if let Some(lease) = lease {
-            // Whatever it died of: there is another look.
+            // The next poll restarts a failed replica.
             drop(replica(&site, &app, lease).await);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -157,25 +157,25 @@ async fn replica(site: &Site, app: &AppRef, lease: u64) -> anyhow::Result<()> {
     Ok(serve::serve(&client, listener, options).await?)
 }
 
-/// The clients of one node.
-async fn visit(site: Site, app: AppRef, rate: Arc<AtomicU32>, counts: Arc<Counts>) {
+/// Runs the clients of one node.
+async fn run_clients(site: Site, app: AppRef, rate: Arc<AtomicU32>, counts: Arc<Counts>) {
     let service = loop {
         let wanted = app.clone();
         match site.handle.ask(move |core| core.subscribe(&wanted)).await {
             Ok(Ok(service)) => break service,
-            Ok(Err(_)) => sleep(LOOK).await,
+            Ok(Err(_)) => sleep(POLL_INTERVAL).await,
             Err(_) => return,
         }
     };
     let mut requests = JoinSet::new();
-    // The clients of a dead node are gone with it.
+    // The clients stop with their node.
     while site.handle.ask(|_| ()).await.is_ok() {
         let (service, trips) = (Arc::clone(&service), Arc::clone(&site.trips));
         let counts = Arc::clone(&counts);
         requests.spawn(async move {
             let began = Instant::now();
             let served = request(&service, &trips).await;
-            // What nobody can serve yet is no loss.
+            // Failures before the first replica starts are not counted.
             if served || counts.now().served > 0 {
                 counts.asked.fetch_add(1, Ordering::Relaxed);
                 counts.served.fetch_add(served.into(), Ordering::Relaxed);
@@ -188,7 +188,7 @@ async fn visit(site: Site, app: AppRef, rate: Arc<AtomicU32>, counts: Arc<Counts
     }
 }
 
-/// Whether one of the replicas answered, if not at once then soon.
+/// Sends one request with retries, and returns whether a replica answered.
 async fn request(service: &Subscription, trips: &[(NodeId, Duration)]) -> bool {
     for _ in 0..ROUNDS {
         if try_all(service, trips).await {
@@ -205,10 +205,10 @@ async fn try_all(service: &Subscription, trips: &[(NodeId, Duration)]) -> bool {
         let Some(port) = drawn.replica.ports.first() else {
             continue;
         };
-        // The replica is in this process; its node is not near for that.
+        // The replica runs in this process, so emulate the round trip to its node.
         let trip = trips.iter().find(|(id, _)| *id == node);
         sleep(trip.map_or(Duration::ZERO, |(_, trip)| *trip)).await;
-        let answer = timeout(PATIENCE, say(port.port, "GET colour"));
+        let answer = timeout(REQUEST_TIMEOUT, send_line(port.port, "GET colour"));
         let answer = answer.await.ok().and_then(Result::ok);
         if answer.is_some_and(|answer| answer.starts_with("VALUE") || answer == "NONE\n") {
             return true;
@@ -217,7 +217,7 @@ async fn try_all(service: &Subscription, trips: &[(NodeId, Duration)]) -> bool {
     false
 }
 
-async fn say(port: u16, line: &str) -> io::Result<String> {
+async fn send_line(port: u16, line: &str) -> io::Result<String> {
     let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await?);
     stream.write_all(format!("{line}\n").as_bytes()).await?;
     let mut answer = String::new();

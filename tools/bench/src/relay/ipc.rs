@@ -1,8 +1,8 @@
-//! Programs at a node's data plane, by `opus-ipc/1` over a Unix socket.
+//! Connects programs to a node's data plane through `opus-ipc/1` over a Unix socket.
 //!
-//! The node's own service wants a deployed application first, and an overlay that has formed; this
-//! one has an attachment from the start. Frames take the same way: queued in the order of the
-//! calls, and acknowledged once the program's socket has them.
+//! The node's own service needs a deployed application and a formed overlay, whereas this one
+//! starts out attached. Frames take the same path: they are queued in call order and acknowledged
+//! once written to the program's socket.
 
 use std::{collections::VecDeque, io, sync::Arc};
 
@@ -23,17 +23,17 @@ use tokio::{
 
 use super::line::{Publisher, Subscriber};
 
-/// Frames on their way to the program that receives.
+/// Maximum frames in flight to the subscriber.
 const CREDIT: u64 = 1_024;
-/// Calls that wait at a node: as many as its own service lets wait.
+/// Maximum queued calls, as in the node's own service.
 const CALLS_MAX: usize = 64;
-/// Calls that the program makes before it waits for the answer to the first.
+/// Maximum calls that the publisher pipelines.
 const CALLS_AHEAD: usize = 32;
 
-/// What a node offers to a program.
-pub(super) struct Desk {
+/// The parts of a node that serve a program.
+pub(super) struct DataPlane {
     pub(super) data: Arc<Data>,
-    /// Where the node runs.
+    /// The node's runtime.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) me: NodeId,
     pub(super) overlay: OverlayId,
@@ -41,7 +41,7 @@ pub(super) struct Desk {
 }
 
 struct Attached {
-    desk: Desk,
+    plane: DataPlane,
     sends: mpsc::Sender<(FramesSend, Reply<Sent>)>,
 }
 
@@ -55,8 +55,8 @@ impl Service for Attached {
                     reply.err(Fault::new(Code::Quota, "too many sends wait"));
                 }
             }
-            Request::FramesRecv(_, sink) => match self.desk.data.deliveries(self.desk.sink) {
-                Some(deliveries) => drop(self.desk.runtime.spawn(deliver(deliveries, sink))),
+            Request::FramesRecv(_, sink) => match self.plane.data.deliveries(self.plane.sink) {
+                Some(deliveries) => drop(self.plane.runtime.spawn(deliver(deliveries, sink))),
                 None => sink.err(Fault::new(Code::NotFound, "no program receives here")),
             },
             other => other.refuse(Fault::new(Code::Unsupported, "only frames pass here")),
@@ -86,15 +86,19 @@ async fn deliver(deliveries: Deliveries, sink: Sink<Frame>) {
     }
 }
 
-/// A program that is connected to `desk`.
-async fn program(desk: Desk) -> anyhow::Result<Client> {
+/// A program that is connected to `plane`.
+async fn program(plane: DataPlane) -> anyhow::Result<Client> {
     let about = About {
         node: "bench".to_owned(),
-        id: desk.me,
+        id: plane.me,
         version: "0".to_owned(),
         network: "main".to_owned(),
     };
-    let (data, overlay, runtime) = (Arc::clone(&desk.data), desk.overlay, desk.runtime.clone());
+    let (data, overlay, runtime) = (
+        Arc::clone(&plane.data),
+        plane.overlay,
+        plane.runtime.clone(),
+    );
     let (sends, mut queue) = mpsc::channel::<(FramesSend, Reply<Sent>)>(CALLS_MAX);
     runtime.spawn(async move {
         while let Some((params, reply)) = queue.recv().await {
@@ -109,11 +113,11 @@ async fn program(desk: Desk) -> anyhow::Result<Client> {
             });
         }
     });
-    let server = Server::new(Arc::new(Attached { desk, sends }), about);
+    let server = Server::new(Arc::new(Attached { plane, sends }), about);
     let (ours, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
     runtime.spawn(async move {
-        // A socket belongs to the runtime that made it: this one is handed to the node's.
+        // A socket is bound to the runtime that registered it, so move this one to the node's.
         if let Ok(theirs) = UnixStream::from_std(theirs) {
             server.serve(theirs, Peer::admin()).await;
         }
@@ -140,11 +144,10 @@ impl Dial for Pair {
     }
 }
 
-/// The program that sends. It does not wait for each answer: the node holds it back by answering
-/// late.
+/// The publisher. It pipelines calls, and late replies provide back-pressure.
 struct Source {
     client: Client,
-    /// Calls whose answer was not looked at so far, the oldest first, with their frames.
+    /// Pending calls and their frame counts, oldest first.
     ahead: VecDeque<(Answer<Sent>, u64)>,
 }
 
@@ -152,14 +155,14 @@ struct Receiver {
     frames: Items<Frame>,
 }
 
-pub(super) async fn publisher(desk: Desk) -> anyhow::Result<impl Publisher> {
-    let client = program(desk).await?;
+pub(super) async fn publisher(plane: DataPlane) -> anyhow::Result<impl Publisher> {
+    let client = program(plane).await?;
     let ahead = VecDeque::new();
     Ok(Source { client, ahead })
 }
 
-pub(super) async fn subscriber(desk: Desk) -> anyhow::Result<impl Subscriber> {
-    let client = program(desk).await?;
+pub(super) async fn subscriber(plane: DataPlane) -> anyhow::Result<impl Subscriber> {
+    let client = program(plane).await?;
     let params = FramesRecv {
         att: 1,
         flow: None,

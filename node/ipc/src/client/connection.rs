@@ -1,4 +1,4 @@
-//! One connection of a client, from HELLO to its end.
+//! One client connection, from HELLO until it closes.
 
 use std::{
     collections::BTreeMap,
@@ -19,22 +19,22 @@ use crate::{
     wire::{FRAME_MAX, HELLO, ReadError, Reader, Refusal},
 };
 
-/// One connection. Its task ends when [`Link::close`] is called or the node closes.
+/// One connection. Its task ends when [`Connection::close`] is called or the node closes.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct Connection {
     pub(super) welcome: Welcome,
     state: Mutex<State>,
-    /// Wakes the writer: something to send, or closed.
+    /// Wakes the writer when there is data to send or the connection closes.
     writer: Notify,
     /// Ends the reader.
     closed: Notify,
-    /// As many calls as the node takes without a stop, so that credit and cancel get through.
+    /// Keeps calls within the node's in-flight limit, so that CREDIT and CANCEL still get through.
     inflight: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Frames on their way out; at most `inflight` requests and small ones.
+    /// Send buffer. It holds at most `inflight` requests, plus small control frames.
     out: BytesMut,
     calls: BTreeMap<u32, Waiting>,
     last: u32,
@@ -42,25 +42,25 @@ struct State {
     fault: Option<Fault>,
 }
 
-/// Who waits for a call's answer.
+/// The receiver of a call's reply.
 #[derive(Debug)]
 enum Waiting {
     Call {
         answer: oneshot::Sender<Result<Raw, CallError>>,
-        #[expect(dead_code, reason = "frees the call's place when it is dropped")]
+        #[expect(dead_code, reason = "releases the in-flight permit when dropped")]
         permit: OwnedSemaphorePermit,
     },
     Stream(mpsc::Sender<StreamEvent>),
 }
 
-/// What comes on a stream.
+/// An event on a stream.
 #[derive(Debug)]
 pub(super) enum StreamEvent {
     Item(Raw),
     End(Option<Fault>),
 }
 
-/// A stream that was asked for.
+/// A requested stream.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) call: u32,
@@ -68,19 +68,19 @@ pub(super) struct Opened {
     pub(super) events: mpsc::Receiver<StreamEvent>,
 }
 
-impl Link {
-    /// Says HELLO, waits for WELCOME and starts the connection's task.
+impl Connection {
+    /// Sends HELLO, waits for WELCOME and starts the connection's task.
     pub(super) async fn open(io: Box<dyn Io>, hello: &Hello) -> Result<Arc<Self>, ConnectError> {
         let (read, mut write) = tokio::io::split(io);
         let mut out = BytesMut::new();
         FromClient::Hello(hello.clone()).write(&mut out);
-        // A node that refuses at once has closed already: its reason is still there to be read.
-        let said = write.write_all(&out).await;
+        // A node that refuses us may already have closed, but its reason can still be read.
+        let written = write.write_all(&out).await;
         let mut reader = Reader::new(read, FRAME_MAX);
         let frame = match timeout(HELLO, reader.next()).await {
             Ok(Ok(frame)) => frame,
             Ok(Err(error)) => {
-                let error = said.err().map_or(error, ReadError::Io);
+                let error = written.err().map_or(error, ReadError::Io);
                 return Err(ConnectError::Protocol(error));
             }
             Err(_) => {
@@ -121,7 +121,7 @@ impl Link {
         self.state().closed
     }
 
-    /// Ends the connection; whoever waits learns that it is lost.
+    /// Closes the connection and fails all pending calls.
     pub(super) fn close(&self, fault: Option<&Fault>) {
         let mut state = self.state();
         if state.closed {
@@ -132,16 +132,16 @@ impl Link {
         let calls = std::mem::take(&mut state.calls);
         drop(state);
         for waiting in calls.into_values() {
-            // A stream learns of it by the end of its channel.
+            // Streams see their channel close instead.
             if let Waiting::Call { answer, .. } = waiting {
-                tell(answer, Err(CallError::Lost(fault.cloned())));
+                deliver(answer, Err(CallError::Lost(fault.cloned())));
             }
         }
         self.writer.notify_one();
         self.closed.notify_one();
     }
 
-    /// Why the connection ended, if the node said so.
+    /// Returns the error for a lost connection, with the node's reason if it sent one.
     pub(super) fn lost(&self) -> CallError {
         CallError::Lost(self.state().fault.clone())
     }
@@ -154,20 +154,20 @@ impl Link {
         self.begin(method, params).await?.answer().await
     }
 
-    /// Returns when the request is in the connection's buffer, behind those before it.
+    /// Appends a request to the send buffer without waiting for the reply.
     pub(super) async fn begin(
         self: &Arc<Self>,
         method: Named,
         params: Raw,
-    ) -> Result<Begun, CallError> {
+    ) -> Result<PendingCall, CallError> {
         let permit = Arc::clone(&self.inflight).acquire_owned().await;
         let permit = permit.expect("the semaphore is never closed");
-        let (answer, told) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         let call = self.request(method, params, Waiting::Call { answer, permit })?;
-        Ok(Begun {
+        Ok(PendingCall {
             link: Arc::clone(self),
             call: Some(call),
-            told,
+            reply,
         })
     }
 
@@ -181,8 +181,8 @@ impl Link {
         let room = usize::try_from(window)
             .unwrap_or(usize::MAX)
             .saturating_add(1);
-        let (tell, events) = mpsc::channel(room.min(1 << 16));
-        let call = self.request(method, params, Waiting::Stream(tell))?;
+        let (sender, events) = mpsc::channel(room.min(1 << 16));
+        let call = self.request(method, params, Waiting::Stream(sender))?;
         Ok(Opened {
             call,
             window,
@@ -191,14 +191,14 @@ impl Link {
     }
 
     pub(super) fn credit(&self, call: u32, n: u32) {
-        self.say(&FromClient::Credit {
+        self.send_frame(&FromClient::Credit {
             call,
             n: u64::from(n),
         });
     }
 
     pub(super) fn cancel(&self, call: u32) {
-        self.say(&FromClient::Cancel { call });
+        self.send_frame(&FromClient::Cancel { call });
     }
 
     fn request(&self, method: Named, params: Raw, waiting: Waiting) -> Result<u32, CallError> {
@@ -225,7 +225,7 @@ impl Link {
         Ok(call)
     }
 
-    fn say(&self, frame: &FromClient) {
+    fn send_frame(&self, frame: &FromClient) {
         let mut state = self.state();
         if !state.closed {
             frame.write(&mut state.out);
@@ -241,19 +241,19 @@ impl Link {
                 () = self.closed.notified() => return,
                 frame = reader.next() => frame,
             };
-            let heard = match frame {
-                Ok(frame) => FromNode::read(&frame).and_then(|frame| self.hear(frame)),
+            let handled = match frame {
+                Ok(frame) => FromNode::read(&frame).and_then(|frame| self.handle_frame(frame)),
                 Err(ReadError::Refused(refusal)) => Err(refusal),
                 Err(ReadError::Closed | ReadError::Io(_)) => return self.close(None),
             };
-            if let Err(refusal) = heard {
+            if let Err(refusal) = handled {
                 return self.close(Some(&refusal.into()));
             }
         }
     }
 
-    /// Errors: the node broke the protocol.
-    fn hear(&self, frame: FromNode) -> Result<(), Refusal> {
+    /// Handles a frame from the node. Fails on a protocol violation.
+    fn handle_frame(&self, frame: FromNode) -> Result<(), Refusal> {
         match frame {
             FromNode::Res { call, result } => self.answer(call, Ok(result)),
             FromNode::Err { call: 0, fault } => self.close(Some(&fault)),
@@ -261,7 +261,7 @@ impl Link {
             FromNode::Item { call, item } => return self.item(call, item),
             FromNode::End { call, end } => self.end(call, end),
             FromNode::Goaway(goaway) => {
-                tracing::debug!(goaway.reason, goaway.drain_ms, "the node is leaving");
+                tracing::debug!(goaway.reason, goaway.drain_ms, "node is shutting down");
             }
             FromNode::Welcome(_) => {
                 return Err(Refusal::new(Code::BadRequest, "a second WELCOME"));
@@ -273,7 +273,7 @@ impl Link {
     fn answer(&self, call: u32, answer: Result<Raw, Fault>) {
         let waiting = self.state().calls.remove(&call);
         match waiting {
-            Some(Waiting::Call { answer: to, .. }) => tell(to, answer.map_err(CallError::Fault)),
+            Some(Waiting::Call { answer: to, .. }) => deliver(to, answer.map_err(CallError::Fault)),
             Some(Waiting::Stream(events)) => finish(&events, answer.err()),
             None => {}
         }
@@ -344,24 +344,24 @@ impl Link {
     }
 }
 
-/// A call without an answer so far. Dropped, it is cancelled.
+/// A call awaiting its reply. Dropping it cancels the call.
 #[derive(Debug)]
-pub(super) struct Begun {
-    link: Arc<Link>,
-    /// None: answered.
+pub(super) struct PendingCall {
+    link: Arc<Connection>,
+    /// `None` once the reply has arrived.
     call: Option<u32>,
-    told: oneshot::Receiver<Result<Raw, CallError>>,
+    reply: oneshot::Receiver<Result<Raw, CallError>>,
 }
 
-impl Begun {
+impl PendingCall {
     pub(super) async fn answer(mut self) -> Result<Raw, CallError> {
-        let answer = (&mut self.told).await;
+        let answer = (&mut self.reply).await;
         self.call = None;
         answer.unwrap_or_else(|_| Err(self.link.lost()))
     }
 }
 
-impl Drop for Begun {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         if let Some(call) = self.call {
             self.link.cancel(call);
@@ -369,12 +369,12 @@ impl Drop for Begun {
     }
 }
 
-fn tell(answer: oneshot::Sender<Result<Raw, CallError>>, result: Result<Raw, CallError>) {
-    // The caller may have gone; then nobody is left to tell.
+fn deliver(answer: oneshot::Sender<Result<Raw, CallError>>, result: Result<Raw, CallError>) {
+    // The caller may have stopped waiting.
     drop(answer.send(result));
 }
 
 fn finish(events: &mpsc::Sender<StreamEvent>, fault: Option<Fault>) {
-    // Full only if the node sent more than its credit; the channel's end then says the rest.
+    // The channel is only full if the node exceeded its credit. Closing it then ends the stream.
     drop(events.try_send(StreamEvent::End(fault)));
 }

@@ -1,4 +1,4 @@
-//! The stage of the demo: a lab, the ticker deployed in it, its source.
+//! The demo's network of nodes, and the ticker's source.
 
 use std::{
     sync::{
@@ -26,30 +26,30 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use super::{
     followers::{Followers, attach},
-    shop::Site,
+    store::Site,
 };
 
-/// Side of the emulated world in milliseconds of round trip: an ocean, not the globe.
+/// Side length of the emulated world in milliseconds of RTT, about the width of an ocean.
 const WORLD_MS: f64 = 90.0;
-/// What timer steps add to an emulated round trip on a busy machine, milliseconds.
+/// Allowance for timer granularity in an emulated RTT on a busy machine, in milliseconds.
 const SLACK_MS: f64 = 4.0;
 
-/// Of each node: few, so that applications have to compete.
+/// Slots per node. The number is small, so that applications have to compete.
 const SLOTS: u32 = 2;
 
-/// How long the source waits for a sink that vanished (30 s by default): the demo ends in a minute.
+/// Time that the source waits for a lost sink. The default of 30 s is too long for the demo.
 const HOLD: Duration = Duration::from_secs(10);
 
-/// A lab with the ticker in it.
+/// A lab that runs the demo's applications.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct DemoNetwork {
     lab: Lab,
     seed: Seed,
     overlay: Option<OverlayId>,
     alpha: Stretch,
 }
 
-impl Stage {
+impl DemoNetwork {
     pub(super) fn set(nodes: usize, seed: u64) -> anyhow::Result<Self> {
         let seed = Seed::new(seed);
         let parameters = Parameters {
@@ -94,7 +94,7 @@ impl Stage {
         Ok(app)
     }
 
-    /// All nodes, as their programs have them.
+    /// Returns the handles of all nodes.
     pub(super) fn sites(&self) -> anyhow::Result<Vec<Site>> {
         let topology = &self.lab.config().topology;
         let site = |node: usize| {
@@ -109,10 +109,10 @@ impl Stage {
             })
         };
         let sites: Option<Vec<Site>> = (0..self.lab.len()).map(site).collect();
-        sites.context("a node died on the way")
+        sites.context("a node stopped unexpectedly")
     }
 
-    /// The nodes that are nearest to one, itself first.
+    /// Returns the `count` nodes nearest to `node`, starting with itself.
     pub(super) fn nearest(&self, node: usize, count: usize) -> Vec<usize> {
         let topology = &self.lab.config().topology;
         let mut nodes: Vec<usize> = (0..self.lab.len()).collect();
@@ -121,7 +121,7 @@ impl Stage {
         nodes
     }
 
-    /// So many nodes at one place, without those that are `spared`.
+    /// Returns the `count` nodes nearest to `node` that are not `spared`.
     pub(super) fn site(&self, node: usize, spared: &[usize], count: usize) -> Vec<usize> {
         let mut site = self.nearest(node, self.lab.len());
         site.retain(|node| !spared.contains(node));
@@ -129,7 +129,7 @@ impl Stage {
         site
     }
 
-    /// Users at a node could use so many slots of an application.
+    /// Sets a node's demand for an application, in slots.
     pub(super) fn want(&self, node: usize, app: &App, slots: f64) {
         let overlay = app.overlay;
         if let Some(handle) = self.lab.handle(node) {
@@ -139,7 +139,7 @@ impl Stage {
         }
     }
 
-    /// Small frames at a fixed rate from one node to another, until the task ends.
+    /// Spawns a task that sends small frames at a fixed rate between two nodes.
     pub(super) async fn stream(
         &self,
         app: &App,
@@ -163,18 +163,18 @@ impl Stage {
         let io = self
             .lab
             .dial_ipc(node)
-            .with_context(|| format!("n{node} does not run"))?;
+            .with_context(|| format!("n{node} is not running"))?;
         Ok(Client::over(io, "demo").await?)
     }
 
-    pub(super) async fn attach_source(&self, app: &str) -> anyhow::Result<Source> {
+    pub(super) async fn attach_source(&self, app: &str) -> anyhow::Result<TickerSource> {
         let client = self.client(0).await?;
-        Ok(Source {
+        Ok(TickerSource {
             attachment: ticker::attach(&client, app, As::Source).await?,
         })
     }
 
-    /// Attaches a follower on every node but n0; each waits until the spec has reached its node.
+    /// Starts a receiver on every node except n0. Each waits for the spec to reach its node.
     pub(super) async fn follow_everywhere(&self, app: &str) -> anyhow::Result<Followers> {
         let mut followers = Followers::default();
         for node in 1..self.lab.len() {
@@ -185,7 +185,7 @@ impl Stage {
     }
 
     /// Waits until all running members are attached and within the bound.
-    pub(super) async fn tree_at_rest(&self, limit: Duration) -> anyhow::Result<TreeReport> {
+    pub(super) async fn converged_tree(&self, limit: Duration) -> anyhow::Result<TreeReport> {
         let overlay = self.overlay.context("nothing is deployed")?;
         let members = (0..self.lab.len())
             .filter(|&node| self.lab.is_running(node))
@@ -202,8 +202,8 @@ impl Stage {
                     let over = tree.violators(self.alpha, SLACK_MS);
                     let (found, lost) = (tree.members.len(), tree.unattached.len());
                     bail!(
-                        "the tree did not come to rest: {found} of {members} members, \
-                         {lost} unattached, over the bound: {over:?}"
+                        "the tree did not converge: {found} of {members} members, {lost} \
+                         unattached, over the bound: {over:?}"
                     );
                 }
             }
@@ -211,15 +211,15 @@ impl Stage {
         }
     }
 
-    /// The power of a site goes: all of its nodes die at once.
-    pub(super) async fn cut_power(&mut self, site: &[usize]) {
+    /// Kills all nodes of a site at once, like a power failure.
+    pub(super) async fn kill_site(&mut self, site: &[usize]) {
         for &node in site {
             self.lab.kill(node).await;
         }
     }
 }
 
-/// The node, neither source nor leaf nor `spared`, with the most children.
+/// Returns the inner node with the most children, excluding the source and `spared`.
 pub(super) fn busiest_inner(tree: &TreeReport, spared: &[usize]) -> Option<usize> {
     let children = tree.tree.children();
     let inner = (1..children.len()).filter(|&row| !children[row].is_empty());
@@ -230,12 +230,12 @@ pub(super) fn busiest_inner(tree: &TreeReport, spared: &[usize]) -> Option<usize
 
 /// The publishing program.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct TickerSource {
     attachment: Attachment,
 }
 
-impl Source {
-    /// Returns when `count` sinks are joined.
+impl TickerSource {
+    /// Waits until `count` sinks have joined.
     pub(super) async fn all_joined(&self, count: usize) -> anyhow::Result<()> {
         let mut members = self.attachment.members().await?;
         let mut joined = std::collections::BTreeSet::new();
@@ -258,10 +258,10 @@ impl Source {
                 return Ok(());
             }
         }
-        bail!("the node ended the membership stream")
+        bail!("the node closed the membership stream")
     }
 
-    /// Publishes in a task of its own until told to stop.
+    /// Spawns a task that publishes until stopped.
     pub(super) fn publish(self, seed: u64, interval: Duration) -> Publishing {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -274,7 +274,7 @@ impl Source {
     }
 }
 
-/// A publishing program at work.
+/// A running publisher.
 #[derive(Debug)]
 pub(super) struct Publishing {
     stop: Arc<AtomicBool>,
@@ -282,7 +282,7 @@ pub(super) struct Publishing {
 }
 
 impl Publishing {
-    /// Sends the last tick; returns how many were sent, after all sinks acknowledged them.
+    /// Sends the last tick, waits for all acknowledgements, and returns the number of ticks sent.
     pub(super) async fn stop(self) -> anyhow::Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?

@@ -1,5 +1,4 @@
-//! What a person would see who looks at all nodes each second: slots, prices, and how far all is
-//! from the best.
+//! Samples the slots, prices and optimality gap of all nodes once per second.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,66 +11,66 @@ use tokio::{
     time::{Instant, interval, sleep},
 };
 
-use super::shop::{Counted, Counts};
+use super::store::{Counted, Counts};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// All nodes at a moment.
+/// The state of all nodes at one time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Moment {
-    /// Since the first one.
+pub(crate) struct Sample {
+    /// Seconds since the first sample.
     pub(crate) at_s: f64,
-    /// Of each node: slots of each application, and all. `None`: it is dead.
+    /// Slots per application and total slots of each node, or `None` for a stopped node.
     pub(crate) slots: Vec<Option<([u32; 3], u32)>>,
     /// The mean price of a slot.
     pub(crate) price: Option<f64>,
-    /// What is leased is worth at least this share of the best, as the market proves itself.
+    /// The market's certified lower bound on utility, as a fraction of the optimum.
     pub(crate) certified: Option<f64>,
     pub(crate) requests: Counted,
 }
 
-impl Moment {
-    /// Slots of an application at all nodes.
+impl Sample {
+    /// Returns an application's slots across all nodes.
     pub(crate) fn held(&self, app: usize) -> u32 {
         let nodes = self.slots.iter().flatten();
         nodes.map(|(apps, _)| apps[app]).sum()
     }
 }
 
-/// Somebody who looks, until stopped.
+/// A task that collects samples until stopped.
 #[derive(Debug)]
-pub(super) struct Story {
-    moments: Arc<Mutex<Vec<Moment>>>,
-    looking: JoinHandle<()>,
+pub(super) struct Sampler {
+    samples: Arc<Mutex<Vec<Sample>>>,
+    task: JoinHandle<()>,
 }
 
-impl Story {
+impl Sampler {
     pub(super) fn begin(nodes: Vec<Handle>, apps: [OverlayId; 3], counts: Arc<Counts>) -> Self {
-        let moments = Arc::new(Mutex::new(Vec::new()));
-        let told = Arc::clone(&moments);
-        let looking = tokio::spawn(async move {
+        let samples = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&samples);
+        let task = tokio::spawn(async move {
             let began = Instant::now();
             let mut seconds = interval(SECOND);
-            // Each look is at most a second's work; the demo ends soon.
-            while told.lock().await.len() < 600 {
+            // Ten minutes of samples, far more than the demo needs.
+            while recorded.lock().await.len() < 600 {
                 seconds.tick().await;
-                let mut moment = look(&nodes, apps).await;
-                moment.at_s = began.elapsed().as_secs_f64();
-                moment.requests = counts.now();
-                told.lock().await.push(moment);
+                let mut sample = take_sample(&nodes, apps).await;
+                sample.at_s = began.elapsed().as_secs_f64();
+                sample.requests = counts.now();
+                recorded.lock().await.push(sample);
             }
         });
-        Self { moments, looking }
+        Self { samples, task }
     }
 
-    /// Waits until the market proves that hardly anything is left to gain, for an epoch.
+    /// Waits until the market has certified a near-optimal allocation for a whole epoch.
     pub(super) async fn settles(&self) {
         const EPOCH: usize = 10;
         loop {
             let last = {
-                let moments = self.moments.lock().await;
-                let last = moments.iter().rev().take(EPOCH);
-                let well = |moment: &&Moment| moment.certified.is_some_and(|it| it >= 0.95);
+                let samples = self.samples.lock().await;
+                let last = samples.iter().rev().take(EPOCH);
+                let well = |sample: &&Sample| sample.certified.is_some_and(|it| it >= 0.95);
                 last.filter(well).count()
             };
             if last == EPOCH {
@@ -81,14 +80,14 @@ impl Story {
         }
     }
 
-    pub(super) async fn end(self) -> Vec<Moment> {
-        self.looking.abort();
-        std::mem::take(&mut *self.moments.lock().await)
+    pub(super) async fn end(self) -> Vec<Sample> {
+        self.task.abort();
+        std::mem::take(&mut *self.samples.lock().await)
     }
 }
 
-async fn look(nodes: &[Handle], apps: [OverlayId; 3]) -> Moment {
-    let mut moment = Moment::default();
+async fn take_sample(nodes: &[Handle], apps: [OverlayId; 3]) -> Sample {
+    let mut sample = Sample::default();
     let mut prices = Vec::new();
     let mut newest = 0;
     for node in nodes {
@@ -100,17 +99,17 @@ async fn look(nodes: &[Handle], apps: [OverlayId; 3]) -> Moment {
             (apps.map(|app| core.slots_of(app)), all, price, verdict)
         });
         let Ok((held, all, price, verdict)) = seen.await else {
-            moment.slots.push(None);
+            sample.slots.push(None);
             continue;
         };
-        moment.slots.push(Some((held, all)));
+        sample.slots.push(Some((held, all)));
         prices.extend(price);
         if let Some((epoch, gap)) = verdict.filter(|(epoch, _)| *epoch >= newest) {
             newest = epoch;
-            moment.certified = gap.map(|gap| 1.0 - gap);
+            sample.certified = gap.map(|gap| 1.0 - gap);
         }
     }
     let sum: f64 = prices.iter().sum();
-    moment.price = (!prices.is_empty()).then(|| sum / prices.len() as f64);
-    moment
+    sample.price = (!prices.is_empty()).then(|| sum / prices.len() as f64);
+    sample
 }
