@@ -38,12 +38,12 @@ struct Inner {
     about: About,
     config: Config,
     budget: Budget,
-    registry: Mutex<Connections>,
+    registry: Mutex<ConnectionRegistry>,
 }
 
 /// The open connections, at most `connections_max`. Further connections are refused.
 #[derive(Default)]
-struct Connections {
+struct ConnectionRegistry {
     taken: usize,
     /// Connections per user that is not admin.
     per_user: BTreeMap<User, usize>,
@@ -279,7 +279,7 @@ impl Server {
             .collect()
     }
 
-    fn registry(&self) -> MutexGuard<'_, Connections> {
+    fn registry(&self) -> MutexGuard<'_, ConnectionRegistry> {
         self.inner
             .registry
             .lock()

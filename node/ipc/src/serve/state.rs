@@ -53,9 +53,9 @@ pub(super) struct State {
     pub(super) out: Out,
     pub(super) calls: BTreeMap<u32, OpenCall>,
     pub(super) deadlines: BTreeSet<(Instant, u32)>,
-    /// Number of calls with a live [`Ticket`], excluding streams.
+    /// Number of calls with a live `Ticket`, excluding streams.
     pub(super) inflight: usize,
-    /// Number of streams with a live [`Ticket`].
+    /// Number of streams with a live `Ticket`.
     pub(super) streams: usize,
     /// Whether a task is waiting for the send buffer to shrink.
     pub(super) congested: bool,
