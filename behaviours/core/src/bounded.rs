@@ -23,7 +23,7 @@ impl<K: Ord, V> BoundedMap<K, V> {
         }
     }
 
-    /// Inserts or replaces. Gives the value replaced, or [`Full`] for a new key in a full map.
+    /// Inserts or replaces. Returns the old value, or [`Full`] for a new key in a full map.
     pub fn insert(&mut self, key: K, value: V) -> Result<Option<V>, Full> {
         let full = self.is_full();
         match self.items.entry(key) {
@@ -36,7 +36,7 @@ impl<K: Ord, V> BoundedMap<K, V> {
         }
     }
 
-    /// The value of `key`, made by `make` if absent; `None` for a new key in a full map.
+    /// The value of `key`, inserting `make()` if absent; `None` for a new key in a full map.
     pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> Option<&mut V> {
         let full = self.is_full();
         match self.items.entry(key) {
@@ -51,7 +51,7 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.items.len() >= self.capacity
     }
 
-    /// The most keys that fit.
+    /// Maximum number of keys.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
@@ -61,7 +61,7 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.items.get(key)
     }
 
-    /// The value of `key`, to change.
+    /// A mutable reference to the value of `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.items.get_mut(key)
     }
@@ -76,7 +76,7 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.items.remove(key)
     }
 
-    /// Keeps what `keep` accepts.
+    /// Retains only the entries for which `keep` returns true.
     pub fn retain(&mut self, keep: impl FnMut(&K, &mut V) -> bool) {
         self.items.retain(keep);
     }
@@ -86,27 +86,27 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.items.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// All pairs, by rising key.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> btree_map::Iter<'_, K, V> {
         self.items.iter()
     }
 
-    /// All pairs, by rising key, values to change.
+    /// Iterates over the entries in key order, with mutable values.
     pub fn iter_mut(&mut self) -> btree_map::IterMut<'_, K, V> {
         self.items.iter_mut()
     }
 
-    /// All keys, rising.
+    /// Iterates over the keys in ascending order.
     pub fn keys(&self) -> btree_map::Keys<'_, K, V> {
         self.items.keys()
     }
 
-    /// All values, by rising key.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> btree_map::Values<'_, K, V> {
         self.items.values()
     }
@@ -140,7 +140,7 @@ impl<K: Ord> BoundedSet<K> {
         Self(BoundedMap::new(capacity))
     }
 
-    /// Inserts `key`; tells whether it was new, or [`Full`].
+    /// Inserts `key`. Returns whether it was new, or [`Full`].
     pub fn insert(&mut self, key: K) -> Result<bool, Full> {
         self.0.insert(key, ()).map(|old| old.is_none())
     }
@@ -150,7 +150,7 @@ impl<K: Ord> BoundedSet<K> {
         self.0.contains_key(key)
     }
 
-    /// Removes `key`; tells whether it was present.
+    /// Removes `key`. Returns whether it was present.
     pub fn remove(&mut self, key: &K) -> bool {
         self.0.remove(key).is_some()
     }
@@ -160,12 +160,12 @@ impl<K: Ord> BoundedSet<K> {
         self.0.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// All keys, rising.
+    /// Iterates over the keys in ascending order.
     pub fn iter(&self) -> btree_map::Keys<'_, K, ()> {
         self.0.keys()
     }
@@ -180,7 +180,7 @@ impl<'a, K: Ord> IntoIterator for &'a BoundedSet<K> {
     }
 }
 
-/// A queue of at most `capacity` items. Overflow: pushing drops the oldest and hands it back.
+/// A queue of at most `capacity` items. Overflow: a push evicts and returns the oldest item.
 #[derive(Clone, Debug)]
 pub struct BoundedQueue<T> {
     capacity: usize,
@@ -188,7 +188,7 @@ pub struct BoundedQueue<T> {
 }
 
 impl<T> BoundedQueue<T> {
-    /// An empty queue of at most `capacity` items; at least one.
+    /// An empty queue of at most `capacity` items. A capacity of 0 counts as 1.
     pub fn new(capacity: usize) -> Self {
         Self {
             capacity: capacity.max(1),
@@ -196,14 +196,14 @@ impl<T> BoundedQueue<T> {
         }
     }
 
-    /// Appends `item`; gives the oldest item if it had to go.
+    /// Appends `item`. Returns the oldest item if it was evicted.
     pub fn push(&mut self, item: T) -> Option<T> {
         let dropped = if self.items.len() >= self.capacity {
             self.items.pop_front()
         } else {
             None
         };
-        // Queues are short, and most stay as they are for long.
+        // Queues are short and rarely change, so spare capacity would be wasted.
         self.items.reserve_exact(1);
         self.items.push_back(item);
         dropped
@@ -229,7 +229,7 @@ impl<T> BoundedQueue<T> {
         self.items.len() >= self.capacity
     }
 
-    /// Whether there is no item.
+    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
@@ -244,7 +244,7 @@ impl<T> BoundedQueue<T> {
         self.items = VecDeque::new();
     }
 
-    /// Keeps what `keep` accepts, and no more room than that takes.
+    /// Retains only the items for which `keep` returns true, and releases spare capacity.
     pub fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
         self.items.retain(keep);
         self.items.shrink_to_fit();
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_map_refuses_new_keys_and_replaces_old_ones() {
+    fn full_map_refuses_new_keys_but_replaces_values() {
         let mut map = BoundedMap::new(1);
         assert_eq!(map.insert(1, 'a'), Ok(None));
         assert_eq!(map.insert(2, 'b'), Err(Full));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_its_oldest() {
+    fn full_queue_evicts_oldest_item() {
         let mut queue = BoundedQueue::new(2);
         assert_eq!(queue.push(1), None);
         assert_eq!(queue.push(2), None);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_set_refuses() {
+    fn full_set_refuses_new_keys() {
         let mut set = BoundedSet::new(1);
         assert_eq!(set.insert(1), Ok(true));
         assert_eq!(set.insert(1), Ok(false));

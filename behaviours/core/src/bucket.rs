@@ -64,13 +64,13 @@ impl Bucket {
         self.level_at(now).div_euclid(TOKEN)
     }
 
-    /// When a token can be taken: `now` if there is one.
+    /// The earliest time at which a token is available, which may be `now`.
     pub fn next(&self, now: Time) -> Time {
         self.reaches(now, 1)
     }
 
-    /// When the bucket holds `tokens` if none are taken: `now` if it does. `tokens` may be
-    /// negative, and must not exceed the burst.
+    /// The earliest time from `now` on at which the bucket holds `tokens`, if no more are taken.
+    /// `tokens` may be negative, and must not exceed the burst.
     pub fn reaches(&self, now: Time, tokens: i64) -> Time {
         let missing = tokens
             .saturating_mul(TOKEN)
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_spent_and_refills_at_the_rate() {
+    fn refills_at_the_rate_after_a_burst() {
         let mut bucket = Bucket::new(4, 2);
         let start = Time::from_secs(9);
         assert!(bucket.take(start) && bucket.take(start));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_token_is_there_when_it_was_promised() {
+    fn next_returns_the_exact_refill_time() {
         let mut bucket = Bucket::new(7, 1);
         let mut now = Time(3);
         for _ in 0..100 {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_rest_gives_no_more_than_the_burst() {
+    fn idle_bucket_holds_at_most_the_burst() {
         let mut bucket = Bucket::new(u32::MAX, 3);
         let taken = (0..10).filter(|_| bucket.take(Time::MAX)).count();
         assert_eq!(taken, 3);
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn frequent_takes_lose_no_fraction_of_a_token() {
-        // One action each 5 s, tried each 3 s.
+        // One action is allowed every 5 s and attempted every 3 s.
         let mut bucket = Bucket::new(1, 10);
         let tries = (0..=100).map(|step| Time::from_secs(3 * step));
         let taken = tries.filter(|&now| bucket.take_many(now, 5)).count();

@@ -6,20 +6,21 @@ use crate::packed;
 /// million nodes.
 pub const LEVELS_MAX: u8 = 6;
 
-/// A cluster under one agent: the epoch rises with each change of the agent, and no two agents
-/// ever hold the same.
+/// A cluster during the term of one agent. Each change of agent increments the epoch, so two agents
+/// never share a reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterRef {
-    /// Drawn at random when the cluster was made.
+    /// Drawn at random when the cluster is created.
     pub id: u64,
-    /// From 1.
+    /// Starts at 1.
     pub epoch: u32,
 }
 
 packed!(ClusterRef { id, epoch });
 
 impl ClusterRef {
-    /// 16 bits that stand for it in messages between its members, who hold few clusters each.
+    /// A 16-bit hash that identifies the cluster in messages between its members. That is enough
+    /// because a node belongs to few clusters.
     pub fn tag(self) -> u16 {
         let mixed = (self.id ^ u64::from(self.epoch)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         u16::try_from(mixed >> 48).expect("16 bits are left")

@@ -1,10 +1,10 @@
-//! CBOR with limits: what every byte from outside passes before it becomes a value.
+//! CBOR with limits, for decoding all untrusted input.
 //!
-//! Decoding is two steps. [`scan()`] walks the bytes once without allocating values and refuses
-//! whatever is not exactly one well-formed item within the [`Limits`]: indefinite lengths, tags,
-//! NaN and infinity, duplicate map keys, too deep, too many items, bytes left over. Only then does
-//! serde build the value. cbor4ii alone accepts trailing bytes and duplicate keys, and 1 MiB of
-//! empty arrays would become a million vectors.
+//! Decoding has two steps. First, [`scan()`] checks that the bytes are exactly one well-formed item
+//! within the [`Limits`], without allocating values. It rejects indefinite lengths, tags, NaN,
+//! infinity, duplicate map keys and trailing bytes. Only then does serde build the value. The scan
+//! is needed because cbor4ii accepts trailing bytes and duplicate keys, and would turn 1 MiB of
+//! empty arrays into a million vectors.
 //!
 //! Types on the wire use `serde_bytes` for byte strings and avoid `#[serde(flatten)]` and untagged
 //! enums, which encode with indefinite lengths or decode ambiguously.
@@ -17,14 +17,14 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::scan::scan;
 
-/// Bounds on one encoded value. Whatever exceeds one of them is refused whole.
+/// Limits for one encoded value. A value that exceeds any of them is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes of the encoded value.
+    /// Maximum encoded size, bytes.
     pub bytes: usize,
-    /// Most nested arrays and maps; at most [`Limits::DEPTH_MAX`].
+    /// Maximum nesting of arrays and maps; at most [`Limits::DEPTH_MAX`].
     pub depth: usize,
-    /// Most data items in all, keys included: bounds what serde may allocate.
+    /// Maximum number of data items, including keys. Bounds serde's allocations.
     pub items: usize,
     /// Whether every map key must be a text string.
     pub text_keys: bool,
@@ -43,13 +43,13 @@ impl Limits {
     };
 }
 
-/// Why bytes were refused. Nothing was kept.
+/// A decoding error. No partial value is kept.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// More bytes than the limit.
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge {
-        /// Bytes offered.
+        /// Size of the input.
         bytes: usize,
         /// The limit.
         limit: usize,
@@ -60,7 +60,7 @@ pub enum Malformed {
     /// More data items than the limit.
     #[error("more than {0} data items")]
     TooMany(usize),
-    /// The item ends before its time.
+    /// The input ends in the middle of an item.
     #[error("truncated at byte {0}")]
     Truncated(usize),
     /// Bytes after the item.
@@ -69,9 +69,9 @@ pub enum Malformed {
     /// A construct that this protocol does not use.
     #[error("{what} at byte {at}")]
     Unsupported {
-        /// Its name.
+        /// Name of the construct.
         what: &'static str,
-        /// Its offset.
+        /// Byte offset of the construct.
         at: usize,
     },
     /// The same key twice in one map.
@@ -85,14 +85,14 @@ pub enum Malformed {
     Invalid(&'static str),
 }
 
-/// A message type: how large it may be, and which of its values are lawful.
+/// A message type with size limits and validation.
 pub trait Wire: Serialize + DeserializeOwned + Clone + Debug + Send + 'static {
     /// Bounds on one message.
     const LIMITS: Limits = Limits::STRICT;
 
-    /// Clamps every number that the peer chose, and refuses what no clamp can mend.
+    /// Clamps every number that the peer chose, and rejects values that clamping cannot fix.
     ///
-    /// Called once, right after decoding: *check at the edge, trust inside*.
+    /// Called once, right after decoding, so that machines can trust their input.
     fn check(&mut self) -> Result<(), Malformed>;
 }
 

@@ -1,10 +1,11 @@
-//! How to reach a node: an identity and an opaque hint that only the driver can read.
+//! Contacts: an identity with an opaque address hint that only the driver can read.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{codec::Malformed, id::NodeId};
 
-/// An opaque address hint: the node writes up to two multiaddrs into it, the simulator nothing.
+/// An opaque address hint. The node writes up to two multiaddrs into it; the simulator leaves it
+/// empty.
 ///
 /// At most [`Hint::BYTES_MAX`] bytes; [`Contact::check`] refuses a longer one from a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -16,12 +17,13 @@ impl Hint {
     pub const BYTES_MAX: usize = 128;
 }
 
-/// A node and how to reach it. Whoever mentions a stranger to a peer passes its contact.
+/// A node and its address hint. Messages carry a contact when they refer to a node that the
+/// receiver may not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Contact {
-    /// Who.
+    /// The node's identity.
     pub id: NodeId,
-    /// Where, for the driver; may be empty when the driver knows already.
+    /// Addresses for the driver. May be empty if the driver already has them.
     pub hint: Hint,
 }
 
@@ -48,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hint_over_its_limit_is_refused() {
+    fn rejects_oversized_hint() {
         let mut contact = Contact::bare(NodeId([1; 32]));
         contact.hint.0 = vec![0; Hint::BYTES_MAX].into();
         assert_eq!(contact.check(), Ok(()));

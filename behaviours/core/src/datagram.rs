@@ -1,29 +1,29 @@
-//! Datagrams between nodes that are not connected: how they are sealed, and whose are read.
+//! Authenticated datagrams between nodes that have no connection.
 //!
-//! All are of one size, so no answer is larger than its question. Each names its sender and ends in
-//! a seal that needs the key of the pair, which both ends reckon from their own identity and the
-//! other's: no handshake, and who does not know whom he writes to is not answered. A nonce is for
-//! the protocol inside to bring.
+//! All datagrams have the same size, so a reply cannot amplify a request. Each contains its sender
+//! and ends in a MAC, the *seal*. Both ends derive the MAC key from their own identity and the
+//! peer's, so there is no handshake. A sender that does not know the receiver's identity gets no
+//! reply. The inner protocol must supply its own nonce.
 //!
-//! Reckoning a pair's key costs a multiplication on a curve, which the driver does (`agree`). Keys
-//! are remembered, and strangers cause so many a second and no more: forged datagrams cost a
-//! bounded share of a core, and displace nobody, since only a key whose seal fitted is remembered.
-//! A sender may sit behind a router that translates addresses, so an answer goes back to where its
-//! question came from.
+//! Deriving a key costs a curve multiplication, which the driver performs (`agree`). Keys are
+//! cached, and derivations for unknown senders are rate-limited. Forged datagrams therefore cost a
+//! bounded amount of CPU time. They cannot evict cache entries, because a key is cached only after
+//! its seal verifies. A sender may be behind a NAT, so a reply goes to the source address of the
+//! request.
 //!
 //! | bytes | |
 //! |---|---|
-//! | 1 | 1: the version, and that the message is of `/opus/probe/1` |
+//! | 1 | version: 1, which implies a message of `/opus/probe/1` |
 //! | 32 | the sender |
 //! | 1 | length of the message |
 //! | 50 | the message, then zeros |
-//! | 16 | the seal: keyed BLAKE3 of all before it, cut |
+//! | 16 | the seal: truncated keyed BLAKE3 of the preceding bytes |
 //!
-//! Weaknesses: who listens on the way reads who asks, and where both stand. A recorded datagram can
-//! be sent again: for that the receiver spends one answer of the sender's allowance, and for
-//! [`HEARD_FOR`] its own questions to that peer go where the copy came from. While forged ones use
-//! up the allowance for new keys, strangers are not heard and have to dial; so it is when somebody
-//! with a thousand identities has displaced those who were remembered.
+//! Weaknesses. Datagrams are not encrypted: an eavesdropper sees the sender and both network
+//! coordinates. They can be replayed. A replay costs one reply from the sender's rate limit, and
+//! redirects the receiver's own requests to that peer for [`HEARD_FOR`]. While forged datagrams
+//! exhaust the derivation limit, unknown senders are ignored and have to dial. That also affects
+//! known peers once an attacker with a thousand identities has evicted them from the cache.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,21 +32,23 @@ use crate::{Bucket, NodeId, Time};
 /// Bytes of every datagram, without the headers of UDP and IP.
 pub const BYTES: usize = BODY + BODY_BYTES + SEAL_BYTES;
 
-/// Most encoded bytes of a message in a datagram: a question of the probe takes 49.
+/// Maximum encoded size of a message in a datagram. A probe request takes 49 bytes.
 pub const BODY_BYTES: usize = 50;
 
-/// After this an answer no longer finds its way back by the question: it is given at once.
+/// How long the source address of a request is used for replies. Replies are sent immediately, so
+/// this can be short.
+// RENAME-PUB HEARD_FOR REPLY_ADDRESS_TTL
 pub const HEARD_FOR: Duration = Duration::from_secs(5);
 
-/// Keys remembered. Overflow: the one used longest ago is forgotten.
+/// Capacity of the key cache. Overflow: the least recently used key is evicted.
 pub const PAIRS_MAX: usize = 1_024;
 
-/// Datagrams read of one sender, a second and at once after a rest: a measurement takes three.
+/// Datagrams accepted per sender: rate per second, and burst. A measurement takes three.
 const READ: (u32, u32) = (32, 64);
 
-/// Keys that strangers cause to be reckoned, a second and at once after a rest. At some 80
-/// microseconds each the former are less than 2 % of a core.
-const STRANGERS: (u32, u32) = (200, 400);
+/// Key derivations for unknown senders: rate per second, and burst. At about 80 microseconds each,
+/// the rate costs less than 2 % of a core.
+const DERIVATIONS: (u32, u32) = (200, 400);
 
 const VERSION: u8 = 1;
 const SENDER: usize = 1;
@@ -57,38 +59,39 @@ const SEAL_BYTES: usize = 16;
 /// The key of a pair of nodes.
 pub type Key = [u8; 32];
 
-/// Seals what a node sends and opens what it receives. `A` is an address of the driver.
+/// Seals outgoing datagrams and opens incoming ones. `A` is the driver's address type.
 #[derive(Clone, Debug)]
+// RENAME-PUB Post Sealer
 pub struct Post<A> {
     me: NodeId,
     /// At most [`PAIRS_MAX`].
     pairs: BTreeMap<NodeId, Pair<A>>,
-    strangers: Bucket,
+    derivations: Bucket,
 }
 
 #[derive(Clone, Debug)]
 struct Pair<A> {
     key: Key,
     used_at: Time,
-    /// Where the peer's last datagram came from, and when.
-    heard: Option<(Time, A)>,
-    /// What of it is read.
+    /// Arrival time and source address of the peer's last datagram.
+    last_source: Option<(Time, A)>,
+    /// Rate limit for the peer's datagrams.
     reads: Bucket,
 }
 
 impl<A: Copy> Post<A> {
-    /// The post of node `me`, which has spoken to nobody.
+    /// Creates the state of node `me`, with an empty key cache.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
             pairs: BTreeMap::new(),
-            strangers: Bucket::new(STRANGERS.0, STRANGERS.1),
+            derivations: Bucket::new(DERIVATIONS.0, DERIVATIONS.1),
         }
     }
 
-    /// Seals a message for `to`; `agree` reckons the key of the pair if it is not remembered.
+    /// Seals a message for `to`. `agree` derives the shared key if it is not cached.
     ///
-    /// `None`: the message is longer than [`BODY_BYTES`], or there can be no key.
+    /// Returns `None` if the message is longer than [`BODY_BYTES`] or key agreement fails.
     pub fn seal(
         &mut self,
         now: Time,
@@ -118,20 +121,20 @@ impl<A: Copy> Post<A> {
         Some(datagram)
     }
 
-    /// Where an answer to `peer` goes: where its question came from a moment ago.
+    /// The address for a reply to `peer`: the source of its last datagram, if that is recent.
+    // RENAME-PUB way_back reply_address
     pub fn way_back(&self, now: Time, peer: NodeId) -> Option<A> {
-        let (at, place) = self.pairs.get(&peer)?.heard?;
-        (now.since(at) <= HEARD_FOR).then_some(place)
+        let (at, source) = self.pairs.get(&peer)?.last_source?;
+        (now.since(at) <= HEARD_FOR).then_some(source)
     }
 
-    /// Opens what came from `place`: the authenticated sender and its message.
+    /// Opens a datagram received from `source`. Returns the authenticated sender and its message.
     ///
-    /// `None`: it is none of ours, its seal does not fit, strangers have caused too many keys, or
-    /// this one says too much.
+    /// Returns `None` if the format or the seal is invalid, or if a rate limit is exceeded.
     pub fn open<'a>(
         &mut self,
         now: Time,
-        place: A,
+        source: A,
         datagram: &'a [u8],
         agree: impl FnOnce(NodeId) -> Option<Key>,
     ) -> Option<(NodeId, &'a [u8])> {
@@ -145,7 +148,7 @@ impl<A: Copy> Post<A> {
         let known = self.pairs.get(&sender).map(|pair| pair.key);
         let key = match known {
             Some(key) => key,
-            None if self.strangers.take(now) => agree(sender)?,
+            None if self.derivations.take(now) => agree(sender)?,
             None => return None,
         };
         if !is_equal(&seal_of(&key, sealed), seal) {
@@ -156,12 +159,12 @@ impl<A: Copy> Post<A> {
         }
         let pair = self.pairs.get_mut(&sender)?;
         pair.used_at = now;
-        pair.heard = Some((now, place));
+        pair.last_source = Some((now, source));
         pair.reads.take(now).then_some((sender, message))
     }
 
-    /// One walk over the table when it is full: at the rate at which keys are reckoned it does not
-    /// show.
+    /// Caches a key. Eviction scans the whole table, which is negligible at the limited rate of
+    /// derivations.
     fn remember(&mut self, now: Time, peer: NodeId, key: Key) {
         if self.pairs.len() >= PAIRS_MAX {
             let oldest = self.pairs.iter().min_by_key(|(_, pair)| pair.used_at);
@@ -172,11 +175,14 @@ impl<A: Copy> Post<A> {
         let pair = Pair {
             key,
             used_at: now,
-            heard: None,
+            last_source: None,
             reads: Bucket::new(READ.0, READ.1),
         };
         self.pairs.insert(peer, pair);
-        assert!(self.pairs.len() <= PAIRS_MAX, "a full table forgets first");
+        assert!(
+            self.pairs.len() <= PAIRS_MAX,
+            "a full cache evicts before inserting"
+        );
     }
 }
 
@@ -185,7 +191,7 @@ fn seal_of(key: &Key, sealed: &[u8]) -> [u8; SEAL_BYTES] {
     std::array::from_fn(|at| hash.as_bytes()[at])
 }
 
-/// Takes as long for seals that differ early as for those that differ late.
+/// Compares two seals in constant time.
 fn is_equal(one: &[u8; SEAL_BYTES], other: &[u8]) -> bool {
     let differing = one.iter().zip(other).fold(0, |sum, (a, b)| sum | (a ^ b));
     std::hint::black_box(differing) == 0 && other.len() == SEAL_BYTES
@@ -197,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    /// Stands for the agreement on a curve: equal at both ends.
+    /// A stand-in for key agreement that gives both ends the same key.
     fn agree_with(me: NodeId) -> impl Fn(NodeId) -> Option<Key> {
         move |peer| Some(std::array::from_fn(|at| me.0[at] ^ peer.0[at] ^ 7))
     }
@@ -207,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_too_much_is_read_in_part_and_others_are_read_as_before() {
+    fn rate_limit_applies_per_sender() {
         let [a, b, c] = [1, 2, 3].map(id);
         let mut to = Post::new(c);
         let mut read = |from: NodeId, times: u32| {
@@ -221,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_message_is_opened_by_its_receiver_alone() {
+    fn only_the_receiver_opens_a_datagram() {
         let [a, b, c] = [1, 2, 3].map(id);
         let mut from = Post::<u16>::new(a);
         let sealed = from.seal(Time(1), b, b"how far?", agree_with(a)).unwrap();
@@ -235,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_byte_and_no_other_length_passes() {
+    fn rejects_modified_or_resized_datagram() {
         let [a, b] = [1, 2].map(id);
         let mut from = Post::<u16>::new(a);
         let sealed = from.seal(Time(1), b, &[5; 50], agree_with(a)).unwrap();
@@ -253,38 +259,38 @@ mod tests {
     }
 
     #[test]
-    fn forged_senders_cost_a_bounded_number_of_keys_and_displace_nobody() {
+    fn forgeries_cost_bounded_derivations_and_evict_no_key() {
         let [a, b] = [1, 2].map(id);
         let mut to = Post::new(b);
         let friendly = Post::<u16>::new(a).seal(Time(1), b, b"hello", agree_with(a));
         let friendly = friendly.unwrap();
         assert!(to.open(Time(1), 1, &friendly, agree_with(b)).is_some());
-        let reckoned = Cell::new(0);
+        let derived = Cell::new(0);
         for index in 10..5_010 {
             let mut forged = friendly;
             forged[SENDER..LENGTH].copy_from_slice(&id(index).0);
             let agree = |peer| {
-                reckoned.set(reckoned.get() + 1);
+                derived.set(derived.get() + 1);
                 agree_with(b)(peer)
             };
             assert_eq!(to.open(Time(2), 9, &forged, agree), None);
         }
-        assert_eq!(reckoned.get(), STRANGERS.1 - 1);
+        assert_eq!(derived.get(), DERIVATIONS.1 - 1);
         assert_eq!(to.pairs.len(), 1);
-        let never = |_| panic!("the key is remembered");
+        let never = |_| panic!("the key is cached");
         assert!(to.open(Time(3), 1, &friendly, never).is_some());
     }
 
     #[test]
-    fn a_full_table_forgets_the_pair_used_longest_ago() {
+    fn full_cache_evicts_least_recently_used_key() {
         let me = id(1);
-        let mut post = Post::<u16>::new(me);
+        let mut sealer = Post::<u16>::new(me);
         for index in 0..=PAIRS_MAX {
             let peer = id(u32::try_from(index).unwrap() + 10);
             let now = Time(index as u64 + 1);
-            post.seal(now, peer, b"", agree_with(me)).unwrap();
+            sealer.seal(now, peer, b"", agree_with(me)).unwrap();
         }
-        assert_eq!(post.pairs.len(), PAIRS_MAX);
-        assert!(!post.pairs.contains_key(&id(10)) && post.pairs.contains_key(&id(11)));
+        assert_eq!(sealer.pairs.len(), PAIRS_MAX);
+        assert!(!sealer.pairs.contains_key(&id(10)) && sealer.pairs.contains_key(&id(11)));
     }
 }

@@ -1,23 +1,23 @@
-//! A map as a list: for the many small tables of a machine.
+//! A map backed by a sorted vector, for the many small tables of a machine.
 //!
-//! A B-tree makes room for eleven entries at once, and keeps it when they are gone. Most tables of
-//! most nodes hold one entry or none, and here they take what they hold and no more. A key is
-//! found by bisection; an insertion moves what stands behind it, which for some hundred entries
-//! costs less than the walk down a tree.
+//! A B-tree allocates nodes of eleven entries and keeps them when they are empty. Most tables hold
+//! at most one entry, so this map allocates only as much as it needs. Lookup is a binary search.
+//! Insertion shifts the following entries, which is cheaper than descending a tree up to a few
+//! hundred entries.
 
 use std::slice;
 
-/// From this length on a list grows by a quarter at once.
+/// Length from which the vector grows by a quarter instead of by one entry.
 const EXACT_MAX: usize = 16;
 
-/// A map with the calls of a `BTreeMap`, in the same order, that takes as much as it holds.
+/// A compact map with the interface and iteration order of a `BTreeMap`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlatMap<K, V> {
-    /// By rising key.
+    /// Sorted by key.
     items: Vec<(K, V)>,
 }
 
-/// All pairs, by rising key.
+/// An iterator over the entries in key order.
 pub type Iter<'a, K, V> = std::iter::Map<slice::Iter<'a, (K, V)>, fn(&'a (K, V)) -> (&'a K, &'a V)>;
 
 impl<K, V> Default for FlatMap<K, V> {
@@ -27,7 +27,7 @@ impl<K, V> Default for FlatMap<K, V> {
 }
 
 impl<K, V> FlatMap<K, V> {
-    /// An empty map, which takes nothing.
+    /// An empty map. Does not allocate.
     pub const fn new() -> Self {
         Self { items: Vec::new() }
     }
@@ -37,48 +37,48 @@ impl<K, V> FlatMap<K, V> {
         self.items.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the map is empty.
     pub const fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// All pairs, by rising key.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         self.items.iter().map(|(key, value)| (key, value))
     }
 
-    /// All keys, rising.
+    /// Iterates over the keys in ascending order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
         self.items.iter().map(|(key, _)| key)
     }
 
-    /// All values, by rising key.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
         self.items.iter().map(|(_, value)| value)
     }
 
-    /// All values, by rising key, to change.
+    /// Iterates mutably over the values in key order.
     pub fn values_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut V> {
         self.items.iter_mut().map(|(_, value)| value)
     }
 
-    /// All pairs, by rising key, values to change.
+    /// Iterates over the entries in key order, with mutable values.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (&K, &mut V)> {
         self.items.iter_mut().map(|(key, value)| (&*key, value))
     }
 
-    /// The least key, and its value.
+    /// The entry with the smallest key.
     pub fn first(&self) -> Option<(&K, &V)> {
         self.items.first().map(|(key, value)| (key, value))
     }
 
-    /// Keeps what `keep` accepts.
+    /// Retains only the entries for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.items.retain_mut(|(key, value)| keep(key, value));
-        self.give_back();
+        self.shrink();
     }
 
-    /// Removes all.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.items = Vec::new();
     }
@@ -94,8 +94,8 @@ impl<K, V> FlatMap<K, V> {
         }
     }
 
-    /// What is less than half full gives back the rest.
-    fn give_back(&mut self) {
+    /// Releases spare capacity once the vector is less than half full.
+    fn shrink(&mut self) {
         if self.items.len() * 2 < self.items.capacity() {
             self.items.shrink_to_fit();
         }
@@ -109,7 +109,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         Some(&self.items[at].1)
     }
 
-    /// The value of `key`, to change.
+    /// A mutable reference to the value of `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let at = self.position(key).ok()?;
         Some(&mut self.items[at].1)
@@ -120,7 +120,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         self.position(key).is_ok()
     }
 
-    /// Inserts or replaces. Gives the value replaced.
+    /// Inserts or replaces. Returns the old value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.position(&key) {
             Ok(at) => Some(std::mem::replace(&mut self.items[at].1, value)),
@@ -132,7 +132,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         }
     }
 
-    /// The value of `key`, made by `make` if absent.
+    /// The value of `key`, inserting `make()` if absent.
     pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let at = self.position(&key).unwrap_or_else(|at| {
             self.grow();
@@ -142,15 +142,15 @@ impl<K: Ord, V> FlatMap<K, V> {
         &mut self.items[at].1
     }
 
-    /// Removes `key`. Gives its value.
+    /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let at = self.position(key).ok()?;
         let (_, value) = self.items.remove(at);
-        self.give_back();
+        self.shrink();
         Some(value)
     }
 
-    /// Where `key` stands, or would.
+    /// The index of `key`, or its insertion point.
     fn position(&self, key: &K) -> Result<usize, usize> {
         self.items.binary_search_by(|(it, _)| it.cmp(key))
     }
@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_tree_holds_in_the_same_order(
+        fn behaves_like_a_btree_map(
             steps in proptest::collection::vec((0..40_u8, any::<Option<u8>>()), 0..200),
         ) {
             let (mut flat, mut tree) = (FlatMap::new(), BTreeMap::new());
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_map_takes_what_it_holds_and_an_emptied_one_nothing() {
+    fn small_map_has_no_spare_capacity() {
         let mut map: FlatMap<u8, [u8; 100]> = FlatMap::new();
         for key in [3, 1, 2] {
             map.insert(key, [key; 100]);

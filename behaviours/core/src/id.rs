@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A node: the ed25519 public key behind its libp2p `PeerId`. 32 bytes on the wire.
 ///
-/// Ordered as its bytes are.
+/// Ordered lexicographically by its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId(pub [u8; 32]);
 
@@ -24,7 +24,7 @@ impl NodeId {
         u32::from_be_bytes([a, b, c, d])
     }
 
-    /// 64 bits of it, for tables in which two nodes that share them do no harm.
+    /// A 64-bit hash, for tables in which collisions are harmless.
     pub fn folded(&self) -> u64 {
         let words = self.0.as_chunks::<8>().0.iter();
         words.fold(0, |sum, word| sum ^ u64::from_le_bytes(*word))
@@ -42,8 +42,8 @@ impl NodeId {
     }
 }
 
-// Machines look nodes up in ordered tables all the time: two wide numbers are compared in place,
-// 32 bytes by a call.
+// Machines constantly look up nodes in ordered maps. Comparing two `u128` is inlined, whereas
+// comparing 32 bytes calls `memcmp`.
 impl Ord for NodeId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
@@ -79,8 +79,8 @@ impl Serialize for NodeId {
 
 impl<'de> Deserialize<'de> for NodeId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl de::Visitor<'_> for Visitor {
+        struct NodeIdVisitor;
+        impl de::Visitor<'_> for NodeIdVisitor {
             type Value = NodeId;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,13 +93,13 @@ impl<'de> Deserialize<'de> for NodeId {
                     .map_err(|_| E::invalid_length(bytes.len(), &self))
             }
         }
-        deserializer.deserialize_bytes(Visitor)
+        deserializer.deserialize_bytes(NodeIdVisitor)
     }
 }
 
 /// One overlay network: the first 8 bytes of the hash of its application's name and owner.
 ///
-/// Two applications of equal id cannot be hosted by one node; the second is refused.
+/// A node cannot host two applications with the same id; it refuses the second.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct OverlayId(pub u64);
@@ -116,12 +116,12 @@ mod tests {
     use crate::codec::{Limits, decode, encode};
 
     #[test]
-    fn an_index_survives_the_round_trip() {
+    fn index_round_trips() {
         assert_eq!(NodeId::from_index(70_000).index(), 70_000);
     }
 
     #[test]
-    fn nodes_are_ordered_as_their_bytes_are() {
+    fn order_is_lexicographic() {
         let mut ids = vec![NodeId([0; 32]), NodeId([255; 32])];
         ids.extend((0..32).map(|at| {
             let mut bytes = [128; 32];
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_id_is_a_byte_string_of_32() {
+    fn encodes_as_32_byte_string() {
         let node = NodeId([7; 32]);
         let bytes = encode(&node);
         assert_eq!(bytes[..2], [0x58, 32]);

@@ -1,15 +1,15 @@
-//! What every Opus protocol is built from: the [`Machine`] trait, time as a value, identities,
-//! timers, the bounded CBOR codec, bounded collections, budgets and seeds.
+//! Building blocks of all Opus protocols: the [`Machine`] trait, time, identities, timers, a
+//! bounded CBOR codec, bounded collections, token buckets and seeds.
 //!
-//! A protocol is a value, not a task. It takes inputs and the time, and gives outputs and its next
-//! deadline; the same code then runs in the simulator, in the lab and in the node. This crate holds
-//! the contract of such a machine ([`machine`]), the few pieces that all of them share, and, behind
-//! the feature `testing`, drivers in virtual time that check the contract for any machine.
+//! A protocol is a sans-I/O state machine. It takes inputs and the current time, and returns
+//! outputs and its next deadline. The same code therefore runs in the simulator, the lab and the
+//! node. [`machine`] defines the contract. The `testing` feature adds drivers that check it for any
+//! machine in virtual time.
 //!
-//! It deliberately knows no protocol, no transport, no clock and no system randomness.
+//! This crate contains no protocol, transport, clock or system randomness.
 //!
-//! Weaknesses: bounds are counts, not bytes, except in the codec; a machine that stores large
-//! values must choose its counts accordingly.
+//! Weakness: outside the codec, bounds count items rather than bytes. A machine that stores large
+//! values must choose its capacities accordingly.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

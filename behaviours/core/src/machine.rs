@@ -1,14 +1,13 @@
-//! The shape of a protocol: a state machine without I/O, and the contract its drivers rely on.
+//! The interface of a protocol: a state machine without I/O.
 //!
 //! The contract, which `testing::contract` checks for any machine:
 //!
-//! 1. *One mutation, then drain*: after [`Machine::handle`] or [`Machine::handle_timeout`] the
-//!    driver calls [`Machine::poll_output`] until it gives `None`.
-//! 2. *Time only rises*: `now` never decreases. An early `handle_timeout` is a no-op, and after a
-//!    due one [`Machine::poll_timeout`] lies later than `now`, or the driver would spin.
-//! 3. *Equal in, equal out*: equal seed, configuration and inputs give equal outputs, byte for
-//!    byte.
-//! 4. *No silence*: every command carries an id, and a refusal is an event with that id.
+//! 1. *One mutation, then drain*: after [`Machine::handle`] or [`Machine::handle_timeout`], the
+//!    driver calls [`Machine::poll_output`] until it returns `None`.
+//! 2. *Monotonic time*: `now` never decreases. An early `handle_timeout` is a no-op. After a due
+//!    one, [`Machine::poll_timeout`] is later than `now`, or the driver would spin.
+//! 3. *Determinism*: the same seed, configuration and inputs give the same outputs, byte for byte.
+//! 4. *Explicit refusal*: every command carries an id, and a refusal is an event with that id.
 //! 5. *Timers are state*: a table of named optional deadlines ([`crate::Timers`]), cancelled by
 //!    assignment.
 
@@ -20,15 +19,15 @@ use crate::{
     time::{Deadline, Time},
 };
 
-/// A protocol as a value. See the module for the contract.
+/// A protocol state machine. See the module documentation for the contract.
 pub trait Machine {
     /// The libp2p protocol name, `/opus/<name>/<major>`.
     const PROTOCOL: &'static str;
-    /// What our own node asks of this machine.
+    /// A request from the local node.
     type Command: Debug + Send + 'static;
-    /// What travels to and from the same machine on other nodes.
+    /// A message exchanged with the same machine on other nodes.
     type Message: Wire;
-    /// What this machine tells our own node.
+    /// A notification for the local node.
     type Event: Debug + Send + 'static;
 
     /// Takes one input.
@@ -37,21 +36,21 @@ pub trait Machine {
     /// Fires every timer that is due; a no-op when none is.
     fn handle_timeout(&mut self, now: Time);
 
-    /// When `handle_timeout` is due next, if ever.
+    /// The next deadline for `handle_timeout`, if any.
     fn poll_timeout(&self) -> Option<Deadline>;
 
     /// The next output, until `None`.
     fn poll_output(&mut self) -> Option<Output<Self::Message, Self::Event>>;
 }
 
-/// What a driver tells a machine.
+/// An input from the driver to a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<C, M> {
-    /// A wish of our own node.
+    /// A request from the local node.
     Command(C),
-    /// The first connection to this peer is up. Told to every machine of the node.
+    /// The first connection to this peer is up. Delivered to every machine of the node.
     Connected(NodeId),
-    /// The last connection to this peer is gone.
+    /// The last connection to this peer has closed.
     Disconnected(NodeId),
     /// A dial that this machine asked for failed; the peer is not connected.
     DialFailed(NodeId),
@@ -59,16 +58,16 @@ pub enum Input<C, M> {
     Received {
         /// The authenticated sender.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: M,
     },
 }
 
-/// What a machine tells its driver.
+/// An output from a machine to its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<M, E> {
-    /// Send to a peer. Dropped by the driver when the peer is not connected, but in
-    /// [`Lane::Datagram`], which needs no connection.
+    /// Send a message. The driver drops it if the peer is not connected, unless the lane is
+    /// [`Lane::Datagram`].
     Send {
         /// The receiver.
         to: NodeId,
@@ -77,39 +76,39 @@ pub enum Output<M, E> {
         /// Its lane.
         lane: Lane,
     },
-    /// Take an interest in this peer: connect if needed, and keep the connection until `Release`.
-    /// Answered by `Connected` or `DialFailed` unless the peer is connected already.
+    /// Connect to this peer if needed, and keep the connection until `Release`. Answered by
+    /// `Connected` or `DialFailed`, unless the peer is already connected.
     Dial(NodeId),
-    /// Lose the interest; the connection may close when no other machine keeps it.
+    /// Undo `Dial`. The connection may close once no machine keeps it.
     Release(NodeId),
     /// The peer broke the protocol.
     Penalise(NodeId, Offence),
-    /// Something our own node wants to know.
+    /// A notification for the local node.
     Event(E),
 }
 
-/// How a message travels. Each lane of a connection has its own bounded queue.
+/// The send priority of a message. Each lane of a connection has its own bounded queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Small and urgent: sent first. A full lane drops its oldest message.
     Control,
-    /// Everything that may wait. A full lane drops its oldest message.
+    /// Messages that can wait. A full lane drops its oldest message.
     Bulk,
-    /// Alone and without a connection: may be lost, doubled or overtaken, never dials, and nobody
-    /// is told. It arrives as any message does, from an authenticated sender, but may be a copy of
-    /// what was said before. For at most [`crate::datagram::BODY_BYTES`].
+    /// Sent without a connection, and never causes a dial. The message may be silently lost,
+    /// duplicated, reordered or replayed, but its sender is authenticated. Limited to
+    /// [`crate::datagram::BODY_BYTES`].
     Datagram,
 }
 
-/// How a peer broke the protocol; the driver keeps the score.
+/// A kind of protocol violation. The driver keeps a score per peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Offence {
     /// Bytes that do not decode, or values that no honest peer sends.
     Malformed,
-    /// More than the protocol allows per time.
+    /// A rate above the protocol's limit.
     Flood,
-    /// A signature or an identity that does not fit its claim.
+    /// An invalid signature or a false identity.
     Forged,
-    /// A message that makes no sense in the state both should share.
+    /// A message that is invalid in the current protocol state.
     Protocol,
 }

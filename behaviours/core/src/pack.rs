@@ -1,15 +1,13 @@
-//! Packed bodies: for messages that a node sends every second, where CBOR's names would be most of
+//! A compact binary encoding for frequent messages, in which CBOR's field names would take most of
 //! the bytes.
 //!
-//! Values stand one after the other without names: whole numbers as varints of 7 bits a byte,
-//! lowest first; floats as little-endian IEEE 754; lists behind their count. The whole is one byte
-//! string of CBOR, so that a packed message passes the same codec and limits as any other
-//! ([`serialize`], [`deserialize`]).
+//! Values are concatenated without names. Integers are LEB128 varints, floats are little-endian
+//! IEEE 754, and lists have a length prefix. The result is wrapped in one CBOR byte string, so a
+//! packed message passes the same codec and limits as any other ([`serialize`], [`deserialize`]).
 //!
-//! Unpacking never panics and allocates at most what the bytes at hand can fill: a list reserves
-//! room for eight items at most, and its count has a limit that the caller gives ([`Few`]). NaN,
-//! infinity, a varint that is longer than need be and bytes left over are refused, so each value
-//! has one encoding.
+//! Unpacking never panics, and its allocations are proportional to the input. A list preallocates
+//! at most eight items, and its type limits its length ([`Few`]). NaN, infinity, overlong varints
+//! and trailing bytes are rejected, so each value has one encoding.
 
 use std::time::Duration;
 
@@ -26,7 +24,7 @@ pub trait Pack: Sized {
     /// Appends the packed form.
     fn pack(&self, to: &mut Writer);
 
-    /// Takes a value off the front. Errors: [`Malformed`]; the reader is of no more use.
+    /// Reads the next value. Errors: [`Malformed`]; the reader is then unusable.
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed>;
 }
 
@@ -36,7 +34,7 @@ pub struct Writer {
     bytes: Vec<u8>,
 }
 
-/// Takes packed values apart.
+/// Reads packed values.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -79,7 +77,7 @@ pub fn to_bytes<T: Pack>(value: &T) -> Vec<u8> {
     writer.bytes
 }
 
-/// The one value that `bytes` hold. Errors: [`Malformed`]; nothing is kept.
+/// Unpacks exactly one value. Errors: [`Malformed`]; no partial value is kept.
 pub fn from_bytes<T: Pack>(bytes: &[u8]) -> Result<T, Malformed> {
     let mut reader = Reader::new(bytes);
     let value = T::unpack(&mut reader)?;
@@ -96,9 +94,9 @@ pub fn serialize<T: Pack, S: Serializer>(value: &T, serializer: S) -> Result<S::
 
 /// For `Deserialize` of a packed type.
 pub fn deserialize<'de, T: Pack, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
-    struct Visitor<T>(std::marker::PhantomData<T>);
+    struct PackedVisitor<T>(std::marker::PhantomData<T>);
 
-    impl<T: Pack> de::Visitor<'_> for Visitor<T> {
+    impl<T: Pack> de::Visitor<'_> for PackedVisitor<T> {
         type Value = T;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -109,17 +107,17 @@ pub fn deserialize<'de, T: Pack, D: Deserializer<'de>>(deserializer: D) -> Resul
             from_bytes(bytes).map_err(E::custom)
         }
     }
-    deserializer.deserialize_bytes(Visitor(std::marker::PhantomData))
+    deserializer.deserialize_bytes(PackedVisitor(std::marker::PhantomData))
 }
 
 impl Writer {
-    /// An empty one with room for so many bytes.
+    /// An empty writer with the given capacity.
     pub fn with_capacity(bytes: usize) -> Self {
         let bytes = Vec::with_capacity(bytes);
         Self { bytes }
     }
 
-    /// Appends bytes as they are.
+    /// Appends bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -133,17 +131,17 @@ impl Writer {
         self.bytes.push((value & 0x7f) as u8);
     }
 
-    /// What was written.
+    /// The bytes written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Bytes so far.
+    /// Number of bytes written.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing was written.
+    /// Whether the writer is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -201,13 +199,13 @@ impl<'a> Reader<'a> {
         Err(Malformed::Invalid("a varint does not end"))
     }
 
-    /// Bytes not yet taken.
+    /// Number of unread bytes.
     pub const fn left(&self) -> usize {
         self.rest.len()
     }
 }
 
-macro_rules! whole {
+macro_rules! unsigned {
     ($($type:ty),*) => {$(
         impl Pack for $type {
             fn pack(&self, to: &mut Writer) {
@@ -222,9 +220,10 @@ macro_rules! whole {
     )*};
 }
 
-whole!(u32, u64);
+unsigned!(u32, u64);
 
-/// Two bytes: those that are sent are parts of digests, of which a varint would take three.
+/// Fixed width, because most `u16` values are parts of hashes, for which a varint needs three
+/// bytes.
 impl Pack for u16 {
     fn pack(&self, to: &mut Writer) {
         to.raw(&self.to_le_bytes());
@@ -383,12 +382,12 @@ impl<A: Pack, B: Pack> Pack for (A, B) {
     }
 }
 
-/// Items of a list for which room is made before they are read.
-const ROOM: usize = 8;
+/// Maximum number of list items allocated before they are read.
+const PREALLOCATED_MAX: usize = 8;
 
 impl<T: Pack, const MAX: usize> Pack for Few<T, MAX> {
     fn pack(&self, to: &mut Writer) {
-        debug_assert!(self.0.len() <= MAX, "a list keeps to its own limit");
+        debug_assert!(self.0.len() <= MAX, "a list must not exceed its own limit");
         to.varint(self.0.len() as u64);
         for item in &self.0 {
             item.pack(to);
@@ -400,9 +399,10 @@ impl<T: Pack, const MAX: usize> Pack for Few<T, MAX> {
         if count > MAX as u64 {
             return Err(Malformed::TooMany(MAX));
         }
-        // Short lists take what they hold; what a peer claims of long ones is not believed.
-        let room = usize::try_from(count).map_or(ROOM, |count| count.min(ROOM));
-        let mut items = Vec::with_capacity(room);
+        // Short lists get their exact capacity. A longer length from a peer is not trusted.
+        let capacity =
+            usize::try_from(count).map_or(PREALLOCATED_MAX, |count| count.min(PREALLOCATED_MAX));
+        let mut items = Vec::with_capacity(capacity);
         for _ in 0..count {
             items.push(T::unpack(from)?);
         }
@@ -453,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_comes_out_again(value in sample()) {
+        fn values_round_trip(value in sample()) {
             prop_assert_eq!(from_bytes::<Sample>(&to_bytes(&value)), Ok(value));
         }
 
@@ -465,7 +465,7 @@ mod tests {
         }
 
         #[test]
-        fn every_shorter_form_is_refused(value in sample(), cut in any::<prop::sample::Index>()) {
+        fn rejects_every_truncated_form(value in sample(), cut in any::<prop::sample::Index>()) {
             let bytes = to_bytes(&value);
             let cut = cut.index(bytes.len());
             prop_assert!(from_bytes::<Sample>(&bytes[..cut]).is_err());
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_over_its_limit_is_refused() {
+    fn rejects_oversized_list() {
         let long = to_bytes(&Few::<u32, 9>(vec![1; 5]));
         assert_eq!(from_bytes::<Few<u32, 4>>(&long), Err(Malformed::TooMany(4)));
         assert_eq!(
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_no_honest_peer_sends_are_refused() {
+    fn rejects_invalid_numbers() {
         assert!(from_bytes::<u32>(&[0x80, 0x00]).is_err());
         assert!(from_bytes::<u16>(&[0xff, 0xff, 0x7f]).is_err());
         assert!(from_bytes::<u64>(&[0xff; 11]).is_err());
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_never_shrinks() {
+    fn durations_round_up() {
         let age = Duration::from_micros(1_001);
         let read: Duration = from_bytes(&to_bytes(&age)).unwrap();
         assert_eq!(read, Duration::from_millis(2));

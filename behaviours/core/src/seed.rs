@@ -1,10 +1,11 @@
-//! Seeds: one number replays a run, and a new draw moves no other.
+//! Seeds and generators. One number replays a run, and each purpose has an independent stream.
 
 use std::{convert::Infallible, fmt};
 
 use rand::{SeedableRng, TryRng};
 
-/// The one generator of the project, by name, so that a stored seed means the same everywhere.
+/// The project's generator. It is a named algorithm, so a stored seed gives the same numbers
+/// everywhere.
 pub type Rng = rand::rngs::ChaCha12Rng;
 
 /// A seed from which independent sub-seeds are derived by purpose and index.
@@ -43,15 +44,16 @@ impl Seed {
     }
 }
 
-/// A generator that remembers how far it has come, and makes its numbers anew each time: a tenth of
-/// a microsecond a draw, and 48 bytes instead of 320. For machines, which draw seldom.
+/// A compact generator for machines, which rarely draw. It stores only the seed and stream
+/// position, 48 bytes instead of 320, and rebuilds its state on each draw in about 0.1
+/// microseconds.
 ///
-/// It gives what the [`Rng`] would give that it was made of, and has no `Clone` either, so that
-/// nobody draws the same numbers by mistake.
+/// It continues the sequence of the [`Rng`] that it was created from. Like that one, it is not
+/// `Clone`, which prevents drawing the same numbers twice by mistake.
 pub struct Draws {
     seed: [u8; 32],
     stream: u64,
-    /// Words of 32 bits so far.
+    /// Stream position, in 32-bit words.
     words: u64,
 }
 
@@ -65,7 +67,7 @@ impl Draws {
         drawn
     }
 
-    /// Another that will give the same numbers: for tests that go on in more than one way.
+    /// A copy that yields the same numbers, for tests that branch.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub const fn twin(&self) -> Self {
@@ -87,7 +89,7 @@ impl From<Rng> for Draws {
         Self {
             seed: rng.get_seed(),
             stream: rng.get_stream(),
-            words: u64::try_from(rng.get_word_pos()).expect("nobody draws for so long"),
+            words: u64::try_from(rng.get_word_pos()).expect("a run draws fewer than 2^64 words"),
         }
     }
 }
@@ -108,7 +110,7 @@ impl TryRng for Draws {
     }
 }
 
-/// Says nothing of what will come.
+/// Hides the state, which would reveal future numbers.
 impl fmt::Debug for Draws {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Draws")
@@ -133,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn draws_are_those_of_the_generator_that_they_were_made_of(
+        fn compact_generator_continues_the_same_sequence(
             seed: u64,
             steps in proptest::collection::vec(0..100_usize, 0..50),
         ) {

@@ -1,7 +1,7 @@
-//! Drivers in virtual time, for tests: a network of a few machines, the contract as a check, and
-//! bytes as a source of choices.
+//! Test support: a small network in virtual time, checks of the machine contract, and input
+//! generation from bytes.
 //!
-//! Every message goes through the real codec, so that a test also proves the wire.
+//! Every message goes through the real codec, so each test also covers the wire format.
 
 pub mod contract;
 mod draw;

@@ -1,4 +1,4 @@
-//! Time is an argument: microseconds since the driver's start, never read from a clock.
+//! Time as a value. Machines receive it as an argument and never read a clock.
 
 use std::{
     fmt,
@@ -63,7 +63,7 @@ impl fmt::Debug for Time {
     }
 }
 
-/// When a machine wants to be called again, and why: an idle wake-up explains itself.
+/// A machine's next deadline, with a reason that helps to explain idle wake-ups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     /// The moment at which `handle_timeout` is due.

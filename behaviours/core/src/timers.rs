@@ -9,9 +9,8 @@ use crate::{
 
 /// Named deadlines. `K` is the machine's own enum of timer names, or a pair of name and key.
 ///
-/// Setting a timer replaces it, clearing it cancels it; nothing is ever scheduled elsewhere. The
-/// table holds at most `capacity` timers: a machine's timers are bounded by its other bounded
-/// state, so a full table is a defect and asserts.
+/// Setting a timer replaces its deadline, and clearing it cancels it. The table holds at most
+/// `capacity` timers. A machine's other limits bound its timers, so overflow is a bug and panics.
 #[derive(Clone, Debug)]
 pub struct Timers<K> {
     capacity: usize,
@@ -32,7 +31,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
     /// Sets or moves timer `key` to `at`.
     ///
     /// # Panics
-    /// If the table is full: a defect of the machine, never of a peer.
+    /// If the table is full. A peer must not be able to cause this.
     pub fn set(&mut self, key: K, at: Time) {
         self.clear(key);
         assert!(
@@ -57,7 +56,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
         }
     }
 
-    /// When timer `key` is due, if it is set.
+    /// The deadline of timer `key`, if it is set.
     pub fn get(&self, key: K) -> Option<Time> {
         self.at.get(&key).copied()
     }
@@ -72,7 +71,8 @@ impl<K: Ord + Copy + Debug> Timers<K> {
         Some(key)
     }
 
-    /// Moves the timers that `which` names and that are due before `until` to then.
+    /// Postpones to `until` all timers that match `which` and are due earlier.
+    // RENAME-PUB put_off postpone
     pub fn put_off(&mut self, until: Time, which: impl Fn(K) -> bool) {
         let due = self.queue.keys().take_while(|(at, _)| *at < until);
         let due = due.map(|&(_, key)| key).filter(|&key| which(key));
@@ -81,7 +81,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
         }
     }
 
-    /// The earliest deadline; `name` turns the key into the reason that is shown.
+    /// The earliest deadline. `name` maps its key to the reason.
     pub fn next(&self, name: impl Fn(K) -> &'static str) -> Option<Deadline> {
         self.queue.first().map(|(&(at, key), ())| Deadline {
             at,
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_wins() {
+    fn set_earliest_keeps_the_earlier_deadline() {
         let mut timers = Timers::new(2);
         timers.set_earliest(Name::Tick, Time(20));
         timers.set_earliest(Name::Tick, Time(40));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_due_before_and_is_named_is_put_off() {
+    fn postpones_only_matching_earlier_timers() {
         let mut timers = Timers::new(2);
         timers.set(Name::Tick, Time(10));
         timers.set(Name::Beat, Time(10));
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "timer table is full")]
-    fn a_full_table_is_a_defect() {
+    fn full_table_panics() {
         let mut timers = Timers::new(1);
         timers.set(Name::Tick, Time(1));
         timers.set(Name::Beat, Time(1));

@@ -1,4 +1,4 @@
-//! The central algorithms on nodes drawn in a square of 100 ms: what a yardstick takes.
+//! Benchmarks of the centralised reference algorithms, on random nodes in a square of 100 ms.
 //!
 //! `cargo bench -p opus-model --bench overlay`
 
@@ -23,7 +23,7 @@ fn plane(nodes: usize) -> Matrix {
 }
 
 fn stretch(factor: f64) -> Stretch {
-    Stretch::new(factor).expect("it is above 1")
+    Stretch::new(factor).expect("the factor is above 1")
 }
 
 #[divan::bench(args = [1_000, 5_000], sample_count = 10)]

@@ -1,5 +1,5 @@
-//! Planning a flow through 50 nodes and 200 links: anew, and after a link grew a little worse. The
-//! same for many sinks.
+//! Benchmarks of planning a flow over 50 nodes and 200 links, from scratch and after a link
+//! degrades slightly. Also covers flows with many sinks.
 //!
 //! `cargo bench -p opus-model --bench relay`
 
@@ -14,7 +14,7 @@ use opus_model::{
 use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 const NODES: usize = 50;
-/// Each leads there and back.
+/// Connected node pairs, each with a link in both directions.
 const PAIRS: usize = 100;
 
 fn main() {
@@ -25,7 +25,7 @@ fn network() -> Network {
     drawn(NODES, 3, PAIRS)
 }
 
-/// Nodes in a square of 60 ms, each linked to the `near` nearest; a tenth of the links loses some
+/// Nodes in a square of 60 ms, each linked to its `near` nearest. A tenth of the links lose a few
 /// percent.
 fn drawn(nodes: usize, near: usize, pairs_max: usize) -> Network {
     let mut rng = ChaCha12Rng::seed_from_u64(1);
@@ -39,10 +39,10 @@ fn drawn(nodes: usize, near: usize, pairs_max: usize) -> Network {
     let mut pairs: Vec<(usize, usize)> = (1..nodes)
         .map(|v| {
             let near = (0..v).min_by(|&a, &b| between(a, v).total_cmp(&between(b, v)));
-            (near.expect("0 is before"), v)
+            (near.expect("node 0 precedes every other node"), v)
         })
         .collect();
-    // Nobody hangs by one link.
+    // No node depends on a single link.
     for v in 0..nodes {
         let mut others: Vec<usize> = (0..nodes).filter(|&u| u != v).collect();
         others.sort_by(|&a, &b| between(a, v).total_cmp(&between(b, v)));
@@ -66,7 +66,7 @@ fn drawn(nodes: usize, near: usize, pairs_max: usize) -> Network {
     Network::new(nodes, links, vec![5e-4; 40]).expect("drawn within bounds")
 }
 
-/// Between nodes that are far from each other; `factor` times the least delay.
+/// A flow between distant nodes, with a deadline of `factor` times the minimum delay.
 fn flow(network: &Network, factor: f64) -> Flow {
     let mut flow = Flow {
         source: 0,
@@ -99,7 +99,8 @@ fn a_revised_plan(bencher: Bencher<'_, '_>, factor: f64) {
     let old = plan(&Reach::new(&network, flow), GOAL);
     let mut links = network.links().to_vec();
     links[old.hot[0].link].loss += 1e-4;
-    let worse = Network::new(NODES, links, network.groups().to_vec()).expect("it stays a loss");
+    let worse = Network::new(NODES, links, network.groups().to_vec())
+        .expect("the loss is still a probability");
     bencher.bench(|| revise(&Reach::new(black_box(&worse), flow), GOAL, &old));
 }
 
@@ -110,12 +111,12 @@ fn a_prediction(bencher: Bencher<'_, '_>, factor: f64) {
     let plan = plan(&reach, GOAL);
     assert!(
         predict(&reach, &plan, 0).reliability >= GOAL.target,
-        "it can be met"
+        "the target is attainable"
     );
     bencher.bench(|| predict(black_box(&reach), &plan, 0));
 }
 
-/// Nodes, near ones that each is linked to, and sinks: some 80 links, and some 400.
+/// Nodes, neighbours per node, and sinks. The sizes have about 80 and 400 links.
 const SIZES: [(usize, usize, usize); 2] = [(20, 3, 10), (64, 5, 60)];
 
 fn to_many(bencher: Bencher<'_, '_>, size: usize, bench: impl Fn(&Network, &Sinks<'_>)) {

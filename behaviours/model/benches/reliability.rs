@@ -1,5 +1,5 @@
-//! How long the reliability of a flow over all links takes: nodes drawn in a square of 45 ms, each
-//! link in three shared-risk groups.
+//! Benchmarks of the reliability of a flow over all links. Nodes are random in a square of 45 ms,
+//! and each link is in three shared-risk groups.
 //!
 //! `cargo bench -p opus-model --bench reliability`
 
@@ -11,10 +11,11 @@ fn main() {
     divan::main();
 }
 
-/// Nodes and links: an overlay as most are, a large one, and more than any flow needs.
+/// Nodes and links of a typical overlay, a large one, and an extreme one.
 const SIZES: [(usize, usize); 3] = [(20, 80), (50, 200), (500, 2_500)];
 
-/// Losses are from a hundredth of `loss` to it. A frame may take 20 ms and twice the direct delay.
+/// Link losses range from `loss / 100` to `loss`. The deadline is 20 ms plus twice the direct
+/// delay.
 fn network(nodes: usize, links: usize, loss: f64) -> (Network, Flow) {
     let mut rng = ChaCha12Rng::seed_from_u64(1);
     let at: Vec<(f64, f64)> = (0..nodes)
@@ -26,7 +27,7 @@ fn network(nodes: usize, links: usize, loss: f64) -> (Network, Flow) {
     };
     let groups = (0..links / 4).map(|_| loss * rng.random_range(0.001..0.1));
     let groups: Vec<f64> = groups.collect();
-    // Each node is connected to the nearest before it; the others are any short links.
+    // Connect each node to the nearest earlier one, then add random short links.
     let nearest = |u: usize| {
         let before = (0..u).min_by(|&v, &w| delay_ms(u, v).total_cmp(&delay_ms(u, w)));
         (u, before.expect("there is a first node"))
@@ -70,7 +71,7 @@ fn frequent_losses(bencher: Bencher<'_, '_>, (nodes, links): (usize, usize)) {
     bencher.bench(|| reliability(black_box(&network), flow, Sampling::default()));
 }
 
-/// Beside the one above: what drawing takes.
+/// The difference from `frequent_losses` is the cost of sampling.
 #[divan::bench(args = SIZES, sample_count = 5)]
 fn frequent_losses_from_a_million_scenarios(
     bencher: Bencher<'_, '_>,

@@ -1,49 +1,49 @@
-//! What an application's frames are worth to those who hear them, and which knob that pays.
+//! The value of an application's frames to its receivers, and the choice of the knob.
 //!
-//! A receiver gains by the time that is left when a frame comes: `scale * u(1 - delay / latency)`
-//! times the share of the frames that come at all. With a concave u that falls ever faster towards
-//! the bound, where it is nothing. A lighter overlay costs the network less and makes frames later,
-//! so each knob is a point of cost and value; the best is where one unit of cost more would bring
-//! less than what the network asks for it.
+//! A receiver's value depends on the time left when a frame arrives: `scale * u(1 - delay /
+//! latency)`, times the fraction of frames delivered. With a concave `u`, the value falls ever
+//! faster and reaches 0 at the latency bound. A lighter overlay costs less but delivers later, so
+//! each knob setting is a point of cost and value. At the best setting, the marginal value equals
+//! the price of network cost.
 //!
 //! Source: Opus 3.1 and 3.2 (the knob between delay and cost is turned by the price).
 
 use crate::utility::Curve;
 
-/// Those who hear an application.
+/// The receivers of an application.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Audience {
-    /// What the time that is left is worth to one receiver, a second.
+    /// Value per second to one receiver, as a function of the time left.
     pub curve: Curve,
-    /// Slower than this is worth nothing, milliseconds; above 0.
+    /// Delay at which frames become worthless, milliseconds; above 0.
     pub latency_ms: f64,
 }
 
-/// An overlay as one may build it.
+/// Cost and value of a candidate overlay.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Choice {
-    /// What its links cost.
+    /// Network cost of its links.
     pub cost: f64,
-    /// What it is worth to all receivers, a second.
+    /// Value per second to all receivers.
     pub value: f64,
 }
 
 impl Choice {
-    /// What is left of the value at a price of network cost.
+    /// The value minus the network cost at `price`.
     pub fn net(self, price: f64) -> f64 {
         self.value - price * self.cost
     }
 }
 
 impl Audience {
-    /// What frames are worth a second to one who hears `reliability` of them, 0 to 1, after so many
-    /// milliseconds.
+    /// Value per second to one receiver that gets the fraction `reliability` of the frames, 0 to 1,
+    /// after `delay_ms`.
     pub fn worth(&self, delay_ms: f64, reliability: f64) -> f64 {
         let left = (1.0 - delay_ms / self.latency_ms).max(0.0);
         self.curve.gain(left) * reliability
     }
 
-    /// The same of all receivers, each with its delay and reliability.
+    /// Total value to all receivers, each given as delay and reliability.
     pub fn value(&self, receivers: impl IntoIterator<Item = (f64, f64)>) -> f64 {
         let receivers = receivers.into_iter();
         receivers
@@ -52,12 +52,12 @@ impl Audience {
     }
 }
 
-/// The place of the choice that is worth most at a price of network cost, of equal ones the
-/// cheapest. It lies on the upper hull of cost and value, where that is as steep as the price.
-/// `None`: there is no choice.
+/// The index of the choice with the highest net value at `price`; ties go to the cheapest. That
+/// choice lies where the upper hull of cost and value has the slope `price`. Returns `None` if
+/// `choices` is empty.
 pub fn choose(choices: &[Choice], price: f64) -> Option<usize> {
-    let places = 0..choices.len();
-    places.max_by(|&one, &other| {
+    let indices = 0..choices.len();
+    indices.max_by(|&one, &other| {
         let (one, other) = (choices[one], choices[other]);
         let better = one.net(price).total_cmp(&other.net(price));
         better.then(other.cost.total_cmp(&one.cost))
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_worth_less_the_later_they_come_and_nothing_beyond_the_bound() {
+    fn value_falls_with_delay_to_zero_at_the_bound() {
         let audience = audience();
         let worth: Vec<f64> = (0..=200)
             .map(|ms| audience.worth(f64::from(ms), 1.0))
@@ -97,7 +97,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_dearer_the_network_the_cheaper_the_choice(
+        fn higher_price_selects_a_cheaper_overlay(
             points in prop::collection::vec((0.0..100.0_f64, 0.0..100.0_f64), 1..20),
             prices in (0.0..5.0_f64, 0.0..5.0_f64),
         ) {

@@ -1,18 +1,18 @@
-//! Where to have replicas: which share of the requests a set of them answers, failures included.
+//! Replica placement: the fraction of requests that a set of replicas answers under failures.
 //!
-//! A request is served by the nearest replica that its users reach. Any replica may answer a read;
-//! a write has to come from there to as many others as the [`Consistency`] asks for. So another
-//! replica brings service nearer and survives more, and is one more that writes may miss: beyond
-//! some number more of them answer less, the sooner the stricter they agree.
+//! The nearest reachable replica serves each request. Any replica can answer a read, but a write
+//! must reach as many other replicas as the [`Consistency`] requires. Another replica brings the
+//! service closer and tolerates more failures, but writes can also fail to reach it. Availability
+//! therefore peaks at some number of replicas, which is lower for stricter consistency.
 //!
-//! Cells, links between two cells, and whole regions fail independently of each other. Then the
-//! number of replicas that a serving one reaches is a sum of independent ones, given which of them
-//! its users miss, and [`availability`] is exact for sets of any size: nothing is sampled.
-//! [`choose`] looks for the set that is worth most.
+//! Cells, links between cells, and whole regions fail independently. Given the replicas that the
+//! users cannot reach, the number that the serving replica reaches is a sum of independent
+//! variables. [`availability`] is therefore exact for any set, without sampling. [`choose`]
+//! searches for the most valuable set.
 //!
-//! Weaknesses. Links are used directly: no third cell helps out. While several replicas are missed
-//! for different reasons, `bounded` takes them to be missed since the same moment, and whoever
-//! serves the users of another cell to serve them always.
+//! Weaknesses. Only direct links are used, never a detour through a third cell. For `bounded`, the
+//! model assumes that concurrent outages began together, and that a replica serves redirected users
+//! permanently.
 //!
 //! Source: Opus 2 and 3.4; Yu, Vahdat 2001, "The costs and limits of availability for replicated
 //! services".
@@ -28,21 +28,21 @@ use thiserror::Error;
 
 pub use self::search::{Bid, Choice, choose};
 
-/// How replicas of a service agree; as text `none`, `bounded:N`, `quorum` or `all`.
+/// The consistency model of a service. Its text form is `none`, `bounded:N`, `quorum` or `all`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Consistency {
-    /// They do not.
+    /// Replicas are independent.
     None,
     /// A replica lags at most this many writes.
     Bounded(u32),
     /// A write reaches a majority.
     Quorum,
-    /// A write reaches all.
+    /// A write reaches all replicas.
     All,
 }
 
-/// A text names no [`Consistency`].
+/// The text is not a valid [`Consistency`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("must be none, bounded:N, quorum or all")]
 pub struct NoConsistency;
@@ -90,54 +90,56 @@ impl From<Consistency> for String {
     }
 }
 
-/// A cell: it may hold a replica, and has users.
+/// A cell, which has users and may hold a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Site {
-    /// Position of the region that it is in.
+    /// Index of its region.
     pub region: usize,
-    /// Requests a second of its users; 0 or more.
+    /// Requests per second from its users; 0 or more.
     pub rate: f64,
-    /// Share of the time that replicas there are out, 0 to 1; users are not.
+    /// Fraction of the time that a replica in this cell is down, 0 to 1. Users are not affected.
     pub out: f64,
-    /// Requests a second for which there is room; infinite: for all.
+    /// Capacity in requests per second; may be infinite.
     pub room: f64,
 }
 
-/// The way between two cells.
+/// The network path between two cells.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// RENAME-PUB Way CellPath
 pub struct Way {
-    /// Share of the time that it is out, 0 to 1.
+    /// Fraction of the time that the path is down, 0 to 1.
     pub out: f64,
-    /// Milliseconds; infinite: too far to answer requests in time, though not for writes.
+    /// Delay in milliseconds. Infinite if the path is too slow for requests; writes still replicate
+    /// over it.
     pub delay_ms: f64,
 }
 
-/// All cells, and how often what is out.
+/// All cells, with the outage probabilities of links and regions.
 #[derive(Clone, Debug)]
 pub struct Sites {
     cells: Vec<Site>,
-    /// Share of the time that each region is cut off from all others.
+    /// Fraction of the time that each region is cut off from all others.
     regions: Vec<f64>,
-    /// Share of the time that links are out, square, row-major.
+    /// Fraction of the time that each link is down; square, row-major.
     links: Vec<f64>,
-    /// Cells that may answer the users of each, nearest first.
+    /// For each cell, the cells that can serve its users, nearest first.
     near: Vec<Vec<usize>>,
 }
 
-/// What an application asks of its replicas.
+/// An application's requirements for its replicas.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Need {
-    /// How they agree.
+    /// The consistency model.
     pub consistency: Consistency,
-    /// Share of the requests that write, 0 to 1.
+    /// Fraction of requests that are writes, 0 to 1.
     pub writes: f64,
-    /// How long an outage lasts on average, seconds; 0 or more.
+    /// Mean duration of an outage, seconds; 0 or more.
     pub outage_s: f64,
 }
 
 impl Sites {
-    /// `regions`: the share of the time that each is cut off from all others. `way` is asked once
-    /// for each two cells `u < v`.
+    /// `regions` holds the fraction of the time that each region is cut off. `way` is called once
+    /// for each pair of cells `u < v`.
     ///
     /// Panics if a site names no region, or a number is out of its range.
     pub fn new(
@@ -146,11 +148,11 @@ impl Sites {
         mut way: impl FnMut(usize, usize) -> Way,
     ) -> Self {
         let share = |value: f64| (0.0..=1.0).contains(&value);
-        let lawful = |site: &Site| {
+        let is_valid = |site: &Site| {
             let rate = site.rate >= 0.0 && site.rate.is_finite();
             site.region < regions.len() && rate && site.room >= 0.0
         };
-        let all = sites.iter().all(|site| lawful(site) && share(site.out));
+        let all = sites.iter().all(|site| is_valid(site) && share(site.out));
         assert!(
             all && regions.iter().copied().all(share),
             "no sites: {sites:?}"
@@ -161,7 +163,10 @@ impl Sites {
         for u in 0..count {
             for v in u + 1..count {
                 let Way { out, delay_ms } = way(u, v);
-                assert!(share(out) && delay_ms >= 0.0, "no way from {u} to {v}");
+                assert!(
+                    share(out) && delay_ms >= 0.0,
+                    "invalid path from {u} to {v}"
+                );
                 for at in [u * count + v, v * count + u] {
                     links[at] = out;
                     delays[at] = delay_ms;
@@ -171,7 +176,7 @@ impl Sites {
         let near = (0..count).map(|user| {
             let delay = |cell: usize| delays[user * count + cell];
             let mut near: Vec<usize> = (0..count).filter(|&cell| delay(cell).is_finite()).collect();
-            // Its own cell comes first, whoever is as near.
+            // The user's own cell comes first, even if another is equally near.
             let rank = |cell: usize| (cell != user, delay(cell));
             near.sort_by(|&one, &other| {
                 let ((far, delay), (other_far, other_delay)) = (rank(one), rank(other));
@@ -187,17 +192,17 @@ impl Sites {
         }
     }
 
-    /// All cells, by position.
+    /// All cells, by index.
     pub fn sites(&self) -> &[Site] {
         &self.cells
     }
 
-    /// Cells that may answer the users of one, nearest first.
+    /// The cells that can serve the users of cell `user`, nearest first.
     pub fn near(&self, user: usize) -> &[usize] {
         &self.near[user]
     }
 
-    /// The replica that answers the users of a cell while all is well.
+    /// The replica that serves the users of a cell in the absence of failures.
     pub fn nearest(&self, user: usize, replicas: &[usize]) -> Option<usize> {
         let mut near = self.near[user].iter().copied();
         near.find(|cell| replicas.contains(cell))
@@ -207,8 +212,9 @@ impl Sites {
         1.0 - self.links[one * self.cells.len() + other]
     }
 
-    /// How likely the replica in `server` is reached by `user`, and reaches so many others, who
-    /// are `(cell, missed)`: the users do not reach those that are missed.
+    /// For each count, the probability that `user` reaches `server` and that `server` reaches this
+    /// many `others`. These are `(cell, missed)`, where `missed` means that `user` cannot reach the
+    /// cell.
     fn reached(&self, user: usize, server: usize, others: &[(usize, bool)]) -> Vec<f64> {
         let region = |cell: usize| self.cells[cell].region;
         let (home, host) = (region(user), region(server));
@@ -221,19 +227,19 @@ impl Sites {
             let cells = others.iter().filter(|&&(cell, _)| region(cell) == of);
             let mut counts = vec![1.0];
             for &(cell, missed) in cells {
-                counts = joined(&counts, &self.outcome(user, server, cell, missed));
+                counts = convolve(&counts, &self.outcome(user, server, cell, missed));
             }
             if of == home || of == host {
-                within = joined(&within, &counts);
+                within = convolve(&within, &counts);
             } else {
-                // Cut off, none of its cells is reached, and users miss them all.
+                // If the region is cut off, neither the server nor the users reach its cells.
                 let cut = self.regions[of];
                 scale(&mut counts, 1.0 - cut);
                 counts[0] += cut;
-                beyond = joined(&beyond, &counts);
+                beyond = convolve(&beyond, &counts);
             }
         }
-        let mut all = joined(&within, &beyond);
+        let mut all = convolve(&within, &beyond);
         let cut = self.regions[home];
         if home == host {
             for (at, count) in all.iter_mut().enumerate() {
@@ -248,7 +254,8 @@ impl Sites {
         all
     }
 
-    /// How likely `server` does not reach the replica in `cell`, and does, while no region is cut.
+    /// Probabilities that `server` misses and reaches the replica in `cell`, while no region is cut
+    /// off.
     fn outcome(&self, user: usize, server: usize, cell: usize, missed: bool) -> [f64; 2] {
         let out = self.cells[cell].out;
         let up = self.link_up(server, cell);
@@ -261,14 +268,14 @@ impl Sites {
     }
 }
 
-fn scale(likely: &mut [f64], by: f64) {
-    for of in likely {
+fn scale(probability: &mut [f64], by: f64) {
+    for of in probability {
         *of *= by;
     }
 }
 
 /// The distribution of a sum of two independent counts.
-fn joined(one: &[f64], other: &[f64]) -> Vec<f64> {
+fn convolve(one: &[f64], other: &[f64]) -> Vec<f64> {
     let mut sum = vec![0.0; one.len() + other.len() - 1];
     for (at, a) in one.iter().enumerate() {
         for (by, b) in other.iter().enumerate() {
@@ -279,8 +286,8 @@ fn joined(one: &[f64], other: &[f64]) -> Vec<f64> {
 }
 
 impl Need {
-    /// The share of the writes that a replica can take which reaches `reached` of `replicas`,
-    /// itself among both; `rate`: writes a second that come to it.
+    /// Fraction of writes that a replica can accept while it reaches `reached` of `replicas`. Both
+    /// counts include itself. `rate` is its writes per second.
     fn taken(self, reached: usize, replicas: usize, rate: f64) -> f64 {
         let enough = match self.consistency {
             Consistency::None => true,
@@ -295,23 +302,22 @@ impl Need {
     }
 }
 
-/// Writes that each of so many replicas may take before others have seen them: together they are
-/// then never more than `lag` ahead.
+/// Unreplicated writes that each replica may accept, so that their total never exceeds `lag`.
 pub fn budget(lag: u32, replicas: usize) -> u32 {
     let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
     lag / replicas.max(1)
 }
 
-/// The share of writes that find fewer than `budget` before them, if `expected` come while others
-/// are missed. Outages and the time between writes are exponentially distributed, so what was
-/// written so far is geometrically.
+/// Fraction of writes that fit into `budget`, if an outage sees `expected` writes on average.
+/// Outage durations and write intervals are exponential, so the number of earlier writes is
+/// geometric.
 fn ahead(budget: u32, expected: f64) -> f64 {
     1.0 - libm::pow(expected / (1.0 + expected), budget.into())
 }
 
-/// The share of all requests that are answered, 0 to 1, with replicas in these cells.
+/// The fraction of all requests that are answered, 0 to 1, with replicas in the given cells.
 ///
-/// `replicas`: positions, each once. 0 if there are no replicas or no requests.
+/// `replicas` are distinct cell indices. Returns 0 without replicas or requests.
 ///
 /// Source: Opus 3.4: availability is integrated over requests.
 pub fn availability(sites: &Sites, need: Need, replicas: &[usize]) -> f64 {
@@ -331,14 +337,15 @@ pub fn availability(sites: &Sites, need: Need, replicas: &[usize]) -> f64 {
     if all > 0.0 { answered / all } else { 0.0 }
 }
 
-/// The share of all requests for which replicas in these cells have room.
+/// The fraction of all requests for which the given cells have capacity.
 fn served(sites: &Sites, replicas: &[usize]) -> f64 {
     let room: f64 = replicas.iter().map(|&cell| sites.cells[cell].room).sum();
     let rate: f64 = sites.cells.iter().map(|site| site.rate).sum();
     if room < rate { room / rate } else { 1.0 }
 }
 
-/// The same for the users of one cell. `rates`: writes a second at each replica while all is well.
+/// Availability for the users of one cell. `rates` holds the writes per second at each replica in
+/// the absence of failures.
 fn of_users(sites: &Sites, need: Need, replicas: &[usize], (user, rates): (usize, &[f64])) -> f64 {
     let near = sites.near[user].iter().copied();
     let near: Vec<usize> = near.filter(|cell| replicas.contains(cell)).collect();
@@ -351,9 +358,9 @@ fn of_users(sites: &Sites, need: Need, replicas: &[usize], (user, rates): (usize
             .collect();
         let rate = rates[server] + if rank == 0 { 0.0 } else { own };
         let reached = sites.reached(user, server, &others);
-        for (count, likely) in reached.into_iter().enumerate() {
+        for (count, probability) in reached.into_iter().enumerate() {
             let taken = need.taken(count + 1, replicas.len(), rate);
-            share += likely * (1.0 - need.writes + need.writes * taken);
+            share += probability * (1.0 - need.writes + need.writes * taken);
         }
     }
     share

@@ -1,14 +1,13 @@
-//! Bearings: how far a node is from each of a few landmarks, and what those of two nodes say about
-//! the way between them.
+//! Bearings: a node's round-trip times to a few landmarks, which bound its distance to other nodes.
 //!
-//! By the triangle inequality the round trip between two nodes is at least the largest difference
-//! and at most the smallest sum of their round trips to one landmark. Near nodes hear landmarks
-//! alike, so the lower bound tells them apart from the rest far better than a point in space does:
-//! nothing is lost by fitting. On transit-stub networks of 200 and 1,000 nodes 84 % of the ten
-//! nearest of a node are among the forty that twelve landmarks name.
+//! By the triangle inequality, the RTT between two nodes lies between the largest difference and
+//! the smallest sum of their RTTs to a landmark. Nearby nodes measure similar RTTs. The lower bound
+//! identifies them much better than coordinates do, because it has no embedding error. On
+//! transit-stub networks of 200 and 1,000 nodes, the forty best candidates by twelve landmarks
+//! contain 84 % of a node's ten nearest neighbours.
 //!
-//! Weaknesses: where delays are no metric the bounds may contradict what is measured; two landmarks
-//! whose names share 16 bits are taken for one.
+//! Weaknesses: the bounds can be wrong if delays violate the triangle inequality. Two landmarks
+//! with the same 16-bit name are confused.
 //!
 //! Source: Opus 3.1; Ratnasamy et al. 2002, "Topologically-aware overlay construction and server
 //! selection"; Ng, Zhang 2002, "Predicting Internet network distance with coordinates-based
@@ -18,16 +17,16 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Most landmarks of one node.
+/// Maximum number of landmarks per node.
 pub const LANDMARKS_MAX: usize = 24;
 
-/// What a round trip is counted in, microseconds: 16 bits of it are a second.
+/// Resolution of an RTT, microseconds. 16 bits then cover one second.
 const UNIT_US: u32 = 16;
 
 /// Bytes of one landmark.
 const MARK_BYTES: usize = 4;
 
-/// Round trips to landmarks, by rising name; at most [`LANDMARKS_MAX`]. 4 bytes each on the wire.
+/// RTTs to at most [`LANDMARKS_MAX`] landmarks, sorted by name. Each takes 4 bytes on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bearings(Vec<Mark>);
 
@@ -38,8 +37,8 @@ struct Mark {
 }
 
 impl Bearings {
-    /// From round trips in microseconds by name. Those over a second, and the ones beyond
-    /// [`LANDMARKS_MAX`], are left out; of equal names the first counts.
+    /// Builds bearings from pairs of name and RTT in microseconds. Skips RTTs over a second,
+    /// repeated names, and landmarks beyond [`LANDMARKS_MAX`].
     pub fn new(measured: impl IntoIterator<Item = (u16, u32)>) -> Self {
         let mut marks: Vec<Mark> = Vec::new();
         for (name, rtt_us) in measured {
@@ -56,18 +55,18 @@ impl Bearings {
         Self(marks)
     }
 
-    /// How many landmarks.
+    /// Number of landmarks.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no landmarks.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Between which values the round trip to a node of bearings `other` lies, microseconds; `None`
-    /// without a common landmark. Where delays are no metric the lower may exceed the upper one.
+    /// Lower and upper bound of the RTT to a node with bearings `other`, microseconds; `None`
+    /// without a common landmark. The bounds can cross if delays violate the triangle inequality.
     pub fn between_us(&self, other: &Self) -> Option<(u32, u32)> {
         let mut theirs = other.0.iter().peekable();
         let mut between: Option<(u32, u32)> = None;
@@ -98,8 +97,8 @@ impl Serialize for Bearings {
 
 impl<'de> Deserialize<'de> for Bearings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl de::Visitor<'_> for Visitor {
+        struct BearingsVisitor;
+        impl de::Visitor<'_> for BearingsVisitor {
             type Value = Bearings;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -122,7 +121,7 @@ impl<'de> Deserialize<'de> for Bearings {
                 Ok(Bearings(marks))
             }
         }
-        deserializer.deserialize_bytes(Visitor)
+        deserializer.deserialize_bytes(BearingsVisitor)
     }
 }
 
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_common_landmarks_say_is_intersected() {
+    fn intersects_bounds_of_common_landmarks() {
         let here = Bearings::new([(1, 16_000), (2, 80_000), (9, 1_600)]);
         let there = Bearings::new([(2, 64_000), (1, 48_000), (5, 1_600)]);
         assert_eq!(here.between_us(&there), Some((32_000, 64_000)));
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_so_many_landmarks_count_and_none_beyond_a_second() {
+    fn skips_excess_slow_and_repeated_landmarks() {
         let many = (0..100).map(|name| (name, 1_000));
         assert_eq!(Bearings::new(many).len(), LANDMARKS_MAX);
         assert!(Bearings::new([(1, 2_000_000)]).is_empty());
@@ -151,7 +150,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn in_a_metric_the_true_round_trip_lies_between(
+        fn bounds_contain_the_true_rtt_in_a_metric(
             here: [u16; 3],
             there: [u16; 3],
             marks in prop::collection::vec(any::<[u16; 3]>(), 1..20),

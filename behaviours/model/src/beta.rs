@@ -1,29 +1,31 @@
-//! The Beta distribution: what counts say of a probability, and how sure that is.
+//! The Beta distribution, for estimating a probability from counts.
 //!
-//! Who begins with the belief Beta(a, b) and saw `k` losses among `n` tries believes Beta(a + k,
-//! b + n - k). Its mean is the estimate, its quantiles are the bounds to plan with. Counts are real
-//! numbers, because old ones fade.
+//! With the prior Beta(a, b) and `k` losses in `n` trials, the posterior is Beta(a + k, b + n - k).
+//! Its mean is the estimate, and its quantiles are the bounds for planning. Counts are real numbers
+//! because old ones decay.
 //!
-//! Source: NIST Digital Library of Mathematical Functions 8.17: the power of `x` over the continued
-//! fraction (8.17.22), evaluated as Lentz 1976 has it.
+//! Source: NIST Digital Library of Mathematical Functions 8.17, continued fraction 8.17.22,
+//! evaluated by the method of Lentz 1976.
 
-/// Terms of the continued fraction. It takes about the square root of the larger count.
+/// Maximum terms of the continued fraction. It needs about the square root of the larger count.
 const TERMS_MAX: u32 = 10_000;
 
-/// Steps towards a quantile, of which it takes about five; bisection alone would take 60.
+/// Maximum iterations for a quantile. Newton's method needs about five; bisection alone would need
+/// 60.
 const STEPS_MAX: u32 = 200;
 
-/// The last step towards the logarithm of a quantile, next to 1 as a share of it: each squares the
-/// error, so the next would move it by less than it can be computed to.
+/// Step size at which the iteration on the quantile's logarithm stops; relative for quantiles
+/// near 1. Convergence is quadratic, so the next step would be below the rounding error.
 const STEP_LAST: f64 = 1e-7;
 
-/// Counts below this mean nothing, and would divide by nothing.
+/// Minimum count, which avoids division by zero.
 const COUNT_MIN: f64 = 1e-6;
 
-/// Counts above this are as good as certain; the fraction has come to its end by then.
+/// Maximum count. The estimate is practically certain there, and the fraction still converges
+/// within [`TERMS_MAX`].
 const COUNT_MAX: f64 = 1e7;
 
-/// What is believed of a probability after `hits` and `misses`.
+/// The posterior of a probability after `hits` and `misses`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Beta {
     hits: f64,
@@ -31,12 +33,11 @@ pub struct Beta {
 }
 
 impl Beta {
-    /// The belief after so many of each, the counts of the prior among them.
+    /// The posterior for the given counts, which include the prior.
     ///
-    /// Counts are real; those below 1e-6 count as that, NaN too, and both shrink together where one
-    /// is above 1e7.
+    /// NaN and counts below 1e-6 become 1e-6. If a count exceeds 1e7, both are scaled down.
     pub fn new(hits: f64, misses: f64) -> Self {
-        // `max` gives the number where the other is NaN.
+        // `max` ignores a NaN operand.
         let (hits, misses) = (hits.max(COUNT_MIN), misses.max(COUNT_MIN));
         let (hits, misses) = (hits.min(f64::MAX / 4.0), misses.min(f64::MAX / 4.0));
         let shrink = (COUNT_MAX / hits.max(misses)).min(1.0);
@@ -51,9 +52,9 @@ impl Beta {
         self.hits / (self.hits + self.misses)
     }
 
-    /// How likely the probability is at most `x`: the regularised incomplete beta function.
+    /// The cumulative distribution at `x`: the regularised incomplete beta function.
     ///
-    /// Right to some 1e-10 of the value where it is above 1e-300.
+    /// The relative error is about 1e-10 for results above 1e-300.
     pub fn cumulated(&self, x: f64) -> f64 {
         if x.is_nan() || x <= 0.0 {
             return 0.0;
@@ -61,11 +62,10 @@ impl Beta {
         self.cumulated_and_front(self.log_beta(), x).0
     }
 
-    /// The probability that the true one does not exceed with the likelihood `share`.
+    /// The quantile for `share`, which is clamped to 0..=1.
     ///
-    /// In 0..=1; right to some 1e-9 of itself, or 0 where it is below 1e-30. `share` is clamped to
-    /// 0..=1. Takes some five times as long as [`cumulated`](Self::cumulated): who only compares
-    /// asks that.
+    /// The result is in 0..=1, with a relative error of about 1e-9; results below 1e-30 become 0.
+    /// For comparisons, prefer [`cumulated`](Self::cumulated), which is about five times faster.
     pub fn quantile(&self, share: f64) -> f64 {
         if share.is_nan() || share <= 0.0 {
             return 0.0;
@@ -73,8 +73,9 @@ impl Beta {
         if share >= 1.0 {
             return 1.0;
         }
-        // Newton's method on logarithms: few losses have quantiles of any order of magnitude, and
-        // there the one logarithm is a line over the other. Bisection where a step leads astray.
+        // Newton's method in log-log space: quantiles for few losses span many orders of magnitude,
+        // and the distribution is nearly linear there. Falls back to bisection if a step leaves the
+        // bracket.
         let (log_beta, log_share) = (self.log_beta(), libm::log(share));
         let (mut low, mut high) = (LOG_MIN, 0.0);
         let mut at = libm::log(self.mean());
@@ -83,7 +84,7 @@ impl Beta {
             let (cumulated, front) = self.cumulated_and_front(log_beta, x);
             let slope = front / (1.0 - x) / cumulated;
             let step = (log_share - libm::log(cumulated)) / slope;
-            // Before the bounds are asked: next to the end rounding errors lead out of them.
+            // Check convergence first, because rounding errors can leave the bracket near the end.
             if step.abs() < STEP_LAST * (-at).min(1.0) {
                 at += step;
                 break;
@@ -109,14 +110,14 @@ impl Beta {
         libm::exp(at).clamp(0.0, 1.0)
     }
 
-    /// How likely the probability is at most `x`, above 0, and `x^a (1-x)^b / B(a, b)`.
+    /// The cumulative distribution at `x > 0`, and the factor `x^a (1-x)^b / B(a, b)`.
     fn cumulated_and_front(&self, log_beta: f64, x: f64) -> (f64, f64) {
         let (a, b) = (self.hits, self.misses);
         if x >= 1.0 {
             return (1.0, 0.0);
         }
         let front = libm::exp(a * libm::log(x) + b * libm::log1p(-x) - log_beta);
-        // The fraction converges fast on this side of the mean, and the other is its complement.
+        // The fraction converges quickly below the mean. Above it, use the complement.
         let cumulated = if x < (a + 1.0) / (a + b + 2.0) {
             front * fraction(a, b, x) / a
         } else {
@@ -137,7 +138,7 @@ const LOG_MIN: f64 = -71.4;
 
 /// The continued fraction of the incomplete beta function, DLMF 8.17.22.
 fn fraction(a: f64, b: f64, x: f64) -> f64 {
-    /// Stands for a zero that would be divided by.
+    /// Replaces a zero divisor.
     const TINY: f64 = 1e-300;
     let safe = |value: f64| if value.abs() < TINY { TINY } else { value };
     let (mut upper, mut lower) = (1.0, 1.0 / safe(1.0 - (a + b) * x / (a + 1.0)));
@@ -167,8 +168,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distribution_is_that_of_the_tables() {
-        // Computed with 40 digits by another program.
+    fn distribution_matches_reference_values() {
+        // Reference values, computed independently with 40 digits.
         let cases = [
             (0.05, 49.95, 0.001, 0.881_821_389_124_789_6),
             (2.0, 3.0, 0.4, 0.524_8),
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_those_of_the_tables() {
+    fn quantiles_match_reference_values() {
         let cases = [
             (0.05, 49.95, 0.9, 0.001_541_321_785_358_7),
             (0.1, 49.9, 0.99, 0.031_611_165_787_504),
@@ -203,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_stays_in_its_range_whatever_comes_in(
+        fn results_are_probabilities_for_any_input(
             hits: f64,
             misses: f64,
             share: f64,
@@ -216,7 +217,7 @@ mod tests {
         }
 
         #[test]
-        fn a_quantile_is_where_the_distribution_has_its_share(
+        fn quantile_inverts_the_distribution(
             hits in 0.05_f64..5_000.0,
             misses in 0.05_f64..500_000.0,
             share in 0.01_f64..0.99,
@@ -224,9 +225,9 @@ mod tests {
             let belief = Beta::new(hits, misses);
             let x = belief.quantile(share);
             let got = belief.cumulated(x);
-            // Below that the quantile is taken for 0; next to 1 there are no floats between.
-            let told = x > 1e-30 && x < 1.0 - 1e-9;
-            prop_assert!(!told || (got - share).abs() < 1e-6, "{got}, {share}");
+            // Smaller quantiles become 0, and floats are too coarse near 1.
+            let is_resolved = x > 1e-30 && x < 1.0 - 1e-9;
+            prop_assert!(!is_resolved || (got - share).abs() < 1e-6, "{got}, {share}");
         }
     }
 }

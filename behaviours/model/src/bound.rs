@@ -1,13 +1,12 @@
-//! What no tree within a delay bound can undercut: the lightest arborescence over the edges that
-//! the bound leaves.
+//! A lower bound on the cost of any tree that meets a delay bound.
 //!
-//! Whatever tree keeps every node within alpha, the edge above `v` comes from some `u` whose delay
-//! over the tree is at least its shortest path `sp(root, u)`; so it is one of the arcs with
-//! `sp(root, u) + D(u, v) <= alpha * D(root, v)`. The lightest arborescence over all such arcs is
-//! therefore no dearer than the lightest tree within alpha, and can be found exactly.
+//! In a tree that keeps every node within alpha, the parent `u` of `v` has a delay of at least its
+//! shortest path `sp(root, u)`. Every tree edge therefore satisfies `sp(root, u) + D(u, v) <=
+//! alpha * D(root, v)`. The minimum arborescence over these arcs costs no more than the best such
+//! tree, and can be computed exactly.
 //!
-//! Weakness: it looks at one arc at a time, so it may be well below what can be reached where alpha
-//! is small: on the graphs of the literature a fifth at 1.1, and next to nothing from 1.4 on.
+//! Weakness: each arc is tested alone, so the bound is loose for small alpha. On the graphs of the
+//! literature, the gap is a fifth at 1.1 and negligible from 1.4.
 //!
 //! Source: Chu and Liu 1965; Edmonds 1967, "Optimum branchings"; the order of contractions is that
 //! of Gabow, Galil, Spencer, Tarjan 1986, on rows instead of heaps.
@@ -17,10 +16,9 @@ use crate::{stretch::Stretch, weights::Weights};
 /// Lower bound of the cost of any tree from `root` in which no node is later than `alpha` times its
 /// direct delay, in the unit of the costs.
 ///
-/// Which arcs there are depends on the delays alone, what they weigh on the costs alone. Exact but
-/// for rounding, about 1e-12 relative. `O(n^2)` time, and 8 bytes a pair beside the matrix. Panics
-/// if `root` is out of range.
-/// Source: Chu and Liu 1965; Edmonds 1967.
+/// Delays select the arcs and costs weigh them. The relative rounding error is about 1e-12. Takes
+/// `O(n^2)` time and 8 more bytes per pair. Panics if `root` is out of range. Source: Chu and Liu
+/// 1965; Edmonds 1967.
 pub fn lower_bound<'a>(weights: impl Into<Weights<'a>>, root: usize, alpha: Stretch) -> f64 {
     let weights = weights.into();
     assert!(root < weights.len(), "root {root} of {}", weights.len());
@@ -47,27 +45,28 @@ fn nearest(weights: Weights<'_>, root: usize) -> Vec<f64> {
     delay
 }
 
-/// A path is grown backwards along the cheapest arc into its head; where it bites itself, the loop
-/// becomes one group, whose arcs cost what they cost more than those they would replace.
+/// State of Edmonds' algorithm. A path grows backwards along the cheapest incoming arc. When it
+/// closes a cycle, the cycle is contracted into one group, whose incoming arcs have reduced costs.
 struct Contraction {
     nodes: usize,
-    /// `into[v * nodes + u]`: what the arc from `u` into the group named `v` costs beyond what was
-    /// paid for that group; infinite where the bound forbids it. Only rows of names are kept up.
+    /// `into[v * nodes + u]` is the reduced cost of the arc from `u` into the group that `v`
+    /// represents. Infinite if the bound forbids the arc. Only the rows of representatives are
+    /// maintained.
     into: Vec<f64>,
-    /// The name of each node's group: one of its nodes.
+    /// The representative of each node's group.
     group: Vec<usize>,
-    /// The nodes of each group, by name; empty for what is no name any more.
+    /// The nodes of each group, by representative; empty for other nodes.
     members: Vec<Vec<usize>>,
-    place: Vec<Place>,
+    state: Vec<VisitState>,
 }
 
-/// Where a group stands.
+/// Progress of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum VisitState {
     Untouched,
     /// On the path that is being grown.
     OnPath,
-    /// It hangs on the root.
+    /// Connected to the root.
     Done,
 }
 
@@ -86,35 +85,35 @@ impl Contraction {
                 }
             }
         }
-        let mut place = vec![Place::Untouched; nodes];
-        place[root] = Place::Done;
+        let mut state = vec![VisitState::Untouched; nodes];
+        state[root] = VisitState::Done;
         Self {
             nodes,
             into,
             group: (0..nodes).collect(),
             members: (0..nodes).map(|v| vec![v]).collect(),
-            place,
+            state,
         }
     }
 
     fn run(mut self) -> f64 {
         let mut total = 0.0;
         for start in 0..self.nodes {
-            if self.place[self.group[start]] != Place::Untouched {
+            if self.state[self.group[start]] != VisitState::Untouched {
                 continue;
             }
             let mut path = vec![self.group[start]];
             while let Some(&head) = path.last() {
-                self.place[head] = Place::OnPath;
+                self.state[head] = VisitState::OnPath;
                 let (cost, from) = self.cheapest_into(head);
                 total += cost;
                 self.pay(head, cost);
-                match self.place[from] {
-                    Place::Untouched => path.push(from),
-                    Place::OnPath => self.contract(&mut path, from),
-                    Place::Done => {
+                match self.state[from] {
+                    VisitState::Untouched => path.push(from),
+                    VisitState::OnPath => self.contract(&mut path, from),
+                    VisitState::Done => {
                         for name in path.drain(..) {
-                            self.place[name] = Place::Done;
+                            self.state[name] = VisitState::Done;
                         }
                     }
                 }
@@ -123,7 +122,7 @@ impl Contraction {
         total
     }
 
-    /// Cost of the cheapest arc into a group from outside, and the group that it comes from.
+    /// Cost and source group of the cheapest arc into a group.
     fn cheapest_into(&self, head: usize) -> (f64, usize) {
         let mut best = (f64::INFINITY, head);
         for (&cost, &from) in self.row(head).iter().zip(&self.group) {
@@ -142,7 +141,7 @@ impl Contraction {
         }
     }
 
-    /// Makes one group of the path's end, from `first` on; it becomes the head.
+    /// Contracts the end of the path, from `first` on, into one group, which becomes the head.
     fn contract(&mut self, path: &mut Vec<usize>, first: usize) {
         while let Some(name) = path.pop() {
             if name == first {

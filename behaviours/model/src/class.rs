@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The promise of an application's flows (relay.md section 5).
+/// The delivery guarantee of an application's flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// At most once, in order; a frame older than the deadline is dropped.

@@ -1,45 +1,44 @@
-//! Network coordinates: points whose distance estimates the round-trip time of a pair that nobody
-//! measured.
+//! Network coordinates: points whose distance estimates the round-trip time of an unmeasured pair.
 //!
-//! A coordinate is a point in three dimensions and a height: the point says where the node's
-//! access network meets the core, the height how far the node is from there. Each measurement pulls
-//! or pushes the node along the line to its peer, weighted by who is surer (Vivaldi); several at
-//! once are fitted ([`Coordinate::fitted`]). An estimate
-//! never decides a bound by itself: overlays measure before they move.
+//! A coordinate is a point in three dimensions and a height. The point locates the node's
+//! attachment to the network core, and the height models its access link. Each measurement moves
+//! the node along the line to its peer, weighted by their errors (Vivaldi). [`Coordinate::fitted`]
+//! fits several measurements at once. Estimates alone never decide a delay bound: overlays measure
+//! before they switch parents.
 //!
-//! Weaknesses: where the triangle inequality fails no point fits; a peer that lies about its
-//! coordinate moves its partners, by at most [`STEP_MS_MAX`] an axis and
-//! step: one for each sample, and up to five for each fit.
+//! Weaknesses: no point fits delays that violate the triangle inequality. A peer that misreports
+//! its coordinate moves its partners by up to [`STEP_MS_MAX`] per axis and step. A sample takes one
+//! step, and a fit up to five.
 //!
 //! Source: Opus 3.2; Dabek, Cox, Kaashoek, Morris 2004, "Vivaldi: a decentralized network
 //! coordinate system".
 
-/// Dimensions of the point beside the height; the paper finds two or three enough.
+/// Dimensions of the point, excluding the height. The paper finds two or three enough.
 pub const DIMENSIONS: usize = 3;
 
-/// Farther than any path on earth or over a satellite and back several times.
+/// Limit of each axis: several times any terrestrial or satellite round trip.
 pub const POSITION_MS_MAX: f32 = 20_000.0;
 
 /// A height must not vanish, or the height part of the unit vector could never grow again.
 pub const HEIGHT_MS_MIN: f32 = 0.01;
 
-/// As far as a position may be.
+/// Maximum height, equal to the limit of an axis.
 pub const HEIGHT_MS_MAX: f32 = POSITION_MS_MAX;
 
-/// The surest a node may claim to be; 0 would freeze it and fix all its partners to it.
+/// Minimum error that a node may claim. At 0 it would never move, and would pin its partners.
 pub const ERROR_MIN: f32 = 0.01;
 
-/// A node that knows nothing; also where a worse error is cut off.
+/// Maximum error, and the error of a node without measurements.
 pub const ERROR_MAX: f32 = 1.0;
 
-/// Weight of one sample in the error, and of one sample in the position: both of the paper.
+/// Weight of one sample in the error and in the position, as in the paper.
 const SAMPLE_WEIGHT: f64 = 0.25;
 
-/// No sample moves a node further: what a liar can do at once. A fifth of a second is beyond most
-/// honest corrections; larger ones take a few samples.
+/// Maximum move per sample, which limits the effect of a false coordinate. Most honest corrections
+/// are smaller; larger ones take a few samples.
 pub const STEP_MS_MAX: f64 = 200.0;
 
-/// Where a node stands and how sure it is. Always within the limits of this module.
+/// A node's position and its estimated error. Always within the limits of this module.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Coordinate {
     position_ms: [f32; DIMENSIONS],
@@ -48,7 +47,7 @@ pub struct Coordinate {
 }
 
 impl Default for Coordinate {
-    /// The origin, knowing nothing: where every node begins.
+    /// The origin with maximum error, where every node starts.
     fn default() -> Self {
         Self {
             position_ms: [0.0; DIMENSIONS],
@@ -59,8 +58,8 @@ impl Default for Coordinate {
 }
 
 impl Coordinate {
-    /// A coordinate from what a peer says, each number clamped: NaN becomes 0 in a position, the
-    /// minimum as a height and [`ERROR_MAX`] as an error.
+    /// Builds a coordinate from untrusted numbers by clamping each. NaN becomes 0 in a position,
+    /// the minimum as a height, and [`ERROR_MAX`] as an error.
     ///
     /// `position_ms` and `height_ms` in milliseconds of round trip, `error` relative.
     pub fn clamped(position_ms: [f32; DIMENSIONS], height_ms: f32, error: f32) -> Self {
@@ -99,7 +98,7 @@ impl Coordinate {
         distance + self.heights_ms(peer)
     }
 
-    /// Where this node stands after a round trip of `rtt_ms` to `peer`, which stood at `peer` then.
+    /// The coordinate after measuring a round trip of `rtt_ms` to a node at `peer`.
     ///
     /// `direction` breaks the tie if both stand on the same point; it should be random, need not
     /// have length one, and is otherwise unused. A time that is not positive and finite changes
@@ -190,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_nodes_on_one_point_are_pushed_apart_in_the_given_direction() {
+    fn coincident_nodes_separate_in_the_given_direction() {
         let origin = Coordinate::default();
         let moved = origin.updated(&origin, 100.0, [0.0, -3.0, 0.0]);
         assert_eq!(moved.position_ms()[0], 0.0);
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sure_node_moves_less_than_one_that_knows_nothing() {
+    fn confident_node_moves_less_than_new_node() {
         let sure = Coordinate::clamped([0.0; 3], 1.0, 0.05);
         let lost = Coordinate::clamped([50.0, 0.0, 0.0], 1.0, 1.0);
         let step = |from: Coordinate, to: Coordinate| {
@@ -260,7 +259,7 @@ mod tests {
             .sum::<f64>();
         assert!(
             claimed / (nodes as f64) < 0.2,
-            "nodes stay unsure: {claimed}"
+            "errors stay high: {claimed}"
         );
     }
 
@@ -286,7 +285,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_input_leaves_the_limits(
+        fn update_stays_within_limits_for_any_input(
             own in anything(), peer in anything(), rtt in any::<f64>(),
             direction in prop::array::uniform3(any::<f32>()),
         ) {

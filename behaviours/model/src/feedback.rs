@@ -1,112 +1,114 @@
-//! Feedback of a flow's destination: how much of the misses that a target allows is planned with.
+//! Adjusts a flow's planning target from the delivery reports of its destination.
 //!
-//! Plans go by estimates, and these may be rosy. The destination sees what comes of them: it
-//! reports each second how many frames were due and how many of them in time. When misses are
-//! surely above the budget, `1 - target`, the next plan gets .7 of what the one before had of it.
-//! Each ten seconds it gets 1.1 times as much again, up to the whole, as long as the misses leave
-//! room for that.
+//! Plans rely on estimates, which may be optimistic. Each second, the destination reports how many
+//! frames were due and how many arrived in time. The *miss budget* is `1 - target`. When misses
+//! significantly exceed it, the fraction of the budget that plans may use shrinks by a factor of
+//! 0.7. Every ten seconds it grows by a factor of 1.1, up to the full budget, if the misses allow.
 //!
-//! *Surely*: the budget lies below the exact lower 99.9 % bound of the share of misses (Clopper,
-//! Pearson 1934). One outage takes many frames of a second, so misses count by how much more they
-//! vary from second to second than single ones would: such a burst is one event.
+//! The test is significant if the budget is below the exact lower 99.9 % bound of the miss rate
+//! (Clopper, Pearson 1934). One outage drops many frames in the same second. Counts are therefore
+//! divided by their overdispersion, so that a burst counts as one event.
 //!
-//! Weaknesses: what it holds against is all that is wrong, also a destination that is too busy,
-//! which no plan mends; so it never plans with less than a tenth. At 100 frames a second and a
-//! target of .999 a minute has six misses in its budget, and twice as many are found out late.
+//! Weaknesses: feedback reacts to all misses, including an overloaded destination, which no plan
+//! can fix. The fraction therefore never falls below a tenth. Detection is slow for small budgets:
+//! 100 frames per second at a target of 0.999 allow only six misses per minute.
 //!
 //! Source: Opus 3.4; relay.md, section 6.
 
 use crate::Beta;
 
-/// What is left to plan with after misses were above the budget.
+/// Factor applied to the planned fraction when misses exceed the budget.
 const CUT: f64 = 0.7;
 
-/// What comes back after [`RAISE_EVERY_S`].
+/// Factor applied to the planned fraction every [`RAISE_EVERY_S`].
 const RAISE: f64 = 1.1;
 
 /// Seconds between two raises.
 const RAISE_EVERY_S: u32 = 10;
 
-/// The least share of the budget.
+/// Minimum planned fraction of the budget.
 const SHARE_MIN: f64 = 0.1;
 
-/// Misses are above the budget by chance with this likelihood at most.
-const DOUBT: f64 = 1e-3;
+/// Significance level of the test.
+const SIGNIFICANCE: f64 = 1e-3;
 
-/// Reports fade with these mean lives, seconds: the long one tells little misses from chance, the
-/// short one finds a link that broke.
+/// Mean lifetimes of reports, seconds. The long window detects a small excess, and the short one a
+/// broken link.
 const MEMORIES_S: [f64; 2] = [120.0, 10.0];
 
-/// Seconds after a cut whose frames went by the plan before: until there is a new one, and its
-/// frames are due.
+/// Seconds of reports ignored after a cut, until the frames of the new plan are due.
 const SETTLE_S: u32 = 3;
 
-/// What a destination reported of one flow, and what to plan for.
+/// The delivery history of one flow, and the resulting planning target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Feedback {
-    /// The share of frames that may miss, 0..=1.
+    /// The fraction of frames that may miss their deadline, 0..=1.
     budget: f64,
-    /// The share of the budget that is planned with, [`SHARE_MIN`]..=1.
+    /// The fraction of the budget that plans may use, [`SHARE_MIN`]..=1.
     share: f64,
     /// In the order of [`MEMORIES_S`].
-    seen: [Seen; 2],
-    /// Reports to come that tell of the plan before.
+    windows: [MissWindow; 2],
+    /// Number of upcoming reports that still describe the previous plan.
     stale: u32,
     /// Reports since the share last changed.
     reports: u32,
 }
 
-/// Reports since the last cut. They fade.
+/// Exponentially decaying sums of the reports since the last cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Seen {
+struct MissWindow {
     seconds: f64,
     due: f64,
     missed: f64,
-    /// Of the misses of each second.
+    /// Sum of the squared misses per second.
     squares: f64,
 }
 
 impl Feedback {
-    /// Nothing was reported yet. `target`: the share of frames that must be in time, clamped to
-    /// 0..=1; what is no number counts as 0.
+    /// Starts without reports. `target` is the fraction of frames that must be in time. It is
+    /// clamped to 0..=1, and NaN counts as 0.
     pub fn new(target: f64) -> Self {
         let target = if target > 0.0 { target.min(1.0) } else { 0.0 };
         Self {
             budget: 1.0 - target,
             share: 1.0,
-            seen: [Seen::default(); 2],
+            windows: [MissWindow::default(); 2],
             stale: 0,
             reports: 0,
         }
     }
 
-    /// The share of frames in time to plan for, 0..=1: the flow's own target or more.
+    /// The target to plan for, 0..=1. Never below the flow's own target.
     pub fn target(&self) -> f64 {
         1.0 - self.budget * self.share
     }
 
-    /// Takes the report of one second: frames due in it, and how many of them were in time.
+    /// Records one second's report: the frames that were due, and how many arrived in time.
     ///
-    /// Tells whether misses were surely above the budget, so that it is time for another plan.
+    /// Returns whether misses significantly exceed the budget, so that the flow needs a new plan.
     pub fn report(&mut self, due: u32, in_time: u32) -> bool {
         if self.stale > 0 {
             self.stale -= 1;
             return false;
         }
-        for (seen, memory_s) in self.seen.iter_mut().zip(MEMORIES_S) {
-            seen.fade(1.0 - 1.0 / memory_s);
-            seen.add(due, due.saturating_sub(in_time));
+        for (window, memory_s) in self.windows.iter_mut().zip(MEMORIES_S) {
+            window.fade(1.0 - 1.0 / memory_s);
+            window.add(due, due.saturating_sub(in_time));
         }
-        if self.seen.iter().any(|seen| seen.is_above(self.budget)) {
+        if self
+            .windows
+            .iter()
+            .any(|window| window.is_above(self.budget))
+        {
             self.share = (self.share * CUT).max(SHARE_MIN);
-            self.seen = [Seen::default(); 2];
+            self.windows = [MissWindow::default(); 2];
             (self.stale, self.reports) = (SETTLE_S, 0);
             return true;
         }
         self.reports += 1;
         if self.reports >= RAISE_EVERY_S {
             self.reports = 0;
-            let [long, _] = &self.seen;
+            let [long, _] = &self.windows;
             if long.missed * RAISE <= long.due * self.budget {
                 self.share = (self.share * RAISE).min(1.0);
             }
@@ -115,7 +117,7 @@ impl Feedback {
     }
 }
 
-impl Seen {
+impl MissWindow {
     fn fade(&mut self, to: f64) {
         self.seconds *= to;
         self.due *= to;
@@ -131,15 +133,15 @@ impl Seen {
         self.squares += missed * missed;
     }
 
-    /// Whether more frames than this share of them miss, surely.
+    /// Whether the miss rate is significantly above `budget`.
     fn is_above(&self, budget: f64) -> bool {
         if self.missed <= self.due * budget {
             return false;
         }
-        // The variance of the misses of a second over their mean: 1 if they come one by one.
+        // Index of dispersion of the misses per second; 1 for independent misses.
         let burst = (self.squares / self.missed - self.missed / self.seconds).max(1.0);
         let (missed, due) = (self.missed / burst, self.due / burst);
-        Beta::new(missed, due - missed + 1.0).cumulated(budget) < DOUBT
+        Beta::new(missed, due - missed + 1.0).cumulated(budget) < SIGNIFICANCE
     }
 }
 

@@ -1,62 +1,59 @@
-//! A coordinate from several round trips at once: the point and height at which they fit best.
+//! Fits a coordinate to several round-trip times at once.
 //!
-//! One step after another towards single peers (Vivaldi) needs many more round trips than a node
-//! measures when it comes into a network. Here a few Gauss-Newton steps go to the least sum of
-//! squared relative errors, each weighted by how sure the peer is; what stands out counts less
-//! (Huber). Two starts, where the node stood and beside its nearest peer, since either may lie
-//! before a ridge.
+//! Vivaldi's single steps need many more samples than a joining node measures. Here, a few
+//! Gauss-Newton steps minimise the sum of squared relative errors. Samples are weighted by the
+//! peer's confidence, and outliers count less (Huber). The fit starts from both the current
+//! position and the nearest peer, because either may lead to a local minimum.
 //!
-//! *A height is pulled to those of the peers.* A node that measured peers in one direction only
-//! cannot tell its way to them from its height, and would stand high above them, near to all of
-//! them and to none of its true neighbours.
+//! The height is regularised towards the peers' heights. A node that measured in only one direction
+//! cannot distinguish distance from height. It would otherwise end up high above those peers and
+//! far from its true neighbours.
 //!
-//! *Who is in the same place says nothing of where that is*: it is left out.
+//! Co-located peers are ignored, because they carry no information about the location.
 //!
-//! Weaknesses: where the peers stand on one line, the side on which the node stands is a guess. A
-//! peer is believed how sure it is, so a near one that lies pulls harder than many far ones, the
-//! more so along an axis on which the honest ones do not differ.
+//! Weaknesses: if the peers are collinear, the node's side is a guess. Peers report their own
+//! error, so a nearby dishonest peer outweighs many distant ones, especially along an axis on which
+//! those do not differ.
 //!
 //! Source: Ng and Zhang 2002, "GNP", which fits to landmarks; Huber 1964, "Robust estimation of a
-//! location parameter"; the pull on heights is ours.
+//! location parameter". The height regularisation is specific to Opus.
 
 use crate::coordinate::{Coordinate, DIMENSIONS, ERROR_MAX, STEP_MS_MAX, narrowed, unit};
 
-/// Steps from where the node stood. 3: each new round trip begins another fit where this one ended.
+/// Steps from the current position. 3 suffice, because the next sample continues from the result.
 const STEPS: usize = 3;
 
-/// Steps from beside the nearest peer, where nobody has gone before.
-const STEPS_ANEW: usize = 5;
+/// Steps from the nearest peer, which is a cold start.
+const RESTART_STEPS: usize = 5;
 
-/// The new start has to fit so much better: a node does not leap to and fro.
+/// The restart wins only if it reduces the error by this factor, which prevents oscillation.
 const BETTER: f64 = 0.9;
 
-/// Lengths that are tried for a step, each half the one before, until it leads to a better place:
-/// far from the best one whole steps go to and fro.
+/// Step lengths tried in the backtracking line search, each half the previous one. Full steps
+/// overshoot far from the optimum.
 const LENGTHS: usize = 4;
 
-/// Added to what a peer says its error is: jitter is in each round trip.
+/// Added to a peer's reported error, to account for jitter.
 const JITTER: f64 = 0.05;
 
-/// A relative error beyond so many times what the peer's own error explains counts as if it were
-/// no larger.
+/// Huber threshold, in multiples of the peer's own error.
 const OUTLIER: f64 = 2.0;
 
-/// Peers nearer than this, milliseconds, place nobody who has measured as many others as there are
-/// unknowns: two behind one access link are nearer to each other than their heights allow.
+/// Peers nearer than this, milliseconds, are ignored if enough other samples exist. Two nodes
+/// behind one access link are nearer to each other than their heights allow.
 const NEAR_MS: f64 = 2.0;
 
-/// Shorter round trips count as if they were so long, milliseconds: relative to their own length
-/// they would outweigh all others.
+/// Minimum RTT used to normalise errors, milliseconds. Shorter samples would otherwise dominate.
 const FLOOR_MS: f64 = 5.0;
 
-/// How strongly a node of error 1 stays where it is: as a tenth of a sample of 20 ms.
-const STAY: f64 = 0.1 / (20.0 * 20.0);
+/// Damping of a node with error 1: a tenth of the weight of a 20 ms sample.
+const DAMPING: f64 = 0.1 / (20.0 * 20.0);
 
-/// This part of the mean firmness is added to each unknown: no equations are singular.
-const FIRM: f64 = 1e-3;
+/// Fraction of the mean diagonal added to each diagonal entry, which keeps the system regular.
+const RIDGE: f64 = 1e-3;
 
-/// So many wholly wrong samples are added to the error: few always fit.
-const DOUBTS: f64 = 2.0;
+/// Pseudo-samples with error 1 added to the error estimate, because few samples always fit.
+const PRIOR_SAMPLES: f64 = 2.0;
 
 /// Unknowns: the point and the height.
 const UNKNOWNS: usize = DIMENSIONS + 1;
@@ -64,27 +61,27 @@ const UNKNOWNS: usize = DIMENSIONS + 1;
 /// The normal equations, the right side last.
 type Equations = [[f64; UNKNOWNS + 1]; UNKNOWNS];
 
-/// Peers, where they stood, and the round trips to them in milliseconds.
+/// The input of a fit: peer coordinates with RTTs in milliseconds.
 struct Samples<'a> {
     all: &'a [(Coordinate, f64)],
-    /// The way apart from a peer on the same point.
+    /// Direction in which to move away from a peer at the same point.
     direction: [f32; DIMENSIONS],
-    /// The height that a node here is likely to have, and by how much it may be off, milliseconds.
+    /// Prior mean and spread of the height, milliseconds.
     height: (f64, f64),
 }
 
 impl Coordinate {
-    /// Where this node stands if `samples` are right: of each peer where it stood, and the round
-    /// trip in milliseconds. One that is not positive and finite is left out; if none is left
-    /// nothing changes. A node moves by [`STEP_MS_MAX`] a step and axis at most, from where it
-    /// stood or from beside its nearest peer.
+    /// Fits the coordinate to `samples`, each a peer's coordinate and an RTT in milliseconds.
+    /// Ignores RTTs that are not positive and finite; without valid samples, the coordinate is
+    /// unchanged. Each step moves at most [`STEP_MS_MAX`] per axis, starting from the current
+    /// position or the nearest peer.
     ///
     /// `direction` breaks the tie if both stand on the same point; it should be random, need not
     /// have length one, and is otherwise unused.
     #[must_use]
     pub fn fitted(&self, samples: &[(Self, f64)], direction: [f32; DIMENSIONS]) -> Self {
-        let lawful = |(_, rtt_ms): &&(Self, f64)| rtt_ms.is_finite() && *rtt_ms > 0.0;
-        let all: Vec<(Self, f64)> = samples.iter().filter(lawful).copied().collect();
+        let is_valid = |(_, rtt_ms): &&(Self, f64)| rtt_ms.is_finite() && *rtt_ms > 0.0;
+        let all: Vec<(Self, f64)> = samples.iter().filter(is_valid).copied().collect();
         let others = all.iter().filter(|(_, rtt_ms)| *rtt_ms >= NEAR_MS);
         let others: Vec<(Self, f64)> = others.copied().collect();
         let all = if others.len() >= UNKNOWNS {
@@ -92,7 +89,7 @@ impl Coordinate {
         } else {
             all
         };
-        // Who does not know where it stands says nothing of where we do.
+        // Prefer peers that have a position of their own.
         let rank = |(peer, rtt_ms): &(Self, f64)| (peer.error() >= ERROR_MAX, *rtt_ms);
         let nearer = |one: &&(Self, f64), other: &&(Self, f64)| {
             let (one, other) = (rank(one), rank(other));
@@ -108,29 +105,29 @@ impl Coordinate {
             height: (usual_ms, usual_ms + least_ms / 4.0),
         };
         let sure = f64::from(self.error());
-        let stayed = samples.walk(*self, STEPS, STAY / (sure * sure));
-        let anew = samples.walk(*nearest, STEPS_ANEW, 0.0);
-        let (error, error_anew) = (samples.misfit(&stayed), samples.misfit(&anew));
-        let (at, error) = if error_anew < error * BETTER {
-            (anew, error_anew)
+        let stayed = samples.walk(*self, STEPS, DAMPING / (sure * sure));
+        let restarted = samples.walk(*nearest, RESTART_STEPS, 0.0);
+        let (error, restarted_error) = (samples.misfit(&stayed), samples.misfit(&restarted));
+        let (at, error) = if restarted_error < error * BETTER {
+            (restarted, restarted_error)
         } else {
             (stayed, error)
         };
         let count = all.len() as f64;
-        let error = (error * count + DOUBTS) / (count + DOUBTS);
+        let error = (error * count + PRIOR_SAMPLES) / (count + PRIOR_SAMPLES);
         Self::clamped(at.position_ms(), at.height_ms(), narrowed(error))
     }
 }
 
 impl Samples<'_> {
-    /// So many steps from `start`. `stay`: how firmly each holds to where it begins.
-    fn walk(&self, start: Coordinate, steps: usize, stay: f64) -> Coordinate {
-        (0..steps).fold(start, |at, _| self.step(&at, stay))
+    /// Takes `steps` steps from `start`, with the damping `damping`.
+    fn walk(&self, start: Coordinate, steps: usize, damping: f64) -> Coordinate {
+        (0..steps).fold(start, |at, _| self.step(&at, damping))
     }
 
-    /// One step to the least sum of squares.
-    fn step(&self, at: &Coordinate, stay: f64) -> Coordinate {
-        let Some(step) = solved(self.equations(at, stay)) else {
+    /// One Gauss-Newton step with line search.
+    fn step(&self, at: &Coordinate, damping: f64) -> Coordinate {
+        let Some(step) = solved(self.equations(at, damping)) else {
             return *at;
         };
         let mut step = step.map(|ms| ms.clamp(-STEP_MS_MAX, STEP_MS_MAX));
@@ -145,13 +142,13 @@ impl Samples<'_> {
         *at
     }
 
-    /// What a step makes less: Huber's sum, and the pull on the height.
+    /// The objective: the Huber loss plus the height regularisation.
     fn cost(&self, at: &Coordinate) -> f64 {
         let (usual_ms, spread_ms) = self.height;
         let tall = (f64::from(at.height_ms()) - usual_ms) / spread_ms;
         let apart = self.all.iter().map(|(peer, rtt_ms)| {
-            let blur = blur(peer);
-            let off = (rtt_ms - at.estimate_ms(peer)).abs() / rtt_ms.max(FLOOR_MS) / blur;
+            let uncertainty = uncertainty(peer);
+            let off = (rtt_ms - at.estimate_ms(peer)).abs() / rtt_ms.max(FLOOR_MS) / uncertainty;
             if off > OUTLIER {
                 OUTLIER * (2.0 * off - OUTLIER)
             } else {
@@ -161,7 +158,7 @@ impl Samples<'_> {
         tall * tall + apart.sum::<f64>()
     }
 
-    fn equations(&self, at: &Coordinate, stay: f64) -> Equations {
+    fn equations(&self, at: &Coordinate, damping: f64) -> Equations {
         let mut equations: Equations = [[0.0; UNKNOWNS + 1]; UNKNOWNS];
         for (peer, rtt_ms) in self.all {
             let (away, distance) = at.away_from(peer);
@@ -188,7 +185,7 @@ impl Samples<'_> {
         tall[UNKNOWNS] += pull * (usual_ms - f64::from(at.height_ms()));
         let trace: f64 = (0..UNKNOWNS).map(|row| equations[row][row]).sum();
         for (row, cells) in equations.iter_mut().enumerate() {
-            cells[row] += stay + trace / UNKNOWNS as f64 * FIRM;
+            cells[row] += damping + trace / UNKNOWNS as f64 * RIDGE;
         }
         equations
     }
@@ -210,30 +207,30 @@ fn moved(at: &Coordinate, step: [f64; UNKNOWNS]) -> Coordinate {
     Coordinate::clamped(point, narrowed(height), at.error())
 }
 
-/// The mean, in which those who are sure weigh more.
+/// The mean of `of`, weighted by the peers' confidence.
 fn mean(samples: &[(Coordinate, f64)], of: impl Fn(&Coordinate, f64) -> f64) -> f64 {
     let (mut sum, mut weights) = (0.0, 0.0);
     for (peer, rtt_ms) in samples {
-        let weight = 1.0 / (blur(peer) * blur(peer));
+        let weight = 1.0 / (uncertainty(peer) * uncertainty(peer));
         sum += weight * of(peer, *rtt_ms);
         weights += weight;
     }
     sum / weights
 }
 
-/// By how much a round trip to `peer` may be off, relatively.
-fn blur(peer: &Coordinate) -> f64 {
+/// Expected relative error of an estimate to `peer`.
+fn uncertainty(peer: &Coordinate) -> f64 {
     f64::from(peer.error()) + JITTER
 }
 
 fn weight(peer: &Coordinate, off_ms: f64, rtt_ms: f64) -> f64 {
     let scale_ms = rtt_ms.max(FLOOR_MS);
-    let (blur, relative) = (blur(peer), off_ms.abs() / scale_ms);
-    let full = 1.0 / (blur * blur * scale_ms * scale_ms);
-    full * (OUTLIER * blur / relative).min(1.0)
+    let (uncertainty, relative) = (uncertainty(peer), off_ms.abs() / scale_ms);
+    let full = 1.0 / (uncertainty * uncertainty * scale_ms * scale_ms);
+    full * (OUTLIER * uncertainty / relative).min(1.0)
 }
 
-/// Gauss-Jordan elimination with the largest pivots; none if there is no one solution.
+/// Gauss-Jordan elimination with partial pivoting. Returns `None` for a singular system.
 fn solved(mut rows: Equations) -> Option<[f64; UNKNOWNS]> {
     for column in 0..UNKNOWNS {
         let size = |row: &usize| rows[*row][column].abs();
@@ -248,7 +245,7 @@ fn solved(mut rows: Equations) -> Option<[f64; UNKNOWNS]> {
         }
     }
     let solution: [f64; UNKNOWNS] = std::array::from_fn(|at| rows[at][UNKNOWNS] / rows[at][at]);
-    // A pivot of zero leaves no number.
+    // A zero pivot produces NaN or infinity.
     solution.iter().all(|x| x.is_finite()).then_some(solution)
 }
 
@@ -259,9 +256,9 @@ mod tests {
 
     use super::*;
 
-    /// Nodes of one room, of which nobody knows yet where it stands, are among those that do.
+    /// Several new, co-located nodes measure each other and some well-placed peers.
     #[test]
-    fn nodes_of_one_room_do_not_hold_each_other_where_they_began() {
+    fn co_located_nodes_do_not_pin_each_other() {
         for count in [2, 3, 5] {
             for apart_ms in [0.05, 0.2, 1.0] {
                 let at = [80.0, 70.0];
@@ -285,7 +282,7 @@ mod tests {
         }
     }
 
-    /// Sure peers in a plane, and round trips to them from `at` above it.
+    /// Samples from the point `at` to confident peers in a plane.
     fn from(at: [f32; 2], height_ms: f32, peers: &[[f32; 2]]) -> Vec<(Coordinate, f64)> {
         let place = |[x, y]: [f32; 2], height| Coordinate::clamped([x, y, 0.0], height, 0.05);
         let truth = place(at, height_ms);
@@ -309,7 +306,7 @@ mod tests {
     ];
 
     #[test]
-    fn peers_all_around_tell_where_a_newcomer_stands() {
+    fn surrounding_peers_locate_a_new_node() {
         let mut rng = ChaCha12Rng::seed_from_u64(3);
         for _ in 0..100 {
             let at = std::array::from_fn(|_| rng.random_range(10.0..130.0));
@@ -318,7 +315,7 @@ mod tests {
             for _ in 0..4 {
                 fitted = fitted.fitted(&samples, [0.3, 0.2, 0.1]);
             }
-            // To others than these.
+            // Check the estimates against peers that were not used for the fit.
             let others = [[30.0, 60.0], [110.0, 20.0], [90.0, 120.0], [10.0, 100.0]];
             let others = from(at, 12.0, &others);
             let off = others
@@ -330,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_measured_in_one_direction_only_does_not_stand_high_above_its_peers() {
+    fn one_sided_samples_do_not_inflate_the_height() {
         let peers = [[100.0, 0.0], [104.0, 3.0], [97.0, 5.0], [102.0, -6.0]];
         let samples = from([0.0, 0.0], 10.0, &peers);
         let fitted = Coordinate::default().fitted(&samples, [0.3, 0.2, 0.1]);
@@ -339,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_seven_who_is_wrong_about_itself_moves_nobody_a_third_as_far() {
+    fn one_misplaced_peer_of_seven_has_limited_effect() {
         let at = [80.0, 70.0];
         let mut samples = from(at, 10.0, &AROUND);
         samples.push((Coordinate::clamped([200.0, 160.0, 0.0], 8.0, 0.05), 60.0));
@@ -347,12 +344,12 @@ mod tests {
         for _ in 0..4 {
             fitted = fitted.fitted(&samples, [0.3, 0.2, 0.1]);
         }
-        // It stands 150 ms from where its round trip would be right.
+        // The extra peer is 150 ms away from a position that would explain its RTT.
         assert!(off_ms(&fitted, at) < 45.0, "{fitted:?}");
     }
 
     #[test]
-    fn few_samples_leave_a_node_unsure() {
+    fn few_samples_leave_a_high_error() {
         let samples = from([80.0, 70.0], 10.0, &AROUND);
         let error = |count: usize| {
             let fitted = Coordinate::default().fitted(&samples[..count], [0.3, 0.2, 0.1]);
@@ -374,7 +371,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_samples_leave_the_limits(
+        fn fit_stays_within_limits_for_any_samples(
             own in anything(),
             samples in prop::collection::vec(
                 (anything(), prop_oneof![0.001..60_000.0, any::<f64>()]),

@@ -1,16 +1,16 @@
-//! Dijkstra's algorithm, as far as it is the same over all graphs.
+//! The core of Dijkstra's algorithm, independent of the graph representation.
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
-/// Shortest paths from some nodes, as far as they are found; `B` is how a node was reached.
+/// State of a shortest-path search. `B` describes the last step to a node.
 ///
-/// The caller takes the nearest node by [`Shortest::next`] and says by [`Shortest::reach`] where
-/// one gets from there. Source: Dijkstra 1959.
+/// The caller takes the nearest node with [`Shortest::next`] and relaxes its edges with
+/// [`Shortest::reach`]. Source: Dijkstra 1959.
 #[derive(Clone, Debug)]
 pub(crate) struct Shortest<B> {
-    /// Best distance so far of each node; infinite where there is none.
+    /// Best known distance of each node; infinite if it was not reached.
     pub(crate) distance: Vec<f64>,
-    /// The last step to it; none at the start.
+    /// The last step to each node; `None` for start nodes.
     pub(crate) before: Vec<Option<B>>,
     heap: BinaryHeap<Reached>,
 }
@@ -25,7 +25,7 @@ impl<B: Copy> Shortest<B> {
         }
     }
 
-    /// Paths begin at `node`.
+    /// Adds `node` as a start node.
     pub(crate) fn start(&mut self, node: usize) {
         self.distance[node] = 0.0;
         self.heap.push(Reached {
@@ -34,7 +34,8 @@ impl<B: Copy> Shortest<B> {
         });
     }
 
-    /// There is a path to `node` of this length, by this last step. Of equal ones the first counts.
+    /// Relaxes `node` with a path of length `distance` whose last step is `by`. Ties go to the
+    /// first path.
     pub(crate) fn reach(&mut self, node: usize, distance: f64, by: B) {
         if distance < self.distance[node] {
             self.distance[node] = distance;
@@ -43,7 +44,7 @@ impl<B: Copy> Shortest<B> {
         }
     }
 
-    /// The nearest node whose paths were not followed yet, with its distance.
+    /// Settles the nearest unsettled node, and returns it with its distance.
     pub(crate) fn next(&mut self) -> Option<(usize, f64)> {
         loop {
             let Reached { distance, node } = self.heap.pop()?;
@@ -82,7 +83,7 @@ impl PartialEq for Reached {
 
 impl Eq for Reached {}
 
-/// Many searches of a graph that grows: memory is kept between them.
+/// Runs repeated searches on a growing graph, reusing its allocations.
 #[derive(Debug)]
 pub(crate) struct Frontier {
     /// Empty between searches.
@@ -100,8 +101,8 @@ impl Frontier {
         }
     }
 
-    /// All nodes that `source` reaches with their distance, nearest first, itself among them.
-    /// `links` are the neighbours of each node and how far they are.
+    /// All nodes reachable from `source`, including itself, with their distances, nearest first.
+    /// `links` holds each node's neighbours and edge lengths.
     pub(crate) fn spread(&mut self, links: &[Vec<(usize, f64)>], source: usize) -> &[(usize, f64)] {
         self.found.clear();
         self.paths.start(source);
@@ -111,7 +112,7 @@ impl Frontier {
                 self.paths.reach(next, distance + length, ());
             }
         }
-        // Whatever was reached was found.
+        // Every reached node was settled, so this resets all distances.
         for &(node, _) in &self.found {
             self.paths.distance[node] = f64::INFINITY;
         }
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_leaves_nothing_behind() {
+    fn repeated_searches_are_independent() {
         let links = [
             vec![(1, 2.0), (2, 9.0)],
             vec![(0, 2.0), (2, 3.0)],

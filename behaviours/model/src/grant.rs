@@ -1,8 +1,8 @@
-//! What a network allows an application to claim: nobody becomes important by saying so.
+//! Grants, which limit the value and priority that an application may claim.
 //!
-//! A specification says what service is worth to its owner. In a network with an authority a grant
-//! says how much of that counts; in an open one all have the same. What goes beyond is cut, and the
-//! owner hears what.
+//! A specification states the value of service to its owner. In a network with an authority, a
+//! grant limits how much of that counts. In an open network, all applications have the same grant.
+//! Excess claims are reduced and reported to the owner.
 //!
 //! Source: Opus 3.2: prioritisation by service level agreements; 2: security and isolation.
 
@@ -13,12 +13,12 @@ use crate::{
     terms::{Terms, Worth},
 };
 
-/// Limits of what an application may claim.
+/// Limits on an application's claims.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Grant {
-    /// The greatest value of serving one slot's worth of demand, a second.
+    /// Maximum value per second of serving one slot's worth of demand.
     pub scale: f64,
-    /// How many times that its first slots may be worth.
+    /// Maximum value of the first slots, as a multiple of `scale`.
     pub steep: f64,
     /// The strongest tier of its floor.
     pub tier: u8,
@@ -26,19 +26,20 @@ pub struct Grant {
     pub floor: u64,
 }
 
-/// What was cut.
+/// A claim that was reduced.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Cut {
-    /// All values, to this share of them.
+    /// All values were scaled by this factor.
     Scale(f64),
-    /// The floor's tier, from this one.
+    /// The floor's tier was weakened from this one.
     Tier(u8),
-    /// The floor, from so many slots.
+    /// The floor was lowered from this number of slots.
     Floor(u64),
 }
 
 impl Grant {
-    /// What everybody has in a network without an authority. `own`: slots of the owner's nodes.
+    /// The grant of every application in a network without an authority. `own` is the number of
+    /// slots on the owner's nodes.
     pub const fn open(own: u64) -> Self {
         Self {
             scale: 1.0,
@@ -48,10 +49,10 @@ impl Grant {
         }
     }
 
-    /// Cuts what goes beyond the grant. Returns what did; nothing if all was within.
+    /// Reduces claims that exceed the grant, and returns the reductions.
     ///
-    /// That no slot is worth more than `steep` times the scale is part of the terms from then on,
-    /// and not told: it changes only the first slots of steep curves.
+    /// Also caps the value of a slot at `steep` times the scale. That cap is not reported, because
+    /// it only affects the first slots of steep curves.
     pub fn limit(&self, worth: &mut Worth, terms: &mut Terms) -> Vec<Cut> {
         let mut cuts = Vec::new();
         let claimed = worth.curve.gain(1.0);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_count_as_much_as_those_of_others_however_they_are_written() {
+    fn reduces_claims_that_exceed_the_grant() {
         let (mut worth, mut terms) = claims(&[(0.0, 0.0), (0.1, 40.0), (1.0, 50.0)], 9, 0);
         let cuts = Grant::open(3).limit(&mut worth, &mut terms);
         assert_eq!(cuts, [Cut::Scale(0.01), Cut::Tier(0), Cut::Floor(9)]);
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn who_claims_no_more_than_is_granted_is_not_cut() {
+    fn keeps_claims_within_the_grant() {
         let (mut worth, mut terms) = claims(&[(0.0, 0.0), (1.0, 0.5)], 3, 2);
         let before = worth.clone();
         assert_eq!(Grant::open(3).limit(&mut worth, &mut terms), []);

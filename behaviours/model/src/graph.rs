@@ -7,22 +7,22 @@ use crate::frontier::Shortest;
 /// More routers than a topology for 10,000 members needs.
 pub const NODES_MAX: usize = 100_000;
 
-/// An undirected weighted graph in compressed rows: all links of a node stand side by side.
+/// An undirected weighted graph in compressed sparse row form.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Graph {
-    /// Where the links of each node begin, and at the end their number; `nodes + 1` values.
+    /// Offset of each node's links, followed by their total; `nodes + 1` values.
     start: Vec<usize>,
     /// Far end and length of each link, twice each, by ascending far end within a node.
     links: Vec<(usize, f64)>,
 }
 
-/// Why a list of links is no graph. Nothing is kept.
+/// An invalid list of links. No graph is built.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum GraphError {
     /// More than [`NODES_MAX`] nodes.
     #[error("{0} nodes: a graph has at most {NODES_MAX}")]
     TooMany(usize),
-    /// A link ends at no node.
+    /// A link refers to a node that does not exist.
     #[error("link {link} ends at {end}, which is no node")]
     OutOfRange {
         /// Position in the list.
@@ -43,8 +43,7 @@ pub enum GraphError {
 impl Graph {
     /// The graph of nodes `0..nodes` and undirected `links` `(u, v, length)`.
     ///
-    /// Of parallel links the shortest counts; a link from a node to itself does not. Errors:
-    /// [`GraphError`].
+    /// Keeps only the shortest of parallel links, and ignores self-loops. Errors: [`GraphError`].
     pub fn new(nodes: usize, links: &[(usize, usize, f64)]) -> Result<Self, GraphError> {
         if nodes > NODES_MAX {
             return Err(GraphError::TooMany(nodes));
@@ -97,7 +96,7 @@ impl Graph {
     }
 }
 
-/// Length of the shortest path from `source` to every node; infinite where there is none.
+/// Length of the shortest path from `source` to every node; infinite if there is no path.
 ///
 /// `O(m log n)`; exact up to the order of summation, which is from the source outward. Panics if
 /// `source` is out of range. Source: Dijkstra 1959.
@@ -175,7 +174,7 @@ mod tests {
 
     fn a_graph() -> impl Strategy<Value = (usize, Vec<(usize, usize, f64)>)> {
         (1..12_usize).prop_flat_map(|nodes| {
-            // Whole lengths: sums are exact in any order.
+            // Integer lengths keep sums exact in any order.
             let link = (0..nodes, 0..nodes, (1..50_u32).prop_map(f64::from));
             (Just(nodes), prop::collection::vec(link, 0..3 * nodes))
         })

@@ -10,17 +10,16 @@ use crate::{
 
 /// The LAST from `root`: the cheaper of FIND-LAST's tree and the lightest shortest path tree.
 ///
-/// Every RDP is at most `alpha`. If costs are delays and these a metric, the cost is at most `1 + 2
-/// / (alpha - 1)` times that of the minimum spanning tree; otherwise only the delay bound holds.
-/// Without a bound it costs what the minimum spanning tree costs. `O(n^2)`. Panics if `root` is out
-/// of range.
-/// Source: Opus 3.1; Khuller, Raghavachari, Young 1995, "Balancing minimum spanning trees and
-/// shortest-path trees".
+/// Every RDP is at most `alpha`. If costs equal delays and form a metric, the cost is at most `1 +
+/// 2 / (alpha - 1)` times the minimum spanning tree's. Otherwise only the delay bound holds.
+/// Without a bound, the cost equals the minimum spanning tree's. `O(n^2)`. Panics if `root` is out
+/// of range. Source: Opus 3.1; Khuller, Raghavachari, Young 1995, "Balancing minimum spanning trees
+/// and shortest-path trees".
 pub fn last<'a>(weights: impl Into<Weights<'a>>, root: usize, alpha: Stretch) -> Tree {
     let weights = weights.into();
     let light = mst(weights.cost(), root);
     let short = spt(weights, root);
-    let balanced = Search::new(weights, root, alpha, &short).run(&light);
+    let balanced = FindLast::new(weights, root, alpha, &short).run(&light);
     if short.cost(weights.cost()) < balanced.cost(weights.cost()) {
         short
     } else {
@@ -30,7 +29,7 @@ pub fn last<'a>(weights: impl Into<Weights<'a>>, root: usize, alpha: Stretch) ->
 
 /// FIND-LAST: a tour of the minimum spanning tree that keeps, for each node, the best way to the
 /// root seen so far.
-struct Search<'a> {
+struct FindLast<'a> {
     /// Round-trip times from the root, milliseconds.
     direct: &'a [f64],
     weights: Weights<'a>,
@@ -42,7 +41,7 @@ struct Search<'a> {
     parent: Vec<Option<usize>>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> FindLast<'a> {
     fn new(weights: Weights<'a>, root: usize, alpha: Stretch, short: &'a Tree) -> Self {
         let mut delay = vec![f64::INFINITY; weights.len()];
         delay[root] = 0.0;

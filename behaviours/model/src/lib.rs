@@ -1,26 +1,26 @@
-//! The mathematics of Opus on plain data and dense indices: delay matrices, graphs, the central
-//! algorithms that the live overlays are measured against, and network coordinates.
+//! The mathematics of Opus, on plain data and dense indices.
 //!
-//! A node is a row, `0..n`. A [`Matrix`] holds the round-trip time of every pair in milliseconds,
-//! which is both the delay and, by default, the cost of a link. From it come the minimum spanning
-//! tree ([`mst`]), the lightest shortest path tree ([`spt`]) and the light approximate shortest
-//! path tree between both ([`last`](fn@last)); a [`Tree`] answers what it costs and how much later
-//! its nodes hear than they would directly (RDP, the relative delay penalty), and [`lower_bound`]
-//! what no tree within the same bound can undercut. For several senders there is the k-spanner
-//! ([`spanner`](fn@spanner)). Where a link costs something else than its delay, [`Weights`] are two
-//! matrices: bounds are over the delays alone, objectives over the costs alone. A [`Graph`] of
-//! routers and links becomes a matrix by [`shortest_paths`]. A [`Coordinate`] estimates a delay
-//! that nobody measured. What counts say of a probability, and how surely, is a [`Beta`]; whether
-//! two things fail together by more than chance, [`significance`]; what a plan is worth in truth, a
-//! [`Feedback`]. Who should get which slots for what service is worth to everybody is what a
-//! [`Market`] finds out of an [`Instance`].
+//! - Trees. A [`Matrix`] holds the round-trip time of every pair of nodes `0..n`. [`mst`], [`spt`]
+//!   and [`last`](fn@last) build the centralised trees against which live overlays are measured. A
+//!   [`Tree`] reports its cost and relative delay penalty (RDP), and [`lower_bound`] bounds the
+//!   cost of any tree. [`spanner`](fn@spanner) serves several senders.
+//! - Costs. By default a link costs its delay. [`Weights`] holds separate matrices: bounds then use
+//!   the delays, and objectives the costs. [`shortest_paths`] gives the delays in a [`Graph`] of
+//!   routers.
+//! - Estimates. A [`Coordinate`] estimates unmeasured delays, and [`Beta`] a probability from
+//!   counts. [`significance`] tests whether failures are correlated.
+//! - Flows. [`plan`] and [`multicast`] choose the links of a flow, [`rule`] predicts the result,
+//!   and [`Feedback`] corrects the target from delivery reports.
+//! - Utility. [`utility`], [`service`] and [`terms`] compute the marginal values that the market
+//!   trades on.
 //!
-//! It deliberately knows no peer, no clock and no randomness, and depends on no crate of ours: what
-//! is true here is true for the simulator, the node and the offline tool alike.
+//! This crate has no peers, clock or system randomness, so the simulator, the node and the offline
+//! tool get the same results. It avoids floating-point functions whose rounding differs by
+//! platform.
 //!
-//! Weaknesses: a matrix is square and dense, 8 bytes a pair, 1.1 GiB at the limit of 12,000 rows;
-//! sums of floats are compared with a relative tolerance of 1e-9, so trees whose costs differ by
-//! less may be taken for equal. Nothing here uses a function whose last bit differs by platform.
+//! Weaknesses: matrices are dense, at 8 bytes per pair, or 1.1 GiB at the limit of 12,000 rows.
+//! Sums are compared with a relative tolerance of 1e-9, so trees whose costs differ by less may
+//! count as equal.
 //!
 //! Source: Opus 3.1, 3.2.
 

@@ -1,8 +1,8 @@
 //! The delays of all pairs: a symmetric matrix of round-trip times in milliseconds.
 //!
-//! Text form: one row a line, values separated by white space, blank lines ignored; the row number
-//! is the node. Both directions of a pair are averaged, the diagonal is 0, every other value is at
-//! least [`RTT_MS_MIN`], so that no edge is free and no two nodes are one.
+//! The text form has one row per line, with values separated by white space; blank lines are
+//! ignored. The row number is the node. Both directions of a pair are averaged, and the diagonal
+//! is 0. Other values are at least [`RTT_MS_MIN`], so every edge has a positive cost.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub struct Matrix {
     rtt_ms: Vec<f64>,
 }
 
-/// Why a text or a list of rows is no delay matrix. Lines count from 1. Nothing is kept.
+/// An invalid delay matrix. Lines count from 1. No matrix is built.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MatrixError {
     /// A row is longer or shorter than the first one.
@@ -81,8 +81,7 @@ pub enum MatrixError {
 }
 
 impl Matrix {
-    /// Reads the text form. A line that begins with `#` is a comment; a byte order mark, as some
-    /// editors write it, is none of the text.
+    /// Parses the text form. Ignores a byte order mark and lines that begin with `#`.
     ///
     /// Errors name the line: [`MatrixError`]. Averages both directions, clears the diagonal, lifts
     /// other values to [`RTT_MS_MIN`].
@@ -194,7 +193,7 @@ impl Matrix {
 }
 
 impl fmt::Display for Matrix {
-    /// The text form; what [`Matrix::parse`] reads back is equal.
+    /// Writes the text form, which [`Matrix::parse`] reads back exactly.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for row in self.rtt_ms.chunks_exact(self.nodes) {
             for (v, value) in row.iter().enumerate() {
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_editor_adds_to_a_text_changes_nothing() {
+    fn ignores_byte_order_mark_and_crlf() {
         let plain = Matrix::parse("0 1.5\n1.5 0\n");
         assert_eq!(Matrix::parse("\u{feff}0 1.5\r\n15e-1\t0\r\n\r\n \n"), plain);
         assert_eq!(
@@ -328,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_beyond_the_limit_is_refused_before_anything_is_allocated() {
+    fn rejects_oversized_row_before_allocating() {
         let row = "1 ".repeat(ROWS_MAX + 5);
         assert_eq!(Matrix::parse(&row), Err(MatrixError::TooMany(ROWS_MAX + 1)));
         assert_eq!(
@@ -344,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_that_gives_no_delay_is_refused() {
+    fn from_fn_rejects_invalid_delays() {
         let at = |bad: f64| Matrix::from_fn(3, move |u, _| if u == 1 { bad } else { 1.0 });
         assert_eq!(at(-1.0), Err(MatrixError::Negative { line: 2, column: 3 }));
         assert!(matches!(

@@ -1,14 +1,14 @@
-//! Money of the market: whole millionths of a value, so that sums are exact everywhere.
+//! Money as integer millionths of a value, so that sums are exact on every platform.
 //!
 //! A value itself has no unit: owners and the network agree on one.
 
 /// Millionths of a value.
 pub type Micro = i64;
 
-/// How many of them are 1.
+/// Millionths per unit of value.
 pub const MICROS: f64 = 1e6;
 
-/// The most that one slot may be worth or cost: sums along any chain of trades stay within `i64`.
+/// Maximum value or price of one slot. Sums along any chain of trades then fit in an `i64`.
 pub const SLOT_MAX: Micro = 100_000_000_000_000_000;
 
 /// The nearest number of millionths, for a value of 0 or more; at most [`SLOT_MAX`].
@@ -20,7 +20,7 @@ pub fn micro(value: f64) -> Micro {
     micros.clamp(0, SLOT_MAX)
 }
 
-/// As a number for people, right to its last digit below nine billion.
+/// Converts to a float for display. Exact to the last digit below nine billion.
 pub fn value(micros: i128) -> f64 {
     micros as f64 / MICROS
 }

@@ -1,9 +1,9 @@
-//! A network of directed links that delay, lose and fail: what reliability and plans are computed
-//! from.
+//! A network of directed links with delay, loss and outages: the input for reliability and
+//! planning.
 //!
-//! Outage and loss are kept apart. An *outage*, of the link itself or of a *shared-risk group*,
-//! hits every send of a frame there; *loss* hits each send anew. Links of one group fail together:
-//! a fibre, a provider, a machine that carries several links.
+//! An *outage* of a link or a *shared-risk group* affects every send of a frame. *Loss* affects
+//! each send independently. The links of a group fail together, for example because they share a
+//! fibre, a provider or a machine.
 //!
 //! Source: Opus 3.4.
 
@@ -15,13 +15,13 @@ pub const NODES_MAX: usize = 1_000_000;
 /// Relative tolerance of deadlines: sums of delays differ by the order in which they are added.
 const DEADLINE_TOLERANCE: f64 = 1e-9;
 
-/// Nodes `0..nodes`, directed links and shared-risk groups, each known by its position.
+/// Nodes `0..nodes`, directed links and shared-risk groups, each identified by its index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Network {
     links: Vec<Link>,
     groups: Vec<f64>,
-    outgoing: Ends,
-    incoming: Ends,
+    outgoing: Adjacency,
+    incoming: Adjacency,
 }
 
 /// A directed link. There may be several between the same nodes.
@@ -33,34 +33,34 @@ pub struct Link {
     pub to: usize,
     /// One way, milliseconds; finite, 0 or more.
     pub delay_ms: f64,
-    /// Probability that a send is lost, drawn anew for each; 0 to 1.
+    /// Independent probability that a send is lost; 0 to 1.
     pub loss: f64,
-    /// Probability that the link is out, whatever is sent; 0 to 1.
+    /// Probability that the link is down for all sends of a frame; 0 to 1.
     pub outage: f64,
-    /// Shared-risk groups that take it down, by position; ascending, each once.
+    /// Indices of its shared-risk groups; ascending and distinct.
     pub groups: Vec<usize>,
-    /// What a send costs, in any unit; finite, 0 or more.
+    /// Cost of a send, in any unit; finite, 0 or more.
     pub cost: f64,
 }
 
-/// A flow through a [`Network`]: nodes by position.
+/// A flow through a [`Network`]. Nodes are indices.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Flow {
-    /// Where frames begin.
+    /// The source node.
     pub source: usize,
-    /// Where they are awaited.
+    /// The destination node.
     pub destination: usize,
-    /// How long after its sending a frame is in time, milliseconds; infinite: always.
+    /// Maximum delay of a frame, milliseconds; may be infinite.
     pub deadline_ms: f64,
 }
 
-/// Why there is no such network. Nothing is kept.
+/// An invalid network description. No network is built.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum NetworkError {
     /// More than [`NODES_MAX`] nodes.
     #[error("{0} nodes: a network has at most {NODES_MAX}")]
     TooMany(usize),
-    /// A group's outage is no probability.
+    /// A group's outage is not a probability.
     #[error("shared-risk group {group} has outage {outage}, which is not 0 to 1")]
     GroupOutage {
         /// Position of the group.
@@ -78,10 +78,10 @@ pub enum NetworkError {
     },
 }
 
-/// What is wrong with a link.
+/// The reason why a link is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 pub enum LinkFault {
-    /// It begins or ends at no node.
+    /// It refers to a node that does not exist.
     #[error("ends at {0}, which is no node")]
     Node(usize),
     /// It leads from a node to itself.
@@ -93,10 +93,10 @@ pub enum LinkFault {
     /// Its delay is negative or not finite.
     #[error("has delay {0} ms, which is not 0 or more")]
     Delay(f64),
-    /// Its loss is no probability.
+    /// Its loss is not a probability.
     #[error("has loss {0}, which is not 0 to 1")]
     Loss(f64),
-    /// Its outage is no probability.
+    /// Its outage is not a probability.
     #[error("has outage {0}, which is not 0 to 1")]
     Outage(f64),
     /// Its cost is negative or not finite.
@@ -123,8 +123,8 @@ impl Network {
             of.groups.dedup();
         }
         Ok(Self {
-            outgoing: Ends::new(nodes, links.iter().map(|link| link.from)),
-            incoming: Ends::new(nodes, links.iter().map(|link| link.to)),
+            outgoing: Adjacency::new(nodes, links.iter().map(|link| link.from)),
+            incoming: Adjacency::new(nodes, links.iter().map(|link| link.to)),
             links,
             groups,
         })
@@ -164,7 +164,7 @@ impl Network {
 }
 
 impl Link {
-    /// A link that loses nothing, never fails by itself or with others, and costs 1 a send.
+    /// A link without loss, outages or shared risks that costs 1 per send.
     pub const fn new(from: usize, to: usize, delay_ms: f64) -> Self {
         Self {
             from,
@@ -217,7 +217,7 @@ pub fn in_time(delay_ms: f64, deadline_ms: f64) -> bool {
     delay_ms <= latest_ms(deadline_ms)
 }
 
-/// The largest delay that [`in_time`] takes for in time, milliseconds.
+/// The largest delay that [`in_time`] accepts, milliseconds.
 pub fn latest_ms(deadline_ms: f64) -> f64 {
     deadline_ms * (1.0 + DEADLINE_TOLERANCE)
 }
@@ -228,13 +228,13 @@ fn is_probability(value: f64) -> bool {
 
 /// The links at each node, in compressed rows.
 #[derive(Clone, Debug, PartialEq)]
-struct Ends {
-    /// Where the links of each node begin, and at the end their number; `nodes + 1` values.
+struct Adjacency {
+    /// Offset of each node's links, followed by their total; `nodes + 1` values.
     start: Vec<usize>,
     links: Vec<usize>,
 }
 
-impl Ends {
+impl Adjacency {
     /// `ends`: the node of each link, below `nodes`.
     fn new(nodes: usize, ends: impl Iterator<Item = usize>) -> Self {
         let mut at: Vec<(usize, usize)> =
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_stand_at_both_their_ends_and_may_be_parallel() {
+    fn indexes_parallel_links_at_both_ends() {
         let links = [(2, 0), (0, 1), (0, 1), (1, 2), (0, 2)];
         let links = links.map(|(from, to)| Link::new(from, to, 1.0)).to_vec();
         let network = Network::new(4, links, vec![]).unwrap();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn rejects_invalid_links_and_groups() {
         let of = |change: fn(&mut Link)| {
             let mut links = vec![Link::new(0, 1, 1.0), Link::new(1, 0, 1.0)];
             change(&mut links[1]);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_equal_to_the_deadline_is_in_time_whatever_its_last_bits() {
+    fn deadline_check_tolerates_rounding() {
         assert!(0.1 + 0.2 > 0.3 && in_time(0.1 + 0.2, 0.3));
         assert!(in_time(0.0, 0.0) && in_time(1e300, f64::INFINITY));
         assert!(!in_time(35.000_001, 35.0) && !in_time(1e-300, 0.0));

@@ -1,4 +1,4 @@
-//! Paths of a flow: least delays, the most reliable path within a deadline, disjoint pairs.
+//! Paths of a flow: minimum delays, the most reliable path within a deadline, and disjoint pairs.
 //!
 //! Source: Opus 3.4 asks for "disjoint paths, where the failure correlation among logical overlay
 //! links is low".
@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl<'a> Reach<'a> {
-    /// Least delays of `flow` over all links. `O(m log n)`. Panics if a node is out of range.
+    /// Computes the minimum delays of `flow` over all links. `O(m log n)`. Panics if a node is out
+    /// of range.
     pub fn new(network: &'a Network, flow: Flow) -> Self {
         let delay = |link: usize| network.links()[link].delay_ms;
         Self {
@@ -33,16 +34,16 @@ impl<'a> Reach<'a> {
 /// Shortest paths from all nodes to one, by any length of links.
 #[derive(Clone, Debug)]
 pub struct Routes {
-    /// Length of the path from each node; infinite where there is none.
+    /// Length of the path from each node; infinite if there is no path.
     pub distance: Vec<f64>,
-    /// Its first link.
+    /// First link of the path from each node.
     pub next: Vec<Option<usize>>,
 }
 
 impl Routes {
     /// Shortest paths to `node`. `length` of a link is 0 or more; an infinite one closes it.
     ///
-    /// `O(m log n)`. Of equal paths the one found first counts. Source: Dijkstra 1959.
+    /// `O(m log n)`. Ties go to the path found first. Source: Dijkstra 1959.
     pub fn to(network: &Network, node: usize, length: impl Fn(usize) -> f64) -> Self {
         Self::to_any(network, &[node], length)
     }
@@ -65,7 +66,7 @@ impl Routes {
         }
     }
 
-    /// The links from `node` on; none if there is no path, or if it is the end.
+    /// The links of the path from `node`. Empty if there is no path or `node` is the end.
     pub fn path(&self, network: &Network, node: usize) -> Vec<usize> {
         let mut path = Vec::new();
         let mut at = node;
@@ -77,7 +78,8 @@ impl Routes {
     }
 }
 
-/// The path of least weight from `from` to the destination that takes at most `limit_ms`, nearly.
+/// Approximates the minimum-weight path from `from` to the destination that takes at most
+/// `limit_ms`.
 ///
 /// `weight` of a link is 0 or more; an infinite one closes it. None if no path is in time. The
 /// weight is within the gap of the Lagrangian relaxation; 2 to 10 runs of [`Routes::to`].
@@ -104,7 +106,7 @@ pub fn lightest_in_time(
     if in_time(light.1, limit_ms) {
         return Some(light.0);
     }
-    // A price at which any weight is nothing beside a millisecond.
+    // At this price, delay dominates any weight.
     let mut fast = find(FAST)?;
     if !in_time(fast.1, limit_ms) {
         return None;
@@ -128,12 +130,12 @@ pub fn lightest_in_time(
     Some(fast.0)
 }
 
-/// See [`lightest_in_time`].
+/// Price per millisecond at which [`lightest_in_time`] finds the fastest path.
 const FAST: f64 = 1e9;
-/// The relaxation ends by itself, after 3 steps as a rule.
+/// Maximum iterations of the relaxation, which usually converges after 3.
 const RELAXATIONS_MAX: usize = 16;
 
-/// Least delay from each node to any of `ends` over the links that are `open`, milliseconds.
+/// Minimum delay from each node to any of `ends` over the links that are `open`, milliseconds.
 pub fn remaining_to_any(
     network: &Network,
     ends: &[usize],

@@ -1,4 +1,4 @@
-//! Where a node or cluster stands, as its seat remembers it.
+//! The optional position of a node or cluster, as stored in member entries.
 
 use opus_core::{
     Malformed,
@@ -7,11 +7,12 @@ use opus_core::{
 
 use crate::Position;
 
-/// A network coordinate in a message, or none. Clamped when unpacked. 20 bytes: every member keeps
-/// one of each other.
+/// An optional network coordinate, clamped when unpacked. Takes only 20 bytes, because each member
+/// stores one for every other member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME-PUB Place OptionalPosition
 pub struct Place {
-    /// The parts of the position; zero if there is none.
+    /// The fields of the position; zero if it is unknown.
     point: [i32; 3],
     height: u32,
     error: u16,
@@ -19,7 +20,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// There.
+    /// A known position.
     pub const fn at(position: Position) -> Self {
         let Position(point, height, error) = position;
         Self {
@@ -30,7 +31,7 @@ impl Place {
         }
     }
 
-    /// Where that is, if it is known.
+    /// The position, if it is known.
     pub const fn position(self) -> Option<Position> {
         if self.known {
             Some(Position(self.point, self.height, self.error))
@@ -39,12 +40,12 @@ impl Place {
         }
     }
 
-    /// Whether it says anything.
+    /// Whether the position is known.
     pub const fn is_known(self) -> bool {
         self.known
     }
 
-    /// Estimated round trip, microseconds; far if either is unknown.
+    /// Estimated round trip, microseconds; one second if either position is unknown.
     pub fn estimate_us(self, other: Self) -> u32 {
         match (self.position(), other.position()) {
             (Some(one), Some(other)) => one.estimate_us(other),
@@ -52,7 +53,7 @@ impl Place {
         }
     }
 
-    /// Whether `now` is known, and so far away that it is worth a word.
+    /// Whether `now` is known and differs enough to be reported.
     pub fn has_moved(self, now: Self) -> bool {
         match (self.position(), now.position()) {
             (_, None) => false,
@@ -66,11 +67,10 @@ impl Place {
     }
 }
 
-/// A place that moved by less than this, in microseconds, is not told again: no decision depends on
-/// it.
+/// Smaller moves, in microseconds, affect no decision and are not reported.
 const MOVED_US: u32 = 2_000;
 
-/// How far away what has no coordinate is taken to be: 1 s, farther than any real round trip.
+/// Assumed round trip to an unknown position: 1 s, more than any real one.
 const UNKNOWN_US: u32 = 1_000_000;
 
 impl Pack for Place {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_told_again_when_it_is_off_by_more_than_jitter() {
+    fn reports_only_moves_larger_than_jitter() {
         let at = |x_us, height| Place::at(Position([x_us, 0, 0], height, 10));
         assert!(Place::default().has_moved(at(0, 100)));
         assert!(!at(0, 100).has_moved(Place::default()));

@@ -1,67 +1,52 @@
-//! Choosing the plan of a flow: the fewest sends that bring enough of its frames in time.
+//! Plans a flow, so that it meets its reliability target with the fewest sends.
 //!
-//! Some 10 to 20 paths are joined greedily, by gain per send, until the target is met; then links
-//! are taken away again while it still is, and other paths are tried in their place. What a set of
-//! links gives is never estimated link by link but followed frame by frame
-//! ([`rule`](mod@crate::rule)): shared risks, deadlines and resends count as they will. With
-//! recovery each node that sends gets standby links, and most hot links but those of one path turn
-//! out to be needless where there is time to send again.
+//! The search greedily combines 10 to 20 candidate paths by gain per send until it meets the
+//! target. It then removes links while the target still holds, and tries other paths in their
+//! place. Each set of links is evaluated with the standard rule ([`rule`](mod@crate::rule)), which
+//! accounts for shared risks, deadlines and retransmissions. With recovery, each sender gets
+//! standby links. One hot path is then often enough, if the deadline leaves time to retransmit.
 //!
-//! Where no plan meets the target it is one that gives 99 % of what all links give beyond the best
-//! path.
+//! If the target is unattainable, the plan achieves 99 % of the gain of flooding over the best
+//! single path.
 //!
-//! Weaknesses: it is a search and proves nothing; a plan can cost more than the cheapest one. Its
-//! time is bounded by events followed, so on large and bad networks it takes what it has. Hot links
-//! are all eager.
+//! Weaknesses: the search is a heuristic, so a cheaper plan may exist. Its work is bounded, so it
+//! stops early on large, lossy networks. All hot links are eager.
 //!
 //! Source: Opus 3.4, "the cheapest way to meet both targets".
 
 mod candidates;
 mod detours;
+mod goal;
 mod many;
+mod risks;
 mod search;
 #[cfg(test)]
 mod tests;
 mod trials;
 
+pub use self::goal::Goal;
+pub(crate) use self::goal::budget;
 use self::{
-    search::Search,
+    goal::GAIN,
+    search::PlanSearch,
     trials::{Trial, Trials},
 };
 use crate::{
     flow::{Plan, Reach},
-    network::Network,
     rule::predict,
 };
 
-/// Share of the missed frames that a target allows for which plans are made: estimates are rosy.
-const BUDGET: f64 = 0.9;
-/// Nobody can tell a smaller share of missed frames from none.
-const BUDGET_MIN: f64 = 1e-7;
-
-/// Where the target cannot be met: share to keep of what was gained beyond the best path.
-const GAIN: f64 = 0.99;
-
-/// What a plan is to achieve.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Goal {
-    /// Share of the frames that must be in time, 0 to 1.
-    pub target: f64,
-    /// Whether nodes await acknowledgements and send again.
-    pub recovery: bool,
-}
-
-/// A plan for the flow of `reach`; empty if no path is in time. Equal for equal input.
+/// Finds a plan for the flow of `reach`; empty if no path is in time. Deterministic.
 ///
-/// Some .1 s for 50 nodes and 200 links. Panics if the target is no probability.
+/// Takes about 0.1 s for 50 nodes and 200 links. Panics if the target is not a probability.
 pub fn plan(reach: &Reach<'_>, goal: Goal) -> Plan {
     search(reach, goal, |search| search.best(goal.recovery))
 }
 
-/// A plan after what is known of the network has changed: what is still needed of `old`, with new
-/// standby links, if that meets the target; else another [`plan`](fn@plan).
+/// Adapts `old` to changed link estimates. Keeps its needed hot links with new standby links if
+/// they meet the target, and otherwise calls [`plan`](fn@plan).
 ///
-/// `old` may be of another goal. Panics if it names a link that the network has not.
+/// `old` may have had another goal. Panics if it contains an unknown link.
 pub fn revise(reach: &Reach<'_>, goal: Goal, old: &Plan) -> Plan {
     let hot: Vec<usize> = old.hot.iter().map(|hot| hot.link).collect();
     search(reach, goal, |search| {
@@ -70,21 +55,19 @@ pub fn revise(reach: &Reach<'_>, goal: Goal, old: &Plan) -> Plan {
     })
 }
 
-/// Share of the frames that may be missed by a plan for `goal`.
-pub(crate) fn budget(goal: Goal) -> f64 {
-    (BUDGET * (1.0 - goal.target)).max(BUDGET_MIN)
-}
-
 fn search(
     reach: &Reach<'_>,
     goal: Goal,
-    find: impl FnOnce(&mut Search<'_>) -> Option<Trial>,
+    find: impl FnOnce(&mut PlanSearch<'_>) -> Option<Trial>,
 ) -> Plan {
-    assert!((0.0..=1.0).contains(&goal.target), "no target: {goal:?}");
+    assert!(
+        (0.0..=1.0).contains(&goal.target),
+        "invalid target: {goal:?}"
+    );
     if reach.flow.source == reach.flow.destination {
         return Plan::default();
     }
-    let mut search = Search::new(Trials::new(reach, goal));
+    let mut search = PlanSearch::new(Trials::new(reach, goal));
     let Some(found) = find(&mut search) else {
         return Plan::default();
     };
@@ -92,11 +75,16 @@ fn search(
     if found.low >= goal.target {
         return plan;
     }
-    insist(reach, goal, &search, plan)
+    fall_back_to_many_paths(reach, goal, &search, plan)
 }
 
-/// Another plan of many paths, if `plan` falls short of what there is to be had.
-fn insist(reach: &Reach<'_>, goal: Goal, search: &Search<'_>, plan: Plan) -> Plan {
+/// Falls back to a plan with many paths if `plan` is well below the attainable reliability.
+fn fall_back_to_many_paths(
+    reach: &Reach<'_>,
+    goal: Goal,
+    search: &PlanSearch<'_>,
+    plan: Plan,
+) -> Plan {
     let flood = many::flood(reach, 1.0 - goal.target);
     let wanted = if flood >= goal.target {
         flood.min(1.0 - budget(goal))
@@ -112,29 +100,5 @@ fn insist(reach: &Reach<'_>, goal: Goal, search: &Search<'_>, plan: Plan) -> Pla
         search.trials.plan(&search.trials.useful(&links), false)
     } else {
         plan
-    }
-}
-
-/// What can go wrong on each link.
-#[derive(Debug)]
-struct Risks {
-    /// Probability that a send fails, shared risks included.
-    miss: Vec<f64>,
-}
-
-impl Risks {
-    fn new(network: &Network) -> Self {
-        let links = 0..network.links().len();
-        Self {
-            miss: links.map(|link| network.miss(link)).collect(),
-        }
-    }
-
-    /// Outage of the groups that both links are in.
-    fn shared(network: &Network, one: usize, other: usize) -> f64 {
-        let links = network.links();
-        let is_shared = |group: &&usize| links[other].groups.binary_search(group).is_ok();
-        let shared = links[one].groups.iter().filter(is_shared);
-        shared.map(|&group| network.groups()[group]).sum()
     }
 }

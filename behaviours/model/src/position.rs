@@ -1,4 +1,4 @@
-//! A network coordinate on the wire: whole numbers, clamped.
+//! The wire form of a network coordinate, as clamped integers.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub struct Position(
 );
 
 impl Position {
-    /// The nearest lawful value, which is what [`Coordinate::clamped`] would make of it.
+    /// The nearest valid value, as defined by [`Coordinate::clamped`].
     #[must_use]
     pub fn clamped(self) -> Self {
         Self::from(Coordinate::from(self))
@@ -78,14 +78,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_a_peer_says_is_lawful_once_clamped(
+        fn clamping_makes_any_position_valid(
             point in any::<[i32; DIMENSIONS]>(), height in any::<u32>(), error in any::<u16>()
         ) {
-            let lawful = Position(point, height, error).clamped();
-            let Position(point, height, error) = lawful;
+            let valid = Position(point, height, error).clamped();
+            let Position(point, height, error) = valid;
             prop_assert!(point.iter().all(|us| us.abs() <= 20_000_000));
             prop_assert!((10..=20_000_000).contains(&height) && (10..=1_000).contains(&error));
-            prop_assert_eq!(lawful.clamped(), lawful);
+            prop_assert_eq!(valid.clamped(), valid);
         }
     }
 }

@@ -1,9 +1,8 @@
-//! How sure a frame arrives in time if it goes over all links at once: two-terminal reliability
-//! under a deadline.
+//! Two-terminal reliability under a deadline.
 //!
-//! Each link is used once and nothing is sent again: [`reliability`] is the probability that some
-//! path of links that are up is fast enough. That is what a flow can attain at all by flooding, and
-//! what a plan attains by its links.
+//! [`reliability`] is the probability that some path of working links is fast enough, without
+//! retransmissions. Over all links, it is the maximum that flooding can attain. Over the links of a
+//! plan, it is the plan's reliability.
 
 mod arrivals;
 mod bounds;
@@ -19,33 +18,34 @@ pub use self::bounds::Bounds;
 use self::{
     interval::{draws_for, interval},
     reduce::Reduced,
-    strata::{Fixed, Strata},
-    worlds::{BLOCK_SCENARIOS, Worlds},
+    strata::Strata,
+    worlds::{BLOCK_SCENARIOS, Fixed, Scenarios},
 };
 use crate::network::{Flow, Network};
 
-/// States of so many uncertain variables are all looked at: 2^18 take a millisecond or so.
+/// Maximum number of uncertain variables for full enumeration. 2^18 states take about a
+/// millisecond.
 const ENUMERATED_MAX: usize = 18;
 
-/// What an exact answer may leave open: a tenth of the rounding that it promises.
+/// Probability that an exact result may leave undecided: a tenth of its promised error.
 const REST_MAX: f64 = 1e-10;
 
-/// Partial paths that are looked at to sort states: 30 ms for 50 nodes and 200 links.
+/// Maximum partial paths examined during stratification: 30 ms for 50 nodes and 200 links.
 const LABELS_MAX: usize = 50_000;
 
-/// Scenarios that are drawn at least: as many take less time than sorting.
+/// Minimum number of sampled scenarios. They take less time than stratification.
 const SCENARIOS_MIN: usize = 65_536;
 
-/// How scenarios are drawn where an answer cannot be exact.
+/// Sampling parameters for results that cannot be exact.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sampling {
     /// Equal seeds give equal answers.
     pub seed: u64,
-    /// Draws at least as many, rounded up to a multiple of 4,096.
+    /// Minimum number of scenarios, rounded up to a multiple of 4,096.
     pub scenarios_min: usize,
     /// Probability that the truth is between `low` and `high`; above 0, below 1.
     pub confidence: f64,
-    /// Draws as many as it needs to keep `high - low` within this; above 0.
+    /// Maximum of `high - low`, which determines the number of scenarios; above 0.
     pub width_max: f64,
 }
 
@@ -61,45 +61,45 @@ impl Default for Sampling {
     }
 }
 
-/// Where an estimate comes from.
+/// The method behind an estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// From all states that matter: right to 1e-9.
+    /// Enumeration of all relevant states; accurate to 1e-9.
     Exact,
-    /// From the states that matter most, and scenarios drawn from the rest.
+    /// Enumeration of the most probable states, and sampling of the rest.
     Strata,
 }
 
-/// A probability and how sure it is.
+/// A probability with its confidence interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Estimate {
-    /// Where it comes from.
+    /// The method used.
     pub method: Method,
     /// The probability that a frame arrives in time.
     pub reliability: f64,
-    /// The truth is not below, with `confidence`.
+    /// Lower end of the confidence interval.
     pub low: f64,
-    /// The truth is not above, with `confidence`.
+    /// Upper end of the confidence interval.
     pub high: f64,
-    /// 1 if the method is exact.
+    /// Confidence level; 1 for an exact result.
     pub confidence: f64,
-    /// Certain bounds.
+    /// Bounds that hold with certainty.
     pub bounds: Bounds,
-    /// Scenarios that were drawn.
+    /// Number of sampled scenarios.
     pub scenarios: usize,
 }
 
 /// The probability that a frame of the flow is in time if it goes over all links of the network.
 ///
-/// Panics if the flow's ends are no nodes of the network, its deadline is NaN, or the sampling is
-/// out of its ranges. Source: Opus 3.4.
+/// Panics if the flow's ends are out of range, its deadline is NaN, or `sampling` is invalid.
+/// Source: Opus 3.4.
 pub fn reliability(network: &Network, flow: Flow, sampling: Sampling) -> Estimate {
     reliability_over(network, 0..network.links().len(), flow, sampling)
 }
 
 /// As [`reliability`], if frames go over some links only.
 ///
-/// `links`: positions, each at most once.
+/// `links` are distinct indices.
 pub fn reliability_over(
     network: &Network,
     links: impl IntoIterator<Item = usize>,
@@ -108,7 +108,7 @@ pub fn reliability_over(
 ) -> Estimate {
     assert!(
         flow.source.max(flow.destination) < network.nodes() && !flow.deadline_ms.is_nan(),
-        "no flow of {} nodes: {flow:?}",
+        "invalid flow for {} nodes: {flow:?}",
         network.nodes()
     );
     if flow.source == flow.destination {
@@ -123,7 +123,7 @@ pub fn reliability_over(
     let mut reduced = Reduced::new(network, links, flow);
     let bounds = bounds::bounds(&reduced);
     reduced.reduce();
-    let mut worlds = Worlds::new(&reduced);
+    let mut worlds = Scenarios::new(&reduced);
     if reduced.variables().len() <= ENUMERATED_MAX {
         return exactly(worlds.enumerate(), bounds);
     }
@@ -146,16 +146,21 @@ fn exactly(reliability: f64, bounds: Bounds) -> Estimate {
     }
 }
 
-fn drawn(worlds: &mut Worlds<'_>, strata: &Strata, bounds: Bounds, sampling: Sampling) -> Estimate {
+fn drawn(
+    worlds: &mut Scenarios<'_>,
+    strata: &Strata,
+    bounds: Bounds,
+    sampling: Sampling,
+) -> Estimate {
     let Sampling {
         seed,
         scenarios_min,
         confidence,
         width_max,
     } = sampling;
-    let doubt = 1.0 - confidence;
+    let alpha = 1.0 - confidence;
     let rest = strata.rest();
-    let needed = usize::try_from(draws_for(width_max / rest, doubt)).unwrap_or(usize::MAX);
+    let needed = usize::try_from(draws_for(width_max / rest, alpha)).unwrap_or(usize::MAX);
     let scenarios = needed.max(scenarios_min).max(SCENARIOS_MIN);
     let blocks = scenarios.div_ceil(BLOCK_SCENARIOS);
     let mut fixed = Fixed::default();
@@ -165,7 +170,7 @@ fn drawn(worlds: &mut Worlds<'_>, strata: &Strata, bounds: Bounds, sampling: Sam
         hits += arrivals::count(&worlds.draw(seed, block, &fixed));
     }
     let scenarios = blocks * BLOCK_SCENARIOS;
-    let interval = interval(hits, scenarios as u64, doubt);
+    let interval = interval(hits, scenarios as u64, alpha);
     let with = |share: f64| (strata.on_time + rest * share).clamp(bounds.low, bounds.high);
     Estimate {
         method: Method::Strata,

@@ -1,26 +1,28 @@
-//! The standard rule: what nodes do with the frames of a planned flow, and what comes of it.
+//! The standard rule by which nodes forward the frames of a planned flow, and its predicted
+//! outcome.
 //!
-//! *remaining(v)*: least delay from v to the destination D over all links. A link *fits* at t if
-//! t + its delay + remaining(its head) <= deadline. *rto* of a link: 1.06 times its delay there and
-//! back, plus 1.5 ms.
+//! *remaining(v)* is the minimum delay from v to the destination over all links. A link *fits* at
+//! time t if t + its delay + remaining(its head) <= deadline. The *rto* of a link is 1.06 times its
+//! round-trip time, plus 1.5 ms.
 //!
-//! 1. First copy at v: the hot links of v in plan order; one is skipped if that neighbour sent v
-//!    the frame, or if it does not fit. An eager link sends. A lazy one sends if it is the first
-//!    sent here, or if it would not fit at t + rto(first sent).
+//! 1. On its first copy, v tries its hot links in plan order. It skips a link that does not fit or
+//!    leads to the frame's sender. An eager link always sends. A lazy link sends if it is the first
+//!    to send, or if it would not fit at t + rto(first link).
 //! 2. Later copies are not forwarded; their sender is known to hold the frame.
-//! 3. If the plan names standby links for v, even none: rto after each send without acknowledgement
-//!    the first of them that is untried, fits and leads to no known holder; else the same link
-//!    again, two sends in all, if it fits.
+//! 3. If the plan has a standby entry for v, even an empty one, v awaits an acknowledgement for rto
+//!    after each send. It then uses the first standby link that is untried, fits and leads to no
+//!    known holder. Failing that, it retransmits once over the same link, if that fits.
 //! 4. A v without hot links uses its first usable standby link.
 //!
-//! An outage, of a link or of a shared-risk group, hits every send of a frame there; loss hits each
-//! anew. An acknowledgement meets the outages and the loss of the link that leads back; without
-//! such a link it always comes.
+//! An outage of a link or shared-risk group affects every send of a frame; loss affects each send
+//! independently. An acknowledgement is subject to the outages and loss of the reverse link, and
+//! always arrives if there is no such link.
 //!
-//! [`predict`] follows all courses that a frame can take and joins those that have the same future.
-//! What is too improbable to be followed is sampled, as strata with exactly known weights.
+//! [`predict`] explores all states of a frame, and merges states with the same future. States that
+//! are too improbable to explore are sampled, as strata with exact weights.
 //!
-//! Weaknesses: delays are constants; a relay that can do nothing more tells nobody upstream.
+//! Weaknesses: delays are constant, and a relay that runs out of options does not notify upstream
+//! nodes.
 //!
 //! Source: Opus 3.4, restricted flooding.
 
@@ -32,45 +34,45 @@ mod stage;
 pub(crate) mod tests;
 
 use self::{
-    spread::{Grain, Spreader},
-    stage::Stage,
+    spread::{Explorer, Precision},
+    stage::CompiledPlan,
 };
 use crate::{
     flow::{Mode, Plan, Reach},
     reliability::{Method, Sampling, reliability_over},
 };
 
-/// What a plan is expected to do.
+/// The predicted performance of a plan.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Prediction {
-    /// Share of the frames that reach the destination in time.
+    /// Fraction of the frames that reach the destination in time.
     pub reliability: f64,
-    /// It is at least this.
+    /// Lower bound of the reliability.
     pub low: f64,
-    /// It is at most this.
+    /// Upper bound of the reliability.
     pub high: f64,
-    /// Sends of a frame, over all links.
+    /// Expected sends per frame, over all links.
     pub sends: f64,
-    /// What they cost.
+    /// Expected cost of these sends.
     pub cost: f64,
-    /// How it was found.
+    /// The method used.
     pub method: Method,
 }
 
-/// Probability below which the sum of left out courses is called exact.
+/// A result counts as exact if the unexplored states have at most this probability.
 const EXACT: f64 = 1e-9;
-/// Share of the missed frames that may be a matter of chance where links alone decide,
+/// Allowed sampling error for plans without recovery, as a fraction of the misses.
 const DOUBT: f64 = 0.1;
-/// and how narrow an answer is made for it at most.
+/// Minimum width of the confidence interval for such plans.
 const WIDTH_MIN: f64 = 2e-5;
 
-/// What `plan` gives for the flow of `reach`.
+/// Predicts the performance of `plan` for the flow of `reach`.
 ///
-/// `high - low` is at most .001, and far below the miss of a reliable plan. Equal for equal `seed`.
-/// Panics if the plan names a link or node that the network has not.
+/// `high - low` is at most 0.001, and far below the miss rate of a reliable plan. Deterministic for
+/// a given `seed`. Panics if the plan contains an unknown link or node.
 pub fn predict(reach: &Reach<'_>, plan: &Plan, seed: u64) -> Prediction {
-    let stage = Stage::new(reach, plan);
-    let spread = Spreader::default().spread(&stage, Grain::FINE, true);
+    let stage = CompiledPlan::new(reach, plan);
+    let spread = Explorer::default().spread(&stage, Precision::FINE, true);
     let prediction = sample::finish(&stage, spread, seed);
     let is_eager = plan.hot.iter().all(|hot| hot.mode == Mode::Eager);
     if prediction.method == Method::Exact || !is_eager || !plan.standby.is_empty() {
@@ -79,8 +81,8 @@ pub fn predict(reach: &Reach<'_>, plan: &Plan, seed: u64) -> Prediction {
     by_links(reach, plan, seed, prediction)
 }
 
-/// Where nothing waits and nothing mends, frames are in time if some path is: that is known better
-/// than by drawing what becomes of each frame.
+/// Without lazy links or recovery, a frame is in time if any path is. Network reliability estimates
+/// that more precisely than sampling frames.
 fn by_links(reach: &Reach<'_>, plan: &Plan, seed: u64, drawn: Prediction) -> Prediction {
     let sampling = Sampling {
         seed,
@@ -98,32 +100,32 @@ fn by_links(reach: &Reach<'_>, plan: &Plan, seed: u64, drawn: Prediction) -> Pre
     }
 }
 
-/// A quick look at a plan while looking for better ones.
+/// A fast, approximate prediction for use during the plan search.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Glance {
-    /// Share that is in time for sure.
+pub(crate) struct QuickPrediction {
+    /// Lower bound of the fraction of frames in time.
     pub(crate) low: f64,
     /// Cost of the sends.
     pub(crate) cost: f64,
-    /// Events followed.
+    /// Events evaluated.
     pub(crate) events: usize,
 }
 
-/// Looks at plans while better ones are sought; its memory serves again.
+/// Computes fast predictions, reusing its allocations.
 #[derive(Debug, Default)]
-pub(crate) struct Looker(Spreader);
+pub(crate) struct QuickPredictor(Explorer);
 
-impl Looker {
-    /// Follows the probable courses only: those left undecided sum up to about `doubt`.
-    pub(crate) fn glance(&mut self, reach: &Reach<'_>, plan: &Plan, doubt: f64) -> Glance {
-        let stage = Stage::new(reach, plan);
-        let grain = Grain {
+impl QuickPredictor {
+    /// Explores only probable states. The undecided ones have a total probability of about `doubt`.
+    pub(crate) fn glance(&mut self, reach: &Reach<'_>, plan: &Plan, doubt: f64) -> QuickPrediction {
+        let stage = CompiledPlan::new(reach, plan);
+        let grain = Precision {
             undecided: doubt / 50.0,
             delivered: 1e-3,
             events_max: 20_000,
         };
         let spread = self.0.spread(&stage, grain, false);
-        Glance {
+        QuickPrediction {
             low: spread.delivered,
             cost: spread.sent.cost,
             events: spread.events,

@@ -1,20 +1,18 @@
-//! How much of the demand some slots serve, and serve in time.
+//! Queueing models for the fraction of demand that a number of slots serves in time.
 //!
-//! Demand is counted in slots: the rate of requests over the rate at which one slot serves them.
-//! Without a bound on the response time `n` slots serve the share `n / d`. With one, a slot that is
-//! offered too much answers everything late, and the share in time is 0 until there are more slots
-//! than demand: anything but concave. So no slot is given more than it can answer in time: the
-//! ingress admits at most the load at which most answers are in time, and the concavity that the
-//! paper assumes becomes true.
+//! Demand is measured in slots: the request rate divided by the service rate of one slot. Without a
+//! response time bound, `n` slots serve the fraction `n / d`. With a bound, an overloaded slot
+//! answers every request late. The timely fraction would then be 0 until slots exceed demand, which
+//! is not concave. The ingress therefore admits at most the load that maximises timely responses,
+//! which restores the concavity that the paper assumes.
 //!
-//! How many answers are in time depends on how a slot works. Either it serves requests one after
-//! the other, or all that are there share it. The second gives more of them in time where the bound
-//! is short, as small requests need not wait for large ones, and fewer where it is long. Both laws
-//! are exact for requests that come at random and whose work is exponentially distributed; a
-//! discrete-event simulation agrees.
+//! A slot serves requests either in order or by processor sharing. Sharing does better under a
+//! tight bound, because small requests do not wait for large ones, and worse under a loose one.
+//! Both formulas are exact for Poisson arrivals and exponential work, and agree with a
+//! discrete-event simulation.
 //!
-//! Weaknesses: where requests share a slot, the mean does not depend on how their work is
-//! distributed, but how many are in time does.
+//! Weakness: under processor sharing, the mean response time is independent of the work
+//! distribution, but the timely fraction is not.
 //!
 //! Source: Opus 3.2; in order (M/M/1): Kleinrock 1975, "Queueing Systems 1", 3.2; shared
 //! (M/M/1-PS): Coffman, Muntz, Trotter 1970, as an integral: Morrison 1985, "Response-time
@@ -24,7 +22,7 @@ mod shared;
 
 use std::sync::Arc;
 
-/// What a slot is for the requests that it is given.
+/// The service model of a slot.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Service {
     /// Each slot serves as much as it can; there is no bound on the response time.
@@ -39,8 +37,7 @@ pub enum Service {
 pub struct Timely {
     bound: f64,
     load: f64,
-    /// Where requests share the slot: what is answered in time at loads that are evenly apart,
-    /// from 0 to `load`.
+    /// For processor sharing: the timely throughput at evenly spaced loads from 0 to `load`.
     shared: Option<Arc<[f64]>>,
 }
 
@@ -61,8 +58,8 @@ impl Service {
 }
 
 impl Timely {
-    /// A slot that serves requests in the order in which they come, with a `bound` on the response
-    /// time, in service times; `None` if that is not above 0.
+    /// A slot that serves requests in arrival order. `bound` limits the response time, in service
+    /// times. Returns `None` unless it is finite and positive.
     pub fn in_order(bound: f64) -> Option<Self> {
         let load = best_load(bound, |load| {
             // The derivative of `r (1 - e^(-(1 - r) t))` is `1 - e^(-(1 - r) t) (1 + r t)`.
@@ -76,7 +73,7 @@ impl Timely {
         })
     }
 
-    /// The same for a slot that all requests share which are there.
+    /// Like [`Timely::in_order`], for a slot with processor sharing.
     pub fn shared(bound: f64) -> Option<Self> {
         let load = best_load(bound, |load| shared::rises_at(load, bound))?;
         let shared = Some(shared::loads(load, bound));
@@ -87,13 +84,14 @@ impl Timely {
         })
     }
 
-    /// The load at which a slot answers most in time, of what it could serve. For bounds of 1, 3
-    /// and 10 service times it is 0.557, 0.642 and 0.782 in order; 0.665, 0.722 and 0.814 shared.
+    /// The utilisation that maximises timely throughput. For bounds of 1, 3 and 10 service times it
+    /// is 0.557, 0.642 and 0.782 in order, and 0.665, 0.722 and 0.814 with sharing.
     pub const fn load(&self) -> f64 {
         self.load
     }
 
-    /// How much of a slot's rate is answered in time at the load `r`, 0 to [`load`](Self::load).
+    /// Timely throughput as a fraction of the service rate, at a load `r` from 0 to
+    /// [`load`](Self::load).
     pub fn in_time(&self, r: f64) -> f64 {
         match &self.shared {
             None => -r * libm::expm1(-(1.0 - r) * self.bound),
@@ -108,7 +106,7 @@ fn best_load(bound: f64, rises_at: impl Fn(f64) -> bool) -> Option<f64> {
         return None;
     }
     let (mut low, mut high) = (0.0, 1.0);
-    // Until both ends are neighbouring numbers.
+    // Bisect until both ends are adjacent floats.
     loop {
         let middle = f64::midpoint(low, high);
         if middle <= low || middle >= high {

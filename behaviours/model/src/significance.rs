@@ -1,19 +1,18 @@
-//! Whether counts are more than chance: the tail of the Poisson distribution, and how many of many
-//! findings may be believed.
+//! Significance tests: the Poisson tail, and false discovery rate control.
 //!
 //! Source: NIST Digital Library of Mathematical Functions 8.11.4 (the series); Benjamini, Hochberg
 //! 1995, "Controlling the false discovery rate"; Genovese, Roeder, Wasserman 2006, "False discovery
 //! control with p-value weighting".
 
-/// Terms of the series. Each is at most `expected / count` of the one before, and the count is the
-/// larger, so this ends only where both are huge and near each other.
+/// Maximum terms of the series. Terms shrink by at least `expected / count`, so the limit matters
+/// only if both are huge and close.
 const TERMS_MAX: u32 = 100_000;
 
-/// How likely chance alone counts `count` or more where it counts `expected` on average, if events
-/// are rare and independent.
+/// The Poisson p-value: the probability of `count` or more events if `expected` occur on average.
 ///
-/// 1 where `count` is not above `expected`, or a number is none: nothing is surprising then. Counts
-/// are real, because old ones fade.
+/// Returns 1 if `count` is not above `expected`, or if either is NaN. Counts are real numbers
+/// because old ones decay.
+// RENAME-PUB surprise poisson_tail
 pub fn surprise(count: f64, expected: f64) -> f64 {
     if count.is_nan() || count <= 0.0 || expected.is_nan() || count <= expected {
         return 1.0;
@@ -31,18 +30,19 @@ pub fn surprise(count: f64, expected: f64) -> f64 {
     }
     let first = count * libm::log(expected) - expected - libm::lgamma(count + 1.0);
     if first.is_nan() {
-        // Counts beyond what logarithms can hold: none of them is above another by chance.
+        // The logarithms overflowed. At such counts, any excess is significant.
         return 0.0;
     }
     (libm::exp(first) * sum).clamp(0.0, 1.0)
 }
 
-/// The largest of these likelihoods that may be believed, so that on average at most `rate` of what
-/// is believed is chance. `None`: nothing may.
+/// The Benjamini-Hochberg threshold: the largest p-value that is significant at the false discovery
+/// rate `rate`, if any.
 ///
-/// Each likelihood is that of chance alone doing what was seen, divided by a weight if something
-/// spoke for it before; the weights have the mean 1. `likelihoods` are sorted on return. `tests`:
-/// how many there are, with those above `rate`, which may be left out.
+/// Each p-value may be divided by a prior weight; the weights must have mean 1. Sorts
+/// `likelihoods`. `tests` is the total number of tests, so the caller may omit p-values above
+/// `rate`.
+// RENAME-PUB believed discovery_threshold
 pub fn believed(likelihoods: &mut [f64], tests: usize, rate: f64) -> Option<f64> {
     likelihoods.sort_unstable_by(f64::total_cmp);
     let all = tests.max(likelihoods.len()) as f64;
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tail_is_that_of_the_tables() {
-        // Computed with 30 digits by another program.
+    fn tail_matches_reference_values() {
+        // Reference values, computed independently with 30 digits.
         let cases = [
             (1.0, 0.02, 0.019_801_326_693_245),
             (2.0, 0.3, 0.036_936_313_113_767),
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_likelihoods_those_below_their_rank_are_believed() {
+    fn threshold_follows_benjamini_hochberg() {
         let mut likelihoods = [0.5, 0.04, 0.001, 0.029, 0.02];
         assert_eq!(believed(&mut likelihoods, 5, 0.05), Some(0.04));
         let mut likelihoods = [0.9, 0.04, 0.001, 0.029, 0.5];
@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_likelihood_stays_one_whatever_comes_in(count: f64, expected: f64) {
+        fn p_value_is_a_probability_for_any_input(count: f64, expected: f64) {
             let likelihood = surprise(count, expected);
             prop_assert!((0.0..=1.0).contains(&likelihood));
         }

@@ -1,5 +1,5 @@
-//! The two ends between which a LAST lies: the minimum spanning tree and the lightest shortest
-//! path tree of a delay matrix; and the star, which is what unicast costs.
+//! The extremes between which a LAST lies: the minimum spanning tree and the lightest shortest path
+//! tree. Also the star, which gives the cost of unicast.
 
 use crate::{matrix::Matrix, stretch::at_most, tree::Tree, weights::Weights};
 
@@ -34,12 +34,13 @@ pub fn mst(matrix: &Matrix, root: usize) -> Tree {
     Tree::new(parent).expect("Prim attaches each row to one attached before")
 }
 
-/// Lightest shortest path tree: each node hangs on the cheapest node on a shortest way to `root`.
+/// Lightest shortest path tree: each node's parent is the cheapest node on a shortest path to
+/// `root`.
 ///
-/// `parent(v)` is the `u` of least cost among those with `D(root, u) + D(u, v) <= D(root, v)`,
-/// relative tolerance 1e-9, the lowest row of several; the root itself qualifies, and wins ties. So
-/// RDP <= 1, and no shortest path tree is lighter if the delays are a metric. `O(n^2)`. Panics if
-/// `root` is out of range. Source: Opus 3.1.
+/// `parent(v)` is the cheapest `u` with `D(root, u) + D(u, v) <= D(root, v)`, at a relative
+/// tolerance of 1e-9. Ties go to the root, then to the lowest row. The RDP is at most 1, and in a
+/// metric no shortest path tree is lighter. `O(n^2)`. Panics if `root` is out of range. Source:
+/// Opus 3.1.
 pub fn spt<'a>(weights: impl Into<Weights<'a>>, root: usize) -> Tree {
     let weights = weights.into();
     let direct = weights.delay().row(root);

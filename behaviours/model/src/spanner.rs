@@ -1,12 +1,12 @@
 //! The k-spanner: a sparse graph in which no pair of nodes is further apart than k times its
 //! direct delay; for applications with several senders.
 //!
-//! Weakness: it needs the delays of all pairs and, while it is built, 16 bytes an ordered pair
-//! besides: 2.3 GB at the limit of 12,000 nodes, where it takes most of a minute.
+//! Weakness: construction needs the delays of all pairs, plus 16 bytes per ordered pair. At the
+//! limit of 12,000 nodes, it takes 2.3 GB and most of a minute.
 //!
 //! Source: Opus 3.1; Althöfer, Das, Dobkin, Joseph, Soares 1993, "On sparse spanners of weighted
-//! graphs"; the remembered distances are those of Farshi and Gudmundsson 2009, "Experimental study
-//! of geometric t-spanners".
+//! graphs". The distance cache follows Farshi and Gudmundsson 2009, "Experimental study of
+//! geometric t-spanners".
 
 use crate::{frontier::Frontier, matrix::Matrix, stretch::Stretch};
 
@@ -18,7 +18,7 @@ pub struct Spanner {
     links: Vec<Vec<(usize, f64)>>,
 }
 
-/// How much further apart than directly the pairs of nodes are over a graph.
+/// Stretch over all pairs: graph distance divided by direct delay.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Stretches {
     /// The largest.
@@ -27,8 +27,8 @@ pub struct Stretches {
     pub mean: f64,
 }
 
-/// Greedy k-spanner: pairs by rising delay, then by rows; an edge where the graph so far leads
-/// further than `k` times the pair's delay, relative tolerance 1e-9.
+/// Greedy k-spanner. Visits pairs by ascending delay, then by row, and adds an edge if the graph
+/// distance exceeds `k` times the delay. The relative tolerance is 1e-9.
 ///
 /// No pair is further apart than `k` times its direct delay. Without a bound it is the minimum
 /// spanning tree. Few pairs need a search of the graph: in practice about `n^2 log n`; figures in
@@ -39,7 +39,7 @@ pub fn spanner(matrix: &Matrix, k: Stretch) -> Spanner {
         edges: Vec::new(),
         links: vec![Vec::new(); nodes],
     };
-    // What the graph led to when somebody last looked. Edges only come, so it is never too short.
+    // Cached graph distances. Edges are only added, so these remain upper bounds.
     let mut known = vec![f64::INFINITY; nodes * nodes];
     let mut frontier = Frontier::new(nodes);
     for (delay, u, v) in pairs(matrix) {
@@ -47,7 +47,7 @@ pub fn spanner(matrix: &Matrix, k: Stretch) -> Spanner {
         if near_enough(known[u * nodes + v]) {
             continue;
         }
-        // As far as it goes: a search that ends at the bound is repeated too often to be faster.
+        // Search the whole graph. Stopping at the bound needs too many repeats to be faster.
         for &(w, distance) in frontier.spread(&spanner.links, u) {
             known[u * nodes + w] = distance;
             known[w * nodes + u] = distance;
@@ -107,8 +107,8 @@ impl Spanner {
         self.links.iter().map(Vec::len).max().unwrap_or_default()
     }
 
-    /// Distances over the graph from one node to each that it leads to, in no order; the node
-    /// itself is among them.
+    /// Graph distances from `node` to all reachable nodes, including itself, in no particular
+    /// order.
     pub fn delays_from(&self, node: usize) -> Vec<(usize, f64)> {
         let mut frontier = Frontier::new(self.links.len());
         frontier.spread(&self.links, node).to_vec()

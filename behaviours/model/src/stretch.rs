@@ -1,4 +1,4 @@
-//! The knob of an overlay: how many times the direct delay a node may be away.
+//! The knob of an overlay: the maximum ratio of overlay delay to direct delay.
 
 use thiserror::Error;
 
@@ -6,7 +6,7 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Stretch(f64);
 
-/// A stretch below 1, or not a number, asks for the impossible. Nothing is kept.
+/// The factor is below 1 or NaN.
 #[derive(Clone, Copy, Debug, PartialEq, Error)]
 #[error("{0} is not a stretch: it must be 1 or more")]
 pub struct BelowOne(pub f64);

@@ -1,12 +1,11 @@
-//! What an application may have beside what it is worth: floors, ceilings, and how they make a
-//! marginal table.
+//! Floors and ceilings of an application, and the marginal values that result.
 //!
-//! The table of a pair (application, region) says what each further slot is worth there. It falls,
-//! so an allocator only ever looks at the next entry. Terms change the table and nothing else: a
-//! floor raises what its slots are worth by so much that no other slot competes, a ceiling cuts the
-//! table, and both leave it falling.
+//! The table of an application in a region holds the value of each further slot. Values never
+//! increase, so an allocator only needs the next entry. Terms affect only this table. A floor adds
+//! a premium to its slots that outbids all other slots, and a ceiling truncates the table. Both
+//! preserve the order.
 //!
-//! Source: Opus 3.2; the raise is that of a lexicographic order: tier 0 first, then 1, and so on.
+//! Source: Opus 3.2. The premiums implement a lexicographic order: tier 0 first, then 1, and so on.
 
 use crate::{
     money::{Micro, SLOT_MAX, micro},
@@ -14,43 +13,43 @@ use crate::{
     utility::Curve,
 };
 
-/// Entries of a table: more slots than that in one region nobody has.
+/// Maximum entries of a table, which exceeds any realistic allotment in one region.
 pub const TABLE_MAX: usize = 65_536;
 
-/// The last tier. The open network grants this and the one before.
+/// The weakest tier. An open network grants tiers 2 and 3.
 pub const TIER_MAX: u8 = 3;
 
-/// What a slot of a floor is worth above its value, by tier: each is a hundred times the next, and
-/// the last a thousand times a value of 1.
-const RAISE: [Micro; 4] = [
+/// Premium of a floor slot, by tier. Each is a hundred times the next, and the last equals a value
+/// of 1,000.
+const PREMIUM: [Micro; 4] = [
     1_000_000_000_000_000,
     10_000_000_000_000,
     100_000_000_000,
     1_000_000_000,
 ];
 
-/// Where a specification does not say its tier.
+/// The tier of a specification that sets none.
 pub const TIER_DEFAULT: u8 = 2;
 
-/// What an application is worth and how its requests are served.
+/// An application's utility curve and service model.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Worth {
     /// Value per second by the share of demand served in time.
     pub curve: Curve,
-    /// What share that is.
+    /// Maps slots and demand to that share.
     pub service: Service,
 }
 
 /// An application's terms, for all its regions together.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Terms {
-    /// Slots that it gets before any slot is given by value.
+    /// Slots granted before any are allocated by value.
     pub floor: u64,
-    /// How its floor ranks among others', 0 to [`TIER_MAX`], 0 first.
+    /// Priority of the floor, from 0 (strongest) to [`TIER_MAX`].
     pub tier: u8,
-    /// Slots that it never gets more of, but for its floor.
+    /// Maximum number of slots, unless the floor is higher.
     pub ceiling: Option<u64>,
-    /// What a slot is worth to it at most.
+    /// Maximum value of a slot.
     pub price_max: Option<Micro>,
 }
 
@@ -63,17 +62,17 @@ pub struct Part {
     pub ceiling: Option<u64>,
 }
 
-/// What each further slot is worth to a pair (application, region).
+/// The marginal value of each slot to an application in one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     worth: Vec<Micro>,
     floor: usize,
-    raise: Micro,
+    premium: Micro,
 }
 
 impl Worth {
-    /// What the slot after the first `slots` adds where `demand` is wanted, as in a [`Table`]
-    /// without terms.
+    /// The marginal value of one more slot after `slots`, at the given `demand`. Matches a
+    /// [`Table`] without terms.
     pub fn next(&self, slots: u64, demand: f64) -> Micro {
         if demand.is_nan() || demand <= 0.0 {
             return 0;
@@ -85,7 +84,7 @@ impl Worth {
 }
 
 impl Terms {
-    /// The part of each region, by what each demands.
+    /// Splits the floor and ceiling among the regions in proportion to their demand.
     ///
     /// `demand`: slots, 0 or more, one a region. A region without demand has no part.
     pub fn parts(&self, demand: &[f64]) -> Vec<Part> {
@@ -101,23 +100,23 @@ impl Terms {
             .collect()
     }
 
-    /// What a slot of the floor is worth above its value.
-    fn raise(&self) -> Micro {
-        RAISE[usize::from(self.tier.min(TIER_MAX))]
+    /// The premium of a floor slot.
+    fn premium(&self) -> Micro {
+        PREMIUM[usize::from(self.tier.min(TIER_MAX))]
     }
 }
 
 impl Table {
     /// The table of an application in a region that demands `demand` slots, 0 or more.
     ///
-    /// Entry `n` is `V(n) - V(n - 1)` with `V(n) = demand * u(share of n)`, in [`Micro`], never
-    /// above the one before. It ends at the first that is not above `least`, the least reservation
-    /// price of all cells, unless the floor goes on; and at [`TABLE_MAX`].
-    pub fn new(worth: &Worth, terms: &Terms, part: Part, demand: f64, least: Micro) -> Self {
+    /// Entry `n` is `V(n) - V(n - 1)` in [`Micro`], with `V(n) = demand * u(share of n)`. Entries
+    /// never increase. Beyond the floor, the table ends before the first entry that does not exceed
+    /// `reserve_min`, the lowest reserve price of all cells. It has at most [`TABLE_MAX`] entries.
+    pub fn new(worth: &Worth, terms: &Terms, part: Part, demand: f64, reserve_min: Micro) -> Self {
         let mut table = Self {
             worth: Vec::new(),
             floor: at_most(part.floor, TABLE_MAX),
-            raise: terms.raise(),
+            premium: terms.premium(),
         };
         if demand.is_nan() || demand <= 0.0 {
             return Self::default();
@@ -131,9 +130,9 @@ impl Table {
         while table.worth.len() < length {
             slots += 1.0;
             let value = demand * worth.curve.gain(worth.service.share(slots, demand));
-            // The last bits of a difference may rise where the curve is nearly straight.
+            // Rounding can make a difference increase where the curve is nearly linear.
             bound = bound.min(micro(value - before));
-            if bound <= least && table.worth.len() >= table.floor {
+            if bound <= reserve_min && table.worth.len() >= table.floor {
                 break;
             }
             table.worth.push(bound);
@@ -142,44 +141,47 @@ impl Table {
         table
     }
 
-    /// Slots that are worth something here.
+    /// Number of entries.
     pub const fn len(&self) -> usize {
         self.worth.len()
     }
 
-    /// Whether no slot is worth anything.
+    /// Whether the table has no entries.
     pub const fn is_empty(&self) -> bool {
         self.worth.is_empty()
     }
 
-    /// What each slot is worth, the first one first; without the raise of the floor.
+    /// The marginal value of each slot in order, without the floor's premium.
     pub fn worth(&self) -> &[Micro] {
         &self.worth
     }
 
-    /// How many of the first slots are the floor's.
+    /// Number of leading entries that belong to the floor.
     pub fn floor(&self) -> usize {
         self.floor.min(self.worth.len())
     }
 
-    /// What is bid for the slot at `position`, from 0: what it is worth, and the raise if it is the
-    /// floor's. `None` after the end.
+    /// The bid for the slot at `position`, from 0: its value, plus the premium within the floor.
+    /// `None` past the end.
     pub fn bid(&self, position: usize) -> Option<Micro> {
         let worth = *self.worth.get(position)?;
         let is_floor = position < self.floor;
-        Some(if is_floor { worth + self.raise } else { worth })
+        Some(if is_floor {
+            worth + self.premium
+        } else {
+            worth
+        })
     }
 
-    /// What is bid for each slot, the first one first. It never rises.
+    /// The bids for all slots, in non-increasing order.
     pub fn bids(&self) -> impl Iterator<Item = Micro> + '_ {
         (0..self.len()).map_while(|position| self.bid(position))
     }
 }
 
-/// Splits `total` by `demand` into whole parts: each gets its share rounded down, and the largest
-/// remainders one more; of equal ones the first.
+/// Splits `total` in proportion to `demand` by the largest remainder method. Ties go to the first.
 ///
-/// Without any demand nobody gets a part. Source: Hamilton's method of apportionment.
+/// Without any demand, all parts are 0. Source: Hamilton's method of apportionment.
 pub fn split(total: u64, demand: &[f64]) -> Vec<u64> {
     let sum: f64 = demand.iter().sum();
     if total == 0 || sum.is_nan() || sum <= 0.0 {

@@ -1,4 +1,4 @@
-//! What the tests of several files draw their matrices from, and all trees there are.
+//! Shared test helpers: matrix generators and enumeration of all trees.
 
 use std::{env, fs, ops::Range, path::PathBuf};
 
@@ -12,8 +12,8 @@ use crate::{
     tree::Tree,
 };
 
-/// A file beside the project: `OPUS_DATA` says where. Prints SKIP where it is missing, fails then
-/// under `OPUS_REQUIRE_DATA=1`.
+/// Reads a data set from `OPUS_DATA`. If it is missing, prints SKIP, or fails under
+/// `OPUS_REQUIRE_DATA=1`.
 pub(crate) fn data(name: &str) -> Option<String> {
     let root = env::var_os("OPUS_DATA").map_or_else(
         || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
@@ -62,7 +62,7 @@ pub(crate) fn all_trees(nodes: usize, root: usize) -> Vec<Tree> {
 }
 
 #[test]
-fn enumeration_finds_as_many_trees_as_cayley_says() {
+fn tree_count_matches_cayleys_formula() {
     assert_eq!(all_trees(4, 1).len(), 16);
     assert_eq!(all_trees(6, 0).len(), 1_296);
 }
@@ -90,7 +90,7 @@ pub(crate) fn closed(matrix: &Matrix) -> Matrix {
     Matrix::from_fn(matrix.len(), |u, v| shortest_paths(&graph, u)[v]).unwrap()
 }
 
-/// Delays and costs of the same nodes, which have nothing to do with each other.
+/// Independent delay and cost matrices of the same size.
 pub(crate) fn two_matrices(nodes: Range<usize>) -> impl Strategy<Value = (Matrix, Matrix)> {
     nodes.prop_flat_map(|nodes| (any_matrix(nodes..nodes + 1), any_matrix(nodes..nodes + 1)))
 }

@@ -4,7 +4,7 @@ use thiserror::Error;
 
 use crate::matrix::Matrix;
 
-/// A spanning tree over nodes `0..n`: exactly one root, no loop, nobody left out.
+/// A spanning tree over nodes `0..n`, with exactly one root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tree {
     root: usize,
@@ -13,10 +13,10 @@ pub struct Tree {
     order: Vec<usize>,
 }
 
-/// Why an array of parents is not one tree. Nothing is kept.
+/// An array of parents that is not a tree. No tree is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TreeError {
-    /// No node, or none without a parent.
+    /// The array is empty, or every node has a parent.
     #[error("no node is the root")]
     NoRoot,
     /// A second node has no parent.
@@ -32,7 +32,7 @@ pub enum TreeError {
     OutOfRange {
         /// The child.
         node: usize,
-        /// What it names as its parent.
+        /// The invalid parent.
         parent: usize,
     },
     /// Following parents from this node never reaches the root.
@@ -50,7 +50,7 @@ pub struct Rdp {
 }
 
 impl Tree {
-    /// The tree in which node `v` hangs on `parent[v]`; `None` marks the root.
+    /// Builds the tree in which `parent[v]` is the parent of `v`. `None` marks the root.
     ///
     /// Errors: [`TreeError`], the first fault by ascending node.
     pub fn new(parent: Vec<Option<usize>>) -> Result<Self, TreeError> {
@@ -101,7 +101,7 @@ impl Tree {
         self.parent.len()
     }
 
-    /// The node that `v` hangs on. Panics out of range.
+    /// The parent of `v`. Panics out of range.
     pub fn parent(&self, v: usize) -> Option<usize> {
         self.parent[v]
     }
@@ -165,11 +165,11 @@ impl Tree {
     }
 }
 
-/// Delay of each node from `root` over whatever `parent` describes; `None` where no way leads down
-/// from the root: an orphan, a loop, and all who hang on one.
+/// Delay of each node from `root` along `parent`, which need not form a tree. `None` for nodes that
+/// the root does not reach: orphans, cycles and their descendants.
 ///
-/// For the truth about an overlay at work, which need not be a tree. `edge(parent, child)` gives
-/// the delay of an edge, in the unit of the result. A parent out of range counts as none.
+/// Used to measure live overlays. `edge(parent, child)` gives the delay of an edge, in the unit of
+/// the result. A parent out of range counts as missing.
 pub fn delays_from_root(
     root: usize,
     parent: &[Option<usize>],
@@ -189,7 +189,7 @@ pub fn delays_from_root(
     delay
 }
 
-/// The nodes that hang on `root`, each after its parent; the root's own parent is ignored.
+/// `root` and its descendants, each after its parent. The root's own parent is ignored.
 fn order_below(root: usize, parent: &[Option<usize>]) -> Vec<usize> {
     let children = children_of(parent);
     let mut order = vec![root];
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_of_an_overlay_at_work_leave_out_orphans_and_loops() {
+    fn delays_from_root_skip_orphans_and_cycles() {
         let edge = |u: usize, v: usize| (10 * u + v) as f64;
         let parent = [
             None,

@@ -1,10 +1,10 @@
-//! What service is worth to an application: a closed list of concave curves that never fall.
+//! Utility curves: a fixed set of concave, non-decreasing functions.
 //!
-//! A curve gives value per second by the share of demand that is served. Because it is concave,
-//! each further slot adds at most as much as the one before, and giving the next slot to whoever
-//! gains most by it ends at the greatest sum. A curve that is not concave is refused with the first
-//! three points that show it; who insists gets the least concave curve above it and hears how far
-//! it is off ([`hull`]).
+//! A curve maps the fraction of demand served to value per second. Concavity means that each slot
+//! adds at most as much as the previous one. Giving each slot to the application that gains most
+//! therefore maximises the total. A curve that is not concave is rejected, and the error names the
+//! first three offending points. [`hull`] computes the smallest concave curve above it, and the
+//! gap.
 //!
 //! The list is closed under sums, minima and scaling of the values, not under products.
 //!
@@ -13,7 +13,8 @@
 
 use thiserror::Error;
 
-/// Slopes may rise by this much of the largest value: rounding of an owner's decimals.
+/// Allowed increase of the slope, relative to the largest value, for rounding in an owner's
+/// decimals.
 const SLOPE_TOLERANCE: f64 = 1e-9;
 
 /// Value per second by the share `s` of demand that is served: `scale * u(min(s, cap))`.
@@ -45,17 +46,17 @@ pub enum Shape {
     Linear,
 }
 
-/// Why a curve is refused. Nothing is kept.
+/// An invalid curve.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum CurveError {
     /// A parameter is outside its range.
     #[error("{name} is {value}, but must be {range}")]
     Parameter {
-        /// As it is called in specs and instances.
+        /// The name used in specs and instances.
         name: &'static str,
-        /// What was given.
+        /// The given value.
         value: f64,
-        /// What it may be.
+        /// The allowed range.
         range: &'static str,
     },
     /// A curve of points has none.
@@ -64,10 +65,10 @@ pub enum CurveError {
     /// A point is not a pair of finite numbers.
     #[error("point {0} is not finite")]
     NotFinite(usize),
-    /// The curve does not say what no service is worth, or says it costs something.
+    /// The first point is not at share 0, or has a negative value.
     #[error("begins at ({0}, {1}), but must begin at share 0 with a value of at least 0")]
     Start(f64, f64),
-    /// Shares do not rise, or by so little that the slope has no number.
+    /// Shares do not increase, or so little that the slope overflows.
     #[error("share does not rise enough before point {0}")]
     Share(usize),
     /// More service is worth less.
@@ -109,8 +110,8 @@ impl Shape {
         }
     }
 
-    /// The share from which on more adds nothing, where an owner does not say: points end by
-    /// themselves.
+    /// The default cap on the share. Piecewise linear curves need none, because they are constant
+    /// after the last point.
     pub const fn cap(&self) -> f64 {
         if matches!(self, Self::Pwl(_)) {
             f64::INFINITY
@@ -152,10 +153,9 @@ impl Curve {
         }
     }
 
-    /// What the share `s` adds to no service at all: `scale * (u(s) - u(0))`, at least 0.
+    /// The gain of serving the share `s`: `scale * (u(s) - u(0))`, at least 0.
     ///
-    /// `s`: 0 or more. Right to some 1e-15 of itself, also for the smallest shares. Source: Opus
-    /// 3.2.
+    /// `s` is 0 or more. The relative error is about 1e-15, even for tiny shares. Source: Opus 3.2.
     pub fn gain(&self, s: f64) -> f64 {
         let s = s.min(self.cap);
         let u = match &self.shape {
@@ -170,16 +170,16 @@ impl Curve {
     }
 }
 
-/// The least concave curve above `points` that never falls, and how far it is above them at most.
+/// The smallest concave, non-decreasing curve above `points`, and its maximum distance from them.
 ///
-/// `points`: (share, value), shares rising from 0, as of [`Shape::Pwl`]. Errors: [`CurveError`],
-/// but for the two that the result cannot have.
+/// `points` are (share, value) with shares ascending from 0, as in [`Shape::Pwl`]. Errors:
+/// [`CurveError`], except `Falls` and `NotConcave`.
 pub fn hull(points: &[(f64, f64)]) -> Result<(Vec<(f64, f64)>, f64), CurveError> {
     check_shares(points)?;
     let mut kept: Vec<(f64, f64)> = Vec::with_capacity(points.len());
     let mut highest = f64::NEG_INFINITY;
     for &(s, u) in points {
-        // Who has more service can leave it unused.
+        // Extra service can stay unused, so the value never falls.
         highest = highest.max(u);
         let next = (s, highest);
         while let [.., before, middle] = kept[..]
@@ -209,7 +209,7 @@ const fn outside(name: &'static str, value: f64, range: &'static str) -> CurveEr
     CurveError::Parameter { name, value, range }
 }
 
-/// Refuses points that are no concave curve which never falls, by the first three that show it.
+/// Checks that the points are concave and non-decreasing. Reports the first three that are not.
 fn check_points(points: &[(f64, f64)]) -> Result<(), CurveError> {
     check_shares(points)?;
     let slopes: Vec<f64> = points
@@ -235,7 +235,7 @@ fn check_points(points: &[(f64, f64)]) -> Result<(), CurveError> {
     Ok(())
 }
 
-/// Refuses what is no function of the share.
+/// Checks that the points are finite and that their shares ascend from 0.
 fn check_shares(points: &[(f64, f64)]) -> Result<(), CurveError> {
     let &(s, u) = points.first().ok_or(CurveError::NoPoints)?;
     let is_finite = |(s, u): &(f64, f64)| s.is_finite() && u.is_finite();
@@ -256,7 +256,7 @@ fn slope(from: (f64, f64), to: (f64, f64)) -> f64 {
     (to.1 - from.1) / (to.0 - from.0)
 }
 
-/// How far the line through `points` is above its beginning at `s`.
+/// The interpolated value at `s`, minus the first value.
 fn above_first(points: &[(f64, f64)], s: f64) -> f64 {
     let Some(&(_, first)) = points.first() else {
         return 0.0;
@@ -287,7 +287,7 @@ fn alpha_fair(alpha: f64, s0: f64, s: f64) -> f64 {
     share_of(libm::expm1(b * of_s), libm::expm1(b * of_1), s)
 }
 
-/// `part / whole`; where the whole is too small for a quotient the curve is a line.
+/// `part / whole`, or the linear limit `s` if `whole` underflows.
 fn share_of(part: f64, whole: f64, s: f64) -> f64 {
     if whole.abs() < f64::MIN_POSITIVE {
         return s;

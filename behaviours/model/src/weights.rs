@@ -1,4 +1,4 @@
-//! What an edge delays and what it costs: two numbers, or one for both.
+//! Edge delays and costs, as two matrices or one for both.
 
 use thiserror::Error;
 
@@ -9,19 +9,20 @@ use crate::matrix::Matrix;
 /// Every function that takes one also takes a `&Matrix`, which is then both.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Weights<'a> {
-    /// Round-trip times, milliseconds: every bound is over these, and over these alone.
+    /// Round-trip times, milliseconds. Used only for bounds.
     delay: &'a Matrix,
-    /// What a link costs, in any unit: every objective is over these, and over these alone.
+    /// Link costs, in any unit. Used only for objectives.
     cost: &'a Matrix,
 }
 
-/// Delays and costs are not of the same nodes. Nothing is kept.
+/// The delay and cost matrices differ in size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("costs of {costs} nodes where the delays are of {delays}")]
+// RENAME-PUB OtherNodes SizeMismatch
 pub struct OtherNodes {
-    /// Nodes of the delays.
+    /// Size of the delay matrix.
     pub delays: usize,
-    /// Nodes of the costs.
+    /// Size of the cost matrix.
     pub costs: usize,
 }
 

@@ -1,10 +1,9 @@
-//! Why an application has slots in a cell or none, and what one more would take.
+//! Explains why an application has or lacks slots in a cell.
 //!
-//! An answer needs no allocation: the next slot of a region has a value, a slot of the cell has a
-//! price, and the difference says it. So whoever knows prices can ask, also for an application that
-//! does not run yet.
+//! The explanation compares the marginal value of the next slot with the cell's price. It needs
+//! only prices and no allotment, so it also works for an application that is not running yet.
 //!
-//! Source: Opus 3.2: the marginal utility that all have in equilibrium is the price.
+//! Source: Opus 3.2: in equilibrium, the common marginal utility is the price.
 
 use std::fmt;
 
@@ -13,10 +12,10 @@ use crate::{
     terms::{Part, Terms, Worth},
 };
 
-/// What an application wants in a region, and what it has.
+/// An application's demand and holdings in a region.
 #[derive(Clone, Copy, Debug)]
 pub struct Want<'a> {
-    /// What service is worth to it.
+    /// Its utility curve and service model.
     pub worth: &'a Worth,
     /// Its terms.
     pub terms: &'a Terms,
@@ -28,61 +27,62 @@ pub struct Want<'a> {
     pub slots: u64,
 }
 
-/// A cell, as the region of an application sees it.
+/// A cell from the perspective of an application's region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Place CellOffer
 pub struct Place {
-    /// Slots that it has there.
+    /// Slots that the application holds there.
     pub held: u64,
-    /// What the delay costs a slot; `None` if the cell is dead or cannot serve the region.
+    /// Delay cost per slot; `None` if the cell is down or cannot serve the region.
     pub delay_cost: Option<Micro>,
-    /// What a slot costs there, with the reserve.
+    /// Price of a slot, including the reserve.
     pub price: Micro,
 }
 
-/// The reason, in one word.
+/// The kind of explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
     /// It has slots there.
     Held,
     /// The next slot is not worth more than it costs.
     BelowPrice,
-    /// It would be, but the ceiling of the application forbids it.
+    /// The next slot is worth its price, but the application's ceiling forbids it.
     Ceiling,
-    /// Nobody there asks for the application.
+    /// The region has no demand for the application.
     NoDemand,
-    /// The cell is dead, or too far.
+    /// The cell is down or too far away.
     NoCell,
 }
 
-/// Why an application has slots in a cell or none.
+/// An explanation with its figures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reason {
-    /// In one word.
+    /// The kind of explanation.
     pub why: Why,
-    /// What one slot more would be worth there, less the delay; `None` without a cell.
+    /// Marginal value of one more slot, minus the delay cost; `None` without a cell.
     pub value: Option<Micro>,
-    /// What it would cost.
+    /// Price of that slot.
     pub price: Option<Micro>,
 }
 
 impl Reason {
-    /// There is no cell that could serve anybody.
+    /// The explanation if no cell can serve any region.
     pub const NO_CELL: Self = Self {
         why: Why::NoCell,
         value: None,
         price: None,
     };
 
-    /// What `want` has to do with `place`.
-    pub fn new(want: &Want<'_>, place: &Place) -> Self {
-        let Some(delay_cost) = place.delay_cost else {
+    /// Explains the situation of `want` in the cell `cell`.
+    pub fn new(want: &Want<'_>, cell: &Place) -> Self {
+        let Some(delay_cost) = cell.delay_cost else {
             return Self::NO_CELL;
         };
         let worth = want.worth.next(want.slots, want.demand);
         let allowed = worth.min(want.terms.price_max.unwrap_or(Micro::MAX));
         let is_full = want.part.ceiling.is_some_and(|slots| want.slots >= slots);
-        let buys = |worth: Micro| worth - delay_cost > place.price;
-        let why = if place.held > 0 {
+        let buys = |worth: Micro| worth - delay_cost > cell.price;
+        let why = if cell.held > 0 {
             Why::Held
         } else if want.demand <= 0.0 {
             Why::NoDemand
@@ -94,16 +94,17 @@ impl Reason {
         Self {
             why,
             value: Some(worth - delay_cost),
-            price: Some(place.price),
+            price: Some(cell.price),
         }
     }
 
-    /// By how much one slot more is worth less than it costs; 0 if it is not.
+    /// The amount by which the price exceeds the marginal value, or 0.
     pub fn short_by(&self) -> Option<Micro> {
         Some((self.price? - self.value?).max(0))
     }
 
-    /// The one reason for all regions of an application: it has slots, or where it lacks least.
+    /// Picks one explanation for all regions: a region that holds slots, or else the smallest
+    /// shortfall.
     pub fn of_all(reasons: impl IntoIterator<Item = Self>) -> Option<Self> {
         let order = |reason: &Self| (reason.why, reason.short_by().unwrap_or(Micro::MAX));
         reasons.into_iter().min_by_key(order)
@@ -142,7 +143,7 @@ mod tests {
         }
     }
 
-    fn reason(terms: &Terms, slots: u64, place: Place) -> Reason {
+    fn reason(terms: &Terms, slots: u64, cell: Place) -> Reason {
         let worth = worth();
         let want = Want {
             worth: &worth,
@@ -151,23 +152,23 @@ mod tests {
             demand: 4.0,
             slots,
         };
-        Reason::new(&want, &place)
+        Reason::new(&want, &cell)
     }
 
-    const PLACE: Place = Place {
+    const CELL: Place = Place {
         held: 0,
         delay_cost: Some(100_000),
         price: 500_000,
     };
 
     #[test]
-    fn the_difference_between_value_and_price_is_told() {
+    fn reports_the_gap_between_value_and_price() {
         let terms = Terms::default();
         // The third slot adds 0.4, less 0.1 for the delay.
-        let short = reason(&terms, 2, PLACE);
+        let short = reason(&terms, 2, CELL);
         let values = (short.why, short.value, short.short_by());
         assert_eq!(values, (Why::BelowPrice, Some(300_000), Some(200_000)));
-        let held = reason(&terms, 2, Place { held: 1, ..PLACE });
+        let held = reason(&terms, 2, Place { held: 1, ..CELL });
         assert_eq!((held.why, held.short_by()), (Why::Held, Some(200_000)));
         assert_eq!(Reason::of_all([short, held]), Some(held));
     }
@@ -178,19 +179,19 @@ mod tests {
             ceiling: Some(1),
             ..Terms::default()
         };
-        assert_eq!(reason(&terms, 1, PLACE).why, Why::Ceiling);
-        assert_eq!(reason(&terms, 2, PLACE).why, Why::BelowPrice);
+        assert_eq!(reason(&terms, 1, CELL).why, Why::Ceiling);
+        assert_eq!(reason(&terms, 2, CELL).why, Why::BelowPrice);
         (terms.ceiling, terms.price_max) = (None, Some(550_000));
-        assert_eq!(reason(&terms, 1, PLACE).why, Why::Ceiling);
+        assert_eq!(reason(&terms, 1, CELL).why, Why::Ceiling);
     }
 
     #[test]
     fn without_a_cell_there_is_no_price() {
-        let place = Place {
+        let cell = Place {
             delay_cost: None,
-            ..PLACE
+            ..CELL
         };
-        let reason = reason(&Terms::default(), 0, place);
+        let reason = reason(&Terms::default(), 0, cell);
         assert_eq!((reason.why, reason.short_by()), (Why::NoCell, None));
     }
 }

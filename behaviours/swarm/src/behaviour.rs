@@ -52,8 +52,8 @@ pub struct Config {
     pub lane_messages_max: usize,
     /// Encoded bytes in one lane to one peer. Overflow: the oldest message is dropped.
     pub lane_bytes_max: usize,
-    /// Peers that the machine wants at once. Overflow: a wish for a peer that is neither connected
-    /// nor being dialled is forgotten; if there is none, the dial fails.
+    /// Maximum peers that the machine wants at once. Overflow: evicts a peer that is neither
+    /// connected nor being dialled, or else the dial fails.
     pub wishes_max: usize,
     /// How long a substream to a peer that is not wanted stays open after its last message.
     pub linger: Duration,
@@ -91,12 +91,12 @@ impl Config {
     }
 }
 
-/// What a [`Behaviour`] tells the node.
+/// An event from a [`Behaviour`] to the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<E> {
-    /// What the machine says.
+    /// An event of the machine.
     Machine(E),
-    /// The machine says this to a peer without a connection: for a socket of the node's own.
+    /// A message for the node to send over its datagram socket.
     Datagram {
         /// The receiver.
         to: NodeId,
@@ -116,7 +116,7 @@ pub enum Event<E> {
     },
 }
 
-/// What we ask of the swarm. Handlers are reached by their mailbox, never through it.
+/// A request to the swarm. Handlers are reached through their mailbox instead.
 type Action<E> = ToSwarm<Event<E>, Either<Infallible, Infallible>>;
 
 /// See the module.
@@ -129,7 +129,7 @@ pub struct Behaviour<M: Machine> {
     counters: Arc<Counters>,
     /// In the order in which they happened; drained before anything else happens.
     inputs: VecDeque<Input<M::Command, M::Message>>,
-    /// What the drained outputs ask of the swarm, which polls until there is none.
+    /// Pending requests to the swarm, which polls until the queue is empty.
     actions: VecDeque<Action<M::Event>>,
     timer: Option<(Time, Delay)>,
     /// See [`TIMEOUT_MIN`].
@@ -176,8 +176,8 @@ impl<M: Machine + 'static> Behaviour<M> {
         self.wake();
     }
 
-    /// Takes a message that came without a connection, from an authenticated sender; it may be a
-    /// copy of what was said before. What does not decode is counted, and not told.
+    /// Handles a datagram from an authenticated sender; it may be a replay. Malformed ones are
+    /// counted but not penalised.
     pub fn hear(&mut self, from: NodeId, message: &[u8]) {
         if self.peers.is_banned(from) {
             return;
@@ -197,7 +197,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         &self.machine
     }
 
-    /// Messages that no connection has written yet: a node that stops waits for none to be left.
+    /// Number of messages not yet written. A stopping node waits until this is 0.
     pub fn unsent(&self) -> u64 {
         self.peers.unsent()
     }
@@ -213,7 +213,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         self.peers.active(peer)
     }
 
-    /// Something was said from outside of the swarm, which looks for what follows from it.
+    /// Wakes the swarm after an input from outside its poll loop.
     fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -241,7 +241,7 @@ impl<M: Machine + 'static> Behaviour<M> {
             match output {
                 Output::Send { to, message, lane } => match lane {
                     Lane::Control | Lane::Bulk => self.send(to, &message, lane),
-                    Lane::Datagram => self.throw(to, &message),
+                    Lane::Datagram => self.send_datagram(to, &message),
                 },
                 Output::Dial(peer) => self.dial(peer),
                 Output::Release(peer) => self.peers.release(peer),
@@ -273,7 +273,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         add(&self.counters.dropped, mailbox.post(lane, bytes));
     }
 
-    fn throw(&mut self, to: NodeId, message: &M::Message) {
+    fn send_datagram(&mut self, to: NodeId, message: &M::Message) {
         let message = codec::encode(message);
         if message.len() > datagram::BODY_BYTES {
             let (protocol, bytes) = (M::PROTOCOL, message.len());
@@ -314,7 +314,7 @@ impl<M: Machine + 'static> Behaviour<M> {
                 protocol = M::PROTOCOL,
                 "peer disconnected for offences"
             );
-            // Told at once: a peer that does not read can delay the closing itself.
+            // Report it immediately, because a peer that does not read can delay the close.
             if self.peers.ban(peer) {
                 self.inputs.push_back(Input::Disconnected(peer));
             }
@@ -387,7 +387,7 @@ impl<M: Machine + 'static> Behaviour<M> {
     }
 
     fn on_dial_failure(&mut self, event: DialFailure<'_>) {
-        // Someone else's dial is under way, or a connection just came up: its outcome is ours.
+        // Another dial is in progress or has just succeeded; its outcome applies here too.
         if matches!(event.error, DialError::DialPeerConditionFalse(_)) {
             return;
         }
@@ -399,7 +399,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         }
     }
 
-    /// Fires what is due, or waits for it.
+    /// Fires due timers, or waits for the next deadline.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = self.machine.poll_timeout() else {
             self.timer = None;

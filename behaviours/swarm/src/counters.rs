@@ -1,4 +1,4 @@
-//! What a behaviour and its handlers, in their own tasks, count together.
+//! Counters shared between a behaviour and its handlers.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

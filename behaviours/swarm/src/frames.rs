@@ -1,24 +1,21 @@
 //! The data plane's share of libp2p: frames between substreams and a [`Plane`], in the task of the
 //! connection that carries them.
 //!
-//! A frame is a length (u32, little endian) and that many bytes. Each peer has one *channel*: one
-//! long-lived substream out and one in, on the connection that both ends prefer, and over QUIC
-//! *stripes*, further ones for frames that may overtake each other. What goes out is asked of the
-//! plane in batches ([`Plane::fill`]) when the plane woke the channel and the substream takes more;
-//! what comes in is handed over in batches without copying it ([`Plane::received`]). The swarm task
-//! only says [`Plane::up`] and [`Plane::down`].
+//! A frame is a length (u32, little endian) and its bytes. Each peer has one *channel*: a
+//! long-lived substream in each direction, on the preferred connection. Over QUIC, parallel
+//! substreams called *stripes* carry frames that may be reordered. Once woken, a writable channel
+//! pulls batches with [`Plane::fill`]. It delivers incoming batches without copying, with
+//! [`Plane::received`]. The swarm task only calls [`Plane::up`] and [`Plane::down`].
 //!
-//! *Between up and down nothing is lost or reordered*, but on stripes: whatever breaks one of the
-//! first two substreams breaks the channel, which is told as `down`, and as `up` once frames can
-//! flow again. The other end sees its substream break too and does the same. After six failures in
-//! a row the connection is of no use for frames until a new one comes.
+//! Between `up` and `down`, frames are neither lost nor reordered, except on stripes. If either
+//! main substream fails, both ends report `down`, and `up` once frames can flow again. After six
+//! consecutive failures, the connection no longer carries frames.
 //!
-//! Back-pressure is the transport's: while the peer does not read, `fill` is not called and the
-//! plane's own queue is what grows or drops. Memory: a connection without frames holds no buffer;
-//! each substream with frames at most a batch out (64 KiB and a frame) or a chunk in (68 KiB)
-//! beyond what the muxer holds. A frame handed over shares its chunk with its neighbours of the
-//! same read; when a read fills less than a quarter of the chunk, frames are copied out instead, so
-//! that a kept frame never pins more than four times what came with it.
+//! Back-pressure comes from the transport: while the peer does not read, `fill` is not called. An
+//! idle connection holds no buffer. Beyond the muxer's buffers, a substream holds at most one
+//! outgoing batch (64 KiB and a frame) or one incoming chunk (68 KiB). Frames from one read share
+//! their chunk, but are copied if they fill less than a quarter of it. A retained frame thus pins
+//! at most four times the size of its read.
 //!
 //! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
 //! therefore wait in the plane, which knows which of them may be dropped.
@@ -33,9 +30,11 @@
 mod counters;
 mod handler;
 mod pacer;
+mod plane;
 mod reader;
 mod stripes;
 mod wake;
+mod wire;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -44,7 +43,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use libp2p::{
     Multiaddr, PeerId,
     core::{Endpoint, transport::PortUse},
@@ -63,67 +62,14 @@ use self::{counters::Counters, handler::Port, pacer::Pacer};
 pub use self::{
     counters::Stats,
     handler::{FromHandler, Handler},
+    plane::Plane,
     wake::Wake,
+    wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
 };
 use crate::{
     connections::{Connections, Rank, is_circuit, is_dial_back},
     identity::node_id,
-    meter::{Direction, Gate, Priority},
 };
-
-/// The libp2p protocol name.
-pub const PROTOCOL: &str = "/opus/frames/1";
-/// The same for substreams whose frames may overtake those of others.
-pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
-/// Most bytes of a frame after its length: 64 of header and 64 KiB of payload.
-pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10);
-/// Bytes of the length in front of a frame.
-pub const PREFIX_BYTES: usize = 4;
-
-/// Where frames come from and go to. Called from the tasks of many connections at once.
-pub trait Plane: Send + Sync + 'static {
-    /// A frame channel to `peer` can be used. `wake` makes the handler call [`Plane::fill`]; it
-    /// must be called if something waits already, and is dead after [`Plane::down`].
-    ///
-    /// No promise that the peer speaks frames: if it does not, `down` follows the first wake.
-    fn up(&self, peer: NodeId, wake: Wake);
-
-    /// The frame channel to `peer` is gone, and what was under way in both directions may be lost.
-    /// An [`Plane::up`] may follow at once, when the channel only broke.
-    fn down(&self, peer: NodeId);
-
-    /// Whole frames from `peer`, in the order of their substream, each without its length prefix.
-    /// Takes what it likes out of `frames`; the rest is dropped. `false`: the peer broke the
-    /// protocol, its substream is closed.
-    fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool;
-
-    /// Appends encoded frames (with length prefix) for `peer` to `out` until it holds `budget`
-    /// bytes or more, or nothing is left. Whether more is waiting.
-    fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool;
-
-    /// The same for frames that may overtake each other, and called before [`Plane::fill`], where a
-    /// lost packet delays one substream only. `outs`: a buffer for each that takes more, empty;
-    /// none at first: they are opened once this tells that there is something for them. What is
-    /// left then goes with the rest. `budget` is for all together.
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        let _ = (peer, outs, budget);
-        false
-    }
-
-    /// A gate for the frames that leave for `remote`, or arrive from it. `None`: no limits apply.
-    /// The channel only asks the gate before a fill; the transport counts the bytes.
-    fn gate(&self, remote: &Multiaddr, direction: Direction) -> Option<Gate> {
-        let _ = (remote, direction);
-        None
-    }
-
-    /// The highest priority of the frames that wait for `peer`. [`Priority::Committed`] means that
-    /// a control frame is next. Asked only when the upload limit is nearly reached.
-    fn priority(&self, peer: NodeId) -> Priority {
-        let _ = peer;
-        Priority::Local
-    }
-}
 
 /// What [`Behaviour`] tells the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +90,7 @@ pub struct Behaviour<P> {
     local: NodeId,
     counters: Arc<Counters>,
     /// The swarm's connection limits bound it.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, PeerChannel>,
     /// The port of a handler whose connection may still be denied by another behaviour. The swarm
     /// tells the outcome before it makes another handler: one is enough.
     prepared: Option<(ConnectionId, Arc<Port>)>,
@@ -153,7 +99,7 @@ pub struct Behaviour<P> {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct PeerChannel {
     usable: Connections<Arc<Port>>,
     established: usize,
     /// The connection that the plane was told of.
@@ -221,7 +167,7 @@ impl<P: Plane> Behaviour<P> {
             return;
         };
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
-        let peer = self.peers.entry(node).or_insert_with(|| Peer {
+        let peer = self.peers.entry(node).or_insert_with(|| PeerChannel {
             usable: Connections::new(),
             established: 0,
             up: None,
@@ -266,7 +212,7 @@ impl<P: Plane> Behaviour<P> {
     }
 }
 
-impl Peer {
+impl PeerChannel {
     /// Tells the plane, if it thinks otherwise, which connection carries frames.
     fn settle<P: Plane>(&mut self, node: NodeId, plane: &P) {
         let active = self.usable.active();

@@ -36,7 +36,7 @@ use crate::{
     opens::Opens,
 };
 
-/// What a [`Handler`] tells its behaviour.
+/// An event from a [`Handler`] to its behaviour.
 #[derive(Debug)]
 pub enum FromHandler<T> {
     /// A message, decoded and checked.
@@ -57,7 +57,7 @@ pub struct Handler<T> {
     /// Boxed, because most protocols have no substream on most connections.
     inbound: Option<Box<Inbound>>,
     opens: Opens,
-    /// At most one of each kind: a second offence of a kind before the first is told is not told.
+    /// Pending events. Repeated offences of one kind are merged.
     events: VecDeque<FromHandler<T>>,
     gone: bool,
 }
@@ -181,7 +181,7 @@ impl<T: Wire> ConnectionHandler for Handler<T> {
                 }
             }
         }
-        // What this end has to tell goes before what the peer has to say.
+        // Report pending events before reading more from the peer.
         if self.events.is_empty()
             && let Poll::Ready(message) = self.poll_inbound(cx)
         {

@@ -1,4 +1,4 @@
-//! `NodeId` and `PeerId` are the same ed25519 key in two coats.
+//! Conversions between `NodeId` and `PeerId`, which encode the same ed25519 key.
 
 use libp2p::PeerId;
 use opus_core::NodeId;

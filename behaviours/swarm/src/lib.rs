@@ -1,26 +1,23 @@
 //! The one adapter between the protocols and libp2p: any [`Machine`](opus_core::Machine) becomes a
 //! `NetworkBehaviour`, and frames move between substreams and the forwarding core.
 //!
-//! [`Behaviour`] holds one machine and is plumbing around it: connections become `Connected` and
-//! `Disconnected`, decoded messages become `Received`, one timer follows `poll_timeout`, and after
-//! each call the outputs are drained, as the contract of a machine asks. Each peer has a mailbox
-//! with two bounded lanes; the handler of one of its connections empties it into one long-lived
-//! substream. Messages are a length (u32, big endian) and CBOR.
+//! [`Behaviour`] drives one machine. It turns connections into `Connected` and `Disconnected`, and
+//! decoded messages into `Received`. One timer follows `poll_timeout`, and outputs are drained
+//! after each call. Each peer has a mailbox with two bounded lanes, which one connection's handler
+//! writes to a long-lived substream. A message is a length (u32, big endian) followed by CBOR.
 //!
-//! [`frames`] is the data plane: length-prefixed frames between substreams and a
-//! [`Plane`](frames::Plane), in the connection's own task; the swarm task only learns of peers that
-//! come and go. [`streams`] are plain bytes, for whoever passes on what is not ours.
-//! The [`meter`] counts the traffic of all connections, and keeps it within the owner's limits.
+//! [`frames`] moves length-prefixed frames between substreams and a [`Plane`](frames::Plane), in
+//! each connection's own task. [`streams`] provides raw byte streams for tunnels. The [`meter`]
+//! counts all traffic and enforces the owner's limits.
 //!
-//! Which connection? Two nodes that dial each other at once have two. Both ends prefer a direct
-//! one to a relayed one, then the one dialled by the smaller identity, then the older; both accept
-//! on all of them. The spare one idles out.
+//! Simultaneous dials create two connections. Both ends prefer a direct one, then the one dialled
+//! by the smaller identity, then the older. They accept substreams on all, and the spare one idles
+//! out.
 //!
-//! How long does a connection live? While a machine at *either* end wants the peer (`Dial` until
-//! `Release`): a machine keeps its outbound substream open as long as it wants the peer, and an
-//! inbound substream keeps the connection alive. A substream that is not wanted is closed
-//! [`Config::linger`] after its last message, so that two nodes which only answered each other
-//! part. Frames keep nothing alive.
+//! A connection stays open while a machine at either end wants the peer, from `Dial` until
+//! `Release`. That machine keeps its outbound substream open, which keeps the other end alive.
+//! Other substreams close [`Config::linger`] after their last message. Frames do not keep a
+//! connection alive.
 //!
 //! It deliberately knows no protocol, and no peer whose key is not ed25519. Weaknesses: a message
 //! written to a substream that then breaks is lost without notice, as on any network; a peer may

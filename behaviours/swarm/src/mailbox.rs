@@ -1,4 +1,4 @@
-//! What waits to be sent to one peer, shared between the behaviour and the peer's handlers.
+//! The send queues for one peer, shared between the behaviour and the peer's handlers.
 //!
 //! The behaviour posts without waiting; the handler of the active connection takes. When that
 //! connection closes, the rest goes out on the next one. Nothing passes through the swarm's command
@@ -24,11 +24,11 @@ pub(crate) struct LaneLimits {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     limits: LaneLimits,
-    shared: Mutex<Shared>,
+    shared: Mutex<MailboxState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct MailboxState {
     active: Option<ConnectionId>,
     wanted: bool,
     control: Queue,
@@ -39,7 +39,7 @@ struct Shared {
     wakers: Vec<(ConnectionId, Waker)>,
 }
 
-/// What a handler needs to know to decide about its outbound substream.
+/// The state that a handler needs to manage its outbound substream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Duty {
     /// This connection carries what we send.
@@ -123,7 +123,7 @@ impl Mailbox {
         shared.wake_all();
     }
 
-    /// Names the connection to send on. Without one, all that waits is dropped.
+    /// Selects the connection to send on. `None` drops all queued messages.
     pub(crate) fn set_active(&self, active: Option<ConnectionId>) {
         let mut shared = self.lock();
         shared.active = active;
@@ -140,14 +140,14 @@ impl Mailbox {
         self.lock().wakers.retain(|(other, _)| *other != id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, MailboxState> {
         self.shared
             .lock()
             .expect("no panic happens under this lock")
     }
 }
 
-impl Shared {
+impl MailboxState {
     fn pop(&mut self) -> Option<Vec<u8>> {
         self.control.pop().or_else(|| self.bulk.pop())
     }

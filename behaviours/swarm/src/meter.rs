@@ -40,10 +40,10 @@ use crate::Clock;
 
 /// See the module. Cheap to clone. A new meter has no limits.
 #[derive(Clone, Debug)]
-pub struct Meter(Arc<Shared>);
+pub struct Meter(Arc<MeterState>);
 
 #[derive(Debug)]
-struct Shared {
+struct MeterState {
     clock: Clock,
     sent: AtomicU64,
     received: AtomicU64,
@@ -69,7 +69,7 @@ pub struct Totals {
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(MeterState {
             clock: Clock::new(),
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),

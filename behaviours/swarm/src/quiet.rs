@@ -1,13 +1,11 @@
-//! A behaviour whose connections' handlers rest: on the heap, and not polled without a reason.
+//! A behaviour wrapper that boxes connection handlers and polls them only when needed.
 //!
-//! *Not polled*: libp2p polls all protocols of a connection whenever anything happens on it. A
-//! batch of frames makes some five polls, and each of them asked a dozen protocols that had nothing
-//! to say: a fifth of the CPU time of a relay of small frames. Here a handler is polled when its
-//! own waker was called, or when it was told something.
+//! libp2p polls all protocols of a connection on any activity. Polling a dozen idle ones took a
+//! fifth of the CPU time of a relay of small frames. A wrapped handler is polled only after its own
+//! waker fires or it receives an event.
 //!
-//! *On the heap*: libp2p moves a handler, with all that is composed in it, through several futures
-//! before it runs, and the one that runs keeps room for each of those places: for a handler of 9 kB
-//! without a box, as the node's is, 33 kB a connection.
+//! libp2p also moves a handler through several futures, and the final one keeps space for each
+//! copy. Unboxed, the node's 9 kB handler would take 33 kB per connection.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -37,47 +35,47 @@ pub struct Quiet<B>(B);
 #[derive(Debug)]
 pub struct QuietHandler<H> {
     inner: Box<H>,
-    bell: Arc<Bell>,
-    /// Rings the bell.
+    flag: Arc<WakeFlag>,
+    /// Sets the flag.
     waker: Waker,
 }
 
-/// What the handler's wakers ring.
+/// Records a handler's wake-ups and forwards them to the task.
 #[derive(Debug)]
-struct Bell {
+struct WakeFlag {
     /// Something happened since the last poll.
-    rung: AtomicBool,
+    is_set: AtomicBool,
     /// The task of the connection.
     task: AtomicWaker,
 }
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.rung.store(true, Release);
+        self.is_set.store(true, Release);
         self.task.wake();
     }
 }
 
 impl<H> QuietHandler<H> {
     fn new(inner: H) -> Self {
-        let bell = Arc::new(Bell {
-            rung: AtomicBool::new(true),
+        let flag = Arc::new(WakeFlag {
+            is_set: AtomicBool::new(true),
             task: AtomicWaker::new(),
         });
         Self {
             inner: Box::new(inner),
-            waker: Waker::from(Arc::clone(&bell)),
-            bell,
+            waker: Waker::from(Arc::clone(&flag)),
+            flag,
         }
     }
 
-    /// The handler, which is polled next time: it may have to say something on what it is told now.
-    fn told(&mut self) -> &mut H {
-        self.bell.rung.store(true, Release);
+    /// Returns the handler and schedules a poll, because an event may produce output.
+    fn notified(&mut self) -> &mut H {
+        self.flag.is_set.store(true, Release);
         &mut self.inner
     }
 }
@@ -195,15 +193,15 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
         cx: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<H::OutboundProtocol, H::OutboundOpenInfo, H::ToBehaviour>>
     {
-        // Registered first: who rings after that is heard by the task, and who rang before it here.
-        self.bell.task.register(cx.waker());
-        if !self.bell.rung.swap(false, AcqRel) {
+        // Register before checking the flag, so that no wake-up is lost.
+        self.flag.task.register(cx.waker());
+        if !self.flag.is_set.swap(false, AcqRel) {
             return Poll::Pending;
         }
         let step = self.inner.poll(&mut Context::from_waker(&self.waker));
         if step.is_ready() {
             // There may be more.
-            self.bell.rung.store(true, Release);
+            self.flag.is_set.store(true, Release);
         }
         step
     }
@@ -213,7 +211,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
     }
 
     fn on_behaviour_event(&mut self, event: H::FromBehaviour) {
-        self.told().on_behaviour_event(event);
+        self.notified().on_behaviour_event(event);
     }
 
     fn on_connection_event(
@@ -225,7 +223,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
             H::OutboundOpenInfo,
         >,
     ) {
-        self.told().on_connection_event(event);
+        self.notified().on_connection_event(event);
     }
 }
 
@@ -240,7 +238,7 @@ mod tests {
     /// Says once what it is told, and keeps its waker, as a substream would.
     #[derive(Default)]
     struct Echo {
-        told: Option<u8>,
+        notified: Option<u8>,
         polls: usize,
         waker: Option<Waker>,
     }
@@ -263,15 +261,15 @@ mod tests {
         ) -> Poll<ConnectionHandlerEvent<DeniedUpgrade, (), u8>> {
             self.polls += 1;
             self.waker = Some(cx.waker().clone());
-            let told = self
-                .told
+            let notified = self
+                .notified
                 .take()
                 .map(ConnectionHandlerEvent::NotifyBehaviour);
-            told.map_or(Poll::Pending, Poll::Ready)
+            notified.map_or(Poll::Pending, Poll::Ready)
         }
 
         fn on_behaviour_event(&mut self, event: u8) {
-            self.told = Some(event);
+            self.notified = Some(event);
         }
 
         fn on_connection_event(&mut self, _: ConnectionEvent<'_, DeniedUpgrade, DeniedUpgrade>) {}

@@ -1,14 +1,13 @@
-//! Substreams for whoever has bytes to exchange with a peer, neither messages nor frames.
+//! Raw byte streams between peers.
 //!
-//! [`Behaviour::open`] gives one to a peer, which is dialled if need be; what peers open comes out
-//! of [`Behaviour::inbound`]. A substream is its owner's: it keeps the
-//! connection alive until it is dropped, and nothing of it passes the swarm task.
+//! [`Behaviour::open`] opens a substream, dialling if needed, and [`Behaviour::inbound`] yields
+//! incoming ones. A substream keeps its connection alive until it is dropped, and its bytes bypass
+//! the swarm task.
 //!
-//! Few and long-lived ones are meant, since a connection carries a hundred substreams or so for all
-//! protocols together; who has many conversations puts a muxer on top. Direct connections come
-//! first, whoever opens them, the peer too, and by whatever means: a hole is punched within a
-//! second or not at all. After [`DIRECT_WAIT`] a circuit through a relay is taken, which the relay
-//! ends after some MiB. `open` waits for a connection until its caller gives up.
+//! Use few long-lived substreams, with a muxer on top if needed: all protocols share about a
+//! hundred per connection. Direct connections are preferred, since hole punching succeeds within a
+//! second or fails. After [`DIRECT_WAIT`], a circuit is used, which its relay closes after a few
+//! MiB. `open` waits until its caller gives up.
 
 mod handler;
 

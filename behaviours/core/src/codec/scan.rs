@@ -1,10 +1,10 @@
-//! One pass over encoded CBOR that refuses everything this project does not speak.
+//! Validates encoded CBOR in one pass, and rejects the constructs that Opus does not use.
 
 use super::{Limits, Malformed};
 
 /// Checks that `bytes` hold exactly one item within `limits`. Allocates only for map keys' offsets.
 ///
-/// Errors: the first offence found, with its offset.
+/// Errors: the first violation, with its offset.
 pub fn scan(bytes: &[u8], limits: Limits) -> Result<(), Malformed> {
     if bytes.len() > limits.bytes {
         return Err(Malformed::TooLarge {
@@ -80,17 +80,17 @@ impl Scanner<'_> {
             keys.push((key, self.at));
             self.item(depth + 1)?;
         }
-        // By content: a length may be written in several ways, and the key is the same.
+        // Compare keys by content, because one length has several encodings.
         let content = |&(start, end): &(usize, usize)| {
             let head = self.bytes[start];
             let head_len = if head >> 5 == 3 { head_len(head) } else { 0 };
             (head >> 5, &self.bytes[start + head_len..end])
         };
         keys.sort_unstable_by(|a, b| content(a).cmp(&content(b)));
-        let twice = keys
+        let duplicate = keys
             .windows(2)
             .find(|pair| content(&pair[0]) == content(&pair[1]));
-        twice.map_or(Ok(()), |pair| {
+        duplicate.map_or(Ok(()), |pair| {
             Err(Malformed::DuplicateKey(pair[0].0.max(pair[1].0)))
         })
     }
@@ -134,10 +134,10 @@ impl Scanner<'_> {
         Ok(range)
     }
 
-    /// The count of an array or map whose elements take at least `least` bytes each.
-    fn count(&mut self, info: u8, start: usize, least: usize) -> Result<usize, Malformed> {
+    /// Reads the length of an array or map whose elements take at least `bytes_min` bytes each.
+    fn count(&mut self, info: u8, start: usize, bytes_min: usize) -> Result<usize, Malformed> {
         let count = self.argument(info, start)?;
-        let left = (self.bytes.len() - self.at) / least;
+        let left = (self.bytes.len() - self.at) / bytes_min;
         match usize::try_from(count) {
             Ok(count) if count <= left => Ok(count),
             _ => Err(Malformed::Truncated(self.bytes.len())),

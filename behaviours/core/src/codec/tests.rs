@@ -1,4 +1,4 @@
-//! The codec: what survives, and what is refused.
+//! Round trips and rejected inputs of the codec.
 
 use proptest::prelude::*;
 use serde::Deserialize;
@@ -20,18 +20,18 @@ fn refusal(bytes: &[u8]) -> Malformed {
 }
 
 #[test]
-fn bytes_left_over_are_refused() {
+fn rejects_trailing_bytes() {
     assert_eq!(refusal(&[0x01, 0x02]), Malformed::Trailing(1));
 }
 
 #[test]
-fn a_duplicate_key_is_refused() {
+fn rejects_duplicate_key() {
     let twice = [0xa2, 0x61, b'a', 0x01, 0x61, b'a', 0x02];
     assert_eq!(refusal(&twice), Malformed::DuplicateKey(4));
 }
 
 #[test]
-fn a_key_twice_is_seen_whatever_way_its_length_is_written() {
+fn rejects_duplicate_key_with_different_length_encoding() {
     let twice = [0xa2, 0x61, b'a', 0x01, 0x78, 0x01, b'a', 0x02];
     assert_eq!(refusal(&twice), Malformed::DuplicateKey(4));
     let other = [0xa2, 0x61, b'a', 0x01, 0x41, b'a', 0x02];
@@ -39,7 +39,7 @@ fn a_key_twice_is_seen_whatever_way_its_length_is_written() {
 }
 
 #[test]
-fn foreign_constructs_are_refused() {
+fn rejects_unsupported_constructs() {
     for (bytes, what) in [
         (&[0x9f, 0xff][..], "indefinite length"),
         (&[0xc0, 0x01], "tag"),
@@ -58,7 +58,7 @@ fn foreign_constructs_are_refused() {
 }
 
 #[test]
-fn a_key_must_be_text_where_the_protocol_says_so() {
+fn rejects_non_text_key_if_configured() {
     let limits = Limits {
         text_keys: true,
         ..Limits::STRICT
@@ -72,7 +72,7 @@ fn a_key_must_be_text_where_the_protocol_says_so() {
 }
 
 #[test]
-fn bombs_are_refused_before_anything_is_built() {
+fn rejects_bombs_before_allocating() {
     let deep = vec![0x81; 4_000];
     assert_eq!(refusal(&deep), Malformed::TooDeep(Limits::STRICT.depth));
     let mut wide = vec![0x99, 0x1f, 0x00];
@@ -100,20 +100,20 @@ fn message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_decodes_to_the_same(message in message()) {
+    fn messages_round_trip(message in message()) {
         let bytes = encode(&message);
         prop_assert_eq!(decode::<Message>(&bytes, Limits::STRICT), Ok(message));
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         drop(decode::<Message>(&bytes, Limits::STRICT));
         let accepted = scan(&bytes, Limits::STRICT).is_ok();
         prop_assert!(!accepted || !bytes.is_empty());
     }
 
     #[test]
-    fn every_truncation_is_refused(message in message()) {
+    fn rejects_every_truncation(message in message()) {
         let bytes = encode(&message);
         for end in 0..bytes.len() {
             prop_assert!(decode::<Message>(&bytes[..end], Limits::STRICT).is_err());

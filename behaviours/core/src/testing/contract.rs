@@ -7,7 +7,7 @@ use crate::{
     time::Time,
 };
 
-/// An input and the moment at which the machine gets it.
+/// An input with its delivery time.
 pub type Timed<M> = (
     Time,
     Input<<M as Machine>::Command, <M as Machine>::Message>,
@@ -16,27 +16,27 @@ pub type Timed<M> = (
 /// Calls `handle_timeout` at `now`, which must be due, and checks that the machine does not spin.
 ///
 /// # Panics
-/// If the next deadline does not lie after `now`.
+/// If the next deadline is not after `now`.
 pub fn timeout<M: Machine>(machine: &mut M, now: Time) {
     machine.handle_timeout(now);
     if let Some(deadline) = machine.poll_timeout() {
         assert!(
             deadline.at > now,
-            "only later: timer {:?} at {:?} is still due after handle_timeout({now:?})",
+            "timer {:?} at {:?} is still due after handle_timeout({now:?})",
             deadline.reason,
             deadline.at,
         );
     }
 }
 
-/// Feeds equal inputs to two equal machines and checks the whole contract on the way.
+/// Feeds the same inputs to two identical machines, and checks the whole contract.
 ///
-/// `make` builds a machine from its seed and configuration; `inputs` are at rising times. Between
-/// inputs every due timer is fired, and an early `handle_timeout` is tried. Returns the outputs,
-/// as text, for the caller's own assertions.
+/// `make` builds a machine from its seed and configuration. `inputs` must be sorted by time.
+/// Between inputs, this fires every due timer and tries an early `handle_timeout`. Returns the
+/// outputs as text, for further assertions.
 ///
 /// # Panics
-/// With the broken sentence of the contract.
+/// If the machine violates the contract.
 pub fn check<M, F>(make: F, inputs: &[Timed<M>]) -> Vec<String>
 where
     M: Machine,
@@ -46,7 +46,7 @@ where
 {
     let first = run(&make, inputs);
     let second = run(&make, inputs);
-    assert_eq!(first, second, "equal in, equal out");
+    assert_eq!(first, second, "the machine is not deterministic");
     first
 }
 
@@ -61,7 +61,7 @@ where
     let mut log = Vec::new();
     let mut now = Time::ZERO;
     for (at, input) in inputs {
-        assert!(*at >= now, "the test's own inputs must be at rising times");
+        assert!(*at >= now, "the test's inputs must be sorted by time");
         fire_until(&mut machine, *at, &mut log);
         now = *at;
         machine.handle(now, input.clone());
@@ -76,7 +76,7 @@ where
     M: Machine,
     Output<M::Message, M::Event>: Debug,
 {
-    /// More firings than this without an input in between is a machine that spins.
+    /// A machine that fires more timers than this between two inputs is considered to spin.
     const FIRINGS_MAX: usize = 1_000_000;
     for _ in 0..FIRINGS_MAX {
         let Some(deadline) = machine.poll_timeout().filter(|deadline| deadline.at <= end) else {

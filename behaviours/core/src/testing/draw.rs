@@ -1,5 +1,5 @@
-//! Bytes as a source of choices: a fuzzer's, or a generator's. What reads them makes of any bytes
-//! an input for a machine, and of a few changed bytes a few changed choices.
+//! Generates machine inputs from a fuzzer's bytes. Any bytes give a valid input, and a small
+//! mutation changes only a few choices.
 
 use crate::{
     codec::{self, Wire},
@@ -8,55 +8,55 @@ use crate::{
     pack,
 };
 
-/// Peers that an input can name; the machine itself is number 0.
+/// Number of nodes that an input can name. The machine itself is node 0.
 const PEERS: u32 = 8;
 
-/// Takes choices off a string of bytes; zeros once it has come to its end.
+/// Reads choices from a byte string, and zeros once it is exhausted.
 #[derive(Clone, Copy, Debug)]
 pub struct Draw<'a>(&'a [u8]);
 
-/// What may be any bits.
+/// A type for which any bit pattern is valid.
 pub trait Drawn {
     /// The next value.
     fn next(from: &mut Draw<'_>) -> Self;
 }
 
 impl<'a> Draw<'a> {
-    /// Choices out of these bytes.
+    /// Draws choices from `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// Whether only zeros follow.
+    /// Whether the bytes are exhausted.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A whole number below `end`, out of as few bytes as can tell it.
+    /// An integer below `end`, using as few bytes as possible.
     pub fn below(&mut self, end: u32) -> u32 {
-        let most = end.saturating_sub(1);
-        let needed = (u32::BITS - most.leading_zeros()).div_ceil(8) as usize;
+        let max = end.saturating_sub(1);
+        let needed = (u32::BITS - max.leading_zeros()).div_ceil(8) as usize;
         let bytes = self.take(needed).iter();
         let number = bytes.fold(0, |number, &byte| number << 8 | u32::from(byte));
         number % end.max(1)
     }
 
-    /// Any value: the odd ones too.
+    /// An arbitrary value, including extremes and NaN.
     pub fn any<T: Drawn>(&mut self) -> T {
         T::next(self)
     }
 
-    /// Yes or no.
+    /// A boolean.
     pub fn flag(&mut self) -> bool {
         self.any::<u8>() & 1 == 1
     }
 
-    /// Yes in about `share` of 16 cases.
+    /// True in about `share` of 16 cases.
     pub fn share(&mut self, share: u8) -> bool {
         self.any::<u8>() & 0x0f < share
     }
 
-    /// A small number as a rule, else any.
+    /// Usually a number below 16, occasionally an arbitrary one.
     pub fn small(&mut self) -> u32 {
         let byte: u8 = self.any();
         if byte == u8::MAX {
@@ -66,18 +66,18 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// The same of 16 bits.
+    /// Like [`Draw::small`], truncated to 16 bits.
     pub fn small16(&mut self) -> u16 {
         u16::try_from(self.small() & 0xffff).unwrap_or_default()
     }
 
-    /// Bytes as they are, at most `most`.
-    pub fn raw(&mut self, most: usize) -> &'a [u8] {
-        let wanted = usize::from(self.any::<u16>()) % (most + 1);
+    /// Up to `max` raw bytes.
+    pub fn raw(&mut self, max: usize) -> &'a [u8] {
+        let wanted = usize::from(self.any::<u16>()) % (max + 1);
         self.take(wanted)
     }
 
-    /// The machine or a peer of it.
+    /// The machine or one of its peers.
     pub fn node(&mut self) -> NodeId {
         NodeId::from_index(self.below(PEERS))
     }
@@ -87,7 +87,7 @@ impl<'a> Draw<'a> {
         NodeId::from_index(1 + self.below(PEERS - 1))
     }
 
-    /// The machine or a peer of it, sometimes with a hint that leads anywhere.
+    /// A contact for [`Draw::node`], sometimes with an arbitrary hint.
     pub fn contact(&mut self) -> Contact {
         let id = self.node();
         let hint = if self.share(2) {
@@ -101,27 +101,27 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// At most `most` of them.
-    pub fn contacts(&mut self, most: u32) -> Vec<Contact> {
-        (0..self.below(most + 1)).map(|_| self.contact()).collect()
+    /// Up to `max` contacts.
+    pub fn contacts(&mut self, max: u32) -> Vec<Contact> {
+        (0..self.below(max + 1)).map(|_| self.contact()).collect()
     }
 
-    /// What `draw` makes, or nothing.
+    /// The result of `draw` in half of the cases.
     pub fn maybe<T>(&mut self, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.flag().then(|| draw(self))
     }
 
-    /// A packed value out of raw bytes, if they hold one.
-    pub fn packed<T: pack::Pack>(&mut self, most: usize) -> Option<T> {
-        pack::from_bytes(self.raw(most)).ok()
+    /// Unpacks a value from raw bytes, if they are valid.
+    pub fn packed<T: pack::Pack>(&mut self, max: usize) -> Option<T> {
+        pack::from_bytes(self.raw(max)).ok()
     }
 
-    /// A message out of raw bytes, as the driver decodes it, if they are one.
-    pub fn decoded<M: Wire>(&mut self, most: usize) -> Option<M> {
-        codec::decode_wire(self.raw(most)).ok()
+    /// Decodes a message from raw bytes as the driver does, if they are valid.
+    pub fn decoded<M: Wire>(&mut self, max: usize) -> Option<M> {
+        codec::decode_wire(self.raw(max)).ok()
     }
 
-    /// So many bytes, or as many as there are.
+    /// Takes up to `count` bytes.
     fn take(&mut self, count: usize) -> &'a [u8] {
         let (taken, left) = self.0.split_at(count.min(self.0.len()));
         self.0 = left;

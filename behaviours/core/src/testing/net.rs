@@ -1,4 +1,4 @@
-//! A few machines joined by a network with one delay, in virtual time.
+//! A small network of machines in virtual time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,25 +13,25 @@ use crate::{
     time::Time,
 };
 
-/// What happens to a message on its way.
+/// The fate of a message in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkFault {
     /// It arrives once, after the delay.
     Deliver,
     /// It never arrives.
     Lose,
-    /// It arrives after the delay and this much more.
+    /// It arrives with this additional delay.
     Late(Duration),
     /// It arrives twice.
     Duplicate,
 }
 
-/// What a machine handles first when it goes on: real loops differ.
+/// The order in which a machine resumes after a stall. Real event loops differ in this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
-    /// All that reached it meanwhile, then the timers that became due.
+    /// Queued inputs, then due timers.
     InputsFirst,
-    /// The timers that became due, then what reached it.
+    /// Due timers, then queued inputs.
     TimersFirst,
 }
 
@@ -39,8 +39,8 @@ enum Arrival<M> {
     Message {
         from: NodeId,
         bytes: Vec<u8>,
-        /// Needs no connection.
-        alone: bool,
+        /// Whether it was sent without a connection.
+        is_datagram: bool,
         marker: std::marker::PhantomData<fn() -> M>,
     },
     Connected(NodeId),
@@ -52,24 +52,24 @@ type Arrivals<M> = BTreeMap<(Time, u64), (NodeId, Arrival<M>)>;
 type Delay = Box<dyn FnMut(NodeId, NodeId) -> Duration>;
 type Fault<M> = Box<dyn FnMut(Time, NodeId, NodeId, &M) -> LinkFault>;
 
-/// Machines by identity, a delay per pair, and everything they said.
+/// A set of machines with a delay per pair, and a record of their outputs.
 pub struct Net<M: Machine> {
     now: Time,
     sequence: u64,
     machines: BTreeMap<NodeId, M>,
     links: BTreeSet<(NodeId, NodeId)>,
     arrivals: Arrivals<M::Message>,
-    /// Until when these handle nothing.
+    /// Stalled machines, with the end of each stall.
     stalled: BTreeMap<NodeId, (Time, Wake)>,
     delay: Delay,
     fault: Fault<M::Message>,
     /// Whether a dial connects; otherwise it fails. On by default.
     pub dials_connect: bool,
-    /// Dials so far, those of peers that were connected already left out.
+    /// Number of dials, excluding dials to connected peers.
     pub dials: u64,
-    /// Every event so far: when, where, what.
+    /// All events so far, with time and node.
     pub events: Vec<(Time, NodeId, M::Event)>,
-    /// Every penalty so far: when, by whom, against whom, why.
+    /// All penalties so far: time, reporting node, offender, offence.
     pub penalties: Vec<(Time, NodeId, NodeId, Offence)>,
     /// Messages sent so far.
     pub sent: u64,
@@ -115,7 +115,7 @@ impl<M: Machine> Net<M> {
         self
     }
 
-    /// Sets what happens to each message.
+    /// Sets the function that decides the fate of each message.
     pub fn set_fault(
         &mut self,
         fault: impl FnMut(Time, NodeId, NodeId, &M::Message) -> LinkFault + 'static,
@@ -123,12 +123,12 @@ impl<M: Machine> Net<M> {
         self.fault = Box::new(fault);
     }
 
-    /// All identities, rising.
+    /// All identities in ascending order.
     pub fn ids(&self) -> Vec<NodeId> {
         self.machines.keys().copied().collect()
     }
 
-    /// The present moment.
+    /// The current virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
@@ -136,7 +136,7 @@ impl<M: Machine> Net<M> {
     /// The machine of `id`.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the machine does not exist.
     pub fn machine(&self, id: NodeId) -> &M {
         &self.machines[&id]
     }
@@ -164,7 +164,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    /// Cuts a connection; both learn it after the delay, what is under way is lost.
+    /// Cuts a connection. Both ends notice after the delay, and messages in flight are lost.
     pub fn disconnect(&mut self, a: NodeId, b: NodeId) {
         if self.links.remove(&pair(a, b)) {
             for (at, other) in [(a, b), (b, a)] {
@@ -174,7 +174,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    /// Takes a machine away as a crash does; its peers see the connection close.
+    /// Removes a machine as if it had crashed. Its peers see their connections close.
     pub fn crash(&mut self, id: NodeId) -> Option<M> {
         for other in self.ids() {
             self.disconnect(id, other);
@@ -182,8 +182,8 @@ impl<M: Machine> Net<M> {
         self.machines.remove(&id)
     }
 
-    /// Stalls a machine, as a process that does not run: what reaches it waits in order, and its
-    /// timers fire late. What a test itself tells it, it handles at once.
+    /// Stalls a machine like a suspended process: arrivals queue up and timers fire late. Direct
+    /// inputs from the test are still handled immediately.
     pub fn stall(&mut self, id: NodeId, lasts: Duration, wake: Wake) {
         self.stalled.insert(id, (self.now + lasts, wake));
     }
@@ -255,7 +255,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    /// Those whose stall is over go on.
+    /// Resumes the machines whose stall has ended.
     fn wake(&mut self) {
         let now = self.now;
         let over = self.stalled.iter().filter(|(_, (until, _))| *until <= now);
@@ -268,7 +268,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    /// Fires what is due at a machine.
+    /// Fires the due timers of a machine.
     fn fire(&mut self, id: NodeId) {
         let now = self.now;
         let due = |machine: &M| machine.poll_timeout().is_some_and(|due| due.at <= now);
@@ -290,11 +290,14 @@ impl<M: Machine> Net<M> {
             Arrival::Disconnected(peer) => self.input(to, Input::Disconnected(peer)),
             Arrival::DialFailed(peer) => self.input(to, Input::DialFailed(peer)),
             Arrival::Message {
-                from, bytes, alone, ..
+                from,
+                bytes,
+                is_datagram,
+                ..
             } => {
-                if alone || self.links.contains(&pair(from, to)) {
+                if is_datagram || self.links.contains(&pair(from, to)) {
                     let message = codec::decode_wire(&bytes)
-                        .unwrap_or_else(|e| panic!("{from:?} sent {to:?} what it refuses: {e}"));
+                        .unwrap_or_else(|e| panic!("{from:?} sent {to:?} an invalid message: {e}"));
                     self.input(to, Input::Received { from, message });
                 }
             }
@@ -336,8 +339,8 @@ impl<M: Machine> Net<M> {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: &M::Message, lane: Lane) {
         self.sent += 1;
-        let alone = lane == Lane::Datagram;
-        if !alone && !self.links.contains(&pair(from, to)) {
+        let is_datagram = lane == Lane::Datagram;
+        if !is_datagram && !self.links.contains(&pair(from, to)) {
             return;
         }
         let fault = (self.fault)(self.now, from, to, message);
@@ -345,7 +348,7 @@ impl<M: Machine> Net<M> {
         let copy = || Arrival::Message {
             from,
             bytes: codec::encode(message),
-            alone,
+            is_datagram,
             marker: std::marker::PhantomData,
         };
         match fault {

@@ -1,37 +1,38 @@
-//! The set of replicas that is worth most, found by growing and by small steps.
+//! Finds a valuable set of replicas by greedy growth and local search.
 //!
-//! One replica more may be worse and two better: a majority of two is both. So sets first grow to
-//! their full size whatever each step brings; the best of them is then bettered by single steps.
+//! One more replica can lower availability where two more raise it, because a majority of two needs
+//! both. The set therefore first grows to its maximum size, regardless of each step's gain. Local
+//! search then improves the best intermediate set.
 
 use super::{Need, Sites, availability, served};
 
-/// What replicas bring and cost.
+/// The value and cost of replicas.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Bid {
-    /// Value of all requests being answered, a second.
+    /// Value per second if all requests are answered.
     pub worth: f64,
-    /// Fixed cost of a replica, a second.
+    /// Fixed cost per second of one replica.
     pub each: f64,
-    /// Most replicas; at least 1.
+    /// Maximum number of replicas; at least 1.
     pub most: usize,
 }
 
 /// A set of replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice {
-    /// Positions of their cells, rising.
+    /// Indices of their cells, ascending.
     pub replicas: Vec<usize>,
     /// See [`availability`].
     pub availability: f64,
-    /// What they bring, as far as there is room for requests, less what they cost, a second.
+    /// Value per second of the requests served within capacity, minus the cost of the replicas.
     pub value: f64,
 }
 
-/// Smaller gains, as a share of what service is worth, are none.
+/// Minimum gain that counts, as a fraction of [`Bid::worth`].
 const GAIN: f64 = 1e-9;
 
 impl Choice {
-    /// This set. `replicas`: positions, each once.
+    /// Evaluates a set of distinct cell indices.
     pub fn of(sites: &Sites, need: Need, bid: Bid, mut replicas: Vec<usize>) -> Self {
         replicas.sort_unstable();
         let availability = availability(sites, need, &replicas);
@@ -44,10 +45,10 @@ impl Choice {
     }
 }
 
-/// The best set that is found: no cell more, fewer or other than one of its cells is better.
+/// Finds a local optimum: adding, removing or replacing one cell does not improve it.
 ///
-/// `before`: the present set, which stays if nothing is better. Of equal sets the first found
-/// counts, so equal input gives an equal answer.
+/// `before` is the current set, which stays unless another is better. Ties go to the first set
+/// found, so the result is deterministic.
 pub fn choose(sites: &Sites, need: Need, bid: Bid, before: &[usize]) -> Choice {
     let all = sites.sites().len();
     let of = |replicas: Vec<usize>| Choice::of(sites, need, bid, replicas);
@@ -76,7 +77,7 @@ pub fn choose(sites: &Sites, need: Need, bid: Bid, before: &[usize]) -> Choice {
     }
 }
 
-/// All sets with a cell more, fewer or another.
+/// All sets that result from adding, removing or replacing one cell.
 fn steps(replicas: &[usize], all: usize, most: usize) -> Vec<Vec<usize>> {
     let without = |cell: usize| replicas.iter().copied().filter(move |&other| other != cell);
     let others: Vec<usize> = (0..all).filter(|cell| !replicas.contains(cell)).collect();

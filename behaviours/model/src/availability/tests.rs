@@ -1,4 +1,4 @@
-//! Against a count over all states of all that may fail, and a search over all sets.
+//! Checks against enumeration of all failure states and all replica sets.
 
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -20,7 +20,7 @@ fn need(consistency: Consistency) -> Need {
     }
 }
 
-/// Cells at random places that fail at random, some too far from each other.
+/// Cells with random delays and outages. Some pairs are too far apart to serve each other.
 fn random(rng: &mut Xoshiro256PlusPlus, cells: usize, regions: usize, worst: f64) -> Sites {
     let mut share = || rng.random_range(0.0..worst);
     let sites = (0..cells).map(|cell| Site {
@@ -41,7 +41,7 @@ fn random(rng: &mut Xoshiro256PlusPlus, cells: usize, regions: usize, worst: f64
     })
 }
 
-/// The definition: in each state of all cells, regions and links, who is served and what counts.
+/// Availability by definition: enumerates all states of cells, regions and links.
 fn counted(sites: &Sites, need: Need, replicas: &[usize]) -> f64 {
     let (cells, regions) = (sites.cells.len(), sites.regions.len());
     let link = |one: usize, other: usize| {
@@ -86,7 +86,7 @@ fn counted(sites: &Sites, need: Need, replicas: &[usize]) -> f64 {
 }
 
 #[test]
-fn it_is_what_a_count_over_all_states_gives() {
+fn matches_enumeration_of_all_states() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     for case in 0..24 {
         let (cells, regions) = ([2, 3, 4, 4][case % 4], [1, 2, 3][case % 3]);
@@ -107,12 +107,12 @@ fn it_is_what_a_count_over_all_states_gives() {
 }
 
 #[test]
-fn writes_ahead_of_others_are_as_many_as_a_course_of_outages_gives() {
+fn accepted_writes_match_simulated_outages() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(2);
     for (budget, expected) in [(0, 3.0), (1, 0.5), (4, 3.0), (20, 30.0)] {
         let (mut taken, mut all) = (0.0, 0.0);
         for _ in 0..40_000 {
-            // Before each write the outage may end; so long, the budget counts down.
+            // The outage may end before each write. Until then, writes use up the budget.
             let mut before = 0;
             while rng.random_bool(expected / (1.0 + expected)) {
                 taken += f64::from(u8::from(before < budget));
@@ -125,7 +125,7 @@ fn writes_ahead_of_others_are_as_many_as_a_course_of_outages_gives() {
     }
 }
 
-/// Equal cells, all of them in one region, or each in its own.
+/// Identical cells, each in its own region.
 fn even(cells: usize) -> Sites {
     let site = |region| Site {
         region,
@@ -142,7 +142,7 @@ fn even(cells: usize) -> Sites {
 }
 
 #[test]
-fn more_replicas_answer_more_or_less_as_they_agree() {
+fn effect_of_more_replicas_depends_on_consistency() {
     let sites = even(9);
     let of = |consistency, replicas: usize| {
         let replicas: Vec<usize> = (0..replicas).collect();
@@ -153,7 +153,7 @@ fn more_replicas_answer_more_or_less_as_they_agree() {
     }
     assert!(of(Consistency::All, 9) < of(Consistency::All, 3) - 0.05);
     assert!(of(Consistency::Quorum, 9) > of(Consistency::All, 9) + 0.08);
-    // A majority of two is both: one more is worse, and two are better.
+    // A majority of two needs both, so three replicas do better than two.
     assert!(of(Consistency::Quorum, 2) < of(Consistency::Quorum, 3));
     let ordered = LEVELS.map(|level| of(level, 8));
     assert!(ordered[0] > ordered[1] && ordered[1] > ordered[3]);
@@ -161,7 +161,7 @@ fn more_replicas_answer_more_or_less_as_they_agree() {
 }
 
 #[test]
-fn the_set_that_is_found_is_the_best_of_all_or_hardly_worse() {
+fn chosen_set_is_nearly_optimal() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(3);
     let mut best_found = 0;
     for case in 0..40 {
@@ -185,7 +185,7 @@ fn the_set_that_is_found_is_the_best_of_all_or_hardly_worse() {
 }
 
 #[test]
-fn a_set_grows_with_what_service_is_worth_and_shrinks_with_strictness() {
+fn set_grows_with_value_and_shrinks_with_strictness() {
     let sites = even(8);
     let size = |consistency, each| {
         let bid = Bid {
@@ -197,7 +197,7 @@ fn a_set_grows_with_what_service_is_worth_and_shrinks_with_strictness() {
     };
     assert!(size(Consistency::None, 0.0001) > size(Consistency::None, 0.01));
     assert!(size(Consistency::All, 0.0001) < size(Consistency::None, 0.0001));
-    // Nothing is better than what there is: it stays.
+    // The current set stays if no other is better.
     let bid = Bid {
         worth: 1.0,
         each: 0.001,
@@ -209,7 +209,7 @@ fn a_set_grows_with_what_service_is_worth_and_shrinks_with_strictness() {
 }
 
 #[test]
-fn cells_without_room_are_joined_by_others_though_they_have_to_agree() {
+fn limited_capacity_adds_replicas_despite_strict_consistency() {
     let full = even(6);
     let cells = full.sites().iter().map(|&site| Site { room: 2.5, ..site });
     let sites = Sites::new(cells.collect(), vec![0.0; 6], |_, _| Way {

@@ -16,7 +16,7 @@ fn alpha(factor: f64) -> Stretch {
 }
 
 #[test]
-fn the_example_of_four_nodes_comes_out_to_the_digit() {
+fn four_node_example_is_exact() {
     let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
     assert!((lower_bound(&matrix, 0, alpha(1.1)) - 35.0).abs() < 1e-9);
 }
@@ -33,7 +33,7 @@ fn planetlab_figures_are_exact() {
 }
 
 #[test]
-fn without_a_bound_nothing_is_lighter_than_the_minimum_spanning_tree() {
+fn equals_minimum_spanning_tree_without_delay_bound() {
     let matrix = plane(300, 8);
     let light = mst(&matrix, 4).cost(&matrix);
     let bound = lower_bound(&matrix, 4, Stretch::UNBOUNDED);
@@ -73,7 +73,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_is_the_lightest_arborescence_of_all(
+    fn equals_brute_force_arborescence(
         (delay, cost) in two_matrices(2..7), root in 0..2_usize, alpha in any_alpha(),
     ) {
         let weights = Weights::new(&delay, &cost).unwrap();
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn at_one_it_is_the_lightest_shortest_path_tree_of_a_metric(
+    fn equals_shortest_path_tree_at_stretch_one(
         matrix in metric(2..30), root in 0..2_usize,
     ) {
         let short = spt(&matrix, root).cost(&matrix);
@@ -103,7 +103,7 @@ proptest! {
     }
 
     #[test]
-    fn it_lies_between_the_minimum_spanning_tree_and_the_last(
+    fn lies_between_minimum_spanning_tree_and_last(
         matrix in any_matrix(2..40), root in 0..2_usize, alpha in any_alpha(),
     ) {
         let bound = lower_bound(&matrix, root, alpha);
@@ -112,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn shortest_paths_of_a_matrix_agree_with_those_of_its_graph(matrix in any_matrix(2..30)) {
+    fn matrix_and_graph_shortest_paths_agree(matrix in any_matrix(2..30)) {
         let closed = crate::tests::closed(&matrix);
         let reach = nearest(Weights::from(&matrix), 1);
         for (v, reach) in reach.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! A flow whose plans go by estimates that are too good, second by second.
+//! Simulates flows whose plans rely on optimistic estimates.
 
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
@@ -14,8 +14,8 @@ use crate::{
 /// Frames due each second.
 const RATE: u32 = 1_000;
 
-/// An hour of frames that miss by themselves with the likelihood that `outcome` gives for the
-/// target planned for; the share of all that missed, and the feedback at the end.
+/// Simulates an hour of independent misses. `outcome` maps the planning target to the miss
+/// probability. Returns the overall miss rate and the final state.
 fn hour(target: f64, mut outcome: impl FnMut(f64) -> f64, seed: u64) -> (f64, Feedback) {
     let mut rng = ChaCha12Rng::seed_from_u64(seed);
     let mut feedback = Feedback::new(target);
@@ -30,7 +30,7 @@ fn hour(target: f64, mut outcome: impl FnMut(f64) -> f64, seed: u64) -> (f64, Fe
     (f64::from(missed) / f64::from(3_600 * RATE), feedback)
 }
 
-/// Three ways of one relay each; a send over the first link is lost as often as `first` says.
+/// Three paths with one relay each. The first link has the loss `first`.
 fn ways(first: f64) -> Network {
     let links = (1..=3).flat_map(|way| {
         let lossy = |from, to, loss| Link {
@@ -44,14 +44,14 @@ fn ways(first: f64) -> Network {
 }
 
 #[test]
-fn a_flow_meets_its_target_over_a_link_that_is_worse_than_its_estimate() {
+fn meets_target_over_link_worse_than_estimated() {
     let flow = Flow {
         source: 0,
         destination: 4,
         deadline_ms: 25.0,
     };
     let (estimated, real) = (ways(0.02), ways(0.12));
-    // Plans by the estimate; what they miss in truth.
+    // Cache of the true miss rate of each plan made from the estimate.
     let mut known: Vec<(f64, f64)> = Vec::new();
     let mut outcome = |target: f64| {
         if let Some(&(_, missed)) = known.iter().find(|it| it.0.to_bits() == target.to_bits()) {
@@ -70,7 +70,7 @@ fn a_flow_meets_its_target_over_a_link_that_is_worse_than_its_estimate() {
 }
 
 #[test]
-fn misses_come_down_to_the_budget_however_rosy_the_estimate() {
+fn misses_converge_to_budget_despite_optimistic_estimates() {
     for (worse, at_most) in [(1.0, 1.05), (2.0, 1.25), (5.0, 1.4)] {
         for target in [0.99, 0.999] {
             let (missed, feedback) = hour(target, |target| worse * (1.0 - target), 2);
@@ -84,13 +84,13 @@ fn misses_come_down_to_the_budget_however_rosy_the_estimate() {
 }
 
 #[test]
-fn a_flow_within_its_budget_is_left_alone_though_its_misses_come_in_bursts() {
+fn bursts_within_budget_rarely_cause_cuts() {
     let mut rng = ChaCha12Rng::seed_from_u64(3);
     let mut cuts = 0;
     for _ in 0..20 {
         let mut feedback = Feedback::new(0.99);
         for _ in 0..3_600 {
-            // Each 200 s an outage takes a whole second's frames: half of the budget.
+            // About every 200 s, an outage drops a second's frames. That uses half of the budget.
             let out = rng.random_bool(0.005);
             cuts += u32::from(feedback.report(RATE, if out { 0 } else { RATE }));
         }
@@ -99,7 +99,7 @@ fn a_flow_within_its_budget_is_left_alone_though_its_misses_come_in_bursts() {
 }
 
 #[test]
-fn a_link_that_turns_bad_is_answered_within_seconds_and_trusted_again_later() {
+fn reacts_to_bad_link_within_seconds_and_recovers() {
     let mut feedback = Feedback::new(0.999);
     for _ in 0..600 {
         assert!(!feedback.report(RATE, RATE));

@@ -1,4 +1,4 @@
-//! LAST against reference figures, brute force and its own promises.
+//! Checks LAST against reference figures, brute force and its guarantees.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn the_example_of_four_nodes_comes_out_to_the_digit() {
+fn four_node_example_is_exact() {
     let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
     let tree = last(&matrix, 0, Stretch::new(1.1).unwrap());
     assert_eq!(tree.parents(), [None, Some(0), Some(1), Some(0)]);
@@ -26,8 +26,8 @@ fn the_example_of_four_nodes_comes_out_to_the_digit() {
 }
 
 #[test]
-fn who_got_a_shorter_way_passes_it_on_to_those_above() {
-    // Row 3 is late over 1 and 2 and gets a way of its own; by it row 2 is nearer than over 1.
+fn shortcut_also_shortens_paths_of_ancestors() {
+    // Row 3 is late via 1 and 2, and gets a direct edge. Row 2 is then nearer via 3 than via 1.
     let matrix = Matrix::parse("0 4 6.9 6\n4 0 4 5\n6.9 4 0 1\n6 5 1 0").unwrap();
     let tree = last(&matrix, 0, Stretch::new(1.3).unwrap());
     assert_eq!(tree.parents(), [None, Some(0), Some(3), Some(0)]);
@@ -51,14 +51,14 @@ fn planetlab_figures_are_exact() {
 }
 
 #[test]
-fn without_a_bound_the_last_costs_what_the_minimum_spanning_tree_costs() {
+fn unbounded_last_costs_as_minimum_spanning_tree() {
     let matrix = plane(80, 3);
     let tree = last(&matrix, 5, Stretch::UNBOUNDED);
     assert!((tree.cost(&matrix) - mst(&matrix, 5).cost(&matrix)).abs() < 1e-9);
 }
 
 #[test]
-fn a_thousand_nodes_keep_both_promises() {
+fn delay_and_cost_bounds_hold_for_1000_nodes() {
     let matrix = plane(1_000, 1);
     let light = mst(&matrix, 0).cost(&matrix);
     for alpha in [1.1, 1.5, 2.0] {
@@ -73,7 +73,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_tree_of_all_is_cheaper_than_the_minimum_spanning_tree(
+    fn minimum_spanning_tree_matches_brute_force(
         matrix in any_matrix(2..7), root in 0..2_usize,
     ) {
         let cheapest = all_trees(matrix.len(), root)
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn no_shortest_path_tree_of_all_is_cheaper_than_the_lightest_in_a_metric(
+    fn shortest_path_tree_matches_brute_force_in_a_metric(
         matrix in metric(2..7), root in 0..2_usize, cost in any_matrix(6..7),
         apart in any::<bool>(),
     ) {
@@ -103,7 +103,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn nobody_is_later_than_alpha_allows(
+    fn rdp_is_at_most_alpha(
         matrix in any_matrix(2..40), root in 0..2_usize, alpha in any_alpha(),
     ) {
         let tree = last(&matrix, root, alpha);
@@ -114,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn in_a_metric_the_cost_keeps_the_bound_of_khuller_raghavachari_and_young(
+    fn cost_bound_holds_in_a_metric(
         matrix in metric(2..24), root in 0..2_usize, alpha in any_alpha(),
     ) {
         let bound = 1.0 + 2.0 / (alpha.factor() - 1.0);
@@ -123,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn at_one_it_is_the_lightest_shortest_path_tree_and_without_a_bound_the_lightest_of_all(
+    fn extreme_stretches_give_spt_and_mst(
         matrix in metric(2..24), root in 0..2_usize,
     ) {
         let cost = |alpha| last(&matrix, root, alpha).cost(&matrix);
@@ -133,7 +133,7 @@ proptest! {
     }
 
     #[test]
-    fn with_costs_of_their_own_the_bound_is_of_the_delays_and_the_price_of_the_costs(
+    fn bounds_delays_and_minimises_separate_costs(
         (delay, cost) in two_matrices(2..30), root in 0..2_usize, alpha in any_alpha(),
     ) {
         let weights = Weights::new(&delay, &cost).unwrap();

@@ -1,20 +1,20 @@
-//! A way round each link on which a flow hangs.
+//! Adds a standby detour around each link that is a single point of failure.
 //!
-//! A link may be out for longer than any estimate foresees, and then every frame is lost that has
-//! no other way. A node with one hot link and nothing to try instead gets the surest way that does
-//! without it. It costs nothing as long as the link works: standby links are for what was not
-//! acknowledged.
+//! A link can be down for longer than any estimate predicts, and then loses every frame without
+//! another path. A node with one hot link and no standby link therefore gets the most reliable
+//! detour. It costs nothing while the link works, because standby links carry only unacknowledged
+//! frames.
 
 use crate::{
     flow::{Plan, Reach, Standby},
     paths::lightest_in_time,
 };
 
-/// What a hop weighs beside its miss: of equally sure ways the shorter one.
+/// Weight added per hop, which prefers the shorter of two equally reliable paths.
 const HOP: f64 = 1e-5;
 
-/// `plan` with such ways, where there are any in time.
-pub(super) fn with_ways_round(reach: &Reach<'_>, mut plan: Plan) -> Plan {
+/// Adds the detours that meet the deadline to `plan`.
+pub(super) fn with_detours(reach: &Reach<'_>, mut plan: Plan) -> Plan {
     let links = reach.network.links();
     let hot: Vec<usize> = plan.hot.iter().map(|hot| hot.link).collect();
     let is_sender = |node: usize| hot.iter().any(|&link| links[link].from == node);
@@ -35,7 +35,7 @@ pub(super) fn with_ways_round(reach: &Reach<'_>, mut plan: Plan) -> Plan {
         let left_ms = reach.flow.deadline_ms - reach.since_ms[node];
         let way = lightest_in_time(reach, node, left_ms, weight).unwrap_or_default();
         for (at, link) in way.into_iter().enumerate() {
-            // From a node that sends anyway the frame goes on by itself.
+            // A node with hot links forwards the frame anyway.
             if at > 0 && is_sender(links[link].from) {
                 break;
             }
@@ -65,8 +65,8 @@ mod tests {
     };
 
     #[test]
-    fn a_sure_link_alone_has_a_way_round_it() {
-        // 0 to 1 directly, and by 2.
+    fn single_reliable_link_gets_a_detour() {
+        // Node 0 reaches 1 directly and via 2.
         let ends = [(0, 1), (1, 0), (0, 2), (2, 0), (2, 1), (1, 2)];
         let network = |outage: f64| {
             let link = |(at, &(from, to)): (usize, &(usize, usize))| Link {
@@ -98,6 +98,9 @@ mod tests {
         };
         let cut = network(1.0);
         let found = predict(&Reach::new(&cut, flow), &many.plan, 1).reliability;
-        assert!(found > 0.999, "the direct link is out for good: {found}");
+        assert!(
+            found > 0.999,
+            "the direct link is permanently down: {found}"
+        );
     }
 }

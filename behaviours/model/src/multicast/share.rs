@@ -1,34 +1,34 @@
-//! How many frames reach one sink over some links.
+//! Bounds the fraction of frames that reach one sink in time over given links.
 //!
-//! What can fail are *causes*: the outage of a link or of a shared-risk group, and the loss of one
-//! send. Over the fastest path a frame is in time unless a cause on it strikes; the first one that
-//! does leaves a smaller question, whether there is another path, and so on. That decides sets of
-//! worlds, most of their probability first, until hardly any is left.
+//! A *cause* of failure is the outage of a link or shared-risk group, or the loss of one send. A
+//! frame is in time unless a cause on the fastest path occurs. Conditioning on the first such cause
+//! leaves a smaller problem of the same kind. The recursion decides the most probable states first,
+//! and stops when the undecided probability is small.
 //!
-//! A second send over the same link is a link of its own that takes longer. What a node has learnt
-//! from acknowledgements matters for the number of sends only: a send that is left out for them
-//! would have reached a holder.
+//! A retransmission is modelled as a parallel link with a longer delay. Acknowledgements only
+//! affect the number of sends, because a suppressed send would have reached a node that holds the
+//! frame.
 //!
 //! Source: Opus 3.4; Dotson and Gobien 1979, "A new analysis technique for probabilistic graphs".
 
 use crate::{flow::Reach, network::latest_ms};
 
-/// Sends looked at for one answer at most: some 5 ms. What is open then stays open.
+/// Maximum sends examined per result: about 5 ms. Remaining states stay undecided.
 const WORK_MAX: usize = 2_000_000;
-/// Sets less probable than this are left open at first,
+/// Probability below which the first pass leaves states undecided.
 const GRAIN: f64 = 1e-3;
-/// and by so much less probable ones each time that too much was.
+/// Factor by which each further pass lowers that threshold.
 const FINER: f64 = 0.1;
 
-/// Share of the misses that may be left open.
+/// Fraction of the misses that may stay undecided.
 const DOUBT: f64 = 0.01;
 
-/// Bounds of the share of frames that is in time.
+/// Bounds of the fraction of frames that arrive in time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Share {
     pub(super) low: f64,
     pub(super) high: f64,
-    /// Sends looked at.
+    /// Sends examined.
     pub(super) work: usize,
 }
 
@@ -38,31 +38,31 @@ struct Send {
     from: usize,
     to: usize,
     delay_ms: f64,
-    /// Its causes to fail: positions in [`Sharing::hits`], from and to.
+    /// Its causes of failure, as a range in [`DeliverySolver::hits`].
     hits: (usize, usize),
 }
 
-/// What is known of a cause.
+/// The assumed state of a cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    Calm,
-    Struck,
+    Intact,
+    Failed,
 }
 
-/// Answers for one sink after the other; its memory serves again.
+/// Computes delivery bounds for one sink at a time, reusing its allocations.
 #[derive(Debug, Default)]
-pub(super) struct Sharing {
+pub(super) struct DeliverySolver {
     sends: Vec<Send>,
     hits: Vec<usize>,
-    /// Probability of each cause, and what is known of it.
+    /// Probability and assumed state of each cause.
     causes: Vec<(f64, State)>,
-    /// The cause that each group is, if any.
+    /// The cause that represents each shared-risk group, if any.
     groups: Vec<Option<usize>>,
-    /// When each node gets the frame, and by which send.
+    /// Arrival time at each node. `by` holds the send that delivered the frame.
     at_ms: Vec<f64>,
     by: Vec<usize>,
-    /// Causes on the paths looked at.
+    /// Stack of the causes on the paths being examined.
     trail: Vec<usize>,
     ends: (usize, usize),
     latest_ms: f64,
@@ -72,18 +72,18 @@ pub(super) struct Sharing {
     work: usize,
 }
 
-impl Sharing {
-    /// What the sink of `reach` gets if each frame goes over all of `links`, and with `mends` a
-    /// second time after the timeout. `high - low` is at most `doubt`, or a hundredth of the misses
-    /// if these are more, unless it takes too long.
+impl DeliverySolver {
+    /// Bounds the delivery to the sink of `reach` if each frame uses all `links`, with one
+    /// retransmission if `recovers`. Unless the work limit is reached, `high - low` is at most `doubt`
+    /// or 1 % of the misses, whichever is larger.
     pub(super) fn share(
         &mut self,
         reach: &Reach<'_>,
         links: &[usize],
-        mends: bool,
+        recovers: bool,
         doubt: f64,
     ) -> Share {
-        self.set(reach, links, mends);
+        self.set(reach, links, recovers);
         self.work = 0;
         self.grain = GRAIN;
         loop {
@@ -101,7 +101,7 @@ impl Sharing {
         }
     }
 
-    fn set(&mut self, reach: &Reach<'_>, links: &[usize], mends: bool) {
+    fn set(&mut self, reach: &Reach<'_>, links: &[usize], recovers: bool) {
         let network = reach.network;
         self.sends.clear();
         self.hits.clear();
@@ -144,11 +144,11 @@ impl Sharing {
                 });
             };
             add(self, of.delay_ms);
-            if mends && of.loss > 0.0 {
+            if recovers && of.loss > 0.0 {
                 add(self, reach.timeout_ms(link) + of.delay_ms);
             }
         }
-        // Times are found in one turn, or nearly, if sends stand in their order.
+        // With sends sorted by start time, the relaxation needs about one pass.
         self.sends.sort_by(|a, b| {
             let since_ms = |send: &Send| reach.since_ms[send.from];
             since_ms(a).total_cmp(&since_ms(b))
@@ -160,8 +160,8 @@ impl Sharing {
         self.causes.push((chance, State::Open));
     }
 
-    /// Adds to `low` and `open` what comes of the worlds of probability `chance` in which causes
-    /// are as known.
+    /// Adds the states that match the current assumptions, of total probability `chance`, to `low`
+    /// and `open`.
     fn decide(&mut self, chance: f64) {
         if self.work >= WORK_MAX {
             self.open += chance;
@@ -182,26 +182,27 @@ impl Sharing {
             }
             node = send.from;
         }
-        let mut calm = chance;
+        let mut intact = chance;
         for at in start..self.trail.len() {
             let cause = self.trail[at];
-            let strikes = calm * self.causes[cause].0;
-            if strikes >= self.grain {
-                self.causes[cause].1 = State::Struck;
-                self.decide(strikes);
+            let fails = intact * self.causes[cause].0;
+            if fails >= self.grain {
+                self.causes[cause].1 = State::Failed;
+                self.decide(fails);
             } else {
-                self.open += strikes;
+                self.open += fails;
             }
-            self.causes[cause].1 = State::Calm;
-            calm -= strikes;
+            self.causes[cause].1 = State::Intact;
+            intact -= fails;
         }
-        self.low += calm;
+        self.low += intact;
         for cause in self.trail.drain(start..) {
             self.causes[cause].1 = State::Open;
         }
     }
 
-    /// Sends a frame where nothing is known to fail; tells whether it is in time.
+    /// Propagates a frame over all sends that are not assumed to fail. Returns whether it is in
+    /// time.
     fn run(&mut self) -> bool {
         self.at_ms.fill(f64::INFINITY);
         self.at_ms[self.ends.0] = 0.0;
@@ -213,7 +214,7 @@ impl Sharing {
                 let through_ms = self.at_ms[send.from] + send.delay_ms;
                 if through_ms < self.at_ms[send.to] && through_ms <= self.latest_ms {
                     let mut hits = self.hits[send.hits.0..send.hits.1].iter();
-                    if hits.all(|&cause| self.causes[cause].1 != State::Struck) {
+                    if hits.all(|&cause| self.causes[cause].1 != State::Failed) {
                         self.at_ms[send.to] = through_ms;
                         self.by[send.to] = at;
                         changed = true;

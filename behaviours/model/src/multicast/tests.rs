@@ -1,9 +1,9 @@
-//! Plans for many sinks beside frames that are simulated one by one.
+//! Checks multicast plans against a simulation of single frames.
 
 use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 use super::*;
-use crate::{network::Link, rule::tests::frames};
+use crate::{Flow, network::Link, rule::tests::frames};
 
 /// Nodes in a square of 60 ms, each linked there and back to near ones; pairs share `groups` risks.
 fn any_network(nodes: usize, pairs: usize, groups: usize, rng: &mut impl Rng) -> Network {
@@ -17,9 +17,13 @@ fn any_network(nodes: usize, pairs: usize, groups: usize, rng: &mut impl Rng) ->
     let all = (0..nodes).flat_map(|v| (0..v).map(move |u| (u, v)));
     let mut all: Vec<(usize, usize)> = all.collect();
     all.sort_by(|a, b| between(a).total_cmp(&between(b)));
-    // Each node hangs by its nearest earlier one at least.
+    // Link each node to at least its nearest earlier node.
     let mut near: Vec<(usize, usize)> = (1..nodes)
-        .map(|v| *all.iter().find(|pair| pair.1 == v).expect("0 is before"))
+        .map(|v| {
+            *all.iter()
+                .find(|pair| pair.1 == v)
+                .expect("node 0 precedes every other node")
+        })
         .collect();
     for pair in all {
         if near.len() < pairs && !near.contains(&pair) {
@@ -41,7 +45,7 @@ fn any_network(nodes: usize, pairs: usize, groups: usize, rng: &mut impl Rng) ->
     Network::new(nodes, links, vec![2e-3; groups]).unwrap()
 }
 
-/// `factor` times as long as the farthest sink needs.
+/// `factor` times the minimum delay to the farthest sink.
 fn deadline_ms(network: &Network, sinks: &[usize], factor: f64) -> f64 {
     let flow = |&destination: &usize| Flow {
         source: 0,
@@ -55,7 +59,7 @@ fn deadline_ms(network: &Network, sinks: &[usize], factor: f64) -> f64 {
 }
 
 #[test]
-fn each_sink_gets_what_is_predicted_and_no_less_than_its_target() {
+fn simulated_delivery_matches_forecast_for_each_sink() {
     const FRAMES: u32 = 20_000;
     let mut rng = ChaCha12Rng::seed_from_u64(1);
     let mut met = 0;
@@ -75,7 +79,7 @@ fn each_sink_gets_what_is_predicted_and_no_less_than_its_target() {
         let reach = flow.reach(&network, &many.plan);
         let sent = frames::send_to(&reach, &sinks, &many.plan, FRAMES, &mut rng);
         for (forecast, share) in many.sinks.iter().zip(sent.each) {
-            // Five deviations, and what a look leaves undecided.
+            // Five standard deviations, plus the undecided part of the evaluation.
             let miss = 1.0 - forecast.predicted;
             let off = 5.0 * (miss.max(1e-4) / f64::from(FRAMES)).sqrt() + 1e-3;
             assert!(
@@ -93,7 +97,7 @@ fn each_sink_gets_what_is_predicted_and_no_less_than_its_target() {
     assert!(met >= 30, "{met} of 48 sinks can be served");
 }
 
-/// Of equal kind for each seed: a network of 20 nodes, all of them sinks, and time to spare.
+/// A random network of 20 nodes in which all but the source are sinks, with a generous deadline.
 fn all_of_20(seed: u64) -> (Network, Vec<usize>, f64) {
     let mut rng = ChaCha12Rng::seed_from_u64(seed);
     let network = any_network(20, 46, 20, &mut rng);
@@ -135,7 +139,7 @@ fn a_plan_sends_no_more_than_two_disjoint_trees() {
 }
 
 #[test]
-fn a_plan_that_still_holds_is_kept_and_one_that_does_not_is_mended() {
+fn revision_keeps_valid_plan_and_repairs_broken_plan() {
     let (network, sinks, deadline_ms) = all_of_20(3);
     let flow = Sinks {
         source: 0,
@@ -159,7 +163,7 @@ fn a_plan_that_still_holds_is_kept_and_one_that_does_not_is_mended() {
 }
 
 #[test]
-fn a_tree_that_is_given_stays_if_it_is_as_good_as_any() {
+fn keeps_given_tree_unless_another_is_better() {
     // A ring without faults: either way round serves all.
     let ends = (0..6).flat_map(|node| [(node, (node + 1) % 6), ((node + 1) % 6, node)]);
     let links = ends.map(|(from, to)| Link::new(from, to, 10.0)).collect();
@@ -179,13 +183,13 @@ fn a_tree_that_is_given_stays_if_it_is_as_good_as_any() {
     let half = plan_many(&network, &flow, goal, &round[..2]);
     assert_eq!(half.plan.hot.len(), 5);
     assert!(half.sinks.iter().all(|sink| sink.feasible));
-    // What remains from node 3 on is nothing: it is a sink itself.
+    // Every node is a sink, so its remaining delay is 0.
     assert_eq!(flow.reach(&network, &many.plan).remaining_ms, [0.0; 6]);
 }
 
 #[test]
-fn no_node_gets_more_neighbours_than_a_message_names() {
-    // 40 sinks beside the source, each linked to the next one too.
+fn respects_the_neighbour_limit() {
+    // 40 sinks next to the source, each also linked to the next sink.
     let mut links: Vec<Link> = (1..=40).map(|sink| Link::new(0, sink, 5.0)).collect();
     links.extend((1..40).map(|sink| Link::new(sink, sink + 1, 5.0)));
     let network = Network::new(41, links, vec![]).unwrap();
@@ -209,7 +213,7 @@ fn no_node_gets_more_neighbours_than_a_message_names() {
 }
 
 #[test]
-fn sinks_out_of_reach_take_nothing_from_others() {
+fn unreachable_sinks_do_not_affect_others() {
     let links = vec![Link::new(0, 1, 10.0), Link::new(1, 2, 50.0)];
     let network = Network::new(4, links, vec![]).unwrap();
     let goal = Goal {

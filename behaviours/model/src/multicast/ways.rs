@@ -1,60 +1,60 @@
-//! A further way to a sink that gets too few frames.
+//! Finds additional paths to a sink that is below its target.
 
-use super::looks::{Looks, Trial};
+use super::evaluator::{Evaluator, Trial};
 use crate::{network::Network, paths::lightest_in_time};
 
-use super::NEIGHBOURS_MAX;
+use super::sinks::NEIGHBOURS_MAX;
 
-/// What it weighs, in sends, to leave as many misses as the target allows: from cheap ways to such
-/// that share nothing with those there are.
+/// Prices of a whole miss budget, in sends. Low prices give cheap paths, and high ones disjoint
+/// paths.
 const MISSES: [f64; 3] = [0.3, 3.0, 30.0];
-/// And where these find nothing new, for many ways are needed: whatever it costs.
+/// Prices tried if [`MISSES`] finds no new link, which happens when many paths are needed.
 const MISSES_MORE: [f64; 2] = [1e3, 1e5];
 
-/// Links that would give `sink` another way beside those in `at`, each at another price.
-pub(super) fn bridges(looks: &mut Looks<'_>, at: &Trial, sink: usize) -> Vec<Vec<usize>> {
-    let joint = Joint::new(looks, at, sink);
+/// Candidate bridges that give `sink` a path in addition to `at`, at most one per price.
+pub(super) fn bridges(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Vec<Vec<usize>> {
+    let joint = Joint::new(evaluator, at, sink);
     let mut bridges: Vec<Vec<usize>> = Vec::new();
     for price in MISSES.into_iter().chain(MISSES_MORE) {
         if price >= MISSES_MORE[0] && !bridges.is_empty() {
             break;
         }
-        let new = bridge(looks, &at.hot, sink, price, &joint.misses);
+        let new = bridge(evaluator, &at.hot, sink, price, &joint.misses);
         bridges.extend(new.filter(|new| !new.is_empty() && !bridges.contains(new)));
     }
     bridges
 }
 
-/// The links beside `hot` on the way to `sink` of least cost and least probability to fail; none if
-/// there is no way in time.
+/// The links outside `hot` on the path to `sink` that minimises cost and failure probability.
+/// Returns `None` if no path is in time.
 ///
-/// `misses`: of each link, the probability that it fails when the sink needs it. `price`: what as
-/// many as the target allows weigh, in sends.
+/// `misses` holds each link's probability of failing when the sink needs it. `price` is the cost of
+/// a whole miss budget, in sends.
 pub(super) fn bridge(
-    looks: &Looks<'_>,
+    evaluator: &Evaluator<'_>,
     hot: &[usize],
     sink: usize,
     price: f64,
     misses: &[f64],
 ) -> Option<Vec<usize>> {
-    let links = looks.network.links();
+    let links = evaluator.network.links();
     let mut weights: Vec<f64> = links
         .iter()
         .zip(misses)
-        .map(|(of, miss)| of.cost + price * miss / looks.budget)
+        .map(|(of, miss)| of.cost + price * miss / evaluator.budget)
         .collect();
     for &link in hot {
         weights[link] -= links[link].cost;
     }
-    close_full(looks.network, hot, &mut weights);
-    let reach = &looks.reaches[sink];
+    close_full(evaluator.network, hot, &mut weights);
+    let reach = &evaluator.reaches[sink];
     let (source, limit_ms) = (reach.flow.source, reach.flow.deadline_ms);
-    // Of equal ways the shorter one.
+    // Prefer the shorter of two equal paths.
     let way = lightest_in_time(reach, source, limit_ms, |link| weights[link] + 1e-6)?;
     Some(way.into_iter().filter(|link| !hot.contains(link)).collect())
 }
 
-/// `links` without those beyond what one node may have, and without repeated ones.
+/// `links` without duplicates and without links that exceed a node's neighbour limit.
 pub(super) fn allowed(network: &Network, links: &[usize]) -> Vec<usize> {
     let mut degree = vec![(0, 0); network.nodes()];
     let mut allowed = Vec::new();
@@ -70,7 +70,7 @@ pub(super) fn allowed(network: &Network, links: &[usize]) -> Vec<usize> {
     allowed
 }
 
-/// No new link begins or ends at a node that has all the neighbours it may have.
+/// Excludes new links at nodes that have reached their neighbour limit.
 fn close_full(network: &Network, hot: &[usize], weights: &mut [f64]) {
     let links = network.links();
     let mut degree = vec![(0, 0); network.nodes()];
@@ -95,27 +95,27 @@ fn close_full(network: &Network, hot: &[usize], weights: &mut [f64]) {
     }
 }
 
-/// How probably each link fails together with the ways that a sink has.
+/// For each link, the probability that it fails together with a sink's existing paths.
 struct Joint {
     misses: Vec<f64>,
 }
 
 impl Joint {
-    fn new(looks: &mut Looks<'_>, at: &Trial, sink: usize) -> Self {
-        let network = looks.network;
+    fn new(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Self {
+        let network = evaluator.network;
         let links = network.links();
-        let since_ms = looks.since_ms(&at.hot);
-        let ways = looks.ways(&at.hot, &since_ms, sink);
+        let since_ms = evaluator.since_ms(&at.hot);
+        let ways = evaluator.ways(&at.hot, &since_ms, sink);
         let low = at.low[sink];
-        let risk = looks.risk[sink].clone();
+        let risk = evaluator.risk[sink].clone();
         let mut misses: Vec<f64> = risk.iter().map(|risk| risk * (1.0 - low)).collect();
-        // What a shared risk takes from the sink, as far as one link shows it.
+        // The sink's loss when each shared-risk group fails, estimated from single links.
         let mut groups = vec![0.0_f64; network.groups().len()];
         for &link in &ways {
             let rest: Vec<usize> = ways.iter().copied().filter(|&at| at != link).collect();
-            let since_ms = looks.since_ms(&rest);
-            let rest = looks.ways(&rest, &since_ms, sink);
-            let without = looks.low(sink, rest);
+            let since_ms = evaluator.since_ms(&rest);
+            let rest = evaluator.ways(&rest, &since_ms, sink);
+            let without = evaluator.low(sink, rest);
             let needed = (low - without).max(0.0);
             misses[link] = risk[link] * (1.0 - without);
             for &group in &links[link].groups {

@@ -2,8 +2,7 @@
 
 use crate::{frontier::Shortest, network::Network};
 
-/// Two paths from `source` to `destination` without a common node between them, of least sum of
-/// lengths; none if there are no two.
+/// Two node-disjoint paths from `source` to `destination` with minimum total length, if they exist.
 ///
 /// `length` of a link is 0 or more; an infinite one closes it. The lighter path comes first.
 /// `O(m log n)`. Source: Suurballe, Tarjan 1984, "A quick method for finding shortest pairs of
@@ -20,7 +19,7 @@ pub fn disjoint_pair(
     let split = Split::new(network, source, destination, &length);
     let (distance, first) = split.shortest(&[], &vec![0.0; split.halves()])?;
     let (_, second) = split.shortest(&first, &distance)?;
-    // What one path takes forward and the other back is on neither.
+    // Arcs that the two paths use in opposite directions cancel out.
     let cancels = |arc: Arc, other: &[Arc]| other.contains(&arc.turned());
     let mut arcs: Vec<Arc> = Vec::new();
     arcs.extend(first.iter().filter(|&&arc| !cancels(arc, &second)));
@@ -38,7 +37,7 @@ pub fn disjoint_pair(
                 .iter()
                 .copied()
                 .find(|&link| network.links()[link].from == at);
-            let next = next.expect("a path that goes in comes out");
+            let next = next.expect("flow is conserved at inner nodes");
             path.push(next);
             at = network.links()[next].to;
         }
@@ -51,7 +50,7 @@ pub fn disjoint_pair(
     Some(pair)
 }
 
-/// Each node in two halves, one that is entered and one that is left, with one arc between.
+/// The network with each node split into an entry half and an exit half, joined by one arc.
 struct Split<'a, F> {
     network: &'a Network,
     source: usize,
@@ -104,7 +103,7 @@ impl<'a, F: Fn(usize) -> f64> Split<'a, F> {
         2 * self.network.nodes()
     }
 
-    /// The shortest way over reduced lengths, with the arcs of `taken` turned around.
+    /// The shortest path by reduced lengths, with the arcs of `taken` reversed.
     ///
     /// `potential`: distance of each half from the source before; halves `2 v` are entered, halves
     /// `2 v + 1` are left. Returns distances over the lengths themselves, and the arcs.

@@ -1,4 +1,4 @@
-//! Paths beside all paths of small graphs.
+//! Checks against enumeration of all paths in small graphs.
 
 use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 
@@ -19,7 +19,7 @@ fn any_network(rng: &mut impl Rng) -> Network {
     Network::new(nodes, links, vec![]).unwrap()
 }
 
-/// All paths without a node twice, from `node` to `end`.
+/// All simple paths from `node` to `end`.
 fn all_paths(network: &Network, node: usize, end: usize) -> Vec<Vec<usize>> {
     fn follow(network: &Network, end: usize, path: &mut Vec<usize>, all: &mut Vec<Vec<usize>>) {
         let links = network.links();
@@ -58,7 +58,7 @@ fn assert_equal(value: f64, expected: f64) {
 }
 
 #[test]
-fn a_pair_of_disjoint_paths_is_the_shortest_of_all_pairs() {
+fn disjoint_pair_matches_brute_force() {
     let mut rng = ChaCha12Rng::seed_from_u64(1);
     let mut pairs = 0;
     for _ in 0..400 {
@@ -96,7 +96,7 @@ fn a_pair_of_disjoint_paths_is_the_shortest_of_all_pairs() {
 }
 
 #[test]
-fn closed_links_are_on_no_path_and_no_node_has_a_pair_to_itself() {
+fn no_pair_over_closed_links_or_to_itself() {
     let links = [(0, 1), (0, 2), (2, 1)].map(|(from, to)| Link::new(from, to, 1.0));
     let network = Network::new(3, links.to_vec(), vec![]).unwrap();
     let closed = |link| if link == 2 { f64::INFINITY } else { 1.0 };
@@ -110,7 +110,7 @@ fn closed_links_are_on_no_path_and_no_node_has_a_pair_to_itself() {
 }
 
 #[test]
-fn a_path_in_time_is_found_if_there_is_one_and_is_mostly_the_lightest() {
+fn finds_a_timely_path_and_usually_the_lightest() {
     let mut rng = ChaCha12Rng::seed_from_u64(2);
     let (mut found, mut lightest) = (0, 0);
     for _ in 0..400 {

@@ -1,17 +1,17 @@
-//! Paths that plans are made of.
+//! Generates the candidate paths from which plans are built.
 
-use super::Risks;
+use super::risks::Risks;
 use crate::{
     flow::Reach,
     network::in_time,
     paths::{Routes, disjoint_pair, lightest_in_time},
 };
 
-/// What a hop weighs beside its miss, when the surest path is sought: from nothing to more than
-/// any link misses, which gives the path of fewest sends.
+/// Weights per hop, added to the miss probability. The smallest gives the most reliable path, and
+/// the largest the one with the fewest sends.
 const HOPS: [f64; 4] = [1e-5, 1e-3, 1e-2, 1e-1];
 
-/// What a hop and a millisecond weigh beside a miss, when two disjoint paths are sought.
+/// Weights per hop and per millisecond in the search for disjoint pairs.
 const PAIRS: [(f64, f64); 5] = [
     (1e-5, 0.0),
     (1e-3, 0.0),
@@ -20,14 +20,14 @@ const PAIRS: [(f64, f64); 5] = [
     (0.0, 1.0),
 ];
 
-/// Paths sought that avoid what earlier ones use.
+/// Number of further paths, each of which avoids the links of the earlier ones.
 const OTHERS: usize = 12;
-/// By how much a link grows heavier that is on a path already,
+/// Penalty factor for a link that is already on a path.
 const USED: f64 = 2.0;
-/// and one that shares a risk with it.
+/// Penalty factor for a link that shares a risk with such a link.
 const SHARED: f64 = 1.35;
 
-/// Some 10 to 20 paths in time: sure ones, short ones, disjoint ones. The cheapest first.
+/// About 10 to 20 reliable, short or disjoint paths that meet the deadline, cheapest first.
 pub(super) fn candidates(reach: &Reach<'_>, risks: &Risks) -> Vec<Vec<usize>> {
     let links = reach.network.links();
     let (source, limit_ms) = (reach.flow.source, reach.flow.deadline_ms);
@@ -60,8 +60,7 @@ pub(super) fn candidates(reach: &Reach<'_>, risks: &Risks) -> Vec<Vec<usize>> {
     only_useful(reach, paths)
 }
 
-/// The surest path through each link that some path in time goes over, if it is in time itself;
-/// else the fastest.
+/// The most reliable and the fastest path through each useful link, if they meet the deadline.
 pub(super) fn through_each_link(reach: &Reach<'_>, risks: &Risks) -> Vec<Vec<usize>> {
     let (network, links) = (reach.network, reach.network.links());
     let (source, destination) = (reach.flow.source, reach.flow.destination);
@@ -80,7 +79,7 @@ pub(super) fn through_each_link(reach: &Reach<'_>, risks: &Risks) -> Vec<Vec<usi
     only_useful(reach, paths)
 }
 
-/// Drops what is late, doubled or leads through a node twice.
+/// Drops late, duplicate and non-simple paths.
 fn only_useful(reach: &Reach<'_>, mut paths: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
     let links = reach.network.links();
     let is_simple = |path: &Vec<usize>| {

@@ -1,25 +1,24 @@
 //! Standby links for given hot links.
 //!
-//! Each node that sends gets the ways on that its frame should take when its hot link failed: the
-//! surest path in the time that is left, which avoids the nodes that hold the frame already and
-//! does not share the risk that probably struck. If that begins with the link that failed, there is
-//! none: the frame is best sent once more. Nodes on that way that have no hot links get their next
-//! link.
+//! Each sender gets detours for the case that its hot link fails. A detour is the most reliable
+//! path within the remaining time. It avoids nodes that already hold the frame, and the shared
+//! risks of the failed link. If the best path begins with the failed link, the node simply
+//! retransmits. Nodes on a detour that have no hot links get its next link as a standby link.
 
-use super::Risks;
+use super::risks::Risks;
 use crate::{
     flow::{Reach, Standby},
     paths::lightest_in_time,
 };
 
-/// Standby links of one node at most. A third is hardly ever reached in time.
+/// Maximum standby links per node. The third is rarely reached in time.
 const LINKS_MAX: usize = 3;
-/// Ways on from a node that sends: for when its hot link failed, and then the first way too.
+/// Detours per sender: one for its hot link, and one in case that detour fails too.
 const DETOURS: usize = 2;
-/// What a hop weighs beside its miss: of equally sure ways the shorter one.
+/// Weight added per hop, which prefers the shorter of two equally reliable paths.
 const HOP: f64 = 1e-5;
 
-/// See the module. `hot`: of one node's links the first sent comes first.
+/// Computes the standby links. `hot` lists each node's links in sending order.
 pub(super) fn standby(reach: &Reach<'_>, risks: &Risks, hot: &[usize]) -> Vec<Standby> {
     let links = reach.network.links();
     let at_ms = arrivals(reach, hot);
@@ -45,7 +44,7 @@ pub(super) fn standby(reach: &Reach<'_>, risks: &Risks, hot: &[usize]) -> Vec<St
     standby
 }
 
-/// Ways from `node` to the destination after its first hot link failed, best first.
+/// Paths from `node` to the destination after its first hot link failed, best first.
 fn detours(
     reach: &Reach<'_>,
     risks: &Risks,
@@ -73,9 +72,9 @@ fn detours(
                 return f64::INFINITY;
             }
             if failed.contains(&link) {
-                return again(links[link].loss, *miss) + HOP;
+                return retry_miss(links[link].loss, *miss) + HOP;
             }
-            // Probability that what struck the others strikes here too.
+            // Probability that the cause of the earlier failures also affects this link.
             let same = failed.iter().map(|&failed| {
                 Risks::shared(reach.network, failed, link) / risks.miss[failed].max(HOP)
             });
@@ -95,12 +94,12 @@ fn detours(
     ways
 }
 
-/// Probability that a send fails after one over the same link did: the risks of a link last, its
-/// loss is drawn anew.
-fn again(loss: f64, miss: f64) -> f64 {
-    // Only the loss struck, and does not strike again.
-    let mended = loss * (1.0 - miss);
-    1.0 - mended / miss.max(f64::MIN_POSITIVE)
+/// Probability that a retransmission over the same link fails. Outages persist, whereas loss is
+/// independent.
+fn retry_miss(loss: f64, miss: f64) -> f64 {
+    // Probability that the first send was merely lost and the second succeeds.
+    let recovered = loss * (1.0 - miss);
+    1.0 - recovered / miss.max(f64::MIN_POSITIVE)
 }
 
 fn add(standby: &mut Vec<Standby>, node: usize, link: usize) {
@@ -114,7 +113,7 @@ fn add(standby: &mut Vec<Standby>, node: usize, link: usize) {
     }
 }
 
-/// When the first copy reaches each node over hot links if nothing fails.
+/// Arrival time of the first copy at each node over hot links, without failures.
 fn arrivals(reach: &Reach<'_>, hot: &[usize]) -> Vec<f64> {
     let mut at_ms = vec![f64::INFINITY; reach.network.nodes()];
     at_ms[reach.flow.source] = 0.0;
@@ -132,7 +131,7 @@ fn arrivals(reach: &Reach<'_>, hot: &[usize]) -> Vec<f64> {
     at_ms
 }
 
-/// Nodes that a frame at `node` may have come through, itself among them.
+/// The nodes that a frame at `node` may have passed through, including `node`.
 fn holders(reach: &Reach<'_>, hot: &[usize], node: usize) -> Vec<bool> {
     let mut holds = vec![false; reach.network.nodes()];
     holds[node] = true;
@@ -140,7 +139,7 @@ fn holders(reach: &Reach<'_>, hot: &[usize], node: usize) -> Vec<bool> {
     let mut changed = true;
     while changed {
         changed = false;
-        // Links stand in the order in which frames go, and this goes back.
+        // Links are in forwarding order, so iterating in reverse needs fewer passes.
         for of in hot.iter().rev().map(|&link| &reach.network.links()[link]) {
             if holds[of.to] && !holds[of.from] && of.to != reach.flow.source {
                 holds[of.from] = true;

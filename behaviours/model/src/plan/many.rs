@@ -1,32 +1,32 @@
-//! Many paths at once: the last resort where every link is bad.
+//! The fallback for networks in which every link is bad: flooding over many paths.
 //!
-//! A search that follows frames course by course gets lost in networks whose links lose every fifth
-//! frame, for every course is as probable as any other. There it is enough to know how sure a set
-//! of links is, and to take paths, the surest first, until it is sure enough.
+//! At around 20 % loss, all histories of a frame are similarly probable, and the main search cannot
+//! evaluate plans in time. This fallback needs only the reliability of a link set. It adds paths,
+//! most reliable first, until it meets the target.
 
-use super::Risks;
+use super::risks::Risks;
 use crate::{
     flow::Reach,
     paths::lightest_in_time,
     reliability::{Sampling, reliability_over},
 };
 
-/// Paths sought at most.
+/// Maximum number of paths.
 const PATHS_MAX: usize = 64;
-/// What a hop weighs beside its miss.
+/// Weight added per hop.
 const HOP: f64 = 1e-3;
-/// By how much a link grows heavier with each path over it.
+/// Penalty factor for a link, per path that uses it.
 const USED: f64 = 2.0;
-/// When there are enough paths, it is tried to do without some: as many as this, divided by the
-/// number of links, for each try takes longer the more there are.
+/// Work limit for removing paths afterwards. The number of attempts is this divided by the number
+/// of links, because each attempt takes longer with more links.
 const WITHOUT: usize = 400;
-/// Share of the misses that may be a matter of chance.
+/// Allowed sampling error, as a fraction of the misses.
 const DOUBT: f64 = 0.1;
-/// Answers are not made surer than this.
+/// Minimum width of the confidence interval.
 const WIDTH_MIN: f64 = 2e-5;
 
-/// Links by which a share `wanted` of the frames is in time if nothing is sent again, and that
-/// share; all useful links if they give less.
+/// Links that deliver the fraction `wanted` in time without retransmission, and their reliability.
+/// Returns all useful links if even these fall short.
 pub(super) fn links(reach: &Reach<'_>, risks: &Risks, wanted: f64) -> (Vec<usize>, f64) {
     let paths = paths(reach, risks);
     let share = |paths: &[Vec<usize>]| share(reach, paths.concat(), 1.0 - wanted);
@@ -54,12 +54,12 @@ pub(super) fn links(reach: &Reach<'_>, risks: &Risks, wanted: f64) -> (Vec<usize
     (paths.concat(), at)
 }
 
-/// What all links give together, each used once.
+/// The reliability of flooding over all links.
 pub(super) fn flood(reach: &Reach<'_>, doubt: f64) -> f64 {
     share(reach, useful(reach), doubt)
 }
 
-/// `miss`: of which order the misses are that matter.
+/// The reliability of `links`. `miss` is the miss rate of interest, which sets the precision.
 fn share(reach: &Reach<'_>, links: Vec<usize>, miss: f64) -> f64 {
     let sampling = Sampling {
         width_max: (DOUBT * miss).max(WIDTH_MIN),
@@ -68,7 +68,8 @@ fn share(reach: &Reach<'_>, links: Vec<usize>, miss: f64) -> f64 {
     reliability_over(reach.network, links, reach.flow, sampling).reliability
 }
 
-/// Sure paths that share little, each without the links of those before; the last is all the rest.
+/// Reliable, mostly disjoint paths, each without the links of earlier ones. The last entry holds
+/// all remaining links.
 fn paths(reach: &Reach<'_>, risks: &Risks) -> Vec<Vec<usize>> {
     let (source, limit_ms) = (reach.flow.source, reach.flow.deadline_ms);
     let mut rest = useful(reach);

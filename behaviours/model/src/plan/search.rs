@@ -1,4 +1,4 @@
-//! Adding paths where they gain most per send, taking links away that are not needed.
+//! The greedy search: adds the paths with the best gain per send, and removes unneeded links.
 
 use super::{
     candidates::{candidates, through_each_link},
@@ -6,29 +6,29 @@ use super::{
 };
 use crate::flow::Plan;
 
-/// Events that may be followed before it takes what it has: 30 ms, then as much again for plans
-/// that mend. Usual searches need a fifth.
+/// Events evaluated before the search stops with its best result: about 30 ms. Plans with recovery
+/// get the same amount again. A typical search needs a fifth.
 const EVENTS_MAX: usize = 100_000;
-/// Paths from which plans are grown.
+/// Number of starting paths.
 const STARTS: usize = 4;
-/// Times that a plan is extended by all paths, each followed by taking links away.
+/// Maximum rounds of adding each path and removing links again.
 const ROUNDS: usize = 3;
-/// A path that adds less than this many sends is not better for it.
+/// Minimum sends assumed for a path, so that nearly free ones do not dominate.
 const SENDS_MIN: f64 = 0.05;
 /// Values closer than this are equal.
 const EQUAL: f64 = 1e-9;
 
 #[derive(Debug)]
-pub(super) struct Search<'a> {
+pub(super) struct PlanSearch<'a> {
     pub(super) trials: Trials<'a>,
     /// Candidate paths, the cheapest first.
     paths: Vec<Vec<usize>>,
-    /// What the best single path gives.
+    /// Reliability of the best single path.
     pub(super) path: f64,
     events_max: usize,
 }
 
-impl<'a> Search<'a> {
+impl<'a> PlanSearch<'a> {
     pub(super) const fn new(trials: Trials<'a>) -> Self {
         Self {
             trials,
@@ -38,47 +38,50 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The best set of links that it finds; none if no path is in time.
+    /// The best set of links found, or `None` if no path is in time.
     ///
-    /// `mends`: nodes have standby links.
-    pub(super) fn best(&mut self, mends: bool) -> Option<Trial> {
+    /// With `recovers`, nodes have standby links.
+    pub(super) fn best(&mut self, recovers: bool) -> Option<Trial> {
         self.paths = candidates(self.trials.reach, &self.trials.risks);
         if self.paths.is_empty() {
             return None;
         }
-        let calm = self.grown();
-        if !mends {
-            return Some(calm);
+        let plain = self.grown();
+        if !recovers {
+            return Some(plain);
         }
         self.events_max = self.trials.events() + EVENTS_MAX;
         let mut best = self.best_path();
-        if !self.trials.is_enough(&best) || best.cost > calm.cost {
+        if !self.trials.is_enough(&best) || best.cost > plain.cost {
             let grown = self.grow(best.clone());
             let grown = self.shrink(grown);
             self.keep_better(&mut best, grown);
-            // What meets the target without mending needs fewer links with it.
-            let mended = self.trials.look(&calm.hot, true);
-            let shrunk = self.shrink(mended);
+            // A plan that meets the target without recovery needs fewer links with it.
+            let recovering = self.trials.evaluate(&plain.hot, true);
+            let shrunk = self.shrink(recovering);
             self.keep_better(&mut best, shrunk);
         }
         Some(best)
     }
 
-    /// What is still needed of `hot`; none if that is not enough.
-    pub(super) fn kept(&mut self, hot: &[usize], mends: bool) -> Option<Trial> {
-        let kept = self.trials.look(hot, mends);
+    /// The links of `hot` that are still needed, or `None` if they miss the target.
+    pub(super) fn kept(&mut self, hot: &[usize], recovers: bool) -> Option<Trial> {
+        let kept = self.trials.evaluate(hot, recovers);
         self.trials.is_enough(&kept).then(|| self.shrink(kept))
     }
 
     pub(super) fn plan(&self, trial: &Trial) -> Plan {
-        self.trials.plan(&trial.hot, trial.mends)
+        self.trials.plan(&trial.hot, trial.recovers)
     }
 
-    /// Grows a plan from each of the best paths. Without standby links: looks are ten times as
-    /// quick then.
+    /// Grows a plan from each of the best paths. Omits standby links, which makes evaluation ten
+    /// times faster.
     fn grown(&mut self) -> Trial {
         let paths = self.paths.clone();
-        let mut starts: Vec<Trial> = paths.iter().map(|path| self.look(path, false)).collect();
+        let mut starts: Vec<Trial> = paths
+            .iter()
+            .map(|path| self.evaluate(path, false))
+            .collect();
         starts.sort_by(|a, b| self.trials.order(a, b));
         let mut best = starts[0].clone();
         for start in starts.into_iter().take(STARTS) {
@@ -94,15 +97,15 @@ impl<'a> Search<'a> {
     fn best_path(&mut self) -> Trial {
         let mut best: Option<Trial> = None;
         for path in self.paths.clone() {
-            // Mending costs sends and saves none.
-            let calm = self.look(&path, false).cost;
+            // Recovery only adds sends, so the cost without it is a lower bound.
+            let plain = self.evaluate(&path, false).cost;
             if let Some(best) = &best
                 && self.trials.is_enough(best)
-                && self.trials.value(best) <= calm
+                && self.trials.value(best) <= plain
             {
                 continue;
             }
-            let next = self.look(&path, true);
+            let next = self.evaluate(&path, true);
             match &mut best {
                 Some(best) => self.keep_better(best, next),
                 None => best = Some(next),
@@ -111,20 +114,20 @@ impl<'a> Search<'a> {
         best.expect("there is a path")
     }
 
-    fn look(&mut self, path: &[usize], mends: bool) -> Trial {
-        let trial = self.trials.look(path, mends);
+    fn evaluate(&mut self, path: &[usize], recovers: bool) -> Trial {
+        let trial = self.trials.evaluate(path, recovers);
         self.path = self.path.max(trial.low);
         trial
     }
 
-    /// Adds paths until the target is met, each time the one that gains most per send.
+    /// Adds the path with the best gain per send until the target is met.
     fn grow(&mut self, mut at: Trial) -> Trial {
         let mut paths = self.paths.clone();
         let mut has_all = false;
-        while !self.trials.is_enough(&at) && !self.is_tired() {
+        while !self.trials.is_enough(&at) && !self.is_exhausted() {
             let mut best: Option<(f64, Trial)> = None;
             for path in &paths {
-                if self.is_tired() {
+                if self.is_exhausted() {
                     break;
                 }
                 let next = self.with(&at, path);
@@ -149,18 +152,18 @@ impl<'a> Search<'a> {
         at
     }
 
-    /// Takes links away, each time the one that saves most, while the target is still met.
+    /// Removes the link that saves most, as long as the target is still met.
     fn shrink(&mut self, mut at: Trial) -> Trial {
         let floor = self.trials.floor(&at, self.path);
         loop {
             let mut value = self.trials.value(&at) - EQUAL;
             let mut best = None;
             for link in at.hot.clone() {
-                if self.is_tired() {
+                if self.is_exhausted() {
                     break;
                 }
                 let rest = at.hot.iter().copied().filter(|&other| other != link);
-                let next = self.trials.look(&rest.collect::<Vec<_>>(), at.mends);
+                let next = self.trials.evaluate(&rest.collect::<Vec<_>>(), at.recovers);
                 if next.low >= floor && self.trials.value(&next) < value {
                     value = self.trials.value(&next) - EQUAL;
                     best = Some(next);
@@ -173,12 +176,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds each path once, though the target is met, and takes away what it makes needless.
+    /// Local search: adds each path in turn, then removes the links that became unnecessary.
     fn extend(&mut self, mut at: Trial) -> Trial {
         for _ in 0..ROUNDS {
             let before = at.clone();
             for path in self.paths.clone() {
-                if self.is_tired() {
+                if self.is_exhausted() {
                     return at;
                 }
                 let more = self.with(&at, &path);
@@ -194,7 +197,7 @@ impl<'a> Search<'a> {
 
     fn with(&mut self, at: &Trial, path: &[usize]) -> Trial {
         let hot: Vec<usize> = at.hot.iter().chain(path).copied().collect();
-        self.trials.look(&hot, at.mends)
+        self.trials.evaluate(&hot, at.recovers)
     }
 
     fn keep_better(&self, best: &mut Trial, next: Trial) {
@@ -203,7 +206,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn is_tired(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.trials.events() > self.events_max
     }
 }

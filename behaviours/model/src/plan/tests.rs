@@ -1,9 +1,10 @@
-//! Plans of drawn networks: what they promise, what they send, and when they are kept.
+//! Reliability, cost and revision of plans on example and random networks.
 
 use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 use super::*;
 use crate::{
+    Network,
     network::{Flow, Link},
     rule::{Prediction, predict},
 };
@@ -40,7 +41,7 @@ fn hot(plan: &Plan) -> Vec<usize> {
 }
 
 #[test]
-fn figure_5_floods_when_time_is_short_and_resends_when_it_is_not() {
+fn figure_5_floods_or_resends_depending_on_deadline() {
     let (tight, prediction) = planned(&figure_5(), 35.0, goal(0.98, true));
     let mut links = hot(&tight);
     links.sort_unstable();
@@ -70,8 +71,9 @@ fn without_a_path_in_time_the_plan_is_empty() {
 }
 
 #[test]
-fn a_path_that_fails_with_the_first_one_is_no_second_one() {
-    // Three ways of two links; the second and cheapest beside the first shares its risk.
+fn second_path_avoids_shared_risk() {
+    // Three paths of two links. The second is cheaper than the third, but shares a risk with the
+    // first.
     let mut links = Vec::new();
     for (way, groups) in [vec![0], vec![0], vec![1]].into_iter().enumerate() {
         for (from, to) in [(0, way + 1), (way + 1, 4)] {
@@ -91,7 +93,7 @@ fn a_path_that_fails_with_the_first_one_is_no_second_one() {
 }
 
 #[test]
-fn a_target_out_of_reach_still_gets_nearly_all_there_is() {
+fn unattainable_target_gets_nearly_maximum_reliability() {
     let (_, prediction) = planned(&figure_5(), 35.0, goal(0.999, true));
     assert!(
         (prediction.reliability - 0.986_542).abs() < 1e-6,
@@ -119,7 +121,7 @@ fn any_network(rng: &mut impl Rng) -> Network {
 }
 
 #[test]
-fn plans_cost_hardly_more_than_the_best_of_all_sets_of_links() {
+fn cost_is_near_the_brute_force_optimum() {
     let mut rng = ChaCha12Rng::seed_from_u64(3);
     let (mut cost, mut least, mut met) = (0.0, 0.0, 0);
     for _ in 0..8 {
@@ -140,7 +142,7 @@ fn plans_cost_hardly_more_than_the_best_of_all_sets_of_links() {
                 0,
             )
         });
-        // The target is planned for with a tenth of the misses to spare.
+        // Plans keep a tenth of the allowed misses as a margin.
         let enough = sets.filter(|set| set.reliability >= 1.0 - 0.9 * (1.0 - target));
         let best = enough.map(|set| set.cost).fold(f64::INFINITY, f64::min);
         if best.is_finite() {
@@ -185,8 +187,8 @@ fn a_revised_plan_is_as_good_as_a_new_one() {
     }
 }
 
-/// `ways` from node 0 to the last one, each over a node of its own; every link loses `loss`.
-fn beside_each_other(ways: usize, loss: f64) -> Network {
+/// `ways` parallel two-hop paths from node 0 to the last node. Every link has the given `loss`.
+fn parallel_paths(ways: usize, loss: f64) -> Network {
     let links = (1..=ways).flat_map(|way| {
         [(0, way), (way, ways + 1)].map(|(from, to)| Link {
             loss,
@@ -199,7 +201,7 @@ fn beside_each_other(ways: usize, loss: f64) -> Network {
 #[test]
 fn many_bad_paths_are_as_good_as_few_good_ones() {
     for (ways, loss, target, needed) in [(16, 0.3, 0.999, 11), (16, 0.5, 0.98, 14)] {
-        let network = beside_each_other(ways, loss);
+        let network = parallel_paths(ways, loss);
         let (plan, prediction) = planned(&network, 20.0, goal(target, false));
         assert!(prediction.reliability >= target, "{prediction:?}");
         assert_eq!(plan.hot.len(), 2 * needed);
@@ -207,7 +209,7 @@ fn many_bad_paths_are_as_good_as_few_good_ones() {
 }
 
 #[test]
-fn a_link_that_hardly_works_is_no_standby_for_a_good_one() {
+fn avoids_very_lossy_standby_link() {
     for loss in [0.8, 1.0] {
         let mut links = figure_5().links().to_vec();
         links[0].loss = loss;
@@ -222,7 +224,7 @@ fn a_link_that_hardly_works_is_no_standby_for_a_good_one() {
 }
 
 #[test]
-fn a_long_chain_is_planned_though_anything_cubic_would_take_minutes() {
+fn plans_a_long_chain_in_subcubic_time() {
     let links = (0..2_000).map(|node| Link {
         loss: 1e-4,
         ..Link::new(node, node + 1, 1.0)

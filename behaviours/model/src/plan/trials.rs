@@ -1,43 +1,47 @@
-//! Sets of hot links and what comes of them.
+//! Evaluates and compares sets of hot links.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use super::{GAIN, Goal, Risks, budget, detours};
+use super::{
+    detours,
+    goal::{GAIN, Goal, budget},
+    risks::Risks,
+};
 use crate::{
     flow::{Plan, Reach},
-    rule::Looker,
+    rule::QuickPredictor,
 };
 
-/// Share of the budget that a look at a plan may leave undecided.
+/// Fraction of the miss budget that an evaluation may leave undecided.
 const DOUBT: f64 = 0.1;
-/// What it is worth, in sends of cost 1, to miss nothing instead of all that the budget allows.
+/// Cost of using the whole miss budget, in sends of cost 1.
 const SPARE: f64 = 1.0;
 
-/// Hot links and what comes of them.
+/// A set of hot links with its evaluation.
 #[derive(Clone, Debug)]
 pub(super) struct Trial {
     /// The links, in plan order.
     pub(super) hot: Vec<usize>,
     /// Whether nodes have standby links.
-    pub(super) mends: bool,
-    /// Share of the frames that is in time, at least.
+    pub(super) recovers: bool,
+    /// Lower bound of the fraction of frames in time.
     pub(super) low: f64,
     /// Cost of the sends of a frame.
     pub(super) cost: f64,
 }
 
-/// Looks at sets of hot links, at each once.
+/// Evaluates sets of hot links and caches the results.
 #[derive(Debug)]
 pub(super) struct Trials<'a> {
     pub(super) reach: &'a Reach<'a>,
     pub(super) risks: Risks,
     pub(super) target: f64,
-    /// Share of missed frames to plan for.
+    /// Fraction of frames that the plan may miss.
     budget: f64,
-    /// Place of each link in a plan: the nearer to the source, then the surer.
+    /// Rank of each link in a plan: by delay from the source, then by reliability.
     rank: Vec<usize>,
     known: BTreeMap<(bool, Vec<usize>), Trial>,
-    looker: Looker,
+    predictor: QuickPredictor,
     events: usize,
 }
 
@@ -52,8 +56,8 @@ impl<'a> Trials<'a> {
             nearer.then(risks.miss[a].total_cmp(&risks.miss[b]))
         });
         let mut rank = vec![0; links.len()];
-        for (place, &link) in order.iter().enumerate() {
-            rank[link] = place;
+        for (position, &link) in order.iter().enumerate() {
+            rank[link] = position;
         }
         Self {
             reach,
@@ -62,32 +66,34 @@ impl<'a> Trials<'a> {
             budget: budget(goal),
             rank,
             known: BTreeMap::new(),
-            looker: Looker::default(),
+            predictor: QuickPredictor::default(),
             events: 0,
         }
     }
 
-    /// Events followed so far, over all looks: a measure of time that is equal on all machines.
+    /// Events evaluated so far: a deterministic measure of running time.
     pub(super) const fn events(&self) -> usize {
         self.events
     }
 
-    /// What comes of these links. Those that lead nowhere are left out.
-    pub(super) fn look(&mut self, hot: &[usize], mends: bool) -> Trial {
-        let key = (mends, self.useful(hot));
+    /// Evaluates `hot`, without links that are on no path to the destination.
+    pub(super) fn evaluate(&mut self, hot: &[usize], recovers: bool) -> Trial {
+        let key = (recovers, self.useful(hot));
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
-        let plan = self.plan(&key.1, mends);
-        let glance = self.looker.glance(self.reach, &plan, DOUBT * self.budget);
+        let plan = self.plan(&key.1, recovers);
+        let glance = self
+            .predictor
+            .glance(self.reach, &plan, DOUBT * self.budget);
         self.events += glance.events;
-        if mends {
-            // Detours are sought over all links, from each node that sends.
+        if recovers {
+            // Account for the detour search, which scans all links for each sender.
             self.events += key.1.len() * self.rank.len();
         }
         let trial = Trial {
             hot: key.1.clone(),
-            mends,
+            recovers,
             low: glance.low,
             cost: glance.cost,
         };
@@ -96,15 +102,15 @@ impl<'a> Trials<'a> {
     }
 
     /// The plan with these hot links.
-    pub(super) fn plan(&self, hot: &[usize], mends: bool) -> Plan {
+    pub(super) fn plan(&self, hot: &[usize], recovers: bool) -> Plan {
         let mut plan = Plan::eager(hot.iter().copied());
-        if mends {
+        if recovers {
             plan.standby = detours::standby(self.reach, &self.risks, hot);
         }
         plan
     }
 
-    /// Whether the target is met with something to spare.
+    /// Whether the target is met, including the margin.
     pub(super) fn is_enough(&self, trial: &Trial) -> bool {
         trial.low >= 1.0 - self.budget
     }
@@ -115,17 +121,17 @@ impl<'a> Trials<'a> {
         useful.count() <= trial.hot.len()
     }
 
-    /// How much of `low` the target asks for.
+    /// `low`, capped at the required reliability.
     pub(super) fn needed(&self, low: f64) -> f64 {
         low.min(1.0 - self.budget)
     }
 
-    /// What the links cost, and what is missed, in the same unit.
+    /// The objective to minimise: link cost plus the misses in miss budgets.
     pub(super) fn value(&self, trial: &Trial) -> f64 {
         trial.cost + SPARE * (1.0 - trial.low) / self.budget
     }
 
-    /// The better one is less. Those that miss the target are compared by how far.
+    /// Orders better trials first. Trials below the target are compared by reliability.
     pub(super) fn order(&self, one: &Trial, other: &Trial) -> Ordering {
         let meets = |trial: &Trial| (self.is_enough(trial), trial.low >= self.target);
         meets(other).cmp(&meets(one)).then_with(|| {
@@ -137,8 +143,8 @@ impl<'a> Trials<'a> {
         })
     }
 
-    /// How little may be in time after links are taken from `trial`. `path`: what the best single
-    /// path gives.
+    /// The minimum reliability to keep when removing links from `trial`. `path` is the reliability
+    /// of the best single path.
     pub(super) fn floor(&self, trial: &Trial, path: f64) -> f64 {
         if self.is_enough(trial) {
             return 1.0 - self.budget;
@@ -151,7 +157,7 @@ impl<'a> Trials<'a> {
         }
     }
 
-    /// Links on a way from source to destination, in plan order.
+    /// The links on a path from source to destination, in plan order.
     pub(super) fn useful(&self, hot: &[usize]) -> Vec<usize> {
         let (links, flow) = (self.reach.network.links(), self.reach.flow);
         let mut after = vec![false; self.reach.network.nodes()];

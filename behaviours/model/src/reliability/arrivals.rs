@@ -1,16 +1,16 @@
-//! When frames arrive, in many scenarios at once: a bit for each, 64 to a word.
+//! Computes frame arrivals in many scenarios at once, with one bit per scenario.
 //!
-//! A scenario says of each link whether it is up. Dijkstra's algorithm runs over sets of scenarios:
-//! an event is that a frame arrives at a node at one moment in some of them; those in which the
-//! node had it before drop out, the others go on over each link in which it is up. Each scenario
-//! gets its own earliest arrival, however many paths there are.
+//! A scenario fixes which links are up. Dijkstra's algorithm runs on sets of scenarios: an event is
+//! an arrival at a node in some of them. Scenarios in which the node already has the frame drop
+//! out. The others continue over each link that is up. Each scenario thus gets its own earliest
+//! arrival, regardless of the number of paths.
 //!
 //! Source: Opus 3.4; Dijkstra 1959.
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
-/// Words that go through the network together: as much as makes the heap's work small, and as
-/// little as keeps all nodes in the nearest cache.
+/// Words processed together. Large enough to amortise the heap, and small enough to keep all nodes
+/// in the cache.
 pub(super) const BLOCK: usize = 64;
 
 /// Scenarios of one block.
@@ -19,18 +19,18 @@ pub(super) type Block = [u64; BLOCK];
 /// A link as the search sees it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hop {
-    /// Its position, which is also that of its row.
+    /// Index of the link and of its row in `up`.
     pub(super) link: usize,
     pub(super) head: usize,
     pub(super) delay_ms: f64,
 }
 
-/// Where frames go: the same for all scenarios.
+/// The topology and flow, which are the same in all scenarios.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Course<'a> {
+pub(super) struct Topology<'a> {
     /// The hops that begin at each node.
     pub(super) hops: &'a [Vec<Hop>],
-    /// Least delay from each node to the destination; what cannot be in time is not followed.
+    /// Minimum delay from each node to the destination, used to prune late copies.
     pub(super) remaining_ms: &'a [f64],
     pub(super) from: usize,
     pub(super) to: usize,
@@ -40,10 +40,10 @@ pub(super) struct Course<'a> {
 /// Working memory, kept between blocks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arrivals {
-    /// In which scenarios each node has the frame.
+    /// For each node, the scenarios in which it has the frame.
     reached: Vec<Block>,
     events: BinaryHeap<Event>,
-    /// The scenarios of each event, and which of them are free to be used again.
+    /// Scenario sets of the pending events. `free` lists the unused entries.
     sets: Vec<Block>,
     free: Vec<usize>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Arrivals {
 #[derive(Clone, Copy, Debug)]
 struct Event {
     at_ms: f64,
-    /// Number in the order in which they were found.
+    /// Sequence number, which breaks ties.
     number: usize,
     node: usize,
     /// Position of its scenarios.
@@ -60,27 +60,28 @@ struct Event {
 }
 
 impl Arrivals {
-    /// In which scenarios a frame is in time; `up` says of each link in which it is up.
-    pub(super) fn run(&mut self, course: Course<'_>, up: &[Block]) -> Block {
+    /// The scenarios in which a frame is in time. `up` holds the scenarios in which each link is
+    /// up.
+    pub(super) fn run(&mut self, topology: Topology<'_>, up: &[Block]) -> Block {
         self.reached.clear();
-        self.reached.resize(course.hops.len(), [0; BLOCK]);
+        self.reached.resize(topology.hops.len(), [0; BLOCK]);
         let mut number = 0;
-        self.add(0.0, number, course.from, &[u64::MAX; BLOCK]);
+        self.add(0.0, number, topology.from, &[u64::MAX; BLOCK]);
         while let Some(event) = self.events.pop() {
             self.free.push(event.set);
             let mut first = self.sets[event.set];
             remove(&mut first, &self.reached[event.node]);
-            remove(&mut first, &self.reached[course.to]);
+            remove(&mut first, &self.reached[topology.to]);
             if is_empty(&first) {
                 continue;
             }
             add(&mut self.reached[event.node], &first);
-            if event.node == course.to {
+            if event.node == topology.to {
                 continue;
             }
-            for hop in &course.hops[event.node] {
+            for hop in &topology.hops[event.node] {
                 let at_ms = event.at_ms + hop.delay_ms;
-                if at_ms + course.remaining_ms[hop.head] > course.latest_ms {
+                if at_ms + topology.remaining_ms[hop.head] > topology.latest_ms {
                     continue;
                 }
                 let mut through = first;
@@ -92,7 +93,7 @@ impl Arrivals {
                 }
             }
         }
-        self.reached[course.to]
+        self.reached[topology.to]
     }
 
     fn add(&mut self, at_ms: f64, number: usize, node: usize, scenarios: &Block) {

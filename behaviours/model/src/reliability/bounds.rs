@@ -1,27 +1,27 @@
-//! Bounds of reliability that need no more than a path and a cut.
+//! Reliability bounds from one path and one cut.
 //!
-//! A frame arrives at least if the surest path is up. It arrives at most if not all links of a cut
-//! are down. Links with shared-risk groups fail together more often than independent ones would, so
-//! the probability of that is at least the product of theirs.
+//! A frame arrives if the most reliable path is up, and is lost if all links of a cut are down.
+//! Shared risks make joint failures more likely, so the product of the links' failure probabilities
+//! is a lower bound for the cut.
 //!
 //! Source: Opus 3.4; Esary and Proschan 1963, "Coherent structures of non-identical components".
 
 use std::collections::VecDeque;
 
-use super::{reduce::Reduced, surest::Search};
+use super::{reduce::Reduced, surest::PathSearch};
 
-/// What the truth is certainly between.
+/// Bounds that hold with certainty.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Bounds {
-    /// The surest path that is in time.
+    /// Reliability of the best path that meets the deadline.
     pub low: f64,
-    /// The likeliest cut, its links failing independently.
+    /// One minus the probability of the likeliest cut, assuming independent links.
     pub high: f64,
 }
 
-/// Bounds of a network from which only was taken what is on no path in time.
+/// Bounds for a network from which only links on no timely path have been removed.
 pub(super) fn bounds(reduced: &Reduced) -> Bounds {
-    let surest = Search::new(reduced).surest(&reduced.variables());
+    let surest = PathSearch::new(reduced).surest(&reduced.variables());
     Bounds {
         low: surest.map_or(0.0, |path| path.probability),
         high: 1.0 - cut(reduced),
@@ -30,8 +30,8 @@ pub(super) fn bounds(reduced: &Reduced) -> Bounds {
 
 /// The probability that all segments of the likeliest cut are down, as if they were independent.
 ///
-/// Its logarithm is the smallest cut by the logarithms of the segments' own, which a greatest flow
-/// finds. Source: Edmonds and Karp 1972.
+/// With negative log probabilities as capacities, this is a minimum cut, found by maximum flow.
+/// Source: Edmonds and Karp 1972.
 fn cut(reduced: &Reduced) -> f64 {
     let down: Vec<f64> = reduced
         .segments
@@ -62,9 +62,9 @@ fn cut(reduced: &Reduced) -> f64 {
 struct Residual {
     from: usize,
     to: usize,
-    /// Where each arc leads.
+    /// Head of each arc.
     heads: Vec<usize>,
-    /// How much more each arc can take.
+    /// Residual capacity of each arc.
     rest: Vec<f64>,
     /// Arcs that begin at each node.
     outgoing: Vec<Vec<usize>>,
@@ -88,7 +88,7 @@ impl Residual {
         flow
     }
 
-    /// The arc by which each node is reached with the fewest arcs; the source by one of no meaning.
+    /// Breadth-first search. Returns the arc that reaches each node, and a dummy for the source.
     fn search(&self) -> Vec<Option<usize>> {
         let mut before = vec![None; self.outgoing.len()];
         before[self.from] = Some(usize::MAX);
@@ -105,7 +105,7 @@ impl Residual {
         before
     }
 
-    /// Sends what it can over the path that was found. Returns whether that has an end.
+    /// Augments along the path found. Returns whether its bottleneck is finite.
     fn push(&mut self, before: &[Option<usize>]) -> bool {
         let mut path = Vec::new();
         let mut node = self.to;

@@ -1,22 +1,22 @@
-//! What a share of drawn scenarios says of the truth.
+//! Confidence intervals for a sampled proportion.
 
 use std::ops::RangeInclusive;
 
-/// Halvings of an interval until it is as narrow as floats are.
+/// Bisection steps needed to reach floating-point precision.
 const HALVINGS: usize = 60;
 
-/// Where a probability can be if `hits` of `draws` had it: it is outside with a probability of at
-/// most `doubt`.
+/// A confidence interval for a probability, given `hits` of `draws`. It misses with a probability
+/// of at most `alpha`.
 ///
-/// `draws` are independent, but each may have a probability of its own: the interval is then of
-/// their mean. It holds for any number of draws, also where none or all hit, and is about a sixth
-/// wider than the narrowest. Panics without draws. Source: Hoeffding 1963, "Probability
-/// inequalities for sums of bounded random variables", theorem 1, the first of its bounds.
-pub(super) fn interval(hits: u64, draws: u64, doubt: f64) -> RangeInclusive<f64> {
-    assert!(draws > 0, "nothing was drawn");
+/// The draws must be independent. If their probabilities differ, the interval covers the mean. It
+/// is valid for any number of draws, even if none or all hit, and is about a sixth wider than
+/// optimal. Panics without draws. Source: Hoeffding 1963, "Probability inequalities for sums of
+/// bounded random variables", theorem 1, first bound.
+pub(super) fn interval(hits: u64, draws: u64, alpha: f64) -> RangeInclusive<f64> {
+    assert!(draws > 0, "an interval needs at least one draw");
     let share = hits as f64 / draws as f64;
-    // Half of the doubt on each side.
-    let surprise_max = libm::log(2.0 / doubt) / draws as f64;
+    // Each side gets half of the error probability.
+    let surprise_max = libm::log(2.0 / alpha) / draws as f64;
     let border = |mut inside: f64, mut outside: f64| {
         for _ in 0..HALVINGS {
             let middle = f64::midpoint(inside, outside);
@@ -31,18 +31,18 @@ pub(super) fn interval(hits: u64, draws: u64, doubt: f64) -> RangeInclusive<f64>
     border(share, 0.0)..=border(share, 1.0)
 }
 
-/// Draws after which an [`interval`] is at most `width` wide, whatever the share.
+/// Number of draws that makes any [`interval`] at most `width` wide.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "positive; more than there are numbers of 64 bits saturate"
+    reason = "the value is positive, and the cast saturates"
 )]
-pub(super) fn draws_for(width: f64, doubt: f64) -> u64 {
+pub(super) fn draws_for(width: f64, alpha: f64) -> u64 {
     // The divergence is at least twice the square of the distance.
-    (2.0 * libm::log(2.0 / doubt) / (width * width)).ceil() as u64
+    (2.0 * libm::log(2.0 / alpha) / (width * width)).ceil() as u64
 }
 
-/// Kullback and Leibler's divergence of a coin of `share` from one of `other`, in nats.
+/// Kullback-Leibler divergence between two Bernoulli distributions, in nats.
 fn divergence(share: f64, other: f64) -> f64 {
     let part = |share: f64, other: f64| {
         if share > 0.0 {

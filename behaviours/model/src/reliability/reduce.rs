@@ -1,14 +1,13 @@
-//! What is left of a network when all that a deadline cannot tell apart is merged.
+//! Series-parallel reductions that preserve reliability under a deadline.
 //!
-//! Links that are never up or on no path in time go. A node with one way through it joins two links
-//! in series; the way back is another. Parallel links of equal delay and groups become one, and one
-//! that always has a better beside it goes. A shared-risk group of one link is part of that link;
-//! two groups of the same links are one. Parallel links of different delays stay: a path may have
-//! time for one of them only.
+//! Links that are never up or on no timely path are removed. A node with a single way through it
+//! joins two links in series, separately for each direction. Parallel links with equal delay and
+//! groups merge, and dominated ones are removed. A shared-risk group with one link folds into that
+//! link, and groups with the same links merge. Parallel links with different delays stay separate,
+//! because a path may have time for only one.
 //!
-//! Source: Opus 3.4; the reductions of two-terminal reliability (Satyanarayana and Wood 1985, "A
-//! linear-time algorithm for computing k-terminal reliability in series-parallel networks") as far
-//! as they hold with delays.
+//! Source: Opus 3.4; Satyanarayana and Wood 1985, "A linear-time algorithm for computing k-terminal
+//! reliability in series-parallel networks", restricted to the reductions that hold with delays.
 
 use std::{collections::BTreeMap, mem};
 
@@ -17,7 +16,7 @@ use crate::{
     network::{Flow, Network, latest_ms},
 };
 
-/// Nodes, segments and groups from `from` to `to`; positions are not those of the network.
+/// A reduced network for the flow from `from` to `to`. Its indices differ from the original's.
 #[derive(Debug)]
 pub(super) struct Reduced {
     pub(super) nodes: usize,
@@ -26,7 +25,8 @@ pub(super) struct Reduced {
     /// The last moment at which a frame is in time, milliseconds.
     pub(super) latest_ms: f64,
     pub(super) segments: Vec<Segment>,
-    /// Probability that each shared-risk group is up; above 0, below 1, of two segments or more.
+    /// Probability that each shared-risk group is up, strictly between 0 and 1. Each group has at
+    /// least two segments.
     pub(super) groups: Vec<f64>,
 }
 
@@ -43,10 +43,10 @@ pub(super) struct Segment {
 }
 
 impl Reduced {
-    /// What the `links` of a network are for a flow between two different nodes, without those that
-    /// are on no path in time.
+    /// Builds the subnetwork of `links` for a flow between two distinct nodes. Drops links on no
+    /// timely path.
     ///
-    /// `links`: positions, each at most once.
+    /// `links` are distinct indices.
     pub(super) fn new(
         network: &Network,
         links: impl IntoIterator<Item = usize>,
@@ -81,7 +81,7 @@ impl Reduced {
         reduced
     }
 
-    /// Merges all that the deadline cannot tell apart; the reliability stays the same.
+    /// Applies all reductions. The reliability is unchanged.
     pub(super) fn reduce(&mut self) {
         loop {
             self.merge_parallel();
@@ -99,20 +99,21 @@ impl Reduced {
         segment.up * groups.product::<f64>()
     }
 
-    /// The probability of being up of what is uncertain: segments that may be down, then groups.
+    /// The probability that each uncertain variable is up: first segments that can fail, then
+    /// groups.
     pub(super) fn variables(&self) -> Vec<f64> {
         let segments = self.segments.iter().map(|segment| segment.up);
         let uncertain = segments.filter(|&up| up < 1.0);
         uncertain.chain(self.groups.iter().copied()).collect()
     }
 
-    /// Least delay from each node to `to`, milliseconds; infinite where no segments lead there.
+    /// Minimum delay from each node to `to`, milliseconds; infinite if there is no path.
     pub(super) fn remaining_ms(&self) -> Vec<f64> {
         let back = |segment: &Segment| (segment.head, segment.tail);
         self.distances(self.to, back)
     }
 
-    /// Least delays from `source` over segments between the ends that `ends` says.
+    /// Minimum delays from `source`. `ends` gives the direction of each segment.
     fn distances(&self, source: usize, ends: impl Fn(&Segment) -> (usize, usize)) -> Vec<f64> {
         let mut links = vec![Vec::new(); self.nodes];
         for segment in &self.segments {
@@ -139,7 +140,8 @@ impl Reduced {
         self.drop_delays();
     }
 
-    /// No delays if even the slowest path is in time: then parallel links differ by nothing else.
+    /// Zeroes all delays if even the slowest path is in time, so that more parallel links can
+    /// merge.
     fn drop_delays(&mut self) {
         // A path leaves each node once.
         let mut slowest = vec![0.0_f64; self.nodes];
@@ -153,7 +155,7 @@ impl Reduced {
         }
     }
 
-    /// Leaves no node without a segment but the two ends.
+    /// Removes isolated nodes other than the two ends.
     fn renumber_nodes(&mut self) {
         let ends = self
             .segments
@@ -172,7 +174,7 @@ impl Reduced {
         self.nodes = used.len();
     }
 
-    /// One group for all that take down the same segments, and none for a single segment.
+    /// Merges groups with the same segments, and folds a group with one segment into that segment.
     fn merge_groups(&mut self) {
         let mut members = vec![Vec::new(); self.groups.len()];
         for (position, segment) in self.segments.iter_mut().enumerate() {
@@ -197,11 +199,11 @@ impl Reduced {
         }
     }
 
-    /// One segment for parallel ones of equal delay and groups; none that has a better beside it.
+    /// Merges parallel segments with equal delay and groups, and drops dominated ones.
     fn merge_parallel(&mut self) {
         self.segments.sort_by(|a, b| {
             let ends = (a.tail, a.head).cmp(&(b.tail, b.head));
-            // Of equal delay, the surest first.
+            // Among equal delays, the most reliable comes first.
             ends.then(a.delay_ms.total_cmp(&b.delay_ms))
                 .then(b.up.total_cmp(&a.up))
         });
@@ -237,7 +239,7 @@ impl Reduced {
         self.segments = kept;
     }
 
-    /// Joins the segments at nodes through which each leads one way only. Returns whether any did.
+    /// Joins segments in series. Returns whether any were joined.
     fn merge_series(&mut self) -> bool {
         let mut incoming = vec![Vec::new(); self.nodes];
         let mut outgoing = vec![Vec::new(); self.nodes];
@@ -280,7 +282,8 @@ impl Reduced {
 
     /// The pairs of segments by which a path can pass a node, if no two pairs share a segment.
     fn ways_through(&self, incoming: &[usize], outgoing: &[usize]) -> Option<Vec<(usize, usize)>> {
-        // Of three segments two share the next one, but for parallel ones, which may stay.
+        // With three segments on one side, two pairs share a segment. Parallel segments are an
+        // exception, but need not be merged.
         if incoming.len().max(outgoing.len()) > 2 {
             return None;
         }
@@ -302,7 +305,7 @@ impl Reduced {
 }
 
 impl Segment {
-    /// Both in series; they have no node in common but the one between them.
+    /// Joins two segments in series. They must share only the node between them.
     fn then(&self, next: &Self) -> Self {
         let mut groups = [&self.groups[..], &next.groups[..]].concat();
         groups.sort_unstable();

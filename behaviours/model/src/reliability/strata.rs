@@ -1,11 +1,11 @@
-//! The states of a reduced network, sorted by paths: those in which a frame is in time, those in
-//! which it is not, and a rest that is drawn from.
+//! Partitions the states of a reduced network into timely states, late states, and a rest for
+//! sampling.
 //!
-//! A *stratum* is all states in which some variables are up and some are down. The likeliest one is
-//! sorted next. If no path in time is left in it, no frame is. Otherwise some path needs the
-//! variables x1 to xk: with all of them up a frame is in time, and the first of them that is down
-//! makes k strata that have no state in common. What is common is sorted first, so what remains is
-//! rare, and drawing from it alone tells rare misses by few scenarios.
+//! A *stratum* is the set of states in which some variables are fixed as up or down. The most
+//! probable stratum is split next. If it has no timely path, all its states are late. Otherwise,
+//! some path needs the variables x1 to xk. If all are up, the frame is in time, and the first one
+//! down defines k disjoint strata. Only rare states remain, so sampling them estimates rare misses
+//! with few scenarios.
 //!
 //! Source: Opus 3.4; Dotson and Gobien 1979, "A new analysis technique for probabilistic graphs".
 
@@ -16,24 +16,24 @@ use rand::RngExt;
 use super::{
     arrivals::{BLOCK, Block},
     reduce::Reduced,
-    surest::Search,
-    worlds::{BLOCK_SCENARIOS, generator},
+    surest::PathSearch,
+    worlds::{BLOCK_SCENARIOS, Fixed, generator},
 };
 
-/// What is known of a network's states.
+/// A partial classification of a network's states.
 #[derive(Debug)]
 pub(super) struct Strata {
     /// Probability of the states that are known to be in time.
     pub(super) on_time: f64,
-    /// What the rest consists of.
+    /// The undecided strata.
     parts: Vec<Stratum>,
-    /// Probability of each part together with all before it.
+    /// Cumulative probabilities of `parts`.
     ends: Vec<f64>,
     /// Number of variables.
     variables: usize,
 }
 
-/// States in which some variables are known, a bit for each variable.
+/// The states in which some variables are fixed, with one bit per variable.
 #[derive(Clone, Debug)]
 struct Stratum {
     probability: f64,
@@ -41,18 +41,12 @@ struct Stratum {
     down: Box<[u64]>,
 }
 
-/// For each variable the scenarios of a block in which it is up, or down, because of their stratum.
-#[derive(Debug, Default)]
-pub(super) struct Fixed {
-    pub(super) up: Vec<Block>,
-    pub(super) down: Vec<Block>,
-}
-
 impl Strata {
-    /// Sorts until the rest is at most `rest_max`, or `labels_max` partial paths were looked at.
+    /// Splits strata until the rest is at most `rest_max`, or `labels_max` partial paths were
+    /// examined.
     pub(super) fn new(reduced: &Reduced, rest_max: f64, labels_max: usize) -> Self {
         let variables = reduced.variables();
-        let mut search = Search::new(reduced);
+        let mut search = PathSearch::new(reduced);
         let (mut on_time, mut late) = (0.0, 0.0);
         let mut open = BinaryHeap::from([Stratum::whole(variables.len())]);
         while search.labels() < labels_max && 1.0 - on_time - late > rest_max {
@@ -79,15 +73,16 @@ impl Strata {
         }
     }
 
-    /// Probability of the states of which nothing is known.
+    /// Probability of the undecided states.
     pub(super) fn rest(&self) -> f64 {
         self.ends.last().copied().unwrap_or(0.0)
     }
 
-    /// Draws strata for the scenarios of block `number` of `blocks`, each as often as it is likely.
+    /// Assigns strata to the scenarios of block `number` of `blocks`, in proportion to their
+    /// probability.
     ///
-    /// The rest is cut into as many equal parts as there are scenarios, and each scenario gets a
-    /// point of its own part: together they are more even than points of the whole would be.
+    /// The rest is divided into one equal interval per scenario, and each scenario draws from its
+    /// own. That gives a lower variance than independent draws.
     pub(super) fn fix(&self, seed: u64, number: usize, blocks: usize, fixed: &mut Fixed) {
         for rows in [&mut fixed.up, &mut fixed.down] {
             rows.clear();
@@ -118,7 +113,7 @@ impl Strata {
 }
 
 impl Stratum {
-    /// All states of so many variables.
+    /// The stratum that contains all states.
     fn whole(variables: usize) -> Self {
         let none = vec![0; variables.div_ceil(64)].into_boxed_slice();
         Self {
@@ -128,7 +123,8 @@ impl Stratum {
         }
     }
 
-    /// The probability of each variable in these states; `up` is that in all.
+    /// The conditional probability of each variable in this stratum. `up` holds the unconditional
+    /// ones.
     fn chances(&self, up: &[f64]) -> Vec<f64> {
         let mut chances = up.to_vec();
         for variable in members(&self.up) {
@@ -140,7 +136,7 @@ impl Stratum {
         chances
     }
 
-    /// The states in which not all variables of a path are up, by the first that is down.
+    /// Partitions the states in which `path` fails by its first variable that is down.
     fn split(mut self, path: &[usize], up: &[f64]) -> impl Iterator<Item = Self> {
         path.iter().map(move |&variable| {
             let (word, bit) = (variable / 64, 1 << (variable % 64));
@@ -153,7 +149,7 @@ impl Stratum {
         })
     }
 
-    /// Writes what is known in these states into rows, for some scenarios of a block.
+    /// Writes the fixed variables of this stratum into the given scenarios of a block.
     fn fix(&self, scenarios: Range<usize>, fixed: &mut Fixed) {
         if scenarios.is_empty() {
             return;

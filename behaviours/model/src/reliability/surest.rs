@@ -1,8 +1,7 @@
-//! The surest path in time.
+//! Finds the most reliable path that meets the deadline.
 //!
-//! Paths are compared by delay and by probability at once, so a node can have several that no other
-//! undercuts in both. A shared-risk group counts once on a path, however many of its links are in
-//! that group.
+//! Paths are compared by both delay and probability, so each node keeps a Pareto set. A shared-risk
+//! group counts once per path, regardless of how many of its links the path uses.
 //!
 //! Source: Hansen 1980, "Bicriterion path problems"; the comparison of paths with shared groups is
 //! explained at [`Label::covers`].
@@ -11,16 +10,16 @@ use std::{cmp::Ordering, collections::BinaryHeap};
 
 use super::reduce::Reduced;
 
-/// Paths that are looked at before groups are no longer told apart: the path found is then sure,
-/// but perhaps not the surest.
+/// Partial paths examined before dominance ignores groups. The result is then valid, but may not be
+/// optimal.
 const LABELS_MAX: usize = 20_000;
 
 /// Products of the same factors differ in their last bits by the order of the factors.
 const ROUNDING: f64 = 1.0 - 1e-12;
 
-/// Looks for paths over the segments of a reduced network.
+/// A label-setting search over the segments of a reduced network.
 #[derive(Debug)]
-pub(super) struct Search<'a> {
+pub(super) struct PathSearch<'a> {
     reduced: &'a Reduced,
     /// Segments that begin at each node.
     outgoing: Vec<Vec<usize>>,
@@ -29,7 +28,7 @@ pub(super) struct Search<'a> {
     own: Vec<Option<usize>>,
     /// The variable of the first group.
     groups: usize,
-    /// Partial paths that were looked at.
+    /// Partial paths examined so far.
     labels: usize,
 }
 
@@ -38,11 +37,11 @@ pub(super) struct Search<'a> {
 pub(super) struct Surest {
     /// Probability that all of it is up.
     pub(super) probability: f64,
-    /// What it needs that is not sure, ascending.
+    /// The uncertain variables that it needs, ascending.
     pub(super) variables: Vec<usize>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> PathSearch<'a> {
     pub(super) fn new(reduced: &'a Reduced) -> Self {
         let mut outgoing = vec![Vec::new(); reduced.nodes];
         let mut own = Vec::with_capacity(reduced.segments.len());
@@ -62,7 +61,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// How many partial paths all searches looked at: what they took, in any machine's time.
+    /// Partial paths examined by all searches: a deterministic measure of running time.
     pub(super) const fn labels(&self) -> usize {
         self.labels
     }
@@ -74,7 +73,7 @@ impl<'a> Search<'a> {
         self.search(up, LABELS_MAX)
     }
 
-    /// A path in time, if there is one, and nearly the surest: shared groups are not compared.
+    /// A nearly optimal timely path, if any exists. Faster, because dominance ignores groups.
     pub(super) fn sure(&mut self, up: &[f64]) -> Option<Surest> {
         self.search(up, 0)
     }
@@ -119,7 +118,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The path longer by one segment, unless that is down or too slow.
+    /// Extends a path by one segment, unless that is down or too slow.
     fn follow(&self, label: &Label, number: usize, position: usize, up: &[f64]) -> Option<Label> {
         let segment = &self.reduced.segments[position];
         let at_ms = label.at_ms + segment.delay_ms;
@@ -177,10 +176,10 @@ struct Label {
 }
 
 impl Label {
-    /// Whether this path is as good as `other` to the same node, whatever follows.
+    /// Whether this path dominates `other`, which ends at the same node, for every continuation.
     ///
-    /// What follows may need groups that `other` has paid for and this path has not. Even if it
-    /// needs all of them, this path must not be less sure. `exactly`: or groups are passed over.
+    /// A continuation may need groups that `other` already accounts for. This path must be as
+    /// reliable even if it needs all of them. Unless `exactly` is set, groups are ignored.
     fn covers(&self, other: &Self, up: &[f64], exactly: bool) -> bool {
         if self.at_ms > other.at_ms {
             return false;
@@ -197,7 +196,7 @@ impl Label {
     }
 }
 
-/// A path to go on from; the greatest is the surest, then the fastest, then the first.
+/// A heap entry. The greatest is the most reliable path, then the fastest, then the first.
 #[derive(Debug, PartialEq)]
 struct Open {
     probability: f64,

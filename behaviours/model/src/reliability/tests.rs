@@ -1,4 +1,4 @@
-//! Reliability beside the sum over all states, and beside its own bounds.
+//! Checks reliability against enumeration of all states, and against its bounds.
 
 use proptest::prelude::*;
 
@@ -29,8 +29,8 @@ fn flow(source: usize, destination: usize, deadline_ms: f64) -> Flow {
     }
 }
 
-/// The reliability by the definition: all states of all links and groups, each with a search for a
-/// path in time. Shares nothing with what it checks.
+/// Reliability by definition: searches for a timely path in every state of the links and groups.
+/// Shares no code with the implementation.
 fn by_definition(network: &Network, flow: Flow) -> f64 {
     let groups = network.groups().iter().map(|outage| 1.0 - outage);
     let up: Vec<f64> = network.links().iter().map(Link::up).chain(groups).collect();
@@ -67,7 +67,7 @@ fn by_definition(network: &Network, flow: Flow) -> f64 {
 }
 
 #[test]
-fn figure_5_is_exact_with_the_best_path_and_the_last_link_as_bounds() {
+fn figure_5_is_exact_with_expected_bounds() {
     let estimate = reliability(&figure_5(), flow(0, 4, 100.0), Sampling::default());
     assert_eq!(estimate.method, Method::Exact);
     assert!((estimate.reliability - 0.986_542_118_1).abs() < 1e-12);
@@ -117,7 +117,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn reliability_is_that_of_its_definition((network, flow) in a_network()) {
+    fn matches_enumeration_of_all_states((network, flow) in a_network()) {
         let expected = by_definition(&network, flow);
         let estimate = reliability(&network, flow, Sampling::default());
         prop_assert_eq!(estimate.method, Method::Exact);
@@ -127,8 +127,8 @@ proptest! {
     }
 }
 
-/// Nodes in a square of `side`, each with a link to the one beside, below and diagonally below;
-/// slower links are surer. Some groups, of up to three links that are not neighbours.
+/// A square grid with links to the right, down and diagonally; slower links are more reliable. Each
+/// group has up to three non-adjacent links.
 fn grid(side: usize, groups: usize, loss: f64) -> Network {
     let mut links = Vec::new();
     for at in 0..side * side {
@@ -158,29 +158,29 @@ fn reduced(network: &Network, flow: Flow) -> Reduced {
 }
 
 #[test]
-fn sorted_states_give_what_all_states_give() {
+fn stratification_matches_enumeration() {
     for (side, deadline_ms, groups) in [(3, f64::INFINITY, 2), (4, 8.0, 2), (4, 9.0, 0)] {
         let network = grid(side, groups, 0.2);
         let reduced = reduced(&network, flow(0, side * side - 1, deadline_ms));
         let variables = reduced.variables().len();
         assert!((13..=23).contains(&variables), "{variables}");
-        let all = Worlds::new(&reduced).enumerate();
+        let all = Scenarios::new(&reduced).enumerate();
         let strata = Strata::new(&reduced, REST_MAX, usize::MAX);
         assert!(strata.rest() <= 1.1 * REST_MAX);
         assert!((strata.on_time - all).abs() < 2.0 * REST_MAX);
     }
 }
 
-/// Sorting stops early, so that much is left to draw. An interval is wrong once in 1e9 times.
+/// Stratification stops early, which leaves much to sample. An interval misses once in 1e9 runs.
 #[test]
-fn what_is_drawn_from_the_rest_is_around_the_truth() {
+fn sampled_interval_contains_the_true_value() {
     let bounds = Bounds {
         low: 0.0,
         high: 1.0,
     };
     for (loss, deadline_ms, groups) in [(0.5, 9.0, 0), (0.1, 8.0, 2), (0.02, 8.0, 3)] {
         let reduced = reduced(&grid(4, groups, loss), flow(0, 15, deadline_ms));
-        let mut worlds = Worlds::new(&reduced);
+        let mut worlds = Scenarios::new(&reduced);
         let truth = worlds.enumerate();
         for (seed, labels_max) in (0..).zip((0..1_000).step_by(50)) {
             let sampling = Sampling {
@@ -201,7 +201,7 @@ fn what_is_drawn_from_the_rest_is_around_the_truth() {
 }
 
 #[test]
-fn rare_misses_of_a_large_network_are_known_to_a_hundredth() {
+fn estimates_rare_misses_within_one_percent() {
     let network = grid(7, 4, 0.01);
     let sampling = Sampling::default();
     let estimate = reliability(&network, flow(0, 48, 18.0), sampling);

@@ -1,23 +1,29 @@
-//! Scenarios of a reduced network, a block at a time: all there are, or drawn ones.
+//! Enumerates or samples the scenarios of a reduced network, one block at a time.
 
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 use super::{
-    arrivals::{Arrivals, BLOCK, Block, Course, Hop},
+    arrivals::{Arrivals, BLOCK, Block, Hop, Topology},
     reduce::Reduced,
-    strata::Fixed,
 };
 
 /// Scenarios of a block.
 pub(super) const BLOCK_SCENARIOS: usize = 64 * BLOCK;
 
-/// Variables of which one block holds all states.
+/// Number of variables whose states fill exactly one block.
 const BLOCK_VARIABLES: usize = BLOCK_SCENARIOS.ilog2() as usize;
 
-/// A reduced network as [`Arrivals`] runs over it.
+/// For each variable, the scenarios of a block in which their stratum fixes it as up or down.
+#[derive(Debug, Default)]
+pub(super) struct Fixed {
+    pub(super) up: Vec<Block>,
+    pub(super) down: Vec<Block>,
+}
+
+/// A reduced network prepared for [`Arrivals`].
 #[derive(Debug)]
-pub(super) struct Worlds<'a> {
+pub(super) struct Scenarios<'a> {
     reduced: &'a Reduced,
     hops: Vec<Vec<Hop>>,
     remaining_ms: Vec<f64>,
@@ -26,7 +32,7 @@ pub(super) struct Worlds<'a> {
     up: Vec<Block>,
 }
 
-impl<'a> Worlds<'a> {
+impl<'a> Scenarios<'a> {
     pub(super) fn new(reduced: &'a Reduced) -> Self {
         let mut hops = vec![Vec::new(); reduced.nodes];
         for (link, segment) in reduced.segments.iter().enumerate() {
@@ -51,7 +57,7 @@ impl<'a> Worlds<'a> {
     pub(super) fn enumerate(&mut self) -> f64 {
         let variables = self.reduced.variables();
         let beyond = variables.len().saturating_sub(BLOCK_VARIABLES);
-        // Fewer than fill a block are joined by some that are always up and lead nowhere.
+        // Pad a partial block with unused variables that are always up.
         let up = |variable: usize| variables.get(variable).copied().unwrap_or(1.0);
         let chance = |state: usize, first: usize, count: usize| -> f64 {
             let one = |at| {
@@ -78,9 +84,9 @@ impl<'a> Worlds<'a> {
         sum
     }
 
-    /// In which of the scenarios of drawn block `number` a frame is in time.
+    /// Samples block `number`, and returns the scenarios in which a frame is in time.
     ///
-    /// `fixed`: what is not drawn, in which scenarios.
+    /// `fixed` overrides the sampled values.
     pub(super) fn draw(&mut self, seed: u64, number: usize, fixed: &Fixed) -> Block {
         let variables = self.reduced.variables();
         self.run(|variable| {
@@ -90,7 +96,8 @@ impl<'a> Worlds<'a> {
         })
     }
 
-    /// In which scenarios a frame is in time; `states` says in which each variable is up.
+    /// The scenarios in which a frame is in time. `states` gives the scenarios in which each
+    /// variable is up.
     fn run(&mut self, mut states: impl FnMut(usize) -> Block) -> Block {
         let mut variable = 0;
         let mut next = || {
@@ -113,20 +120,20 @@ impl<'a> Worlds<'a> {
                 }
             }
         }
-        let course = Course {
+        let topology = Topology {
             hops: &self.hops,
             remaining_ms: &self.remaining_ms,
             from: self.reduced.from,
             to: self.reduced.to,
             latest_ms: self.reduced.latest_ms,
         };
-        self.arrivals.run(course, &self.up)
+        self.arrivals.run(topology, &self.up)
     }
 }
 
-/// The states of a variable in block `block` of a table of all: bit `variable` of their number.
+/// The column of `variable` in block `block` of the truth table of all states.
 fn states(variable: usize, block: usize) -> Block {
-    /// Of numbers below 64, those with bit 0, 1, .. 5.
+    /// For bits 0 to 5, the numbers below 64 in which that bit is set.
     const WITHIN_A_WORD: [u64; 6] = [
         0xaaaa_aaaa_aaaa_aaaa,
         0xcccc_cccc_cccc_cccc,
@@ -165,7 +172,7 @@ fn drawn(up: f64, seed: u64, variable: usize, block: usize) -> Block {
     std::array::from_fn(|_| below(threshold, &mut rng))
 }
 
-/// A generator for each block and purpose: what is drawn for one moves no other.
+/// An independent generator for each block and purpose.
 ///
 /// `purpose`: 0 for strata, then the variables. Source: Blackman and Vigna 2021, "Scrambled linear
 /// pseudorandom number generators".
@@ -194,7 +201,7 @@ fn fraction(probability: f64) -> u64 {
 fn below(threshold: u64, rng: &mut impl Rng) -> u64 {
     let (mut is_below, mut is_equal) = (0, u64::MAX);
     let mut rest = threshold;
-    // What equals the threshold up to its last set bit is not below it.
+    // A number that equals the threshold up to its last set bit is not below it.
     while rest != 0 && is_equal != 0 {
         let bits = rng.next_u64();
         if rest >> 63 == 1 {

@@ -1,35 +1,35 @@
 //! The standard rule for one frame, event by event.
 //!
-//! A [`Course`] is what happened so far as far as it matters for what can still happen: who holds
-//! the frame, what is on its way, which sends were made and which risks are known to be up or out.
-//! What no longer matters is forgotten, so that courses that differ only in their past are equal.
+//! A [`FrameState`] holds the state that affects a frame's future: its holders, pending events, past
+//! sends, and risks known to be up or down. Irrelevant history is erased, so that states with the
+//! same future compare equal.
 
-use super::stage::Stage;
+use super::stage::CompiledPlan;
 use crate::flow::Mode;
 
-/// Answers what happens by chance.
-pub(super) trait Fate {
+/// A source of random outcomes.
+pub(super) trait Randomness {
     /// True with probability `chance`.
     fn happens(&mut self, chance: f64) -> bool;
 }
 
-/// See the module.
+/// The state of one frame in the network.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Course {
+pub(super) struct FrameState {
     /// One byte each: nodes, then links, then risks.
     marks: Vec<u8>,
-    /// The next one last.
+    /// Sorted so that the next event is last.
     pending: Vec<Pending>,
 }
 
-/// What was sent.
+/// Number and cost of sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Sent {
     pub(super) sends: f64,
     pub(super) cost: f64,
 }
 
-/// What happens to a link at a time.
+/// A scheduled event on a link.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Pending {
     at_ms: f64,
@@ -50,7 +50,7 @@ enum Event {
 
 /// The node has the frame.
 const HOLDS: u8 = 1;
-/// And sends nothing more, whatever happens.
+/// The node will not send again.
 const DONE: u8 = 2;
 
 /// Sends over the link, in the two lowest bits.
@@ -63,12 +63,12 @@ const AWAITED: u8 = 8;
 const UP: u8 = 1;
 const OUT: u8 = 2;
 
-/// Sends of one link by one node, in all.
+/// Maximum sends of a frame over one link.
 const TRIES_MAX: u8 = 2;
 
-impl Course {
+impl FrameState {
     /// The source has the frame and sends it.
-    pub(super) fn start(&mut self, stage: &Stage, sent: &mut Sent) {
+    pub(super) fn start(&mut self, stage: &CompiledPlan, sent: &mut Sent) {
         self.marks.clear();
         self.pending.clear();
         let marks = stage.nodes.len() + stage.links.len() + stage.risks.len();
@@ -81,19 +81,20 @@ impl Course {
         self.settle(stage, stage.source);
     }
 
-    /// When the next event is, if any.
+    /// The time of the next event, if any.
     pub(super) fn next_ms(&self) -> Option<f64> {
         self.pending.last().map(|next| next.at_ms)
     }
 
-    /// Whether the frame reached its destination; it did in time, for no other copy is sent.
-    pub(super) fn is_delivered(&self, stage: &Stage) -> bool {
+    /// Whether the frame reached its destination. It was then in time, because late copies are
+    /// never sent.
+    pub(super) fn is_delivered(&self, stage: &CompiledPlan) -> bool {
         self.marks[stage.destination] & HOLDS != 0
     }
 
-    /// A number that is equal for equal courses.
+    /// A hash of the state.
     pub(super) fn hash(&self) -> u64 {
-        // FNV-1a over words: courses are compared in full where it matters.
+        // FNV-1a over words. Collisions are harmless, because merging compares full states.
         let mix =
             |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x0100_0000_01b3).rotate_left(29);
         let (words, rest) = self.marks.as_chunks::<8>();
@@ -110,7 +111,12 @@ impl Course {
     }
 
     /// Handles the next event. Panics if there is none.
-    pub(super) fn step(&mut self, stage: &Stage, fate: &mut impl Fate, sent: &mut Sent) {
+    pub(super) fn step(
+        &mut self,
+        stage: &CompiledPlan,
+        fate: &mut impl Randomness,
+        sent: &mut Sent,
+    ) {
         let next = self.pending.pop().expect("the caller saw an event");
         let link = next.link as usize;
         let of = &stage.links[link];
@@ -125,18 +131,18 @@ impl Course {
 
     fn on_arrival(
         &mut self,
-        stage: &Stage,
+        stage: &CompiledPlan,
         link: usize,
         at_ms: f64,
-        fate: &mut impl Fate,
+        fate: &mut impl Randomness,
         sent: &mut Sent,
     ) {
         let of = &stage.links[link];
         let mut parallel = of.parallel.iter();
         let is_awaited = parallel.any(|&link| *self.link(stage, link) & AWAITED != 0);
         let is_first = self.marks[of.to] & HOLDS == 0;
-        let tells = !of.back.is_empty() && self.marks[of.to] & DONE == 0;
-        if !(is_first || is_awaited || tells) {
+        let reveals_holder = !of.back.is_empty() && self.marks[of.to] & DONE == 0;
+        if !(is_first || is_awaited || reveals_holder) {
             return;
         }
         if !self.passes(stage, &of.risks, of.loss, fate) {
@@ -163,7 +169,7 @@ impl Course {
     }
 
     /// Points 1 and 4 of the rule.
-    fn on_first_copy(&mut self, stage: &Stage, node: usize, at_ms: f64, sent: &mut Sent) {
+    fn on_first_copy(&mut self, stage: &CompiledPlan, node: usize, at_ms: f64, sent: &mut Sent) {
         self.marks[node] |= HOLDS;
         let of = &stage.nodes[node];
         if of.hot.is_empty() {
@@ -187,7 +193,7 @@ impl Course {
     }
 
     /// Point 3 of the rule.
-    fn on_timeout(&mut self, stage: &Stage, link: usize, at_ms: f64, sent: &mut Sent) {
+    fn on_timeout(&mut self, stage: &CompiledPlan, link: usize, at_ms: f64, sent: &mut Sent) {
         let mark = self.link(stage, link);
         *mark &= !AWAITED;
         let again = *mark & TRIES < TRIES_MAX && stage.fits(link, at_ms);
@@ -198,13 +204,13 @@ impl Course {
     }
 
     /// The first standby link of `node` that is untried, fits and leads to no known holder.
-    fn usable(&mut self, stage: &Stage, node: usize, at_ms: f64) -> Option<usize> {
+    fn usable(&mut self, stage: &CompiledPlan, node: usize, at_ms: f64) -> Option<usize> {
         let mut links = stage.nodes[node].standby.iter().flatten().copied();
         links
             .find(|&link| *self.link(stage, link) & (TRIES | KNOWN) == 0 && stage.fits(link, at_ms))
     }
 
-    fn send(&mut self, stage: &Stage, link: usize, at_ms: f64, sent: &mut Sent) {
+    fn send(&mut self, stage: &CompiledPlan, link: usize, at_ms: f64, sent: &mut Sent) {
         let of = &stage.links[link];
         sent.sends += 1.0;
         sent.cost += of.cost;
@@ -213,7 +219,7 @@ impl Course {
         let Some(standby) = &stage.nodes[of.from].standby else {
             return;
         };
-        // Awaited only if there will be something to do about it.
+        // Await the acknowledgement only if a timeout could trigger another send.
         let timeout_at_ms = at_ms + of.timeout_ms;
         let again = *self.link(stage, link) & TRIES < TRIES_MAX && stage.fits(link, timeout_at_ms);
         let mut others = standby.iter().copied();
@@ -228,7 +234,7 @@ impl Course {
     }
 
     /// The tail of `link` learns that the head holds the frame.
-    fn on_holder(&mut self, stage: &Stage, link: usize) {
+    fn on_holder(&mut self, stage: &CompiledPlan, link: usize) {
         for &link in &stage.links[link].parallel {
             let mark = self.link(stage, link);
             *mark |= KNOWN;
@@ -240,7 +246,13 @@ impl Course {
         }
     }
 
-    fn passes(&mut self, stage: &Stage, risks: &[usize], loss: f64, fate: &mut impl Fate) -> bool {
+    fn passes(
+        &mut self,
+        stage: &CompiledPlan,
+        risks: &[usize],
+        loss: f64,
+        fate: &mut impl Randomness,
+    ) -> bool {
         for &risk in risks {
             let at = stage.nodes.len() + stage.links.len() + risk;
             if self.marks[at] == 0 {
@@ -267,12 +279,12 @@ impl Course {
         self.pending.insert(place, next);
     }
 
-    fn link(&mut self, stage: &Stage, link: usize) -> &mut u8 {
+    fn link(&mut self, stage: &CompiledPlan, link: usize) -> &mut u8 {
         &mut self.marks[stage.nodes.len() + link]
     }
 
-    /// Forgets what only mattered for the sends of `node`, once it has made them all.
-    fn settle(&mut self, stage: &Stage, node: usize) {
+    /// Erases state that only affected the sends of `node`, once it has made them all.
+    fn settle(&mut self, stage: &CompiledPlan, node: usize) {
         let sends = |next: &Pending| stage.links[next.link as usize].from == node;
         if self.marks[node] != HOLDS || self.pending.iter().any(sends) {
             return;

@@ -1,30 +1,30 @@
-//! What is left undecided when all probable courses were followed, drawn at random.
+//! Samples the states that exploration left undecided.
 //!
-//! Each course that was left is a stratum: its weight is exact, only what becomes of it is drawn.
+//! Each remaining state is a stratum. Its weight is exact, and only its outcome is sampled.
 
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::SplitMix64;
 
 use super::{
     EXACT, Prediction,
-    course::{Course, Fate, Sent},
-    spread::Spread,
-    stage::Stage,
+    course::{FrameState, Randomness, Sent},
+    spread::Exploration,
+    stage::CompiledPlan,
 };
 use crate::reliability::Method;
 
-/// `high - low` is brought to this by drawing: below the .001 that is promised.
+/// Target for `high - low`, with a margin below the promised 0.001.
 pub(super) const WIDTH: f64 = 8e-4;
-/// Deviations to each side: 99.9 % of all answers are between low and high.
+/// Standard deviations on each side, for 99.9 % confidence.
 const DEVIATIONS: f64 = 3.29;
-/// The first draws tell how many are needed.
+/// Size of the pilot sample, which determines the number of draws needed.
 const DRAWS_MIN: usize = 4_096;
-/// The worst case, everything undecided and a half of it in time, needs 17 M.
+/// The worst case needs 17 million draws: all states undecided, and half of them in time.
 const DRAWS_MAX: usize = 20_000_000;
 
-/// Joins what was followed with what has to be drawn.
-pub(super) fn finish(stage: &Stage, spread: Spread, seed: u64) -> Prediction {
-    let is_delivered = |rest: &(f64, Course)| rest.1.is_delivered(stage);
+/// Combines the explored states with a sample of the rest.
+pub(super) fn finish(stage: &CompiledPlan, spread: Exploration, seed: u64) -> Prediction {
+    let is_delivered = |rest: &(f64, FrameState)| rest.1.is_delivered(stage);
     let (settled, open): (Vec<_>, Vec<_>) = spread.rest.into_iter().partition(is_delivered);
     let mut fate = Draws(SplitMix64::seed_from_u64(seed));
     let mut sent = spread.sent;
@@ -62,14 +62,14 @@ pub(super) fn finish(stage: &Stage, spread: Spread, seed: u64) -> Prediction {
     }
 }
 
-/// Courses and the sum of their probabilities.
+/// Frame states with their probabilities, and the sum of these.
 #[derive(Debug)]
 struct Strata {
-    courses: Vec<(f64, Course)>,
+    courses: Vec<(f64, FrameState)>,
     weight: f64,
 }
 
-/// What became of the courses that were drawn.
+/// The outcome of a sample.
 #[derive(Clone, Copy, Debug)]
 struct Drawn {
     weight: f64,
@@ -79,35 +79,35 @@ struct Drawn {
 }
 
 impl Strata {
-    fn new(courses: Vec<(f64, Course)>) -> Self {
+    fn new(courses: Vec<(f64, FrameState)>) -> Self {
         let weight = courses.iter().map(|course| course.0).sum();
         Self { courses, weight }
     }
 
     /// Draws from each stratum in proportion to its weight.
-    fn draw(&self, stage: &Stage, draws: usize, fate: &mut Draws) -> Drawn {
-        let mut fates = Drawn {
+    fn draw(&self, stage: &CompiledPlan, draws: usize, fate: &mut Draws) -> Drawn {
+        let mut sample = Drawn {
             weight: self.weight,
             draws,
             in_time: 0,
             sent: Sent::default(),
         };
         let step = self.weight / draws as f64;
-        let mut course = Course::default();
+        let mut course = FrameState::default();
         let (mut stratum, mut end) = (0, self.courses[0].0);
         for draw in 0..draws {
-            let place = (draw as f64 + 0.5) * step;
-            while place > end && stratum + 1 < self.courses.len() {
+            let point = (draw as f64 + 0.5) * step;
+            while point > end && stratum + 1 < self.courses.len() {
                 stratum += 1;
                 end += self.courses[stratum].0;
             }
             course.clone_from(&self.courses[stratum].1);
             while course.next_ms().is_some() {
-                course.step(stage, fate, &mut fates.sent);
+                course.step(stage, fate, &mut sample.sent);
             }
-            fates.in_time += usize::from(course.is_delivered(stage));
+            sample.in_time += usize::from(course.is_delivered(stage));
         }
-        fates
+        sample
     }
 }
 
@@ -120,9 +120,10 @@ impl Drawn {
         self.weight * self.share()
     }
 
-    /// Standard deviation of [`Drawn::delivered`], at most: strata only make it smaller.
+    /// Upper bound of the standard deviation of [`Drawn::delivered`]. Stratification only reduces
+    /// it.
     fn deviation(&self) -> f64 {
-        // One draw more of each kind, or a share of 0 or 1 would seem certain.
+        // Add one success and one failure, or a proportion of 0 or 1 would have no variance.
         let draws = self.draws as f64 + 2.0;
         let share = (self.in_time as f64 + 1.0) / draws;
         self.weight * (share * (1.0 - share) / draws).sqrt()
@@ -134,7 +135,7 @@ impl Drawn {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "between both limits"
+            reason = "the value is clamped to a range that fits"
         )]
         let needed = needed.clamp(DRAWS_MIN as f64, DRAWS_MAX as f64) as usize;
         needed
@@ -147,11 +148,11 @@ impl Drawn {
     }
 }
 
-/// A word a draw and nothing to set up.
+/// A generator with one word per draw and no setup cost.
 #[derive(Debug)]
 struct Draws(SplitMix64);
 
-impl Fate for Draws {
+impl Randomness for Draws {
     fn happens(&mut self, chance: f64) -> bool {
         if chance <= 0.0 || chance >= 1.0 {
             return chance >= 1.0;

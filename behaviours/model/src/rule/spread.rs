@@ -1,29 +1,28 @@
-//! All courses that a frame can take, most of their probability at a time.
+//! Explores the probable states of a frame.
 //!
-//! Courses are followed event by event in the order of time; those that became equal are one again,
-//! with the sum of their probabilities. Courses rarer than a given grain are left out and counted
-//! as undecided, so the result is two bounds and no estimate.
+//! States advance event by event in time order. Equal states merge, and their probabilities add up.
+//! States below a given probability are left undecided, so the result is a pair of bounds.
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
 use super::{
-    course::{Course, Fate, Sent},
-    stage::Stage,
+    course::{FrameState, Randomness, Sent},
+    stage::CompiledPlan,
 };
 
-/// How fine courses are followed.
+/// The precision of an exploration.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grain {
-    /// Less probable courses are left undecided.
+pub(super) struct Precision {
+    /// States below this probability are left undecided.
     pub(super) undecided: f64,
-    /// After delivery, when only sends are at stake.
+    /// The same threshold after delivery, when only the number of sends is affected.
     pub(super) delivered: f64,
-    /// Events followed at most; what is on its way then is left undecided.
+    /// Maximum events evaluated. States still pending then are left undecided.
     pub(super) events_max: usize,
 }
 
-impl Grain {
-    /// For a prediction: a miss of .0001 is known to a hundredth of itself.
+impl Precision {
+    /// Precision for a prediction: a miss rate of 0.0001 is accurate to 1 %.
     pub(super) const FINE: Self = Self {
         undecided: 1e-9,
         delivered: 1e-6,
@@ -31,44 +30,49 @@ impl Grain {
     };
 }
 
-/// Where the probability went.
+/// The result of an exploration.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Spread {
-    /// In time.
+pub(super) struct Exploration {
+    /// Probability of timely delivery.
     pub(super) delivered: f64,
-    /// Not in time.
+    /// Probability of a miss.
     pub(super) lost: f64,
-    /// Expected sends and their cost, of the courses that were followed.
+    /// Expected sends and cost in the explored states.
     pub(super) sent: Sent,
-    /// Courses that were not followed to their end.
-    pub(super) rest: Vec<(f64, Course)>,
-    /// Events followed.
+    /// Unfinished states, with their probabilities.
+    pub(super) rest: Vec<(f64, FrameState)>,
+    /// Events evaluated.
     pub(super) events: usize,
 }
 
-/// Follows the courses of frames; its memory serves again.
+/// Explores frame states, reusing its allocations.
 #[derive(Debug, Default)]
-pub(super) struct Spreader {
-    heap: BinaryHeap<Moving>,
-    courses: Vec<Course>,
+pub(super) struct Explorer {
+    heap: BinaryHeap<PendingState>,
+    courses: Vec<FrameState>,
     /// Positions in `courses` that are free.
     free: Vec<usize>,
     branches: Branches,
 }
 
-/// A course on its way, the soonest first.
+/// A heap entry for an unfinished state, earliest event first.
 #[derive(Clone, Copy, Debug)]
-struct Moving {
+struct PendingState {
     at_ms: f64,
     hash: u64,
     chance: f64,
     course: usize,
 }
 
-impl Spreader {
-    /// Follows the courses of a frame. Those left are in `rest` only if `keeps`.
-    pub(super) fn spread(&mut self, stage: &Stage, grain: Grain, keeps: bool) -> Spread {
-        let mut spread = Spread::default();
+impl Explorer {
+    /// Explores the states of a frame. Returns unfinished states in `rest` only if `keeps` is set.
+    pub(super) fn spread(
+        &mut self,
+        stage: &CompiledPlan,
+        grain: Precision,
+        keeps: bool,
+    ) -> Exploration {
+        let mut spread = Exploration::default();
         self.heap.clear();
         self.free.clear();
         self.free.extend(0..self.courses.len());
@@ -81,39 +85,45 @@ impl Spreader {
         }
         self.enter(stage, &mut spread, 1.0, first);
         for _ in 0..grain.events_max {
-            let Some(moving) = self.next() else { break };
-            let was_delivered = self.courses[moving.course].is_delivered(stage);
-            let least = if was_delivered {
+            let Some(pending) = self.next() else { break };
+            let was_delivered = self.courses[pending.course].is_delivered(stage);
+            let chance_min = if was_delivered {
                 grain.delivered
             } else {
                 grain.undecided
             };
-            if moving.chance < least {
+            if pending.chance < chance_min {
                 if keeps {
-                    let course = self.courses[moving.course].clone();
-                    spread.rest.push((moving.chance, course));
+                    let course = self.courses[pending.course].clone();
+                    spread.rest.push((pending.chance, course));
                 }
-                self.free.push(moving.course);
+                self.free.push(pending.course);
                 continue;
             }
-            let least = if keeps { 0.0 } else { least };
-            self.branches.begin(moving.chance, least);
-            self.step(stage, &mut spread, moving.course, was_delivered);
+            let chance_min = if keeps { 0.0 } else { chance_min };
+            self.branches.begin(pending.chance, chance_min);
+            self.step(stage, &mut spread, pending.course, was_delivered);
             spread.events += 1;
         }
         if keeps {
-            while let Some(moving) = self.next() {
-                let course = self.courses[moving.course].clone();
-                spread.rest.push((moving.chance, course));
+            while let Some(pending) = self.next() {
+                let course = self.courses[pending.course].clone();
+                spread.rest.push((pending.chance, course));
             }
         }
         spread
     }
 
-    /// Follows the next event of the course `from`, whatever it may bring.
-    fn step(&mut self, stage: &Stage, spread: &mut Spread, from: usize, was_delivered: bool) {
+    /// Expands all outcomes of the next event of state `from`.
+    fn step(
+        &mut self,
+        stage: &CompiledPlan,
+        spread: &mut Exploration,
+        from: usize,
+        was_delivered: bool,
+    ) {
         loop {
-            // The last branch needs no copy, but is known as the last only afterwards.
+            // The last branch would need no copy, but it is only recognised afterwards.
             let slot = self.take();
             let mut course = std::mem::take(&mut self.courses[slot]);
             course.clone_from(&self.courses[from]);
@@ -133,10 +143,16 @@ impl Spreader {
         self.free.push(from);
     }
 
-    fn enter(&mut self, stage: &Stage, spread: &mut Spread, chance: f64, course: usize) {
+    fn enter(
+        &mut self,
+        stage: &CompiledPlan,
+        spread: &mut Exploration,
+        chance: f64,
+        course: usize,
+    ) {
         let at = &self.courses[course];
         if let Some(at_ms) = at.next_ms() {
-            self.heap.push(Moving {
+            self.heap.push(PendingState {
                 at_ms,
                 hash: at.hash(),
                 chance,
@@ -150,8 +166,8 @@ impl Spreader {
         self.free.push(course);
     }
 
-    /// The soonest course, joined with those equal to it.
-    fn next(&mut self) -> Option<Moving> {
+    /// The earliest state, merged with all equal states.
+    fn next(&mut self) -> Option<PendingState> {
         let mut next = self.heap.pop()?;
         while let Some(&other) = self.heap.peek()
             && other == next
@@ -166,78 +182,79 @@ impl Spreader {
 
     fn take(&mut self) -> usize {
         self.free.pop().unwrap_or_else(|| {
-            self.courses.push(Course::default());
+            self.courses.push(FrameState::default());
             self.courses.len() - 1
         })
     }
 }
 
-impl Spread {
+impl Exploration {
     fn add(&mut self, chance: f64, sent: Sent) {
         self.sent.sends += chance * sent.sends;
         self.sent.cost += chance * sent.cost;
     }
 }
 
-impl Ord for Moving {
+impl Ord for PendingState {
     fn cmp(&self, other: &Self) -> Ordering {
         let order = other.at_ms.total_cmp(&self.at_ms);
         order.then(other.hash.cmp(&self.hash))
     }
 }
 
-impl PartialOrd for Moving {
+impl PartialOrd for PendingState {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Moving {
+impl PartialEq for PendingState {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Moving {}
+impl Eq for PendingState {}
 
-/// Every combination of answers that one event can meet, one after the other.
+/// Enumerates the combinations of random outcomes within one event.
 #[derive(Debug, Default)]
 struct Branches {
-    /// Answers so far: which, whether it is the second one, and the probability before it.
-    answers: Vec<Answer>,
+    /// The outcomes chosen in the current combination.
+    outcomes: Vec<BranchOutcome>,
     next: usize,
-    /// Probability of the course with all answers given.
+    /// Probability of the state, including the outcomes chosen so far.
     chance: f64,
-    /// And without any.
+    /// Probability of the state before this event.
     whole: f64,
-    /// Combinations less probable are passed over, unless each first answer is no.
-    least: f64,
+    /// Combinations below this probability are skipped, except the first, in which no failure
+    /// occurs.
+    chance_min: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct BranchOutcome {
     happens: bool,
     is_second: bool,
-    /// Probability of each answer after all those before.
+    /// Probability of each outcome, including all earlier ones.
     yes: f64,
     no: f64,
 }
 
 impl Branches {
-    fn begin(&mut self, chance: f64, least: f64) {
-        self.answers.clear();
+    fn begin(&mut self, chance: f64, chance_min: f64) {
+        self.outcomes.clear();
         self.next = 0;
         self.whole = chance;
         self.chance = chance;
-        self.least = least;
+        self.chance_min = chance_min;
     }
 
-    /// Goes on to the next combination; false if there is none.
+    /// Advances to the next combination. Returns false after the last.
     fn turn(&mut self) -> bool {
-        while let Some(last) = self.answers.last_mut() {
+        while let Some(last) = self.outcomes.last_mut() {
             let chance = if last.happens { last.no } else { last.yes };
-            if last.is_second || chance < self.least {
-                self.answers.pop();
+            if last.is_second || chance < self.chance_min {
+                self.outcomes.pop();
                 continue;
             }
             last.happens = !last.happens;
@@ -250,26 +267,26 @@ impl Branches {
     }
 }
 
-impl Fate for Branches {
+impl Randomness for Branches {
     fn happens(&mut self, chance: f64) -> bool {
         if chance <= 0.0 || chance >= 1.0 {
             return chance >= 1.0;
         }
-        if self.next == self.answers.len() {
-            self.answers.push(Answer {
+        if self.next == self.outcomes.len() {
+            self.outcomes.push(BranchOutcome {
                 happens: false,
                 is_second: false,
                 yes: self.chance * chance,
                 no: self.chance * (1.0 - chance),
             });
         }
-        let answer = self.answers[self.next];
+        let outcome = self.outcomes[self.next];
         self.next += 1;
-        self.chance = if answer.happens {
-            answer.yes
+        self.chance = if outcome.happens {
+            outcome.yes
         } else {
-            answer.no
+            outcome.no
         };
-        answer.happens
+        outcome.happens
     }
 }

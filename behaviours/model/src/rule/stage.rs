@@ -1,19 +1,19 @@
-//! A plan made ready for many frames: its own nodes, links and risks, by position.
+//! A plan compiled for repeated evaluation, with its own dense indices for nodes, links and risks.
 //!
-//! A *risk* is what takes sends down for as long as a frame lives: the outage of a link or of a
-//! shared-risk group. Risks that hit the same sends are one; a risk that can hit one send only is
-//! part of that link's loss.
+//! A *risk* is the outage of a link or shared-risk group, which lasts for a frame's whole lifetime.
+//! Risks that affect the same sends are merged. A risk that can affect only one send is folded into
+//! that link's loss.
 
 use crate::{
     flow::{Mode, Plan, Reach},
     network::in_time,
 };
 
-/// See the module.
+/// The nodes, links and risks of a plan.
 #[derive(Debug)]
-pub(super) struct Stage {
-    pub(super) nodes: Vec<Node>,
-    pub(super) links: Vec<Link>,
+pub(super) struct CompiledPlan {
+    pub(super) nodes: Vec<PlannedNode>,
+    pub(super) links: Vec<PlannedLink>,
     pub(super) risks: Vec<Risk>,
     pub(super) deadline_ms: f64,
     pub(super) source: usize,
@@ -21,7 +21,7 @@ pub(super) struct Stage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Node {
+pub(super) struct PlannedNode {
     /// Position in the network.
     at: usize,
     /// Links that carry first copies, in plan order, and whether they are lazy.
@@ -33,7 +33,7 @@ pub(super) struct Node {
 }
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PlannedLink {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) delay_ms: f64,
@@ -64,7 +64,7 @@ pub(super) struct Risk {
 /// A send of a link, or its acknowledgement.
 type Use = (usize, bool);
 
-impl Stage {
+impl CompiledPlan {
     /// Links in `plan` are positions in the network of `reach`. Panics out of range.
     pub(super) fn new(reach: &Reach<'_>, plan: &Plan) -> Self {
         let mut stage = Self {
@@ -104,9 +104,9 @@ impl Stage {
     fn node(&mut self, at: usize) -> usize {
         let known = self.nodes.iter().position(|node| node.at == at);
         known.unwrap_or_else(|| {
-            self.nodes.push(Node {
+            self.nodes.push(PlannedNode {
                 at,
-                ..Node::default()
+                ..PlannedNode::default()
             });
             self.nodes.len() - 1
         })
@@ -119,7 +119,7 @@ impl Stage {
         let of = &reach.network.links()[at];
         let (from, to) = (self.node(of.from), self.node(of.to));
         known.push(at);
-        self.links.push(Link {
+        self.links.push(PlannedLink {
             from,
             to,
             delay_ms: of.delay_ms,
@@ -163,7 +163,7 @@ impl Stage {
                 let Some(over) = over else { continue };
                 let of = &reach.network.links()[over];
                 hits.extend(of.groups.iter().map(|&group| (group, (link, is_ack))));
-                // The outage of a link stands behind those of the groups.
+                // Link outages are numbered after the groups.
                 hits.push((groups + over, (link, is_ack)));
             }
         }

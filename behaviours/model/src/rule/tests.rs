@@ -1,4 +1,4 @@
-//! Predictions beside frames that are simulated one by one.
+//! Checks predictions against a simulation of single frames.
 
 pub(crate) mod frames;
 
@@ -64,7 +64,7 @@ fn figure_5_comes_out_row_by_row() {
 }
 
 #[test]
-fn a_frame_that_is_where_it_belongs_needs_no_send() {
+fn trivial_empty_and_late_flows_send_nothing() {
     let network = figure_5(true);
     let flow = Flow {
         source: 4,
@@ -128,7 +128,7 @@ fn any_plan(network: &Network, rng: &mut impl Rng) -> Plan {
 fn predictions_agree_with_frames_sent_one_by_one() {
     const FRAMES: u32 = 5_000;
     let mut rng = ChaCha12Rng::seed_from_u64(5);
-    let mut mended = 0;
+    let mut recovered = 0;
     for round in 0..25 {
         let network = any_network(&mut rng);
         let plan = any_plan(&network, &mut rng);
@@ -143,7 +143,7 @@ fn predictions_agree_with_frames_sent_one_by_one() {
             ..
         } = prediction;
         assert!(low <= reliability && reliability <= high && high - low <= 1e-3);
-        // Five deviations: one of a million is off by chance.
+        // Five standard deviations fail by chance about once in a million runs.
         let off = 5.0 * (reliability * (1.0 - reliability) / f64::from(FRAMES)).sqrt() + 1e-3;
         assert!(
             (sent.in_time - reliability).abs() < off,
@@ -155,13 +155,16 @@ fn predictions_agree_with_frames_sent_one_by_one() {
             "round {round}: {sent:?} is not {prediction:?}"
         );
         let eager = Plan::eager(plan.hot.iter().map(|hot| hot.link));
-        mended += usize::from(predict(&reach, &eager, round).reliability + 0.01 < reliability);
+        recovered += usize::from(predict(&reach, &eager, round).reliability + 0.01 < reliability);
     }
-    assert!(mended > 6, "standby links did something in {mended} plans");
+    assert!(
+        recovered > 6,
+        "standby links did something in {recovered} plans"
+    );
 }
 
 #[test]
-fn a_plan_that_mends_nothing_gives_what_its_links_give() {
+fn plan_without_recovery_matches_network_reliability() {
     let mut rng = ChaCha12Rng::seed_from_u64(6);
     for _ in 0..30 {
         let network = any_network(&mut rng);
@@ -177,8 +180,8 @@ fn a_plan_that_mends_nothing_gives_what_its_links_give() {
 }
 
 #[test]
-fn what_is_too_much_to_follow_is_drawn_and_says_so() {
-    // Ten nodes, all links, many courses.
+fn large_state_space_falls_back_to_sampling() {
+    // A full mesh of ten nodes has too many states to explore.
     let mut links = Vec::new();
     for from in 0..10_u32 {
         for to in (0..10).filter(|&to| to != from) {

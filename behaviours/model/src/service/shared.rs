@@ -1,4 +1,4 @@
-//! How many requests are answered in time by a slot that they share.
+//! The fraction of timely responses under processor sharing.
 //!
 //! The integral is that of the response time in M/M/1-PS. With `g = 1 + r - 2 sqrt(r) cos x`, and
 //! `y` the angle of `1 - sqrt(r) e^(-ix)`, the share that is late at the load `r` and a bound `t`
@@ -7,11 +7,11 @@
 
 use std::{f64::consts::PI, sync::Arc};
 
-/// Steps of the integral. Up to the best load the result is right to 2e-4, for bounds below 30
-/// service times to 1e-7.
+/// Integration steps. Up to the best load, the error is at most 2e-4, and 1e-7 for bounds below 30
+/// service times.
 const STEPS: u32 = 128;
 
-/// Loads of which the answers are kept. Between them a straight line is below by 3e-5 at most.
+/// Intervals in the table of loads. Linear interpolation underestimates by at most 3e-5.
 const LOADS: u32 = 64;
 
 /// The share of requests that is answered within `bound` service times at the load `r`, below 1.
@@ -22,7 +22,7 @@ fn in_time(r: f64, bound: f64) -> f64 {
         let (sin, cos) = (libm::sin(x), libm::cos(x));
         let (g, cot) = (1.0 + r - 2.0 * root * cos, cos / sin);
         let y = libm::atan2(root * sin, 1.0 - root * cos);
-        // Both powers may be too large for a number, not their quotient.
+        // Each exponential alone can overflow, but their quotient cannot.
         let power = (2.0 * y + x) * cot - (PI * cot).max(0.0) - g * bound;
         let rest = 1.0 + libm::exp(-(PI * cot).abs());
         sin * libm::exp(power) / (rest * g * g)
@@ -33,30 +33,29 @@ fn in_time(r: f64, bound: f64) -> f64 {
 
 /// Whether more load than `r` means more answers in time.
 pub(super) fn rises_at(r: f64, bound: f64) -> bool {
-    // So near that the curve is straight, so far that rounding does not matter.
+    // The step is small enough for linearity and large enough to avoid rounding errors.
     let step = 1e-4 * r.min(1.0 - r);
     let answered = |r: f64| r * in_time(r, bound);
     answered(r + step) > answered(r - step)
 }
 
-/// What a slot answers in time at loads evenly apart from 0 to `most`.
-pub(super) fn loads(most: f64, bound: f64) -> Arc<[f64]> {
-    let load = |at: u32| most * f64::from(at) / f64::from(LOADS);
+/// Timely throughput at evenly spaced loads from 0 to `load_max`.
+pub(super) fn loads(load_max: f64, bound: f64) -> Arc<[f64]> {
+    let load = |at: u32| load_max * f64::from(at) / f64::from(LOADS);
     let answered = |at: u32| load(at) * in_time(load(at), bound).max(0.0);
     (0..=LOADS).map(answered).collect()
 }
 
-/// The value at `part` of the way through `values`, 0 to 1, on straight lines between them: of a
-/// concave function they are one.
+/// Interpolates `values` linearly at `part`, 0 to 1. This preserves concavity.
 pub(super) fn between(values: &[f64], part: f64) -> f64 {
-    let place = part * (values.len() - 1) as f64;
+    let position = part * (values.len() - 1) as f64;
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "it is not negative, and saturates"
     )]
-    let before = (place as usize).min(values.len() - 2);
-    values[before] + (place - before as f64) * (values[before + 1] - values[before])
+    let before = (position as usize).min(values.len() - 2);
+    values[before] + (position - before as f64) * (values[before + 1] - values[before])
 }
 
 #[cfg(test)]
@@ -64,8 +63,8 @@ mod tests {
     use super::in_time;
 
     #[test]
-    fn the_integral_is_what_the_states_of_the_queue_give() {
-        // By uniformization of the chain of all states, with another program.
+    fn integral_matches_the_markov_chain() {
+        // Reference values, computed independently by uniformisation of the Markov chain.
         let cases = [
             (0.1, 1.0, 0.603_614_307_655),
             (0.642, 1.0, 0.393_016_417_788),

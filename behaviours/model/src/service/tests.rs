@@ -1,4 +1,4 @@
-//! The service model beside a simulation of every request.
+//! Checks the service model against a simulation of single requests.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -24,8 +24,8 @@ fn in_order(rng: &mut Rng, load: f64, bound: f64) -> f64 {
     f64::from(in_time) / f64::from(REQUESTS)
 }
 
-/// The same if all requests in the slot share it: each gets as much service as every other, so the
-/// one leaves first that needs least beyond what all have had since it came.
+/// The same under processor sharing. All requests receive equal service, so they finish in order of
+/// virtual finishing time.
 fn shared(rng: &mut Rng, load: f64, bound: f64) -> f64 {
     let nanos = |time: f64| format!("{:.0}", time * 1e9).parse::<u64>().unwrap();
     let mut waiting: BinaryHeap<Reverse<(u64, u64)>> = BinaryHeap::new();
@@ -56,7 +56,7 @@ fn shared(rng: &mut Rng, load: f64, bound: f64) -> f64 {
 }
 
 #[test]
-fn the_load_that_is_admitted_is_the_best() {
+fn admitted_load_maximises_timely_throughput() {
     let in_order: fn(f64) -> Option<Timely> = Timely::in_order;
     let cases = [
         (in_order, [0.557, 0.642, 0.782]),
@@ -83,7 +83,7 @@ type Case = (
 );
 
 #[test]
-fn what_slots_serve_in_time_is_within_2_percent_of_a_simulation() {
+fn timely_fraction_is_within_2_percent_of_simulation() {
     let mut rng = Rng::seed_from_u64(1);
     let cases: [Case; 2] = [
         (Timely::in_order, in_order, "in order"),
@@ -108,7 +108,7 @@ fn what_slots_serve_in_time_is_within_2_percent_of_a_simulation() {
 }
 
 #[test]
-fn more_slots_serve_more_but_each_less() {
+fn served_fraction_is_increasing_and_concave() {
     for timely in [Timely::in_order, Timely::shared] {
         for bound in [0.01, 3.0, 300.0] {
             let service = Service::Timely(timely(bound).unwrap());

@@ -1,4 +1,4 @@
-//! The greedy spanner against a slow one, its own promise, and reference figures.
+//! Checks the spanner against a naive implementation, its guarantee and reference figures.
 
 use proptest::prelude::*;
 
@@ -13,7 +13,7 @@ fn stretch(factor: f64) -> Stretch {
 }
 
 #[test]
-fn the_example_of_four_nodes_comes_out_to_the_digit() {
+fn four_node_example_is_exact() {
     let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
     let graph = spanner(&matrix, stretch(1.5));
     assert_eq!(graph.edges(), [(2, 3), (0, 1), (1, 2)]);
@@ -43,13 +43,13 @@ fn without_a_bound_it_is_the_minimum_spanning_tree() {
     assert_eq!(graph.edges().len(), 119);
     let light = mst(&matrix, 0).cost(&matrix);
     assert!((graph.cost(&matrix) - light).abs() < 1e-9);
-    // A factor so large that its product with a delay is none is no bound either.
+    // A factor whose product with a delay overflows also means no bound.
     let huge = spanner(&matrix, stretch(f64::MAX));
     assert_eq!(huge.edges(), graph.edges());
 }
 
 #[test]
-fn four_hundred_nodes_in_the_plane_keep_the_promise_with_few_edges() {
+fn planar_nodes_meet_the_stretch_with_few_edges() {
     let matrix = plane(400, 6);
     for (k, edges_max) in [(1.5, 900), (2.0, 650), (3.0, 500)] {
         let graph = spanner(&matrix, stretch(k));
@@ -58,7 +58,7 @@ fn four_hundred_nodes_in_the_plane_keep_the_promise_with_few_edges() {
     }
 }
 
-/// The definition, with the distances of all pairs mended after each edge.
+/// The naive algorithm, which updates all distances after each edge.
 fn slowly(matrix: &Matrix, k: Stretch) -> Vec<(usize, usize)> {
     let nodes = matrix.len();
     let mut pairs: Vec<_> = (0..nodes)
@@ -93,7 +93,7 @@ fn slowly(matrix: &Matrix, k: Stretch) -> Vec<(usize, usize)> {
 
 proptest! {
     #[test]
-    fn it_is_the_greedy_one_and_no_pair_is_further_than_k(
+    fn matches_naive_greedy_and_meets_the_stretch(
         matrix in any_matrix(2..24), k in any_alpha(),
     ) {
         let graph = spanner(&matrix, k);

@@ -1,4 +1,4 @@
-//! Marginal tables, to the digit.
+//! Exact values of marginal tables.
 
 use proptest::prelude::*;
 
@@ -22,7 +22,7 @@ fn table(worth: &Worth, terms: &Terms, demand: f64) -> Table {
 }
 
 #[test]
-fn a_table_is_the_differences_of_the_value_down_to_the_least_reserve() {
+fn table_holds_marginal_values_above_the_lowest_reserve() {
     let linear = worth(Shape::Linear, 2.0);
     assert_eq!(
         table(&linear, &Terms::default(), 2.5).worth(),
@@ -42,7 +42,7 @@ fn a_table_is_the_differences_of_the_value_down_to_the_least_reserve() {
 }
 
 #[test]
-fn a_floor_goes_on_where_nothing_is_worth_anything_and_is_bid_for_first() {
+fn floor_extends_the_table_and_adds_a_premium() {
     let terms = Terms {
         floor: 3,
         tier: 3,
@@ -69,7 +69,7 @@ fn a_ceiling_cuts_slots_and_prices_but_no_floor() {
 }
 
 #[test]
-fn slots_are_split_by_the_largest_remainder_and_ties_go_to_the_first() {
+fn splits_by_largest_remainder() {
     assert_eq!(split(7, &[1.0, 2.0, 0.5]), [2, 4, 1]);
     assert_eq!(split(2, &[1.0, 1.0, 1.0]), [1, 1, 0]);
     assert_eq!(split(5, &[0.0, 3.0]), [0, 5]);
@@ -79,7 +79,7 @@ fn slots_are_split_by_the_largest_remainder_and_ties_go_to_the_first() {
 
 proptest! {
     #[test]
-    fn whatever_is_asked_tables_fall_and_parts_add_up(
+    fn bids_never_increase_and_parts_add_up(
         a in 1e-3..1e3_f64,
         scale in 1e-3..1e6_f64,
         demand in proptest::collection::vec(0.0..1e4_f64, 1..5),

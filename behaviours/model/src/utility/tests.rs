@@ -1,4 +1,4 @@
-//! Curves: their values, what is refused and how.
+//! Values and validation of utility curves.
 
 use proptest::prelude::*;
 
@@ -13,8 +13,8 @@ fn curve(shape: Shape) -> Curve {
 }
 
 #[test]
-fn curves_are_those_of_their_definitions() {
-    // Computed with 30 digits by another program.
+fn curves_match_reference_values() {
+    // Reference values, computed independently with 30 digits.
     let cases = [
         (Shape::Log(6.0), 0.5, 0.712_414_374_216_044),
         (Shape::Power(0.5), 0.3, 0.547_722_557_505_166),
@@ -36,7 +36,7 @@ fn curves_are_those_of_their_definitions() {
 }
 
 #[test]
-fn beyond_its_cap_and_after_the_last_point_a_curve_is_constant() {
+fn curve_is_constant_beyond_cap_and_last_point() {
     let log = Curve {
         shape: Shape::Log(6.0),
         scale: 2.0,
@@ -106,7 +106,7 @@ fn parameters_outside_their_range_are_refused() {
 }
 
 #[test]
-fn the_hull_is_the_least_concave_curve_above_and_tells_its_gap() {
+fn hull_is_minimal_and_reports_its_gap() {
     let points = [(0.0, 0.0), (0.2, 0.0), (0.4, 1.0), (0.6, 0.5), (1.0, 1.2)];
     let (hull, gap) = hull(&points).unwrap();
     assert_eq!(hull, [(0.0, 0.0), (0.4, 1.0), (1.0, 1.2)]);
@@ -126,7 +126,7 @@ fn any_shape() -> impl Strategy<Value = Shape> {
 
 proptest! {
     #[test]
-    fn whatever_passes_the_check_rises_and_bends_down(
+    fn valid_curves_are_increasing_and_concave(
         shape in any_shape(),
         a in 0.0..1.0,
         b in 0.0..1.0,

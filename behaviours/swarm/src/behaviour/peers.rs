@@ -1,4 +1,4 @@
-//! Who is connected, who is wanted, who is being dialled: plain data behind a [`super::Behaviour`].
+//! Tracks the connected, wanted and banned peers of a [`super::Behaviour`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,19 +21,19 @@ const BANNED_MAX: usize = 1_024;
 pub(super) struct Peers {
     lanes: LaneLimits,
     wishes_max: usize,
-    connected: BTreeMap<NodeId, Peer>,
+    connected: BTreeMap<NodeId, PeerConnections>,
     /// Peers between `Dial` and `Release`, connected or not. Overflow: see [`Peers::want`].
-    wishes: BTreeMap<NodeId, Wish>,
+    interests: BTreeMap<NodeId, Interest>,
     /// Peers disconnected for their offences, at most [`BANNED_MAX`].
     banned: BTreeSet<NodeId>,
-    /// The mailbox of a handler whose connection may still be denied by another behaviour. The
-    /// swarm tells the outcome before it makes another handler: one is enough.
+    /// The mailbox of a handler whose connection another behaviour may still deny. One slot
+    /// suffices, because the swarm reports the outcome before it creates another handler.
     prepared: Option<(ConnectionId, Arc<Mailbox>)>,
 }
 
 #[derive(Debug)]
-struct Peer {
-    /// Those that work for this protocol. Empty: the peer is gone for it.
+struct PeerConnections {
+    /// Connections that support this protocol. If empty, the peer counts as disconnected.
     usable: Connections<()>,
     /// All, usable or not.
     established: usize,
@@ -41,21 +41,21 @@ struct Peer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wish {
+enum Interest {
     Standing,
     Dialling,
 }
 
-/// What a wish to be connected comes to.
+/// The result of a machine's dial request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DialAnswer {
     /// It is connected.
     Connected,
     /// A dial is to be made.
     Dial,
-    /// A dial is under way.
+    /// A dial is in progress.
     Wait,
-    /// There are too many wishes, or the peer is connected but does not speak the protocol.
+    /// Too many peers are wanted, or the peer does not support the protocol.
     Refused,
 }
 
@@ -65,7 +65,7 @@ impl Peers {
             lanes,
             wishes_max,
             connected: BTreeMap::new(),
-            wishes: BTreeMap::new(),
+            interests: BTreeMap::new(),
             banned: BTreeSet::new(),
             prepared: None,
         }
@@ -83,16 +83,16 @@ impl Peers {
 
     /// A connection is up; whether the peer is connected only by it.
     pub(super) fn established(&mut self, node: NodeId, id: ConnectionId, rank: Rank) -> bool {
-        let wished = self.wishes.contains_key(&node);
+        let is_wanted = self.interests.contains_key(&node);
         let Some(peer) = self.count(node, id) else {
             return false;
         };
         let first = peer.usable.active().is_none();
         peer.usable.insert(rank, ());
         peer.mailbox.set_active(peer.usable.active());
-        if wished {
+        if is_wanted {
             peer.mailbox.set_wanted(true);
-            self.wishes.insert(node, Wish::Standing);
+            self.interests.insert(node, Interest::Standing);
         }
         self.banned.remove(&node);
         first
@@ -104,14 +104,17 @@ impl Peers {
     }
 
     /// Counts a connection that is up; `None` if it has no prepared mailbox.
-    fn count(&mut self, node: NodeId, id: ConnectionId) -> Option<&mut Peer> {
+    fn count(&mut self, node: NodeId, id: ConnectionId) -> Option<&mut PeerConnections> {
         let prepared = self.prepared.take().filter(|(other, _)| *other == id);
         let (_, mailbox) = prepared?;
-        let peer = self.connected.entry(node).or_insert_with(|| Peer {
-            usable: Connections::new(),
-            established: 0,
-            mailbox,
-        });
+        let peer = self
+            .connected
+            .entry(node)
+            .or_insert_with(|| PeerConnections {
+                usable: Connections::new(),
+                established: 0,
+                mailbox,
+            });
         peer.established += 1;
         Some(peer)
     }
@@ -188,20 +191,20 @@ impl Peers {
     /// The machine wants `node`. When there are too many wishes, one for a peer that is neither
     /// connected nor being dialled is forgotten; if there is none, this one is refused.
     pub(super) fn want(&mut self, node: NodeId) -> DialAnswer {
-        let known = self.wishes.contains_key(&node);
-        if !known && self.wishes.len() >= self.wishes_max && !self.forget_idle_wish() {
+        let known = self.interests.contains_key(&node);
+        if !known && self.interests.len() >= self.wishes_max && !self.evict_idle_interest() {
             return DialAnswer::Refused;
         }
-        let wish = self.wishes.entry(node).or_insert(Wish::Standing);
+        let interest = self.interests.entry(node).or_insert(Interest::Standing);
         match self.connected.get(&node) {
             Some(peer) if peer.usable.active().is_some() => {
                 peer.mailbox.set_wanted(true);
                 DialAnswer::Connected
             }
             Some(_) => DialAnswer::Refused,
-            None if *wish == Wish::Dialling => DialAnswer::Wait,
+            None if *interest == Interest::Dialling => DialAnswer::Wait,
             None => {
-                *wish = Wish::Dialling;
+                *interest = Interest::Dialling;
                 DialAnswer::Dial
             }
         }
@@ -209,7 +212,7 @@ impl Peers {
 
     /// The machine does not want `node` any longer.
     pub(super) fn release(&mut self, node: NodeId) {
-        self.wishes.remove(&node);
+        self.interests.remove(&node);
         if let Some(peer) = self.connected.get(&node) {
             peer.mailbox.set_wanted(false);
         }
@@ -217,25 +220,24 @@ impl Peers {
 
     /// A dial failed; whether the machine waits for it.
     pub(super) fn dial_failed(&mut self, node: NodeId) -> bool {
-        match self.wishes.get_mut(&node) {
-            Some(wish @ Wish::Dialling) => {
-                *wish = Wish::Standing;
+        match self.interests.get_mut(&node) {
+            Some(interest @ Interest::Dialling) => {
+                *interest = Interest::Standing;
                 true
             }
-            Some(Wish::Standing) | None => false,
+            Some(Interest::Standing) | None => false,
         }
     }
 
     /// Forgets one wish for a peer that is neither connected nor being dialled.
-    fn forget_idle_wish(&mut self) -> bool {
-        let idle = self
-            .wishes
-            .iter()
-            .find(|(node, wish)| **wish == Wish::Standing && !self.connected.contains_key(node));
+    fn evict_idle_interest(&mut self) -> bool {
+        let idle = self.interests.iter().find(|(node, interest)| {
+            **interest == Interest::Standing && !self.connected.contains_key(node)
+        });
         let Some((&node, _)) = idle else {
             return false;
         };
-        self.wishes.remove(&node);
+        self.interests.remove(&node);
         true
     }
 }
@@ -267,18 +269,18 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_dial_of_someone_else_is_not_told() {
+    fn ignores_failure_of_unrelated_dial() {
         assert!(!peers(8).dial_failed(node(1)));
     }
 
     #[test]
-    fn when_wishes_are_full_an_idle_one_goes_and_without_one_the_dial_is_refused() {
+    fn full_table_evicts_idle_interest_or_refuses() {
         let mut peers = peers(2);
         peers.want(node(1));
         peers.want(node(2));
         assert_eq!(peers.want(node(3)), DialAnswer::Refused);
         assert!(peers.dial_failed(node(1)));
         assert_eq!(peers.want(node(3)), DialAnswer::Dial);
-        assert_eq!(peers.wishes.len(), 2);
+        assert_eq!(peers.interests.len(), 2);
     }
 }

@@ -44,7 +44,7 @@ const READS_MAX: usize = 8;
 /// Room for frames of one read that an idle handler may keep.
 const FRAMES_IDLE_MAX: usize = 16;
 
-/// What the behaviour and the handler of one connection share.
+/// State shared between the behaviour and one connection's handler.
 #[derive(Debug, Default)]
 pub(super) struct Port {
     /// Of which the plane holds a copy while this connection is active.
@@ -71,7 +71,7 @@ impl Port {
     }
 }
 
-/// What a [`Handler`] tells its behaviour.
+/// An event from a [`Handler`] to its behaviour.
 #[derive(Debug)]
 pub enum FromHandler {
     /// A substream broke or did not open. The handler rests until the behaviour acknowledges.
@@ -96,6 +96,13 @@ enum Outbound {
     Gone,
 }
 
+/// The peer's ordered substream and its partly read frame. A break resets both.
+#[derive(Default)]
+struct Inbound {
+    stream: Option<Stream>,
+    reader: Reader,
+}
+
 /// See the module. Made by [`super::Behaviour`] only.
 pub struct Handler<P> {
     peer: NodeId,
@@ -106,10 +113,9 @@ pub struct Handler<P> {
     retry: Retry,
     /// Encoded frames on their way out: at most a batch and one frame.
     out: BytesMut,
-    /// The plane said that more waits.
+    /// Whether the plane has more frames queued.
     more: bool,
-    inbound: Option<Stream>,
-    reader: Reader,
+    inbound: Inbound,
     /// Over QUIC.
     stripes: Option<Box<Stripes>>,
     /// Frames of one read; empty between polls.
@@ -163,8 +169,7 @@ impl<P: Plane> Handler<P> {
             retry: Retry::default(),
             out: BytesMut::new(),
             more: false,
-            inbound: None,
-            reader: Reader::default(),
+            inbound: Inbound::default(),
             stripes: striped.then(|| Box::new(Stripes::new())),
             frames: Vec::new(),
             opens: Opens::new(1),
@@ -181,8 +186,7 @@ impl<P: Plane> Handler<P> {
             self.events.push_back(FromHandler::Violated(what));
         }
         add(&self.counters.broken, 1);
-        self.inbound = None;
-        self.reader = Reader::default();
+        self.inbound = Inbound::default();
         self.out = BytesMut::new();
         self.more = false;
         if let Some(stripes) = &mut self.stripes {
@@ -225,11 +229,11 @@ impl<P: Plane> Handler<P> {
             }
             return;
         }
-        // The peer opened anew: what it sent on the old one may be lost.
-        if self.inbound.is_some() {
+        // The peer reopened its substream, so frames on the old one may be lost.
+        if self.inbound.stream.is_some() {
             self.stop(&Stop::Broken);
         }
-        self.inbound = Some(stream);
+        self.inbound.stream = Some(stream);
         self.pacer.on_inbound();
     }
 
@@ -357,16 +361,16 @@ impl<P: Plane> Handler<P> {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
-        let Some(stream) = &mut self.inbound else {
+        let Some(stream) = &mut self.inbound.stream else {
             return Poll::Pending;
         };
         self.pacer.announce(cx, stream);
         let to = (self.peer, &*self.plane, &*self.counters);
-        read(cx, stream, &mut self.reader, &mut self.frames, to)
+        read(cx, stream, &mut self.inbound.reader, &mut self.frames, to)
     }
 }
 
-/// Hands over what `stream` brings. `frames`: room for those of one read, empty between calls.
+/// Delivers frames to the plane. `frames`: room for those of one read, empty between calls.
 fn read<P: Plane>(
     cx: &mut Context<'_>,
     stream: &mut Stream,
@@ -389,13 +393,13 @@ fn read<P: Plane>(
         let read = reader.advance(count, frames);
         add(&counters.frames_in, frames.len() as u64);
         add(&counters.bytes_in, count as u64);
-        let lawful = frames.is_empty() || plane.received(peer, frames);
+        let accepted = frames.is_empty() || plane.received(peer, frames);
         frames.clear();
         if let Err(bad) = read {
             tracing::debug!(?peer, length = bad.0, "frame of a bad length");
             return Poll::Ready(Stop::Violated("frame of a bad length"));
         }
-        if !lawful {
+        if !accepted {
             return Poll::Ready(Stop::Violated("frames that the plane refused"));
         }
     }
@@ -429,7 +433,7 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
             if let Outbound::Open(stream) = &mut self.outbound {
                 self.pacer.listen(cx, stream);
             }
-            // What goes out frees memory, what comes in takes it.
+            // Write before reading, because writing frees memory.
             if let Poll::Ready(why) = self.poll_stripes(cx) {
                 self.stop(&why);
             } else if let Poll::Ready(why) = self.poll_write(cx) {

@@ -1,9 +1,9 @@
 //! Further substreams of a channel, for frames that may overtake each other.
 //!
-//! Over QUIC a lost packet stalls only the substreams whose bytes it held; over TCP it stalls the
-//! whole connection, which therefore has none. They are opened when the plane has something for
-//! them, and the first substream carries all until then. One that takes no more is left out until
-//! it does; one that breaks is opened again and takes nobody with it. They go with the first one.
+//! Over QUIC, a lost packet stalls only its own substreams. Over TCP it stalls the whole
+//! connection, so TCP has no stripes. Stripes open on demand, and the first substream carries all
+//! frames until then. A blocked stripe is skipped, and a broken one is reopened without affecting
+//! the others. All close with the first substream.
 
 use std::{
     future::{Ready, ready},
@@ -30,12 +30,12 @@ use crate::{counters::add, opens::Opens, retry::Retry};
 /// Substreams a direction beside the first. 8: of the frames behind a lost packet an eighth waits.
 const STRIPES: u8 = 8;
 
-/// What a substream is for.
+/// The purpose of a substream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// All frames, in order.
     First,
-    /// Those that may overtake each other.
+    /// Frames that may be reordered.
     Stripe,
 }
 
@@ -219,7 +219,7 @@ impl Stripes {
         self.more = more && free > 0;
     }
 
-    /// Brings those that take more to the front; tells how many they are.
+    /// Moves the writable stripes to the front, and returns their number.
     fn sort(&mut self) -> usize {
         let mut free = 0;
         for at in 0..self.outs.len() {
@@ -232,7 +232,7 @@ impl Stripes {
         free
     }
 
-    /// Writes what the transport takes.
+    /// Writes until the transport blocks.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) {
         let mut at = 0;
         while at < self.streams.len() {

@@ -12,10 +12,10 @@ use futures::task::AtomicWaker;
 
 /// Wakes the handler of one channel, from any thread. Cheap when it is awake already.
 #[derive(Clone, Debug, Default)]
-pub struct Wake(Arc<Shared>);
+pub struct Wake(Arc<WakeState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct WakeState {
     pending: AtomicBool,
     waker: AtomicWaker,
 }

@@ -23,7 +23,7 @@ use super::{
     plane::TestPlane,
     toy::{Command, Event, Toy, message},
 };
-use crate::{Behaviour, Clock, Config, Event as Told, frames, node_id, peer_id};
+use crate::{Behaviour, Clock, Config, Event as SwarmOutput, frames, node_id, peer_id};
 
 /// A node that accepts connections only through the relay.
 #[derive(NetworkBehaviour)]
@@ -101,10 +101,13 @@ impl Node {
         let relay = node_id(&keypair(RELAY).public().to_peer_id()).unwrap();
         match event {
             SwarmEvent::Behaviour(
-                HomeEvent::Any(Told::Machine(event)) | HomeEvent::Direct(Told::Machine(event)),
+                HomeEvent::Any(SwarmOutput::Machine(event))
+                | HomeEvent::Direct(SwarmOutput::Machine(event)),
             ) if event == Event::Connected(relay) => {}
-            SwarmEvent::Behaviour(HomeEvent::Any(Told::Machine(event))) => self.any.push(event),
-            SwarmEvent::Behaviour(HomeEvent::Direct(Told::Machine(event))) => {
+            SwarmEvent::Behaviour(HomeEvent::Any(SwarmOutput::Machine(event))) => {
+                self.any.push(event);
+            }
+            SwarmEvent::Behaviour(HomeEvent::Direct(SwarmOutput::Machine(event))) => {
                 self.direct.push(event);
             }
             _ => {}

@@ -7,9 +7,9 @@ use opus_core::{Lane, Offence, codec};
 use super::{
     hostile::{Accepts, FRAMES, Hostile, NEITHER, TOY},
     lab::{IDLE, Node, Over},
-    toy::{Command, Event, UNLAWFUL, message},
+    toy::{Command, Event, INVALID, message},
 };
-use crate::Event as Told;
+use crate::Event as SwarmOutput;
 
 async fn say(from: &Node, to: &Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
@@ -49,7 +49,10 @@ async fn a_timer_fires_when_it_is_due() {
         .await;
     let passed = before.elapsed();
     assert!((3_600..3_601).contains(&passed.as_secs()), "{passed:?}");
-    assert!(matches!(a.events()[..], [Told::Machine(Event::Alarm(_))]));
+    assert!(matches!(
+        a.events()[..],
+        [SwarmOutput::Machine(Event::Alarm(_))]
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,7 +204,7 @@ fn malformed() -> Vec<Vec<u8>> {
         vec![0xff; 10_000],
         u32::MAX.to_be_bytes().to_vec(),
         framed(&trailing),
-        framed(&codec::encode(&message(UNLAWFUL))),
+        framed(&codec::encode(&message(INVALID))),
         framed(&[]),
         framed(&[0x9f; 8_000]),
     ]
@@ -242,13 +245,13 @@ async fn malformed_bytes_close_the_substream_and_four_times_the_connection() {
 /// Offence, score, whether it cost the connection.
 fn penalties(node: &Node) -> Vec<(Offence, u32, bool)> {
     let penalty = |event| match event {
-        Told::Penalised {
+        SwarmOutput::Penalised {
             offence,
             score,
             ban,
             ..
         } => Some((offence, score, ban)),
-        Told::Machine(_) | Told::Datagram { .. } => None,
+        SwarmOutput::Machine(_) | SwarmOutput::Datagram { .. } => None,
     };
     node.events().into_iter().filter_map(penalty).collect()
 }

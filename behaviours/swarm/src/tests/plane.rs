@@ -99,13 +99,13 @@ impl Plane for TestPlane {
     }
 
     fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
-        let lawful = !self.strict.load(Relaxed);
-        if lawful {
+        let accepted = !self.strict.load(Relaxed);
+        if accepted {
             let frames = frames.drain(..).map(|frame| (peer, frame));
             self.state().received.extend(frames);
         }
         self.tell();
-        lawful
+        accepted
     }
 
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {

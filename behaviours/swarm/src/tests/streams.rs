@@ -90,7 +90,7 @@ async fn bytes_pass_both_ways_for_as_long_as_the_substream_lives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_not_there_or_speaks_otherwise_gets_none() {
+async fn open_fails_without_address_or_protocol() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;
     let (b, _) = node(1, "/test/2", &changed).await;
@@ -100,7 +100,7 @@ async fn who_is_not_there_or_speaks_otherwise_gets_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cannot_be_dialled_may_dial() {
+async fn open_uses_a_connection_from_the_peer() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;
     let (b, _opened) = node(1, "/test/1", &changed).await;
@@ -113,7 +113,7 @@ async fn who_cannot_be_dialled_may_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_opens_without_end_is_not_heard() {
+async fn inbound_substreams_are_rate_limited() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;
     let (b, mut opened) = node(1, "/test/1", &changed).await;

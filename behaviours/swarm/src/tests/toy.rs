@@ -29,13 +29,13 @@ pub(super) struct Message {
 }
 
 /// A message whose check fails.
-pub(super) const UNLAWFUL: u64 = u64::MAX;
+pub(super) const INVALID: u64 = u64::MAX;
 
 impl Wire for Message {
     const LIMITS: Limits = Limits::STRICT;
 
     fn check(&mut self) -> Result<(), Malformed> {
-        if self.number == UNLAWFUL {
+        if self.number == INVALID {
             return Err(Malformed::Invalid("number"));
         }
         Ok(())

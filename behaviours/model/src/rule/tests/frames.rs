@@ -1,5 +1,4 @@
-//! Frames sent one by one as the standard rule says, word for word and without any economy: the
-//! reference for what is computed.
+//! A literal, unoptimised simulation of the standard rule, used as the reference for predictions.
 
 use std::collections::BTreeSet;
 
@@ -7,24 +6,24 @@ use rand::{Rng, RngExt};
 
 use crate::flow::{Mode, Plan, Reach};
 
-/// What became of the frames.
+/// The result of a simulation.
 #[derive(Debug)]
 pub(crate) struct Sent {
-    /// Share in time, at the first sink.
+    /// Fraction of frames in time at the first sink.
     pub(crate) in_time: f64,
-    /// And at each.
+    /// Fraction of frames in time at each sink.
     pub(crate) each: Vec<f64>,
-    /// Sends of a frame.
+    /// Mean sends per frame.
     pub(crate) sends: f64,
     pub(crate) sends_deviation: f64,
 }
 
-/// Sends frames of the flow, each in a world of its own.
+/// Simulates frames of the flow, each with independent outages.
 pub(crate) fn send(reach: &Reach<'_>, plan: &Plan, frames: u32, rng: &mut impl Rng) -> Sent {
     send_to(reach, &[reach.flow.destination], plan, frames, rng)
 }
 
-/// Sends frames to several sinks; `reach` has what remains to any of them.
+/// Simulates frames to several sinks. `reach` holds the remaining delay to the nearest sink.
 pub(crate) fn send_to(
     reach: &Reach<'_>,
     sinks: &[usize],
@@ -73,7 +72,7 @@ enum Event {
 struct Frame<'a> {
     reach: &'a Reach<'a>,
     plan: &'a Plan,
-    /// The destination is the only sink: it sends nothing on.
+    /// Whether the destination is the only sink, and therefore does not forward.
     is_alone: bool,
     link_up: Vec<bool>,
     group_up: Vec<bool>,

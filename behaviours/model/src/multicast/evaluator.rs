@@ -1,45 +1,46 @@
-//! What a set of hot links gives each sink.
+//! Evaluates a set of hot links for each sink.
 
 use std::collections::BTreeMap;
 
-use super::{Sinks, share::Sharing};
+use super::{share::DeliverySolver, sinks::Sinks};
 use crate::{
     flow::{Plan, Reach, Standby},
     network::{Network, in_time, latest_ms},
     plan::{Goal, budget},
 };
 
-/// Share of the budget that a look may leave undecided.
+/// Fraction of the miss budget that an evaluation may leave undecided.
 const DOUBT: f64 = 0.1;
 
-/// Looks at sets of hot links, at the ways to each sink once.
+/// Evaluates sets of hot links, with a cache per sink.
 #[derive(Debug)]
-pub(super) struct Looks<'a> {
+pub(super) struct Evaluator<'a> {
     pub(super) network: &'a Network,
     pub(super) goal: Goal,
-    /// Of each sink.
+    /// One per sink.
     pub(super) reaches: Vec<Reach<'a>>,
     /// Probability that a send over each link fails.
     pub(super) miss: Vec<f64>,
-    /// And for each sink that it fails in spite of a second send, if there is time for one.
+    /// For each sink and link, the failure probability after a retransmission, if there is time for
+    /// one.
     pub(super) risk: Vec<Vec<f64>>,
-    /// Share of missed frames to plan for.
+    /// Fraction of frames that the plan may miss.
     pub(super) budget: f64,
     known: BTreeMap<(usize, Vec<usize>), f64>,
-    sharing: Sharing,
+    sharing: DeliverySolver,
     work: usize,
 }
 
-/// Hot links and what comes of them.
+/// A set of hot links with its evaluation.
 #[derive(Clone, Debug)]
 pub(super) struct Trial {
     /// Ascending.
     pub(super) hot: Vec<usize>,
-    /// Share of the frames that each sink gets in time, at least.
+    /// For each sink, a lower bound of the fraction of frames in time.
     pub(super) low: Vec<f64>,
 }
 
-impl<'a> Looks<'a> {
+impl<'a> Evaluator<'a> {
     pub(super) fn new(network: &'a Network, flow: &Sinks<'_>, goal: Goal) -> Self {
         let reaches = flow.sinks.iter();
         let reaches = reaches.map(|&sink| Reach::new(network, flow.to(sink)));
@@ -57,24 +58,24 @@ impl<'a> Looks<'a> {
             reaches,
             budget: budget(goal),
             known: BTreeMap::new(),
-            sharing: Sharing::default(),
+            sharing: DeliverySolver::default(),
             work: 0,
         }
     }
 
-    /// Sends looked at so far: a measure of time that is equal on all machines.
+    /// Sends examined so far: a deterministic measure of running time.
     pub(super) const fn work(&self) -> usize {
         self.work
     }
 
-    /// What a frame costs if each link sends once.
+    /// The cost of a frame if each link sends once.
     pub(super) fn cost(&self, hot: &[usize]) -> f64 {
         hot.iter()
             .map(|&link| self.network.links()[link].cost)
             .sum()
     }
 
-    /// The links in plan order: the nearer to the source, then the surer.
+    /// The links in plan order: by delay from the source, then by reliability.
     pub(super) fn ordered(&self, hot: &[usize]) -> Vec<usize> {
         let links = self.network.links();
         let since_ms = self.since_ms(hot);
@@ -87,15 +88,15 @@ impl<'a> Looks<'a> {
         ordered
     }
 
-    /// Whether no frame is in time at `sink` over links by which nodes are reached at `since_ms`.
+    /// Whether `sink` misses the deadline, given the arrival times `since_ms`.
     pub(super) fn is_late(&self, since_ms: &[f64], sink: usize) -> bool {
         let flow = self.reaches[sink].flow;
         let at_ms = since_ms[flow.destination];
         !(at_ms.is_finite() && in_time(at_ms, flow.deadline_ms))
     }
 
-    /// What each sink gets over these links. Those that serve no sink are left out.
-    pub(super) fn look(&mut self, hot: &[usize]) -> Trial {
+    /// Evaluates `hot` for each sink, and drops links that serve no sink.
+    pub(super) fn evaluate(&mut self, hot: &[usize]) -> Trial {
         let mut all = Vec::new();
         let mut low = Vec::new();
         let since_ms = self.since_ms(hot);
@@ -109,7 +110,7 @@ impl<'a> Looks<'a> {
         Trial { hot: all, low }
     }
 
-    /// What `sink` gets over `ways`, all of them links that serve it.
+    /// Lower bound of the delivery to `sink` over `ways`, which must all be on paths to it.
     pub(super) fn low(&mut self, sink: usize, ways: Vec<usize>) -> f64 {
         let reach = &self.reaches[sink];
         if reach.flow.source == reach.flow.destination {
@@ -123,14 +124,14 @@ impl<'a> Looks<'a> {
             return low;
         }
         let doubt = DOUBT * self.budget;
-        let mends = self.goal.recovery;
-        let share = self.sharing.share(reach, &key.1, mends, doubt);
+        let recovers = self.goal.recovery;
+        let share = self.sharing.share(reach, &key.1, recovers, doubt);
         self.work += share.work;
         self.known.insert(key, share.low);
         share.low
     }
 
-    /// What each sink would get if frames went over all links, at most.
+    /// Upper bound of the delivery to each sink if all links were used.
     pub(super) fn attainable(&mut self) -> Vec<f64> {
         let all: Vec<usize> = (0..self.network.links().len()).collect();
         let doubt = DOUBT * self.budget;
@@ -146,7 +147,7 @@ impl<'a> Looks<'a> {
         attainable
     }
 
-    /// When the first copy reaches each node over `hot` if nothing fails, milliseconds.
+    /// Arrival time of the first copy at each node over `hot` without failures, milliseconds.
     pub(super) fn since_ms(&self, hot: &[usize]) -> Vec<f64> {
         let links = self.network.links();
         let mut since_ms = vec![f64::INFINITY; self.network.nodes()];
@@ -157,7 +158,7 @@ impl<'a> Looks<'a> {
         since_ms
     }
 
-    /// The links of `hot` on ways in time to `sink`, in the order given.
+    /// The links of `hot` on paths that reach `sink` in time, in the given order.
     pub(super) fn ways(&self, hot: &[usize], since_ms: &[f64], sink: usize) -> Vec<usize> {
         let (links, flow) = (self.network.links(), self.reaches[sink].flow);
         if flow.source == flow.destination {
@@ -195,10 +196,10 @@ fn risks(reach: &Reach<'_>, miss: &[f64], goal: Goal) -> Vec<f64> {
     miss.iter().enumerate().map(risk).collect()
 }
 
-/// The plan with these hot links: those of one node in the order given.
-pub(super) fn plan(network: &Network, hot: &[usize], mends: bool) -> Plan {
+/// Builds the plan for the given hot links, keeping their order.
+pub(super) fn plan(network: &Network, hot: &[usize], recovers: bool) -> Plan {
     let mut plan = Plan::eager(hot.iter().copied());
-    if mends {
+    if recovers {
         let mut tails: Vec<usize> = hot.iter().map(|&link| network.links()[link].from).collect();
         tails.sort_unstable();
         tails.dedup();
@@ -211,7 +212,7 @@ pub(super) fn plan(network: &Network, hot: &[usize], mends: bool) -> Plan {
     plan
 }
 
-/// Least delays over a few links. `step`: from where to where a link leads, and how long it takes.
+/// Bellman-Ford over a few links. `step` returns the tail, head and delay of a link.
 fn relax(least_ms: &mut [f64], hot: &[usize], step: impl Fn(usize) -> (usize, usize, f64)) {
     let mut changed = true;
     while changed {
