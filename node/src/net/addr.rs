@@ -1,11 +1,10 @@
-//! Addresses: what a hint holds, and which addresses this node may dial or pass on.
+//! Address hints, and the policy for dialling and sharing addresses.
 //!
-//! *No nuisance* (docs/operations.md): loopback, private, CGNAT, link-local and ULA addresses that
-//! were learned from others are neither dialled nor passed on. Homes have the same private
-//! networks, so a private address from elsewhere may lead to somebody else's printer. The
-//! exceptions are the node's own subnets (profile `home`), as far as the address comes from mDNS or
-//! from a peer that is connected over a private address itself. What the operator wrote is always
-//! dialled. A node whose own listeners are all on loopback speaks to loopback only.
+//! Loopback, private, CGNAT, link-local and ULA addresses learned from peers are neither dialled
+//! nor shared (docs/operations.md). Homes reuse private ranges, so such an address may lead to an
+//! unrelated device. The `home` profile allows the node's own subnets, for addresses from mDNS or
+//! from a peer connected over a private address. Configured addresses are always dialled. A node
+//! that listens only on loopback dials only loopback.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -15,8 +14,8 @@ use opus_core::Hint;
 /// Most addresses in one hint.
 const HINT_ADDRESSES_MAX: usize = 2;
 
-/// Stands in a hint before the port for datagrams, its last two bytes. As a length it is more than
-/// is left, so who does not know of it reads the addresses before and stops.
+/// Marks the datagram port in the last two bytes of a hint. Older readers take it for an excessive
+/// length and stop there.
 const PORT_MARK: u8 = 255;
 
 /// Writes up to two addresses, each with a length byte in front, without their `/p2p` part, and the
@@ -253,7 +252,7 @@ pub fn own_subnets() -> Vec<Subnet> {
     subnets.map(subnet).collect()
 }
 
-/// Which addresses that others told are good for dialling and for passing on.
+/// The policy for dialling and sharing addresses learned from peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
     /// Whatever is written: labs, tests, private networks.

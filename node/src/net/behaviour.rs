@@ -31,14 +31,14 @@ use super::{
     transport::Guard,
     twins,
 };
-use crate::{data::Data, tunnel};
+use crate::{data::Data, tunnel::PROTOCOL as TUNNEL_PROTOCOL};
 
 /// How often libp2p pings each peer: for `peers` to show, and to hear of a connection over which
 /// nothing of ours goes that it is dead. Ours hear of their own within seconds; and at rest these
 /// pings were more than half of all bytes.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
-/// Everything one node speaks: its control plane, and frames.
+/// All protocols of a node: the control plane and frames.
 #[derive(NetworkBehaviour)]
 pub struct Behaviour {
     control: Quiet<Opaque<Control>>,
@@ -54,15 +54,15 @@ type Optional<B> = Toggle<Quiet<B>>;
 /// nineteen in one, the compiler wrote 134 MB of names.
 #[derive(NetworkBehaviour)]
 pub struct Control {
-    /// Whom to be connected to.
+    /// Connection management.
     pub links: Links,
     /// libp2p's protocols that find peers and make nodes behind NATs reachable.
     pub reach: Reach,
-    /// What Opus' own machines say to each other.
+    /// The Opus machines.
     pub opus: Opus,
 }
 
-/// Limits, neighbours, and what every connection speaks.
+/// Limits, neighbours, and the protocols of every connection.
 #[derive(NetworkBehaviour)]
 pub struct Links {
     limits: connection_limits::Behaviour,
@@ -109,7 +109,7 @@ pub struct Reach {
 pub struct Opus {
     /// Paths.
     pub probe: opus_swarm::Behaviour<Probe>,
-    /// Who is there, and how the whole is.
+    /// Cluster membership and aggregates.
     pub dicast: opus_swarm::Behaviour<Dicast>,
     /// Overlay edges.
     pub overlay: opus_swarm::Behaviour<Overlay>,
@@ -125,7 +125,7 @@ pub struct Opus {
     pub tunnels: streams::Behaviour,
 }
 
-/// What a node that is proven public does for nodes behind routers, at most.
+/// Limits on the services of a verified public node to nodes behind NATs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublicQuota {
     /// Reservations: one idle connection each.
@@ -167,11 +167,11 @@ pub struct NetOptions {
     pub network: String,
     /// The site that the node is of, if it is of one.
     pub site: Option<String>,
-    /// Where to listen.
+    /// Listen addresses.
     pub listen: Vec<Multiaddr>,
-    /// What the operator wrote.
+    /// Bootstrap addresses from the configuration.
     pub bootstrap: Vec<Multiaddr>,
-    /// Whom this node knew in its last life, each ending in `/p2p/ID`: told, not written.
+    /// Peers from the previous run, each ending in `/p2p/ID`. Subject to the address policy.
     pub known: Vec<Multiaddr>,
     /// Neighbours.
     pub mesh: MeshConfig,
@@ -201,7 +201,7 @@ pub struct NetOptions {
     pub hide_listen_addresses: bool,
     /// The operator's lists.
     pub lists: limits::Lists,
-    /// A connection that nobody wants closes after this time.
+    /// Timeout for unused connections.
     pub idle_timeout: Duration,
     /// Identify repeats after this time.
     pub identify_interval: Duration,
@@ -377,7 +377,7 @@ impl Behaviour {
             help: opus_swarm::Behaviour::new(Help::new(local, rng("help")), clock, swarm),
             trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
-            tunnels: streams::Behaviour::new(tunnel::PROTOCOL, local),
+            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local),
         };
         let control = Control { links, reach, opus };
         Self {

@@ -7,10 +7,9 @@ use opus_core::Time;
 
 use super::addr::{Policy, is_relayed, relay_of, without_peer};
 
-/// Places of one peer, all of which a question goes to. Overflow: the one told longest ago is
-/// forgotten.
+/// Maximum datagram addresses per peer; a request goes to all. Overflow: evicts the oldest.
 const PLACES_MAX: usize = 3;
-/// Most peers in the book. Overflow: the one unheard of for longest goes, but never a written one.
+/// Maximum peers. Overflow: evicts the least recently seen peer that is not configured.
 const PEERS_MAX: usize = 4_096;
 /// Most addresses a peer. Overflow: the oldest learned one goes.
 const ADDRESSES_MAX: usize = 8;
@@ -128,7 +127,7 @@ impl Book {
         }
     }
 
-    /// Takes an address that somebody told. Returns whether it is good for dialling.
+    /// Adds an address learned from a peer. Returns whether it may be dialled.
     pub fn learn(&mut self, now: Time, peer: PeerId, address: Multiaddr, source: Source) -> bool {
         let address = without_peer(address);
         // We hold a connection to each peer that has a reservation here.
@@ -153,7 +152,7 @@ impl Book {
         true
     }
 
-    /// Takes where a peer receives datagrams, as somebody told.
+    /// Adds datagram addresses learned from a peer.
     pub fn learn_places(&mut self, now: Time, peer: PeerId, mut places: Vec<SocketAddr>) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
         places.retain(|place| allows(policy, is_secluded, &at(place), Source::Told));

@@ -1,4 +1,4 @@
-//! A behaviour whose findings about our own addresses are claims and not facts.
+//! A behaviour wrapper that treats discovered external addresses as unconfirmed.
 //!
 //! `AutoNAT`'s client confirms an address on the word of one server, and `UPnP` on the word of the
 //! router, which gives the same port to each node of a home. Here such an address stays out of the
@@ -6,8 +6,8 @@
 //! observed are not passed on to the behaviour either: `AutoNAT` would keep all of them for ever,
 //! and tests our listening ports at the observed IP address anyway.
 //!
-//! A dial that this node itself refused, because of its limits, says nothing about the peer. The
-//! behaviour does not hear of it.
+//! The wrapper also hides dials that this node's own limits refused, because they reveal no fact
+//! about the peer.
 
 use std::{
     ops::{Deref, DerefMut},

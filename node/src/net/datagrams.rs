@@ -1,12 +1,11 @@
-//! Datagrams without a connection: the node's second socket, and who may write to it.
+//! The node's UDP socket for connectionless datagrams.
 //!
-//! What the probe says to strangers goes out here, sealed ([`opus_core::datagram`]), and what
-//! comes in sealed goes to the probe. The key of a pair is X25519 of the two identities, hashed
-//! with both names and the network's. All of it runs in a task of its own, so that a flood of
-//! forged datagrams never reaches the node's loop.
+//! It carries sealed probe messages ([`opus_core::datagram`]). The shared key is X25519 of both
+//! identities, hashed with their ids and the network name. The socket has its own task, so a flood
+//! of forgeries never reaches the node's loop.
 //!
-//! It speaks only to addresses that the node would dial, and never with whom the operator's lists
-//! do not admit. To everybody else the port is silent.
+//! It exchanges datagrams only with addresses that the node would dial and peers that the
+//! operator's lists admit.
 
 use std::{
     future::poll_fn,
@@ -35,7 +34,7 @@ const WAITING_MAX: usize = 256;
 /// A socket that fails is left alone for this long.
 const FAILED_WAIT: Duration = Duration::from_millis(100);
 
-/// What carries datagrams: a UDP socket, in the lab an emulated link.
+/// A datagram transport: a UDP socket, or an emulated link in the lab.
 pub trait Line: Send + 'static {
     /// Where others reach it, at the node's addresses.
     fn port(&self) -> u16;
@@ -142,7 +141,7 @@ struct Letter {
     message: Vec<u8>,
 }
 
-/// A message that came in: who said it, and what.
+/// A received message with its sender.
 pub type Heard = (NodeId, Vec<u8>);
 
 /// The node's end of the task.
@@ -237,7 +236,7 @@ impl Carrier {
         let Some(sealed) = sealed else {
             return;
         };
-        // To a stranger at each address: which of them leads there only an answer tells.
+        // Without a reply address, try all addresses of the peer.
         let back = self.post.way_back(now, letter.to).map(|place| vec![place]);
         for place in back.as_ref().unwrap_or(&letter.places) {
             let traffic = self.guard.traffic();

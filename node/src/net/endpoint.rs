@@ -1,13 +1,12 @@
-//! Endpoint records: where replicas of a service are, as Kademlia keeps them for whoever hears of
-//! them in no other way.
+//! Kademlia records that list the replicas of a service, as a fallback for discovery.
 //!
-//! A record names its service, and a few *endpoints*, each signed by the node that it is of: nobody
-//! can send clients to a stranger. Its key is a hash of network and service. A replica writes its
-//! own endpoint, and a node that keeps the record puts it beside those that it has, so that none
-//! overwrites another ([`joined`]). A record says who *wants* clients; whether a program is there
-//! is seen when one asks.
+//! A record holds a few *endpoints*, each signed by its own node, so an attacker cannot direct
+//! clients to a third party. The key is a hash of network and service. Each replica publishes its
+//! own endpoint, and storing nodes merge them ([`joined`]). A record does not prove that a program
+//! is running.
 //!
-//! Weakness: who has many identities can fill a record, and who looks dials the addresses in it.
+//! Weakness: an attacker with many identities can fill a record, and clients dial the addresses in
+//! it.
 
 use std::cmp::Reverse;
 
@@ -130,8 +129,7 @@ pub fn value_of(service: OverlayId, mut endpoints: Vec<Signed>) -> Vec<u8> {
     }
 }
 
-/// What a record says, if it is one of `network` and stands under its key: a service, and endpoints
-/// that are yet to be verified.
+/// Decodes a record that belongs to `network` and `key`. The endpoints are not yet verified.
 pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(OverlayId, Vec<Signed>)> {
     let Value(name, endpoints) = codec::decode(value, LIMITS).ok()?;
     let service = name.strip_prefix(SERVICE)?.try_into().ok()?;

@@ -1,9 +1,8 @@
 //! Records of dicast's directory, as Kademlia keeps them: contacts under a name.
 //!
-//! The key is a hash of network and name. The value names what it is of, so that whoever is asked
-//! to store it can see that it belongs under its key: a list of the name, as bytes, and of the
-//! contacts, each an identity and an address hint. Anybody may write a record. It is a hint, and
-//! what it says is believed once somebody answers there.
+//! The key is a hash of network and name. The value repeats the name, so that a storing node can
+//! check the key, and lists contacts. Records are unauthenticated hints, trusted only once a
+//! contact replies.
 
 use opus_core::{Contact, Hint, Limits, NodeId, codec};
 use opus_dicast::{DirectoryName, label::Label};
@@ -76,7 +75,7 @@ pub fn value_of(name: DirectoryName, contacts: &[Contact]) -> Vec<u8> {
     codec::encode(&Value(ByteBuf::from(bytes_of(name)), contacts))
 }
 
-/// What a record says, if it is one of `network` and stands under its key: one to four contacts.
+/// Decodes a record that belongs to `network` and `key`. It has one to four contacts.
 pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(DirectoryName, Vec<Contact>)> {
     let Value(name, contacts) = codec::decode(value, LIMITS).ok()?;
     let belongs = key == hash(network, &name);

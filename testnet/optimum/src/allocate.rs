@@ -1,22 +1,17 @@
-//! Who gets which slot: the allotment of the greatest total utility, exactly.
+//! Computes the exact allotment with the maximum total utility.
 //!
-//! Every pair (application, region) has a falling table of what further slots are worth
-//! ([`terms`](opus_model::terms)), every cell a number of slots, and a slot loses a fixed amount by
-//! its delay. That is a minimum cost flow with convex costs: whole slots lose nothing against
-//! fractions of them, and there are prices at which everybody has what it wants. [`Market`] keeps
-//! both, an allotment and prices that prove it. When a pair wants one slot more than its price
-//! allows, the cheapest chain of trades is found that gives it one: somebody moves to another cell,
-//! whose tenant moves on, until a slot was idle or the last was worth less than the first gains.
-//! When a slot is idle but has a price, the chain is found that pays most for it. Prices move by
-//! what the chain cost, and nothing else changes: after a shift in demand the work is in proportion
-//! to the shift.
+//! Each pair (application, region) has non-increasing marginal values
+//! ([`terms`](opus_model::terms)). Each cell has slots, and delay costs a fixed amount per slot.
+//! This is a convex minimum cost flow, so it has an integral optimum and clearing prices.
+//! [`Market`] maintains both. Excess demand or a priced idle slot triggers a search for the best
+//! chain of moves between cells. Prices change by the chain's cost, so the work is proportional to
+//! the change in demand.
 //!
-//! Chains are searched among cells, not pairs. What it costs to move a slot from one cell to
-//! another, to give one up there, or to take one more does not depend on prices; so the cheapest of
-//! all tenants is kept for each (`ways`, `takers`), and found again only where tenants change.
+//! The search runs over cells. The costs of moving, releasing or taking a slot do not depend on
+//! prices. The cheapest of each is cached per cell (`ways`, `takers`) until the tenants change.
 //!
-//! Any prices bound the optimum from above ([`Market::bound`]), so who has prices and an allotment
-//! knows how far it may be off, without knowing the optimum.
+//! Any prices give an upper bound on the optimum ([`Market::bound`]), and thus on the optimality
+//! gap of an allotment.
 //!
 //! Weaknesses: equal neighbours are searched one by one, so thousands of cells at the same delay
 //! and the same price take long. Costs that depend on whole nodes, or that scale value by delay,
@@ -45,7 +40,7 @@ use self::{
     chain::Chain,
     marks::Marks,
     offers::Offers,
-    search::{Search, id},
+    search::{ChainSearch, id},
     takers::Taker,
     ways::Ways,
 };
@@ -105,7 +100,7 @@ pub struct Market {
     at: Vec<u32>,
     /// How far prices can have moved against each other, all in all.
     drift: Micro,
-    search: Search,
+    search: ChainSearch,
     chain: Chain,
 }
 
@@ -186,7 +181,7 @@ impl Market {
             ways: vec![Ways::new(); cells.len()],
             at: vec![0; cells.len()],
             drift: 0,
-            search: Search::new(cells.len()),
+            search: ChainSearch::new(cells.len()),
             chain: Chain::default(),
             instance,
             cells,

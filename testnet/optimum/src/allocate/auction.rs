@@ -1,10 +1,9 @@
-//! A first allotment and prices that are nearly right, fast: all pairs bid against each other.
+//! Finds a near-optimal starting point by auctions with epsilon scaling.
 //!
-//! Who wants a slot goes to the cell that is cheapest for it, and offers so much that the second
-//! cheapest would be no better, and a step more. The lowest bidder there loses its slot and bids
-//! again. Large steps come to prices soon, small ones to the right prices; so the steps shrink, and
-//! each auction begins a little below the prices of the one before. What is left to do is exact
-//! ([`trade`](super::trade)), and little.
+//! A pair bids for its cheapest cell, up to the cost of its second cheapest plus one step. The
+//! lowest bidder there loses its slot and bids again. Large steps converge quickly and small ones
+//! accurately, so the step shrinks. Each auction starts slightly below the previous prices. The
+//! exact search ([`trade`](super::trade)) finishes the job.
 //!
 //! Source: Bertsekas, Castañon 1989, "The auction algorithm for the transportation problem".
 

@@ -1,4 +1,4 @@
-//! What an allotment is worth, what it can be worth at most, and where it begins.
+//! Reports an allotment with its utility and upper bound, and restores an earlier allotment.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,7 @@ const MOVE_EARNS_S: f64 = 600.0;
 
 /// Slots of one cell that an application has for one region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME-PUB Row AllotmentRow
 pub struct Row {
     /// Position of the application.
     pub app: usize,

@@ -7,7 +7,7 @@ use opus_model::money::Micro;
 /// Distances from where chains begin. What a search costs depends on what it reaches, not on the
 /// network.
 #[derive(Clone, Debug)]
-pub(super) struct Search {
+pub(super) struct ChainSearch {
     labels: Vec<Label>,
     round: u32,
     /// At the present distance: most steps of a chain cost nothing beyond the prices.
@@ -33,7 +33,7 @@ pub(super) struct Step {
     pub(super) from: u32,
 }
 
-impl Search {
+impl ChainSearch {
     pub(super) fn new(cells: usize) -> Self {
         Self {
             labels: vec![Label::default(); cells],

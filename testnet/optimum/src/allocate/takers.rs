@@ -1,7 +1,6 @@
-//! Who would pay most for a slot of each cell: the bid that was refused.
+//! Caches the highest rejected bid for each cell.
 //!
-//! It does not depend on prices. One is kept for each cell, and looked for again only when whoever
-//! made it bids less.
+//! The bid does not depend on prices, so it is recomputed only when its bidder bids less.
 
 use opus_model::money::{Micro, micro};
 

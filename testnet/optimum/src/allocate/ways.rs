@@ -1,7 +1,6 @@
-//! What it costs to free a slot of a cell: a tenant gives it up, or moves to another cell.
+//! The cost of freeing a slot: a tenant releases it or moves to another cell.
 //!
-//! Neither depends on prices, only on who is there. So both are kept for each cell, the cheapest
-//! of all tenants alone, and made anew when its tenants change: a search sees cells, not pairs.
+//! Neither cost depends on prices. Each cell caches the cheapest options until its tenants change.
 
 use opus_model::money::{Micro, micro};
 
