@@ -39,7 +39,8 @@ pub use self::{
     state::Core,
 };
 use self::{
-    ctx::Ctx, handle::LoopRequest, keys::Keys, limits::LimitState, market::Market, peers::PeerTable,
+    ctx::RuntimeCtx, handle::LoopRequest, keys::Keys, limits::LimitState, market::Market,
+    peers::PeerTable,
 };
 use crate::{
     config::LinkPrices,
@@ -202,7 +203,7 @@ impl Runtime {
         let (plans_in, plans) = mpsc::channel(PLANS_MAX);
         let log = EventLog::new(clock);
         let handle = Handle::new(requests_in, Arc::clone(&data), me, clock, log.clone());
-        let ctx = Ctx {
+        let ctx = RuntimeCtx {
             me,
             clock,
             epoch,

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 pub use self::ctx::{LogControl, ProcessInfo, StartupWarning};
 use self::{
-    attachments::Attachments, ctx::Ctx, doctor::DiskProbe, request_counts::RequestCounts,
+    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, request_counts::RequestCounts,
     slow_clients::SlowClients,
 };
 use crate::{page::metrics::Series, runtime::Handle};
@@ -58,7 +58,7 @@ pub struct NodeService(Arc<ServiceState>);
 
 #[derive(Debug)]
 struct ServiceState {
-    ctx: Arc<Ctx>,
+    ctx: Arc<ServiceCtx>,
     attachments: Arc<Attachments>,
     served: Mutex<RequestCounts>,
     disk: DiskProbe,
@@ -73,7 +73,7 @@ impl NodeService {
             tokio::spawn(prices::follow(handle.clone(), settings.watch()));
         }
         Self(Arc::new(ServiceState {
-            ctx: Arc::new(Ctx {
+            ctx: Arc::new(ServiceCtx {
                 handle,
                 process,
                 slow_clients: SlowClients::default(),

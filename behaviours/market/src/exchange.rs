@@ -29,7 +29,7 @@
 //! - **Failures.** The leases that nodes signed are authoritative. A new agent sells the slots that
 //!   they leave free, and buys once the other cells have reported its bidders' holdings.
 //!
-//! The caller distributes prices ([`Event::Priced`], [`Command::Heard`]), signs leases according to
+//! The caller distributes prices ([`Event::Priced`], [`Command::Price`]), signs leases according to
 //! the book, and computes marginal values from utility curves. See [`crate::cell`].
 //!
 //! # Structure

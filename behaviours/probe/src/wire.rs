@@ -191,7 +191,8 @@ mod tests {
             let mut valid = sent;
             valid.check().unwrap();
             prop_assert_eq!(decode_wire::<Message>(&encode(&valid)), Ok(valid));
-            let by_datagram = matches!(valid, Message::DatagramPing { .. } | Message::DatagramPong { .. });
+            let by_datagram =
+                matches!(valid, Message::DatagramPing { .. } | Message::DatagramPong { .. });
             prop_assert!(!by_datagram || encode(&valid).len() <= datagram::BODY_BYTES);
         }
 

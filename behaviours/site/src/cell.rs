@@ -25,7 +25,7 @@ use crate::{
     ctx::Ctx,
     membership::Memberships,
     timer::{Timer, jitter},
-    wire::{CARRIED_MAX, MATES_MAX, Message},
+    wire::{CARRIED_MAX, CELL_CONTACTS_MAX, Message},
 };
 
 mod watcher;
@@ -132,7 +132,7 @@ impl Cell {
     }
 
     /// Handles the agent's reply, which names cell members that share an overlay with us.
-    pub(crate) fn on_mates(
+    pub(crate) fn on_cell_members(
         &mut self,
         ctx: &mut Ctx,
         memberships: &Memberships,
@@ -145,9 +145,9 @@ impl Cell {
         }
     }
 
-    /// Returns up to [`MATES_MAX`] other members of the cell, as examples of nearby nodes.
+    /// Returns up to [`CELL_CONTACTS_MAX`] other members of the cell, as examples of nearby nodes.
     pub(crate) fn contacts(&self) -> Vec<Contact> {
-        let members = self.members.values().take(MATES_MAX);
+        let members = self.members.values().take(CELL_CONTACTS_MAX);
         members.map(|member| member.contact.clone()).collect()
     }
 
@@ -237,7 +237,7 @@ fn introduce(ctx: &mut Ctx, memberships: &Memberships, overlay: OverlayId, membe
     }
 }
 
-/// Returns the [`MATES_MAX`] candidates nearest to `position`. Unknown positions rank last.
+/// Returns the [`CELL_CONTACTS_MAX`] candidates nearest to `position`. Unknown positions rank last.
 fn nearest<'a>(
     candidates: impl Iterator<Item = (&'a Contact, Option<Position>)>,
     position: Option<Position>,
@@ -250,7 +250,7 @@ fn nearest<'a>(
         })
         .collect();
     ranked.sort_unstable();
-    ranked.truncate(MATES_MAX);
+    ranked.truncate(CELL_CONTACTS_MAX);
     ranked
         .into_iter()
         .map(|(_, contact)| contact.clone())

@@ -162,7 +162,7 @@ impl Site {
             }
             Message::Mates { overlay, members } => {
                 self.cell
-                    .on_mates(ctx, &self.memberships, from, overlay, members);
+                    .on_cell_members(ctx, &self.memberships, from, overlay, members);
             }
             Message::Report {
                 overlay,

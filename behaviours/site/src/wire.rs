@@ -24,7 +24,7 @@ pub(crate) const SAMPLE_MAX: usize = 32;
 /// Maximum overlays in a `Carry`, which is the most that a node can be in.
 pub(crate) const CARRIED_MAX: usize = 64;
 /// Maximum contacts in a `Mates`, which is the size of the overlay machine's smallest view.
-pub(crate) const MATES_MAX: usize = 8;
+pub(crate) const CELL_CONTACTS_MAX: usize = 8;
 /// Maximum senders in an overlay, as limited by the relay.
 pub(crate) const SENDERS_MAX: usize = opus_relay::Config::SENDERS;
 /// Maximum cell members in an `Enlisted`.
@@ -138,7 +138,7 @@ pub enum Message {
     Mates {
         /// The overlay.
         overlay: OverlayId,
-        /// The nearest, at most `MATES_MAX`.
+        /// The nearest, at most `CELL_CONTACTS_MAX`.
         members: Vec<Contact>,
     },
     /// From parent to child: the sender list of an overlay with many senders.
@@ -368,7 +368,7 @@ impl Wire for Message {
                 Ok(())
             }
             Self::Mates { members, .. } => {
-                limit(members.len(), MATES_MAX)?;
+                limit(members.len(), CELL_CONTACTS_MAX)?;
                 members.iter().try_for_each(Contact::check)
             }
             Self::Senders {

@@ -19,7 +19,7 @@ use opus_dicast::Command;
 
 pub use self::reachability::Reachability;
 use self::{circuits::Circuits, reachability::PeerBlocks};
-use super::{ctx::Ctx, event_log::Level};
+use super::{ctx::RuntimeCtx, event_log::Level};
 use crate::net::{
     addr::{self, Policy, Reach, block_of, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
@@ -59,7 +59,7 @@ impl Addresses {
     }
 
     /// Applies changes of this node's reachability.
-    pub(super) fn poll(&mut self, ctx: &mut Ctx) {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
         self.forget_lost_addresses(ctx);
         self.apply_reachability(ctx);
         self.poll_circuits(ctx);
@@ -67,7 +67,7 @@ impl Addresses {
         ctx.behaviour().links.twins.tick(now);
     }
 
-    pub(super) fn on_autonat(&mut self, ctx: &mut Ctx, event: autonat::v1::Event) {
+    pub(super) fn on_autonat(&mut self, ctx: &mut RuntimeCtx, event: autonat::v1::Event) {
         use autonat::v1::{Event, InboundProbeEvent, OutboundProbeError, OutboundProbeEvent};
         match event {
             Event::OutboundProbe(OutboundProbeEvent::Request { peer, .. }) => {
@@ -92,7 +92,12 @@ impl Addresses {
         }
     }
 
-    fn on_dialled_back(&mut self, ctx: &mut Ctx, server: PeerId, reached: Option<Multiaddr>) {
+    fn on_dialled_back(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        server: PeerId,
+        reached: Option<Multiaddr>,
+    ) {
         let Some(ip) = ctx.peers.public_ip(&server) else {
             return;
         };
@@ -120,7 +125,7 @@ impl Addresses {
         self.apply_reachability(ctx);
     }
 
-    pub(super) fn on_listening(&mut self, ctx: &mut Ctx, address: &Multiaddr, up: bool) {
+    pub(super) fn on_listening(&mut self, ctx: &mut RuntimeCtx, address: &Multiaddr, up: bool) {
         let what = if up {
             "listening on"
         } else {
@@ -151,7 +156,7 @@ impl Addresses {
 
     /// Checks the connection to an unresponsive peer. If the peer is the agent of this node's
     /// cluster, checks all connections, because they may be dead too.
-    pub(super) fn on_unresponsive(&mut self, ctx: &mut Ctx, peer: NodeId) {
+    pub(super) fn on_unresponsive(&mut self, ctx: &mut RuntimeCtx, peer: NodeId) {
         let is_our_agent = ctx
             .dicast()
             .leaf()
@@ -165,14 +170,14 @@ impl Addresses {
     }
 
     /// A relay accepted or renewed a reservation.
-    pub(super) fn on_reservation(&mut self, ctx: &Ctx, relay: &PeerId) {
+    pub(super) fn on_reservation(&mut self, ctx: &RuntimeCtx, relay: &PeerId) {
         self.circuits.on_renewed(ctx, relay);
     }
 
     /// Replaces the reservation of a closed listener, if it had one.
     pub(super) fn on_reservation_ended(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         listener: ListenerId,
         was_held: bool,
     ) {
@@ -182,7 +187,7 @@ impl Addresses {
     }
 
     /// Allows or forbids new circuits for other nodes.
-    pub(super) fn allow_circuits(&mut self, ctx: &mut Ctx, allowed: bool) {
+    pub(super) fn allow_circuits(&mut self, ctx: &mut RuntimeCtx, allowed: bool) {
         if std::mem::replace(&mut self.relays_circuits, allowed) != allowed {
             self.update_server_roles(ctx);
         }
@@ -190,7 +195,7 @@ impl Addresses {
 
     /// Tracks whether any peer has a public address. If one has, private addresses in hints
     /// probably belong to other networks.
-    pub(super) fn refresh_seclusion(&mut self, ctx: &mut Ctx) {
+    pub(super) fn refresh_seclusion(&mut self, ctx: &mut RuntimeCtx) {
         let has_changed = ctx.peers.update_seclusion();
         let is_secluded = ctx.peers.is_secluded();
         ctx.book_mut().set_secluded(is_secluded);
@@ -200,7 +205,7 @@ impl Addresses {
     }
 
     /// Reports the advertised addresses to the machines.
-    pub(super) fn refresh_hint(&mut self, ctx: &mut Ctx) {
+    pub(super) fn refresh_hint(&mut self, ctx: &mut RuntimeCtx) {
         let addresses = self.advertised_addresses(ctx);
         self.reach.is_relayed = !self.circuits.addresses(ctx).is_empty();
         let provider = ctx.prices.in_force.provider.as_deref();
@@ -221,7 +226,7 @@ impl Addresses {
     ///
     /// Without `AutoNAT` the node counts as reachable. With a narrow uplink it counts as
     /// unreachable, because the connections of a cluster's members would fill that uplink.
-    pub(super) fn report_reachability(&mut self, ctx: &mut Ctx) {
+    pub(super) fn report_reachability(&mut self, ctx: &mut RuntimeCtx) {
         let is_proven = self.reach.is_public(ctx.now()) == Some(true);
         let is_narrow = ctx.guard.traffic().is_narrow();
         let reachable = (is_proven || !ctx.options.autonat_client) && !is_narrow;
@@ -230,17 +235,17 @@ impl Addresses {
         }
     }
 
-    pub(super) fn restore_reach(&mut self, ctx: &mut Ctx, addresses: Vec<Multiaddr>) {
+    pub(super) fn restore_reach(&mut self, ctx: &mut RuntimeCtx, addresses: Vec<Multiaddr>) {
         let now = ctx.now();
         self.reach.restore(now, addresses);
         self.poll(ctx);
     }
 
-    pub(super) fn reach(&self, ctx: &Ctx) -> &'static str {
+    pub(super) fn reach(&self, ctx: &RuntimeCtx) -> &'static str {
         self.reach.summary(ctx.clock.now())
     }
 
-    pub(super) fn addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+    pub(super) fn addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
         let me = Protocol::P2p(ctx.peer_id());
         let proven = self.proven_addresses(ctx).unwrap_or_default().into_iter();
         let mut addresses: Vec<_> = proven
@@ -254,7 +259,7 @@ impl Addresses {
         addresses
     }
 
-    pub(super) fn proven_addresses(&self, ctx: &Ctx) -> Option<Vec<Multiaddr>> {
+    pub(super) fn proven_addresses(&self, ctx: &RuntimeCtx) -> Option<Vec<Multiaddr>> {
         let is_public = self.reach.is_public(ctx.clock.now())?;
         let external = ctx.swarm.external_addresses();
         let proven = external.filter(|at| is_public && !is_relayed(at));
@@ -269,7 +274,7 @@ impl Addresses {
     }
 
     /// Discards the test results for IP addresses that no peer observes any more.
-    fn forget_lost_addresses(&mut self, ctx: &Ctx) {
+    fn forget_lost_addresses(&mut self, ctx: &RuntimeCtx) {
         let observed = ctx.peers.observed();
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
         for ip in reached.iter().filter(|ip| !observed.contains_key(ip)) {
@@ -281,7 +286,7 @@ impl Addresses {
     }
 
     /// Applies the test results to the confirmed addresses and the server roles.
-    fn apply_reachability(&mut self, ctx: &mut Ctx) {
+    fn apply_reachability(&mut self, ctx: &mut RuntimeCtx) {
         if !ctx.options.autonat_client {
             return;
         }
@@ -307,7 +312,7 @@ impl Addresses {
     }
 
     /// The public addresses: each listener's port, at each IP address that a server has reached.
-    fn public_addresses(&self, ctx: &Ctx) -> BTreeSet<Multiaddr> {
+    fn public_addresses(&self, ctx: &RuntimeCtx) -> BTreeSet<Multiaddr> {
         let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
         let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let listeners: Vec<&Multiaddr> = listeners
@@ -328,7 +333,7 @@ impl Addresses {
     }
 
     /// Enables or disables the circuit relay and the Kademlia server mode.
-    fn update_server_roles(&mut self, ctx: &mut Ctx) {
+    fn update_server_roles(&mut self, ctx: &mut RuntimeCtx) {
         if !ctx.options.autonat_client {
             return;
         }
@@ -352,7 +357,7 @@ impl Addresses {
         }
     }
 
-    fn check_connections(&mut self, ctx: &mut Ctx) {
+    fn check_connections(&mut self, ctx: &mut RuntimeCtx) {
         let now = ctx.now();
         if self
             .checked_at
@@ -365,7 +370,7 @@ impl Addresses {
 
     /// The addresses to advertise, best first. Listen addresses are the last resort, and private
     /// ones are included only if all nodes share a network.
-    fn advertised_addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+    fn advertised_addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
         let external = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
         let mut addresses: Vec<Multiaddr> = external.cloned().collect();
         addresses.sort_by_key(|at| (ip_of(at).map(|ip| ip.is_ipv6()), at.clone()));
@@ -385,7 +390,7 @@ impl Addresses {
         addresses
     }
 
-    fn poll_circuits(&mut self, ctx: &mut Ctx) {
+    fn poll_circuits(&mut self, ctx: &mut RuntimeCtx) {
         if !ctx.options.relay_client || ctx.draining {
             return;
         }
@@ -398,7 +403,7 @@ impl Addresses {
     }
 }
 
-pub(super) fn listening(ctx: &Ctx) -> Vec<Multiaddr> {
+pub(super) fn listening(ctx: &RuntimeCtx) -> Vec<Multiaddr> {
     let me = ctx.peer_id();
     let full = |address: &Multiaddr| addr::without_peer(address.clone()).with(Protocol::P2p(me));
     ctx.swarm.listeners().map(full).collect()
@@ -406,7 +411,7 @@ pub(super) fn listening(ctx: &Ctx) -> Vec<Multiaddr> {
 
 /// Updates the dial policy. A node that listens only on loopback dials only loopback, and a home
 /// node also dials its own subnets. A configured policy is not changed.
-fn refresh_policy(ctx: &mut Ctx) {
+fn refresh_policy(ctx: &mut RuntimeCtx) {
     let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
     let listening: Vec<&Multiaddr> = listeners.collect();
     let loopback = |address: &&Multiaddr| reach_of(address) == Some(Reach::Loopback);

@@ -8,7 +8,7 @@ use opus_core::{NodeId, OverlayId};
 use opus_site::{Command, MemberState, Refusal, Role};
 use tokio::sync::{broadcast, oneshot};
 
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 
 /// Maximum number of member changes that a subscriber can lag behind. Overflow: it receives the
 /// whole set again.
@@ -70,7 +70,7 @@ impl Attachments {
 
     pub(super) fn deploy(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         signed: Vec<u8>,
         dry_run: bool,
     ) -> oneshot::Receiver<DeployReply> {
@@ -87,7 +87,7 @@ impl Attachments {
 
     pub(super) fn attach(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         app: AppRef,
         role: Role,
         resume: Option<(NodeId, u64)>,
@@ -120,7 +120,7 @@ impl Attachments {
     /// Replies to the program. Returns `false` if it is gone, so that the attachment must end.
     pub(super) fn on_attached(
         &mut self,
-        ctx: &Ctx,
+        ctx: &RuntimeCtx,
         att: u32,
         app: AppRef,
         overlay: OverlayId,

@@ -13,7 +13,7 @@ use opus_core::{OverlayId, Time};
 use opus_relay::{FlowId, FlowStats, Forward};
 use opus_site::plans::Forecast;
 
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 
 /// Interval between samples.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ impl FlowHistories {
     }
 
     /// Samples all flows, and updates the attainable reliability of the local sources.
-    pub(super) fn poll(&mut self, ctx: &Ctx) {
+    pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.clock.now();
         let flows = ctx.data.inspect(Forward::flows);
         self.record(now, &flows);
@@ -133,7 +133,7 @@ impl FlowHistories {
 
     pub(super) fn availability(
         &self,
-        ctx: &Ctx,
+        ctx: &RuntimeCtx,
         flow: FlowId,
         stats: &FlowStats,
     ) -> Option<AvailabilityWindows> {
@@ -150,7 +150,7 @@ impl FlowHistories {
 
 /// The fraction of frames that the worst sink of a planned overlay is expected to get in time, if
 /// it is below the application's target.
-fn attainable_fraction(ctx: &Ctx, overlay: OverlayId) -> Option<f64> {
+fn attainable_fraction(ctx: &RuntimeCtx, overlay: OverlayId) -> Option<f64> {
     let plan = ctx.site().plan(overlay)?;
     let target = ctx.site().spec(overlay)?.sla.reliability;
     let expected = plan.sinks.iter().map(Forecast::expected);

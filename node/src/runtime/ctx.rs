@@ -33,7 +33,7 @@ use crate::{
 pub(super) const COMMAND_ID: u64 = 0;
 
 /// The shared part of the event loop's state.
-pub(super) struct Ctx {
+pub(super) struct RuntimeCtx {
     pub(super) me: NodeId,
     pub(super) clock: Clock,
     /// The system time at [`Time::ZERO`], since the Unix epoch.
@@ -55,7 +55,7 @@ pub(super) struct Ctx {
     pub(super) plans: mpsc::Sender<opus_site::Command>,
 }
 
-impl Ctx {
+impl RuntimeCtx {
     pub(super) fn now(&self) -> Time {
         self.clock.now()
     }

@@ -8,7 +8,7 @@ use libp2p::kad::{self, GetRecordOk, InboundRequest, PeerRecord, QueryId, QueryR
 use opus_core::Contact;
 use opus_dicast::DirectoryName;
 
-use super::{ctx::Ctx, endpoints, records};
+use super::{ctx::RuntimeCtx, endpoints, records};
 use crate::net::record;
 
 /// Maximum number of lookups in progress. dicast looks up the root at most every ten seconds, and
@@ -48,7 +48,7 @@ struct Lookup {
 
 impl Directory {
     /// Starts a lookup of `name`.
-    pub(super) fn look_up(&mut self, ctx: &mut Ctx, name: DirectoryName) {
+    pub(super) fn look_up(&mut self, ctx: &mut RuntimeCtx, name: DirectoryName) {
         let key = record::key_of(&ctx.options.network, name);
         let Some(kad) = ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
             return;
@@ -68,14 +68,19 @@ impl Directory {
     }
 
     /// Publishes a record of `name`, replacing the previous one.
-    pub(super) fn publish(&mut self, ctx: &mut Ctx, name: DirectoryName, contacts: &[Contact]) {
+    pub(super) fn publish(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        name: DirectoryName,
+        contacts: &[Contact],
+    ) {
         let key = record::key_of(&ctx.options.network, name);
         let written = records::write(ctx, &key, record::value_of(name, contacts), None, true);
         self.counts.published += u64::from(written);
     }
 
     /// Stores the record of another node, if it is valid.
-    pub(super) fn on_record_offered(&mut self, ctx: &mut Ctx, request: InboundRequest) {
+    pub(super) fn on_record_offered(&mut self, ctx: &mut RuntimeCtx, request: InboundRequest) {
         let InboundRequest::PutRecord {
             source,
             record: Some(offered),
@@ -100,7 +105,7 @@ impl Directory {
     /// Handles one step of a lookup, and returns a record that it has not found before.
     pub(super) fn on_lookup_step(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         query: QueryId,
         result: QueryResult,
         last: bool,

@@ -12,7 +12,7 @@ use opus_dicast::DirectoryName;
 use opus_fetch::{Command, Digest};
 use tokio::sync::oneshot;
 
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 use crate::net::record;
 
 /// The requests for programs that are being fetched.
@@ -25,7 +25,7 @@ pub(super) struct Downloads {
 impl Downloads {
     pub(super) fn fetch(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         digest: Digest,
     ) -> oneshot::Receiver<Option<Bytes>> {
         let (reply, answer) = oneshot::channel();
@@ -47,7 +47,7 @@ impl Downloads {
     /// does not belong to a pending download.
     pub(super) fn on_holders(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         name: DirectoryName,
         contacts: &[Contact],
     ) -> bool {
@@ -66,12 +66,12 @@ impl Downloads {
 }
 
 /// An application whose spec names the program.
-pub(super) fn app_of_item(ctx: &Ctx, digest: &Digest) -> Option<OverlayId> {
+pub(super) fn app_of_item(ctx: &RuntimeCtx, digest: &Digest) -> Option<OverlayId> {
     let mut apps = ctx.site().apps().map(|row| row.app);
     let named = apps.find(|app| app.spec.components.contains(&Component::Wasm(digest.0)));
     named.map(|app| app.overlay)
 }
 
-pub(super) fn name_of_item(ctx: &Ctx, digest: &Digest) -> DirectoryName {
+pub(super) fn name_of_item(ctx: &RuntimeCtx, digest: &Digest) -> DirectoryName {
     DirectoryName::Label(record::label_of_item(&ctx.options.network, &digest.0))
 }

@@ -17,7 +17,7 @@ use opus_site::routes::Port;
 use tokio::sync::mpsc;
 
 use super::{
-    ctx::Ctx,
+    ctx::RuntimeCtx,
     records,
     routes::{Routes, Subscription},
 };
@@ -72,7 +72,7 @@ impl Endpoints {
     /// Publishes the endpoints that are due, and searches for services without announced replicas.
     pub(super) fn poll(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         serving: BTreeMap<OverlayId, Vec<Port>>,
         routes: &mut Routes,
     ) {
@@ -103,7 +103,7 @@ impl Endpoints {
     /// Handles one step of a Kademlia lookup, if it is a search for endpoints.
     pub(super) fn on_search_step(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         routes: &Routes,
         query: QueryId,
         result: &QueryResult,
@@ -129,7 +129,7 @@ impl Endpoints {
         self.searches.push(search);
     }
 
-    fn write_endpoint(&self, ctx: &mut Ctx, service: OverlayId, ports: Vec<Port>) {
+    fn write_endpoint(&self, ctx: &mut RuntimeCtx, service: OverlayId, ports: Vec<Port>) {
         let endpoint = Endpoint {
             contact: Contact {
                 id: ctx.me,
@@ -143,7 +143,7 @@ impl Endpoints {
         publish_endpoint(ctx, service, signed);
     }
 
-    fn start_search(&mut self, ctx: &mut Ctx, service: OverlayId) {
+    fn start_search(&mut self, ctx: &mut RuntimeCtx, service: OverlayId) {
         let key = RecordKey::new(&endpoint::key_of(&ctx.options.network, service));
         if let Some(kad) = ctx.swarm.behaviour_mut().reach.kad.as_mut() {
             self.searches.push(EndpointSearch {
@@ -157,7 +157,7 @@ impl Endpoints {
     /// Queues the endpoints that are new to this search, to be tried.
     fn try_endpoints(
         &self,
-        ctx: &Ctx,
+        ctx: &RuntimeCtx,
         routes: &Routes,
         search: &mut EndpointSearch,
         record: &Record,
@@ -196,7 +196,7 @@ struct EndpointSearch {
 
 /// Stores the sender's own endpoint from its record, and returns whether it was stored. Endpoints
 /// of third nodes are ignored.
-pub(super) fn on_record_offered(ctx: &mut Ctx, from: PeerId, offered: &Record) -> bool {
+pub(super) fn on_record_offered(ctx: &mut RuntimeCtx, from: PeerId, offered: &Record) -> bool {
     let (network, key) = (&ctx.options.network, offered.key.as_ref());
     let Some((service, endpoints)) = endpoint::read(network, key, &offered.value) else {
         return false;
@@ -214,7 +214,7 @@ pub(super) fn on_record_offered(ctx: &mut Ctx, from: PeerId, offered: &Record) -
 }
 
 /// Sends this node's endpoint to the nodes closest to its key, and merges it into the local record.
-fn publish_endpoint(ctx: &mut Ctx, service: OverlayId, own: Signed) {
+fn publish_endpoint(ctx: &mut RuntimeCtx, service: OverlayId, own: Signed) {
     let key = endpoint::key_of(&ctx.options.network, service);
     let known = stored_endpoints(ctx, &key);
     let value = endpoint::value_of(service, vec![own.clone()]);
@@ -223,7 +223,7 @@ fn publish_endpoint(ctx: &mut Ctx, service: OverlayId, own: Signed) {
     records::write(ctx, &key, value, None, false);
 }
 
-fn stored_endpoints(ctx: &mut Ctx, key: &[u8]) -> Vec<Signed> {
+fn stored_endpoints(ctx: &mut RuntimeCtx, key: &[u8]) -> Vec<Signed> {
     let known = records::read(ctx, key).unwrap_or_default();
     let known = endpoint::read(&ctx.options.network, key, &known);
     known.map_or_else(Vec::new, |(_, known)| known)

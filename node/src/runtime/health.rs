@@ -6,7 +6,7 @@ use libp2p::{Multiaddr, swarm::DialError};
 use opus_core::Time;
 use opus_dicast::{Scope, aggregate::KeyId};
 
-use super::{bootstrap::BootstrapFailure, ctx::Ctx, event_log::Level};
+use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
 use crate::net::{addr::without_peer, twins};
 
 /// Shorter problems are part of a normal start or recovery.
@@ -41,7 +41,7 @@ pub enum HealthProblem {
 
 impl Health {
     /// Updates the problems. Call it about once a second.
-    pub(super) fn poll(&mut self, ctx: &Ctx) {
+    pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.now();
         let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
         let (count, missing) = members.map_or((0, 0), |it| (it.count, it.missing_max));
@@ -57,7 +57,7 @@ impl Health {
         self.missing = since(before, is_split).map(|at| (at, missing, all));
     }
 
-    pub(super) fn on_twins(&mut self, ctx: &Ctx, event: twins::Event) {
+    pub(super) fn on_twins(&mut self, ctx: &RuntimeCtx, event: twins::Event) {
         match event {
             twins::Event::Own => {
                 let is_known = self.twin(ctx).is_some();
@@ -75,7 +75,7 @@ impl Health {
     }
 
     /// Records a failed dial, if it went to a bootstrap address.
-    pub(super) fn on_dial_failed(&mut self, ctx: &Ctx, error: &DialError) {
+    pub(super) fn on_dial_failed(&mut self, ctx: &RuntimeCtx, error: &DialError) {
         let failure =
             BootstrapFailure::of(error).filter(|failure| is_bootstrap(ctx, failure.address()));
         if failure.is_some() {
@@ -85,7 +85,12 @@ impl Health {
 
     /// Records that the peer at `address` belongs to another network, if it is a bootstrap node.
     /// `theirs` is its protocol version.
-    pub(super) fn on_other_network(&mut self, ctx: &Ctx, address: Option<Multiaddr>, theirs: &str) {
+    pub(super) fn on_other_network(
+        &mut self,
+        ctx: &RuntimeCtx,
+        address: Option<Multiaddr>,
+        theirs: &str,
+    ) {
         let Some(address) = address.filter(|address| is_bootstrap(ctx, address)) else {
             return;
         };
@@ -99,7 +104,7 @@ impl Health {
         self.bootstrap_failure = None;
     }
 
-    pub(super) fn twin(&self, ctx: &Ctx) -> Option<(&'static str, &'static str)> {
+    pub(super) fn twin(&self, ctx: &RuntimeCtx) -> Option<(&'static str, &'static str)> {
         let is_recent = ctx.now() - self.twin? < 2 * twins::REPEAT;
         is_recent.then_some((
             "this identity runs twice: another node has a copy of identity.key",
@@ -107,7 +112,7 @@ impl Health {
         ))
     }
 
-    pub(super) fn problem(&self, ctx: &Ctx) -> Option<HealthProblem> {
+    pub(super) fn problem(&self, ctx: &RuntimeCtx) -> Option<HealthProblem> {
         let now = ctx.now();
         if !self.joined && self.bootstrap_failure.is_some() {
             return Some(HealthProblem::Alone);
@@ -123,7 +128,7 @@ impl Health {
         }
     }
 
-    pub(super) fn explain_isolation(&self, ctx: &Ctx) -> (String, String) {
+    pub(super) fn explain_isolation(&self, ctx: &RuntimeCtx) -> (String, String) {
         if !ctx.peers.is_empty() {
             let cause = "peers are connected, but this node has not joined their tree yet";
             let fix = "wait a minute; if the problem persists, restart the node";
@@ -137,7 +142,7 @@ impl Health {
     }
 }
 
-fn is_bootstrap(ctx: &Ctx, address: &Multiaddr) -> bool {
+fn is_bootstrap(ctx: &RuntimeCtx, address: &Multiaddr) -> bool {
     let address = without_peer(address.clone());
     let mut written = ctx.options.bootstrap.iter().cloned();
     written.any(|written| without_peer(written) == address)

@@ -7,7 +7,7 @@ use libp2p::{PeerId, StreamProtocol, relay};
 use opus_core::{Contact, Machine};
 use opus_site::help::{self, Help, Reachability};
 
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 
 /// Maximum number of overlays that a public home node helps.
 const OVERLAYS_HOME: usize = 4;
@@ -36,7 +36,7 @@ impl Helpers {
 
     /// Reports changes to the machine. Called every second. `relays`, at which this node has
     /// reservations, are listed first.
-    pub(super) fn poll(&mut self, ctx: &mut Ctx, public: bool, relays: &[PeerId]) {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx, public: bool, relays: &[PeerId]) {
         let overlays_max = match (ctx.options.relay_server, ctx.options.home) {
             (false, _) => 0,
             (true, true) => OVERLAYS_HOME,

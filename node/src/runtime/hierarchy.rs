@@ -14,7 +14,7 @@ use opus_stack::{MachineCommand, wiring::SiteTracker};
 use rand::seq::IteratorRandom;
 
 use super::{
-    ctx::{COMMAND_ID, Ctx},
+    ctx::{COMMAND_ID, RuntimeCtx},
     event_log::Level,
 };
 use crate::net::{addr::peer_of, record};
@@ -44,7 +44,7 @@ impl Hierarchy {
     }
 
     /// Starts dicast, unless it has started or the node is draining.
-    pub(super) fn start(&mut self, ctx: &mut Ctx) {
+    pub(super) fn start(&mut self, ctx: &mut RuntimeCtx) {
         if ctx.draining || std::mem::replace(&mut self.started, true) {
             return;
         }
@@ -71,7 +71,7 @@ impl Hierarchy {
     }
 
     /// Handles a connected peer that turns out to support dicast.
-    pub(super) fn on_neighbour(&mut self, ctx: &mut Ctx, peer: &PeerId) {
+    pub(super) fn on_neighbour(&mut self, ctx: &mut RuntimeCtx, peer: &PeerId) {
         if !self.started {
             self.start(ctx);
         } else if let Some(contact) = ctx.contact_of(peer) {
@@ -85,7 +85,7 @@ impl Hierarchy {
     }
 
     /// Offers some connected peers to dicast as seeds.
-    pub(super) fn offer_seeds(&mut self, ctx: &mut Ctx) {
+    pub(super) fn offer_seeds(&mut self, ctx: &mut RuntimeCtx) {
         let contacts = self.sample_contacts(ctx);
         if !contacts.is_empty() {
             let (id, name) = (COMMAND_ID, None);
@@ -99,7 +99,7 @@ impl Hierarchy {
     }
 
     /// Reports changes of the cell that no dicast event covers to the site manager.
-    pub(super) fn poll_cell(&mut self, ctx: &mut Ctx) {
+    pub(super) fn poll_cell(&mut self, ctx: &mut RuntimeCtx) {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
         if let Some(command) = self.site.poll_cell(dicast) {
             ctx.command(command);
@@ -107,7 +107,7 @@ impl Hierarchy {
     }
 
     /// Publishes the changed values of the site summary.
-    pub(super) fn publish_summary(&mut self, ctx: &mut Ctx) {
+    pub(super) fn publish_summary(&mut self, ctx: &mut RuntimeCtx) {
         if ctx.draining || !ctx.is_in_cluster() {
             return;
         }
@@ -124,13 +124,13 @@ impl Hierarchy {
     }
 
     /// Transfers the node's agent roles and leaves the hierarchy.
-    pub(super) fn leave(&mut self, ctx: &mut Ctx) {
+    pub(super) fn leave(&mut self, ctx: &mut RuntimeCtx) {
         self.started = true;
         ctx.dicast_command(Command::Leave);
     }
 
     /// A random sample of the connected peers that support dicast.
-    fn sample_contacts(&mut self, ctx: &Ctx) -> Vec<Contact> {
+    fn sample_contacts(&mut self, ctx: &RuntimeCtx) -> Vec<Contact> {
         let dicast_peers = ctx.peers.dicast_peers();
         let chosen = dicast_peers.sample(&mut self.rng, CONTACTS_MAX);
         let contacts = chosen.iter().filter_map(|peer| ctx.contact_of(peer));
@@ -139,7 +139,7 @@ impl Hierarchy {
 }
 
 /// How long to wait for a neighbour before starting a tree of one node.
-pub(super) fn join_delay(ctx: &Ctx) -> Duration {
+pub(super) fn join_delay(ctx: &RuntimeCtx) -> Duration {
     let options = &ctx.options;
     if options.bootstrap.is_empty() && options.known.is_empty() {
         WAIT_ALONE
@@ -154,12 +154,12 @@ pub(super) fn supports_dicast(protocols: &[libp2p::StreamProtocol]) -> bool {
     names.any(|name| name.as_ref() == Dicast::PROTOCOL)
 }
 
-pub(super) fn log_joined(ctx: &Ctx, cluster: u64) {
+pub(super) fn log_joined(ctx: &RuntimeCtx, cluster: u64) {
     let msg = format!("joined cluster {cluster:016x}");
     ctx.log.record(Level::Info, "dicast", msg);
 }
 
-pub(super) fn log_left(ctx: &Ctx) {
+pub(super) fn log_left(ctx: &RuntimeCtx) {
     let msg = if ctx.draining {
         "left the tree"
     } else {
@@ -168,13 +168,13 @@ pub(super) fn log_left(ctx: &Ctx) {
     ctx.log.record(Level::Info, "dicast", msg);
 }
 
-pub(super) fn log_removed_agent(ctx: &Ctx, agent: NodeId) {
+pub(super) fn log_removed_agent(ctx: &RuntimeCtx, agent: NodeId) {
     let peer = opus_swarm::peer_id(&agent);
     let msg = format!("{peer} was removed as a cluster's agent for misreporting");
     ctx.log.record(Level::Warn, "dicast", msg);
 }
 
-pub(super) fn log_root(ctx: &Ctx, cluster: u64) {
+pub(super) fn log_root(ctx: &RuntimeCtx, cluster: u64) {
     let msg = format!("the root cluster is {cluster:016x}");
     ctx.log.record(Level::Debug, "dicast", msg);
 }

@@ -16,7 +16,7 @@ use opus_site::keys::{KeyChange, Program, Programs, Refusal};
 use tokio::sync::oneshot;
 
 use super::{
-    ctx::{COMMAND_ID, Ctx},
+    ctx::{COMMAND_ID, RuntimeCtx},
     event_log::Level,
 };
 
@@ -91,7 +91,12 @@ impl Keys {
         &self.programs
     }
 
-    pub(super) fn define_key(&mut self, ctx: &mut Ctx, name: &str, spec: KeySpec) -> KeyReply {
+    pub(super) fn define_key(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        name: &str,
+        spec: KeySpec,
+    ) -> KeyReply {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
         match self.programs.define(name, spec, dicast) {
             Ok((_, Some(change))) => self.change_key(ctx, change),
@@ -105,7 +110,7 @@ impl Keys {
 
     pub(super) fn set_key(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         program: &Program,
         name: &str,
         sample: Sample,
@@ -117,7 +122,7 @@ impl Keys {
         }
     }
 
-    pub(super) fn unset_key(&mut self, ctx: &mut Ctx, conn: u64, name: &str) -> KeyReply {
+    pub(super) fn unset_key(&mut self, ctx: &mut RuntimeCtx, conn: u64, name: &str) -> KeyReply {
         match self.programs.unset(conn, name) {
             Ok(change) => self.change_key(ctx, change),
             Err(refusal) => KeyReply::Refused(refusal),
@@ -125,7 +130,7 @@ impl Keys {
     }
 
     /// Withdraws all values of a connection.
-    pub(super) fn withdraw_all(&mut self, ctx: &mut Ctx, conn: u64) {
+    pub(super) fn withdraw_all(&mut self, ctx: &mut RuntimeCtx, conn: u64) {
         for key in self.programs.end(conn) {
             ctx.dicast_command(Command::Unset {
                 id: COMMAND_ID,
@@ -135,7 +140,7 @@ impl Keys {
     }
 
     /// Withdraws the values of keys that another node has redefined.
-    pub(super) fn poll(&mut self, ctx: &mut Ctx) {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
         let dicast = ctx.swarm.behaviour().opus.dicast.machine();
         for (key, name) in self.programs.reconcile(dicast) {
             ctx.dicast_command(Command::Unset {
@@ -149,7 +154,7 @@ impl Keys {
         }
     }
 
-    fn change_key(&mut self, ctx: &mut Ctx, change: KeyChange) -> KeyReply {
+    fn change_key(&mut self, ctx: &mut RuntimeCtx, change: KeyChange) -> KeyReply {
         let Some((id, refusal)) = self.wait() else {
             return KeyReply::Busy;
         };

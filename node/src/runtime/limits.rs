@@ -12,7 +12,7 @@ use opus_relay::FlowId;
 use opus_site::{Lending, Participation};
 use opus_swarm::meter::{Direction, Totals, Zone};
 
-use super::{ctx::Ctx, event_log::Level};
+use super::{ctx::RuntimeCtx, event_log::Level};
 use crate::{
     net::addr::{Reach, reach_of},
     traffic::{Activity, AppTable, SendReason, Tally},
@@ -87,24 +87,24 @@ impl LimitState {
         self.cut_off.insert(overlay);
     }
 
-    pub(super) fn is_cut_off(&self, ctx: &Ctx, app: &AppRef) -> bool {
+    pub(super) fn is_cut_off(&self, ctx: &RuntimeCtx, app: &AppRef) -> bool {
         let cut_off = &self.cut_off;
         !cut_off.is_empty() && (ctx.site().overlay_of(app)).is_ok_and(|it| cut_off.contains(&it))
     }
 
-    pub(super) fn activity(&mut self, ctx: &Ctx) -> &Activity {
+    pub(super) fn activity(&mut self, ctx: &RuntimeCtx) -> &Activity {
         self.collect_payload(ctx);
-        self.collect_duties(ctx);
+        self.collect_participation(ctx);
         &self.activity
     }
 
-    pub(super) fn take_payload(&mut self, ctx: &Ctx) -> AppTable<256> {
+    pub(super) fn take_payload(&mut self, ctx: &RuntimeCtx) -> AppTable<256> {
         self.collect_payload(ctx);
         self.activity.take_unrecorded()
     }
 
     /// Updates the accounts. Call it once a second.
-    pub(super) fn account(&mut self, ctx: &Ctx) {
+    pub(super) fn account(&mut self, ctx: &RuntimeCtx) {
         let (now, traffic) = (ctx.now(), ctx.guard.traffic());
         let (then, before) = self.last_tick;
         for (_, route) in ctx.peers.routes() {
@@ -114,7 +114,7 @@ impl LimitState {
         self.last_tick = (now, totals);
         self.activity.sample(now, totals);
         self.collect_payload(ctx);
-        self.collect_duties(ctx);
+        self.collect_participation(ctx);
         if !self.programs_may_send {
             ctx.log.record(Level::Debug, SLOWED_EVENT, "limits.month");
         } else if totals.local_waits - before.local_waits >= SLOWED_WAITS_MIN {
@@ -128,7 +128,7 @@ impl LimitState {
         }
     }
 
-    pub(super) fn with_upload(&self, ctx: &Ctx, lending: Lending) -> Lending {
+    pub(super) fn with_upload(&self, ctx: &RuntimeCtx, lending: Lending) -> Lending {
         let meter = ctx.guard.traffic().meter();
         let Some(limit) = meter.rate(Direction::Up) else {
             return lending;
@@ -148,7 +148,7 @@ impl LimitState {
     }
 
     /// Closes connections and listeners: even refusing a peer's handshake costs traffic.
-    pub(super) fn go_offline(&mut self, ctx: &mut Ctx) {
+    pub(super) fn go_offline(&mut self, ctx: &mut RuntimeCtx) {
         for (address, id) in &mut self.listeners {
             if reach_of(address) != Some(Reach::Loopback)
                 && let Some(id) = id.take()
@@ -165,7 +165,7 @@ impl LimitState {
         }
     }
 
-    pub(super) fn resume_listening(&mut self, ctx: &mut Ctx) {
+    pub(super) fn resume_listening(&mut self, ctx: &mut RuntimeCtx) {
         let closed = self.listeners.iter_mut();
         for (address, id) in closed.filter(|(_, id)| id.is_none()) {
             match ctx.swarm.listen_on(address.clone()) {
@@ -176,7 +176,7 @@ impl LimitState {
         }
     }
 
-    fn collect_payload(&mut self, ctx: &Ctx) {
+    fn collect_payload(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.now();
         let tallies = [ctx.data.take_tally(), ctx.guard.traffic().take_tally()];
         for ((overlay, why), sums) in tallies.into_iter().flat_map(Tally::into_sums) {
@@ -193,7 +193,7 @@ impl LimitState {
     }
 
     /// Lists the applications that have a program or a flow here, with their dropped frames.
-    fn collect_duties(&mut self, ctx: &Ctx) {
+    fn collect_participation(&mut self, ctx: &RuntimeCtx) {
         let attached = ctx.site().attachments().into_iter();
         let mut duties: BTreeMap<OverlayId, u64> = attached.map(|it| (it.overlay, 0)).collect();
         let before = std::mem::take(&mut self.dropped);
@@ -208,14 +208,14 @@ impl LimitState {
         for (overlay, dropped) in duties {
             if let Some(duty) = ctx.site().participation(overlay) {
                 let app = app_name(ctx, overlay);
-                self.activity.add_duty(&app, why_of(duty), dropped);
+                self.activity.add_participation(&app, why_of(duty), dropped);
             }
         }
     }
 }
 
 /// `name.owner`, or the overlay's number if the node has no spec of it.
-fn app_name(ctx: &Ctx, overlay: OverlayId) -> String {
+fn app_name(ctx: &RuntimeCtx, overlay: OverlayId) -> String {
     let row = ctx.site().apps().find(|row| row.app.overlay == overlay);
     row.map_or_else(|| format!("#{overlay:?}"), |row| row.app.app.to_string())
 }

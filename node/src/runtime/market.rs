@@ -18,7 +18,7 @@ use opus_swarm::Event as SwarmOutput;
 use tokio::sync::oneshot;
 
 use super::{
-    ctx::Ctx,
+    ctx::RuntimeCtx,
     event_log::Level,
     leases::{LeaseEndReason, Leases},
 };
@@ -64,7 +64,12 @@ impl Market {
         &self.leases
     }
 
-    pub(super) fn terms_of(&self, ctx: &Ctx, app: OverlayId, spec: &Spec) -> (AppTerms, Vec<Cut>) {
+    pub(super) fn terms_of(
+        &self,
+        ctx: &RuntimeCtx,
+        app: OverlayId,
+        spec: &Spec,
+    ) -> (AppTerms, Vec<Cut>) {
         let grants = Grants {
             authority: self.authority,
             network: &ctx.options.network,
@@ -74,7 +79,7 @@ impl Market {
     }
 
     /// Reports a changed hierarchy position to the trader.
-    pub(super) fn poll_position(&mut self, ctx: &mut Ctx) {
+    pub(super) fn poll_position(&mut self, ctx: &mut RuntimeCtx) {
         let opus = &ctx.swarm.behaviour().opus;
         let coordinate = opus.probe.machine().coordinate();
         if let Some(command) = self.position.poll(opus.dicast.machine(), &coordinate) {
@@ -83,7 +88,7 @@ impl Market {
     }
 
     /// Reports changes of the hierarchy position and of the applications to the trader.
-    pub(super) fn poll(&mut self, ctx: &mut Ctx) {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
         self.poll_position(ctx);
         let grants = Grants {
             authority: self.authority,
@@ -103,7 +108,7 @@ impl Market {
 
     pub(super) fn set_demand(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         conn: u64,
         app: OverlayId,
         slots: f64,
@@ -122,7 +127,7 @@ impl Market {
     }
 
     /// Withdraws the demands of a closed connection.
-    pub(super) fn withdraw_demands(&mut self, ctx: &mut Ctx, conn: u64) {
+    pub(super) fn withdraw_demands(&mut self, ctx: &mut RuntimeCtx, conn: u64) {
         let of_conn = |key: &&(OverlayId, u64)| key.1 == conn;
         let ended: Vec<_> = self.demands.keys().filter(of_conn).copied().collect();
         for key in ended {
@@ -132,7 +137,11 @@ impl Market {
     }
 
     /// Takes the slots that local clients need for each service, and reports changes to the trader.
-    pub(super) fn set_client_needs(&mut self, ctx: &mut Ctx, needs: BTreeMap<OverlayId, f64>) {
+    pub(super) fn set_client_needs(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        needs: BTreeMap<OverlayId, f64>,
+    ) {
         let site = ctx.site();
         for app in self.clients.update(needs, |app| site.spec(app)) {
             self.report_demand(ctx, app);
@@ -141,7 +150,7 @@ impl Market {
 
     pub(super) fn ask_offers(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         app: OverlayId,
     ) -> oneshot::Receiver<Option<Box<Offers>>> {
         let (reply, answer) = oneshot::channel();
@@ -154,12 +163,12 @@ impl Market {
         answer
     }
 
-    pub(super) fn drain(&mut self, ctx: &mut Ctx) {
+    pub(super) fn drain(&mut self, ctx: &mut RuntimeCtx) {
         self.draining = true;
         ctx.trader_command(Command::Drain);
     }
 
-    pub(super) fn on_trader_event(&mut self, ctx: &mut Ctx, event: SwarmOutput<Event>) {
+    pub(super) fn on_trader_event(&mut self, ctx: &mut RuntimeCtx, event: SwarmOutput<Event>) {
         let Some(event) = ctx.unwrap_adapted("trader", event) else {
             return;
         };
@@ -218,14 +227,14 @@ impl Market {
     }
 
     /// Reports the sum of the declared and the measured demand to the trader.
-    fn report_demand(&mut self, ctx: &mut Ctx, app: OverlayId) {
+    fn report_demand(&mut self, ctx: &mut RuntimeCtx, app: OverlayId) {
         let declared = self.demands.range((app, 0)..=(app, u64::MAX));
         let declared: f64 = declared.map(|(_, slots)| slots).sum();
         let slots = declared + self.clients.slots(app);
         ctx.trader_command(Command::Demand { app, slots });
     }
 
-    fn charge(&self, ctx: &Ctx, used: Vec<LeaseUsage>) {
+    fn charge(&self, ctx: &RuntimeCtx, used: Vec<LeaseUsage>) {
         let epoch = used.iter().map(|used| used.epoch).max();
         let (Some(epoch), Some(ledger)) = (epoch, &self.ledger) else {
             return;

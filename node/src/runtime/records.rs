@@ -7,11 +7,11 @@ use libp2p::kad::{
 use opus_dicast::DirectoryName;
 use web_time::Instant;
 
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 use crate::net::{KAD_RECORD_TTL, KAD_RECORDS_MAX, record};
 
 /// The value stored locally under `key`.
-pub(super) fn read(ctx: &mut Ctx, key: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn read(ctx: &mut RuntimeCtx, key: &[u8]) -> Option<Vec<u8>> {
     let kad = ctx.swarm.behaviour_mut().reach.kad.as_mut()?;
     let record = kad.store_mut().get(&kad::RecordKey::new(&key))?;
     Some(record.value.clone())
@@ -20,7 +20,7 @@ pub(super) fn read(ctx: &mut Ctx, key: &[u8]) -> Option<Vec<u8>> {
 /// Stores a record until it expires, for at most [`KAD_RECORD_TTL`]. With `replicate`, also sends
 /// it to the nodes closest to its key. Returns whether it was stored.
 pub(super) fn write(
-    ctx: &mut Ctx,
+    ctx: &mut RuntimeCtx,
     key: &[u8],
     value: Vec<u8>,
     expires: Option<Instant>,

@@ -12,7 +12,7 @@ use opus_site::{
     routes::{Port, Serving},
 };
 
-use super::{ctx::Ctx, leases::Leases};
+use super::{ctx::RuntimeCtx, leases::Leases};
 use crate::net::addr::{ip_of, is_relayed};
 
 /// A report is valid for this many of its periods.
@@ -98,7 +98,7 @@ impl Replicas {
 
     /// Reports all replicas to the site manager. A replica that is losing its last slot keeps
     /// running, but gets no new clients.
-    pub(super) fn announce(&self, ctx: &mut Ctx, leases: &Leases) {
+    pub(super) fn announce(&self, ctx: &mut RuntimeCtx, leases: &Leases) {
         let now = ctx.now();
         let mut commands = Vec::new();
         for (&overlay, local) in &self.serving {
@@ -131,7 +131,7 @@ impl Replicas {
         active.map(|(&app, at)| (app, at.ports.clone())).collect()
     }
 
-    pub(super) fn addresses(&self, ctx: &Ctx, service: OverlayId) -> Vec<SocketAddr> {
+    pub(super) fn addresses(&self, ctx: &RuntimeCtx, service: OverlayId) -> Vec<SocketAddr> {
         let own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let mut ips: Vec<IpAddr> = own.filter_map(ip_of).collect();
         ips.extend([

@@ -24,7 +24,7 @@ use rand::RngExt;
 use tokio::sync::watch;
 
 pub use self::subscription::{ChosenReplica, ReplicaSet, Subscription};
-use super::ctx::Ctx;
+use super::ctx::RuntimeCtx;
 use crate::net::{
     addr::{Reach, addresses_of, hint_of, ip_of, is_relayed, reach_of},
     endpoint::Endpoint,
@@ -103,7 +103,7 @@ impl Routes {
 
     pub(super) fn subscribe(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         app: &AppRef,
     ) -> Result<Arc<Subscription>, Refusal> {
         let (app, overlay, latency_ms) = self.service(ctx, app)?;
@@ -135,7 +135,7 @@ impl Routes {
     /// Handles the replicas that the site manager announces.
     pub(super) fn on_replicas(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         overlay: OverlayId,
         replicas: Vec<Replica>,
         need: f32,
@@ -153,7 +153,7 @@ impl Routes {
     }
 
     /// Updates the lookup rates, and returns the slots that local clients need for each service.
-    pub(super) fn poll(&mut self, ctx: &mut Ctx) -> BTreeMap<OverlayId, f64> {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) -> BTreeMap<OverlayId, f64> {
         let mut rates = Vec::new();
         let mut needs = BTreeMap::new();
         for (&overlay, route) in &mut self.subscribed {
@@ -182,7 +182,7 @@ impl Routes {
     /// Expires the replicas found through Kademlia, and returns the services to search there now.
     pub(super) fn poll_fallbacks(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         now: Time,
         is_searching: impl Fn(OverlayId) -> bool,
     ) -> Vec<OverlayId> {
@@ -216,7 +216,7 @@ impl Routes {
 
     pub(super) fn on_endpoint_reached(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut RuntimeCtx,
         service: OverlayId,
         endpoint: Endpoint,
     ) {
@@ -242,7 +242,7 @@ impl Routes {
     }
 
     /// The full name of a service, its overlay and its latency bound.
-    fn service(&self, ctx: &Ctx, app: &AppRef) -> Result<(AppRef, OverlayId, u32), Refusal> {
+    fn service(&self, ctx: &RuntimeCtx, app: &AppRef) -> Result<(AppRef, OverlayId, u32), Refusal> {
         let row = match ctx.site().app(app) {
             Ok(row) => row,
             // Its replicas may have published their endpoints.
@@ -266,13 +266,18 @@ impl Routes {
     }
 
     /// Whether another service can be searched for in Kademlia.
-    fn may_search(&self, ctx: &Ctx) -> bool {
+    fn may_search(&self, ctx: &RuntimeCtx) -> bool {
         let kad = ctx.swarm.behaviour().reach.kad.as_ref();
         kad.is_some() && self.unknown(ctx.site()) < UNKNOWN_MAX
     }
 
     /// Replaces the replicas to which clients are sent.
-    fn set_replicas(&mut self, ctx: &mut Ctx, overlay: OverlayId, mut replicas: Vec<Replica>) {
+    fn set_replicas(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        overlay: OverlayId,
+        mut replicas: Vec<Replica>,
+    ) {
         for replica in &mut replicas {
             // Tunnels can also use the circuit addresses.
             ctx.learn_hint(&replica.contact);
@@ -293,7 +298,7 @@ impl Routes {
 
 /// The addresses at which local clients reach a replica without a gateway: its public ones, and
 /// those in this node's network. A replica can claim any address, so the dial policy applies.
-fn client_addresses(ctx: &Ctx, replica: &Contact) -> Vec<Multiaddr> {
+fn client_addresses(ctx: &RuntimeCtx, replica: &Contact) -> Vec<Multiaddr> {
     if replica.id == ctx.me {
         let own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let mut own: Vec<Multiaddr> = own.cloned().collect();

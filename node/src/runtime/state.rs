@@ -1,6 +1,6 @@
 //! The state of the event loop, and its periodic work.
 //!
-//! Each part owns its fields and receives the shared [`Ctx`]. [`Core`] dispatches events to the
+//! Each part owns its fields and receives the shared [`RuntimeCtx`]. [`Core`] dispatches events to the
 //! parts, and implements the operations that involve several of them.
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use super::{
     addresses::Addresses,
     attachments::Attachments,
     availability::FlowHistories,
-    ctx::Ctx,
+    ctx::RuntimeCtx,
     directory::Directory,
     downloads::Downloads,
     endpoints::Endpoints,
@@ -34,7 +34,7 @@ mod swarm_events;
 
 /// The state of the event loop. Requests of the service receive it by mutable reference.
 pub struct Core {
-    ctx: Ctx,
+    ctx: RuntimeCtx,
     addresses: Addresses,
     helpers: Helpers,
     health: Health,
@@ -54,7 +54,7 @@ pub struct Core {
 impl Core {
     /// `secret`: the seed of the node's key, which signs service endpoints.
     pub(super) fn new(
-        ctx: Ctx,
+        ctx: RuntimeCtx,
         limits: LimitState,
         keys: Keys,
         market: Market,

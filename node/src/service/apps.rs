@@ -14,7 +14,7 @@ use opus_overlay::Status;
 use opus_relay::{FlowId, FlowStats, Forward};
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
     market, plan,
 };
@@ -26,7 +26,11 @@ use crate::{
 /// Maximum number of lines in one `app.list` reply.
 const LINES_MAX: usize = 256;
 
-pub(super) async fn deploy(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
+pub(super) async fn deploy(
+    ctx: &ServiceCtx,
+    signed: Vec<u8>,
+    dry_run: bool,
+) -> Result<Deployed, Fault> {
     let spec = signed.clone();
     let answer = ctx
         .handle
@@ -46,7 +50,11 @@ pub(super) async fn deploy(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<
     })
 }
 
-pub(super) async fn retire(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<Deployed, Fault> {
+pub(super) async fn retire(
+    ctx: &ServiceCtx,
+    signed: Vec<u8>,
+    dry_run: bool,
+) -> Result<Deployed, Fault> {
     let spec = SignedApp::decode(&signed).ok();
     let spec = spec.and_then(|signed| Spec::from_cbor(signed.spec_bytes()).ok());
     if spec.is_some_and(|spec| !spec.retired) {
@@ -57,7 +65,7 @@ pub(super) async fn retire(ctx: &Ctx, signed: Vec<u8>, dry_run: bool) -> Result<
 }
 
 /// Stores a program that specs refer to, so that other nodes can fetch it.
-pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, Fault> {
+pub(super) async fn program(ctx: &ServiceCtx, program: Vec<u8>) -> Result<ProgramKept, Fault> {
     if !programs::begins_as_wasm(&program) || program.len() > ITEM_BYTES_MAX {
         let msg = format!("no WebAssembly program of at most {ITEM_BYTES_MAX} bytes");
         return Err(Fault::new(Code::BadRequest, msg));
@@ -81,7 +89,7 @@ pub(super) async fn program(ctx: &Ctx, program: Vec<u8>) -> Result<ProgramKept, 
     Ok(ProgramKept { digest })
 }
 
-pub(super) async fn list(ctx: &Ctx, params: AppList) -> Result<Vec<AppLine>, Fault> {
+pub(super) async fn list(ctx: &ServiceCtx, params: AppList) -> Result<Vec<AppLine>, Fault> {
     let max = params
         .max
         .and_then(|max| usize::try_from(max).ok())
@@ -104,7 +112,7 @@ pub(super) async fn list(ctx: &Ctx, params: AppList) -> Result<Vec<AppLine>, Fau
     Ok(lines)
 }
 
-pub(super) async fn show(ctx: &Ctx, app: &str) -> Result<AppView, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx, app: &str) -> Result<AppView, Fault> {
     let app = parse_app(app)?;
     ctx.handle.ask(move |core| view(core, &app)).await?
 }

@@ -12,7 +12,7 @@ use opus_site::{Role, routes::Port};
 
 use super::{
     attachments::{Attachment, Attachments},
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{month_used_up, parse_app, refused},
     leases,
     outbox::Outbox,
@@ -23,7 +23,7 @@ use crate::runtime;
 const SLOW_PREFIX: &str = "slow_consumer";
 
 pub(super) async fn attach(
-    ctx: &Arc<Ctx>,
+    ctx: &Arc<ServiceCtx>,
     attachments: &Arc<Attachments>,
     conn: &Arc<Conn>,
     params: AppAttach,
@@ -39,7 +39,7 @@ pub(super) async fn attach(
 }
 
 async fn try_attach(
-    ctx: &Arc<Ctx>,
+    ctx: &Arc<ServiceCtx>,
     attachments: &Arc<Attachments>,
     conn: &Arc<Conn>,
     params: AppAttach,
@@ -104,7 +104,7 @@ async fn try_attach(
 }
 
 /// The ports that the node has opened for its component of a service.
-fn component_ports(ctx: &Ctx, app: OverlayId) -> Vec<Port> {
+fn component_ports(ctx: &ServiceCtx, app: OverlayId) -> Vec<Port> {
     let runner = ctx.process.runner.as_ref();
     let ports = runner
         .map(|runner| runner.ports_of(app))
@@ -114,7 +114,7 @@ fn component_ports(ctx: &Ctx, app: OverlayId) -> Vec<Port> {
 }
 
 async fn register(
-    ctx: &Arc<Ctx>,
+    ctx: &Arc<ServiceCtx>,
     attachments: &Arc<Attachments>,
     conn: &Arc<Conn>,
     role: Role,
@@ -152,7 +152,7 @@ async fn register(
 }
 
 pub(super) fn detach(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     attachments: &Attachments,
     conn: &Arc<Conn>,
     att: u64,

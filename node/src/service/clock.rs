@@ -6,7 +6,7 @@
 
 use opus_ipc::message::Check;
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::runtime::{Core, Stopped};
 
 /// The beginning of 2026, in seconds since 1970. Each version was built later.
@@ -20,7 +20,7 @@ pub(crate) const FIX: &str = "timedatectl set-ntp true";
 
 /// Compares the system clock with the build date and the network's clock. `None` for an embedded
 /// node, because a simulation has its own clock.
-pub(super) async fn check(ctx: &Ctx) -> Result<Option<Check>, Stopped> {
+pub(super) async fn check(ctx: &ServiceCtx) -> Result<Option<Check>, Stopped> {
     if ctx.process.data_dir.is_none() {
         return Ok(None);
     }

@@ -2,13 +2,13 @@
 
 use opus_ipc::message::{Check, Code, ConfigView, Fault, LimitsSet, NodeLimitSet, Reloaded, Role};
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::{
     config::{owner, preflight},
     settings::{LimitError, Settings},
 };
 
-pub(super) async fn show(ctx: &Ctx, role: Role) -> Result<ConfigView, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx, role: Role) -> Result<ConfigView, Fault> {
     let mut settings = with_settings(ctx, |it| it.merged().settings()).await?;
     // Arguments of programs may hold secrets.
     settings.retain(|setting| role == Role::Admin || setting.key != "apps.approved");
@@ -19,7 +19,7 @@ pub(super) async fn show(ctx: &Ctx, role: Role) -> Result<ConfigView, Fault> {
     })
 }
 
-pub(super) async fn check(ctx: &Ctx) -> Result<Vec<Check>, Fault> {
+pub(super) async fn check(ctx: &ServiceCtx) -> Result<Vec<Check>, Fault> {
     with_settings(ctx, |settings| {
         let loaded = settings.read_sources();
         let mut checks = vec![preflight::sources(
@@ -31,12 +31,12 @@ pub(super) async fn check(ctx: &Ctx) -> Result<Vec<Check>, Fault> {
     .await
 }
 
-pub(super) async fn reload(ctx: &Ctx) -> Result<Reloaded, Fault> {
+pub(super) async fn reload(ctx: &ServiceCtx) -> Result<Reloaded, Fault> {
     let reloaded = with_settings(ctx, Settings::reload).await?;
     reloaded.map_err(|error| Fault::new(Code::BadRequest, format!("nothing changed: {error}")))
 }
 
-pub(super) async fn set_limits(ctx: &Ctx, params: NodeLimitSet) -> Result<LimitsSet, Fault> {
+pub(super) async fn set_limits(ctx: &ServiceCtx, params: NodeLimitSet) -> Result<LimitsSet, Fault> {
     let changes = params
         .values
         .iter()
@@ -56,7 +56,7 @@ pub(super) async fn set_limits(ctx: &Ctx, params: NodeLimitSet) -> Result<Limits
 
 /// Runs `action`, which may wait for the disk, on a thread of its own.
 async fn with_settings<T: Send + 'static>(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     action: impl FnOnce(&Settings) -> T + Send + 'static,
 ) -> Result<T, Fault> {
     let settings = ctx.process.settings.clone().ok_or_else(unconfigured)?;

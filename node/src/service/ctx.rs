@@ -12,13 +12,13 @@ use crate::{
 
 /// The shared part of the service.
 #[derive(Debug)]
-pub(super) struct Ctx {
+pub(super) struct ServiceCtx {
     pub(super) handle: Handle,
     pub(super) process: ProcessInfo,
     pub(super) slow_clients: SlowClients,
 }
 
-impl Ctx {
+impl ServiceCtx {
     /// Logs a client that was disconnected because it did not read, and records it for `doctor`.
     pub(super) fn report_slow_client(&self, client: String) {
         self.warn(&client);

@@ -12,7 +12,7 @@ use opus_ipc::message::{
 };
 use opus_site::{keys, summary};
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::runtime::Core;
 
 /// The quantiles reported for a distribution.
@@ -20,11 +20,11 @@ const QUANTILES: [f64; 5] = [0.1, 0.25, 0.5, 0.9, 0.99];
 /// Retry delay for a value that is not known yet.
 const RETRY_MS: u64 = 1_000;
 
-pub(super) async fn view(ctx: &Ctx, params: DicastView) -> Result<View, Fault> {
+pub(super) async fn view(ctx: &ServiceCtx, params: DicastView) -> Result<View, Fault> {
     ctx.handle.ask(move |core| read_view(core, &params)).await?
 }
 
-pub(super) async fn show(ctx: &Ctx) -> Result<Tree, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx) -> Result<Tree, Fault> {
     Ok(ctx.handle.ask(|core| tree(core)).await?)
 }
 

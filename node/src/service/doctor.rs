@@ -8,7 +8,7 @@ pub(super) use self::files::DiskProbe;
 use super::{
     checks::{bad, good},
     clock,
-    ctx::Ctx,
+    ctx::ServiceCtx,
 };
 use crate::{
     limits::Limiter,
@@ -21,7 +21,7 @@ mod files;
 /// How long `doctor` reports a connection limit after it was reached.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
 
-pub(super) async fn run(ctx: &Ctx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
+pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
     // `status` reports the first failure. The limits come first, because they explain many others.
     let mut checks: Vec<Check> = ctx
         .process

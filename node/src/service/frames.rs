@@ -13,7 +13,7 @@ use opus_relay::Delivery;
 use opus_site::Role;
 use tokio::time::timeout;
 
-use super::{attachments::Attachments, ctx::Ctx, outbox::Job};
+use super::{attachments::Attachments, ctx::ServiceCtx, outbox::Job};
 
 /// Maximum wait of a stream for the previous stream of its attachment to end.
 const READER_LIMIT: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ fn enqueue(attachments: &Attachments, conn: &Arc<Conn>, att: u64, job: Job) {
 /// Streams the frames of an attachment, to one stream at a time. With `flow`, frames of other flows
 /// are skipped and count as taken.
 pub(super) async fn recv(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     attachments: &Attachments,
     conn: &Arc<Conn>,
     params: &FramesRecv,

@@ -17,7 +17,7 @@ use opus_ipc::{
 use opus_site::keys::{self, Program, Refusal};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::runtime::{Core, KeyReply};
 
 /// Maximum wait for dicast's refusal, which normally arrives within one iteration of the loop.
@@ -25,7 +25,7 @@ const REFUSAL_WAIT: Duration = Duration::from_secs(5);
 /// Retry delay for temporary failures.
 const RETRY_MS: u64 = 1_000;
 
-pub(super) fn define(ctx: &Ctx, params: DicastDefine, reply: Reply<Defined>) {
+pub(super) fn define(ctx: &ServiceCtx, params: DicastDefine, reply: Reply<Defined>) {
     let spec = match spec_of(&params) {
         Ok(spec) => spec,
         Err(fault) => return reply.err(fault),
@@ -37,7 +37,7 @@ pub(super) fn define(ctx: &Ctx, params: DicastDefine, reply: Reply<Defined>) {
     });
 }
 
-pub(super) fn set(ctx: &Ctx, conn: &Arc<Conn>, params: DicastSet, reply: Reply<Empty>) {
+pub(super) fn set(ctx: &ServiceCtx, conn: &Arc<Conn>, params: DicastSet, reply: Reply<Empty>) {
     let sample = match params.weight {
         Some(weight) => Sample::Weighted(params.value, weight),
         None => Sample::Number(params.value),
@@ -52,7 +52,7 @@ pub(super) fn set(ctx: &Ctx, conn: &Arc<Conn>, params: DicastSet, reply: Reply<E
     });
 }
 
-pub(super) fn unset(ctx: &Ctx, conn: &Arc<Conn>, params: DicastUnset, reply: Reply<Empty>) {
+pub(super) fn unset(ctx: &ServiceCtx, conn: &Arc<Conn>, params: DicastUnset, reply: Reply<Empty>) {
     let conn = conn.id;
     let done = |_, _| Empty {};
     run_in_order(ctx, reply, done, move |core| {
@@ -62,7 +62,7 @@ pub(super) fn unset(ctx: &Ctx, conn: &Arc<Conn>, params: DicastUnset, reply: Rep
 
 /// Runs `ask` in the loop, after all earlier requests.
 fn run_in_order<T: Body>(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     reply: Reply<T>,
     done: impl FnOnce(u16, bool) -> T + Send + 'static,
     ask: impl FnOnce(&mut Core) -> KeyReply + Send + 'static,

@@ -12,12 +12,16 @@ use tokio::sync::{broadcast::error::RecvError, watch};
 
 use super::{
     attachments::{Attachment, Attachments, stream_while_attached},
-    ctx::Ctx,
+    ctx::ServiceCtx,
 };
 use crate::runtime::{LeaseEndReason, LeasePhase, LeaseUpdate};
 
 /// The lease of a component of `app`: the one that it names or, if that has ended, the largest.
-pub(super) async fn lease_of(ctx: &Ctx, app: OverlayId, named: &[u8]) -> Result<Lease, Fault> {
+pub(super) async fn lease_of(
+    ctx: &ServiceCtx,
+    app: OverlayId,
+    named: &[u8],
+) -> Result<Lease, Fault> {
     let leases = ctx.handle.ask(move |core| core.leases_of(app)).await?;
     let by_name = leases
         .iter()
@@ -31,7 +35,7 @@ pub(super) async fn lease_of(ctx: &Ctx, app: OverlayId, named: &[u8]) -> Result<
 }
 
 pub(super) async fn watch(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     attachments: &Attachments,
     conn: &Arc<Conn>,
     att: u64,
@@ -51,7 +55,11 @@ pub(super) async fn watch(
     }
 }
 
-async fn send_changes(ctx: &Ctx, app: OverlayId, sink: &Sink<LeaseItem>) -> Result<(), Over> {
+async fn send_changes(
+    ctx: &ServiceCtx,
+    app: OverlayId,
+    sink: &Sink<LeaseItem>,
+) -> Result<(), Over> {
     let mut sent: BTreeMap<u64, LeaseUpdate> = BTreeMap::new();
     loop {
         let start = ctx

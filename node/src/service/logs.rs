@@ -6,12 +6,12 @@ use opus_ipc::{
 };
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
 };
 use crate::runner::Log;
 
-pub(super) async fn stream(ctx: &Ctx, params: &AppLogs, sink: Sink<LogItem>) {
+pub(super) async fn stream(ctx: &ServiceCtx, params: &AppLogs, sink: Sink<LogItem>) {
     let log = match log_of(ctx, &params.app).await {
         Ok(log) => log,
         Err(fault) => return sink.err(fault),
@@ -23,7 +23,7 @@ pub(super) async fn stream(ctx: &Ctx, params: &AppLogs, sink: Sink<LogItem>) {
     }
 }
 
-async fn log_of(ctx: &Ctx, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
+async fn log_of(ctx: &ServiceCtx, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
     let named = parse_app(app)?;
     let overlay = ctx.handle.ask(move |core| core.site().overlay_of(&named));
     let overlay = overlay.await?.map_err(refused)?;
@@ -39,7 +39,7 @@ async fn log_of(ctx: &Ctx, app: &str) -> Result<std::sync::Arc<Log>, Fault> {
 }
 
 async fn send_lines(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     log: &Log,
     node: &str,
     follow: bool,

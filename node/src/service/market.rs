@@ -23,7 +23,7 @@ use opus_site::plans::{Forecast, PlanView};
 use tokio::time::{interval, timeout};
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
 };
 use crate::runtime::Core;
@@ -36,12 +36,12 @@ const AGENT_WAIT: Duration = Duration::from_secs(3);
 /// There is no measurement before an application runs.
 const SLOT_RATE: f64 = 100.0;
 
-pub(super) async fn show(ctx: &Ctx) -> Result<MarketView, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx) -> Result<MarketView, Fault> {
     Ok(ctx.handle.ask(|core| view(core)).await?)
 }
 
 /// Streams the state of the cell whenever it changes.
-pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
+pub(super) async fn watch(ctx: &ServiceCtx, sink: Sink<MarketItem>) {
     let mut ticks = interval(POLL_INTERVAL);
     let mut last = None;
     loop {
@@ -65,7 +65,7 @@ pub(super) async fn watch(ctx: &Ctx, sink: Sink<MarketItem>) {
 }
 
 /// Sets a program's demand. Like key values, demands keep the order of the calls, so the last wins.
-pub(super) fn want(ctx: &Ctx, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
+pub(super) fn want(ctx: &ServiceCtx, conn: &Arc<Conn>, params: MarketWant, reply: Reply<Empty>) {
     let place = match ctx.handle.reserve() {
         Ok(Some(place)) => place,
         Ok(None) => {
@@ -83,7 +83,7 @@ pub(super) fn want(ctx: &Ctx, conn: &Arc<Conn>, params: MarketWant, reply: Reply
     });
 }
 
-pub(super) async fn why(ctx: &Ctx, params: AppWhy) -> Result<WhyView, Fault> {
+pub(super) async fn why(ctx: &ServiceCtx, params: AppWhy) -> Result<WhyView, Fault> {
     let app = parse_app(&params.app)?;
     let reply = ctx.handle.ask(move |core| {
         let row = core.site().app(&app).map_err(refused)?;
@@ -112,7 +112,7 @@ pub(super) async fn why(ctx: &Ctx, params: AppWhy) -> Result<WhyView, Fault> {
 }
 
 /// The allocation that an application would get now, for the regions and rates in its spec.
-pub(super) async fn quote(ctx: &Ctx, signed: &[u8]) -> Result<Quote, Fault> {
+pub(super) async fn quote(ctx: &ServiceCtx, signed: &[u8]) -> Result<Quote, Fault> {
     let signed = SignedApp::decode(signed).ok();
     let spec = signed
         .as_ref()

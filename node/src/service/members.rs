@@ -15,11 +15,11 @@ use tokio::sync::{broadcast::error::RecvError, watch};
 
 use super::{
     attachments::{Attachment, Attachments, stream_while_attached},
-    ctx::Ctx,
+    ctx::ServiceCtx,
 };
 
 pub(super) async fn watch(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     attachments: &Attachments,
     conn: &Arc<Conn>,
     att: u64,
@@ -42,7 +42,11 @@ pub(super) async fn watch(
     }
 }
 
-async fn send_changes(ctx: &Ctx, overlay: OverlayId, sink: &Sink<MemberItem>) -> Result<(), Over> {
+async fn send_changes(
+    ctx: &ServiceCtx,
+    overlay: OverlayId,
+    sink: &Sink<MemberItem>,
+) -> Result<(), Over> {
     let mut sent: BTreeMap<NodeId, Role> = BTreeMap::new();
     loop {
         let start = ctx

@@ -8,7 +8,7 @@ use std::{
 
 use opus_ipc::message::{Fault, MeshSums, OverlayLine, Role};
 
-use super::{ctx::Ctx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
+use super::{ctx::ServiceCtx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
 use crate::{
     page::metrics::{self, APPS_MAX, Series, escaped, put},
     runtime::Core,
@@ -111,7 +111,7 @@ const GAUGES: [Gauge; 19] = [
 
 /// Renders all metrics. `series` holds the counters per application between calls.
 pub(super) async fn render(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     disk: &DiskProbe,
     served: &Mutex<RequestCounts>,
     series: &mut Series,
@@ -133,7 +133,7 @@ pub(super) async fn render(
     Ok(text)
 }
 
-pub(super) fn may_scrape(ctx: &Ctx, client: IpAddr, own: IpAddr) -> bool {
+pub(super) fn may_scrape(ctx: &ServiceCtx, client: IpAddr, own: IpAddr) -> bool {
     let config = ctx.process.settings.as_ref().map(Settings::current);
     match config
         .as_ref()

@@ -8,10 +8,10 @@ use opus_ipc::{
 };
 use tokio::sync::broadcast::error::RecvError;
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::runtime::Level;
 
-pub(super) async fn peers(ctx: &Ctx) -> Result<Vec<PeerLine>, Fault> {
+pub(super) async fn peers(ctx: &ServiceCtx) -> Result<Vec<PeerLine>, Fault> {
     let rows = ctx.handle.ask(|core| core.peer_rows()).await?;
     let line = |row: crate::runtime::PeerRow| PeerLine {
         peer: row.peer.to_string(),
@@ -24,7 +24,7 @@ pub(super) async fn peers(ctx: &Ctx) -> Result<Vec<PeerLine>, Fault> {
     Ok(rows.into_iter().map(line).collect())
 }
 
-pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>) {
+pub(super) async fn events(ctx: &ServiceCtx, params: &NodeEvents, sink: Sink<EventItem>) {
     let level = match params.level.as_deref() {
         None | Some("info") => Level::Info,
         Some("debug" | "trace") => Level::Debug,
@@ -73,7 +73,7 @@ pub(super) async fn events(ctx: &Ctx, params: &NodeEvents, sink: Sink<EventItem>
     }
 }
 
-pub(super) fn set_log_filter(ctx: &Arc<Ctx>, params: &NodeLogSet) -> Result<Empty, Fault> {
+pub(super) fn set_log_filter(ctx: &Arc<ServiceCtx>, params: &NodeLogSet) -> Result<Empty, Fault> {
     let Some(log) = ctx.process.log.clone() else {
         let msg = "this node runs inside another program, which owns the log";
         return Err(Fault::new(Code::Unsupported, msg));

@@ -8,18 +8,18 @@ use opus_overlay::{BranchSums, Status};
 use opus_site::{AppRow, MemberState};
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
 };
 use crate::runtime::Core;
 
-pub(super) async fn list(ctx: &Ctx) -> Result<Vec<OverlayLine>, Fault> {
+pub(super) async fn list(ctx: &ServiceCtx) -> Result<Vec<OverlayLine>, Fault> {
     let mut lines = ctx.handle.ask(|core| lines(core)).await?;
     lines.sort_by(|a, b| a.app.cmp(&b.app));
     Ok(lines)
 }
 
-pub(super) async fn show(ctx: &Ctx, app: &str) -> Result<OverlayView, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx, app: &str) -> Result<OverlayView, Fault> {
     let app = parse_app(app)?;
     ctx.handle.ask(move |core| view(core, &app)).await?
 }

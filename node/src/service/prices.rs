@@ -9,7 +9,7 @@ use opus_ipc::message::{Code, Fault, LinkCost, OverlayPriceSet, PricesView, over
 use opus_overlay::price::LINKS_MAX;
 use tokio::sync::watch;
 
-use super::ctx::Ctx;
+use super::ctx::ServiceCtx;
 use crate::{
     config::{
         Config, LinkPrices,
@@ -22,11 +22,11 @@ use crate::{
 /// Maximum length of a provider name set over IPC.
 const PROVIDER_BYTES_MAX: usize = 64;
 
-pub(super) async fn show(ctx: &Ctx) -> Result<PricesView, Fault> {
+pub(super) async fn show(ctx: &ServiceCtx) -> Result<PricesView, Fault> {
     Ok(ctx.handle.ask(|core| view(core.prices())).await?)
 }
 
-pub(super) async fn set(ctx: &Ctx, params: OverlayPriceSet) -> Result<PricesView, Fault> {
+pub(super) async fn set(ctx: &ServiceCtx, params: OverlayPriceSet) -> Result<PricesView, Fault> {
     let set = ctx.handle.ask(move |core| {
         let prices = changed(core.prices(), &params)?;
         core.set_prices(prices);

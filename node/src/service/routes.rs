@@ -19,7 +19,7 @@ use tokio::time::{interval, sleep};
 
 use super::{
     attachments::Attachments,
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
     request_counts::RequestCounts,
 };
@@ -39,7 +39,7 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A watching client sends requests without lookups, so it counts as one lookup per interval.
 const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn resolve(ctx: &Ctx, params: RouteResolve) -> Result<IpcRoutes, Fault> {
+pub(super) async fn resolve(ctx: &ServiceCtx, params: RouteResolve) -> Result<IpcRoutes, Fault> {
     let (service, near) = subscribe(ctx, &params.app, params.near).await?;
     if service.watch().borrow().replicas.is_empty() {
         service.wait(FIRST_WAIT).await;
@@ -52,7 +52,7 @@ pub(super) async fn resolve(ctx: &Ctx, params: RouteResolve) -> Result<IpcRoutes
     Ok(to_ipc(drawn))
 }
 
-pub(super) async fn watch(ctx: &Ctx, params: RouteWatch, sink: Sink<IpcRoutes>) {
+pub(super) async fn watch(ctx: &ServiceCtx, params: RouteWatch, sink: Sink<IpcRoutes>) {
     let (service, near) = match subscribe(ctx, &params.app, params.near).await {
         Ok(followed) => followed,
         Err(fault) => return sink.err(fault),
@@ -86,7 +86,7 @@ pub(super) async fn watch(ctx: &Ctx, params: RouteWatch, sink: Sink<IpcRoutes>) 
 }
 
 /// Errors: the service has no replicas, and this node does not have its spec.
-async fn ensure_known(ctx: &Ctx, service: &Subscription) -> Result<(), Fault> {
+async fn ensure_known(ctx: &ServiceCtx, service: &Subscription) -> Result<(), Fault> {
     let is_served = !service.watch().borrow().replicas.is_empty();
     let app = service.app.clone();
     let known = ctx.handle.ask(move |core| core.site().app(&app).map(drop));
@@ -95,7 +95,7 @@ async fn ensure_known(ctx: &Ctx, service: &Subscription) -> Result<(), Fault> {
 }
 
 async fn subscribe(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     app: &str,
     near: Option<String>,
 ) -> Result<(Arc<Subscription>, Option<Position>), Fault> {
@@ -113,7 +113,7 @@ async fn subscribe(
 }
 
 pub(super) async fn report(
-    ctx: &Ctx,
+    ctx: &ServiceCtx,
     attachments: &Attachments,
     served: &Mutex<RequestCounts>,
     conn: &Arc<Conn>,

@@ -4,13 +4,17 @@
 use opus_ipc::message::{Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Verdict};
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     dicast,
     doctor::{self, DiskProbe},
 };
 use crate::{limits::Limiter, runtime::Core};
 
-pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<Status, Fault> {
+pub(super) async fn status(
+    ctx: &ServiceCtx,
+    disk: &DiskProbe,
+    role: Role,
+) -> Result<Status, Fault> {
     let checks = doctor::run(ctx, disk).await?;
     let failed = checks.iter().find(|check| !check.ok).cloned();
     let (process, limiter) = (ctx.process.clone(), ctx.process.limiter.as_ref());
@@ -64,7 +68,10 @@ pub(super) async fn status(ctx: &Ctx, disk: &DiskProbe, role: Role) -> Result<St
     Ok(ctx.handle.ask(read).await?)
 }
 
-pub(super) async fn traffic(ctx: &Ctx, params: NodeTraffic) -> Result<Vec<TrafficLine>, Fault> {
+pub(super) async fn traffic(
+    ctx: &ServiceCtx,
+    params: NodeTraffic,
+) -> Result<Vec<TrafficLine>, Fault> {
     let Some(limiter) = &ctx.process.limiter else {
         let msg = "this node runs inside another program, and records no traffic";
         return Err(Fault::new(Code::Unsupported, msg));

@@ -7,7 +7,7 @@ use opus_core::OverlayId;
 use opus_ipc::message::{Code, Fault, NodeUsage, UsageBy, UsageLine};
 
 use super::{
-    ctx::Ctx,
+    ctx::ServiceCtx,
     faults::{parse_app, refused},
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     runtime::Core,
 };
 
-pub(super) async fn usage(ctx: &Ctx, params: NodeUsage) -> Result<Vec<UsageLine>, Fault> {
+pub(super) async fn usage(ctx: &ServiceCtx, params: NodeUsage) -> Result<Vec<UsageLine>, Fault> {
     let Some(ledger) = &ctx.process.ledger else {
         let msg = "this node runs inside another program, and keeps no ledger";
         return Err(Fault::new(Code::Unsupported, msg));

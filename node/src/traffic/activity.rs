@@ -114,7 +114,7 @@ impl Activity {
     }
 
     /// Lists an application in which the node takes part, and adds the frames that it dropped.
-    pub fn add_duty(&mut self, app: &str, why: SendReason, dropped: u64) {
+    pub fn add_participation(&mut self, app: &str, why: SendReason, dropped: u64) {
         let bytes = AppBytes {
             dropped,
             ..AppBytes::new(why)

@@ -9,7 +9,7 @@ use opus_core::{NodeId, OverlayId, pack::Few};
 
 use super::{
     clock::CLOCK_OFF_MS,
-    ctx::{Ctx, Timer},
+    ctx::{Timer, TraderCtx},
     handover::Handover,
     placement::{Distances, Placement, Supply, keeps_id},
     wire::{MemberOffer, Tenants, narrow},
@@ -74,14 +74,14 @@ pub(super) struct Departure {
 
 impl AgentRole {
     /// Takes the role and starts collecting offers.
-    pub(super) fn take_role(&mut self, ctx: &mut Ctx, predecessor: Option<NodeId>) {
+    pub(super) fn take_role(&mut self, ctx: &mut TraderCtx, predecessor: Option<NodeId>) {
         self.placement = Some(Placement::default());
         self.predecessor = predecessor;
         ctx.timers.set(Timer::Lead, ctx.now + GATHER);
     }
 
     /// Gives up the role. `handover` is set if the cell merged into another.
-    pub(super) fn resign(&mut self, ctx: &mut Ctx, handover: Option<Handover>) {
+    pub(super) fn resign(&mut self, ctx: &mut TraderCtx, handover: Option<Handover>) {
         self.placement = None;
         self.is_trading = false;
         self.handover = handover;
@@ -95,7 +95,12 @@ impl AgentRole {
         self.handover.take()
     }
 
-    pub(super) fn on_offer(&mut self, ctx: &Ctx, from: NodeId, offer: &MemberOffer) -> OfferResult {
+    pub(super) fn on_offer(
+        &mut self,
+        ctx: &TraderCtx,
+        from: NodeId,
+        offer: &MemberOffer,
+    ) -> OfferResult {
         if !ctx.is_member(from) {
             // The offer may arrive before the membership update.
             if self.early_offers.len() < EARLY_MAX || self.early_offers.contains_key(&from) {
@@ -127,7 +132,7 @@ impl AgentRole {
     }
 
     /// Removes the buffered offers of nodes that have become members.
-    pub(super) fn take_early_offers(&mut self, ctx: &Ctx) -> BTreeMap<NodeId, MemberOffer> {
+    pub(super) fn take_early_offers(&mut self, ctx: &TraderCtx) -> BTreeMap<NodeId, MemberOffer> {
         let offers = std::mem::take(&mut self.early_offers).into_iter();
         let (of_members, others) = offers.partition(|&(node, _)| ctx.is_member(node));
         self.early_offers = others;
@@ -135,7 +140,7 @@ impl AgentRole {
     }
 
     /// Removes the nodes in `before` that are no longer members.
-    pub(super) fn remove_departed(&mut self, ctx: &Ctx, before: &[NodeId]) -> Departure {
+    pub(super) fn remove_departed(&mut self, ctx: &TraderCtx, before: &[NodeId]) -> Departure {
         let mut departure = Departure::default();
         let Some(placement) = &mut self.placement else {
             return departure;
@@ -161,7 +166,7 @@ impl AgentRole {
     }
 
     /// Gives up the cell ID after a split. The departed members form a cell too, and may keep it.
-    pub(super) fn abandon_id(&mut self, ctx: &mut Ctx) {
+    pub(super) fn abandon_id(&mut self, ctx: &mut TraderCtx) {
         ctx.cell = None;
         if let Some(placement) = &mut self.placement {
             placement.invalidate_id();
@@ -170,7 +175,7 @@ impl AgentRole {
 
     /// Chooses the cell ID and returns the exchange's initial state, from the leases that the
     /// members reported. Returns `None` if this node is not the agent of a cell.
-    pub(super) fn start_trading(&mut self, ctx: &mut Ctx) -> Option<Lead> {
+    pub(super) fn start_trading(&mut self, ctx: &mut TraderCtx) -> Option<Lead> {
         ctx.timers.clear(Timer::Lead);
         let (placement, cluster) = (self.placement.as_mut()?, ctx.position.cell?);
         let clock_ms = ctx.clock_ms();
@@ -200,7 +205,7 @@ impl AgentRole {
     }
 
     /// Returns the commands that update the exchange's limits and supply, where these changed.
-    pub(super) fn supply_changes(&mut self, ctx: &Ctx) -> [Option<exchange::Command>; 2] {
+    pub(super) fn supply_changes(&mut self, ctx: &TraderCtx) -> [Option<exchange::Command>; 2] {
         let Some(placement) = self.trading_placement() else {
             return [None, None];
         };
@@ -224,7 +229,7 @@ impl AgentRole {
     /// Returns the members whose tenants changed, and the slots that fit on no node.
     pub(super) fn place(
         &mut self,
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         exchange: &Market,
         follow_demand: bool,
     ) -> (BTreeSet<NodeId>, Vec<(Bidder, u32)>) {
@@ -256,7 +261,7 @@ impl AgentRole {
 
     /// Returns the members that get their assignment again in this epoch, which renews their
     /// leases. Members without tenants receive the price once per minute, or now if `all` is set.
-    pub(super) fn renewals(&mut self, ctx: &mut Ctx, all: bool) -> Vec<NodeId> {
+    pub(super) fn renewals(&mut self, ctx: &mut TraderCtx, all: bool) -> Vec<NodeId> {
         let all = all || ctx.epoch().is_multiple_of(6);
         if all {
             self.announced_price = ctx.price;
@@ -274,7 +279,7 @@ impl AgentRole {
     }
 
     /// The current assignment of a member's slots.
-    pub(super) fn assignment(&self, ctx: &Ctx, node: NodeId) -> Option<Tenants> {
+    pub(super) fn assignment(&self, ctx: &TraderCtx, node: NodeId) -> Option<Tenants> {
         let (placement, (cell, size)) = (self.placement.as_ref()?, ctx.cell?);
         Some(Tenants {
             cell,
@@ -288,7 +293,13 @@ impl AgentRole {
     }
 
     /// Seals a member's ledger for an epoch, provided that it has just ended by the agent's clock.
-    pub(super) fn seal(&self, ctx: &Ctx, member: NodeId, epoch: u64, head: Head) -> Option<Seal> {
+    pub(super) fn seal(
+        &self,
+        ctx: &TraderCtx,
+        member: NodeId,
+        epoch: u64,
+        head: Head,
+    ) -> Option<Seal> {
         // Without this tolerance, a member whose clock is slightly ahead would always be too early.
         let soon = ctx.clock_ms().saturating_add(CLOCK_OFF_MS) / ctx.epoch_ms() + 1;
         let has_ended = [ctx.epoch(), soon].contains(&epoch.saturating_add(1));
@@ -298,7 +309,7 @@ impl AgentRole {
     }
 
     /// The members that have not sent an offer.
-    pub(super) fn silent_members(&self, ctx: &Ctx) -> Vec<NodeId> {
+    pub(super) fn silent_members(&self, ctx: &TraderCtx) -> Vec<NodeId> {
         let is_known = |node| {
             self.placement()
                 .is_some_and(|placement| placement.knows(node))
@@ -312,7 +323,7 @@ impl AgentRole {
     }
 
     /// Returns whether the cell has a price but the members have not received any yet.
-    pub(super) fn has_first_price(&self, ctx: &Ctx) -> bool {
+    pub(super) fn has_first_price(&self, ctx: &TraderCtx) -> bool {
         self.announced_price == Money::ZERO && ctx.price > Money::ZERO
     }
 

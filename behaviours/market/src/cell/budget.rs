@@ -13,7 +13,7 @@ use opus_core::OverlayId;
 use opus_model::money::value;
 
 use super::{
-    ctx::Ctx,
+    ctx::TraderCtx,
     hub::total_spending,
     prices::PriceList,
     terms::{SLACK, whole},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The budget of `app` per second, if it has one.
-pub(super) fn budget_of(ctx: &Ctx, app: OverlayId) -> Option<f64> {
+pub(super) fn budget_of(ctx: &TraderCtx, app: OverlayId) -> Option<f64> {
     ctx.apps.get(&app)?.budget
 }
 
@@ -34,7 +34,7 @@ pub(super) fn budget_of(ctx: &Ctx, app: OverlayId) -> Option<f64> {
 /// A `demanded` application without slots reports the price of one slot. Otherwise a budget below
 /// the price would be forgotten as soon as all slots are released.
 pub(super) fn region_spending(
-    ctx: &Ctx,
+    ctx: &TraderCtx,
     exchange: &Market,
     prices: &PriceList,
     demanded: impl Iterator<Item = OverlayId>,
@@ -66,7 +66,7 @@ pub(super) fn region_spending(
 /// Returns the number of slots that each budget pays for at current prices. `before` is the result
 /// of the previous epoch.
 pub(super) fn budget_ceilings(
-    ctx: &Ctx,
+    ctx: &TraderCtx,
     spent: &[Spent],
     before: &[(u64, Slots)],
 ) -> Vec<(u64, Slots)> {

@@ -45,7 +45,7 @@ pub(super) enum Timer {
 
 /// The shared part of the trader. The methods of all other parts receive it.
 #[derive(Debug)]
-pub(super) struct Ctx {
+pub(super) struct TraderCtx {
     pub(super) config: Config,
     pub(super) me: NodeId,
     /// The time of the current input.
@@ -66,7 +66,7 @@ pub(super) struct Ctx {
     pub(super) clock: SharedClock,
 }
 
-impl Ctx {
+impl TraderCtx {
     pub(super) fn new(config: Config, me: NodeId) -> Self {
         Self {
             me,

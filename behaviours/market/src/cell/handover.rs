@@ -11,7 +11,7 @@
 use opus_core::{NodeId, pack::Few};
 
 use super::{
-    ctx::Ctx,
+    ctx::TraderCtx,
     position::HierarchyPosition,
     prices::PriceList,
     wire::{CellMerge, HELD_MAX, Message},
@@ -40,7 +40,7 @@ impl Handover {
     /// The cell has merged if this node is now in another cluster than `before`. Otherwise another
     /// agent continues the cell, and the result is `None`.
     pub(super) fn new(
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         before: &HierarchyPosition,
         exchange: &Market,
         prices: &PriceList,

@@ -6,7 +6,7 @@ use opus_core::{NodeId, pack::Few};
 
 use super::{
     budget::budget_ceilings,
-    ctx::{Ctx, Timer},
+    ctx::{Timer, TraderCtx},
     hub::Hub,
     replicas::ReplicaSets,
     wire::{Board, ClusterReport, Message},
@@ -23,7 +23,7 @@ pub(super) struct Hubs(BTreeMap<u8, Hub>);
 
 impl Hubs {
     /// Creates and removes hubs to match this node's agent roles in dicast.
-    pub(super) fn update_roles(&mut self, ctx: &mut Ctx) {
+    pub(super) fn update_roles(&mut self, ctx: &mut TraderCtx) {
         let roles = ctx.position.hub_roles.clone();
         let has_role = |level| roles.iter().any(|role| role.level == level);
         self.0.retain(|&level, _| has_role(level));
@@ -43,7 +43,7 @@ impl Hubs {
         }
     }
 
-    pub(super) fn on_connected(&mut self, ctx: &mut Ctx, peer: NodeId) {
+    pub(super) fn on_connected(&mut self, ctx: &mut TraderCtx, peer: NodeId) {
         for (&level, hub) in &mut self.0 {
             hub.resync(peer);
             schedule_boards(ctx, level);
@@ -53,7 +53,7 @@ impl Hubs {
     /// Handles a child's report. Returns the hub's level if the report completes an epoch's sums.
     pub(super) fn on_report(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut TraderCtx,
         from: NodeId,
         report: ClusterReport,
     ) -> Option<u8> {
@@ -71,7 +71,7 @@ impl Hubs {
     }
 
     /// Handles a board from the parent of one of these hubs.
-    pub(super) fn on_board(&mut self, ctx: &mut Ctx, from: NodeId, board: &Board) {
+    pub(super) fn on_board(&mut self, ctx: &mut TraderCtx, from: NodeId, board: &Board) {
         let level = board.level.saturating_sub(1);
         if ctx.parent_hub(level) == Some(from)
             && let Some(hub) = self.0.get_mut(&level)
@@ -85,7 +85,7 @@ impl Hubs {
     /// computes the results of the epoch instead.
     pub(super) fn sum_up(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut TraderCtx,
         level: u8,
         replicas: &ReplicaSets,
     ) -> Option<(NodeId, Message)> {
@@ -123,7 +123,7 @@ impl Hubs {
     }
 
     /// Returns the pending boards for the children, then the cheapest cells for the parent hub.
-    pub(super) fn take_updates(&mut self, ctx: &Ctx, level: u8) -> Vec<(NodeId, Message)> {
+    pub(super) fn take_updates(&mut self, ctx: &TraderCtx, level: u8) -> Vec<(NodeId, Message)> {
         let mut updates = Vec::new();
         let Some(hub) = self.0.get_mut(&level) else {
             return updates;
@@ -148,7 +148,7 @@ impl Hubs {
     }
 }
 
-fn schedule_boards(ctx: &mut Ctx, level: u8) {
+fn schedule_boards(ctx: &mut TraderCtx, level: u8) {
     ctx.timers
         .set_earliest(Timer::Board(level), ctx.now + BOARD_DELAY);
 }

@@ -10,7 +10,7 @@ use opus_core::{NodeId, OverlayId, pack::Few};
 use super::{
     command::Event,
     config::Config,
-    ctx::{Ctx, Timer},
+    ctx::{Timer, TraderCtx},
     hub::total_demand,
     lease_table::{ChangeKind, LeaseChange, LeaseTable},
     wire::{AppFilter, DEMAND_MAX, Demand, MemberOffer, TENANTS_MAX, Tenants, narrow},
@@ -66,28 +66,28 @@ impl MemberRole {
         }
     }
 
-    pub(super) fn set_supply(&mut self, ctx: &mut Ctx, slots: u32, reserve: Money) {
+    pub(super) fn set_supply(&mut self, ctx: &mut TraderCtx, slots: u32, reserve: Money) {
         self.leases
             .resize(slots.min(COUNT_MAX), reserve.clamped().max(Money::ZERO));
         self.settle_leases(ctx);
         ctx.schedule_offer();
     }
 
-    pub(super) fn set_filter(&mut self, ctx: &mut Ctx, filter: AppFilter) {
+    pub(super) fn set_filter(&mut self, ctx: &mut TraderCtx, filter: AppFilter) {
         self.leases.dismiss(|app| !filter.allows(app));
         self.filter = filter;
         self.settle_leases(ctx);
         ctx.schedule_offer();
     }
 
-    pub(super) fn drain(&mut self, ctx: &mut Ctx) {
+    pub(super) fn drain(&mut self, ctx: &mut TraderCtx) {
         self.draining = true;
         self.leases.clear();
         self.settle_leases(ctx);
         ctx.schedule_offer();
     }
 
-    pub(super) fn set_demand(&mut self, ctx: &mut Ctx, app: OverlayId, slots: f64) {
+    pub(super) fn set_demand(&mut self, ctx: &mut TraderCtx, app: OverlayId, slots: f64) {
         let full = self.demand.len() >= ctx.config.apps_max && !self.demand.contains_key(&app);
         if slots.is_nan() || slots <= 0.0 {
             self.demand.remove(&app);
@@ -107,7 +107,7 @@ impl MemberRole {
     }
 
     /// Returns the offer for `agent`, and schedules a repeat in case of loss.
-    pub(super) fn offer(&mut self, ctx: &mut Ctx, agent: NodeId) -> MemberOffer {
+    pub(super) fn offer(&mut self, ctx: &mut TraderCtx, agent: NodeId) -> MemberOffer {
         let is_answered = self.assigned_by == Some(agent);
         let interval = if is_answered {
             OFFER_INTERVAL
@@ -134,7 +134,7 @@ impl MemberRole {
     }
 
     /// Applies the assignment of this node's slots that `agent` sent.
-    pub(super) fn assign(&mut self, ctx: &mut Ctx, agent: NodeId, tenants: &Tenants) {
+    pub(super) fn assign(&mut self, ctx: &mut TraderCtx, agent: NodeId, tenants: &Tenants) {
         self.assigned_by = Some(agent);
         self.cell_free = tenants.free.0;
         ctx.price = tenants.price;
@@ -150,7 +150,7 @@ impl MemberRole {
     }
 
     /// Grants leases, gives notice and ends leases as they become due.
-    pub(super) fn settle_leases(&mut self, ctx: &mut Ctx) {
+    pub(super) fn settle_leases(&mut self, ctx: &mut TraderCtx) {
         let notice = |app| {
             ctx.apps
                 .get(&app)
@@ -166,7 +166,7 @@ impl MemberRole {
     }
 
     /// Bills the epoch that just ended.
-    pub(super) fn bill(&mut self, ctx: &mut Ctx) {
+    pub(super) fn bill(&mut self, ctx: &mut TraderCtx) {
         let used = self.leases.bill(ctx.now, ctx.epoch().saturating_sub(1));
         if !used.is_empty() {
             ctx.event(Event::Billed(used));
@@ -177,7 +177,7 @@ impl MemberRole {
     }
 
     /// Keeps lease numbers increasing across restarts by deriving them from the time.
-    pub(super) fn renumber_leases(&mut self, ctx: &Ctx) {
+    pub(super) fn renumber_leases(&mut self, ctx: &TraderCtx) {
         self.leases.number_above(ctx.clock.best_known_ms(ctx.now));
     }
 
@@ -194,7 +194,7 @@ impl MemberRole {
     }
 
     /// Drops the queries to the previous agent and schedules an offer to the new one.
-    pub(super) fn on_agent_changed(&mut self, ctx: &mut Ctx) {
+    pub(super) fn on_agent_changed(&mut self, ctx: &mut TraderCtx) {
         self.queries.clear();
         ctx.schedule_offer();
     }
@@ -213,14 +213,14 @@ impl MemberRole {
 }
 
 /// Schedules billing for the end of the current epoch.
-pub(super) fn schedule_bill(ctx: &mut Ctx) {
+pub(super) fn schedule_bill(ctx: &mut TraderCtx) {
     let epoch = ctx.epoch_ms();
     let left = epoch - ctx.clock_ms() % epoch;
     ctx.timers
         .set(Timer::Bill, ctx.now + Duration::from_millis(left));
 }
 
-fn lease_event(ctx: &Ctx, change: &LeaseChange) -> Event {
+fn lease_event(ctx: &TraderCtx, change: &LeaseChange) -> Event {
     let (lease, bidder, slots) = (change.lease, change.bidder, change.slots);
     match change.kind {
         ChangeKind::Holds => Event::Leased(Box::new(sign(ctx, change))),
@@ -235,7 +235,7 @@ fn lease_event(ctx: &Ctx, change: &LeaseChange) -> Event {
     }
 }
 
-fn sign(ctx: &Ctx, change: &LeaseChange) -> SignedLease {
+fn sign(ctx: &TraderCtx, change: &LeaseChange) -> SignedLease {
     let lease = Lease {
         node: ctx.me,
         id: change.lease,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_core::NodeId;
 
 use super::{
-    ctx::Ctx,
+    ctx::TraderCtx,
     hub::apply_board,
     wire::{Board, ClusterReport, ListedCell},
 };
@@ -105,7 +105,7 @@ impl PriceList {
 
     /// Returns this cell's price if agent `to` needs it before a trade: once per epoch, and only if
     /// no hub sends it.
-    pub(super) fn introduction_for(&mut self, ctx: &Ctx, to: NodeId) -> Option<Price> {
+    pub(super) fn introduction_for(&mut self, ctx: &TraderCtx, to: NodeId) -> Option<Price> {
         let epoch = ctx.epoch();
         if self.introduced.0 != epoch {
             self.introduced = (epoch, BTreeSet::new());
@@ -122,7 +122,7 @@ impl PriceList {
 
     /// Returns whether to accept an introduction. An agent may represent one cell per epoch, and no
     /// cell that the hub lists with another agent.
-    pub(super) fn accept_introduction(&mut self, ctx: &Ctx, price: &Price) -> bool {
+    pub(super) fn accept_introduction(&mut self, ctx: &TraderCtx, price: &Price) -> bool {
         let (agent, cell, epoch) = (price.agent, price.cell, ctx.epoch());
         if self
             .get(cell)

@@ -4,7 +4,7 @@
 use opus_core::{OverlayId, pack::Few};
 
 use super::{
-    ctx::Ctx,
+    ctx::TraderCtx,
     prices::PriceList,
     replicas::ReplicaSets,
     valuation::Valuation,
@@ -20,7 +20,7 @@ use crate::{
 
 /// Answers a price query for `app` as the agent of the cell. Returns `None` without a price.
 pub(super) fn offers(
-    ctx: &Ctx,
+    ctx: &TraderCtx,
     exchange: &Market,
     prices: &PriceList,
     valuation: &Valuation,

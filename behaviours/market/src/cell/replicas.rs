@@ -25,7 +25,7 @@ use opus_model::{
 };
 
 use super::{
-    ctx::Ctx,
+    ctx::TraderCtx,
     terms::AppTerms,
     wire::{Demand, ListedCell, REPLICAS_MAX, Replicas, SETS_MAX},
 };
@@ -66,7 +66,7 @@ pub(super) struct ReplicaSets(BTreeMap<u64, (u64, Vec<Cell>)>);
 
 impl ReplicaSets {
     /// Stores the sets of a board and removes expired ones.
-    pub(super) fn update(&mut self, ctx: &Ctx, sets: &[Replicas]) {
+    pub(super) fn update(&mut self, ctx: &TraderCtx, sets: &[Replicas]) {
         for (app, cells) in sets {
             if consistent_terms(ctx, *app).is_some() && !cells.0.is_empty() {
                 self.0.insert(*app, (ctx.epoch(), cells.0.clone()));
@@ -76,11 +76,11 @@ impl ReplicaSets {
     }
 
     /// Expires sets sooner while this cell has no hub, since they refer to other cells.
-    pub(super) fn expire_isolated(&mut self, ctx: &Ctx) {
+    pub(super) fn expire_isolated(&mut self, ctx: &TraderCtx) {
         self.expire(ctx, INTERVAL_EPOCHS);
     }
 
-    fn expire(&mut self, ctx: &Ctx, epochs: u64) {
+    fn expire(&mut self, ctx: &TraderCtx, epochs: u64) {
         let epoch = ctx.epoch();
         self.0.retain(|&app, (received, _)| {
             epoch.saturating_sub(*received) < epochs && consistent_terms(ctx, app).is_some()
@@ -99,7 +99,7 @@ impl ReplicaSets {
     /// At the root hub, selects new sets for the applications in `demand` that are due.
     pub(super) fn select<'a>(
         &self,
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         demand: Vec<Demand>,
         candidates: impl Fn(u64) -> Vec<Candidate<'a>>,
     ) -> Vec<Replicas> {
@@ -129,7 +129,7 @@ impl ReplicaSets {
     }
 
     /// Returns whether the replica set of `app` excludes `cell`.
-    pub(super) fn is_barred(&self, ctx: &Ctx, app: OverlayId, cell: Cell) -> bool {
+    pub(super) fn is_barred(&self, ctx: &TraderCtx, app: OverlayId, cell: Cell) -> bool {
         let set = self
             .0
             .get(&app.0)
@@ -269,7 +269,7 @@ fn sites(terms: &AppTerms, cells: &[Candidate<'_>]) -> Sites {
 }
 
 /// Returns the terms of `app` if its replicas must agree.
-fn consistent_terms(ctx: &Ctx, app: u64) -> Option<&AppTerms> {
+fn consistent_terms(ctx: &TraderCtx, app: u64) -> Option<&AppTerms> {
     let terms = ctx.apps.get(&OverlayId(app))?;
     (terms.consistency != Consistency::None).then_some(terms)
 }

@@ -6,7 +6,7 @@ use super::{
     agent::AgentRole,
     command::{Command, Event},
     config::Config,
-    ctx::{Ctx, Timer},
+    ctx::{Timer, TraderCtx},
     hubs::Hubs,
     member::MemberRole,
     prices::PriceList,
@@ -26,7 +26,7 @@ mod price_flow;
 /// The market's state machine on one node. See the [module documentation](super).
 #[derive(Debug)]
 pub struct Trader {
-    ctx: Ctx,
+    ctx: TraderCtx,
     member: MemberRole,
     agent: AgentRole,
     /// Trades only while this node is the agent of its cell.
@@ -48,7 +48,7 @@ impl Trader {
             replicas: ReplicaSets::default(),
             prices: PriceList::default(),
             hubs: Hubs::default(),
-            ctx: Ctx::new(config, id),
+            ctx: TraderCtx::new(config, id),
         }
     }
 
@@ -142,7 +142,7 @@ impl Trader {
             Message::Trade(message) => self.feed_exchange(Input::Received { from, message }),
             Message::Introduce(price) => {
                 if self.agent.has_role() && self.prices.accept_introduction(ctx, &price) {
-                    self.command_exchange(exchange::Command::Heard(price));
+                    self.command_exchange(exchange::Command::Price(price));
                 }
             }
             Message::Offer(offer) => self.on_offer(from, &offer),

@@ -8,7 +8,7 @@ use opus_model::terms::Part;
 use self::demand::{AppDemand, changed};
 use super::{
     budget::budget_of,
-    ctx::{Ctx, Timer},
+    ctx::{Timer, TraderCtx},
     prices::PriceList,
     replicas::ReplicaSets,
     terms::{AppTerms, Costs},
@@ -73,7 +73,7 @@ impl Valuation {
     }
 
     /// Forces new marginal values for an application whose terms changed.
-    pub(super) fn on_terms_changed(&mut self, ctx: &Ctx, app: OverlayId) {
+    pub(super) fn on_terms_changed(&mut self, ctx: &TraderCtx, app: OverlayId) {
         if let Some(demand) = self.apps.get_mut(&app) {
             demand.revalue();
             demand.reset_floor(ctx.now);
@@ -87,18 +87,18 @@ impl Valuation {
 
     /// Schedules an update after a member's offer, no earlier than `earliest`. Computing marginal
     /// values is expensive, so frequent offers trigger it at most once per round.
-    pub(super) fn schedule_update(&self, ctx: &mut Ctx, earliest: Time) {
+    pub(super) fn schedule_update(&self, ctx: &mut TraderCtx, earliest: Time) {
         let at = earliest.max(self.offers_valued_at + ctx.config.market.round);
         ctx.timers.set_earliest(Timer::Value, at);
     }
 
     /// Records that the scheduled update takes place.
-    pub(super) const fn on_update_due(&mut self, ctx: &Ctx) {
+    pub(super) const fn on_update_due(&mut self, ctx: &TraderCtx) {
         self.offers_valued_at = ctx.now;
     }
 
     /// Records the current demand of all members.
-    pub(super) fn record_demand(&mut self, ctx: &Ctx, mut current: BTreeMap<u64, f64>) {
+    pub(super) fn record_demand(&mut self, ctx: &TraderCtx, mut current: BTreeMap<u64, f64>) {
         for (app, demand) in &mut self.apps {
             let before = demand.peak();
             demand.record(current.remove(&app.0).unwrap_or(0.0), ctx.now);
@@ -117,7 +117,7 @@ impl Valuation {
 
     /// Treats the slots that this region holds locally as recent demand, because some members may
     /// not have reported yet.
-    pub(super) fn inherit_demand(&mut self, ctx: &Ctx, exchange: &Market, cell: Cell) {
+    pub(super) fn inherit_demand(&mut self, ctx: &TraderCtx, exchange: &Market, cell: Cell) {
         for (bidder, slots) in exchange.book().filter(|(bidder, _)| bidder.home() == cell) {
             self.apps
                 .entry(bidder.app)
@@ -128,7 +128,7 @@ impl Valuation {
 
     /// Subtracts the demand of departed nodes immediately. Their new cell buys for them, so keeping
     /// the peak would double the demand after a split.
-    pub(super) fn subtract_demand(&mut self, ctx: &Ctx, departed: &BTreeMap<u64, f64>) {
+    pub(super) fn subtract_demand(&mut self, ctx: &TraderCtx, departed: &BTreeMap<u64, f64>) {
         for (&app, &slots) in departed {
             if let Some(demand) = self.apps.get_mut(&OverlayId(app)) {
                 demand.subtract(slots, ctx.now);
@@ -142,7 +142,7 @@ impl Valuation {
     /// has no demand at the moment.
     pub(super) fn set_shares(
         &mut self,
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         ranges: &[(u64, DemandRange)],
         affordable: &[(u64, Slots)],
     ) {
@@ -154,7 +154,7 @@ impl Valuation {
     }
 
     /// Records that no node of `cell` serves `app`.
-    pub(super) fn on_unserved(&mut self, ctx: &Ctx, app: OverlayId, cell: Cell) {
+    pub(super) fn on_unserved(&mut self, ctx: &TraderCtx, app: OverlayId, cell: Cell) {
         self.unserved.retain(|_, at| ctx.now.since(*at) < UNSERVED);
         if self.unserved.len() < UNSERVED_MAX {
             self.unserved.insert((app, cell), ctx.now);
@@ -165,7 +165,7 @@ impl Valuation {
     /// Returns a command for each application whose marginal values or delay costs changed.
     pub(super) fn update(
         &mut self,
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         exchange: &Market,
         prices: &PriceList,
         replicas: &ReplicaSets,
@@ -199,7 +199,7 @@ impl Valuation {
     /// `held` lists the cells where the application has or is about to get slots.
     fn update_app(
         &mut self,
-        ctx: &Ctx,
+        ctx: &TraderCtx,
         around: &Surroundings<'_>,
         app: OverlayId,
         held: &[Cell],
@@ -250,7 +250,7 @@ impl Valuation {
     }
 
     /// Returns whether the input has changed or the last update is too old.
-    pub(super) fn needs_update(&self, ctx: &Ctx) -> bool {
+    pub(super) fn needs_update(&self, ctx: &TraderCtx) -> bool {
         let lifetime = ctx.config.market.round * REFRESH_ROUNDS;
         self.updated_at
             .is_none_or(|at| ctx.now.since(at) >= lifetime)
@@ -288,7 +288,7 @@ impl Valuation {
     }
 
     /// Returns whether `cell` recently reported that none of its nodes serves `app`.
-    fn is_unserved(&self, ctx: &Ctx, app: OverlayId, cell: Cell) -> bool {
+    fn is_unserved(&self, ctx: &TraderCtx, app: OverlayId, cell: Cell) -> bool {
         let reported = self.unserved.get(&(app, cell));
         reported.is_some_and(|&at| ctx.now.since(at) < UNSERVED)
     }

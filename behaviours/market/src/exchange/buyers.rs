@@ -11,7 +11,7 @@ use self::{
 };
 use super::{
     command::Refusal,
-    ctx::Ctx,
+    ctx::ExchangeCtx,
     explain::{CellOption, Explanation},
     view::Views,
     wire::{HOPS, HopPrices, PRICES, ReleaseOffer},
@@ -60,7 +60,7 @@ impl Buyers {
     /// Validates and sets a bidder's values and delay costs. A new bidder starts in `round`.
     pub(crate) fn set_values(
         &mut self,
-        ctx: &Ctx,
+        ctx: &ExchangeCtx,
         bidder: Bidder,
         table: MarginalValues,
         costs: Vec<(Cell, Money)>,
@@ -108,7 +108,7 @@ impl Buyers {
         Ok(())
     }
 
-    pub(crate) fn begin_round(&mut self, ctx: &Ctx, round: u64) {
+    pub(crate) fn begin_round(&mut self, ctx: &ExchangeCtx, round: u64) {
         let quiet = ctx.quiet();
         for buyer in self.by_bidder.values_mut() {
             buyer.holding.begin_round(round + 1, quiet);
@@ -120,7 +120,7 @@ impl Buyers {
     /// certificate price, it collects nearly all changes.
     pub(crate) fn take_release_offers(
         &mut self,
-        ctx: &Ctx,
+        ctx: &ExchangeCtx,
         exact: bool,
     ) -> BTreeMap<Cell, Vec<ReleaseOffer>> {
         let gain = ctx.local.config.gain_min;
@@ -163,7 +163,7 @@ impl Buyers {
     }
 
     /// Removes idle bidders and old mismatches, so that they never fill the limits.
-    pub(crate) fn forget_idle(&mut self, ctx: &Ctx) {
+    pub(crate) fn forget_idle(&mut self, ctx: &ExchangeCtx) {
         self.by_bidder.retain(|_, buyer| !buyer.is_idle());
         let epoch = ctx.local.config.epoch_rounds;
         self.mismatches
@@ -203,7 +203,7 @@ impl Buyers {
         holders.map(move |(&bidder, buyer)| (bidder, buyer.holding.release_prices(cell, views)))
     }
 
-    fn release_prices_of(&self, ctx: &Ctx, bidder: Bidder, cell: Cell) -> HopPrices {
+    fn release_prices_of(&self, ctx: &ExchangeCtx, bidder: Bidder, cell: Cell) -> HopPrices {
         let Some(buyer) = self.by_bidder.get(&bidder) else {
             return HopPrices::NEVER;
         };
@@ -212,7 +212,7 @@ impl Buyers {
 
     /// Returns the highest unserved bid for each cell, where it exceeds the ask. A bidder bids in
     /// its cheapest cell, up to its value or the cost of the second-best cell.
-    pub(crate) fn unserved_bids(&self, ctx: &Ctx) -> BTreeMap<Cell, Money> {
+    pub(crate) fn unserved_bids(&self, ctx: &ExchangeCtx) -> BTreeMap<Cell, Money> {
         let mut unserved_bids = BTreeMap::new();
         for buyer in self.by_bidder.values() {
             let holding = &buyer.holding;
@@ -249,7 +249,7 @@ impl Buyers {
     }
 
     /// Explains the allocation of `bidder`. Returns `None` if it is not a local bidder.
-    pub(crate) fn explain(&self, ctx: &Ctx, bidder: Bidder) -> Option<Explanation> {
+    pub(crate) fn explain(&self, ctx: &ExchangeCtx, bidder: Bidder) -> Option<Explanation> {
         let holding = &self.by_bidder.get(&bidder)?.holding;
         let next = holding.marginal(holding.slots().saturating_add(1));
         let offers = ctx.views.along(holding.costs());
@@ -270,7 +270,7 @@ impl Buyers {
     }
 
     /// Checks each bidder's cached count of pending drops.
-    pub(crate) fn drops_add_up(&self, ctx: &Ctx) -> bool {
+    pub(crate) fn drops_add_up(&self, ctx: &ExchangeCtx) -> bool {
         self.by_bidder.iter().all(|(&bidder, buyer)| {
             let drops = ctx.tasks.iter().filter_map(|(_, task)| task.drops(bidder));
             buyer.holding.dropping == drops.sum::<u32>()

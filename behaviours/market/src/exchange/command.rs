@@ -90,7 +90,7 @@ pub enum Command {
         slots: u32,
     },
     /// Delivers the price of another cell.
-    Heard(Price),
+    Price(Price),
     /// Stops or resumes starting trades, for example before a handover. Trades in progress
     /// complete.
     Pause(bool),

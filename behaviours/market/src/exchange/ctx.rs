@@ -21,14 +21,14 @@ pub(crate) const QUIET_ROUNDS: u64 = 3;
 
 /// The shared part of the exchange. The methods of all other parts receive it.
 #[derive(Debug)]
-pub(crate) struct Ctx {
+pub(crate) struct ExchangeCtx {
     pub(crate) local: Local,
     pub(crate) views: Views,
     pub(crate) calls: Calls,
     pub(crate) tasks: Tasks,
 }
 
-impl Ctx {
+impl ExchangeCtx {
     pub(crate) fn new(id: NodeId, config: Config, rng: Rng) -> Self {
         Self {
             calls: Calls::default(),

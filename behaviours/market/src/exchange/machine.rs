@@ -7,7 +7,7 @@ use super::{
     calls::Key,
     command::{Command, Event, Refusal},
     config::Config,
-    ctx::Ctx,
+    ctx::ExchangeCtx,
     explain::Explanation,
     local::Timer,
     recovery::Recovery,
@@ -25,7 +25,7 @@ mod round;
 /// and [`Machine`] for the calling convention.
 #[derive(Debug)]
 pub struct Market {
-    ctx: Ctx,
+    ctx: ExchangeCtx,
     seller: Seller,
     buyers: Buyers,
     recovery: Recovery,
@@ -37,7 +37,7 @@ impl Market {
     /// Creates the machine of node `id`, which is not an agent yet.
     pub fn new(id: NodeId, config: Config, rng: Rng) -> Self {
         Self {
-            ctx: Ctx::new(id, config, rng),
+            ctx: ExchangeCtx::new(id, config, rng),
             seller: Seller::default(),
             buyers: Buyers::default(),
             recovery: Recovery::default(),
@@ -140,7 +140,7 @@ impl Market {
                 slots,
             } => self.on_inherited(bidder, cell, slots),
             Command::Pause(paused) => self.paused = paused,
-            Command::Heard(price) => {
+            Command::Price(price) => {
                 let own = self.ctx.local.leads && price.cell == self.ctx.local.cell;
                 let old = (!own).then(|| self.ctx.views.on_price(self.ctx.local.now, &price));
                 if let Some(old) = old.flatten().filter(|_| self.ctx.local.leads) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_core::Time;
 
 use super::{
-    ctx::Ctx,
+    ctx::ExchangeCtx,
     wire::{HopPrices, Renew},
 };
 use crate::Cell;
@@ -51,7 +51,7 @@ struct Learning {
 
 impl Recovery {
     /// Starts recovering the holdings of the local bidders from the other cells.
-    pub(crate) fn start_learning(&mut self, ctx: &Ctx) {
+    pub(crate) fn start_learning(&mut self, ctx: &ExchangeCtx) {
         self.learning = Some(Learning {
             since: ctx.local.round(),
             notified: BTreeSet::from([ctx.local.cell]),
@@ -62,7 +62,7 @@ impl Recovery {
 
     /// Advances a new agent's recovery by one round. It ends once all cells have reported, or after
     /// one epoch. Returns the newly known cells, which need a report from this cell.
-    pub(crate) fn advance_learning(&mut self, ctx: &Ctx) -> Vec<Cell> {
+    pub(crate) fn advance_learning(&mut self, ctx: &ExchangeCtx) -> Vec<Cell> {
         let round = ctx.local.round();
         let Some(learning) = &mut self.learning else {
             return Vec::new();
@@ -101,7 +101,7 @@ impl Recovery {
 
     /// Records that `cell` merged into `successor`. Returns `false` if the announcement is
     /// implausible.
-    pub(crate) fn record_merge(&mut self, ctx: &Ctx, cell: Cell, successor: Cell) -> bool {
+    pub(crate) fn record_merge(&mut self, ctx: &ExchangeCtx, cell: Cell, successor: Cell) -> bool {
         let own = ctx.local.cell;
         let known = successor == own || ctx.views.get(successor).is_some();
         // Two cells that name each other as successor would pass slots back and forth forever.
@@ -122,7 +122,7 @@ impl Recovery {
 
     /// Returns the merges of the last epoch as pairs of cell and successor, and forgets all others.
     /// A merged cell that has published a new price is still alive.
-    pub(crate) fn recent_merges(&mut self, ctx: &Ctx) -> Vec<(Cell, Cell)> {
+    pub(crate) fn recent_merges(&mut self, ctx: &ExchangeCtx) -> Vec<(Cell, Cell)> {
         let (now, lasts) = (ctx.local.round(), ctx.local.config.epoch_rounds);
         self.merges.retain(|&cell, (_, since)| {
             now.saturating_sub(*since) <= lasts && ctx.views.asks(cell) == HopPrices::NEVER
@@ -134,12 +134,12 @@ impl Recovery {
     }
 
     /// Starts the short timeout for a cell that may have failed.
-    pub(crate) fn suspect(&mut self, ctx: &Ctx, cell: Cell) {
+    pub(crate) fn suspect(&mut self, ctx: &ExchangeCtx, cell: Cell) {
         self.suspected.entry(cell).or_insert(ctx.local.now);
     }
 
     /// Clears the suspicion of cells that replied, and removes the cells that timed out.
-    pub(crate) fn take_failed(&mut self, ctx: &Ctx) -> Vec<Cell> {
+    pub(crate) fn take_failed(&mut self, ctx: &ExchangeCtx) -> Vec<Cell> {
         let (now, lasts) = (ctx.local.now, ctx.local.config.round * SUSPICION_ROUNDS);
         self.suspected.retain(|&cell, since| {
             ctx.views

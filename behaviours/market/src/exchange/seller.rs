@@ -12,7 +12,7 @@ use super::{
     buyers::Buyers,
     calls::Key,
     command::Limit,
-    ctx::Ctx,
+    ctx::ExchangeCtx,
     wire::{
         COUNT_MAX, Give, Gone, Payload, Price, Quote, RATES, Rates, ReleaseOffer, ReleaseReport,
         Slots,
@@ -77,7 +77,7 @@ pub(crate) struct PendingTransfer {
 
 impl Seller {
     /// Starts a term as agent, with the holders that the cell's leases show.
-    pub(crate) fn open(&mut self, ctx: &mut Ctx, holders: Vec<(Bidder, u32)>) {
+    pub(crate) fn open(&mut self, ctx: &mut ExchangeCtx, holders: Vec<(Bidder, u32)>) {
         let cell = ctx.local.cell;
         self.epoch_prices = EpochPrices::default();
         if let Some(view) = ctx.views.get(cell) {
@@ -119,7 +119,7 @@ impl Seller {
     }
 
     /// Computes the cell's current price and stores it in the local view.
-    pub(crate) fn price(&mut self, ctx: &mut Ctx, buyers: &Buyers) -> Price {
+    pub(crate) fn price(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers) -> Price {
         let quote = self.quote(ctx, buyers);
         let price = Price {
             cell: ctx.local.cell,
@@ -133,7 +133,7 @@ impl Seller {
     }
 
     /// Returns the cell's current prices under a new version number.
-    pub(crate) fn quote(&mut self, ctx: &mut Ctx, buyers: &Buyers) -> Quote {
+    pub(crate) fn quote(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers) -> Quote {
         self.refresh_local_prices(ctx, buyers);
         self.version += 1;
         let quote = Quote {
@@ -149,7 +149,7 @@ impl Seller {
     }
 
     /// Updates the release prices of local bidders in the book.
-    fn refresh_local_prices(&mut self, ctx: &Ctx, buyers: &Buyers) {
+    fn refresh_local_prices(&mut self, ctx: &ExchangeCtx, buyers: &Buyers) {
         for (bidder, prices) in buyers.release_prices_in(ctx.local.cell, &ctx.views) {
             self.book.set_release_prices(bidder, prices);
         }
@@ -158,7 +158,7 @@ impl Seller {
     /// Handles a region's report. A holder that is missing from the book reveals a disagreement.
     pub(crate) fn on_release_report(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         key: Key,
         cell: Cell,
         report: &ReleaseReport,
@@ -182,7 +182,7 @@ impl Seller {
 
     /// Adds slots that a joining node has already leased. Returns how many of them a local bidder
     /// gains; a remote region gets a report later.
-    pub(crate) fn add_found(&mut self, ctx: &Ctx, bidder: Bidder, slots: u32) -> u32 {
+    pub(crate) fn add_found(&mut self, ctx: &ExchangeCtx, bidder: Bidder, slots: u32) -> u32 {
         let slots = slots.min(self.book.free());
         if !ctx.local.leads || slots == 0 {
             return 0;
@@ -197,7 +197,12 @@ impl Seller {
 
     /// Removes slots whose node left, and returns the notice for their region. Locked slots stay in
     /// the book until their trade ends; the cell is then oversold and sells no more.
-    pub(crate) fn remove_lost(&mut self, ctx: &Ctx, bidder: Bidder, slots: u32) -> Option<Gone> {
+    pub(crate) fn remove_lost(
+        &mut self,
+        ctx: &ExchangeCtx,
+        bidder: Bidder,
+        slots: u32,
+    ) -> Option<Gone> {
         let slots = slots.min(self.book.open_of(bidder));
         if !ctx.local.leads || slots == 0 {
             return None;
@@ -215,7 +220,7 @@ impl Seller {
     /// slots that local bidders gain.
     pub(crate) fn migrate_holders(
         &mut self,
-        ctx: &Ctx,
+        ctx: &ExchangeCtx,
         cell: Cell,
         successor: Cell,
     ) -> Vec<(Bidder, u32)> {

@@ -32,7 +32,7 @@ fn ranks_by_distance_with_unknown_positions_last() {
         .chain(far.iter().map(|contact| (contact, Some(place(80)))))
         .chain([(&near, Some(place(11)))]);
     let named = nearest(candidates, Some(place(10)));
-    assert_eq!(named.len(), MATES_MAX);
+    assert_eq!(named.len(), CELL_CONTACTS_MAX);
     assert_eq!(named[0], near);
     assert!(!named.contains(&unknown));
 }

@@ -13,7 +13,7 @@ use rand::seq::IteratorRandom;
 
 use crate::{
     net::addr::{block_of, ip_of, is_global, is_relayed, relay_of},
-    runtime::{ctx::Ctx, event_log::Level},
+    runtime::{ctx::RuntimeCtx, event_log::Level},
 };
 
 /// Number of reservations. There are two because a relay can stop at any time.
@@ -93,7 +93,7 @@ impl Circuits {
 
     /// Drops the reservations that are no longer valid. Returns whether a relay has stopped
     /// relaying.
-    pub(super) fn expire(&mut self, ctx: &mut Ctx, now: Time) -> bool {
+    pub(super) fn expire(&mut self, ctx: &mut RuntimeCtx, now: Time) -> bool {
         if ctx.peers.is_empty() {
             self.connected_at = None;
             return false;
@@ -109,7 +109,7 @@ impl Circuits {
     }
 
     /// Makes a reservation if one is missing.
-    pub(super) fn reserve(&mut self, ctx: &mut Ctx, now: Time, is_public: Option<bool>) {
+    pub(super) fn reserve(&mut self, ctx: &mut RuntimeCtx, now: Time, is_public: Option<bool>) {
         let Some(since) = self.connected_at else {
             return;
         };
@@ -136,7 +136,7 @@ impl Circuits {
     }
 
     /// A relay accepted or renewed a reservation.
-    pub(super) fn on_renewed(&mut self, ctx: &Ctx, relay: &PeerId) {
+    pub(super) fn on_renewed(&mut self, ctx: &RuntimeCtx, relay: &PeerId) {
         let now = ctx.now();
         if let Some((_, renewed)) = self.held.get_mut(relay) {
             *renewed = now;
@@ -147,7 +147,7 @@ impl Circuits {
     /// the listener did not belong to a reservation.
     pub(super) fn on_listener_closed(
         &mut self,
-        ctx: &Ctx,
+        ctx: &RuntimeCtx,
         listener: ListenerId,
         was_held: bool,
     ) -> bool {
@@ -168,7 +168,7 @@ impl Circuits {
     }
 
     /// One circuit address for each relay with a reservation.
-    pub(super) fn addresses(&self, ctx: &Ctx) -> Vec<Multiaddr> {
+    pub(super) fn addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
         let held =
             |at: &&Multiaddr| relay_of(at).is_some_and(|relay| self.held.contains_key(&relay));
         let circuits = ctx.swarm.external_addresses().filter(held);
@@ -182,7 +182,7 @@ impl Circuits {
     /// Ends a reservation whose expiry libp2p missed because the clock of one of the two nodes was
     /// wrong. Reconnecting is the only way: libp2p panics if a relay replies to the request of a
     /// removed listener.
-    fn end_stale_reservation(&mut self, ctx: &mut Ctx, now: Time) {
+    fn end_stale_reservation(&mut self, ctx: &mut RuntimeCtx, now: Time) {
         let held = self.held.iter();
         let oldest = held.min_by_key(|(_, (_, renewed))| *renewed);
         let Some((&relay, &(_, renewed))) = oldest else {
@@ -199,7 +199,7 @@ impl Circuits {
     }
 }
 
-fn first_wait(ctx: &Ctx) -> Duration {
+fn first_wait(ctx: &RuntimeCtx) -> Duration {
     let is_v4 = |at: &Multiaddr| ip_of(at).is_some_and(|ip| ip.is_ipv4());
     let mut own = ctx.swarm.listeners().filter(|at| !is_relayed(at));
     if own.any(|at| is_global(at) && is_v4(at)) {
@@ -210,7 +210,7 @@ fn first_wait(ctx: &Ctx) -> Duration {
 }
 
 /// The connected circuit relays that have a public address.
-fn connected_relays(ctx: &Ctx) -> Vec<RelayPeer> {
+fn connected_relays(ctx: &RuntimeCtx) -> Vec<RelayPeer> {
     let book = ctx.book();
     let relays = ctx.peers.relays();
     let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {

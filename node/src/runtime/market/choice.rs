@@ -10,17 +10,17 @@ use opus_site::Restraint;
 use super::Market;
 use crate::{
     config::Apps,
-    runtime::{ctx::Ctx, event_log::Level},
+    runtime::{ctx::RuntimeCtx, event_log::Level},
 };
 
 impl Market {
-    pub(in crate::runtime) fn set_program_policy(&mut self, ctx: &mut Ctx, programs: Apps) {
+    pub(in crate::runtime) fn set_program_policy(&mut self, ctx: &mut RuntimeCtx, programs: Apps) {
         self.programs = Some(programs);
         self.update_choice(ctx);
     }
 
     /// Reports the selection to the trader if it has changed.
-    pub(in crate::runtime) fn update_choice(&mut self, ctx: &mut Ctx) {
+    pub(in crate::runtime) fn update_choice(&mut self, ctx: &mut RuntimeCtx) {
         let (runnable, only) = self.runnable(ctx);
         let site = ctx.site();
         let is_new =
@@ -43,7 +43,7 @@ impl Market {
 
     /// For each application, whether one of its programs may run here; and whether `apps.only`
     /// excludes all others.
-    fn runnable(&self, ctx: &Ctx) -> (BTreeMap<OverlayId, bool>, bool) {
+    fn runnable(&self, ctx: &RuntimeCtx) -> (BTreeMap<OverlayId, bool>, bool) {
         let programs = self.programs.as_ref();
         let known = ctx.site().apps().filter(|row| !row.app.spec.retired);
         let runs = known.map(|row| {

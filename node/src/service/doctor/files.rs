@@ -15,7 +15,7 @@ use crate::{
     identity::{self, Identity, IdentityError},
     service::{
         checks::{bad, good},
-        ctx::Ctx,
+        ctx::ServiceCtx,
     },
     state::{self, StateDir},
     systemd,
@@ -32,7 +32,7 @@ const PROBE_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(in crate::service) struct DiskProbe(Mutex<Option<(Time, Check)>>);
 
-pub(super) async fn all(ctx: &Ctx, disk: &DiskProbe) -> Vec<Check> {
+pub(super) async fn all(ctx: &ServiceCtx, disk: &DiskProbe) -> Vec<Check> {
     let checks = [
         disk_check(ctx, disk).await,
         identity_check(ctx, disk).await,
@@ -45,7 +45,7 @@ pub(super) async fn all(ctx: &Ctx, disk: &DiskProbe) -> Vec<Check> {
 }
 
 /// Whether the data directory accepts data, and is within its limit.
-async fn disk_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
+async fn disk_check(ctx: &ServiceCtx, disk: &DiskProbe) -> Option<Check> {
     let dir = ctx.process.state.clone()?;
     let now = ctx.handle.clock().now();
     let cache = || disk.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,7 +73,7 @@ async fn disk_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
 }
 
 /// Whether the next start finds this node's key.
-async fn identity_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
+async fn identity_check(ctx: &ServiceCtx, disk: &DiskProbe) -> Option<Check> {
     let dir = ctx.process.state.as_ref()?;
     let hangs = {
         let cache = disk.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -90,13 +90,13 @@ async fn identity_check(ctx: &Ctx, disk: &DiskProbe) -> Option<Check> {
     timeout(DISK_WAIT, checking).await.ok()?.ok()
 }
 
-fn specs_check(ctx: &Ctx) -> Option<Check> {
+fn specs_check(ctx: &ServiceCtx) -> Option<Check> {
     let trouble = ctx.process.specs.as_ref()?.problem();
     let check = trouble.map(|trouble| bad("specs", trouble.cause, trouble.fix.to_owned()));
     Some(check.unwrap_or_else(|| good("specs")))
 }
 
-fn ledger_check(ctx: &Ctx) -> Option<Check> {
+fn ledger_check(ctx: &ServiceCtx) -> Option<Check> {
     let trouble = ctx.process.ledger.as_ref()?.write_failure();
     let check = trouble.map(|why| {
         let cause = format!("{why}: new records of the ledger wait in memory");
@@ -107,7 +107,7 @@ fn ledger_check(ctx: &Ctx) -> Option<Check> {
 }
 
 /// Whether the sandbox is complete, on a node that may run components.
-fn sandbox_check(ctx: &Ctx) -> Option<Check> {
+fn sandbox_check(ctx: &ServiceCtx) -> Option<Check> {
     let missing = ctx.process.runner.as_ref()?.missing()?;
     if missing.is_empty() {
         return Some(good("sandbox"));
@@ -117,7 +117,7 @@ fn sandbox_check(ctx: &Ctx) -> Option<Check> {
 }
 
 /// Whether systemd allows the service as much memory as its settings do.
-fn service_check(ctx: &Ctx) -> Option<Check> {
+fn service_check(ctx: &ServiceCtx) -> Option<Check> {
     let config = ctx.process.settings.as_ref()?.current();
     let ceiling = systemd::memory_ceiling()?;
     let needed = systemd::memory_bytes(&config);

@@ -250,7 +250,7 @@ impl ExchangeNetwork {
                 },
             };
             for other in 0..self.agents.len() {
-                self.command(other, Command::Heard(price));
+                self.command(other, Command::Price(price));
             }
         }
     }
@@ -354,7 +354,7 @@ impl ExchangeNetwork {
                     self.input(at, Input::Received { from, message });
                 }
             }
-            Arrival::Price(price) => self.command(at, Command::Heard(price)),
+            Arrival::Price(price) => self.command(at, Command::Price(price)),
         }
     }
 

@@ -153,14 +153,14 @@ impl TradingPhase {
         Replay::new(&self.scene).map_or(0, |replay| replay.utility())
     }
 
-    fn replay(&self, rounds: u32, deeds: Vec<TradeRecord>, result: &mut PhaseResult) {
+    fn replay(&self, rounds: u32, trades: Vec<TradeRecord>, result: &mut PhaseResult) {
         let mut replay = Replay::new(&self.scene).expect("the initial holdings are feasible");
-        let mut deeds = deeds.into_iter().peekable();
+        let mut trades = trades.into_iter().peekable();
         let mut bids = self.bids(&replay);
         result.utility.push(replay.utility());
         for round in 1..=rounds {
             let mut moves = 0;
-            while let Some(mut trade) = deeds.next_if(|trade| trade.round <= round) {
+            while let Some(mut trade) = trades.next_if(|trade| trade.round <= round) {
                 if let Err(fault) = replay.apply(&mut trade) {
                     let describe = || format!("round {round}: {fault}, moves {:?}", trade.moves);
                     result.fault.get_or_insert_with(describe);

@@ -15,12 +15,12 @@ use opus_sim::market::{
 
 fn network(scene: &Scene, seed: u64) -> ExchangeNetwork {
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let weather = ExchangeConditions {
+    let conditions = ExchangeConditions {
         seed,
         loss: 0.02,
         ..ExchangeConditions::default()
     };
-    ExchangeNetwork::new(scene, &prices, &Config::default(), weather)
+    ExchangeNetwork::new(scene, &prices, &Config::default(), conditions)
 }
 
 /// Runs the network and checks ten times per second that no cell is oversold.

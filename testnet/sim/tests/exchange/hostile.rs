@@ -206,7 +206,7 @@ fn inputs(seed: u64, many: usize) -> Vec<TimedInput> {
     let slots = SLOTS;
     let mut commands = vec![Command::Lead(lead), Command::Slots { slots, reserve }];
     for cell in 1..CELLS {
-        commands.push(Command::Heard(price(&mut rng, cell, 1)));
+        commands.push(Command::Price(price(&mut rng, cell, 1)));
     }
     for app in 0..3 {
         commands.push(Command::Table {
@@ -235,7 +235,7 @@ fn inputs(seed: u64, many: usize) -> Vec<TimedInput> {
         let input = match rng.random_range(0..40) {
             0 => {
                 let cell = rng.random_range(1..CELLS);
-                Input::Command(Command::Heard(price(&mut rng, cell, at as u64)))
+                Input::Command(Command::Price(price(&mut rng, cell, at as u64)))
             }
             1 => Input::Disconnected(node(rng.random_range(1..CELLS))),
             2 => Input::Connected(node(rng.random_range(1..CELLS))),

@@ -45,9 +45,9 @@ fn begin(scene: &Scene, config: &Config) -> ExchangeNetwork {
 fn utilities(network: &ExchangeNetwork, scene: &Scene, rounds: usize) -> Vec<i128> {
     let mut replay = Replay::new(scene).expect("the scene is feasible");
     let mut utilities = vec![replay.utility(); rounds];
-    for mut deed in network.trades(network.now()) {
-        replay.apply(&mut deed).expect("no trade loses");
-        let from = (deed.round as usize - 1).min(rounds);
+    for mut trade in network.trades(network.now()) {
+        replay.apply(&mut trade).expect("no trade loses");
+        let from = (trade.round as usize - 1).min(rounds);
         utilities[from..].fill(replay.utility());
     }
     utilities

@@ -39,22 +39,22 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     let prices = before.asks();
     let mut scene = flash(&calm);
     scene.held = before.held();
-    let weather = ExchangeConditions {
+    let conditions = ExchangeConditions {
         seed,
         staleness: u32::try_from(seed % 9).expect("below 9"),
         ..ExchangeConditions::default()
     };
-    let mut network = ExchangeNetwork::new(&scene, &prices, &config, weather);
+    let mut network = ExchangeNetwork::new(&scene, &prices, &config, conditions);
     network.run(30);
     network.finish();
     let top = best(&scene, &network.held());
     let mut replay = Replay::new(&scene).expect("the scene is feasible");
     let (mut most, mut nearly, mut moved) = (usize::MAX, usize::MAX, 0);
-    for mut deed in network.trades(network.now()) {
-        replay.apply(&mut deed).expect("no trade loses");
-        assert!(deed.gain > 0, "utility never drops");
-        let round = deed.round as usize;
-        moved += deed.moves.iter().map(|row| u64::from(row.3)).sum::<u64>();
+    for mut trade in network.trades(network.now()) {
+        replay.apply(&mut trade).expect("no trade loses");
+        assert!(trade.gain > 0, "utility never drops");
+        let round = trade.round as usize;
+        moved += trade.moves.iter().map(|row| u64::from(row.3)).sum::<u64>();
         if replay.utility() * 100 >= top * 99 {
             most = most.min(round);
         }

@@ -11,24 +11,24 @@ use opus_sim::market::{
 };
 
 /// Runs from the scene's allotment and replays the trades. Panics on an invalid trade.
-fn trade(scene: &Scene, weather: ExchangeConditions) -> (i128, ExchangeNetwork) {
+fn trade(scene: &Scene, conditions: ExchangeConditions) -> (i128, ExchangeNetwork) {
     let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let mut network = ExchangeNetwork::new(scene, &prices, &Config::default(), weather);
+    let mut network = ExchangeNetwork::new(scene, &prices, &Config::default(), conditions);
     network.run(20);
     network.finish();
     let mut replay = Replay::new(scene).expect("the scene is feasible");
-    for mut deed in network.trades(network.now()) {
-        replay.apply(&mut deed).unwrap_or_else(|fault| {
-            panic!("{fault}: {deed:?} with {weather:?}");
+    for mut trade in network.trades(network.now()) {
+        replay.apply(&mut trade).unwrap_or_else(|fault| {
+            panic!("{fault}: {trade:?} with {conditions:?}");
         });
-        assert!(deed.verified > Money::ZERO, "each trade has a gain");
+        assert!(trade.verified > Money::ZERO, "each trade has a gain");
     }
     let same = [Vec::new(), Vec::new()];
     let (held, counts) = (network.held(), network.counts());
     let differ = difference(&replay.held(), &held);
     assert_eq!(
         differ, same,
-        "regions match the replay: {counts:?} {weather:?}"
+        "regions match the replay: {counts:?} {conditions:?}"
     );
     assert_eq!(
         difference(&held, &network.books()),
@@ -58,13 +58,13 @@ fn trades_gain_and_never_oversell_on_a_lossy_network() {
             jitter: Duration::from_millis(150),
             ..still
         };
-        for weather in [still, rough] {
-            let (reached, network) = trade(&scene, weather);
-            assert_eq!(network.counts().lost > 0, weather.loss > 0.0);
+        for conditions in [still, rough] {
+            let (reached, network) = trade(&scene, conditions);
+            assert_eq!(network.counts().lost > 0, conditions.loss > 0.0);
             let top = best(&scene, &network.held());
             assert!(
                 reached * 1_000 >= top * 997,
-                "{reached} of {top} with {weather:?}"
+                "{reached} of {top} with {conditions:?}"
             );
         }
     }
@@ -77,14 +77,14 @@ fn sales_do_not_starve_a_pending_transfer() {
         let calm = scene(seed, 6, 16);
         let mut crowded = flash(&calm);
         crowded.held = optimum(&calm, &[]);
-        let weather = ExchangeConditions {
+        let conditions = ExchangeConditions {
             seed,
             staleness: 4,
             loss: 0.1,
             jitter: Duration::from_millis(150),
             ..ExchangeConditions::default()
         };
-        trade(&crowded, weather);
+        trade(&crowded, conditions);
     }
 }
 

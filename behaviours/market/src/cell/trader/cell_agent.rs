@@ -165,7 +165,7 @@ impl Trader {
         // A cell counts as alive while the hub lists it.
         let prices: Vec<_> = self.prices.listed().map(|listed| listed.price).collect();
         for price in prices {
-            self.command_exchange(Command::Heard(price));
+            self.command_exchange(Command::Price(price));
         }
         self.update_supply();
         self.record_demand();

@@ -140,7 +140,7 @@ impl Trader {
         }
         self.prices.record_agents(board);
         for listed in &board.cells.0 {
-            self.command_exchange(Command::Heard(listed.price));
+            self.command_exchange(Command::Price(listed.price));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     exchange::{
         calls::{Caller, Key, Timeout},
         command::{Event, Moved},
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         tasks::Task,
         view::Views,
         wire::{Bid, Commit, HopPrices, Payload, Prepare, Slots, Vote, VoteReason, worthwhile},
@@ -22,7 +22,13 @@ use crate::{
 
 impl Buyers {
     /// Handles a cell's request to release slots.
-    pub(crate) fn on_prepare(&mut self, ctx: &mut Ctx, key: Key, cell: Cell, prepare: Prepare) {
+    pub(crate) fn on_prepare(
+        &mut self,
+        ctx: &mut ExchangeCtx,
+        key: Key,
+        cell: Cell,
+        prepare: Prepare,
+    ) {
         let Prepare { mut bid, holder } = prepare;
         let Some(buyer) = self.by_bidder.get_mut(&holder) else {
             return self.refuse_prepare(ctx, key, None, VoteReason::Gone);
@@ -67,7 +73,7 @@ impl Buyers {
     }
 
     /// Bids in the target cell, with the values reduced by the cost of moving there.
-    fn bid_for_move(&mut self, ctx: &mut Ctx, key: Key, target: MoveTarget) {
+    fn bid_for_move(&mut self, ctx: &mut ExchangeCtx, key: Key, target: MoveTarget) {
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
         };
@@ -101,7 +107,7 @@ impl Buyers {
     }
 
     /// Handles the vote of the target cell. `None` means that it timed out.
-    pub(crate) fn on_move_vote(&mut self, ctx: &mut Ctx, key: Key, vote: Option<&Vote>) {
+    pub(crate) fn on_move_vote(&mut self, ctx: &mut ExchangeCtx, key: Key, vote: Option<&Vote>) {
         let costs = vote.map(|vote| vote.costs.0.as_slice()).unwrap_or_default();
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
@@ -119,7 +125,7 @@ impl Buyers {
 
     /// Offers to give up slots, because no move is possible. Only one trade at a time may reduce a
     /// bidder's slots.
-    fn offer_drop(&mut self, ctx: &mut Ctx, key: Key, bound: bool) {
+    fn offer_drop(&mut self, ctx: &mut ExchangeCtx, key: Key, bound: bool) {
         let gain = ctx.local.config.gain_min;
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
@@ -151,7 +157,7 @@ impl Buyers {
     }
 
     /// Votes yes and keeps the slots reserved until the cell commits or aborts.
-    fn concede(&mut self, ctx: &mut Ctx, key: Key, costs: Vec<Money>) {
+    fn concede(&mut self, ctx: &mut ExchangeCtx, key: Key, costs: Vec<Money>) {
         let round = ctx.local.round();
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
@@ -169,7 +175,7 @@ impl Buyers {
 
     fn refuse_prepare(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         key: Key,
         of: Option<(Bidder, Cell)>,
         why: VoteReason,
@@ -179,7 +185,7 @@ impl Buyers {
 
     fn send_vote(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         key: Key,
         of: Option<(Bidder, Cell)>,
         costs: Vec<Money>,
@@ -200,7 +206,7 @@ impl Buyers {
         ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
 
-    pub(crate) fn on_concession_commit(&mut self, ctx: &mut Ctx, key: Key, commit: Commit) {
+    pub(crate) fn on_concession_commit(&mut self, ctx: &mut ExchangeCtx, key: Key, commit: Commit) {
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
         };
@@ -223,7 +229,7 @@ impl Buyers {
     }
 
     /// Releases the old slots once their replacements have arrived or are known to be lost.
-    pub(crate) fn leave(&mut self, ctx: &mut Ctx, key: Key, arrived: bool) {
+    pub(crate) fn leave(&mut self, ctx: &mut ExchangeCtx, key: Key, arrived: bool) {
         let Some(Task::Concession(concession)) = ctx.tasks.remove(key) else {
             return;
         };
@@ -269,7 +275,7 @@ impl Buyers {
     }
 
     /// Cancels the concession, because the cell aborted or failed.
-    pub(crate) fn abort_concession(&mut self, ctx: &mut Ctx, key: Key) {
+    pub(crate) fn abort_concession(&mut self, ctx: &mut ExchangeCtx, key: Key) {
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
         };

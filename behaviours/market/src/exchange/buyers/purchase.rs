@@ -14,14 +14,14 @@ use crate::{
     exchange::{
         calls::{self, Caller, Timeout},
         command::{Event, Moved},
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         wire::{Bid, Origin, Payload, SLOTS_MAX, Slots, Vote, VoteReason, worthwhile},
     },
 };
 
 impl Buyers {
     /// Starts all profitable trades for `bidder` that this round still allows.
-    pub(crate) fn trade_for(&mut self, ctx: &mut Ctx, may_buy: bool, bidder: Bidder) {
+    pub(crate) fn trade_for(&mut self, ctx: &mut ExchangeCtx, may_buy: bool, bidder: Bidder) {
         if ctx.local.since_round() >= ctx.local.config.window || !may_buy {
             return;
         }
@@ -30,7 +30,7 @@ impl Buyers {
     }
 
     /// Bids for more slots in the cheapest cell. Returns `false` if no bid is worthwhile.
-    fn buy(&mut self, ctx: &mut Ctx, bidder: Bidder) -> bool {
+    fn buy(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder) -> bool {
         let config = &ctx.local.config;
         let (gain, batch) = (config.gain_min, config.bidding.batch.min(SLOTS_MAX));
         let Some(buyer) = self.by_bidder.get(&bidder) else {
@@ -85,7 +85,7 @@ impl Buyers {
     }
 
     /// Moves slots to a cell with a lower sum of delay cost and price.
-    fn relocate(&mut self, ctx: &mut Ctx, bidder: Bidder) {
+    fn relocate(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder) {
         let config = &ctx.local.config;
         let (gain, batch) = (config.gain_min, config.bidding.batch.min(SLOTS_MAX));
         let Some(buyer) = self.by_bidder.get(&bidder) else {
@@ -129,7 +129,7 @@ impl Buyers {
 
     fn bid(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         bidder: Bidder,
         purchase: Purchase,
         values: Vec<Money>,
@@ -161,7 +161,7 @@ impl Buyers {
     /// Handles the cell's vote on a bid. `None` means that it timed out.
     pub(crate) fn on_purchase_vote(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         may_buy: bool,
         serial: u64,
         vote: Option<&Vote>,
@@ -235,7 +235,7 @@ impl Buyers {
     /// Completes a purchase. For a move, `swapped` lists the bidders that take the freed slots.
     pub(crate) fn on_purchase_done(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         may_buy: bool,
         serial: u64,
         swapped: &[(Bidder, Slots)],
@@ -285,7 +285,7 @@ impl Buyers {
     }
 
     /// Aborts uncommitted moves out of `cell`.
-    pub(crate) fn abort_moves_from(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell) {
+    pub(crate) fn abort_moves_from(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder, cell: Cell) {
         let purchases = self.by_bidder.get(&bidder).into_iter();
         let purchases = purchases.flat_map(|buyer| &buyer.purchases);
         let moves = purchases
@@ -313,7 +313,7 @@ impl Buyers {
     }
 
     /// Releases slots that are worth less than their cell's reserve.
-    pub(crate) fn release(&mut self, ctx: &mut Ctx, bidder: Bidder) {
+    pub(crate) fn release(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder) {
         let Some(buyer) = self.by_bidder.get_mut(&bidder) else {
             return;
         };

@@ -16,7 +16,7 @@ use crate::{
     Bidder, Cell,
     exchange::{
         command::Event,
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         wire::{COUNT_MAX, Gone, Renew, Slots},
     },
 };
@@ -25,7 +25,7 @@ impl Buyers {
     /// Adopts the counts of a cell's report. Returns the counts that could not be adopted.
     pub(crate) fn adopt_report(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         cell: Cell,
         renew: &Renew,
     ) -> Vec<(Bidder, Slots)> {
@@ -44,7 +44,11 @@ impl Buyers {
     }
 
     /// Adopts the counts of the local book. Bidders that it does not list hold no slots there.
-    pub(crate) fn adopt_own_counts(&mut self, ctx: &mut Ctx, book: Vec<(Bidder, Option<Slots>)>) {
+    pub(crate) fn adopt_own_counts(
+        &mut self,
+        ctx: &mut ExchangeCtx,
+        book: Vec<(Bidder, Option<Slots>)>,
+    ) {
         let own = ctx.local.cell;
         let holders = self
             .by_bidder
@@ -65,7 +69,7 @@ impl Buyers {
     /// omits hold no slots.
     fn reported_counts(
         &self,
-        ctx: &Ctx,
+        ctx: &ExchangeCtx,
         cell: Cell,
         renew: &Renew,
     ) -> BTreeMap<Bidder, Option<Slots>> {
@@ -95,7 +99,13 @@ impl Buyers {
 
     /// Adopts a cell's count. Returns `false` if a change is in progress or the limit of bidders is
     /// reached.
-    fn adopt_count(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell, slots: u32) -> bool {
+    fn adopt_count(
+        &mut self,
+        ctx: &mut ExchangeCtx,
+        bidder: Bidder,
+        cell: Cell,
+        slots: u32,
+    ) -> bool {
         let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
         let known = self.by_bidder.get(&bidder);
         let from = known.map_or(0, |buyer| buyer.holding.held_in(cell));
@@ -144,7 +154,7 @@ impl Buyers {
     }
 
     /// Adds slots in `cell` that a local bidder received without a purchase.
-    pub(crate) fn gain(&mut self, ctx: &mut Ctx, bidder: Bidder, cell: Cell, slots: u32) {
+    pub(crate) fn gain(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder, cell: Cell, slots: u32) {
         let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
         if slots == 0 || full && !self.by_bidder.contains_key(&bidder) {
             return;
@@ -172,7 +182,7 @@ impl Buyers {
     ///
     /// Any peer can order a transfer of slots that it does not have. A failed transfer therefore
     /// removes at most the slots that this peer promised.
-    pub(crate) fn remove_lost(&mut self, ctx: &mut Ctx, cell: Cell, gone: Gone) {
+    pub(crate) fn remove_lost(&mut self, ctx: &mut ExchangeCtx, cell: Cell, gone: Gone) {
         let Gone {
             bidder,
             slots,
@@ -220,7 +230,7 @@ impl Buyers {
     }
 
     /// Moves the unreserved holdings in a merged cell to its successor.
-    pub(crate) fn migrate_holdings(&mut self, ctx: &Ctx, cell: Cell, successor: Cell) {
+    pub(crate) fn migrate_holdings(&mut self, ctx: &ExchangeCtx, cell: Cell, successor: Cell) {
         for buyer in self.by_bidder.values_mut() {
             let slots = buyer.holding.free_in(cell);
             if slots == 0 {

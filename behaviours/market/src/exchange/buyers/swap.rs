@@ -10,7 +10,7 @@ use crate::{
     exchange::{
         calls,
         command::{Event, Moved},
-        ctx::Ctx,
+        ctx::ExchangeCtx,
     },
 };
 
@@ -25,7 +25,7 @@ type SwapMove = (Cell, Cell, Bidder);
 
 impl Buyers {
     /// Performs the most profitable swaps of this round.
-    pub(crate) fn swap_cells(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn swap_cells(&mut self, ctx: &mut ExchangeCtx) {
         let gain_min = ctx.local.config.gain_min + ctx.local.config.gain_min;
         for _ in 0..SWAPS_MAX {
             let Some((gain, [one, other])) = best_swap(&self.best_moves(), gain_min) else {

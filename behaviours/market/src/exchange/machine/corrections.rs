@@ -229,7 +229,7 @@ mod tests {
             book: vec![(bidder(gone), 5)],
             held: Some(Vec::new()),
         }));
-        run(Command::Heard(price(successor)));
+        run(Command::Price(price(successor)));
         market.seller.book_mut().lock(bidder(gone), 3);
         let end = Command::Merged {
             cell: gone,

@@ -13,7 +13,7 @@ use crate::{
     exchange::{
         buyers::Buyers,
         command::Certificate,
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         local::{FIXING_ROUNDS, Timer},
         view::View,
         wire::{HOPS, RATES},
@@ -23,7 +23,7 @@ use crate::{
 impl Seller {
     /// Starts an epoch. Its first price is the last one of the previous epoch, which reaches all
     /// agents in time.
-    pub(crate) fn begin_epoch(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn begin_epoch(&mut self, ctx: &mut ExchangeCtx) {
         let last = self
             .epoch_prices
             .fixed
@@ -38,7 +38,7 @@ impl Seller {
 
     /// Fixes the next certificate price if it is due. The ideal price makes no holder leave and
     /// attracts no new bidder.
-    pub(crate) fn fix_epoch_price(&mut self, ctx: &Ctx, buyers: &Buyers) {
+    pub(crate) fn fix_epoch_price(&mut self, ctx: &ExchangeCtx, buyers: &Buyers) {
         let at = ctx.local.round() % ctx.local.config.epoch_rounds.max(1);
         let due = FIXING_ROUNDS
             .iter()
@@ -60,7 +60,7 @@ impl Seller {
     }
 
     /// This agent's part of the certificate of the current epoch.
-    pub(crate) fn certificate(&self, ctx: &Ctx, buyers: &Buyers) -> Certificate {
+    pub(crate) fn certificate(&self, ctx: &ExchangeCtx, buyers: &Buyers) -> Certificate {
         Certificate {
             epoch: self.epoch_prices.epoch,
             prices: self
@@ -73,7 +73,7 @@ impl Seller {
     }
 
     /// This agent's part of the bound, using the certificate price with index `at` of each cell.
-    fn bound_at(&self, ctx: &Ctx, buyers: &Buyers, at: usize) -> i128 {
+    fn bound_at(&self, ctx: &ExchangeCtx, buyers: &Buyers, at: usize) -> i128 {
         let own = self.price_or_reserve(self.epoch_prices.fixed[at]);
         let price = |(cell, view): (Cell, &View)| {
             let own = (cell == ctx.local.cell).then_some(own);

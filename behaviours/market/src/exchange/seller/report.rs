@@ -13,7 +13,7 @@ use crate::{
     Bidder, Cell,
     exchange::{
         calls::{Call, Caller, Timeout},
-        ctx::{Ctx, QUIET_ROUNDS},
+        ctx::{ExchangeCtx, QUIET_ROUNDS},
         wire::{BIDDERS_MAX, Gone, Payload, Renew, Slots},
     },
 };
@@ -25,7 +25,7 @@ impl Seller {
     }
 
     /// Sends reports to the regions that may disagree with the book.
-    pub(crate) fn report_to_disputed(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn report_to_disputed(&mut self, ctx: &mut ExchangeCtx) {
         for home in std::mem::take(&mut self.disputed) {
             if ctx.is_silent(home) || !self.report_to(ctx, home) {
                 self.disputed.insert(home);
@@ -43,13 +43,13 @@ impl Seller {
 
     /// Schedules a report to a region for the time when the count has been stable long enough to be
     /// adopted.
-    pub(super) fn schedule_report(&mut self, ctx: &Ctx, home: Cell) {
+    pub(super) fn schedule_report(&mut self, ctx: &ExchangeCtx, home: Cell) {
         let due = ctx.local.round() + QUIET_ROUNDS + 1;
         self.scheduled.insert(home, due);
     }
 
     /// Sends the scheduled reports that are due.
-    pub(crate) fn send_scheduled_reports(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn send_scheduled_reports(&mut self, ctx: &mut ExchangeCtx) {
         let round = ctx.local.round();
         let scheduled = std::mem::take(&mut self.scheduled);
         let (due, later) = scheduled.into_iter().partition(|(_, at)| *at <= round);
@@ -61,7 +61,7 @@ impl Seller {
     }
 
     /// Reports to all regions with slots in this cell.
-    pub(crate) fn report_to_all(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn report_to_all(&mut self, ctx: &mut ExchangeCtx) {
         let homes: BTreeSet<_> = self
             .book
             .holders()
@@ -75,7 +75,7 @@ impl Seller {
     }
 
     /// Reports to one region. Returns `false` if some counts are unsettled.
-    pub(crate) fn report_to(&mut self, ctx: &mut Ctx, home: Cell) -> bool {
+    pub(crate) fn report_to(&mut self, ctx: &mut ExchangeCtx, home: Cell) -> bool {
         let round = ctx.local.round();
         let counts = self.counts(home, ctx.quiet());
         let sure = counts.iter().all(|(_, slots)| slots.is_some());
@@ -99,7 +99,7 @@ impl Seller {
     }
 
     /// Notifies a remote region that some of its slots in this cell do not exist.
-    pub(crate) fn send_loss(&mut self, ctx: &mut Ctx, gone: Gone) {
+    pub(crate) fn send_loss(&mut self, ctx: &mut ExchangeCtx, gone: Gone) {
         let home = gone.bidder.home();
         ctx.call(
             home,
@@ -112,7 +112,7 @@ impl Seller {
 
     /// Frees the slots of regions that have been silent for too long. A new agent does not know all
     /// cells yet, so the timeout of an unknown region starts when its slots are first seen.
-    pub(crate) fn expire_silent_regions(&mut self, ctx: &Ctx) {
+    pub(crate) fn expire_silent_regions(&mut self, ctx: &ExchangeCtx) {
         let (now, own) = (ctx.local.now, ctx.local.cell);
         let lasts = ctx.local.config.round * ctx.local.config.lapse_rounds;
         let before = std::mem::take(&mut self.unknown_since);
@@ -134,7 +134,7 @@ impl Seller {
     }
 
     /// Stops reporting to cells that are no longer known.
-    pub(crate) fn forget_disputes(&mut self, ctx: &Ctx) {
+    pub(crate) fn forget_disputes(&mut self, ctx: &ExchangeCtx) {
         self.disputed.retain(|&cell| ctx.views.get(cell).is_some());
     }
 

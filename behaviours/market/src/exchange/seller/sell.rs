@@ -15,7 +15,7 @@ use crate::{
     exchange::{
         buyers::Buyers,
         calls::{Caller, Key, Timeout},
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         tasks::{Task, Tasks},
         wire::{
             ASKED_MAX, Bid, Commit, HopPrices, Payload, Prepare, SLOTS_MAX, Slots, Vote,
@@ -26,7 +26,7 @@ use crate::{
 
 impl Seller {
     /// Offers free slots, or starts asking holders.
-    pub(crate) fn on_bid(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key, bid: Bid) {
+    pub(crate) fn on_bid(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers, key: Key, bid: Bid) {
         let gain = ctx.local.config.gain_min;
         let app = bid.bidder.app;
         let limit = self.book.limits.get(&app).cloned();
@@ -74,7 +74,7 @@ impl Seller {
         self.ask_holders(ctx, buyers, key);
     }
 
-    fn refuse_bid(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key, why: VoteReason) {
+    fn refuse_bid(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers, key: Key, why: VoteReason) {
         let quote = Some(self.quote(ctx, buyers));
         let vote = Vote {
             costs: Few::default(),
@@ -87,7 +87,7 @@ impl Seller {
 
     /// Asks the next holders in parallel, one per requested slot. Refuses the bid if no holder is
     /// left.
-    fn ask_holders(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key) {
+    fn ask_holders(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers, key: Key) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
@@ -133,7 +133,7 @@ impl Seller {
     /// Handles the vote of a holder's region. `None` means that it timed out.
     pub(crate) fn on_share_vote(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         buyers: &Buyers,
         key: Key,
         at: usize,
@@ -161,7 +161,7 @@ impl Seller {
     }
 
     /// Merges the holders' offers by cost once all have voted.
-    fn conclude(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key) {
+    fn conclude(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers, key: Key) {
         let gain = ctx.local.config.gain_min;
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
@@ -204,7 +204,7 @@ impl Seller {
     }
 
     /// Unlocks the slots that the sale does not need, and aborts the requests to unused holders.
-    fn unlock_unused(&mut self, ctx: &mut Ctx, key: Key) {
+    fn unlock_unused(&mut self, ctx: &mut ExchangeCtx, key: Key) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
@@ -222,7 +222,7 @@ impl Seller {
         }
     }
 
-    fn offer(&mut self, ctx: &mut Ctx, buyers: &Buyers, key: Key) {
+    fn offer(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers, key: Key) {
         let quote = self.quote(ctx, buyers);
         let round = ctx.local.round();
         let Some(sale) = ctx.tasks.sale(key) else {
@@ -240,7 +240,7 @@ impl Seller {
 
     /// Commits the cheapest slots of the offer. The last cell in the chain hands over first, so no
     /// holder leaves before it has a replacement.
-    pub(crate) fn on_sale_commit(&mut self, ctx: &mut Ctx, key: Key, commit: Commit) {
+    pub(crate) fn on_sale_commit(&mut self, ctx: &mut ExchangeCtx, key: Key, commit: Commit) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
@@ -280,7 +280,7 @@ impl Seller {
     /// `swapped` slots.
     pub(crate) fn on_share_done(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         key: Key,
         at: usize,
         swapped: &[(Bidder, Slots)],
@@ -296,7 +296,7 @@ impl Seller {
     }
 
     /// Hands the slots to the buyer once all holders have released them.
-    fn hand_over(&mut self, ctx: &mut Ctx, key: Key) {
+    fn hand_over(&mut self, ctx: &mut ExchangeCtx, key: Key) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
@@ -331,7 +331,7 @@ impl Seller {
     }
 
     /// Cancels the sale, because the buyer aborted or failed.
-    pub(crate) fn abort_sale(&mut self, ctx: &mut Ctx, key: Key) {
+    pub(crate) fn abort_sale(&mut self, ctx: &mut ExchangeCtx, key: Key) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };

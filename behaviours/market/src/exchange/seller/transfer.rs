@@ -12,7 +12,7 @@ use crate::{
     Bidder,
     exchange::{
         calls::Key,
-        ctx::Ctx,
+        ctx::ExchangeCtx,
         tasks::Task,
         wire::{Give, Gone, Payload},
     },
@@ -27,7 +27,7 @@ const NOTICES_MAX: u32 = 64;
 
 impl Seller {
     /// Queues a transfer. Returns whether it is new.
-    pub(crate) fn queue_transfer(&mut self, ctx: &Ctx, key: Key, give: Give) -> bool {
+    pub(crate) fn queue_transfer(&mut self, ctx: &ExchangeCtx, key: Key, give: Give) -> bool {
         let repeated = ctx.local.now;
         if let Some(pending) = self.transfers.iter_mut().find(|pending| pending.key == key) {
             pending.repeated = repeated;
@@ -50,7 +50,7 @@ impl Seller {
     }
 
     /// Applies all possible transfers: one by one, then mutually dependent ones together.
-    pub(crate) fn apply_transfers(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn apply_transfers(&mut self, ctx: &mut ExchangeCtx) {
         loop {
             let single = self
                 .transfers
@@ -73,7 +73,7 @@ impl Seller {
     }
 
     /// Removes the transfers that their senders no longer repeat.
-    pub(crate) fn take_abandoned(&mut self, ctx: &Ctx) -> Vec<PendingTransfer> {
+    pub(crate) fn take_abandoned(&mut self, ctx: &ExchangeCtx) -> Vec<PendingTransfer> {
         let (now, round) = (ctx.local.now, ctx.local.config.round);
         let is_repeated = |pending: &PendingTransfer| {
             ctx.tasks.is_new(pending.key) && now - pending.repeated <= round
@@ -97,7 +97,7 @@ impl Seller {
     /// region.
     pub(crate) fn cancel_transfer(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ExchangeCtx,
         transfer: &PendingTransfer,
     ) -> Option<Gone> {
         let PendingTransfer { key, give, .. } = *transfer;

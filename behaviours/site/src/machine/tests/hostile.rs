@@ -10,7 +10,8 @@ use crate::CellEvent;
 use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving};
 use crate::wire::Edition;
 use crate::wire::{
-    CARRIED_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MATES_MAX, MemberRow, Rank, RootAnnouncement,
+    CARRIED_MAX, CELL_CONTACTS_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MemberRow, Rank,
+    RootAnnouncement,
 };
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -347,8 +348,8 @@ fn validation_rejects_oversized_lists_and_numbers() {
         overlay,
         members: vec![Contact::bare(node(1)); count],
     };
-    assert!(mates(MATES_MAX).check().is_ok());
-    assert!(mates(MATES_MAX + 1).check().is_err());
+    assert!(mates(CELL_CONTACTS_MAX).check().is_ok());
+    assert!(mates(CELL_CONTACTS_MAX + 1).check().is_err());
     let entry = DigestEntry {
         overlay,
         version: 1,
