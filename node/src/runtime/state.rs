@@ -1,7 +1,7 @@
 //! The state of the event loop, and its periodic work.
 //!
-//! Each part owns its fields and receives the shared [`RuntimeCtx`]. [`Core`] dispatches events to the
-//! parts, and implements the operations that involve several of them.
+//! Each part owns its fields and receives the shared [`RuntimeCtx`]. [`Core`] dispatches events to
+//! the parts, and implements the operations that involve several of them.
 
 use std::{sync::Arc, time::Duration};
 

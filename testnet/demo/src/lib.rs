@@ -12,6 +12,9 @@
 //! the busiest inner node of the ticker's tree and its nearest neighbours. The demo exits with 0
 //! only if the store kept serving and every surviving receiver got every tick exactly once and in
 //! order.
+//!
+//! A service may briefly have fewer slots when the flash crowd starts, because the market reacts to
+//! the first clients by releasing slots that were idle until then.
 
 mod followers;
 mod network;

@@ -74,8 +74,8 @@ pub(super) struct DeliverySolver {
 
 impl DeliverySolver {
     /// Bounds the delivery to the sink of `reach` if each frame uses all `links`, with one
-    /// retransmission if `recovers`. Unless the work limit is reached, `high - low` is at most `doubt`
-    /// or 1 % of the misses, whichever is larger.
+    /// retransmission if `recovers`. Unless the work limit is reached, `high - low` is at most
+    /// `doubt` or 1 % of the misses, whichever is larger.
     pub(super) fn share(
         &mut self,
         reach: &Reach<'_>,

@@ -1,8 +1,8 @@
 //! The standard rule for one frame, event by event.
 //!
-//! A [`FrameState`] holds the state that affects a frame's future: its holders, pending events, past
-//! sends, and risks known to be up or down. Irrelevant history is erased, so that states with the
-//! same future compare equal.
+//! A [`FrameState`] holds the state that affects a frame's future: its holders, pending events,
+//! past sends, and risks known to be up or down. Irrelevant history is erased, so that states with
+//! the same future compare equal.
 
 use super::stage::CompiledPlan;
 use crate::flow::Mode;

@@ -4,6 +4,9 @@
 //! forms one tree, settles, and then counts bytes. The lab counts all bytes on its links, including
 //! Noise, yamux, ping, identify and the other protocols. The simulator counts only the messages and
 //! dials of probe and dicast (see `opus_sim::driver::account`).
+//!
+//! Neither side counts TCP acknowledgements or the headers of TCP and IP. Kademlia is off in the
+//! lab.
 
 use std::{collections::BTreeSet, time::Duration};
 
