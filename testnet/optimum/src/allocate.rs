@@ -67,10 +67,10 @@ pub struct Market {
     instance: Instance,
     offers: Offers,
     cells: Vec<Cell>,
-    /// What a slot of each cell costs, not below its reserve.
+    /// Current price of each cell, at least its reserve.
     asks: Vec<Micro>,
     reserve_min: Micro,
-    /// Those that ever wanted something.
+    /// All pairs that have ever had demand.
     pairs: Vec<Pair>,
     /// Region and application of each pair.
     places: Vec<(u32, u32)>,
@@ -79,22 +79,22 @@ pub struct Market {
     /// What each pair bids for one slot more: beside `pairs`, because it is read of all pairs of a
     /// region at once.
     next: Vec<Micro>,
-    /// What each pair bids for the last slot that it has.
+    /// Each pair's bid for its last slot.
     last: Vec<Micro>,
-    /// What it costs an application to start a slot that it did not begin with.
+    /// Each application's fee for moving a slot.
     fees: Vec<Micro>,
     /// What a slot of each application loses per millisecond: beside `instance`, as it is read with
     /// `next`.
     delay_costs: Vec<f64>,
-    /// Whether anybody pays such a fee.
+    /// Whether any fee is positive.
     charged: bool,
-    /// Those whose bids changed since takers were rated.
+    /// Pairs whose bids changed since `takers` was updated.
     changed: Marks,
-    /// Those that have other slots than they began with, if that costs anything.
+    /// Pairs whose slots have moved; tracked only if moves have a fee.
     moved: Marks,
-    /// Who would pay most for a slot of each cell.
+    /// The highest rejected bid for each cell.
     takers: Vec<Taker>,
-    /// What it costs to free a slot of each cell.
+    /// The cheapest ways to free a slot of each cell.
     ways: Vec<Ways>,
     /// Where in a list of ways the one to each cell is, while the list is made.
     at: Vec<u32>,
@@ -120,11 +120,11 @@ struct Tenant {
     pair: u32,
     region: u32,
     app: u32,
-    /// What the delay costs a slot.
+    /// Delay cost per slot.
     delay: Micro,
 }
 
-/// What an application has for one region.
+/// An application's holdings for one region.
 #[derive(Clone, Debug)]
 struct Pair {
     table: Table,
@@ -139,7 +139,7 @@ struct Held {
     slots: u32,
     /// Those that it began with: up to so many no move is paid for.
     before: u32,
-    /// What the delay costs a slot.
+    /// Delay cost per slot.
     delay: Micro,
 }
 
@@ -158,7 +158,7 @@ pub enum MarketError {
 }
 
 impl Market {
-    /// Nobody has anything yet, and every slot costs its reserve. Errors: [`MarketError`].
+    /// Starts with an empty allotment at reserve prices. Errors: [`MarketError`].
     pub fn new(instance: Instance) -> Result<Self, MarketError> {
         instance.check()?;
         let (apps, regions) = (instance.apps.len(), instance.regions.len());
@@ -289,7 +289,7 @@ impl Market {
         self.gain(pair, 0);
     }
 
-    /// Goes on from the present allotment to the optimum. Work grows with what is to change.
+    /// Optimises the current allotment. The work grows with the size of the change.
     pub fn solve(&mut self) {
         if self.pairs.iter().all(|pair| pair.total == 0) {
             self.open();

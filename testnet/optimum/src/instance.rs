@@ -1,7 +1,6 @@
-//! An instance of the market: who wants slots, where they are, and how far they are apart.
+//! An instance of the allocation problem: demand, supply and delays.
 //!
-//! Plain data, as a file or a view of the network gives it. [`Instance::check`] says what is wrong
-//! with it; what passes can be priced and allocated ([`Market`](crate::allocate::Market)).
+//! [`Instance::check`] validates it, and [`Market`](crate::allocate::Market) solves it.
 //!
 //! Source: Opus 3.2: "a matrix of allotments from j system resources across i customers".
 
@@ -38,22 +37,22 @@ pub struct Instance {
 /// An application.
 #[derive(Clone, Debug, PartialEq)]
 pub struct App {
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// What service is worth to it.
+    /// Utility curve and service model.
     pub worth: Worth,
     /// Floor and ceilings.
     pub terms: Terms,
-    /// What a slot loses per millisecond to its region; a value, 0 or more.
+    /// Cost per slot and millisecond of delay; 0 or more.
     pub delay_cost: f64,
-    /// What it costs to start a slot somewhere else; a value, 0 or more.
+    /// Cost of moving a slot; 0 or more.
     pub move_cost: f64,
 }
 
 /// A region.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Region {
-    /// What people call it.
+    /// Display name.
     pub name: String,
     /// The cell whose agent trades for it.
     pub home: usize,
@@ -64,59 +63,59 @@ pub struct Region {
 /// A cell.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cell {
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// How many slots it has; 0 if it is dead.
+    /// Number of slots; 0 if the cell is down.
     pub slots: u64,
-    /// What a slot must be worth for it to be given away; a value, 0 or more.
+    /// Reserve price of a slot; 0 or more.
     pub reserve: f64,
 }
 
-/// What is wrong with an instance.
+/// An invalid instance.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum InstanceError {
     /// There is more than a table can hold.
     #[error("{count} {what}; at most {most} are possible")]
     TooMany {
-        /// Of what.
+        /// The kind of item.
         what: &'static str,
-        /// How many.
+        /// The actual number.
         count: usize,
-        /// How many there may be.
+        /// The maximum number.
         most: usize,
     },
     /// Rows and columns do not fit together.
     #[error("{whose} has {count} {what}, but there are {right} {of}; give one for each")]
     Length {
-        /// Whose list it is.
+        /// The owner of the list.
         whose: String,
-        /// What is listed.
+        /// The kind of entry.
         what: &'static str,
-        /// How many are.
+        /// The actual length.
         count: usize,
-        /// How many should be.
+        /// The expected length.
         right: usize,
-        /// For each of what.
+        /// The kind of item that needs one entry each.
         of: &'static str,
     },
-    /// An application's curve is none that the market can work with.
+    /// An application's curve is invalid.
     #[error("app {app:?}: {curve}")]
     Curve {
         /// Its name.
         app: String,
-        /// What is wrong.
+        /// The cause.
         curve: CurveError,
     },
     /// A number is outside its range.
     #[error("{whose}: {what} is {}; give {range}", short(*.value))]
     Number {
-        /// Whose it is.
+        /// The owner of the number.
         whose: String,
-        /// What it is.
+        /// The name of the number.
         what: String,
-        /// What was given.
+        /// The given value.
         value: f64,
-        /// What is possible.
+        /// The allowed range.
         range: String,
     },
     /// A region is at home in no cell.
@@ -124,7 +123,7 @@ pub enum InstanceError {
     Home {
         /// Its name.
         region: String,
-        /// What was given.
+        /// The given index.
         home: usize,
         /// Number of cells, above 0.
         cells: usize,
