@@ -36,7 +36,7 @@ pub fn hint_of(addresses: &[Multiaddr], port: Option<u16>) -> Hint {
     Hint(bytes.into())
 }
 
-/// Reads the addresses of a hint; whatever is malformed in it is left out.
+/// Reads the addresses of a hint, skipping malformed ones.
 pub fn addresses_of(hint: &Hint) -> Vec<Multiaddr> {
     read(hint).0
 }
@@ -164,7 +164,7 @@ pub enum Reach {
     Memory,
 }
 
-/// How far `address` reaches; `None` for what nobody should dial (unspecified, multicast, empty).
+/// The scope of `address`; `None` for unspecified, multicast and empty addresses.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "an address may begin with any of some forty protocols; only these can be dialled"
@@ -286,7 +286,7 @@ impl Policy {
         }
     }
 
-    /// Whether the address may be private, and then holds only for those who share our network.
+    /// Whether the address may be private, and thus valid only in the local network.
     pub fn is_local(&self, address: &Multiaddr) -> bool {
         matches!(self, Self::GlobalAndOwn(_)) && reach_of(address) != Some(Reach::Global)
     }

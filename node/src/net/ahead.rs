@@ -23,7 +23,7 @@ pub(super) struct Ahead<T> {
     inner: T,
     /// Empty while little comes.
     buffer: Box<[u8]>,
-    /// What of it is not yet taken.
+    /// Range of the unread bytes in `buffer`.
     from: usize,
     to: usize,
 }
@@ -38,7 +38,7 @@ impl<T> Ahead<T> {
         }
     }
 
-    /// Gives out what was read ahead.
+    /// Copies buffered bytes to `buf`.
     fn take(&mut self, buf: &mut [u8]) -> usize {
         let count = buf.len().min(self.to - self.from);
         buf[..count].copy_from_slice(&self.buffer[self.from..self.from + count]);

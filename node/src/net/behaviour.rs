@@ -33,9 +33,9 @@ use super::{
 };
 use crate::{data::Data, tunnel::PROTOCOL as TUNNEL_PROTOCOL};
 
-/// How often libp2p pings each peer: for `peers` to show, and to hear of a connection over which
-/// nothing of ours goes that it is dead. Ours hear of their own within seconds; and at rest these
-/// pings were more than half of all bytes.
+/// Interval of libp2p's pings, which supply RTTs for `peers` and detect dead unused connections.
+/// The machines detect failures within seconds themselves. More frequent pings made up over half of
+/// the idle traffic.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
 /// All protocols of a node: the control plane and frames.
@@ -48,7 +48,7 @@ pub struct Behaviour {
 /// A protocol of libp2p that may be off: then a connection has no room for it.
 type Optional<B> = Toggle<Quiet<B>>;
 
-/// All but frames. Field order is poll order, and limits deny before others see a connection.
+/// All protocols except frames. Field order is poll order, so limits deny a connection first.
 ///
 /// In groups, because each field's types name those of all fields before it in its struct: with all
 /// nineteen in one, the compiler wrote 134 MB of names.
@@ -137,13 +137,13 @@ pub struct PublicQuota {
 }
 
 impl PublicQuota {
-    /// Of a node at somebody's home.
+    /// The quota of a home node.
     pub const HOME: Self = Self {
         reservations: 32,
         circuits: 16,
         dial_backs_per_s: 1,
     };
-    /// Of a rented machine.
+    /// The quota of a server.
     pub const SERVER: Self = Self {
         reservations: 256,
         circuits: 128,
@@ -277,7 +277,7 @@ impl DerefMut for Behaviour {
     }
 }
 
-/// The machines and what they share with the node.
+/// The machines and the data plane.
 #[derive(Debug)]
 pub struct Machines {
     /// Paths.
@@ -296,8 +296,8 @@ pub struct Machines {
     pub data: std::sync::Arc<Data>,
 }
 
-/// Kademlia's records are of the root of dicast's tree, for which there is always room
-/// ([`crate::runtime`]), of sites, of who has programs, and of replicas ([`super::endpoint`]).
+/// Capacity of the Kademlia store. It holds records of sites, program providers and replicas
+/// ([`super::endpoint`]). The record of dicast's root always fits ([`crate::runtime`]).
 pub const KAD_RECORDS_MAX: usize = 256;
 /// Four contacts with their address hints.
 const KAD_RECORD_BYTES_MAX: usize = 1_024;
@@ -479,7 +479,7 @@ fn kademlia(
         .set_kbucket_inserts(kad::BucketInserts::Manual)
         .set_record_filtering(kad::StoreInserts::FilterBoth)
         .set_record_ttl(Some(KAD_RECORD_TTL))
-        // dicast writes again what shall last, and knows when it is out of date.
+        // dicast republishes its own records, and knows when they are outdated.
         .set_replication_interval(None)
         .set_publication_interval(None)
         .set_caching(kad::Caching::Disabled)

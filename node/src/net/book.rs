@@ -17,8 +17,8 @@ const ADDRESSES_MAX: usize = 8;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Longest wait between two dials of one peer by this node's own wish to have neighbours.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// The same for a peer that the operator wrote: it may be the only way into the network, which
-/// users expect back 30 s after it returns.
+/// Maximum backoff for a configured peer. It may be the only way into the network, and users expect
+/// recovery within 30 s of its return.
 const BACKOFF_WRITTEN_MAX: Duration = Duration::from_secs(8);
 
 /// How an address became known.
@@ -42,8 +42,7 @@ struct Entry {
     written: Vec<Multiaddr>,
     /// Learned from others, oldest first; each allowed by the policy.
     learned: Vec<Learned>,
-    /// Where it takes datagrams, newest told last; at most [`PLACES_MAX`], each allowed by the
-    /// policy.
+    /// Datagram addresses allowed by the policy, newest last; at most [`PLACES_MAX`].
     places: Vec<SocketAddr>,
     heard: Time,
     failures: u32,
@@ -86,7 +85,7 @@ impl Book {
         }
     }
 
-    /// Drops what is no longer allowed.
+    /// Drops addresses that the policy forbids.
     fn review(&mut self) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
         for entry in self.entries.values_mut() {
@@ -159,14 +158,14 @@ impl Book {
         let Some(entry) = self.entry(now, peer).filter(|_| !places.is_empty()) else {
             return;
         };
-        // Others may be wrong: what was told before stays, as long as there is room.
+        // New addresses may be wrong, so keep the old ones while there is room.
         entry.places.retain(|place| !places.contains(place));
         entry.places.append(&mut places);
         let beyond = entry.places.len().saturating_sub(PLACES_MAX);
         entry.places.drain(..beyond);
     }
 
-    /// Where `peer` receives datagrams, as far as it is known.
+    /// The known datagram addresses of `peer`.
     pub fn places(&self, peer: &PeerId) -> &[SocketAddr] {
         let entry = self.entries.get(peer);
         entry.map_or(&[], |entry| &entry.places)
@@ -208,7 +207,7 @@ impl Book {
         all.cloned().collect()
     }
 
-    /// The addresses of `peer` that others may be told: where it is for everybody.
+    /// The addresses of `peer` that may be shared with other nodes.
     pub fn shareable(&self, peer: &PeerId) -> Vec<Multiaddr> {
         let mut addresses = self.addresses(peer);
         addresses.retain(|address| self.is_secluded || !self.policy.is_local(address));
@@ -236,7 +235,7 @@ impl Book {
         }
     }
 
-    /// Our own network has changed: whatever failed there may work now.
+    /// Resets all backoffs after a change of the local network.
     pub fn forgive(&mut self) {
         for entry in self.entries.values_mut() {
             entry.failures = 0;
@@ -298,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_operator_wrote_is_dialled_whatever_the_policy_says() {
+    fn configured_addresses_bypass_the_policy() {
         let (mut book, peer) = (book(), PeerId::random());
         let private: Multiaddr = "/ip4/10.0.0.1/tcp/1".parse().unwrap();
         assert!(!book.learn(Time::ZERO, peer, private.clone(), Source::Near));

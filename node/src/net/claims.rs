@@ -1,10 +1,10 @@
 //! A behaviour wrapper that treats discovered external addresses as unconfirmed.
 //!
-//! `AutoNAT`'s client confirms an address on the word of one server, and `UPnP` on the word of the
-//! router, which gives the same port to each node of a home. Here such an address stays out of the
-//! swarm's confirmed ones: [`crate::runtime::Reachability`] decides. Addresses that single peers
-//! observed are not passed on to the behaviour either: `AutoNAT` would keep all of them for ever,
-//! and tests our listening ports at the observed IP address anyway.
+//! `AutoNAT` confirms an address on one server's report. `UPnP` trusts the router, which gives the
+//! same port to every node of a home. This wrapper suppresses such confirmations, so that
+//! [`crate::runtime::Reachability`] decides. It also hides addresses observed by single peers.
+//! `AutoNAT` would keep them forever, and tests the listening ports at the observed IP address
+//! anyway.
 //!
 //! The wrapper also hides dials that this node's own limits refused, because they reveal no fact
 //! about the peer.
@@ -89,8 +89,8 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Claims<B> {
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
-        // Its server would tell the peer that nobody can dial it. Without the event, it gives no
-        // answer.
+        // The `AutoNAT` server would report the peer as unreachable. Without the event, it does not
+        // reply.
         let is_own_refusal = matches!(
             event,
             FromSwarm::DialFailure(DialFailure {

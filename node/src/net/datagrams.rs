@@ -36,7 +36,7 @@ const FAILED_WAIT: Duration = Duration::from_millis(100);
 
 /// A datagram transport: a UDP socket, or an emulated link in the lab.
 pub trait Line: Send + 'static {
-    /// Where others reach it, at the node's addresses.
+    /// The local port.
     fn port(&self) -> u16;
 
     /// Sends now or never.
@@ -136,7 +136,7 @@ impl Line for Socket {
 #[derive(Debug)]
 struct Letter {
     to: NodeId,
-    /// Where the peer may be, best first.
+    /// Candidate addresses of the peer, best first.
     places: Vec<SocketAddr>,
     message: Vec<u8>,
 }
@@ -178,7 +178,7 @@ impl Datagrams {
         Some((Self { port, letters }, incoming))
     }
 
-    /// Where others reach it, at the node's addresses.
+    /// The local port.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -209,7 +209,7 @@ struct Carrier {
 
 impl Carrier {
     async fn run(mut self) {
-        // One byte more than any of ours has, so that a longer one shows.
+        // One extra byte reveals oversized datagrams.
         let mut buffer = [0; datagram::BYTES + 1];
         loop {
             let received = poll_fn(|cx| self.line.poll_receive(cx, &mut buffer));

@@ -24,7 +24,7 @@ const LIMITS: Limits = Limits {
     text_keys: false,
 };
 
-/// Endpoints of one record. Overflow: those that end first are left out.
+/// Maximum endpoints per record. Overflow: drops the earliest to expire.
 pub const ENDPOINTS_MAX: usize = 4;
 /// Ports of one endpoint: the first ones.
 const PORTS_MAX: usize = 4;
@@ -40,14 +40,14 @@ const SERVICE: &[u8] = b"service ";
 /// Keeps a signature over an endpoint from being one over anything else.
 const DOMAIN: &[u8] = b"opus/endpoint/1";
 
-/// A replica, as its node told of it.
+/// A replica's announcement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// Its node.
     pub contact: Contact,
-    /// Where it listens.
+    /// Its listening ports.
     pub ports: Vec<Port>,
-    /// Until when that is worth a look, seconds of Unix time.
+    /// Expiry, seconds of Unix time.
     pub until_s: u64,
 }
 
@@ -69,7 +69,7 @@ impl Signed {
         Self(id, hint, ports, endpoint.until_s, signature)
     }
 
-    /// Whose it is, as it says.
+    /// The claimed node, before verification.
     pub const fn node(&self) -> NodeId {
         self.0
     }
@@ -138,8 +138,8 @@ pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(OverlayId, Vec<S
     is_one.then_some((service, endpoints))
 }
 
-/// A new endpoint and those that were there and hold now: first the new one, then those that last
-/// longest. Of each node one.
+/// Merges `new` with the unexpired endpoints of other nodes. The new one comes first, then the
+/// longest-lived.
 pub fn joined(new: Signed, mut known: Vec<Signed>, now_s: u64) -> Vec<Signed> {
     known.retain(|signed| signed.0 != new.0 && now_s < signed.3);
     known.sort_by_key(|signed| Reverse(signed.3));

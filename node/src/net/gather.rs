@@ -60,7 +60,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         let full = self.written >= FULL;
         self.written = 0;
         if full {
-            // Whoever drives the connection is called again, and flushes again.
+            // Wake the connection's task, which flushes again.
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }

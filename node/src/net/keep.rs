@@ -146,7 +146,7 @@ impl ConnectionHandler for Keep {
                 protocol: stream,
                 ..
             }) => *answer = Some(ping(stream).boxed()),
-            // Whoever refuses a protocol answers.
+            // A refusal also proves that the peer is alive.
             ConnectionEvent::DialUpgradeError(DialUpgradeError {
                 error: StreamUpgradeError::NegotiationFailed,
                 ..

@@ -1,6 +1,6 @@
 //! Connection limits per address and address block, which libp2p does not have.
 //!
-//! Also the operator's lists: `deny` and, if it names anybody, `allow`, of peers and CIDR blocks.
+//! Also enforces the operator's `deny` and `allow` lists of peers and CIDR blocks.
 //!
 //! The limits keep one machine from filling the node's connection table. They are wide, because
 //! internet providers put hundreds of customers behind one address. Denied before the Noise
@@ -141,11 +141,11 @@ pub struct Behaviour {
     lists: Lists,
     /// Bounded by the swarm's limits on pending and established connections.
     connections: BTreeMap<ConnectionId, IpAddr>,
-    /// Those of them that have not finished their handshake.
+    /// Connections whose handshake is in progress.
     pending: BTreeSet<ConnectionId>,
     recent: VecDeque<(Time, IpAddr)>,
-    /// Addresses of the members of our cluster, at most [`EXPECTED_MAX`] members. Overflow: the
-    /// further ones count as anybody.
+    /// Addresses of at most [`EXPECTED_MAX`] cluster members. Overflow: further members get no
+    /// exemption.
     expected: BTreeMap<PeerId, Vec<IpAddr>>,
     denied: u64,
     /// The last connection that a configurable limit denied, and when.
@@ -154,7 +154,7 @@ pub struct Behaviour {
     accepts: bool,
 }
 
-/// Members of a cluster at most, and as many who are about to go.
+/// Twice the maximum cluster size, to include departing members.
 const EXPECTED_MAX: usize = 128;
 
 /// Most remembered arrivals of the last second; beyond it every arrival counts as too fast.
@@ -312,7 +312,7 @@ impl NetworkBehaviour for Behaviour {
         if !self.accepts {
             return Err(ConnectionDenied::new(Denied::Memory));
         }
-        // Of a circuit, our end names the relay, and the remote one the peer alone.
+        // For a circuit, the local address names the relay and the remote address only the peer.
         let from = if is_relayed(local) { local } else { remote };
         self.admit(connection, from).map_err(ConnectionDenied::new)
     }

@@ -41,11 +41,11 @@ use super::{
 /// How many neighbours a node wants and accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct MeshConfig {
-    /// Dials until so many connections are kept.
+    /// Target number of mesh connections to dial.
     pub mesh_min: usize,
-    /// Keeps what others dial up to so many.
+    /// Maximum mesh connections, including inbound ones.
     pub mesh_max: usize,
-    /// Time between two looks at the mesh.
+    /// Interval between mesh checks.
     pub interval: Duration,
 }
 
@@ -115,7 +115,7 @@ pub struct Behaviour {
 }
 
 impl Behaviour {
-    /// No neighbours yet; `bootstrap` is what the operator wrote.
+    /// Starts without neighbours. `bootstrap` holds the configured addresses.
     pub fn new(
         book: Book,
         bootstrap: &[Multiaddr],
@@ -323,7 +323,7 @@ impl Behaviour {
         if self.dialling.get(&peer) == Some(&connection) {
             self.dialling.remove(&peer);
         }
-        // Somebody else's dial to the same peer is under way or up: no news about the address.
+        // A skipped duplicate dial is no evidence against the address.
         if !matches!(error, DialError::DialPeerConditionFalse(_)) {
             self.book.failed(now, &peer);
         }
@@ -338,7 +338,7 @@ fn keep(actions: &mut VecDeque<ToSwarm<Infallible, Order>>, peer: PeerId, link: 
         return;
     }
     let before = std::mem::replace(&mut link.kept, best);
-    // One that has closed cannot be told.
+    // A closed connection has no handler to notify.
     let before = before.filter(|id| link.connections.iter().any(|(_, other)| other == id));
     order(actions, peer, before.into_iter(), Order::Keep(false));
     order(actions, peer, best.into_iter(), Order::Keep(true));

@@ -40,7 +40,7 @@ pub fn label_of(network: &str, site: &str) -> Label {
     label(SITE_CONTEXT, network, site.as_bytes())
 }
 
-/// The label of who has a program, by its digest; made as that of a site.
+/// The label for the providers of the program with this digest.
 pub fn label_of_item(network: &str, digest: &[u8; 32]) -> Label {
     label(ITEM_CONTEXT, network, digest)
 }
