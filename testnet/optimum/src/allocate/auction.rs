@@ -35,11 +35,11 @@ const FITS_MAX: u32 = 20;
 /// alike, which the exact search ends sooner.
 const BIDS_MAX: usize = 64;
 
-/// Who has the slots of a cell, the lowest bid first: (price, pair, slots).
+/// A cell's tenants as (price, pair, slots), lowest bid first.
 type Tenants = BinaryHeap<Reverse<(Micro, u32, u32)>>;
 
 impl Market {
-    /// Begins an empty market with what some auctions give.
+    /// Initialises an empty market by a series of auctions.
     pub(super) fn open(&mut self) {
         let worth = self
             .pairs
@@ -95,21 +95,21 @@ impl Market {
         }
     }
 
-    /// Forgets who won what.
+    /// Discards the result of an auction.
     fn clear(&mut self, cells: &[Tenants]) {
         for (cell, tenants) in self.cells.iter_mut().zip(cells) {
             let sold = tenants.iter().map(|Reverse((.., slots))| slots);
             cell.free += sold.sum::<u32>();
         }
         for pair in 0..self.pairs.len() {
-            // Most have nothing, and to look what they have takes long.
+            // Most pairs hold no slots, and `last` is faster to read.
             if self.last[pair] < NEVER {
                 self.lose(pair, self.pairs[pair].total);
             }
         }
     }
 
-    /// Lets all bid until nobody wants more. Leaves the prices at the cells.
+    /// Runs one auction, and leaves its prices in `asks`.
     fn auction(&mut self, step: Micro) -> Vec<Tenants> {
         let mut cells: Vec<Tenants> = vec![Tenants::new(); self.cells.len()];
         let mut waiting: VecDeque<u32> = (0..id(self.pairs.len()))
@@ -167,7 +167,7 @@ impl Market {
         true
     }
 
-    /// The cheapest cell for a pair, what a slot costs there, and what it costs in the second.
+    /// A pair's cheapest cell, with the slot costs there and in the second cheapest.
     fn two_cheapest(&self, pair: usize) -> Option<(usize, Micro, Micro)> {
         let (region, app) = self.place(pair);
         let delay_cost = self.delay_costs[app];
@@ -187,7 +187,7 @@ impl Market {
         best.map(|(cell, least)| (cell, least, second))
     }
 
-    /// Writes down who won what.
+    /// Records the result of an auction.
     fn move_in(&mut self, cells: Vec<Tenants>) {
         for (cell, tenants) in cells.into_iter().enumerate() {
             let mut won: Vec<(u32, u32)> = tenants

@@ -18,7 +18,7 @@ struct Step {
 /// Where a chain begins, and how many slots can go along it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Start {
-    /// Who takes a slot; nobody if one becomes idle.
+    /// The pair that takes a slot; `None` if a slot becomes idle.
     pub(super) taker: Option<usize>,
     pub(super) cell: usize,
     pub(super) slots_max: u32,
@@ -55,8 +55,7 @@ impl Market {
         }
     }
 
-    /// Adds a step. Returns how many slots can take it: beyond what a pair began with they have
-    /// another cost.
+    /// Adds a step. Returns its capacity: the number of slots that move at the same cost.
     fn step(&mut self, pair: usize, cell: usize, gains: bool) -> u32 {
         self.chain.steps.push(Step { pair, cell, gains });
         let held = self.pairs[pair].held(cell);
@@ -77,10 +76,10 @@ impl Market {
         }
     }
 
-    /// Writes down that a pair has so many slots in a cell.
+    /// Sets the number of slots that a pair holds in a cell.
     pub(super) fn hold(&mut self, pair: usize, cell: usize, slots: u32) {
         if self.charged {
-            // What it pays for moves depends on all that it has.
+            // Its move fees depend on all its holdings.
             self.moved.add(pair);
             for at in 0..self.pairs[pair].held.len() {
                 self.forget_ways(self.pairs[pair].held[at].cell as usize);
@@ -127,7 +126,7 @@ impl Market {
 }
 
 impl Pair {
-    /// What it has in a cell.
+    /// The pair's holding in a cell.
     pub(super) fn held(&self, cell: usize) -> Held {
         let held = self.held.iter().find(|held| held.cell as usize == cell);
         held.copied().unwrap_or(Held {

@@ -1,4 +1,4 @@
-//! Which cells are the best for somebody, of all that there are.
+//! Finds the cheapest cells for each pair among all cells.
 //!
 //! A pair pays for the delay by its application's rate. So of all cells only those can be the best
 //! that no nearer one undercuts, and each of them only for some rates.
@@ -18,8 +18,8 @@ struct Missed {
 }
 
 impl Market {
-    /// Calls `on` with each pair that wants something at the least price of all, and what a slot
-    /// costs it in the cheapest cell, all included. Who has no cell that can serve it is left out.
+    /// Calls `on` with each pair that would buy at the lowest price, and its lowest total cost per
+    /// slot. Skips pairs that no cell can serve.
     pub(super) fn each_cheapest(&self, prices: &[Micro], mut on: impl FnMut(usize, Micro)) {
         let (least, mut best) = (self.least_price(prices), Vec::new());
         for region in 0..self.instance.regions.len() {
@@ -88,7 +88,7 @@ impl Market {
         best.extend(cells.map(|cell| Offer::new(&self.instance, region, cell)));
     }
 
-    /// What a slot costs a pair in a cell, without a fee.
+    /// A pair's cost per slot in a cell, excluding fees.
     fn cost(&self, pair: usize, offer: &Offer, prices: &[Micro]) -> Micro {
         let delay_cost = self.delay_costs[self.place(pair).1];
         micro(delay_cost * offer.delay_ms) + prices[offer.other as usize]

@@ -1,12 +1,11 @@
-//! What slots cost a pair, all included, and how many it wants.
+//! A pair's total slot costs and demand.
 
 use opus_model::money::{Micro, micro};
 
 use super::{Market, NEVER, Pair, offers::Offer};
 
 impl Market {
-    /// What a pair saves beside delay and price if it gives up a slot, by whether it was started
-    /// for it.
+    /// The move fee that a pair saves by releasing a slot, if the slot is new.
     pub(super) fn saved(&self, pair: usize, is_new: bool) -> Micro {
         if is_new {
             self.fees[self.place(pair).1]
@@ -15,7 +14,7 @@ impl Market {
         }
     }
 
-    /// What the cheapest further slot costs a pair, all included.
+    /// A pair's lowest total cost for one more slot.
     pub(super) fn least(&self, pair: usize) -> Micro {
         let (region, app) = self.place(pair);
         let delay_cost = self.delay_costs[app];
@@ -36,19 +35,19 @@ impl Market {
 }
 
 impl Pair {
-    /// How many further slots it bids at least `least` for.
+    /// Number of further slots with a bid of at least `least`.
     pub(super) fn wanted(&self, least: Micro) -> u32 {
         let bids = (self.total as usize..).map_while(|at| self.table.bid(at));
         super::search::id(bids.take_while(|&bid| bid >= least).count())
     }
 
-    /// How many further slots are worth as much as the next, at least 1.
+    /// Number of further slots with the same bid as the next; at least 1.
     pub(super) fn equal_next(&self) -> u32 {
         let next = self.table.bid(self.total as usize).unwrap_or(NEVER);
         self.wanted(next).max(1)
     }
 
-    /// How many of its last slots are worth the same.
+    /// Number of held slots with the same bid as the last.
     pub(super) fn equal_last(&self) -> u32 {
         let mut bids = (0..self.total as usize).rev().map(|at| self.table.bid(at));
         let last = bids.next();

@@ -1,9 +1,8 @@
-//! Which cells are offered to a region: its nearest, and all that were ever the cheapest for one of
-//! its applications.
+//! The candidate cells of each region: its nearest, and any that were once cheapest for an
+//! application.
 //!
-//! Delay costs rise with the delay, so a cell that is farther and dearer than another is nobody's
-//! choice. What remains is short, and is found in one pass over the cells by delay; so nobody
-//! overlooks a cell, and searches see few.
+//! A cell that is farther and more expensive than another is never chosen. One pass by delay finds
+//! the few remaining cells, which keeps searches small and exact.
 
 use opus_model::money::Micro;
 

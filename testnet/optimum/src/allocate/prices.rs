@@ -1,7 +1,7 @@
 //! The least prices that clear the market.
 //!
-//! An optimum has many: between what the next slot would bring and what the last one does. The
-//! least are what further slots would bring, the same whichever way the optimum was found.
+//! An optimum has many clearing prices, between the values of the next and the last slot. The
+//! lowest are independent of how the optimum was found.
 //!
 //! Source: Shapley, Shubik 1971: prices that clear form a lattice; Gül, Stacchetti 1999.
 
@@ -10,8 +10,7 @@ use opus_model::money::Micro;
 use super::{Market, NEVER};
 
 impl Market {
-    /// The least price of each cell at which nobody wants other slots than it has; with the
-    /// reserve, without the raise of floors.
+    /// The lowest clearing price of each cell, including the reserve and excluding floor premiums.
     ///
     /// After [`solve`](Self::solve) without costs of moving they prove the optimum:
     /// [`bound`](Self::bound) is the utility then.
@@ -35,8 +34,7 @@ impl Market {
         }
     }
 
-    /// Where a floor is short the next slot would bring more than any is worth: what reports leave
-    /// out.
+    /// Removes the premiums of unmet floors from reported prices.
     fn without_raises(&self, mut prices: Vec<Micro>) -> Vec<Micro> {
         if self.floors().iter().all(|floor| floor.met == floor.asked) {
             return prices;
@@ -52,7 +50,7 @@ impl Market {
         prices
     }
 
-    /// What a slot must cost at least for a pair to want no other.
+    /// The slot cost below which a pair would want to buy or move.
     pub(super) fn pays(&self, pair: usize, prices: &[Micro]) -> Micro {
         let held = self.pairs[pair].held.iter().filter(|held| held.slots > 0);
         let costs = held.map(|held| {

@@ -12,7 +12,7 @@ use super::{
     takers::NOBODY,
 };
 
-/// What an application has to do with a cell.
+/// The explanation for one application and cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CellReason {
     /// Why it has slots there or none, for the region that lacks least.
@@ -23,7 +23,7 @@ pub struct CellReason {
 }
 
 impl Market {
-    /// Why an application has slots in each cell or none, and what one more would take.
+    /// Explains, for each cell, why an application has or lacks slots there.
     ///
     /// `prices`: of [`prices`](Self::prices). Panics if `app` is out of range. Nothing changes.
     pub fn why(&mut self, app: usize, prices: &[Micro]) -> Vec<CellReason> {
@@ -63,8 +63,7 @@ impl Market {
         Reason::new(&want, &place)
     }
 
-    /// Who would lose least if somebody took one slot more in a cell, its tenants moving on as is
-    /// cheapest.
+    /// The application that would lose a slot if another took one more in `cell`.
     fn loser(&mut self, cell: usize) -> Option<usize> {
         if self.instance.cells[cell].slots == 0 {
             return None;

@@ -20,18 +20,18 @@ pub struct Row {
     pub region: usize,
     /// Position of the cell.
     pub cell: usize,
-    /// How many, at least 1.
+    /// Number of slots; at least 1.
     pub slots: u32,
 }
 
-/// What became of the floor of an application.
+/// The fulfilment of an application's floor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Floor {
     /// Position of the application.
     pub app: usize,
     /// Slots that it should have.
     pub asked: u64,
-    /// How many of them it has.
+    /// Slots of the floor that it holds.
     pub met: u64,
 }
 
@@ -66,7 +66,7 @@ impl Market {
         let fees: Vec<Micro> = self.instance.apps.iter().map(fee).collect();
         self.charged = fees.iter().any(|&fee| fee > 0);
         if fees == self.fees {
-            // Nobody else has other slots than it began with.
+            // Only moved pairs differ from their baseline.
             while let Some(pair) = self.moved.pop() {
                 self.begin(pair);
             }
@@ -86,7 +86,7 @@ impl Market {
         }
     }
 
-    /// What a pair has is what it began with.
+    /// Makes a pair's current holdings its baseline for move fees.
     fn begin(&mut self, pair: usize) {
         let mut all = std::mem::take(&mut self.pairs[pair].held);
         all.retain_mut(|held| {
@@ -119,7 +119,7 @@ impl Market {
         self.cells[row.cell].free -= slots;
     }
 
-    /// Who has what, by application, region and cell.
+    /// The allotment, sorted by application, region and cell.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows: Vec<Row> = (self.pairs.iter().zip(&self.places))
             .flat_map(|(pair, &(region, app))| {
@@ -136,7 +136,7 @@ impl Market {
         rows
     }
 
-    /// What all slots are worth, less their delay and the reserves, per second.
+    /// Total value per second, minus delay costs and reserves.
     pub fn utility(&self) -> i128 {
         let mut sum = 0;
         for pair in &self.pairs {
@@ -150,8 +150,8 @@ impl Market {
         sum
     }
 
-    /// What no allotment that meets all floors can exceed: everybody buys freely at these prices,
-    /// and the cells keep what they earn.
+    /// An upper bound for any allotment that meets all floors: buyers' surplus at these prices plus
+    /// the cells' revenue.
     ///
     /// `prices`: by cell, with the reserve, not below it; those of dead cells do not matter. At the
     /// prices of the optimum it is the optimum. Source: Lagrangian duality.

@@ -1,4 +1,4 @@
-//! Trades: who wants a slot gets it, who has one to sell finds a tenant, and prices follow.
+//! Trades that clear excess demand and supply, and the resulting price changes.
 
 use std::collections::BinaryHeap;
 
@@ -11,7 +11,7 @@ use super::{
 };
 
 impl Market {
-    /// All that want slots at the present prices get them, or hear a price that is too high.
+    /// Serves all excess demand, or raises prices until it disappears.
     pub(super) fn buy_all(&mut self) {
         // Only a pair that changed can want anything: prices are right for all others.
         let mut waiting: BinaryHeap<(Micro, usize)> = BinaryHeap::new();
@@ -20,7 +20,7 @@ impl Market {
                 waiting.push((self.next[pair], pair));
             }
         }
-        // Highest bids first: what is given once is then seldom taken back.
+        // Highest bids first, so that few trades are undone.
         while let Some((_, pair)) = waiting.pop() {
             let others = waiting.peek().map_or(-NEVER, |next| next.0);
             // Prices may have risen since it asked.
@@ -173,8 +173,7 @@ impl Market {
         self.drifted(fall);
     }
 
-    /// Makes a pair agree with the present prices: it gives up what is worth less than it costs, or
-    /// would cost less elsewhere.
+    /// Releases a pair's slots that cost more than their value, or are cheaper elsewhere.
     pub(super) fn settle(&mut self, pair: usize) {
         let least = self.least(pair);
         while let Some((held, cost)) = self.dearest(pair) {
@@ -203,8 +202,8 @@ impl Market {
         .max_by_key(|&(held, cost)| (cost, held.cell))
     }
 
-    /// Offers cells that would be cheaper for somebody than all that it knows. Returns whether
-    /// there were any.
+    /// Adds candidate cells that are cheaper than a pair's known ones. Returns whether there were
+    /// any.
     pub(super) fn widen(&mut self) -> bool {
         let changed = self.discover(|market, pair| {
             let (_, app) = market.place(pair);

@@ -24,7 +24,7 @@ pub(super) struct Ways {
     /// How far prices had moved then, and how far they may until it is done again.
     drift: Micro,
     drift_max: Micro,
-    /// Who loses least by giving up a slot, and what the slot must cost for that to be no loss.
+    /// The tenant with the least valuable slot, and its break-even price.
     giver: Option<(Micro, u32)>,
     pub(super) is_stale: bool,
     pub(super) is_giver_stale: bool,
@@ -33,9 +33,9 @@ pub(super) struct Ways {
 /// A move to another cell.
 #[derive(Clone, Copy, Debug)]
 struct Way {
-    /// What it cost beyond the prices when the ways were put in order.
+    /// Reduced cost at the last sort.
     beyond: Micro,
-    /// What it costs without the prices.
+    /// Cost excluding prices.
     cost: Micro,
     cell: u32,
     pair: u32,
@@ -65,7 +65,7 @@ impl Ways {
 }
 
 impl Market {
-    /// Who loses least by giving up a slot of a cell, and at which price of the slot it is none.
+    /// The break-even price of a cell's least valuable slot, and its tenant.
     pub(super) fn giver(&mut self, cell: usize) -> Option<(Micro, u32)> {
         if self.ways[cell].is_giver_stale {
             let tenants = self.cells[cell].tenants.iter();
@@ -170,7 +170,7 @@ impl Market {
         };
         let at = &mut self.at;
         let mut compare = |other: u32, cost: &dyn Fn() -> Micro| {
-            // What others left there points to nothing, or to another cell.
+            // A stale index is out of range or points to another cell.
             let known = ways.get_mut(at[other as usize] as usize);
             let known = known.filter(|way| way.cell == other);
             if known.is_none() && !adds {
@@ -209,10 +209,9 @@ impl Market {
         }
     }
 
-    /// What a tenant saves beside delay and price if it leaves a slot of a cell; `None` if it has
-    /// none there.
+    /// The move fee that a tenant saves by leaving a slot; `None` if it holds no slot there.
     fn saved_by(&self, pair: usize, cell: usize) -> Option<Micro> {
-        // Who has what it began with saves nothing.
+        // An unmoved pair saves no fee.
         if !self.moved.has(pair) {
             return Some(0);
         }
