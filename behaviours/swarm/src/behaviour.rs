@@ -1,4 +1,4 @@
-//! A machine as a `NetworkBehaviour`: inputs in, outputs out, one timer.
+//! Adapts a machine to `NetworkBehaviour`: feeds its inputs, drains its outputs and runs its timer.
 
 mod peers;
 
@@ -37,16 +37,18 @@ use crate::{
     score::Scores,
 };
 
-/// Inputs handled in one call. More only arise when a machine answers `DialFailed` with a dial
-/// that fails at once; the rest waits for the next poll, so that the swarm stays alive.
+/// Maximum inputs handled per call. The limit is reached only if a machine reacts to `DialFailed`
+/// with a dial that fails immediately. Remaining inputs wait for the next poll, so the swarm stays
+/// responsive.
 const INPUTS_MAX: usize = 64;
-/// A machine that is due again at once breaks its contract; this keeps the node alive.
+/// Minimum delay for a timer that is still due after firing. Such a machine violates its contract,
+/// and the delay prevents a busy loop.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// Limits of one [`Behaviour`].
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// This node. It decides which of two connections to a peer is used.
+    /// The local node's id, used to choose between two connections to a peer.
     pub local: NodeId,
     /// Messages in one lane to one peer. Overflow: the oldest is dropped.
     pub lane_messages_max: usize,
@@ -54,12 +56,13 @@ pub struct Config {
     pub lane_bytes_max: usize,
     /// Maximum peers that the machine wants at once. Overflow: evicts a peer that is neither
     /// connected nor being dialled, or else the dial fails.
+    // RENAME-PUB wishes_max wanted_peers_max
     pub wishes_max: usize,
-    /// How long a substream to a peer that is not wanted stays open after its last message.
+    /// Idle timeout of a substream to a peer that the machine has not dialled.
     pub linger: Duration,
-    /// The score at which a peer is disconnected, and refused until half of it has faded.
+    /// Score at which a peer is banned. The ban ends when the score has decayed to half of this.
     pub ban_score: u32,
-    /// The time in which one point of a score fades.
+    /// Time for a score to decay by one point.
     pub fade: Duration,
     /// Ignore connections through a circuit relay. A peer without another one counts as not
     /// connected, and a dial that ends in one fails.
@@ -67,7 +70,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// 256 messages and 256 KiB a lane, 4,096 wishes, 3 s, 100 points fading in 10 minutes.
+    /// Defaults: 256 messages and 256 KiB per lane, 4,096 wanted peers, 3 s linger, and a ban at
+    /// 100 points, which decay in 10 minutes.
     pub fn new(local: NodeId) -> Self {
         Self {
             local,
@@ -81,7 +85,7 @@ impl Config {
         }
     }
 
-    /// The same for a machine that never uses circuits.
+    /// Sets `direct_only`, for a machine that never uses circuits.
     #[must_use]
     pub fn direct_only(self) -> Self {
         Self {
@@ -107,11 +111,11 @@ pub enum Event<E> {
     Penalised {
         /// The offender.
         peer: NodeId,
-        /// How.
+        /// The kind of offence.
         offence: Offence,
         /// Its score with this offence, in points.
         score: u32,
-        /// Whether it was therefore disconnected.
+        /// Whether the peer was banned as a result.
         ban: bool,
     },
 }
@@ -119,7 +123,7 @@ pub enum Event<E> {
 /// A request to the swarm. Handlers are reached through their mailbox instead.
 type Action<E> = ToSwarm<Event<E>, Either<Infallible, Infallible>>;
 
-/// See the module.
+/// Drives one machine as a libp2p behaviour.
 pub struct Behaviour<M: Machine> {
     config: Config,
     clock: Clock,
@@ -127,7 +131,7 @@ pub struct Behaviour<M: Machine> {
     peers: Peers,
     scores: Scores,
     counters: Arc<Counters>,
-    /// In the order in which they happened; drained before anything else happens.
+    /// Pending inputs in arrival order. Drained before any other work.
     inputs: VecDeque<Input<M::Command, M::Message>>,
     /// Pending requests to the swarm, which polls until the queue is empty.
     actions: VecDeque<Action<M::Event>>,
@@ -170,7 +174,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         behaviour
     }
 
-    /// Gives the machine a command, at once.
+    /// Passes a command to the machine immediately.
     pub fn command(&mut self, command: M::Command) {
         self.input(Input::Command(command));
         self.wake();
@@ -178,6 +182,7 @@ impl<M: Machine + 'static> Behaviour<M> {
 
     /// Handles a datagram from an authenticated sender; it may be a replay. Malformed ones are
     /// counted but not penalised.
+    // RENAME-PUB hear handle_datagram
     pub fn hear(&mut self, from: NodeId, message: &[u8]) {
         if self.peers.is_banned(from) {
             return;
@@ -192,7 +197,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         }
     }
 
-    /// The machine, to look at.
+    /// Returns the machine.
     pub fn machine(&self) -> &M {
         &self.machine
     }
@@ -225,7 +230,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         self.run();
     }
 
-    /// *One mutation, then drain*, for each input in turn.
+    /// Handles queued inputs, and drains the outputs after each ("one mutation, then drain").
     fn run(&mut self) {
         for _ in 0..INPUTS_MAX {
             let Some(input) = self.inputs.pop_front() else {
@@ -265,7 +270,7 @@ impl<M: Machine + 'static> Behaviour<M> {
             tracing::error!(
                 protocol = M::PROTOCOL,
                 bytes = bytes.len(),
-                "own message too large"
+                "outgoing message too large"
             );
             add(&self.counters.unsendable, 1);
             return;
@@ -277,7 +282,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         let message = codec::encode(message);
         if message.len() > datagram::BODY_BYTES {
             let (protocol, bytes) = (M::PROTOCOL, message.len());
-            tracing::error!(protocol, bytes, "own message too large for a datagram");
+            tracing::error!(protocol, bytes, "outgoing message too large for a datagram");
             add(&self.counters.unsendable, 1);
             return;
         }
@@ -325,8 +330,8 @@ impl<M: Machine + 'static> Behaviour<M> {
         }
     }
 
-    /// `over`: the local address of an inbound connection, the remote one of an outbound one.
-    /// `port`: [`PortUse::New`] for a dial-back.
+    /// Creates a connection's handler. `over` is the local address of an inbound connection, or the
+    /// remote address of an outbound one. `port` is [`PortUse::New`] for a dial-back.
     fn handler(
         &mut self,
         id: ConnectionId,
@@ -427,7 +432,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         Poll::Ready(())
     }
 
-    /// The one timer, set to `at`.
+    /// Returns the timer, reset to `at` if necessary.
     fn timer_at(&mut self, at: Time, now: Time) -> &mut Delay {
         let (set, delay) = self
             .timer
@@ -440,9 +445,9 @@ impl<M: Machine + 'static> Behaviour<M> {
     }
 }
 
-/// Why a connection is denied.
+/// The error for connections from a banned peer.
 #[derive(Debug, thiserror::Error)]
-#[error("the peer broke the protocol too often of late")]
+#[error("peer is banned for repeated protocol violations")]
 struct Banned;
 
 impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
@@ -505,7 +510,7 @@ impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
             }
             Either::Left(FromHandler::Gone) => {
                 let protocol = M::PROTOCOL;
-                tracing::debug!(?peer, %id, protocol, "peer is gone for this protocol");
+                tracing::debug!(?peer, %id, protocol, "peer unreachable on this protocol");
                 if self.peers.gone(peer, id) {
                     self.input(Input::Disconnected(peer));
                 }

@@ -1,11 +1,11 @@
-//! The node's clock: microseconds since it was made, over a time source that tests can pause.
+//! The node's monotonic clock, which tests can pause.
 
 use opus_core::Time;
 use web_time::Instant;
 
-/// Gives [`Time`] to machines. Copy one clock to all of a node, so that they agree.
+/// Supplies [`Time`] to machines. All machines of a node must use copies of the same clock.
 ///
-/// It reads `web_time::Instant`, as libp2p does: under tokio's paused clock both stand still.
+/// Like libp2p, it reads `web_time::Instant`, so both stop when tokio's clock is paused.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
@@ -15,7 +15,7 @@ impl Clock {
     /// A clock that starts at [`Time::ZERO`] now.
     #[expect(
         clippy::new_without_default,
-        reason = "a clock starts when it is made, not by default"
+        reason = "creating a clock starts it, which `Default` would hide"
     )]
     pub fn new() -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The connections to one peer, and which of them carries what we send.
+//! Tracks the connections to one peer and selects the one to send on.
 
 use libp2p::{
     Multiaddr,
@@ -8,9 +8,10 @@ use libp2p::{
 };
 use opus_core::NodeId;
 
-/// How much we like a connection; the smallest is used. Both ends rank alike, except by age.
+/// Preference order of connections; the smallest rank is used. Both ends compute the same order,
+/// except for the age.
 ///
-/// Direct before relayed, dialled by the smaller identity before the other, then the older.
+/// Direct connections come first, then those dialled by the smaller identity, then older ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relayed: bool,
@@ -46,17 +47,17 @@ pub(crate) fn is_circuit(over: &Multiaddr) -> bool {
     over.iter().any(|part| part == Protocol::P2pCircuit)
 }
 
-/// Whether this end made a connection only to find out whether the peer can be dialled, as
-/// `AutoNAT` does, from a new port. The peer closes it at once, so nothing must move there.
+/// Whether this end dialled only to test the peer's reachability, as `AutoNAT` does from a new
+/// port. The peer closes such a connection immediately, so it must not carry traffic.
 pub fn is_dial_back(end: &ConnectedPoint) -> bool {
     matches!(end, ConnectedPoint::Dialer { port_use, .. } if *port_use == PortUse::New)
 }
 
-/// The usable connections to one peer with what belongs to each. The swarm's connection limits
+/// The usable connections to one peer, each with a value of type `P`. The swarm's connection limits
 /// bound their number.
 #[derive(Debug)]
 pub(crate) struct Connections<P> {
-    /// By rising rank: the first is the active one.
+    /// Sorted by ascending rank. The first is the active connection.
     items: Vec<(Rank, P)>,
 }
 
@@ -70,7 +71,7 @@ impl<P> Connections<P> {
         self.items.insert(index, (rank, port));
     }
 
-    /// Forgets a connection that closed or cannot be used; tells whether it was known.
+    /// Removes a closed or unusable connection. Returns whether it was present.
     pub(crate) fn remove(&mut self, id: ConnectionId) -> bool {
         let before = self.items.len();
         self.items.retain(|(rank, _)| rank.id != id);
@@ -117,7 +118,7 @@ mod tests {
         }
     }
 
-    /// The active connection at one end, of two that were dialled at once.
+    /// Returns the active connection at one end after simultaneous dials.
     fn active(local: NodeId, remote: NodeId, dialled_id: usize, accepted_id: usize) -> usize {
         let mut connections = Connections::new();
         let own = dialled("/memory/1", Endpoint::Dialer);
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_use_the_connection_that_the_smaller_node_dialled() {
+    fn both_ends_prefer_the_smaller_nodes_dial() {
         assert_eq!(
             active(SMALL, LARGE, 1, 2),
             1,
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_connection_is_preferred_to_an_older_relayed_one() {
+    fn prefers_direct_connection_to_older_relayed_one() {
         let relayed = dialled("/memory/1/p2p-circuit", Endpoint::Dialer);
         let direct = dialled("/memory/1", Endpoint::Dialer);
         let mut connections = Connections::new();

@@ -2,23 +2,23 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counts since the behaviour was made, over all peers.
+/// Totals over all peers since the behaviour was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Messages written to a substream, or handed to the node as datagrams.
     pub sent: u64,
     /// Messages received, decoded and checked.
     pub received: u64,
-    /// Bytes of the messages written to a substream, each with its length in front. What Noise,
-    /// yamux and the transport add is not among them.
+    /// Bytes written to substreams, including length prefixes. Excludes the overhead of Noise,
+    /// yamux and the transport.
     pub bytes_sent: u64,
-    /// Bytes read from substreams: messages with their lengths, refused ones too.
+    /// Bytes read from substreams, including length prefixes and rejected messages.
     pub bytes_received: u64,
     /// Messages dropped because their lane was full, the oldest first.
     pub dropped: u64,
-    /// Messages of our own that exceed the protocol's limit, or that go to no connected peer.
+    /// Outgoing messages that exceeded the protocol's limit or had no connected receiver.
     pub unsendable: u64,
-    /// Messages from peers that were refused.
+    /// Incoming messages rejected as malformed.
     pub malformed: u64,
     /// Inbound substreams refused because the peer opened too many.
     pub refused: u64,
@@ -26,7 +26,7 @@ pub struct Stats {
     pub broken: u64,
 }
 
-/// [`Stats`] while they are being counted.
+/// The atomic counters behind [`Stats`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) sent: AtomicU64,
@@ -56,7 +56,7 @@ impl Counters {
     }
 }
 
-/// Adds to a counter. They order nothing, so relaxed will do.
+/// Adds to a counter. Relaxed ordering suffices, because counters do not synchronise other data.
 pub(crate) fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Relaxed);
 }

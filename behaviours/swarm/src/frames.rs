@@ -1,5 +1,4 @@
-//! The data plane's share of libp2p: frames between substreams and a [`Plane`], in the task of the
-//! connection that carries them.
+//! Moves frames between libp2p substreams and a [`Plane`], in the task of each connection.
 //!
 //! A frame is a length (u32, little endian) and its bytes. Each peer has one *channel*: a
 //! long-lived substream in each direction, on the preferred connection. Over QUIC, parallel
@@ -20,12 +19,12 @@
 //! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
 //! therefore wait in the plane, which knows which of them may be dropped.
 //!
-//! Connections through a circuit relay carry no frames: a relay ends them after some MiB, in the
-//! middle of a file.
+//! Relayed connections do not carry frames, because a circuit relay closes them after a few MiB,
+//! possibly in the middle of a file.
 //!
-//! It does not keep connections alive; machines do. Weaknesses: over TCP a lost packet stalls all
-//! flows to that peer; frames in flight when a channel breaks are lost, and which of them is for
-//! the plane to find out.
+//! Frames do not keep connections alive; machines do. Limitations: over TCP, a lost packet stalls
+//! all flows to that peer. Frames in flight are lost when a channel breaks, and the plane must
+//! detect which.
 
 mod counters;
 mod handler;
@@ -71,28 +70,28 @@ use crate::{
     identity::node_id,
 };
 
-/// What [`Behaviour`] tells the node.
+/// An event from [`Behaviour`] to the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The peer sent what no honest peer sends: a length out of bounds, frames that the plane
-    /// refused, or too many substreams. Its substream was closed.
+    /// The peer violated the protocol with an invalid length, frames that the plane rejected, or
+    /// too many substreams. Its substream was closed.
     Violated {
         /// The offender.
         peer: NodeId,
-        /// How.
+        /// Description of the violation.
         what: &'static str,
     },
 }
 
-/// See the module.
+/// Maintains one frame channel per connected peer.
 pub struct Behaviour<P> {
     plane: Arc<P>,
     local: NodeId,
     counters: Arc<Counters>,
-    /// The swarm's connection limits bound it.
+    /// Bounded by the swarm's connection limits.
     peers: BTreeMap<NodeId, PeerChannel>,
-    /// The port of a handler whose connection may still be denied by another behaviour. The swarm
-    /// tells the outcome before it makes another handler: one is enough.
+    /// The port of a handler whose connection another behaviour may still deny. One slot suffices,
+    /// because the swarm reports the outcome before it creates another handler.
     prepared: Option<(ConnectionId, Arc<Port>)>,
     /// Drained by each poll of the swarm; connections wait before they add more.
     events: VecDeque<Event>,
@@ -102,7 +101,7 @@ pub struct Behaviour<P> {
 struct PeerChannel {
     usable: Connections<Arc<Port>>,
     established: usize,
-    /// The connection that the plane was told of.
+    /// The connection last reported to the plane as up.
     up: Option<ConnectionId>,
 }
 
@@ -116,7 +115,7 @@ impl<P> fmt::Debug for Behaviour<P> {
 }
 
 impl<P: Plane> Behaviour<P> {
-    /// Frames of node `local`, from and to `plane`.
+    /// Creates the behaviour that connects `plane` to the peers of node `local`.
     pub fn new(plane: Arc<P>, local: NodeId) -> Self {
         Self {
             plane,
@@ -199,13 +198,14 @@ impl<P: Plane> Behaviour<P> {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        // Also when it broke on a connection that only the peer uses: frames may be lost there.
+        // Report `down` even if only the peer sends on this connection, since its frames may be
+        // lost.
         peer.lower(node, &*self.plane);
         if let Some(port) = peer.usable.get(id) {
             port.acknowledge(breaks);
         }
         if gone {
-            tracing::debug!(peer = ?node, %id, "no frames on this connection");
+            tracing::debug!(peer = ?node, %id, "connection cannot carry frames");
             peer.usable.remove(id);
         }
         peer.settle(node, &*self.plane);
@@ -213,7 +213,8 @@ impl<P: Plane> Behaviour<P> {
 }
 
 impl PeerChannel {
-    /// Tells the plane, if it thinks otherwise, which connection carries frames.
+    /// Notifies the plane if the active connection has changed.
+    // RENAME settle update_active
     fn settle<P: Plane>(&mut self, node: NodeId, plane: &P) {
         let active = self.usable.active();
         if self.up == active {
@@ -227,6 +228,7 @@ impl PeerChannel {
         }
     }
 
+    // RENAME lower report_down
     fn lower<P: Plane>(&mut self, node: NodeId, plane: &P) {
         let Some(up) = self.up.take() else {
             return;
@@ -311,14 +313,15 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
 }
 
 /// Whether each substream of a connection keeps its own order, as over QUIC.
+// RENAME has_own_order has_independent_streams
 fn has_own_order(address: &Multiaddr) -> bool {
     address.iter().any(|part| part == Protocol::QuicV1)
 }
 
-/// A frame of `bytes`, with its length in front: for planes and tests that make frames by hand.
+/// Appends `bytes` as a length-prefixed frame, for planes and tests that encode frames themselves.
 ///
 /// # Panics
-/// If `bytes` are more than [`FRAME_BYTES_MAX`].
+/// If `bytes` is longer than [`FRAME_BYTES_MAX`].
 pub fn put_frame(out: &mut BytesMut, bytes: &[u8]) {
     assert!(bytes.len() <= FRAME_BYTES_MAX, "frame too long");
     let length = u32::try_from(bytes.len()).expect("the limit is below 4 GiB");

@@ -1,8 +1,8 @@
-//! One connection's share of a machine's protocol: at most one substream out and one in.
+//! The connection handler of a machine's protocol, with at most one substream per direction.
 //!
-//! The outbound one is opened when there is something to send or the machine wants the peer, and
-//! opened again at most five times in a row; then the peer is gone for this machine. A second
-//! inbound one replaces the first. Bytes that do not decode cost the peer its substream.
+//! The outbound substream opens when a message is queued or the machine wants the peer. After five
+//! failed reopenings in a row, the connection is unusable for this machine. A new inbound substream
+//! replaces the previous one. Malformed bytes close the inbound substream.
 
 mod inbound;
 mod outbound;
@@ -41,13 +41,13 @@ use crate::{
 pub enum FromHandler<T> {
     /// A message, decoded and checked.
     Received(T),
-    /// The peer broke the protocol below the machine.
+    /// The peer sent malformed bytes or opened too many substreams.
     Offence(Offence),
     /// The peer cannot be reached by this protocol on this connection.
     Gone,
 }
 
-/// See the module. Made by [`crate::Behaviour`] only.
+/// Reads and writes the messages of one connection. Created only by [`crate::Behaviour`].
 pub struct Handler<T> {
     id: ConnectionId,
     protocol: StreamProtocol,
@@ -103,11 +103,11 @@ impl<T: Wire> Handler<T> {
     }
 
     fn on_offence(&mut self, offence: Offence) {
-        let told = |event: &FromHandler<T>| match event {
+        let is_same = |event: &FromHandler<T>| match event {
             FromHandler::Offence(other) => *other == offence,
             FromHandler::Received(_) | FromHandler::Gone => false,
         };
-        if !self.events.iter().any(told) {
+        if !self.events.iter().any(is_same) {
             self.events.push_back(FromHandler::Offence(offence));
         }
     }
@@ -124,7 +124,7 @@ impl<T: Wire> Handler<T> {
         self.inbound = Some(Box::new(Inbound::new(stream)));
     }
 
-    /// Reads until there is a message, or nothing more to read.
+    /// Reads until a message is complete or the substream blocks.
     fn poll_inbound(&mut self, cx: &mut Context<'_>) -> Poll<T> {
         let Some(inbound) = &mut self.inbound else {
             return Poll::Pending;

@@ -7,15 +7,14 @@ use opus_core::NodeId;
 /// (0x08 0x01), 0x20 bytes (0x12 0x20). Source: libp2p specs, peer-ids.
 const PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
-/// The node behind a peer; `None` when its key is not an inlined ed25519 key.
+/// Converts a peer id to a node id. Returns `None` unless it is an inlined ed25519 key.
 pub fn node_id(peer: &PeerId) -> Option<NodeId> {
     let bytes = peer.to_bytes();
     let key = bytes.strip_prefix(&PREFIX)?;
     key.try_into().ok().map(NodeId)
 }
 
-/// The peer that a node is in libp2p. Total: whether the bytes are a valid key shows in the
-/// handshake.
+/// Converts a node id to a peer id. Never fails, because only the handshake validates the key.
 pub fn peer_id(node: &NodeId) -> PeerId {
     let mut bytes = [0; 38];
     bytes[..6].copy_from_slice(&PREFIX);
@@ -30,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_the_round_trip_and_is_the_public_key() {
+    fn node_id_is_the_public_key_and_round_trips() {
         let keypair = Keypair::ed25519_from_bytes([7; 32]).unwrap();
         let peer = keypair.public().to_peer_id();
         let node = node_id(&peer).unwrap();
@@ -40,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hashed_key_is_no_node() {
+    fn rejects_hashed_key() {
         let mut bytes = vec![0x12, 0x20];
         bytes.extend([9; 32]);
         let peer = PeerId::from_bytes(&bytes).unwrap();
@@ -48,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inlined_key_of_another_kind_is_no_node() {
+    fn rejects_inlined_key_of_another_type() {
         // Type secp256k1 (2) in place of ed25519 (1), and the same length.
         let mut bytes = peer_id(&NodeId([9; 32])).to_bytes();
         bytes[3] = 2;

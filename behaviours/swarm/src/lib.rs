@@ -1,5 +1,5 @@
-//! The one adapter between the protocols and libp2p: any [`Machine`](opus_core::Machine) becomes a
-//! `NetworkBehaviour`, and frames move between substreams and the forwarding core.
+//! The adapter between the protocols and libp2p. It turns any [`Machine`](opus_core::Machine) into
+//! a `NetworkBehaviour`, and moves frames between substreams and the forwarding core.
 //!
 //! [`Behaviour`] drives one machine. It turns connections into `Connected` and `Disconnected`, and
 //! decoded messages into `Received`. One timer follows `poll_timeout`, and outputs are drained
@@ -19,9 +19,10 @@
 //! Other substreams close [`Config::linger`] after their last message. Frames do not keep a
 //! connection alive.
 //!
-//! It deliberately knows no protocol, and no peer whose key is not ed25519. Weaknesses: a message
-//! written to a substream that then breaks is lost without notice, as on any network; a peer may
-//! keep a connection open by holding a substream, which the node's connection limits must bound.
+//! The crate is independent of any particular protocol, and ignores peers without an ed25519 key.
+//!
+//! Limitations: a message is lost silently if its substream breaks after the write. A peer can keep
+//! a connection open by holding a substream, so the node must limit connections.
 
 #![warn(missing_docs)]
 

@@ -1,8 +1,8 @@
 //! The send queues for one peer, shared between the behaviour and the peer's handlers.
 //!
-//! The behaviour posts without waiting; the handler of the active connection takes. When that
-//! connection closes, the rest goes out on the next one. Nothing passes through the swarm's command
-//! channel, where one slow connection would hold up all others.
+//! The behaviour enqueues without blocking, and the handler of the active connection dequeues. If
+//! that connection closes, the next one sends the remaining messages. Messages bypass the swarm's
+//! command channel, where one slow connection would delay all others.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +20,7 @@ pub(crate) struct LaneLimits {
     pub(crate) bytes: usize,
 }
 
-/// See the module.
+/// The control and bulk queues for one peer.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     limits: LaneLimits,
@@ -33,20 +33,21 @@ struct MailboxState {
     wanted: bool,
     control: Queue,
     bulk: Queue,
-    /// Messages taken last, of which some may not be written yet.
+    /// Number of messages in the last batch, which may be only partly written.
     writing: u64,
-    /// One per connection that was polled. Mostly there is one, for which a map would be large.
+    /// One waker per polled connection. A map would waste memory, since there is usually only one.
     wakers: Vec<(ConnectionId, Waker)>,
 }
 
 /// The state that a handler needs to manage its outbound substream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Duty SendStatus
 pub(crate) struct Duty {
-    /// This connection carries what we send.
+    /// Whether outgoing messages use this connection.
     pub(crate) active: bool,
-    /// Our machine wants the peer.
+    /// Whether the machine wants the peer.
     pub(crate) wanted: bool,
-    /// A message waits.
+    /// Whether a message is queued.
     pub(crate) waiting: bool,
 }
 
@@ -58,12 +59,13 @@ impl Mailbox {
         }
     }
 
-    /// Appends an encoded message. Gives how many older ones had to go.
+    /// Enqueues an encoded message. Returns the number of older messages dropped.
+    // RENAME post enqueue
     pub(crate) fn post(&self, lane: Lane, message: Vec<u8>) -> u64 {
         let mut shared = self.lock();
         let queue = match lane {
             Lane::Control => &mut shared.control,
-            // A datagram goes to the node and never comes here.
+            // Datagrams go to the node's socket and never reach the mailbox.
             Lane::Bulk | Lane::Datagram => &mut shared.bulk,
         };
         let dropped = queue.push(message, self.limits);
@@ -71,9 +73,9 @@ impl Mailbox {
         dropped
     }
 
-    /// Moves whole messages, urgent ones first, each with its length in front, to `out` until it
-    /// holds `budget` bytes. Gives how many. `id`: nothing unless this connection is active. Called
-    /// when all that was taken before is written.
+    /// Moves length-prefixed messages to `out`, control first, until it holds `budget` bytes.
+    /// Returns their number, which is 0 unless connection `id` is active. The caller must have
+    /// written the previous batch.
     pub(crate) fn take(&self, id: ConnectionId, out: &mut Vec<u8>, budget: usize) -> u64 {
         let mut shared = self.lock();
         let mut taken = 0;
@@ -95,7 +97,8 @@ impl Mailbox {
         shared.writing + waiting as u64
     }
 
-    /// The duty of connection `id`, and the promise to wake `cx` when it changes.
+    /// Returns the status of connection `id`, and registers `cx` to be woken when it changes.
+    // RENAME duty status
     pub(crate) fn duty(&self, id: ConnectionId, cx: &Context<'_>) -> Duty {
         let mut shared = self.lock();
         if let Some((_, waker)) = shared.wakers.iter_mut().find(|(other, _)| *other == id) {
@@ -111,7 +114,7 @@ impl Mailbox {
         }
     }
 
-    /// Whether connection `id` must stay: the machine wants the peer, and this is its connection.
+    /// Whether connection `id` must stay open: it is active and the machine wants the peer.
     pub(crate) fn keeps(&self, id: ConnectionId) -> bool {
         let shared = self.lock();
         shared.wanted && shared.active == Some(id)
@@ -170,7 +173,7 @@ impl MailboxState {
     }
 }
 
-/// One lane: encoded messages and how many bytes they are.
+/// The encoded messages of one lane, and their total size.
 #[derive(Debug, Default)]
 struct Queue {
     messages: VecDeque<Vec<u8>>,
@@ -178,7 +181,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// The newest message always stays, so that a lane of few bytes still carries a large one.
+    /// Never drops the newest message, so a message larger than the lane's limit is still sent.
     fn push(&mut self, message: Vec<u8>, limits: LaneLimits) -> u64 {
         self.bytes += message.len();
         self.messages.push_back(message);
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn control_goes_first_and_only_the_active_connection_takes() {
+    fn only_active_connection_dequeues_and_control_comes_first() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
         mailbox.post(Lane::Bulk, vec![1]);
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_unsent_until_its_connection_asks_for_more() {
+    fn message_counts_as_unsent_until_the_next_batch() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
         mailbox.post(Lane::Bulk, vec![1]);
@@ -239,11 +242,11 @@ mod tests {
         assert_eq!(mailbox.unsent(), 0);
         mailbox.post(Lane::Bulk, vec![3]);
         mailbox.set_active(None);
-        assert_eq!(mailbox.unsent(), 0, "nobody is left to send to");
+        assert_eq!(mailbox.unsent(), 0, "no connection is left");
     }
 
     #[test]
-    fn a_full_lane_drops_its_oldest_by_count_and_by_bytes() {
+    fn full_lane_drops_oldest_by_count_and_bytes() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
         let dropped: u64 = (0..5).map(|n| mailbox.post(Lane::Bulk, vec![n])).sum();
@@ -260,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_moves_on_to_the_next_connection_and_goes_with_the_last() {
+    fn queue_survives_failover_but_not_disconnection() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
         mailbox.post(Lane::Control, vec![1]);

@@ -38,7 +38,8 @@ pub use self::{
 };
 use crate::Clock;
 
-/// See the module. Cheap to clone. A new meter has no limits.
+/// A shared handle to the node's traffic counters and limits. Cheap to clone. A new meter has no
+/// limits.
 #[derive(Clone, Debug)]
 pub struct Meter(Arc<MeterState>);
 
@@ -63,7 +64,7 @@ pub struct Totals {
     pub up: u64,
     /// Bytes in both directions that counted against the month.
     pub month: u64,
-    /// Not bytes: how often [`Priority::Local`] had to wait for the upload limit.
+    /// Number of times that [`Priority::Local`] had to wait for the upload limit.
     pub local_waits: u64,
 }
 

@@ -9,7 +9,7 @@ const REOPEN_S: u32 = 5;
 /// Times that each substream may be opened without a pause: once, five retries, and a margin.
 const BURST: u32 = 8;
 
-/// See the module.
+/// A token bucket for inbound substreams.
 #[derive(Debug)]
 pub(crate) struct Opens {
     clock: Clock,

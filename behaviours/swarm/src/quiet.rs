@@ -27,11 +27,11 @@ use libp2p::{
     },
 };
 
-/// The behaviour inside, with handlers that rest; else there is no difference.
+/// Behaves like `B`, but its idle handlers are not polled.
 #[derive(Debug)]
 pub struct Quiet<B>(B);
 
-/// The handler inside, polled when there is a reason.
+/// A boxed handler that is polled only after a wake-up or an event.
 #[derive(Debug)]
 pub struct QuietHandler<H> {
     inner: Box<H>,
@@ -43,7 +43,7 @@ pub struct QuietHandler<H> {
 /// Records a handler's wake-ups and forwards them to the task.
 #[derive(Debug)]
 struct WakeFlag {
-    /// Something happened since the last poll.
+    /// Whether the handler was woken or notified since its last poll.
     is_set: AtomicBool,
     /// The task of the connection.
     task: AtomicWaker,
@@ -81,7 +81,7 @@ impl<H> QuietHandler<H> {
 }
 
 impl<B> Quiet<B> {
-    /// Wraps.
+    /// Wraps `behaviour`.
     pub fn new(behaviour: B) -> Self {
         Self(behaviour)
     }
@@ -200,7 +200,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
         }
         let step = self.inner.poll(&mut Context::from_waker(&self.waker));
         if step.is_ready() {
-            // There may be more.
+            // The handler may have more events.
             self.flag.is_set.store(true, Release);
         }
         step
@@ -235,7 +235,7 @@ mod tests {
 
     use super::*;
 
-    /// Says once what it is told, and keeps its waker, as a substream would.
+    /// Echoes each event once, and stores its waker as a substream would.
     #[derive(Default)]
     struct Echo {
         notified: Option<u8>,
@@ -275,7 +275,7 @@ mod tests {
         fn on_connection_event(&mut self, _: ConnectionEvent<'_, DeniedUpgrade, DeniedUpgrade>) {}
     }
 
-    /// Counts its calls.
+    /// Counts wake-ups.
     #[derive(Default)]
     struct Task(AtomicUsize);
 
@@ -285,33 +285,37 @@ mod tests {
         }
     }
 
-    /// Polls as long as there is something; gives what was said, and all polls of the inner one.
+    /// Polls until pending. Returns the events and the inner handler's total number of polls.
     fn run(handler: &mut QuietHandler<Echo>, task: &Arc<Task>) -> (Vec<u8>, usize) {
         let waker = Waker::from(Arc::clone(task));
-        let mut said = Vec::new();
+        let mut events = Vec::new();
         while let Poll::Ready(event) = handler.poll(&mut Context::from_waker(&waker)) {
             let ConnectionHandlerEvent::NotifyBehaviour(event) = event else {
-                panic!("it asks for no substream");
+                panic!("unexpected substream request");
             };
-            said.push(event);
+            events.push(event);
         }
-        (said, handler.inner.polls)
+        (events, handler.inner.polls)
     }
 
     #[test]
-    fn a_handler_is_polled_at_first_and_then_when_it_was_told_or_woken() {
+    fn polls_initially_and_after_events_or_wakes() {
         let (mut handler, task) = (QuietHandler::new(Echo::default()), Arc::default());
         assert_eq!(run(&mut handler, &task), (vec![], 1));
         assert_eq!(run(&mut handler, &task), (vec![], 1), "nothing happened");
         handler.on_behaviour_event(7);
-        assert_eq!(run(&mut handler, &task), (vec![7], 3), "and asked for more");
+        assert_eq!(
+            run(&mut handler, &task),
+            (vec![7], 3),
+            "polled again after the event"
+        );
         handler.inner.waker.take().unwrap().wake();
         assert_eq!(task.0.load(Acquire), 1);
         assert_eq!(run(&mut handler, &task), (vec![], 4));
     }
 
     #[test]
-    fn who_wakes_it_calls_the_task_that_polled_last() {
+    fn wake_reaches_the_task_that_polled_last() {
         let (mut handler, tasks) = (
             QuietHandler::new(Echo::default()),
             [Arc::default(), Arc::<Task>::default()],

@@ -1,14 +1,15 @@
-//! How often an outbound substream is opened again, and after what delay.
+//! Exponential backoff for reopening an outbound substream.
 
 use std::time::Duration;
 
 use web_time::Instant;
 
-/// Failures in a row before the peer counts as gone: five reopenings, after 0.1 s to 1.6 s.
+/// Maximum consecutive reopenings, with delays from 0.1 s to 1.6 s.
 const REOPENINGS_MAX: u32 = 5;
-/// The delay before the first reopening; it doubles with each.
+/// Delay before the first reopening. Doubles with each failure.
 const DELAY_MIN: Duration = Duration::from_millis(100);
-/// Without a failure for this long, counting starts anew.
+/// The failure count resets after this long without a failure.
+// RENAME FORGIVEN_AFTER RESET_AFTER
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
 /// Counts failures of one substream.
@@ -19,7 +20,7 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// It failed to open, or broke. Gives the delay before the next attempt; `None` to give up.
+    /// Records a failure. Returns the delay before the next attempt, or `None` to give up.
     pub(crate) fn failed(&mut self) -> Option<Duration> {
         let long_ago = self.last.is_some_and(|at| at.elapsed() >= FORGIVEN_AFTER);
         self.last = Some(Instant::now());
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn five_reopenings_with_a_doubling_delay_then_none() {
+    async fn doubles_the_delay_and_stops_after_five_retries() {
         let mut retry = Retry::default();
         let delays: Vec<_> = std::iter::from_fn(|| retry.failed()).collect();
         assert_eq!(
@@ -46,7 +47,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_good_minute_forgives_earlier_failures() {
+    async fn resets_after_a_minute_without_failures() {
         let mut retry = Retry::default();
         while retry.failed().is_some() {}
         tokio::time::advance(FORGIVEN_AFTER).await;

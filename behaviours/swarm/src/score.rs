@@ -1,15 +1,15 @@
-//! The score of peers that broke a protocol: points per offence that fade with time.
+//! Penalty scores of peers. Each offence adds points, which decay over time.
 
 use std::time::Duration;
 
 use opus_core::{NodeId, Offence, Time};
 use std::collections::BTreeMap;
 
-/// Peers with a score. Overflow: the lowest score is forgotten.
+/// Maximum peers with a score. Overflow: evicts the lowest score.
 const PEERS_MAX: usize = 1_024;
 
-/// Points of one offence, of the 100 that cost the connection by default. Four malformed messages
-/// in ten minutes are no accident; a forgery needs intent, two are enough.
+/// Points per offence; by default, 100 lead to a ban. Four malformed messages in ten minutes are
+/// unlikely to be accidental. Forgery is deliberate, so two suffice.
 pub(crate) fn points(offence: Offence) -> u32 {
     match offence {
         Offence::Malformed => 25,
@@ -19,10 +19,10 @@ pub(crate) fn points(offence: Offence) -> u32 {
     }
 }
 
-/// Scores by peer; they outlive connections, so that an offender gains nothing by a new one.
+/// Scores by peer. They outlive connections, so reconnecting does not reset them.
 #[derive(Debug)]
 pub(crate) struct Scores {
-    /// One point fades in this time.
+    /// Time for one point to decay.
     fade: Duration,
     /// At most [`PEERS_MAX`]: points, and when they were counted.
     peers: BTreeMap<NodeId, (u32, Time)>,
@@ -36,7 +36,7 @@ impl Scores {
         }
     }
 
-    /// Adds the points of `offence`; gives the new score.
+    /// Adds the points of `offence` and returns the new score.
     pub(crate) fn add(&mut self, now: Time, peer: NodeId, offence: Offence) -> u32 {
         let score = self.of(now, peer).saturating_add(points(offence));
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&peer) {
@@ -46,7 +46,7 @@ impl Scores {
         score
     }
 
-    /// The score after fading.
+    /// The current score, after decay.
     pub(crate) fn of(&self, now: Time, peer: NodeId) -> u32 {
         let Some(&(points, at)) = self.peers.get(&peer) else {
             return 0;
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_keeps_the_worst_when_full() {
+    fn full_table_keeps_the_highest_scores() {
         let mut scores = Scores::new(Duration::from_secs(6));
         let worst = NodeId([255; 32]);
         scores.add(Time::ZERO, worst, Offence::Forged);

@@ -44,36 +44,39 @@ use crate::{
     identity::{node_id, peer_id},
 };
 
-/// Substreams that wait for a connection, of all peers together. Overflow: refused at once.
+/// Maximum requests waiting for a connection, over all peers. Overflow: the request fails.
 const WAITING_MAX: usize = 256;
-/// Substreams of peers that nobody has taken yet. Overflow: closed.
+/// Maximum inbound substreams not yet accepted. Overflow: the new one is closed.
 const INBOUND_MAX: usize = 64;
 
-/// How long a substream waits for a direct connection before it takes a circuit.
+/// How long a request waits for a direct connection before it uses a circuit.
 pub const DIRECT_WAIT: Duration = Duration::from_millis(1_500);
 
-/// A substream that is to be opened.
+/// A substream request that waits for a connection.
+// RENAME Waiting PendingOpen
 struct Waiting {
     peer: NodeId,
     opening: Opening,
-    /// Runs while only a direct connection will do.
+    /// Time left to wait for a direct connection. `None` once a circuit is acceptable.
+    // RENAME patience direct_wait
     patience: Option<Delay>,
 }
 
-/// Where an opened substream goes. Dropped: there is none.
+/// Delivers an opened substream. Dropped if opening fails.
 pub type Opening = oneshot::Sender<Stream>;
 
-/// Substreams that peers opened, and who.
+/// Inbound substreams with their peers.
 pub type Inbound = mpsc::Receiver<(NodeId, Stream)>;
 
-/// See the module.
+/// Opens and accepts raw substreams of one protocol.
 pub struct Behaviour {
     protocol: StreamProtocol,
     local: NodeId,
-    /// Which connections go through a relay. The swarm's connection limits bound it.
+    /// Connections by peer, each with whether it is relayed. Bounded by the swarm's connection
+    /// limits.
     peers: BTreeMap<NodeId, Connections<bool>>,
     waiting: Vec<Waiting>,
-    /// Orders that the next polls carry out: one for each call, and one for each that waited.
+    /// Pending requests to the swarm: one per call of `open`, and one per request that had to wait.
     actions: VecDeque<ToSwarm<Infallible, THandlerInEvent<Self>>>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opened: Option<Inbound>,
@@ -103,7 +106,8 @@ impl Behaviour {
         }
     }
 
-    /// What peers open: for one owner; `None` if it has it already. A few wait until it comes.
+    /// Takes the receiver of inbound substreams. Returns `None` after the first call. A few
+    /// substreams are buffered until then.
     pub fn inbound(&mut self) -> Option<Inbound> {
         self.opened.take()
     }
@@ -115,8 +119,8 @@ impl Behaviour {
 
     /// Opens a substream to `peer`. Its addresses come from the other behaviours.
     ///
-    /// Errors: the receiver is cancelled if the peer does not speak the protocol, or too many wait.
-    /// It is not if the peer cannot be dialled, since that one may dial.
+    /// The receiver is cancelled if the peer does not support the protocol, or too many requests
+    /// are waiting. A failed dial does not cancel it, because the peer may still dial this node.
     pub fn open(&mut self, peer: NodeId) -> oneshot::Receiver<Stream> {
         let (opening, opened) = oneshot::channel();
         if let Some(id) = self.direct(peer) {
@@ -131,21 +135,22 @@ impl Behaviour {
                 patience: Some(Delay::new(DIRECT_WAIT)),
             });
             let opts = DialOpts::peer_id(peer_id(&peer));
-            // A circuit may be up, and this finds a direct way if one is known.
+            // Dial even if a circuit exists, since a direct address may be known.
             let opts = opts.condition(PeerCondition::NotDialing).build();
             self.actions.push_back(ToSwarm::Dial { opts });
         }
         opened
     }
 
-    /// The best connection to a peer that goes through no relay.
+    /// The best direct connection to a peer.
     fn direct(&self, peer: NodeId) -> Option<ConnectionId> {
         let connections = self.peers.get(&peer)?;
-        // Relayed ones rank last.
+        // Relayed connections rank last.
         let best = connections.active()?;
         (connections.get(best) == Some(&false)).then_some(best)
     }
 
+    // RENAME order request_substream
     fn order(&mut self, peer: NodeId, id: ConnectionId, opening: Opening) {
         self.actions.push_back(ToSwarm::NotifyHandler {
             peer_id: peer_id(&peer),
@@ -182,11 +187,11 @@ impl Behaviour {
         }
     }
 
-    /// Those that have waited for long enough take a circuit, if there is one.
+    /// Assigns requests whose wait has expired to a circuit, if one exists.
     fn take_circuits(&mut self, cx: &mut Context<'_>) {
         let Self { waiting, peers, .. } = self;
         let mut taken = Vec::new();
-        let tired = |it: &mut Waiting| {
+        let expired = |it: &mut Waiting| {
             let over = it.patience.as_mut();
             if over.is_none_or(|patience| patience.poll_unpin(cx).is_pending()) {
                 return false;
@@ -196,8 +201,8 @@ impl Behaviour {
             taken.extend(circuit);
             circuit.is_some()
         };
-        let tired: Vec<Waiting> = waiting.extract_if(.., tired).collect();
-        for (Waiting { peer, opening, .. }, id) in tired.into_iter().zip(taken) {
+        let expired: Vec<Waiting> = waiting.extract_if(.., expired).collect();
+        for (Waiting { peer, opening, .. }, id) in expired.into_iter().zip(taken) {
             self.order(peer, id, opening);
         }
     }

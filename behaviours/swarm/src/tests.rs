@@ -1,6 +1,6 @@
-//! Real swarms over memory with Noise and yamux, in virtual time: two honest nodes, or one and a
-//! hostile peer. One test of each half runs over TCP on loopback, in real time,
-//! and what only QUIC has over QUIC.
+//! Tests with real swarms: two honest nodes, or one node and a hostile peer. Most use the memory
+//! transport with Noise and yamux, in virtual time. Messages and frames each have a real-time test
+//! over loopback TCP, and stripes are tested over QUIC.
 
 mod channels;
 mod circuits;

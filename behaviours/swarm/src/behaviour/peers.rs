@@ -13,14 +13,14 @@ use crate::{
     mailbox::{LaneLimits, Mailbox},
 };
 
-/// Peers refused for their offences. Overflow: the smallest identity is forgotten.
+/// Maximum banned peers. Overflow: evicts the smallest id.
 const BANNED_MAX: usize = 1_024;
 
-/// See the module. The swarm's connection limits bound `connected`.
+/// Per-peer state. The swarm's connection limits bound `connected`.
 #[derive(Debug)]
 pub(super) struct Peers {
     lanes: LaneLimits,
-    wishes_max: usize,
+    wanted_peers_max: usize,
     connected: BTreeMap<NodeId, PeerConnections>,
     /// Peers between `Dial` and `Release`, connected or not. Overflow: see [`Peers::want`].
     interests: BTreeMap<NodeId, Interest>,
@@ -35,7 +35,7 @@ pub(super) struct Peers {
 struct PeerConnections {
     /// Connections that support this protocol. If empty, the peer counts as disconnected.
     usable: Connections<()>,
-    /// All, usable or not.
+    /// Number of established connections, including unusable ones.
     established: usize,
     mailbox: Arc<Mailbox>,
 }
@@ -48,10 +48,11 @@ enum Interest {
 
 /// The result of a machine's dial request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME DialAnswer DialOutcome
 pub(super) enum DialAnswer {
-    /// It is connected.
+    /// The peer is already connected.
     Connected,
-    /// A dial is to be made.
+    /// The caller must dial the peer.
     Dial,
     /// A dial is in progress.
     Wait,
@@ -60,10 +61,10 @@ pub(super) enum DialAnswer {
 }
 
 impl Peers {
-    pub(super) fn new(lanes: LaneLimits, wishes_max: usize) -> Self {
+    pub(super) fn new(lanes: LaneLimits, wanted_peers_max: usize) -> Self {
         Self {
             lanes,
-            wishes_max,
+            wanted_peers_max,
             connected: BTreeMap::new(),
             interests: BTreeMap::new(),
             banned: BTreeSet::new(),
@@ -81,7 +82,7 @@ impl Peers {
         mailbox
     }
 
-    /// A connection is up; whether the peer is connected only by it.
+    /// Records a new connection. Returns whether it is the peer's first usable one.
     pub(super) fn established(&mut self, node: NodeId, id: ConnectionId, rank: Rank) -> bool {
         let is_wanted = self.interests.contains_key(&node);
         let Some(peer) = self.count(node, id) else {
@@ -98,12 +99,12 @@ impl Peers {
         first
     }
 
-    /// A connection is up that this protocol never uses.
+    /// Records a new connection that this protocol never uses.
     pub(super) fn established_unusable(&mut self, node: NodeId, id: ConnectionId) {
         self.count(node, id);
     }
 
-    /// Counts a connection that is up; `None` if it has no prepared mailbox.
+    /// Counts a new connection. Returns `None` if it has no prepared mailbox.
     fn count(&mut self, node: NodeId, id: ConnectionId) -> Option<&mut PeerConnections> {
         let prepared = self.prepared.take().filter(|(other, _)| *other == id);
         let (_, mailbox) = prepared?;
@@ -119,7 +120,7 @@ impl Peers {
         Some(peer)
     }
 
-    /// A connection is down; whether the peer is thereby disconnected.
+    /// Records a closed connection. Returns whether it was the peer's last usable one.
     pub(super) fn closed(&mut self, node: NodeId, id: ConnectionId) -> bool {
         let last = self.gone(node, id);
         if let Some(peer) = self.connected.get_mut(&node) {
@@ -132,7 +133,9 @@ impl Peers {
         last
     }
 
-    /// A connection does not work for this protocol; whether the peer is thereby disconnected.
+    /// Marks a connection as unusable for this protocol. Returns whether it was the last usable
+    /// one.
+    // RENAME gone mark_unusable
     pub(super) fn gone(&mut self, node: NodeId, id: ConnectionId) -> bool {
         let Some(peer) = self.connected.get_mut(&node) else {
             return false;
@@ -144,7 +147,7 @@ impl Peers {
         peer.usable.active().is_none()
     }
 
-    /// The peer is to be disconnected for its offences; whether it was connected.
+    /// Bans a peer. Returns whether it was connected.
     pub(super) fn ban(&mut self, node: NodeId) -> bool {
         self.banned.insert(node);
         if self.banned.len() > BANNED_MAX {
@@ -163,19 +166,19 @@ impl Peers {
         self.banned.contains(&node)
     }
 
-    /// Whether messages that arrive on this connection count.
+    /// Whether messages from this connection are accepted.
     pub(super) fn uses(&self, node: NodeId, id: ConnectionId) -> bool {
         let peer = self.connected.get(&node);
         peer.is_some_and(|peer| peer.usable.get(id).is_some())
     }
 
-    /// Where to post for a connected peer.
+    /// The mailbox of a connected peer.
     pub(super) fn mailbox(&self, node: NodeId) -> Option<&Mailbox> {
         let peer = self.connected.get(&node)?;
         peer.usable.active().map(|_| &*peer.mailbox)
     }
 
-    /// Messages to all peers that were not written yet.
+    /// Number of unwritten messages, over all peers.
     pub(super) fn unsent(&self) -> u64 {
         self.connected
             .values()
@@ -188,11 +191,11 @@ impl Peers {
         self.connected.get(&node)?.usable.active()
     }
 
-    /// The machine wants `node`. When there are too many wishes, one for a peer that is neither
-    /// connected nor being dialled is forgotten; if there is none, this one is refused.
+    /// Registers the machine's interest in `node`. If the table is full, evicts a peer that is
+    /// neither connected nor being dialled. If there is no such peer, the request is refused.
     pub(super) fn want(&mut self, node: NodeId) -> DialAnswer {
         let known = self.interests.contains_key(&node);
-        if !known && self.interests.len() >= self.wishes_max && !self.evict_idle_interest() {
+        if !known && self.interests.len() >= self.wanted_peers_max && !self.evict_idle_interest() {
             return DialAnswer::Refused;
         }
         let interest = self.interests.entry(node).or_insert(Interest::Standing);
@@ -210,7 +213,7 @@ impl Peers {
         }
     }
 
-    /// The machine does not want `node` any longer.
+    /// Removes the machine's interest in `node`.
     pub(super) fn release(&mut self, node: NodeId) {
         self.interests.remove(&node);
         if let Some(peer) = self.connected.get(&node) {
@@ -218,7 +221,7 @@ impl Peers {
         }
     }
 
-    /// A dial failed; whether the machine waits for it.
+    /// Records a failed dial. Returns whether the machine was waiting for it.
     pub(super) fn dial_failed(&mut self, node: NodeId) -> bool {
         match self.interests.get_mut(&node) {
             Some(interest @ Interest::Dialling) => {
@@ -229,7 +232,7 @@ impl Peers {
         }
     }
 
-    /// Forgets one wish for a peer that is neither connected nor being dialled.
+    /// Evicts one wanted peer that is neither connected nor being dialled.
     fn evict_idle_interest(&mut self) -> bool {
         let idle = self.interests.iter().find(|(node, interest)| {
             **interest == Interest::Standing && !self.connected.contains_key(node)
@@ -246,12 +249,12 @@ impl Peers {
 mod tests {
     use super::*;
 
-    fn peers(wishes_max: usize) -> Peers {
+    fn peers(wanted_peers_max: usize) -> Peers {
         let lanes = LaneLimits {
             messages: 8,
             bytes: 1_024,
         };
-        Peers::new(lanes, wishes_max)
+        Peers::new(lanes, wanted_peers_max)
     }
 
     fn node(index: u32) -> NodeId {
@@ -259,12 +262,12 @@ mod tests {
     }
 
     #[test]
-    fn a_second_wish_waits_for_the_first_dial() {
+    fn second_request_waits_for_the_pending_dial() {
         let mut peers = peers(8);
         assert_eq!(peers.want(node(1)), DialAnswer::Dial);
         assert_eq!(peers.want(node(1)), DialAnswer::Wait);
         assert!(peers.dial_failed(node(1)));
-        assert!(!peers.dial_failed(node(1)), "told once");
+        assert!(!peers.dial_failed(node(1)), "reported only once");
         assert_eq!(peers.want(node(1)), DialAnswer::Dial);
     }
 

@@ -1,17 +1,17 @@
-//! What the frame handlers of a node count together.
+//! Counters shared by all frame handlers of a node.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counts since the behaviour was made, over all peers.
+/// Totals over all peers since the behaviour was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Frames handed to the plane.
     pub frames_in: u64,
-    /// Their bytes, with prefixes.
+    /// Bytes received, including length prefixes.
     pub bytes_in: u64,
     /// Frames taken from the plane.
     pub frames_out: u64,
-    /// Their bytes, with prefixes.
+    /// Bytes sent, including length prefixes.
     pub bytes_out: u64,
     /// Channels that broke, or failed to open.
     pub broken: u64,
@@ -19,7 +19,7 @@ pub struct Stats {
     pub violations: u64,
 }
 
-/// [`Stats`] while they are being counted.
+/// The atomic counters behind [`Stats`].
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) frames_in: AtomicU64,

@@ -37,21 +37,21 @@ use super::{
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
-/// Writes before other work of the connection gets its turn. The muxer takes 16 KiB each.
+/// Maximum writes per poll, so that other handlers can run. The muxer accepts 16 KiB per write.
 const WRITES_MAX: usize = 32;
-/// Reads before other work of the connection gets its turn.
+/// Maximum reads per poll, so that other handlers can run.
 const READS_MAX: usize = 8;
-/// Room for frames of one read that an idle handler may keep.
+/// Maximum capacity of the frame list that an idle handler retains.
 const FRAMES_IDLE_MAX: usize = 16;
 
 /// State shared between the behaviour and one connection's handler.
 #[derive(Debug, Default)]
 pub(super) struct Port {
-    /// Of which the plane holds a copy while this connection is active.
+    /// The plane holds a clone while this connection is active.
     wake: Wake,
-    /// Whether this connection carries what we send.
+    /// Whether outgoing frames use this connection.
     active: AtomicBool,
-    /// How many breaks of this connection the plane knows of.
+    /// Number of this connection's breaks that were reported to the plane.
     acknowledged: AtomicU32,
 }
 
@@ -74,11 +74,12 @@ impl Port {
 /// An event from a [`Handler`] to its behaviour.
 #[derive(Debug)]
 pub enum FromHandler {
-    /// A substream broke or did not open. The handler rests until the behaviour acknowledges.
+    /// A substream broke or failed to open. The handler pauses until the behaviour acknowledges
+    /// this.
     Broken {
-        /// How often so far.
+        /// Number of breaks so far.
         breaks: u32,
-        /// It will not be tried again on this connection.
+        /// Whether the handler has stopped retrying on this connection.
         gone: bool,
     },
     /// The peer broke the protocol.
@@ -88,11 +89,11 @@ pub enum FromHandler {
 #[derive(Debug)]
 enum Outbound {
     Idle,
-    /// It failed; opened again after the delay.
+    /// The substream failed and is reopened after the delay.
     Waiting(Delay),
     Opening,
     Open(Stream),
-    /// Given up.
+    /// No further attempts are made.
     Gone,
 }
 
@@ -103,7 +104,7 @@ struct Inbound {
     reader: Reader,
 }
 
-/// See the module. Made by [`super::Behaviour`] only.
+/// Reads and writes the frames of one connection. Created only by [`super::Behaviour`].
 pub struct Handler<P> {
     peer: NodeId,
     port: Arc<Port>,
@@ -111,19 +112,19 @@ pub struct Handler<P> {
     counters: Arc<Counters>,
     outbound: Outbound,
     retry: Retry,
-    /// Encoded frames on their way out: at most a batch and one frame.
+    /// Encoded frames not yet written: at most one batch plus one frame.
     out: BytesMut,
     /// Whether the plane has more frames queued.
     more: bool,
     inbound: Inbound,
-    /// Over QUIC.
+    /// Present only on QUIC connections.
     stripes: Option<Box<Stripes>>,
     /// Frames of one read; empty between polls.
     frames: Vec<Bytes>,
     opens: Opens,
     pacer: Pacer,
     breaks: u32,
-    /// A break and a violation at most, before the handler rests.
+    /// Holds at most one break and one violation, because the handler then pauses.
     events: VecDeque<FromHandler>,
 }
 
@@ -139,7 +140,7 @@ impl<P> fmt::Debug for Handler<P> {
 
 /// Why a channel stops.
 enum Stop {
-    /// It broke; frames may be lost.
+    /// A substream failed, so frames may be lost.
     Broken,
     /// The peer broke the protocol.
     Violated(&'static str),
@@ -179,7 +180,7 @@ impl<P: Plane> Handler<P> {
         }
     }
 
-    /// All substreams go, and nothing moves until the plane has been told.
+    /// Closes all substreams and pauses until the plane has been notified.
     fn stop(&mut self, why: &Stop) {
         if let Stop::Violated(what) = why {
             add(&self.counters.violations, 1);
@@ -241,7 +242,7 @@ impl<P: Plane> Handler<P> {
         stream.ignore_for_keep_alive();
         match (lane, &mut self.stripes) {
             (Lane::Stripe, Some(stripes)) => stripes.on_outbound(stream),
-            // After a break while it opened, another attempt is on its way.
+            // Drop the substream if the channel broke while it was opening; a retry is scheduled.
             (Lane::First | Lane::Stripe, _) => {
                 if matches!(self.outbound, Outbound::Opening) {
                     self.outbound = Outbound::Open(stream);
@@ -279,7 +280,8 @@ impl<P: Plane> Handler<P> {
         stripes.poll_open(cx).then_some(Lane::Stripe)
     }
 
-    /// Timed frames go over the stripes; the first substream is left what they leave.
+    /// Writes and reads the stripes. They take timed frames first, and the main substream takes the
+    /// rest.
     fn poll_stripes(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
         let Some(stripes) = &mut self.stripes else {
             return Poll::Pending;
@@ -303,7 +305,8 @@ impl<P: Plane> Handler<P> {
         }
         stripes.poll_write(cx);
         if fills && !is_paced && stripes.has_room() {
-            // The transport calls for none that it has emptied, and the first one may be stuck.
+            // The transport does not wake the task for a drained stripe, and the main substream may
+            // be blocked.
             cx.waker().wake_by_ref();
         }
         if !stripes.inbound.is_empty() && !self.pacer.accepts_stripes() {
@@ -370,7 +373,7 @@ impl<P: Plane> Handler<P> {
     }
 }
 
-/// Delivers frames to the plane. `frames`: room for those of one read, empty between calls.
+/// Reads frames and delivers them to the plane. `frames` is scratch space, empty between calls.
 fn read<P: Plane>(
     cx: &mut Context<'_>,
     stream: &mut Stream,
@@ -396,7 +399,7 @@ fn read<P: Plane>(
         let accepted = frames.is_empty() || plane.received(peer, frames);
         frames.clear();
         if let Err(bad) = read {
-            tracing::debug!(?peer, length = bad.0, "frame of a bad length");
+            tracing::debug!(?peer, length = bad.0, "invalid frame length");
             return Poll::Ready(Stop::Violated("frame of a bad length"));
         }
         if !accepted {

@@ -1,12 +1,12 @@
-//! How limits affect one frame channel: the owner's, and those that the peer announces.
+//! Paces a frame channel by the owner's limits and by the rate that the peer announces.
 //!
 //! A receiver that merely stops reading lets the transport's window fill. The window then exceeds
 //! its limit, and timed frames expire in it. So a limited receiver announces a rate, and the frames
 //! wait in the sender's plane instead.
 //!
-//! *On the wire.* Frames use a substream in one direction. In the other, the receiver writes a u32
-//! (little endian) whenever its rate changes: bytes per second, or 0 for no limit. Released nodes
-//! neither write nor read there.
+//! Frames use a substream in one direction only. In the other direction, the receiver writes a u32
+//! (little endian) whenever its rate changes: bytes per second, or 0 for no limit. Earlier releases
+//! neither write nor read these announcements.
 
 use std::{
     pin::Pin,
@@ -24,19 +24,19 @@ use crate::{
     meter::{Direction, Gate, Priority},
 };
 
-/// Bytes asked of the plane at once: with a frame of some KiB beyond them they fit one message of
-/// Noise, which is below 64 KiB.
+/// Bytes requested per fill. With a final frame of a few KiB, a batch still fits one Noise message
+/// (under 64 KiB).
 const BATCH_BYTES: usize = 60 << 10;
 /// Smallest bucket for the peer's rate, bytes: its maximum debt then covers the largest frame.
 const BURST_BYTES_MIN: u32 = 9 << 10;
-/// Lowest rate of a peer that is obeyed, bytes per second.
+/// Lower bound for a peer's announced rate, bytes per second.
 const RATE_MIN: u32 = 1_000;
-/// Bytes of budget that a fill waits for, under the peer's rate: about a packet.
+/// Minimum budget for a fill under the peer's rate, bytes: about one packet.
 const FILL_BYTES_MIN: i64 = 1_200;
-/// Reads of announcements before other work of the connection gets its turn.
+/// Maximum announcement reads per poll, so that other handlers can run.
 const READS_MAX: usize = 4;
 
-/// See the module. `None`: no limits apply to this connection.
+/// The pacing state of a channel. `None` if no limits apply to the connection.
 #[derive(Debug)]
 pub(super) struct Pacer(Option<Box<Paced>>);
 
@@ -53,7 +53,7 @@ struct Paced {
     writing: Partial,
 }
 
-/// An announcement, and how many of its bytes have passed.
+/// An announcement, and the number of its bytes transferred so far.
 #[derive(Clone, Copy, Debug)]
 struct Partial {
     bytes: [u8; 4],
@@ -133,7 +133,7 @@ impl Pacer {
         }
     }
 
-    /// Tells the peer this node's rate if it has changed. Errors show when frames are read.
+    /// Announces this node's rate if it has changed. Errors surface when frames are read.
     pub(super) fn announce(&mut self, cx: &mut Context<'_>, inbound: &mut Stream) {
         let Some(paced) = &mut self.0 else { return };
         let rate = paced.down.rate_for_sender().unwrap_or(0).to_le_bytes();

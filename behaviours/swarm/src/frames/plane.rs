@@ -7,31 +7,33 @@ use opus_core::NodeId;
 use super::wake::Wake;
 use crate::meter::{Direction, Gate, Priority};
 
-/// Where frames come from and go to. Called from the tasks of many connections at once.
+/// The source and sink of frames. Called concurrently from the tasks of many connections.
 pub trait Plane: Send + Sync + 'static {
-    /// A frame channel to `peer` can be used. `wake` makes the handler call [`Plane::fill`]; it
-    /// must be called if something waits already, and is dead after [`Plane::down`].
+    /// Reports that the channel to `peer` is usable. `wake` makes the handler call [`Plane::fill`].
+    /// The plane must call it if frames are already queued. It has no effect after [`Plane::down`].
     ///
-    /// No promise that the peer speaks frames: if it does not, `down` follows the first wake.
+    /// The peer may not support frames. In that case, `down` follows the first wake.
     fn up(&self, peer: NodeId, wake: Wake);
 
-    /// The frame channel to `peer` is gone, and what was under way in both directions may be lost.
-    /// An [`Plane::up`] may follow at once, when the channel only broke.
+    /// Reports that the channel to `peer` is closed. Frames in flight in both directions may be
+    /// lost. [`Plane::up`] may follow immediately if only a substream broke.
     fn down(&self, peer: NodeId);
 
-    /// Whole frames from `peer`, in the order of their substream, each without its length prefix.
-    /// Takes what it likes out of `frames`; the rest is dropped. `false`: the peer broke the
-    /// protocol, its substream is closed.
+    /// Delivers complete frames from `peer` in substream order, without length prefixes. Frames
+    /// left in `frames` are dropped. Returns `false` on a protocol violation, which closes the
+    /// peer's substream.
     fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool;
 
-    /// Appends encoded frames (with length prefix) for `peer` to `out` until it holds `budget`
-    /// bytes or more, or nothing is left. Whether more is waiting.
+    /// Appends length-prefixed frames for `peer` until `out` holds at least `budget` bytes or the
+    /// queue is empty. Returns whether more frames are queued.
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool;
 
-    /// The same for frames that may overtake each other, and called before [`Plane::fill`], where a
-    /// lost packet delays one substream only. `outs`: a buffer for each that takes more, empty;
-    /// none at first: they are opened once this tells that there is something for them. What is
-    /// left then goes with the rest. `budget` is for all together.
+    /// Like [`Plane::fill`], for frames that may be reordered. Called before `fill`, on transports
+    /// where a lost packet delays only one substream.
+    ///
+    /// `outs` has one empty buffer per writable stripe, and `budget` covers all of them. Initially
+    /// there are no stripes; they open once this method returns `true`. Remaining frames go through
+    /// `fill`.
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
         let _ = (peer, outs, budget);
         false

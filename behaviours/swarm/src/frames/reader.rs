@@ -1,4 +1,4 @@
-//! Bytes of a substream to whole frames, without copying where it pays.
+//! Splits the bytes of a substream into frames, and avoids copies for large reads.
 
 use std::ops::Range;
 
@@ -6,21 +6,21 @@ use bytes::{Bytes, BytesMut};
 
 use super::{FRAME_BYTES_MAX, PREFIX_BYTES};
 
-/// The first chunk: a small frame, or the start of a burst.
+/// Initial chunk size, enough for a small frame or the start of a burst.
 const CHUNK_MIN: usize = 4 << 10;
-/// The largest: a frame of any size fits.
+/// Maximum chunk size, enough for the largest frame.
 const CHUNK_MAX: usize = 68 << 10;
-/// With less room than this at its end, a chunk counts as full.
+/// A chunk with less free space than this counts as full.
 const ROOM_MIN: usize = 2 << 10;
 
-/// The peer announced a frame of no bytes, or of more than [`FRAME_BYTES_MAX`].
+/// The peer sent a frame length of 0 or above [`FRAME_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadLength(pub(super) usize);
 
-/// One chunk that grows with the traffic: at most [`CHUNK_MAX`] bytes, none while idle.
+/// A read buffer that grows with the traffic, up to [`CHUNK_MAX`] bytes, and is freed when idle.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// Initialised to its end; `..filled` was read and is not yet handed out.
+    /// Fully initialised. `..filled` holds bytes that were read but not yet delivered.
     chunk: BytesMut,
     filled: usize,
     /// Size of the next chunk: doubled by a read that fills the chunk, halved by one that leaves
@@ -29,7 +29,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Where to read to; never empty.
+    /// Returns the buffer for the next read, which is never empty.
+    // RENAME room spare_mut
     pub(super) fn room(&mut self) -> &mut [u8] {
         let size = self.size.clamp(CHUNK_MIN, CHUNK_MAX);
         let needed = self.frame_needs().max(self.filled + ROOM_MIN);
@@ -41,9 +42,9 @@ impl Reader {
         &mut self.chunk[self.filled..]
     }
 
-    /// `count` bytes were read; appends the frames that are whole to `frames`.
+    /// Records a read of `count` bytes and appends the complete frames to `frames`.
     ///
-    /// Errors: a length out of bounds; frames before it are appended, what follows is lost.
+    /// Fails on an invalid length. Earlier frames are still appended, and later bytes are lost.
     pub(super) fn advance(
         &mut self,
         count: usize,
@@ -64,14 +65,14 @@ impl Reader {
         }
     }
 
-    /// Nothing to read for now: an idle reader holds no chunk.
+    /// Frees the chunk unless it holds a partial frame.
     pub(super) fn idle(&mut self) {
         if self.filled == 0 {
             self.chunk = BytesMut::new();
         }
     }
 
-    /// Frames as slices of the chunk; the rest of the chunk is used on.
+    /// Delivers frames as slices of the chunk, and keeps the remainder for the next read.
     fn share(&mut self, frames: &mut Vec<Bytes>) -> Result<(), BadLength> {
         let (end, bad) = walk(&self.chunk[..self.filled], |_| {});
         let shared = self.chunk.split_to(end).freeze();
@@ -80,7 +81,7 @@ impl Reader {
         bad.map_or(Ok(()), Err)
     }
 
-    /// Frames as copies; the whole chunk is used again.
+    /// Delivers frames as copies, so that the whole chunk can be reused.
     fn copy(&mut self, frames: &mut Vec<Bytes>) -> Result<(), BadLength> {
         let filled = &self.chunk[..self.filled];
         let (end, bad) = walk(filled, |range| {
@@ -91,14 +92,15 @@ impl Reader {
         bad.map_or(Ok(()), Err)
     }
 
-    /// Bytes that the frame at the front needs, its prefix included.
+    /// Size of the first buffered frame, including its prefix.
     fn frame_needs(&self) -> usize {
         let length = length(&self.chunk[..self.filled]).unwrap_or(0);
         PREFIX_BYTES + length.min(FRAME_BYTES_MAX)
     }
 }
 
-/// Calls `frame` with the place of each whole frame. Gives where they end, and what stopped it.
+/// Calls `frame` with the range of each complete frame. Returns the end of the last one, and the
+/// invalid length that follows it, if any.
 fn walk(bytes: &[u8], mut frame: impl FnMut(Range<usize>)) -> (usize, Option<BadLength>) {
     let mut at = 0;
     while let Some(length) = length(&bytes[at..]) {
@@ -115,13 +117,13 @@ fn walk(bytes: &[u8], mut frame: impl FnMut(Range<usize>)) -> (usize, Option<Bad
     (at, None)
 }
 
-/// The length that a frame begins with, if it has arrived.
+/// Decodes the length prefix, if it is complete.
 fn length(bytes: &[u8]) -> Option<usize> {
     let prefix = bytes.first_chunk::<PREFIX_BYTES>()?;
     Some(u32::from_le_bytes(*prefix) as usize)
 }
 
-/// Whole frames in `bytes`, which the plane encoded.
+/// Counts the complete frames in a buffer that the plane filled.
 pub(super) fn count(bytes: &[u8]) -> u64 {
     let mut count = 0;
     walk(bytes, |_| count += 1);
@@ -156,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_any_cut(
+        fn reassembles_frames_from_reads_of_any_size(
             lengths in prop::collection::vec(1..3_000_usize, 1..40),
             large in 1..=FRAME_BYTES_MAX,
             sizes in prop::collection::vec(1..70_000_usize, 1..8),
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_or_of_zero_is_refused_after_the_frames_before_it() {
+    fn rejects_invalid_length_after_delivering_earlier_frames() {
         for bad in [0, FRAME_BYTES_MAX + 1, u32::MAX as usize] {
             let mut bytes = BytesMut::new();
             put_frame(&mut bytes, b"good");
@@ -189,11 +191,11 @@ mod tests {
     }
 
     #[test]
-    fn a_small_frame_pins_little_and_a_burst_is_not_copied() {
+    fn copies_small_frames_but_not_bursts() {
         let mut small = BytesMut::new();
         put_frame(&mut small, &[1; 100]);
         let (frames, mut reader, _) = read(&small, &[5_000]);
-        assert!(frames[0].is_unique(), "copied out of a chunk hardly used");
+        assert!(frames[0].is_unique(), "copied from a mostly empty chunk");
         reader.idle();
         assert_eq!(reader.chunk.capacity(), 0);
 

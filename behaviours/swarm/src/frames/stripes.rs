@@ -1,4 +1,4 @@
-//! Further substreams of a channel, for frames that may overtake each other.
+//! Stripes: parallel substreams of a channel, for frames that may be reordered.
 //!
 //! Over QUIC, a lost packet stalls only its own substreams. Over TCP it stalls the whole
 //! connection, so TCP has no stripes. Stripes open on demand, and the first substream carries all
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
-/// Substreams a direction beside the first. 8: of the frames behind a lost packet an eighth waits.
+/// Stripes per direction. With 8, a lost packet delays an eighth of the following frames.
 const STRIPES: u8 = 8;
 
 /// The purpose of a substream.
@@ -39,10 +39,10 @@ pub enum Lane {
     Stripe,
 }
 
-/// Accepts substreams of a channel; tells what each is for.
+/// The inbound upgrade, which reports the purpose of each substream.
 #[derive(Clone, Copy, Debug)]
 pub struct Accept {
-    /// Whether there are stripes.
+    /// Whether stripes are accepted.
     pub(super) striped: bool,
 }
 
@@ -80,32 +80,35 @@ impl Lane {
 /// Whether stripes are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Requests {
+    // RENAME Made Enabled
     Made,
-    /// They failed too often since the channel opened.
+    /// Stripes failed too often since the channel opened.
+    // RENAME Spent Exhausted
     Spent,
-    /// The peer has none.
+    /// The peer does not support stripes.
     Unsupported,
 }
 
-/// See the module.
+/// The stripes of one channel, in both directions.
 #[derive(Debug)]
 pub(super) struct Stripes {
-    /// Frames on their way out. As many as `streams`.
+    /// Unwritten frames, one buffer per entry of `streams`.
     outs: Vec<BytesMut>,
     streams: Vec<Stream>,
     /// At most [`STRIPES`]; overflow: the new one is refused.
     pub(super) inbound: Vec<(Stream, Reader)>,
-    /// The plane had something for them since the channel opened.
+    /// Whether the plane has had frames for stripes since the channel opened.
     wanted: bool,
-    /// It may have more.
+    /// Whether the plane may have more frames.
     more: bool,
-    /// Requested and not yet open.
+    /// Number of stripes requested but not yet open.
     opening: usize,
     retry: Retry,
-    /// None is requested before.
+    /// Backoff before the next request.
+    // RENAME rest backoff
     rest: Option<Delay>,
     requests: Requests,
-    /// How often the peer may open one.
+    /// Rate limit for inbound stripes.
     pub(super) opens: Opens,
 }
 
@@ -125,7 +128,7 @@ impl Stripes {
         }
     }
 
-    /// The channel broke, and took them with it: that is no failure of theirs.
+    /// Closes all stripes after the channel broke. This does not count as a stripe failure.
     pub(super) fn stop(&mut self) {
         self.retry = Retry::default();
         self.rest = None;
@@ -157,7 +160,7 @@ impl Stripes {
         if self.streams.len() < STRIPES.into() {
             self.streams.push(stream);
             self.outs.push(BytesMut::new());
-            // The first substream may not have taken what waited.
+            // Frames may still be queued if the main substream is blocked.
             self.more = true;
         }
     }
@@ -170,7 +173,7 @@ impl Stripes {
         self.pause();
     }
 
-    /// Several that fail together are one failure.
+    /// Starts the backoff. Simultaneous failures count as one.
     fn pause(&mut self) {
         if self.rest.is_none() && self.requests == Requests::Made {
             self.rest = self.retry.failed().map(Delay::new);
@@ -186,17 +189,17 @@ impl Stripes {
         }
     }
 
-    /// The plane woke the channel.
+    /// Records that the plane woke the channel.
     pub(super) fn wake(&mut self) {
         self.more = true;
     }
 
-    /// Whether the plane may have frames, and a stripe takes them or none is open yet.
+    /// Whether the plane may have frames, and a stripe is writable or none is open yet.
     pub(super) fn wants_fill(&self) -> bool {
         self.has_room() || (self.more && self.outs.is_empty())
     }
 
-    /// Lets the plane add frames to those that take more. Call it if [`Stripes::wants_fill`].
+    /// Lets the plane fill the writable stripes. Call it if [`Stripes::wants_fill`].
     pub(super) fn fill(
         &mut self,
         cx: &mut Context<'_>,
@@ -211,11 +214,11 @@ impl Stripes {
             add(&counters.bytes_out, out.len() as u64);
         }
         if more && !self.wanted {
-            // They are requested at the next poll.
+            // The next poll requests the stripes.
             self.wanted = true;
             cx.waker().wake_by_ref();
         }
-        // Without stripes the first substream takes all that there is.
+        // Without a writable stripe, the main substream takes the frames.
         self.more = more && free > 0;
     }
 
@@ -246,13 +249,13 @@ impl Stripes {
         }
     }
 
-    /// Whether the plane may have more for one that takes more.
+    /// Whether the plane may have more frames and a stripe is writable.
     pub(super) fn has_room(&self) -> bool {
         self.more && self.outs.iter().any(BytesMut::is_empty)
     }
 }
 
-/// `false`: the substream broke.
+/// Writes `out` until the substream blocks. Returns `false` if it broke.
 fn write(cx: &mut Context<'_>, stream: &mut Stream, out: &mut BytesMut) -> bool {
     while !out.is_empty() {
         match Pin::new(&mut *stream).poll_write(cx, out) {
@@ -261,7 +264,7 @@ fn write(cx: &mut Context<'_>, stream: &mut Stream, out: &mut BytesMut) -> bool 
             Poll::Pending => return true,
         }
     }
-    // An idle one holds no buffer.
+    // An idle stripe holds no buffer.
     *out = BytesMut::new();
     !matches!(Pin::new(stream).poll_flush(cx), Poll::Ready(Err(_)))
 }

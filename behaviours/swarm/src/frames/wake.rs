@@ -1,4 +1,4 @@
-//! How the plane says that there is something to send.
+//! The signal from the plane to a handler that frames are queued.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
 
 use futures::task::AtomicWaker;
 
-/// Wakes the handler of one channel, from any thread. Cheap when it is awake already.
+/// Wakes the handler of one channel from any thread. Cheap if a wake is already pending.
 #[derive(Clone, Debug, Default)]
 pub struct Wake(Arc<WakeState>);
 
@@ -21,7 +21,7 @@ struct WakeState {
 }
 
 impl Wake {
-    /// Makes the handler call [`super::Plane::fill`] soon. Calls before that count as one.
+    /// Schedules a call of [`super::Plane::fill`]. Repeated wakes are coalesced.
     pub fn wake(&self) {
         if !self.0.pending.swap(true, AcqRel) {
             self.0.waker.wake();
@@ -33,7 +33,7 @@ impl Wake {
         self.0.pending.load(Acquire)
     }
 
-    /// Answers and clears [`Wake::is_pending`]. For handlers, and for tests of planes.
+    /// Returns and clears [`Wake::is_pending`]. For handlers, and for tests of planes.
     pub fn take(&self) -> bool {
         self.0.pending.swap(false, AcqRel)
     }

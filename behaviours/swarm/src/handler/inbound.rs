@@ -11,26 +11,26 @@ use opus_core::{Malformed, Wire, codec};
 
 use crate::counters::{Counters, add};
 
-/// Bytes of the length in front of each message.
+/// Size of the length prefix, bytes.
 const PREFIX: usize = 4;
-/// Bytes read at once; most messages fit.
+/// Bytes per read, enough for most messages.
 const CHUNK: usize = 2 << 10;
-/// Reads before other work of the connection gets its turn.
+/// Maximum reads per poll, so that other handlers can run.
 const READS_MAX: usize = 16;
 
-/// A substream and the bytes of a message that has not arrived in full: at most the protocol's
-/// limit and one chunk.
+/// An inbound substream and its partial message. The buffer holds at most the protocol's limit plus
+/// one chunk.
 #[derive(Debug)]
 pub(super) struct Inbound {
     stream: Stream,
     buffer: Vec<u8>,
 }
 
-/// What reading came to.
+/// The outcome of a read.
 #[derive(Debug)]
 pub(super) enum Read<T> {
     Message(T),
-    /// The substream is of no more use.
+    /// The bytes were invalid, and the substream must be closed.
     Malformed(Malformed),
     Closed,
 }
@@ -68,9 +68,9 @@ impl Inbound {
     }
 }
 
-/// Takes one message off the front; `None` when it has not arrived in full.
+/// Removes and decodes the first message. Returns `None` if it is incomplete.
 ///
-/// A length beyond the limit is refused before its bytes arrive.
+/// An excessive length is rejected before the body arrives.
 fn parse<T: Wire>(buffer: &mut Vec<u8>) -> Result<Option<T>, Malformed> {
     let Some((prefix, rest)) = buffer.split_first_chunk::<PREFIX>() else {
         return Ok(None);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_off_one_by_one_and_the_rest_stays() {
+    fn parses_complete_messages_and_keeps_the_remainder() {
         let text = |text: &str| Text(text.to_owned());
         let mut buffer = framed(&codec::encode(&text("one")));
         buffer.extend(framed(&codec::encode(&text("two"))));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_at_once() {
+    fn rejects_excessive_length_immediately() {
         let mut buffer = u32::MAX.to_be_bytes().to_vec();
         assert!(matches!(
             parse::<Text>(&mut buffer),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_the_item_are_refused() {
+    fn rejects_trailing_bytes() {
         let mut body = codec::encode(&Text("x".to_owned()));
         body.push(0);
         assert_eq!(

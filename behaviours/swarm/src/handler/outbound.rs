@@ -1,4 +1,4 @@
-//! The outbound substream: when it opens, what it writes, when it closes.
+//! Opens, writes and closes the outbound substream.
 
 use std::{
     io,
@@ -17,15 +17,15 @@ use crate::{
     retry::Retry,
 };
 
-/// Bytes taken from the mailbox at once.
+/// Bytes taken from the mailbox per batch.
 const BATCH_BYTES: usize = 16 << 10;
-/// Batches before other work of the connection gets its turn.
+/// Maximum batches per poll, so that other handlers can run.
 const BATCHES_MAX: usize = 16;
 
-/// See the module.
+/// The state of the outbound substream.
 #[derive(Debug)]
 pub(super) struct Outbound {
-    /// How long a substream that is not wanted stays open after its last message.
+    /// Idle timeout of the substream if the machine does not want the peer.
     linger: Duration,
     retry: Retry,
     state: State,
@@ -34,7 +34,7 @@ pub(super) struct Outbound {
 #[derive(Debug)]
 enum State {
     Idle,
-    /// It failed; opened again after the delay.
+    /// The substream failed and is reopened after the delay.
     Waiting(Delay),
     Opening,
     /// Boxed, because most protocols have no substream on most connections.
@@ -48,10 +48,11 @@ struct Open {
     /// At most a batch and one message.
     buffer: Vec<u8>,
     written: usize,
+    // RENAME closes idle_timer
     closes: Option<Delay>,
 }
 
-/// What the handler must do.
+/// The handler's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Pending,
@@ -60,9 +61,9 @@ pub(super) enum Step {
 }
 
 enum Progress {
-    /// Wrote something.
+    /// Some bytes were written.
     Wrote,
-    /// Not needed any longer.
+    /// The substream can be closed.
     Finished,
 }
 
@@ -76,7 +77,8 @@ impl Outbound {
     }
 
     pub(super) fn opened(&mut self, mut stream: Stream) {
-        // Our own end is kept by the machine's wish; the other end sees an inbound substream.
+        // The machine's interest keeps this end alive, and the inbound substream keeps the peer's
+        // end alive.
         stream.ignore_for_keep_alive();
         self.state = State::Open(Box::new(Open {
             stream,
@@ -86,7 +88,7 @@ impl Outbound {
         }));
     }
 
-    /// It broke or did not open. `None`: not to be tried again.
+    /// Records that the substream broke or failed to open. Returns `None` if no retry is left.
     pub(super) fn failed(&mut self, counters: &Counters) -> Option<()> {
         add(&counters.broken, 1);
         self.state = State::Idle;
@@ -103,9 +105,9 @@ impl Outbound {
         counters: &Counters,
     ) -> Step {
         for _ in 0..BATCHES_MAX {
-            let duty = mailbox.duty(id, cx);
+            let status = mailbox.duty(id, cx);
             match &mut self.state {
-                State::Idle if duty.active && (duty.wanted || duty.waiting) => {
+                State::Idle if status.active && (status.wanted || status.waiting) => {
                     self.state = State::Opening;
                     return Step::Request;
                 }
@@ -116,7 +118,7 @@ impl Outbound {
                 },
                 State::Open(open) => {
                     let take = |out: &mut Vec<u8>| mailbox.take(id, out, BATCH_BYTES);
-                    match open.poll(cx, duty, self.linger, take, counters) {
+                    match open.poll(cx, status, self.linger, take, counters) {
                         Poll::Pending => return Step::Pending,
                         Poll::Ready(Ok(Progress::Wrote)) => {}
                         Poll::Ready(Ok(Progress::Finished)) => self.close(),
@@ -146,11 +148,12 @@ impl Outbound {
 }
 
 impl Open {
-    /// Writes the batch at hand, or takes the next one; with none, flushes and considers to close.
+    /// Writes the current batch or takes the next one. With an empty mailbox, flushes and checks
+    /// the idle timeout.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        duty: Duty,
+        status: Duty,
         linger: Duration,
         take: impl FnOnce(&mut Vec<u8>) -> u64,
         counters: &Counters,
@@ -165,7 +168,7 @@ impl Open {
             // An idle substream holds no buffer.
             self.buffer = Vec::new();
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-            return self.poll_idle(cx, duty, linger).map(Ok);
+            return self.poll_idle(cx, status, linger).map(Ok);
         }
         self.closes = None;
         let rest = &self.buffer[self.written..];
@@ -177,11 +180,16 @@ impl Open {
         Poll::Ready(Ok(Progress::Wrote))
     }
 
-    fn poll_idle(&mut self, cx: &mut Context<'_>, duty: Duty, linger: Duration) -> Poll<Progress> {
-        if !duty.active {
+    fn poll_idle(
+        &mut self,
+        cx: &mut Context<'_>,
+        status: Duty,
+        linger: Duration,
+    ) -> Poll<Progress> {
+        if !status.active {
             return Poll::Ready(Progress::Finished);
         }
-        if duty.wanted {
+        if status.wanted {
             self.closes = None;
             return Poll::Pending;
         }

@@ -1,4 +1,4 @@
-//! The decisions of the meter, without clock or lock: who may transfer how much, and when.
+//! Decides how many bytes each priority may transfer. Contains no clock or lock.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::cost::{Cost, Direction, Zone};
 /// Rate of the buckets, percent of the limit. The rest covers a burst, and retransmissions beyond
 /// their allowance.
 const PACE_PERCENT: u64 = 92;
-/// Payload rate that senders are told, percent of the download limit. With its headers it stays
-/// just below [`PACE_PERCENT`], so that nothing queues in the transport.
+/// Payload rate announced to senders, percent of the download limit. With headers it stays just
+/// below [`PACE_PERCENT`], so that the transport builds no queue.
 const SENDER_PERCENT: u64 = 80;
-/// Lowest rate that senders are told near the end of the month, bytes per second.
+/// Lowest rate announced to senders when the month's budget is nearly used, bytes per second.
 const SENDER_RATE_MIN: u64 = 512 << 10;
 /// A bucket holds the budget of this fraction of a second.
 const BURSTS_PER_S: u32 = 4;

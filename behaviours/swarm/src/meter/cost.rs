@@ -1,4 +1,4 @@
-//! What bytes cost on the wire: an estimate of headers, acknowledgements and retransmissions.
+//! Estimates the wire cost of payload: headers, acknowledgements and retransmissions.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const RETRANSMITTED_PERCENT: u64 = 3;
 /// each 5 s and yamux a ping each 10 s; both ends do, and both acknowledge.
 const IDLE_BYTES_PER_S: u32 = 36;
 
-/// Where the far end of a connection is.
+/// The network location of a connection's remote end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Zone {
     /// On this machine. Never limited.
@@ -43,10 +43,10 @@ pub enum Direction {
     Down,
 }
 
-/// The properties of a connection that decide what its bytes cost.
+/// The properties of a connection that determine its wire cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// Where the far end is.
+    /// Location of the remote end.
     pub zone: Zone,
     /// The protocol.
     pub transport: Transport,

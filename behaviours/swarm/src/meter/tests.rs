@@ -164,7 +164,7 @@ async fn removing_the_limit_releases_waiting_senders() {
 }
 
 #[test]
-fn senders_are_told_the_lower_of_download_limit_and_month() {
+fn announces_lower_of_download_limit_and_monthly_rate() {
     let rate = |meter: &Meter, zone| meter.gate(route(zone), Direction::Down).rate_for_sender();
     assert_eq!(rate(&Meter::default(), Zone::Remote), None);
     let meter = limited(Direction::Down, LIMIT, true);

@@ -1,4 +1,4 @@
-//! One connection's share: what is to be opened, and what the peer opened.
+//! Opens and accepts raw substreams on one connection.
 
 use std::{
     collections::VecDeque,
@@ -19,17 +19,18 @@ use opus_core::NodeId;
 use super::Opening;
 use crate::opens::Opens;
 
-/// Substreams that an honest peer has open at a time: one, and the one that replaces it.
+/// Concurrent substreams of an honest peer: the current one and its replacement.
 const OPENS: u32 = 2;
 
-/// See the module. Made by [`super::Behaviour`] only.
+/// The connection handler. Created only by [`super::Behaviour`].
 #[derive(Debug)]
 pub struct Handler {
     peer: NodeId,
     protocol: StreamProtocol,
-    /// To be asked for.
+    /// Requests not yet passed to the connection.
     wanted: VecDeque<Opening>,
-    /// Asked for. All are alike: which of them gets which substream does not matter.
+    /// Requests in progress. They are interchangeable, so substreams may arrive in any order.
+    // RENAME asked requested
     asked: VecDeque<Opening>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opens: Opens,
@@ -55,7 +56,11 @@ impl Handler {
         if !self.opens.take() {
             tracing::debug!(peer = ?self.peer, protocol = %self.protocol, "too many substreams");
         } else if self.inbound.try_send((self.peer, stream)).is_err() {
-            tracing::debug!(peer = ?self.peer, protocol = %self.protocol, "nobody takes it");
+            tracing::debug!(
+                peer = ?self.peer,
+                protocol = %self.protocol,
+                "inbound substream dropped: queue full or closed"
+            );
         }
     }
 }
@@ -100,7 +105,7 @@ impl ConnectionHandler for Handler {
             ConnectionEvent::FullyNegotiatedInbound(event) => self.on_inbound(event.protocol),
             ConnectionEvent::FullyNegotiatedOutbound(event) => {
                 if let Some(opening) = self.asked.pop_front() {
-                    // Who gave up gets none.
+                    // The caller may have given up.
                     drop(opening.send(event.protocol));
                 }
             }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::frames::{self, Behaviour, FRAME_BYTES_MAX, put_frame};
 
-/// Frame `index` of a series: its number, and bytes and a length that follow from it.
+/// A frame that starts with `index`, and whose length and content derive from it.
 fn frame(index: u64) -> Bytes {
     let length = usize::try_from(index * 2_654_435_761 % 1_200).unwrap();
     let mut bytes = index.to_le_bytes().to_vec();
@@ -31,7 +31,8 @@ async fn until_received(node: &Node, count: usize) {
         .await;
 }
 
-/// Both send `count` frames, from threads of their own or not, and get the other's in order.
+/// Both nodes send `count` frames, optionally from separate threads, and must receive them in
+/// order.
 async fn both_ways(over: Over, count: u64, threads: bool) {
     let (a, b) = Node::connected_pair(over).await;
     for (from, to) in [(&a, &b), (&b, &a)] {
@@ -58,11 +59,11 @@ async fn both_ways(over: Over, count: u64, threads: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_thousand_frames_arrive_whole_and_in_order() {
+async fn many_frames_arrive_intact_and_in_order() {
     both_ways(Over::Memory, 100_000, false).await;
 }
 
-// In real time: a paused clock would leap while it waits for another thread.
+// Runs in real time, because a paused clock would jump ahead while waiting for another thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_from_other_threads_wake_the_channel() {
     both_ways(Over::Memory, 20_000, true).await;
@@ -98,7 +99,7 @@ async fn frames_keep_no_connection_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wanted_connection_carries_frames_after_a_long_silence() {
+async fn wanted_connection_carries_frames_after_idling() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     a.plane.send(b.id(), [frame(1)]);
     until_received(&b, 1).await;
@@ -121,15 +122,19 @@ async fn a_new_connection_brings_a_new_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_connections_are_one_channel_and_the_second_takes_over() {
+async fn channel_fails_over_to_the_second_connection() {
     let (a, b) = Node::pair(Over::Memory).await;
     a.swarm.dial(b.swarm.address.clone()).await;
     b.swarm.dial(a.swarm.address.clone()).await;
     a.swarm
-        .until("there are two", async || a.swarm.connections().await == 2)
+        .until("two connections exist", async || {
+            a.swarm.connections().await == 2
+        })
         .await;
     b.swarm
-        .until("there are two", async || b.swarm.connections().await == 2)
+        .until("two connections exist", async || {
+            b.swarm.connections().await == 2
+        })
         .await;
     a.command(Command::Dial(b.id())).await;
     a.plane.send(b.id(), [frame(0)]);
@@ -145,10 +150,10 @@ async fn two_connections_are_one_channel_and_the_second_takes_over() {
     let close = move |swarm: &mut libp2p::Swarm<_>| swarm.close_connection(used);
     assert!(a.swarm.with(close).await);
     a.swarm
-        .until("a is told", async || downs(&a) > a_downs)
+        .until("a sees the channel go down", async || downs(&a) > a_downs)
         .await;
     b.swarm
-        .until("b is told", async || downs(&b) > b_downs)
+        .until("b sees the channel go down", async || downs(&b) > b_downs)
         .await;
     a.plane.send(b.id(), [frame(1)]);
     b.plane.send(a.id(), [frame(1)]);
@@ -157,7 +162,7 @@ async fn two_connections_are_one_channel_and_the_second_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_never_reads_stops_the_fill_and_nothing_else() {
+async fn stalled_reader_stops_fills_but_keeps_the_channel() {
     let (node, hostile) = Hostile::and_node(FRAMES, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -165,13 +170,13 @@ async fn a_peer_that_never_reads_stops_the_fill_and_nothing_else() {
     node.plane.send(peer, frames);
     tokio::time::sleep(Duration::from_secs(5)).await;
     let filled = node.plane.state().filled;
-    // The muxer's window is 256 KiB, and two batches may be on their way.
+    // The muxer's window is 256 KiB, and two batches may be in flight.
     assert!((200_000..450_000).contains(&filled), "{filled}");
     assert!(node.plane.is_up(peer));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bad_length_or_a_refused_frame_breaks_the_channel() {
+async fn invalid_length_or_rejected_frame_breaks_the_channel() {
     let mut refused = BytesMut::new();
     put_frame(&mut refused, b"whatever");
     let too_long = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_le_bytes();
@@ -181,7 +186,9 @@ async fn a_bad_length_or_a_refused_frame_breaks_the_channel() {
         node.plane.strict.store(true, Relaxed);
         let mut stream = hostile.write(&node, FRAMES, bytes).await;
         node.swarm
-            .until("it is told", async || !node.violations().is_empty())
+            .until("a violation is reported", async || {
+                !node.violations().is_empty()
+            })
             .await;
         let up_down_up = [true, false, true].map(|up| (peer, up));
         assert_eq!(node.plane.state().channels, up_down_up);
@@ -211,11 +218,13 @@ async fn a_second_substream_is_a_new_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_frame_substreams_are_refused_and_told() {
+async fn reports_a_flood_of_frame_substreams() {
     let (node, hostile) = Hostile::and_node(FRAMES, Accepts::AndHolds).await;
     hostile.request(&node, FRAMES, 1_000).await;
     node.swarm
-        .until("it is told", async || !node.violations().is_empty())
+        .until("a violation is reported", async || {
+            !node.violations().is_empty()
+        })
         .await;
     let flood = frames::Event::Violated {
         peer: hostile.swarm.id,
@@ -225,7 +234,7 @@ async fn a_thousand_frame_substreams_are_refused_and_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_without_frames_goes_down_once_there_is_something_to_send() {
+async fn channel_to_unsupported_peer_closes_on_first_send() {
     let (node, hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;

@@ -1,5 +1,4 @@
-//! Connections through a circuit relay: messages for most machines, neither messages for a machine
-//! that is `direct_only` nor frames.
+//! Relayed connections carry messages, except those of `direct_only` machines, and never frames.
 
 use std::sync::Arc;
 
@@ -46,7 +45,7 @@ struct Node {
 /// The keypair of the relay.
 const RELAY: u8 = 9;
 
-/// Runs all until they have had time for everything that a test waits for.
+/// Runs the nodes and the relay long enough for all pending work to finish.
 async fn settle(nodes: &mut [Node; 2], relay: &mut Swarm<relay::Behaviour>) {
     let quiet = tokio::time::sleep(IDLE / 4);
     tokio::pin!(quiet);

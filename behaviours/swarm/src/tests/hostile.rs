@@ -29,12 +29,12 @@ pub(super) const TOY: StreamProtocol = StreamProtocol::new(Toy::PROTOCOL);
 pub(super) const FRAMES: StreamProtocol = StreamProtocol::new(frames::PROTOCOL);
 pub(super) const NEITHER: StreamProtocol = StreamProtocol::new("/hostile/1");
 
-/// What becomes of substreams that the honest node opens.
+/// How the hostile peer treats inbound substreams.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Accepts {
     /// Held and never read.
     AndHolds,
-    /// Dropped at once.
+    /// Dropped immediately.
     AndDrops,
 }
 
@@ -105,7 +105,7 @@ impl Hostile {
     ) -> Stream {
         let mut stream = self.open(node, protocol).await;
         stream.write_all(bytes).await.unwrap();
-        // The node may have closed it already for what it read.
+        // The node may already have closed the substream in response.
         stream.flush().await.ok();
         stream
     }

@@ -1,4 +1,4 @@
-//! Swarms in tasks of their own, and how a test looks at them.
+//! Runs swarms in their own tasks and lets tests inspect them.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{Behaviour, Clock, Config, Event, Stats, frames, node_id, peer_id};
 
-/// What every node of these tests is.
+/// The behaviour of a test node.
 #[derive(NetworkBehaviour)]
 pub(super) struct Whole {
     pub(super) book: Book,
@@ -66,20 +66,20 @@ pub(super) enum Over {
     Quic,
 }
 
-/// After this long without a reason to stay, a connection closes.
+/// Idle timeout of connections.
 pub(super) const IDLE: Duration = Duration::from_secs(10);
 
 pub(super) fn keypair(index: u8) -> Keypair {
     Keypair::ed25519_from_bytes([index + 1; 32]).unwrap()
 }
 
-/// Runs `behaviour` as node `index`; `heard` is called with each of its events.
+/// Runs `behaviour` as node `index`, and calls `on_event` with each of its events.
 pub(super) async fn run<B: NetworkBehaviour + Send>(
     index: u8,
     over: Over,
     changed: watch::Sender<u64>,
     behaviour: B,
-    mut heard: impl FnMut(B::ToSwarm) + Send + 'static,
+    mut on_event: impl FnMut(B::ToSwarm) + Send + 'static,
 ) -> Running<B>
 where
     THandler<B>: Send,
@@ -109,17 +109,17 @@ where
         }
     };
     let (jobs, mut todo) = mpsc::channel::<Job<B>>(64);
-    let teller = changed.clone();
+    let notifier = changed.clone();
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 event = swarm.select_next_some() => {
                     if let SwarmEvent::Behaviour(event) = event {
-                        heard(event);
+                        on_event(event);
                     }
-                    teller.send_modify(|version| *version += 1);
+                    notifier.send_modify(|version| *version += 1);
                 }
-                // No change to tell: a test that looks would wake itself for ever.
+                // Jobs do not signal a change, or a polling test would wake itself forever.
                 job = todo.recv() => match job {
                     Some(job) => job(&mut swarm),
                     None => return,
@@ -154,7 +154,7 @@ where
 }
 
 impl<B: NetworkBehaviour> Running<B> {
-    /// Does something with the swarm, in its task.
+    /// Runs `job` on the swarm, in its task.
     pub(super) async fn with<R: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Swarm<B>) -> R + Send + 'static,
@@ -165,7 +165,7 @@ impl<B: NetworkBehaviour> Running<B> {
         answered.await.unwrap()
     }
 
-    /// Waits until `holds`, looking again whenever a swarm or a plane did something.
+    /// Waits until `holds` returns true. Checks again after each change in a swarm or plane.
     pub(super) async fn until(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
         let mut changes = self.changed.subscribe();
         let wait = async {
@@ -177,10 +177,10 @@ impl<B: NetworkBehaviour> Running<B> {
                 changes.changed().await.unwrap();
             }
         };
-        // A day of virtual time; in real time, a hang.
+        // One day of virtual time, or 30 s of real time.
         let limit = Duration::from_secs(if tokio_is_paused() { 86_400 } else { 30 });
         let waited = tokio::time::timeout(limit, wait).await;
-        assert!(waited.is_ok(), "waited in vain until {what}");
+        assert!(waited.is_ok(), "timed out waiting until {what}");
     }
 
     pub(super) async fn connections(&self) -> u32 {
@@ -217,12 +217,12 @@ impl Node {
         let events = Arc::new(Mutex::new(Vec::new()));
         let violations = Arc::new(Mutex::new(Vec::new()));
         let (events_in, violations_in) = (Arc::clone(&events), Arc::clone(&violations));
-        let heard = move |event| match event {
+        let on_event = move |event| match event {
             WholeEvent::Book(never) => match never {},
             WholeEvent::Toy(event) => events_in.lock().unwrap().push(event),
             WholeEvent::Frames(event) => violations_in.lock().unwrap().push(event),
         };
-        let swarm = run(index, over, changed.clone(), behaviour, heard).await;
+        let swarm = run(index, over, changed.clone(), behaviour, on_event).await;
         Self {
             swarm,
             plane,
@@ -275,7 +275,7 @@ impl Node {
         self.swarm.with(used).await.unwrap()
     }
 
-    /// What the machine and its adapter said so far.
+    /// The events of the machine and its adapter so far.
     pub(super) fn events(&self) -> Vec<Event<toy::Event>> {
         self.events.lock().unwrap().clone()
     }
@@ -292,7 +292,8 @@ impl Node {
             .count()
     }
 
-    /// The numbers heard so far, in order.
+    /// The numbers of the received messages, in order.
+    // RENAME heard received_numbers
     pub(super) fn heard(&self) -> Vec<u64> {
         let number = |event: Event<toy::Event>| match event {
             Event::Machine(toy::Event::Heard(_, number)) => Some(number),
@@ -306,7 +307,7 @@ impl Node {
     }
 
     pub(super) async fn until_events(&self, event: toy::Event, count: usize) {
-        let what = format!("{event:?} was told {count} times");
+        let what = format!("{event:?} was reported {count} times");
         self.swarm
             .until(&what, async || self.count(&event) >= count)
             .await;

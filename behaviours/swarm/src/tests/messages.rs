@@ -11,6 +11,7 @@ use super::{
 };
 use crate::Event as SwarmOutput;
 
+// RENAME say send_numbers
 async fn say(from: &Node, to: &Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let command = Command::Say(to.id(), message(number), Lane::Control);
@@ -56,17 +57,17 @@ async fn a_timer_fires_when_it_is_due() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dial_without_an_address_fails_and_may_be_repeated() {
+async fn dial_without_address_fails_and_can_be_repeated() {
     let (a, _b) = Node::pair(Over::Memory).await;
-    let stranger = opus_core::NodeId([77; 32]);
-    a.command(Command::Dial(stranger)).await;
-    a.until_event(Event::DialFailed(stranger)).await;
-    a.command(Command::Dial(stranger)).await;
-    a.until_events(Event::DialFailed(stranger), 2).await;
+    let unknown = opus_core::NodeId([77; 32]);
+    a.command(Command::Dial(unknown)).await;
+    a.until_event(Event::DialFailed(unknown)).await;
+    a.command(Command::Dial(unknown)).await;
+    a.until_events(Event::DialFailed(unknown), 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dial_to_a_connected_peer_is_answered_at_once() {
+async fn dial_to_connected_peer_succeeds_immediately() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     b.command(Command::Dial(a.id())).await;
     b.until_events(Event::Connected(a.id()), 2).await;
@@ -74,7 +75,7 @@ async fn a_dial_to_a_connected_peer_is_answered_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_lost_connection_both_are_told_and_a_new_dial_works() {
+async fn reports_disconnection_at_both_ends_and_reconnects() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     say(&a, &b, 0..1).await;
     b.until_event(Event::Heard(a.id(), 0)).await;
@@ -92,7 +93,7 @@ async fn after_a_lost_connection_both_are_told_and_a_new_dial_works() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wish_at_one_end_keeps_the_connection_and_its_release_closes_it() {
+async fn dial_keeps_the_connection_open_until_release() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     tokio::time::sleep(IDLE * 20).await;
     assert_eq!(b.count(&Event::Disconnected(a.id())), 0);
@@ -103,7 +104,7 @@ async fn a_wish_at_one_end_keeps_the_connection_and_its_release_closes_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_only_answered_each_other_part() {
+async fn unwanted_connection_closes_when_idle() {
     let (a, b) = Node::pair(Over::Memory).await;
     a.swarm.dial(b.swarm.address.clone()).await;
     a.until_event(Event::Connected(b.id())).await;
@@ -116,12 +117,14 @@ async fn two_nodes_that_only_answered_each_other_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_connections_dialled_at_once_one_is_used_by_both_and_the_other_closes() {
+async fn simultaneous_dials_converge_on_one_connection() {
     let (a, b) = Node::pair(Over::Memory).await;
     a.swarm.dial(b.swarm.address.clone()).await;
     b.swarm.dial(a.swarm.address.clone()).await;
     a.swarm
-        .until("there are two", async || a.swarm.connections().await == 2)
+        .until("two connections exist", async || {
+            a.swarm.connections().await == 2
+        })
         .await;
     a.command(Command::Dial(b.id())).await;
     b.command(Command::Dial(a.id())).await;
@@ -142,12 +145,14 @@ async fn of_two_connections_dialled_at_once_one_is_used_by_both_and_the_other_cl
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_used_connection_closes_the_other_takes_over_unnoticed() {
+async fn failover_to_second_connection_is_transparent() {
     let (a, b) = Node::pair(Over::Memory).await;
     a.swarm.dial(b.swarm.address.clone()).await;
     b.swarm.dial(a.swarm.address.clone()).await;
     a.swarm
-        .until("there are two", async || a.swarm.connections().await == 2)
+        .until("two connections exist", async || {
+            a.swarm.connections().await == 2
+        })
         .await;
     a.command(Command::Dial(b.id())).await;
     say(&a, &b, 0..1).await;
@@ -167,7 +172,7 @@ async fn when_the_used_connection_closes_the_other_takes_over_unnoticed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_without_the_protocol_is_gone_for_the_machine() {
+async fn peer_without_the_protocol_counts_as_disconnected() {
     let (node, hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -179,7 +184,7 @@ async fn a_peer_without_the_protocol_is_gone_for_the_machine() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_drops_every_substream_is_gone_after_five_reopenings() {
+async fn disconnects_after_five_failed_reopenings() {
     let (node, hostile) = Hostile::and_node(TOY, Accepts::AndDrops).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -192,7 +197,7 @@ async fn a_peer_that_drops_every_substream_is_gone_after_five_reopenings() {
     assert_eq!(node.stats().await.broken, 6);
 }
 
-/// What no honest peer writes to a substream of the toy's protocol.
+/// Invalid byte sequences for the test protocol.
 fn malformed() -> Vec<Vec<u8>> {
     let framed = |body: &[u8]| {
         let length = u32::try_from(body.len()).unwrap();
@@ -211,7 +216,7 @@ fn malformed() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn malformed_bytes_close_the_substream_and_four_times_the_connection() {
+async fn bans_peer_after_four_malformed_substreams() {
     for (index, bytes) in malformed().into_iter().enumerate() {
         let (node, mut hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
         let peer = hostile.swarm.id;
@@ -242,7 +247,7 @@ async fn malformed_bytes_close_the_substream_and_four_times_the_connection() {
     }
 }
 
-/// Offence, score, whether it cost the connection.
+/// Each penalty as offence, score and whether it led to a ban.
 fn penalties(node: &Node) -> Vec<(Offence, u32, bool)> {
     let penalty = |event| match event {
         SwarmOutput::Penalised {
@@ -257,7 +262,7 @@ fn penalties(node: &Node) -> Vec<(Offence, u32, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_fades() {
+async fn ban_expires() {
     let (node, hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -299,7 +304,7 @@ async fn a_second_substream_replaces_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn for_a_peer_that_never_reads_the_oldest_messages_are_dropped() {
+async fn drops_oldest_messages_for_a_stalled_reader() {
     let (node, hostile) = Hostile::and_node(TOY, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -323,7 +328,7 @@ async fn for_a_peer_that_never_reads_the_oldest_messages_are_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_own_message_beyond_the_limit_is_not_sent() {
+async fn does_not_send_oversized_message() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     let large = super::toy::Message {
         number: 1,
@@ -337,7 +342,7 @@ async fn an_own_message_beyond_the_limit_is_not_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_of_a_hostile_peer_do_not_touch_its_messages() {
+async fn invalid_frames_do_not_affect_messages() {
     let (node, mut hostile) = Hostile::and_node(FRAMES, Accepts::AndHolds).await;
     let _bad = hostile.write(&node, FRAMES, &[0xff; 100]).await;
     let body = codec::encode(&message(5));

@@ -1,4 +1,4 @@
-//! A plane that queues what it is given and keeps what it gets.
+//! A test plane that queues outgoing frames and records incoming ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,7 +20,8 @@ pub(super) struct TestPlane {
     pub(super) changed: watch::Sender<u64>,
     /// Refuses all frames.
     pub(super) strict: AtomicBool,
-    /// Leaves loose frames to stripes alone, as if the first substream were stuck.
+    /// Sends reorderable frames only on stripes, as if the main substream were blocked.
+    // RENAME apart stripes_only
     pub(super) apart: AtomicBool,
 }
 
@@ -28,12 +29,12 @@ pub(super) struct TestPlane {
 pub(super) struct State {
     wakes: BTreeMap<NodeId, Wake>,
     queues: BTreeMap<NodeId, VecDeque<Bytes>>,
-    /// Frames that may overtake each other.
+    /// Frames that may be reordered.
     loose: BTreeMap<NodeId, VecDeque<Bytes>>,
-    /// Most stripes that took frames at once.
+    /// Maximum number of stripes in one fill.
     pub(super) stripes: usize,
     pub(super) received: Vec<(NodeId, Bytes)>,
-    /// In order: up or down.
+    /// Channel events in order: `true` for up, `false` for down.
     pub(super) channels: Vec<(NodeId, bool)>,
     /// Bytes given to `fill`.
     pub(super) filled: usize,
@@ -62,7 +63,7 @@ impl TestPlane {
         }
     }
 
-    /// The same for frames that may overtake each other.
+    /// Like `send`, for frames that may be reordered.
     pub(super) fn send_loose(&self, peer: NodeId, frames: impl IntoIterator<Item = Bytes>) {
         let mut state = self.state();
         state.loose.entry(peer).or_default().extend(frames);
@@ -75,6 +76,7 @@ impl TestPlane {
         self.state().wakes.contains_key(&peer)
     }
 
+    // RENAME tell notify
     fn tell(&self) {
         self.changed.send_modify(|version| *version += 1);
     }
@@ -128,7 +130,10 @@ impl Plane for TestPlane {
     }
 
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], _budget: usize) -> bool {
-        assert!(outs.iter().all(BytesMut::is_empty), "they take more");
+        assert!(
+            outs.iter().all(BytesMut::is_empty),
+            "stripe buffers must be empty"
+        );
         let mut state = self.state();
         state.stripes = state.stripes.max(outs.len());
         let queue = state.loose.entry(peer).or_default();

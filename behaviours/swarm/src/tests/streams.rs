@@ -1,4 +1,4 @@
-//! Substreams for bytes, between two swarms.
+//! Raw byte streams between two swarms.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -13,14 +13,14 @@ use crate::{
     streams::{Behaviour, Inbound},
 };
 
-/// What these nodes are.
+/// The behaviour of a test node.
 #[derive(NetworkBehaviour)]
 struct Plain {
     book: Book,
     streams: Behaviour,
 }
 
-/// A node, and what peers open to it.
+/// Starts a node, and returns it with its inbound substreams.
 async fn node(
     index: u8,
     protocol: &'static str,
@@ -34,17 +34,17 @@ async fn node(
         book: Book::default(),
         streams,
     };
-    let heard = |event| match event {
+    let on_event = |event| match event {
         PlainEvent::Book(never) | PlainEvent::Streams(never) => {
             let never: Infallible = never;
             match never {}
         }
     };
-    let running = run(index, Over::Memory, changed.clone(), behaviour, heard).await;
+    let running = run(index, Over::Memory, changed.clone(), behaviour, on_event).await;
     (running, inbound)
 }
 
-/// `from` knows where `to` is.
+/// Adds the address of `to` to the address book of `from`.
 async fn introduce(from: &Running<Plain>, to: &Running<Plain>) {
     let (peer, address) = (peer_id(&to.id), to.address.clone());
     let learn = move |swarm: &mut libp2p::Swarm<Plain>| {
@@ -61,7 +61,7 @@ async fn open(from: &Running<Plain>, to: NodeId) -> Option<Stream> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_pass_both_ways_for_as_long_as_the_substream_lives() {
+async fn substream_carries_bytes_both_ways_until_dropped() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;
     let (b, mut opened) = node(1, "/test/1", &changed).await;
@@ -71,21 +71,21 @@ async fn bytes_pass_both_ways_for_as_long_as_the_substream_lives() {
     ours.flush().await.unwrap();
     let (from, mut theirs) = opened.next().await.unwrap();
     assert_eq!(from, a.id);
-    let mut heard = [0; 5];
-    theirs.read_exact(&mut heard).await.unwrap();
-    assert_eq!(&heard, b"hello");
+    let mut received = [0; 5];
+    theirs.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"hello");
 
     tokio::time::sleep(IDLE * 20).await;
     theirs.write_all(b"still").await.unwrap();
     theirs.flush().await.unwrap();
-    ours.read_exact(&mut heard).await.unwrap();
-    assert_eq!(&heard, b"still");
-    // A second one takes the connection that is there.
+    ours.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"still");
+    // A second substream reuses the connection.
     let second = open(&a, b.id).await.expect("over the same connection");
     assert_eq!(a.connections().await, 1);
 
     drop((ours, theirs, second, opened));
-    a.until("it ends", async || a.connections().await == 0)
+    a.until("the connection closes", async || a.connections().await == 0)
         .await;
 }
 
@@ -94,9 +94,9 @@ async fn open_fails_without_address_or_protocol() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;
     let (b, _) = node(1, "/test/2", &changed).await;
-    assert!(open(&a, b.id).await.is_none(), "nobody knows where it is");
+    assert!(open(&a, b.id).await.is_none(), "address unknown");
     introduce(&a, &b).await;
-    assert!(open(&a, b.id).await.is_none(), "it speaks something else");
+    assert!(open(&a, b.id).await.is_none(), "protocol unsupported");
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,7 +120,7 @@ async fn inbound_substreams_are_rate_limited() {
     introduce(&a, &b).await;
     let mut kept = Vec::new();
     for _ in 0..100 {
-        // Lazily negotiated: whether the peer takes it shows with the first bytes.
+        // Negotiation is lazy, so a refusal shows only with the first bytes.
         if let Some(mut stream) = open(&a, b.id).await
             && stream.write_all(b"x").await.is_ok()
         {

@@ -1,4 +1,4 @@
-//! Further substreams over QUIC, for frames that may overtake each other.
+//! Stripes over QUIC, for frames that may be reordered.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -20,13 +20,13 @@ fn frames(numbers: std::ops::Range<u64>) -> impl Iterator<Item = Bytes> {
 
 async fn until_received(node: &Node, count: usize) {
     node.swarm
-        .until("all frames came", async || {
+        .until("all frames arrived", async || {
             node.plane.state().received.len() >= count
         })
         .await;
 }
 
-/// The numbers of what arrived, in the order of arrival.
+/// The numbers of the received frames, in arrival order.
 fn numbers(node: &Node) -> Vec<u64> {
     let state = node.plane.state();
     let first = |bytes: &Bytes| u64::from_le_bytes(bytes[..8].try_into().unwrap());
@@ -38,7 +38,7 @@ fn numbers(node: &Node) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_quic_loose_frames_have_eight_stripes_and_the_others_keep_their_order() {
+async fn quic_uses_eight_stripes_and_preserves_ordered_frames() {
     let (a, b) = Node::connected_pair(Over::Quic).await;
     for turn in 0..100 {
         a.plane
@@ -58,10 +58,10 @@ async fn over_quic_loose_frames_have_eight_stripes_and_the_others_keep_their_ord
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stripes_take_all_that_waits_for_them_while_the_first_substream_is_stuck() {
+async fn stripes_drain_while_main_substream_is_blocked() {
     let (a, b) = Node::connected_pair(Over::Quic).await;
     a.plane.apart.store(true, Relaxed);
-    // One call for all: many times what the stripes are given at once.
+    // A single wake for many more frames than one fill takes.
     a.plane.send_loose(b.id(), frames(0..500));
     until_received(&b, 500).await;
     assert_eq!(BTreeSet::from_iter(numbers(&b)), (0..500).collect());
@@ -79,14 +79,14 @@ async fn over_tcp_all_frames_share_one_substream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_without_stripes_is_sent_all_over_the_first_substream() {
+async fn uses_main_substream_if_peer_lacks_stripes() {
     let (node, hostile) = Hostile::and_node_over(Over::Quic, FRAMES, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
     for number in 0..100 {
         node.plane.send_loose(peer, frames(number..number + 1));
         let sent = usize::try_from(number + 1).unwrap() * 164;
-        // The plane tells nobody that it was asked.
+        // The plane does not signal fills, so poll for them.
         let filled = async {
             while node.plane.state().filled < sent {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -100,7 +100,7 @@ async fn a_peer_without_stripes_is_sent_all_over_the_first_substream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stripe_that_ends_takes_nobody_with_it_and_a_bad_length_on_one_breaks_the_channel() {
+async fn channel_survives_closed_stripe_but_not_invalid_length() {
     let (node, mut hostile) = Hostile::and_node_over(Over::Quic, FRAMES, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -116,9 +116,9 @@ async fn a_stripe_that_ends_takes_nobody_with_it_and_a_bad_length_on_one_breaks_
     let _bad = hostile.write(&node, STRIPE, &[0xff; 8]).await;
     let up_down_up = [true, false, true].map(|up| (peer, up));
     let broke = async || {
-        let is_told = node.violations().len() == 1;
-        is_told && node.plane.state().channels == up_down_up
+        let is_reported = node.violations().len() == 1;
+        is_reported && node.plane.state().channels == up_down_up
     };
-    node.swarm.until("it broke", broke).await;
+    node.swarm.until("the channel broke", broke).await;
     drop(first);
 }

@@ -1,4 +1,4 @@
-//! A machine that does what it is told and tells what it hears.
+//! A test machine that turns commands into outputs and reports its inputs as events.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,6 +17,7 @@ pub(super) struct Toy {
 pub(super) enum Command {
     Dial(NodeId),
     Release(NodeId),
+    // RENAME Say Send
     Say(NodeId, Message, Lane),
     Penalise(NodeId, Offence),
     AlarmIn(Duration),
@@ -47,6 +48,7 @@ pub(super) enum Event {
     Connected(NodeId),
     Disconnected(NodeId),
     DialFailed(NodeId),
+    // RENAME Heard Received
     Heard(NodeId, u64),
     Alarm(Time),
 }
