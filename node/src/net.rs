@@ -1,4 +1,4 @@
-//! The network side of a node: transports, addresses, limits, neighbours, the composed behaviour.
+//! The node's network layer: transports, addresses, limits, neighbours and the composed behaviour.
 
 pub mod addr;
 mod ahead;

@@ -11,15 +11,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 use opus_core::Hint;
 
-/// Most addresses in one hint.
+/// Maximum addresses per hint.
 const HINT_ADDRESSES_MAX: usize = 2;
 
 /// Marks the datagram port in the last two bytes of a hint. Older readers take it for an excessive
 /// length and stop there.
 const PORT_MARK: u8 = 255;
 
-/// Writes up to two addresses, each with a length byte in front, without their `/p2p` part, and the
-/// port at which the node takes datagrams, if it does.
+/// Encodes up to two length-prefixed addresses without their `/p2p` part, followed by the datagram
+/// port, if any.
 pub fn hint_of(addresses: &[Multiaddr], port: Option<u16>) -> Hint {
     let mut bytes = Vec::new();
     let tail = port.map(|port| [&[PORT_MARK], &port.to_be_bytes()[..]].concat());
@@ -41,23 +41,25 @@ pub fn addresses_of(hint: &Hint) -> Vec<Multiaddr> {
     read(hint).0
 }
 
-/// Where the node of a hint takes datagrams: the port of the hint at each of its addresses.
+/// The datagram addresses in a hint: each of its IP addresses with its datagram port.
+// RENAME-PUB places_of datagram_addresses_of
 pub fn places_of(hint: &Hint) -> Vec<SocketAddr> {
     let (addresses, port) = read(hint);
     let Some(port) = port else {
         return Vec::new();
     };
-    let mut places: Vec<SocketAddr> = Vec::new();
-    // At the address of a circuit is the relay, not the node.
+    let mut sockets: Vec<SocketAddr> = Vec::new();
+    // A circuit's IP address belongs to the relay, not to the node.
     for address in addresses.iter().filter(|address| !is_relayed(address)) {
-        let place = place_of(address, port).filter(|place| !places.contains(place));
-        places.extend(place);
+        let socket = place_of(address, port).filter(|socket| !sockets.contains(socket));
+        sockets.extend(socket);
     }
-    places
+    sockets
 }
 
-/// An address as one for datagrams. One within this process stands as one of `100::/64`, which no
-/// router forwards (RFC 6666).
+/// Combines the IP address of `address` with a datagram port. In-memory addresses map into
+/// `100::/64`, which routers discard (RFC 6666).
+// RENAME-PUB place_of datagram_address_of
 pub fn place_of(address: &Multiaddr, port: u16) -> Option<SocketAddr> {
     const DISCARD: u128 = 0x0100 << 112;
     let ip = if let Protocol::Memory(number) = address.iter().next()? {
@@ -102,7 +104,7 @@ pub fn peer_of(address: &Multiaddr) -> Option<PeerId> {
     }
 }
 
-/// The IP address in front, if the address starts with one.
+/// The leading IP address, if any.
 pub fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
     match address.iter().next() {
         Some(Protocol::Ip4(ip)) => Some(IpAddr::V4(ip)),
@@ -126,7 +128,7 @@ pub fn block_of(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether the address goes through somebody else's circuit relay.
+/// Whether the address goes through a circuit relay.
 pub fn is_relayed(address: &Multiaddr) -> bool {
     address
         .iter()
@@ -146,19 +148,19 @@ pub fn relay_of(address: &Multiaddr) -> Option<PeerId> {
     relay.filter(|_| parts.next() == Some(Protocol::P2pCircuit))
 }
 
-/// Whether the address leads to one machine wherever it is used: a public IP address.
+/// Whether the address has a public IP address, which is valid from any network.
 pub fn is_global(address: &Multiaddr) -> bool {
     ip_of(address).and_then(reach_of_ip) == Some(Reach::Global)
 }
 
-/// How far an address reaches.
+/// The scope of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// This machine only.
     Loopback,
     /// A private, shared, link-local or unique-local network.
     Private,
-    /// The world, or a name that only a resolver can judge.
+    /// A public address, or a DNS name, whose scope is unknown until it is resolved.
     Global,
     /// Within this process.
     Memory,
@@ -204,11 +206,11 @@ fn is_shared(ip: Ipv4Addr) -> bool {
     first == 100 && (64..128).contains(&second)
 }
 
-/// A network that an interface of this machine is in.
+/// The subnet of a local interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subnet {
     ip: IpAddr,
-    /// Bits that all addresses of the network share.
+    /// Prefix length, bits.
     prefix: u8,
 }
 
@@ -225,7 +227,7 @@ impl Subnet {
 
     /// Whether `other` is in this network.
     pub fn contains(self, other: IpAddr) -> bool {
-        let differ = match (self.ip, other) {
+        let common_bits = match (self.ip, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {
                 (own.to_bits() ^ other.to_bits()).leading_zeros()
             }
@@ -234,7 +236,7 @@ impl Subnet {
             }
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
         };
-        differ >= u32::from(self.prefix)
+        common_bits >= u32::from(self.prefix)
     }
 }
 
@@ -255,18 +257,18 @@ pub fn own_subnets() -> Vec<Subnet> {
 /// The policy for dialling and sharing addresses learned from peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Whatever is written: labs, tests, private networks.
+    /// All addresses. For labs, tests and private networks.
     Any,
     /// Loopback only: every listener of this node is on loopback.
     LoopbackOnly,
-    /// Global addresses, and private ones in these networks, which are our own.
+    /// Global addresses, and private ones in the node's own subnets.
     GlobalAndOwn(Vec<Subnet>),
     /// Global addresses only.
     GlobalOnly,
 }
 
 impl Policy {
-    /// Whether an address learned from a peer may be dialled. Of a circuit this judges the relay's
+    /// Whether an address learned from a peer may be dialled. For a circuit, checks the relay's
     /// address.
     pub fn allows(&self, address: &Multiaddr) -> bool {
         let Some(reach) = reach_of(address) else {
@@ -292,7 +294,7 @@ impl Policy {
     }
 }
 
-/// Link-local addresses mean nothing without an interface, which multiaddresses do not name.
+/// Link-local addresses are unusable without an interface, which a multiaddress cannot specify.
 fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_carries_two_addresses_and_not_the_peer() {
+    fn hint_carries_two_addresses_without_peer_id() {
         let peer = PeerId::random();
         let quic = addr("/ip4/203.0.113.9/udp/4801/quic-v1");
         let tcp = addr("/ip6/2001:db8::1/tcp/4801");
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_for_datagrams_takes_three_bytes_which_older_readers_pass_over() {
+    fn datagram_port_adds_three_bytes_that_older_readers_skip() {
         let addresses = [
             addr("/ip4/203.0.113.9/udp/4801/quic-v1"),
             addr("/ip6/2001:db8::1/tcp/4801"),
@@ -328,9 +330,9 @@ mod tests {
         let hint = hint_of(&addresses, Some(4_802));
         assert_eq!(hint.0.len(), hint_of(&addresses, None).0.len() + 3);
         assert_eq!(addresses_of(&hint), addresses);
-        let places = ["203.0.113.9:4802", "[2001:db8::1]:4802"].map(|text| text.parse().unwrap());
-        assert_eq!(places_of(&hint), places);
-        // As a length the mark is more than is left.
+        let sockets = ["203.0.113.9:4802", "[2001:db8::1]:4802"].map(|text| text.parse().unwrap());
+        assert_eq!(places_of(&hint), sockets);
+        // Read as a length, the mark exceeds the remaining bytes.
         assert!(usize::from(PORT_MARK) > Hint::BYTES_MAX);
         let name = format!("/dns/{}/tcp/1", "x".repeat(50));
         let full = hint_of(&[addr(&name), addr(&name)], Some(1));
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_hint_gives_what_is_good_in_it() {
+    fn keeps_valid_addresses_of_a_malformed_hint() {
         let good = hint_of(&[addr("/ip4/203.0.113.9/tcp/1")], None);
         let hint = Hint([&*good.0, &[200, 1, 2]].concat().into());
         assert_eq!(addresses_of(&hint), [addr("/ip4/203.0.113.9/tcp/1")]);
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_never_dials_a_private_address_it_was_told() {
+    fn server_never_dials_learned_private_addresses() {
         for text in [
             "/ip4/10.0.0.1/tcp/1",
             "/ip4/192.168.1.1/tcp/1",
@@ -393,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_has_room_for_two_circuits_and_the_port_for_datagrams() {
+    fn hint_fits_two_circuits_and_the_datagram_port() {
         let circuit = |ip: &str| {
             let relay = addr(&format!("/ip4/{ip}/udp/4801/quic-v1"));
             relay
@@ -403,15 +405,11 @@ mod tests {
         let circuits = [circuit("203.0.113.9"), circuit("198.51.100.7")];
         let hint = hint_of(&circuits, Some(4_802));
         assert_eq!(addresses_of(&hint), circuits);
-        assert_eq!(
-            places_of(&hint),
-            [],
-            "a relay takes no datagrams for others"
-        );
+        assert_eq!(places_of(&hint), [], "relays do not forward datagrams");
     }
 
     #[test]
-    fn a_loopback_node_speaks_to_loopback_only() {
+    fn loopback_node_dials_only_loopback() {
         assert!(Policy::LoopbackOnly.allows(&addr("/ip4/127.0.0.1/udp/1/quic-v1")));
         assert!(!Policy::LoopbackOnly.allows(&addr("/ip4/203.0.113.9/tcp/1")));
     }

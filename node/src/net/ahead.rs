@@ -1,8 +1,8 @@
-//! Fewer calls of the kernel for what comes in bursts.
+//! Read-ahead buffering, which reduces system calls during bursts.
 //!
-//! Noise asks for 8 KiB at once, and its messages are up to 64 KiB long. While reads come back
-//! full, the connection is read by 64 KiB instead. The first small read after a burst gives the
-//! buffer back.
+//! Noise reads 8 KiB at a time, although its messages are up to 64 KiB long. Once a read fills the
+//! caller's buffer, this wrapper reads 64 KiB at a time. The first small read after a burst frees
+//! the buffer.
 
 use std::{
     io,
@@ -12,16 +12,17 @@ use std::{
 
 use futures::{AsyncRead, AsyncWrite};
 
-/// Read at once while there is much: a message of Noise.
+/// Read size during a burst: one Noise message.
 const AHEAD: usize = 64 << 10;
-/// After a read of less than this the burst is over.
+/// A read shorter than this ends the burst.
 const BURST: usize = 4 << 10;
 
-/// A connection that is read ahead of its user.
+/// A connection with a read-ahead buffer.
 #[derive(Debug)]
+// RENAME Ahead ReadAhead
 pub(super) struct Ahead<T> {
     inner: T,
-    /// Empty while little comes.
+    /// Allocated only during a burst.
     buffer: Box<[u8]>,
     /// Range of the unread bytes in `buffer`.
     from: usize,
@@ -100,10 +101,10 @@ mod tests {
 
     use super::*;
 
-    /// Counts reads of a peer's bytes, of which at most `most` come at once.
+    /// A socket that counts its reads and returns at most `read_max` bytes from each.
     struct Socket {
         bytes: Cursor<Vec<u8>>,
-        most: usize,
+        read_max: usize,
         reads: usize,
     }
 
@@ -114,16 +115,17 @@ mod tests {
             buf: &mut [u8],
         ) -> Poll<io::Result<usize>> {
             self.reads += 1;
-            let most = self.most.min(buf.len());
-            Pin::new(&mut self.bytes).poll_read(cx, &mut buf[..most])
+            let read_max = self.read_max.min(buf.len());
+            Pin::new(&mut self.bytes).poll_read(cx, &mut buf[..read_max])
         }
     }
 
-    /// Reads `bytes` by 8 KiB; gives them, the calls that it took, and the buffer at the end.
-    fn read(bytes: &[u8], most: usize) -> (Vec<u8>, usize, usize) {
+    /// Reads `bytes` in 8 KiB parts. Returns the data, the number of socket reads and the final
+    /// buffer size.
+    fn read(bytes: &[u8], read_max: usize) -> (Vec<u8>, usize, usize) {
         let mut ahead = Ahead::new(Socket {
             bytes: Cursor::new(bytes.to_vec()),
-            most,
+            read_max,
             reads: 0,
         });
         let (mut all, mut part) = (Vec::new(), [0; 8 << 10]);
@@ -137,13 +139,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_bytes_come_in_order(
+        fn delivers_all_bytes_in_order(
             bytes in prop::collection::vec(any::<u8>(), 0..300_000),
-            most in 1..100_000_usize,
+            read_max in 1..100_000_usize,
         ) {
-            // A byte at a time would take long and tell no more.
-            let most = most.max(bytes.len() / 1_000).max(1);
-            prop_assert_eq!(read(&bytes, most).0, bytes);
+            // Single-byte reads would be slow without adding coverage.
+            let read_max = read_max.max(bytes.len() / 1_000).max(1);
+            prop_assert_eq!(read(&bytes, read_max).0, bytes);
         }
     }
 

@@ -1,5 +1,4 @@
-//! The node's composed behaviour: limits first, then libp2p's own protocols, then ours, then
-//! frames.
+//! The node's composed behaviour. The order is limits, libp2p's protocols, Opus protocols, frames.
 
 use std::{
     num::{NonZeroU32, NonZeroUsize},
@@ -36,6 +35,7 @@ use crate::{data::Data, tunnel::PROTOCOL as TUNNEL_PROTOCOL};
 /// Interval of libp2p's pings, which supply RTTs for `peers` and detect dead unused connections.
 /// The machines detect failures within seconds themselves. More frequent pings made up over half of
 /// the idle traffic.
+// RENAME PING_EVERY PING_INTERVAL
 const PING_EVERY: Duration = Duration::from_secs(30);
 
 /// All protocols of a node: the control plane and frames.
@@ -45,13 +45,13 @@ pub struct Behaviour {
     frames: frames::Behaviour<Data>,
 }
 
-/// A protocol of libp2p that may be off: then a connection has no room for it.
+/// An optional libp2p protocol. When disabled, it takes no memory in a connection.
 type Optional<B> = Toggle<Quiet<B>>;
 
 /// All protocols except frames. Field order is poll order, so limits deny a connection first.
 ///
-/// In groups, because each field's types name those of all fields before it in its struct: with all
-/// nineteen in one, the compiler wrote 134 MB of names.
+/// The fields are grouped, because the types of each field spell out those of all earlier fields.
+/// With all nineteen in one struct, the compiler generated 134 MB of type names.
 #[derive(NetworkBehaviour)]
 pub struct Control {
     /// Connection management.
@@ -72,7 +72,7 @@ pub struct Links {
     pub peers: peers::Behaviour,
     identify: identify::Behaviour,
     ping: ping::Behaviour,
-    /// Identities that run twice.
+    /// Detects identities that run twice.
     pub twins: twins::Behaviour,
 }
 
@@ -86,7 +86,7 @@ impl Links {
     }
 }
 
-/// Discovery and NAT traversal, each as the operator has it.
+/// Discovery and NAT traversal, each enabled by configuration.
 #[derive(NetworkBehaviour)]
 pub struct Reach {
     /// Peer discovery; hints only.
@@ -95,10 +95,10 @@ pub struct Reach {
     /// Tests whether this node can be dialled, and dials others for their tests. Version 1, because
     /// the client of version 2 tests each address once and never again.
     autonat: Optional<Claims<autonat::v1::Behaviour>>,
-    /// For released nodes, whose clients speak version 2 only.
+    /// Serves earlier releases, whose clients support only version 2.
     autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
     relay_client: Optional<relay::client::Behaviour>,
-    /// On while this node is proven public.
+    /// Enabled while this node is verified as public.
     pub relay_server: Optional<relay::Behaviour>,
     dcutr: Optional<dcutr::Behaviour>,
     upnp: Toggle<Claims<upnp::tokio::Behaviour>>,
@@ -107,21 +107,21 @@ pub struct Reach {
 /// The machines, each with a protocol of its own.
 #[derive(NetworkBehaviour)]
 pub struct Opus {
-    /// Paths.
+    /// Path measurements.
     pub probe: opus_swarm::Behaviour<Probe>,
     /// Cluster membership and aggregates.
     pub dicast: opus_swarm::Behaviour<Dicast>,
     /// Overlay edges.
     pub overlay: opus_swarm::Behaviour<Overlay>,
-    /// Decisions.
+    /// The site manager.
     pub site: opus_swarm::Behaviour<Site>,
-    /// Frames between nodes behind routers.
+    /// Frame relaying between nodes behind NATs.
     pub help: opus_swarm::Behaviour<Help>,
-    /// Slots.
+    /// Slot allocation.
     pub trader: opus_swarm::Behaviour<Trader>,
-    /// Programs that applications bring.
+    /// Transfer of application programs.
     pub fetch: opus_swarm::Behaviour<Fetch>,
-    /// Clients of services, on their way to a replica ([`crate::tunnel`]).
+    /// Tunnels from clients to service replicas ([`crate::tunnel`]).
     pub tunnels: streams::Behaviour,
 }
 
@@ -130,9 +130,9 @@ pub struct Opus {
 pub struct PublicQuota {
     /// Reservations: one idle connection each.
     pub reservations: usize,
-    /// Circuits at a time, each of [`CIRCUIT_BYTES_MAX`] and [`CIRCUIT_TIME_MAX`].
+    /// Maximum concurrent circuits, each limited by [`CIRCUIT_BYTES_MAX`] and [`CIRCUIT_TIME_MAX`].
     pub circuits: usize,
-    /// Dials a second, for tests whether others can be reached.
+    /// Dial-backs per second for the reachability tests of other nodes.
     pub dial_backs_per_s: usize,
 }
 
@@ -151,21 +151,21 @@ impl PublicQuota {
     };
 }
 
-/// Enough for the control messages of two nodes; frames take other ways.
+/// Maximum bytes per circuit. Enough for control messages; frames do not use circuits.
 pub const CIRCUIT_BYTES_MAX: u64 = 4 << 20;
-/// See [`CIRCUIT_BYTES_MAX`].
+/// Maximum lifetime of a circuit.
 pub const CIRCUIT_TIME_MAX: Duration = Duration::from_secs(1_800);
 
 /// Which of libp2p's protocols run, and the limits.
 #[derive(Clone, Debug)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is a switch of its own for the operator"
+    reason = "each is an independent configuration switch"
 )]
 pub struct NetOptions {
     /// Nodes of another network are disconnected.
     pub network: String,
-    /// The site that the node is of, if it is of one.
+    /// The node's site, if any.
     pub site: Option<String>,
     /// Listen addresses.
     pub listen: Vec<Multiaddr>,
@@ -173,9 +173,9 @@ pub struct NetOptions {
     pub bootstrap: Vec<Multiaddr>,
     /// Peers from the previous run, each ending in `/p2p/ID`. Subject to the address policy.
     pub known: Vec<Multiaddr>,
-    /// Neighbours.
+    /// Size of the neighbour mesh.
     pub mesh: MeshConfig,
-    /// Established connections at most.
+    /// Maximum established connections.
     pub connections_max: u32,
     /// Limits per address block.
     pub address_limits: limits::AddressLimits,
@@ -187,28 +187,28 @@ pub struct NetOptions {
     pub upnp: bool,
     /// Ask others whether this node is reachable.
     pub autonat_client: bool,
-    /// Answer that question for others.
+    /// Test the reachability of other nodes on request.
     pub autonat_server: bool,
     /// Be reachable through others' circuit relays, for hole punching.
     pub relay_client: bool,
-    /// Be such a relay, while this node is proven public.
+    /// Act as a circuit relay while this node is verified as public.
     pub relay_server: bool,
-    /// Limits of what it does for others then.
+    /// Limits on these services to other nodes.
     pub lending: PublicQuota,
-    /// Behind a home router: private addresses of the own subnets are spoken to.
+    /// Whether the node is behind a home router, and may dial private addresses in its own subnets.
     pub home: bool,
-    /// Tell peers no listen addresses but confirmed ones.
+    /// Advertise only confirmed addresses to peers.
     pub hide_listen_addresses: bool,
     /// The operator's lists.
     pub lists: limits::Lists,
     /// Timeout for unused connections.
     pub idle_timeout: Duration,
-    /// Identify repeats after this time.
+    /// Interval between identify requests.
     pub identify_interval: Duration,
 }
 
 impl NetOptions {
-    /// Nothing but ping, identify and our own protocols: labs, tests, private networks.
+    /// Enables only ping, identify and the Opus protocols. For labs, tests and private networks.
     pub fn isolated() -> Self {
         Self {
             network: "main".to_owned(),
@@ -235,7 +235,7 @@ impl NetOptions {
         }
     }
 
-    /// What identify calls this network; peers that say otherwise are disconnected.
+    /// The protocol version sent in identify. Peers with a different one are disconnected.
     pub fn protocol_version(&self) -> String {
         format!("/opus/{}/1", self.network)
     }
@@ -250,7 +250,7 @@ impl std::fmt::Debug for Behaviour {
     }
 }
 
-/// libp2p's behaviours do not say what they hold.
+/// Implements `Debug` without fields, because libp2p's behaviours do not implement it.
 macro_rules! opaque {
     ($($name:ident)*) => {$(
         impl std::fmt::Debug for $name {
@@ -280,17 +280,17 @@ impl DerefMut for Behaviour {
 /// The machines and the data plane.
 #[derive(Debug)]
 pub struct Machines {
-    /// Paths.
+    /// Path measurements.
     pub probe: Probe,
     /// The hierarchy.
     pub dicast: Dicast,
     /// Overlay edges.
     pub overlay: Overlay,
-    /// Decisions.
+    /// The site manager.
     pub site: Site,
-    /// Slots.
+    /// Slot allocation.
     pub trader: Trader,
-    /// Programs that applications bring.
+    /// Transfer of application programs.
     pub fetch: Fetch,
     /// The data plane.
     pub data: std::sync::Arc<Data>,
@@ -301,9 +301,9 @@ pub struct Machines {
 pub const KAD_RECORDS_MAX: usize = 256;
 /// Four contacts with their address hints.
 const KAD_RECORD_BYTES_MAX: usize = 1_024;
-/// After this a record that was not written again is gone: three times as long as between two.
+/// Lifetime of a record: three times the republishing interval.
 pub const KAD_RECORD_TTL: Duration = Duration::from_secs(900);
-/// mDNS asks again after this time: a node that comes later is found within it.
+/// Interval between mDNS queries, which bounds the time to discover a new node.
 const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Behaviour {
@@ -408,10 +408,10 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
         .with_max_established_per_peer(Some(4))
 }
 
-/// The first test follows soon after the first connection. Two servers have to agree, and one that
-/// has answered rests. libp2p doubles the refresh interval of public nodes: so a change is noticed
-/// within four minutes. A test costs the server and a public node 17 kB each, because QUIC pads its
-/// handshake.
+/// The first test runs soon after the first connection. Two servers must agree, and each is
+/// throttled after a reply. libp2p doubles the refresh interval of public nodes, so a change is
+/// noticed within four minutes. A test costs the server and a public node 17 kB each, because QUIC
+/// pads its handshake.
 fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
     autonat::v1::Config {
         timeout: Duration::from_secs(30),
@@ -431,8 +431,8 @@ fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
     }
 }
 
-/// Off until this node is proven public. Rates are for many nodes behind one address that restart
-/// at once.
+/// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow
+/// many nodes behind one address to restart together.
 fn circuit_relay(me: PeerId, lending: PublicQuota) -> relay::Behaviour {
     const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
     const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
@@ -484,8 +484,8 @@ fn kademlia(
         .set_publication_interval(None)
         .set_caching(kad::Caching::Disabled)
         .disjoint_query_paths(true)
-        // The mesh asks when it is short of neighbours; a bootstrap of everybody every five
-        // minutes would connect small networks to a full mesh for a minute each time.
+        // The mesh queries when it needs neighbours. A bootstrap every five minutes would fully
+        // connect small networks for a minute each time.
         .set_periodic_bootstrap_interval(None)
         .set_replication_factor(NonZeroUsize::new(8).expect("8 is not 0"));
     let store = kad::store::MemoryStoreConfig {
@@ -496,7 +496,7 @@ fn kademlia(
     };
     let store = kad::store::MemoryStore::with_config(me, store);
     let mut behaviour = kad::Behaviour::with_config(me, store, config);
-    // By itself it would be a server from the first reservation at a relay on.
+    // In automatic mode, the first relay reservation would make this node a server.
     behaviour.set_mode(Some(mode.unwrap_or(kad::Mode::Client)));
     behaviour
 }
@@ -507,6 +507,8 @@ fn local_discovery(me: PeerId) -> Option<mdns::tokio::Behaviour> {
         ..mdns::Config::default()
     };
     mdns::tokio::Behaviour::new(config, me)
-        .inspect_err(|error| tracing::warn!(%error, "mDNS cannot start; nodes nearby stay unseen"))
+        .inspect_err(
+            |error| tracing::warn!(%error, "failed to start mDNS; local discovery is disabled"),
+        )
         .ok()
 }

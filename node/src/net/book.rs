@@ -1,4 +1,4 @@
-//! The address book: where peers may be reached, bounded and filtered.
+//! The address book: a bounded table of peer addresses, filtered by the address policy.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -8,25 +8,30 @@ use opus_core::Time;
 use super::addr::{Policy, is_relayed, relay_of, without_peer};
 
 /// Maximum datagram addresses per peer; a request goes to all. Overflow: evicts the oldest.
+// RENAME PLACES_MAX DATAGRAM_ADDRESSES_MAX
 const PLACES_MAX: usize = 3;
 /// Maximum peers. Overflow: evicts the least recently seen peer that is not configured.
 const PEERS_MAX: usize = 4_096;
-/// Most addresses a peer. Overflow: the oldest learned one goes.
+/// Maximum addresses per peer. Overflow: evicts the oldest learned one.
 const ADDRESSES_MAX: usize = 8;
 /// Wait after the first failed dial; doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest wait between two dials of one peer by this node's own wish to have neighbours.
+/// Maximum backoff between the mesh's dials to one peer.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Maximum backoff for a configured peer. It may be the only way into the network, and users expect
 /// recovery within 30 s of its return.
+// RENAME BACKOFF_WRITTEN_MAX BACKOFF_CONFIGURED_MAX
 const BACKOFF_WRITTEN_MAX: Duration = Duration::from_secs(8);
 
 /// How an address became known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Source AddressSource
 pub enum Source {
     /// From the local network: mDNS, or a peer that is connected over a private address.
+    // RENAME-PUB Near Local
     Near,
     /// From a hint, a record, or a peer elsewhere.
+    // RENAME-PUB Told Remote
     Told,
 }
 
@@ -38,12 +43,15 @@ struct Learned {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Written by the operator: dialled whatever the policy says, never evicted.
+    /// Configured addresses. They bypass the policy and are never evicted.
+    // RENAME written configured
     written: Vec<Multiaddr>,
     /// Learned from others, oldest first; each allowed by the policy.
     learned: Vec<Learned>,
     /// Datagram addresses allowed by the policy, newest last; at most [`PLACES_MAX`].
+    // RENAME places datagram_addresses
     places: Vec<SocketAddr>,
+    // RENAME heard last_seen
     heard: Time,
     failures: u32,
     retry_at: Time,
@@ -51,11 +59,12 @@ struct Entry {
 
 /// Addresses by peer.
 #[derive(Debug)]
+// RENAME-PUB Book AddressBook
 pub struct Book {
     me: PeerId,
     policy: Policy,
-    /// No peer is connected over a public address: there is no other home that has our private
-    /// addresses too.
+    /// True while no peer is connected over a public address. Private addresses are then
+    /// unambiguous, because no other home is in the network.
     is_secluded: bool,
     entries: BTreeMap<PeerId, Entry>,
 }
@@ -77,8 +86,8 @@ impl Book {
         self.review();
     }
 
-    /// Whether this node is in a network of private addresses only, as far as its connections show.
-    /// Private addresses from hints are good there, and nowhere else.
+    /// Sets whether all of this node's connections use private addresses. Private addresses from
+    /// hints are accepted only in that case.
     pub fn set_secluded(&mut self, is_secluded: bool) {
         if std::mem::replace(&mut self.is_secluded, is_secluded) && !is_secluded {
             self.review();
@@ -86,6 +95,7 @@ impl Book {
     }
 
     /// Drops addresses that the policy forbids.
+    // RENAME review apply_policy
     fn review(&mut self) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
         for entry in self.entries.values_mut() {
@@ -108,7 +118,8 @@ impl Book {
         &self.policy
     }
 
-    /// Takes an address that the operator wrote.
+    /// Adds a configured address.
+    // RENAME-PUB write add_configured
     pub fn write(&mut self, now: Time, peer: PeerId, address: Multiaddr) {
         let address = without_peer(address);
         if let Some(entry) = self.entry(now, peer)
@@ -119,7 +130,8 @@ impl Book {
         }
     }
 
-    /// Forgets all addresses that the operator wrote.
+    /// Removes all configured addresses.
+    // RENAME-PUB clear_written clear_configured
     pub fn clear_written(&mut self) {
         for entry in self.entries.values_mut() {
             entry.written.clear();
@@ -129,7 +141,7 @@ impl Book {
     /// Adds an address learned from a peer. Returns whether it may be dialled.
     pub fn learn(&mut self, now: Time, peer: PeerId, address: Multiaddr, source: Source) -> bool {
         let address = without_peer(address);
-        // We hold a connection to each peer that has a reservation here.
+        // A peer with a reservation at this node is already connected to it.
         let is_ours = relay_of(&address) == Some(self.me);
         if is_ours || !allows(&self.policy, self.is_secluded, &address, source) {
             return false;
@@ -152,6 +164,7 @@ impl Book {
     }
 
     /// Adds datagram addresses learned from a peer.
+    // RENAME-PUB learn_places learn_datagram_addresses
     pub fn learn_places(&mut self, now: Time, peer: PeerId, mut places: Vec<SocketAddr>) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
         places.retain(|place| allows(policy, is_secluded, &at(place), Source::Told));
@@ -166,6 +179,7 @@ impl Book {
     }
 
     /// The known datagram addresses of `peer`.
+    // RENAME-PUB places datagram_addresses
     pub fn places(&self, peer: &PeerId) -> &[SocketAddr] {
         let entry = self.entries.get(peer);
         entry.map_or(&[], |entry| &entry.places)
@@ -195,7 +209,7 @@ impl Book {
         self.entries.remove(&oldest).map(|_| ())
     }
 
-    /// Where to dial `peer`: written addresses first, then the learned ones, newest first, and
+    /// The addresses to dial for `peer`: configured ones, then learned ones (newest first), and
     /// circuits last.
     pub fn addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
         let Some(entry) = self.entries.get(peer) else {
@@ -214,21 +228,22 @@ impl Book {
         addresses
     }
 
-    /// Notes that a dial failed, so that the peer is left alone for a while.
+    /// Records a failed dial and extends the peer's backoff.
     pub fn failed(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
-            let most = if entry.written.is_empty() {
+            let backoff_max = if entry.written.is_empty() {
                 BACKOFF_MAX
             } else {
                 BACKOFF_WRITTEN_MAX
             };
             let wait = BACKOFF_MIN.saturating_mul(1 << entry.failures.min(6));
             entry.failures = entry.failures.saturating_add(1);
-            entry.retry_at = now + wait.min(most);
+            entry.retry_at = now + wait.min(backoff_max);
         }
     }
 
-    /// The peer belongs to another network: it is left alone for as long as possible.
+    /// Applies the maximum backoff to a peer of another network.
+    // RENAME-PUB shun back_off_fully
     pub fn shun(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
             entry.retry_at = now + BACKOFF_MAX;
@@ -236,6 +251,7 @@ impl Book {
     }
 
     /// Resets all backoffs after a change of the local network.
+    // RENAME-PUB forgive reset_backoffs
     pub fn forgive(&mut self) {
         for entry in self.entries.values_mut() {
             entry.failures = 0;
@@ -243,7 +259,7 @@ impl Book {
         }
     }
 
-    /// Notes that a connection came up.
+    /// Records a new connection and resets the peer's backoff.
     pub fn connected(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
             entry.failures = 0;
@@ -252,7 +268,7 @@ impl Book {
         }
     }
 
-    /// Peers that may be dialled at `now`: have an address and are not in their back-off.
+    /// Peers that have an address and are not in backoff, each with whether it is configured.
     pub fn dialable(&self, now: Time) -> impl Iterator<Item = (&PeerId, bool)> {
         self.entries
             .iter()
@@ -273,8 +289,8 @@ impl Book {
 }
 
 fn allows(policy: &Policy, is_secluded: bool, address: &Multiaddr, source: Source) -> bool {
-    let holds_here = source == Source::Near || is_secluded || !policy.is_local(address);
-    policy.allows(address) && holds_here
+    let is_valid_here = source == Source::Near || is_secluded || !policy.is_local(address);
+    policy.allows(address) && is_valid_here
 }
 
 fn at(place: &SocketAddr) -> Multiaddr {
@@ -320,14 +336,14 @@ mod tests {
         let own = Subnet::new("192.168.1.20".parse().unwrap(), 24);
         let mut book = Book::new(PeerId::random(), Policy::GlobalAndOwn(vec![own]));
         let private: Multiaddr = "/ip4/192.168.1.77/tcp/1".parse().unwrap();
-        let [told, near] = [PeerId::random(), PeerId::random()];
+        let [remote, near] = [PeerId::random(), PeerId::random()];
         // In a network without public addresses there is no other home.
-        assert!(book.learn(Time::ZERO, told, private.clone(), Source::Told));
+        assert!(book.learn(Time::ZERO, remote, private.clone(), Source::Told));
         assert!(book.learn(Time::ZERO, near, private.clone(), Source::Near));
         assert_eq!(book.shareable(&near).len(), 1);
         book.set_secluded(false);
-        assert!(book.addresses(&told).is_empty());
-        assert!(!book.learn(Time::ZERO, told, private.clone(), Source::Told));
+        assert!(book.addresses(&remote).is_empty());
+        assert!(!book.learn(Time::ZERO, remote, private.clone(), Source::Told));
         assert_eq!(book.addresses(&near), [private]);
         assert!(book.shareable(&near).is_empty());
     }
@@ -348,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_address_is_tried_first_and_old_ones_fall_out() {
+    fn dials_newest_address_first_and_evicts_oldest() {
         let (mut book, peer) = (book(), PeerId::random());
         for port in 0..20 {
             book.learn(Time::ZERO, peer, addr(port), Source::Told);
@@ -358,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_book_forgets_the_longest_unheard_but_no_written_peer() {
+    fn full_book_evicts_least_recent_unconfigured_peer() {
         let (mut book, friend) = (book(), PeerId::random());
         book.write(Time::ZERO, friend, addr(1));
         let peers: Vec<_> = (0..PEERS_MAX).map(|_| PeerId::random()).collect();

@@ -23,7 +23,7 @@ use libp2p::{
     },
 };
 
-/// See the module.
+/// Behaves like `B`, but cannot confirm external addresses.
 #[derive(Debug)]
 pub struct Claims<B>(pub B);
 

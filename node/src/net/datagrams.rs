@@ -29,20 +29,22 @@ use tokio::{io::ReadBuf, net::UdpSocket, sync::mpsc};
 
 use super::{addr::ip_of, transport::Guard};
 
-/// Datagrams that wait for the node's loop, and for the task. Overflow: the newest is dropped.
+/// Capacity of each queue between the node's loop and the task. Overflow: the newest is dropped.
+// RENAME WAITING_MAX QUEUE_MAX
 const WAITING_MAX: usize = 256;
-/// A socket that fails is left alone for this long.
+/// Pause after a socket error.
 const FAILED_WAIT: Duration = Duration::from_millis(100);
 
 /// A datagram transport: a UDP socket, or an emulated link in the lab.
+// RENAME-PUB Line DatagramTransport
 pub trait Line: Send + 'static {
     /// The local port.
     fn port(&self) -> u16;
 
-    /// Sends now or never.
+    /// Sends a datagram without blocking, or drops it.
     fn send(&mut self, to: SocketAddr, datagram: &[u8]);
 
-    /// The next datagram, cut to `into`: its length, and where it came from.
+    /// Receives the next datagram, truncated to `into`. Returns its length and source.
     fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -50,11 +52,11 @@ pub trait Line: Send + 'static {
     ) -> Poll<io::Result<(usize, SocketAddr)>>;
 }
 
-/// The real one.
+/// A real UDP socket.
 #[derive(Debug)]
 pub struct Socket {
     receiver: UdpSocket,
-    /// The same for sending, which tokio's would not do before it was first polled.
+    /// A clone for sending, because tokio's socket cannot send before its first poll.
     sender: std::net::UdpSocket,
     port: u16,
     /// Whether IPv4 addresses have to be written as IPv6 ones.
@@ -62,12 +64,12 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Opens `port`, or any free one if that is taken, where the node listens. Must be called in a
-    /// tokio runtime. Errors: the system has no such socket to give.
+    /// Binds `port` on the node's listen address, or a free port if it is taken. Must be called in
+    /// a tokio runtime. Fails if no socket can be bound.
     pub fn open(listen: &[Multiaddr], port: u16) -> io::Result<Self> {
         let ip = ip_for(listen);
         let any = if ip == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
-            // A machine without IPv6.
+            // Fallback for machines without IPv6.
             IpAddr::V4(Ipv4Addr::UNSPECIFIED)
         } else {
             ip
@@ -95,7 +97,8 @@ impl Socket {
     }
 }
 
-/// Where the node listens first; all of IPv6 takes in all of IPv4.
+/// The IP address to bind: `::` if the node listens there, since it includes IPv4, or else the
+/// first listen address.
 fn ip_for(listen: &[Multiaddr]) -> IpAddr {
     let all = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
     let mut ips = listen.iter().filter_map(ip_of);
@@ -116,7 +119,7 @@ impl Line for Socket {
             IpAddr::V4(_) | IpAddr::V6(_) => to,
         };
         if let Err(error) = self.sender.send_to(datagram, to) {
-            tracing::debug!(%to, %error, "a datagram does not leave");
+            tracing::debug!(%to, %error, "failed to send datagram");
         }
     }
 
@@ -132,8 +135,9 @@ impl Line for Socket {
     }
 }
 
-/// A message on its way out.
+/// An outgoing message.
 #[derive(Debug)]
+// RENAME Letter OutboundDatagram
 struct Letter {
     to: NodeId,
     /// Candidate addresses of the peer, best first.
@@ -142,18 +146,19 @@ struct Letter {
 }
 
 /// A received message with its sender.
+// RENAME-PUB Heard InboundDatagram
 pub type Heard = (NodeId, Vec<u8>);
 
-/// The node's end of the task.
+/// The node's handle to the datagram task.
 #[derive(Clone, Debug)]
 pub struct Datagrams {
     port: u16,
-    letters: mpsc::Sender<Letter>,
+    queue: mpsc::Sender<Letter>,
 }
 
 impl Datagrams {
-    /// Runs `line` for the node of this identity, until both ends are dropped. `None`: the identity
-    /// is no ed25519 key.
+    /// Spawns the task that serves `line` until this handle is dropped. Returns `None` if the
+    /// identity is not an ed25519 key.
     pub fn start(
         line: Box<dyn Line>,
         keypair: &identity::Keypair,
@@ -162,20 +167,20 @@ impl Datagrams {
         clock: Clock,
     ) -> Option<(Self, mpsc::Receiver<Heard>)> {
         let secret = Secret::new(keypair, network)?;
-        let (letters, outgoing) = mpsc::channel(WAITING_MAX);
-        let (heard, incoming) = mpsc::channel(WAITING_MAX);
+        let (queue, outgoing) = mpsc::channel(WAITING_MAX);
+        let (inbound, incoming) = mpsc::channel(WAITING_MAX);
         let port = line.port();
-        let carrier = Carrier {
+        let task = Carrier {
             post: Post::new(secret.me),
             line,
             secret,
             guard,
             clock,
             outgoing,
-            heard,
+            inbound,
         };
-        tokio::spawn(carrier.run());
-        Some((Self { port, letters }, incoming))
+        tokio::spawn(task.run());
+        Some((Self { port, queue }, incoming))
     }
 
     /// The local port.
@@ -183,20 +188,21 @@ impl Datagrams {
         self.port
     }
 
-    /// Sends a message to a peer that may be at one of `places`, or where it just wrote from.
+    /// Sends a message to the address that the peer last sent from, or else to all of `places`.
     pub fn send(&self, to: NodeId, places: Vec<SocketAddr>, message: Vec<u8>) {
-        let letter = Letter {
+        let outbound = Letter {
             to,
             places,
             message,
         };
-        if self.letters.try_send(letter).is_err() {
-            tracing::debug!(?to, "a datagram is dropped: too many wait");
+        if self.queue.try_send(outbound).is_err() {
+            tracing::debug!(?to, "datagram dropped: send queue full");
         }
     }
 }
 
-/// The task.
+/// The task that seals, sends, receives and opens datagrams.
+// RENAME Carrier DatagramTask
 struct Carrier {
     line: Box<dyn Line>,
     post: Post<SocketAddr>,
@@ -204,7 +210,7 @@ struct Carrier {
     guard: Guard,
     clock: Clock,
     outgoing: mpsc::Receiver<Letter>,
-    heard: mpsc::Sender<Heard>,
+    inbound: mpsc::Sender<Heard>,
 }
 
 impl Carrier {
@@ -214,14 +220,14 @@ impl Carrier {
         loop {
             let received = poll_fn(|cx| self.line.poll_receive(cx, &mut buffer));
             tokio::select! {
-                letter = self.outgoing.recv() => match letter {
-                    Some(letter) => self.send(&letter),
+                outbound = self.outgoing.recv() => match outbound {
+                    Some(outbound) => self.send(&outbound),
                     None => return,
                 },
                 received = received => match received {
                     Ok((length, from)) => self.receive(from, &buffer[..length]),
                     Err(error) => {
-                        tracing::debug!(%error, "the socket for datagrams fails");
+                        tracing::debug!(%error, "failed to receive datagram");
                         tokio::time::sleep(FAILED_WAIT).await;
                     }
                 },
@@ -229,20 +235,23 @@ impl Carrier {
         }
     }
 
-    fn send(&mut self, letter: &Letter) {
+    fn send(&mut self, outbound: &Letter) {
         let now = self.clock.now();
         let agree = |peer| self.secret.agree(peer);
-        let sealed = self.post.seal(now, letter.to, &letter.message, agree);
+        let sealed = self.post.seal(now, outbound.to, &outbound.message, agree);
         let Some(sealed) = sealed else {
             return;
         };
         // Without a reply address, try all addresses of the peer.
-        let back = self.post.way_back(now, letter.to).map(|place| vec![place]);
-        for place in back.as_ref().unwrap_or(&letter.places) {
+        let back = self
+            .post
+            .way_back(now, outbound.to)
+            .map(|place| vec![place]);
+        for place in back.as_ref().unwrap_or(&outbound.places) {
             let traffic = self.guard.traffic();
             let route = traffic.route_to(place.ip(), Transport::Udp);
             if self.guard.admits(place.ip())
-                && self.admits(letter.to, *place)
+                && self.admits(outbound.to, *place)
                 && traffic
                     .meter()
                     .try_send(route, Priority::Heartbeat, sealed.len())
@@ -272,13 +281,13 @@ impl Carrier {
         if let Some((peer, message)) = opened
             && self.admits(peer, from)
         {
-            // A loop that is behind would answer late anyway.
-            drop(self.heard.try_send((peer, message.to_vec())));
+            // Drop the message if the queue is full, since the reply would be late anyway.
+            drop(self.inbound.try_send((peer, message.to_vec())));
         }
     }
 }
 
-/// This node's half of every key.
+/// This node's secret for key agreement.
 struct Secret {
     me: NodeId,
     scalar: [u8; 32],
@@ -296,7 +305,7 @@ impl Secret {
         })
     }
 
-    /// The key that this node and `peer` share; `None` if the peer's name is no key, or a weak one.
+    /// Derives the key shared with `peer`. Returns `None` if its id is an invalid or weak key.
     fn agree(&self, peer: NodeId) -> Option<Key> {
         let theirs = VerifyingKey::from_bytes(&peer.0).ok()?;
         if theirs.is_weak() {

@@ -16,7 +16,7 @@ use opus_site::routes::Port;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
-/// Bytes of a value: a record's store takes 1 KiB, and an endpoint is up to 270.
+/// Decoding limits of a value. The store accepts 1 KiB, and an endpoint takes up to 270 bytes.
 const LIMITS: Limits = Limits {
     bytes: 1_000,
     depth: 4,
@@ -26,18 +26,18 @@ const LIMITS: Limits = Limits {
 
 /// Maximum endpoints per record. Overflow: drops the earliest to expire.
 pub const ENDPOINTS_MAX: usize = 4;
-/// Ports of one endpoint: the first ones.
+/// Maximum ports per endpoint. Further ports are dropped.
 const PORTS_MAX: usize = 4;
-/// No endpoint holds longer, seconds.
+/// Maximum lifetime of an endpoint, seconds.
 pub const LIFE_S: u64 = 900;
-/// By so much a clock may be ahead, seconds.
+/// Tolerated clock skew, seconds.
 const SKEW_S: u64 = 60;
 
-/// For a hash that no other part of the project makes.
+/// Domain separation for record keys.
 const CONTEXT: &str = "opus endpoints 1";
-/// In front of the service's 8 bytes: tells a record from those of dicast's directory.
+/// Prefix of the service's 8 bytes, which distinguishes these records from dicast's.
 const SERVICE: &[u8] = b"service ";
-/// Keeps a signature over an endpoint from being one over anything else.
+/// Domain separation for endpoint signatures.
 const DOMAIN: &[u8] = b"opus/endpoint/1";
 
 /// A replica's announcement.
@@ -59,7 +59,7 @@ pub struct Signed(NodeId, Hint, Vec<Port>, u64, ByteArray<64>);
 struct Value(ByteBuf, Vec<Signed>);
 
 impl Signed {
-    /// Signs for a service of `network`. The key is that of the endpoint's node.
+    /// Signs an endpoint for a service of `network`. `key` must belong to the endpoint's node.
     pub fn new(network: &str, service: OverlayId, endpoint: Endpoint, key: &SigningKey) -> Self {
         let Contact { id, hint } = endpoint.contact;
         let mut ports = endpoint.ports;
@@ -74,16 +74,16 @@ impl Signed {
         self.0
     }
 
-    /// The endpoint, if its node signed it for this service, and it holds now.
+    /// Returns the endpoint if its node signed it for this service and it is currently valid.
     pub fn verify(&self, network: &str, service: OverlayId, now_s: u64) -> Option<Endpoint> {
         let Self(id, hint, ports, until_s, signature) = self;
         let holds = now_s < *until_s && *until_s <= now_s + LIFE_S + SKEW_S;
-        let lawful = ports.len() <= PORTS_MAX && ports.iter().all(|port| port.port != 0);
+        let has_valid_ports = ports.len() <= PORTS_MAX && ports.iter().all(|port| port.port != 0);
         let contact = Contact {
             id: *id,
             hint: hint.clone(),
         };
-        if !holds || !lawful || contact.check().is_err() {
+        if !holds || !has_valid_ports || contact.check().is_err() {
             return None;
         }
         let key = VerifyingKey::from_bytes(&id.0).ok()?;
@@ -108,7 +108,7 @@ fn message(
     [DOMAIN, &[0], network.as_bytes(), &[0], &service, &endpoint].concat()
 }
 
-/// Under which key the record of a service of `network` stands.
+/// The record key of a service in `network`.
 pub fn key_of(network: &str, service: OverlayId) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
     hasher.update(network.as_bytes());
@@ -117,7 +117,7 @@ pub fn key_of(network: &str, service: OverlayId) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// The value of a record: of as many endpoints as it has room for.
+/// Encodes a record's value with as many endpoints as fit.
 pub fn value_of(service: OverlayId, mut endpoints: Vec<Signed>) -> Vec<u8> {
     let name = [SERVICE, &service.0.to_be_bytes()].concat();
     endpoints.truncate(ENDPOINTS_MAX);
@@ -134,8 +134,8 @@ pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(OverlayId, Vec<S
     let Value(name, endpoints) = codec::decode(value, LIMITS).ok()?;
     let service = name.strip_prefix(SERVICE)?.try_into().ok()?;
     let service = OverlayId(u64::from_be_bytes(service));
-    let is_one = key == key_of(network, service) && endpoints.len() <= ENDPOINTS_MAX;
-    is_one.then_some((service, endpoints))
+    let is_valid = key == key_of(network, service) && endpoints.len() <= ENDPOINTS_MAX;
+    is_valid.then_some((service, endpoints))
 }
 
 /// Merges `new` with the unexpired endpoints of other nodes. The new one comes first, then the
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_fits_into_the_store() {
+    fn record_round_trips_and_fits_the_store() {
         let key = key_of("main", KV);
         let written: Vec<Signed> = (1..=9).map(|index| signed(index, NOW + LIFE_S)).collect();
         let value = value_of(KV, written.clone());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_its_node_did_not_sign_for_this_service_now_is_no_endpoint() {
+    fn rejects_expired_forged_or_foreign_endpoints() {
         let holds = |signed: &Signed, now_s| signed.verify("main", KV, now_s).is_some();
         let good = signed(1, NOW + LIFE_S);
         assert!(holds(&good, NOW) && holds(&good, NOW - SKEW_S));
@@ -198,7 +198,7 @@ mod tests {
         assert!(!holds(&good, NOW - 2 * SKEW_S), "too long");
         let mut stolen = good.clone();
         stolen.0 = signed(2, NOW).0;
-        assert!(!holds(&stolen, NOW), "signed by somebody else");
+        assert!(!holds(&stolen, NOW), "signed by another node");
         let mut moved = good.clone();
         moved.1 = Hint::default();
         assert!(!holds(&moved, NOW), "another address");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_under_another_key_or_is_of_another_network_is_no_record() {
+    fn rejects_record_with_wrong_key_or_network() {
         let key = key_of("main", KV);
         let value = value_of(KV, vec![signed(1, NOW)]);
         assert!(read("main", &key, &value).is_some());
@@ -231,7 +231,7 @@ mod tests {
         let many: Vec<Signed> = (3..9).map(|index| signed(index, NOW + 900)).collect();
         let kept = joined(again.clone(), many, NOW);
         assert_eq!(kept.len(), ENDPOINTS_MAX);
-        assert_eq!(kept[0], again, "however many others last longer");
+        assert_eq!(kept[0], again, "the new endpoint is always kept");
         assert_eq!(joined(two.clone(), vec![one], NOW + 150), [two]);
     }
 }

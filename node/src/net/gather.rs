@@ -1,9 +1,9 @@
-//! Large messages for the cipher and the socket.
+//! Coalesces writes into large Noise messages.
 //!
-//! The muxer cuts what a substream writes into frames of 16 KiB and flushes after each: a message
-//! of Noise and a call of the kernel for every one of them. Here the flush that follows a full
-//! frame waits for the next one, so that a burst goes out in messages of up to 64 KiB. Frames that
-//! are not full, all that is written at rest among them, go out at once.
+//! The muxer splits writes into 16 KiB frames and flushes after each. Every flush costs one Noise
+//! message and one system call. This wrapper defers the flush after a full frame, so a burst leaves
+//! in messages of up to 64 KiB. Smaller frames, which include all idle traffic, are flushed
+//! immediately.
 
 use std::{
     io,
@@ -14,14 +14,14 @@ use std::{
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
 
-/// The muxer's largest frame, without its head.
+/// The muxer's maximum frame size, without the header.
 const FULL: usize = 16 << 10;
 
 /// A muxer over [`Gathered`] connections.
 #[derive(Clone, Debug)]
 pub(super) struct Gathering<M>(pub(super) M);
 
-/// A connection whose flushes after full frames are put off until nothing more is written.
+/// A connection that defers the flush after a full frame until the burst ends.
 #[derive(Debug)]
 pub(super) struct Gathered<T> {
     inner: T,
@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// Writes a frame with its head and flushes, as the muxer does.
+    /// Writes a frame with its header and flushes, as the muxer does.
     fn send(to: &mut Gathered<Socket>, cx: &mut Context<'_>, body: usize) {
         assert!(Pin::new(&mut *to).poll_write(cx, &[0; 12]).is_ready());
         assert!(Pin::new(&mut *to).poll_write(cx, &vec![0; body]).is_ready());
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn full_frames_go_out_together_and_what_follows_them_at_once() {
+    fn defers_flushes_until_a_partial_frame() {
         let calls = Arc::new(Calls::default());
         let task = waker(Arc::clone(&calls));
         let mut cx = Context::from_waker(&task);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_that_ends_with_a_full_frame_is_flushed_by_the_next_call() {
+    fn next_flush_completes_a_burst_of_full_frames() {
         let mut cx = Context::from_waker(futures::task::noop_waker_ref());
         let mut to = Gathered::new(Socket(0));
         send(&mut to, &mut cx, FULL);

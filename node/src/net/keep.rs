@@ -1,9 +1,8 @@
-//! A connection handler that keeps its connection on request, and finds out whether it is alive.
+//! A connection handler that keeps its connection open on request, and checks its liveness.
 //!
-//! Routers and providers end connections silently: both ends go on to hold them, and dials of the
-//! same peer do nothing meanwhile. libp2p's own pings notice that after up to 100 s. This handler
-//! sends one at once, over a substream of its own, when another part of the node has a reason to
-//! doubt the connection. Every libp2p node answers such a ping.
+//! Routers and providers drop connections silently. Both ends then still consider them open, and
+//! skip new dials to the same peer. libp2p's periodic pings take up to 100 s to notice. On request,
+//! this handler sends an immediate ping on its own substream. Every libp2p node replies to it.
 
 use std::{
     io,
@@ -23,23 +22,25 @@ use libp2p::{
     },
 };
 
-/// Time for the answer. 4 s: with a round trip of 300 ms and 5 % loss, an answer that takes longer
-/// is one in a thousand.
+/// Ping timeout. With a 300 ms round trip and 5 % loss, one reply in a thousand takes over 4 s.
+// RENAME ANSWER_MAX PING_TIMEOUT
 const ANSWER_MAX: Duration = Duration::from_secs(4);
-/// Bytes of a ping, as libp2p's protocol has it.
+/// Size of a ping in libp2p's protocol, bytes.
 const PING_BYTES: usize = 32;
 
 /// A request to a [`Keep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Order KeepCommand
 pub enum Order {
-    /// Whether the connection stays open although nothing uses it.
+    /// Sets whether the connection stays open while unused.
     Keep(bool),
-    /// Check whether the peer still answers on it.
+    /// Checks whether the peer still responds.
     Check,
 }
 
-/// The peer does not answer on this connection.
+/// The peer did not respond on this connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME-PUB Dead Unresponsive
 pub struct Dead;
 
 #[derive(Default)]
@@ -47,11 +48,11 @@ enum Check {
     #[default]
     None,
     Wanted,
-    /// A substream is being opened, or the answer is awaited.
+    /// The substream is opening, or the reply is pending.
     Running(Delay, Option<BoxFuture<'static, io::Result<()>>>),
 }
 
-/// See the module.
+/// The keep-alive and liveness handler of one connection.
 #[derive(Default)]
 pub struct Keep {
     keep: bool,
@@ -91,8 +92,8 @@ impl ConnectionHandler for Keep {
         self.keep
     }
 
-    fn on_behaviour_event(&mut self, order: Order) {
-        match order {
+    fn on_behaviour_event(&mut self, command: Order) {
+        match command {
             Order::Keep(keep) => self.keep = keep,
             Order::Check if matches!(self.check, Check::None) => self.check = Check::Wanted,
             Order::Check => {}
@@ -111,9 +112,9 @@ impl ConnectionHandler for Keep {
                 let protocol = SubstreamProtocol::new(upgrade, ()).with_timeout(ANSWER_MAX);
                 Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
             }
-            Check::Running(limit, answer) => {
-                let answered = answer.as_mut().map(|answer| answer.poll_unpin(cx));
-                let dead = match answered {
+            Check::Running(limit, reply) => {
+                let polled = reply.as_mut().map(|reply| reply.poll_unpin(cx));
+                let dead = match polled {
                     Some(Poll::Ready(result)) => result.is_err(),
                     Some(Poll::Pending) | None => {
                         std::task::ready!(limit.poll_unpin(cx));
@@ -132,20 +133,20 @@ impl ConnectionHandler for Keep {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; only our own substreams concern this handler"
+        reason = "ConnectionEvent is non-exhaustive; only outbound substreams concern this handler"
     )]
     fn on_connection_event(
         &mut self,
         event: ConnectionEvent<'_, DeniedUpgrade, ReadyUpgrade<StreamProtocol>>,
     ) {
-        let Check::Running(_, answer) = &mut self.check else {
+        let Check::Running(_, reply) = &mut self.check else {
             return;
         };
         match event {
             ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
                 protocol: stream,
                 ..
-            }) => *answer = Some(ping(stream).boxed()),
+            }) => *reply = Some(ping(stream).boxed()),
             // A refusal also proves that the peer is alive.
             ConnectionEvent::DialUpgradeError(DialUpgradeError {
                 error: StreamUpgradeError::NegotiationFailed,

@@ -2,12 +2,13 @@
 //!
 //! Also enforces the operator's `deny` and `allow` lists of peers and CIDR blocks.
 //!
-//! The limits keep one machine from filling the node's connection table. They are wide, because
-//! internet providers put hundreds of customers behind one address. Denied before the Noise
-//! handshake. Loopback and in-process addresses are exempt: they are one machine by nature, and the
-//! operator's own. A connection through a circuit relay counts towards the relay's address. The
-//! members of this node's own cluster in the tree are near each other, so often of one block, and
-//! all keep a connection to its agent: they count towards the limit of their address only.
+//! The limits keep one machine from filling the node's connection table. They are generous, because
+//! internet providers put hundreds of customers behind one address. They apply before the Noise
+//! handshake.
+//!
+//! Loopback and in-process addresses are exempt, since they belong to the operator's own machine. A
+//! relayed connection counts towards the relay's address. Members of this node's cluster are exempt
+//! from the block limits: they often share a block, and all connect to its agent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,18 +38,17 @@ use crate::config::Rule;
 /// The limits; defaults as in docs/operations.md.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressLimits {
-    /// Connections of one IP address.
+    /// Maximum connections per IP address.
     pub per_address: usize,
-    /// Connections of one /24 (IPv4) or /56 (IPv6).
+    /// Maximum connections per /24 (IPv4) or /56 (IPv6).
     pub per_block: usize,
-    /// New connections of one block within a second.
+    /// Maximum new connections per block and second.
     pub new_per_second: usize,
-    /// Connections that one IP address may have of all that this node admits, so that others find
-    /// room.
+    /// Maximum part of the node's total connection limit that one IP address may use.
     pub share: usize,
 }
 
-/// Handshakes of one IP address at a time. A silent one occupies its place for 10 s.
+/// Maximum concurrent handshakes per IP address. A stalled one counts for 10 s.
 const HANDSHAKES_MAX: usize = 32;
 
 impl Default for AddressLimits {
@@ -65,9 +65,9 @@ impl Default for AddressLimits {
 /// The operator's lists.
 #[derive(Clone, Debug, Default)]
 pub struct Lists {
-    /// Only these, if any are named.
+    /// If not empty, only matching peers are admitted.
     pub allow: Vec<Rule>,
-    /// Never these.
+    /// Matching peers are never admitted.
     pub deny: Vec<Rule>,
 }
 
@@ -85,7 +85,8 @@ impl Lists {
         self.admit(peer, address) || (is_unknown && !is_denied)
     }
 
-    /// Whether an address may be dialled. Without `peer`, a peer that `allow` names may answer.
+    /// Whether an address may be dialled. If `peer` is unknown, it may turn out to be on the
+    /// `allow` list.
     pub(super) fn may_admit(&self, peer: Option<PeerId>, address: &Multiaddr) -> bool {
         let ip = ip_of(address);
         let named = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(peer, ip));
@@ -157,11 +158,11 @@ pub struct Behaviour {
 /// Twice the maximum cluster size, to include departing members.
 const EXPECTED_MAX: usize = 128;
 
-/// Most remembered arrivals of the last second; beyond it every arrival counts as too fast.
+/// Maximum recorded connection attempts of the last second. Overflow: further attempts are denied.
 const RECENT_MAX: usize = 4_096;
 
 impl Behaviour {
-    /// Nothing counted yet.
+    /// Creates the behaviour, with no connections.
     pub fn new(limits: AddressLimits, lists: Lists, clock: Clock) -> Self {
         Self {
             clock,
@@ -198,7 +199,7 @@ impl Behaviour {
         (self.clock.now() - at <= age_max).then_some(denied)
     }
 
-    /// A node is in our cluster and may be reached at, and come from, these addresses.
+    /// Exempts the addresses of a cluster member from the block limits.
     pub fn expect(&mut self, peer: PeerId, addresses: &[Multiaddr]) {
         let room = self.expected.len() < EXPECTED_MAX || self.expected.contains_key(&peer);
         let ips: Vec<IpAddr> = addresses.iter().filter_map(ip_of).collect();
@@ -207,7 +208,7 @@ impl Behaviour {
         }
     }
 
-    /// A node is no longer in our cluster.
+    /// Ends the exemption of a former cluster member.
     pub fn forget(&mut self, peer: &PeerId) {
         self.expected.remove(peer);
     }
@@ -228,11 +229,11 @@ impl Behaviour {
         {
             self.recent.pop_front();
         }
-        let verdict = self.judge(ip);
+        let result = self.judge(ip);
         if self.recent.len() < RECENT_MAX && !self.is_expected(ip) {
             self.recent.push_back((now, block_of(ip)));
         }
-        match verdict {
+        match result {
             Ok(()) => {
                 self.connections.insert(connection, ip);
                 self.pending.insert(connection);
@@ -244,7 +245,7 @@ impl Behaviour {
                 }
             }
         }
-        verdict
+        result
     }
 
     fn remove(&mut self, connection: ConnectionId) {
@@ -252,6 +253,7 @@ impl Behaviour {
         self.pending.remove(&connection);
     }
 
+    // RENAME listed check_lists
     fn listed(&mut self, peer: PeerId, remote: &Multiaddr) -> Result<(), Denied> {
         if self.lists.admit(peer, remote) {
             return Ok(());
@@ -260,6 +262,7 @@ impl Behaviour {
         Err(Denied::Listed(peer))
     }
 
+    // RENAME judge check_limits
     fn judge(&self, ip: IpAddr) -> Result<(), Denied> {
         let block = block_of(ip);
         let expected = self.is_expected(ip);
@@ -336,7 +339,7 @@ impl NetworkBehaviour for Behaviour {
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        // The transport has judged the addresses behind names.
+        // The transport has already checked the resolved addresses of DNS names.
         if is_relayed(remote) || !is_name(remote) {
             self.listed(peer, remote).map_err(ConnectionDenied::new)?;
         }
@@ -345,7 +348,7 @@ impl NetworkBehaviour for Behaviour {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; what is not named here is no concern of this behaviour"
+        reason = "FromSwarm is non-exhaustive; only connections concern this behaviour"
     )]
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         match event {
@@ -394,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_fifth_connection_of_an_address_is_denied_and_a_closed_one_makes_room() {
+    async fn denies_fifth_connection_per_address_until_one_closes() {
         let mut behaviour = Behaviour::new(SMALL, Lists::default(), Clock::new());
         for id in 0..4 {
             assert_eq!(admit(&mut behaviour, id, "203.0.113.9"), Ok(()));
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_address_leaves_room_for_handshakes_and_connections_of_others() {
+    async fn one_address_cannot_exhaust_handshakes_or_connections() {
         let limits = AddressLimits {
             share: 40,
             ..AddressLimits::default()
@@ -463,13 +466,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_whole_cluster_may_come_from_one_block_and_strangers_only_as_far_as_ever() {
+    async fn only_cluster_members_are_exempt_from_block_limits() {
         let mut behaviour = Behaviour::new(SMALL, Lists::default(), Clock::new());
         let members: Vec<PeerId> = (0..47).map(|_| PeerId::random()).collect();
         for (id, member) in members.iter().enumerate() {
             behaviour.expect(*member, &[at(&format!("203.0.113.{id}"))]);
-            let came = admit(&mut behaviour, id, &format!("203.0.113.{id}"));
-            assert_eq!(came, Ok(()), "member {id}");
+            let admitted = admit(&mut behaviour, id, &format!("203.0.113.{id}"));
+            assert_eq!(admitted, Ok(()), "member {id}");
         }
         for id in 47..50 {
             assert_eq!(admit(&mut behaviour, id, "203.0.113.0"), Ok(()), "{id}");
@@ -483,8 +486,8 @@ mod tests {
                 Ok(())
             );
         }
-        let stranger = admit(&mut behaviour, 110, "203.0.113.110");
-        assert!(matches!(stranger, Err(Denied::Rate(_))));
+        let outsider = admit(&mut behaviour, 110, "203.0.113.110");
+        assert!(matches!(outsider, Err(Denied::Rate(_))));
         behaviour.forget(&members[1]);
         let once = admit(&mut behaviour, 111, "203.0.113.1");
         assert!(matches!(once, Err(Denied::Rate(_))));
@@ -498,13 +501,13 @@ mod tests {
         for id in 0..5 {
             let peer = Multiaddr::from(Protocol::P2p(PeerId::random()));
             let id = ConnectionId::new_unchecked(id);
-            let came = behaviour.handle_pending_inbound_connection(id, &local, &peer);
-            assert_eq!(came.is_ok(), id < ConnectionId::new_unchecked(4));
+            let admitted = behaviour.handle_pending_inbound_connection(id, &local, &peer);
+            assert_eq!(admitted.is_ok(), id < ConnectionId::new_unchecked(4));
         }
     }
 
     #[test]
-    fn deny_wins_over_allow_and_an_allow_list_admits_nobody_else() {
+    fn deny_overrides_allow_and_allow_excludes_others() {
         let (friend, foe) = (PeerId::random(), PeerId::random());
         let rule = |text: String| text.parse::<Rule>().unwrap();
         let lists = Lists {

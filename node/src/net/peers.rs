@@ -1,14 +1,14 @@
-//! Neighbours: the address book as a behaviour, and a small mesh of connections that stay.
+//! Maintains a small mesh of long-lived connections, and supplies addresses from the address book.
 //!
-//! The site manager spreads specs and roots among connected peers, so a node needs a few lasting
-//! neighbours whether or not an overlay wants them. It dials until it has `mesh_min`, operator's
-//! addresses first, then known peers by lot; it keeps what others dial up to `mesh_max`. Beyond
-//! that, connections live only as long as a machine wants them: this is what bounds the number of
-//! connections when Kademlia and overlays talk to many peers.
+//! The site manager gossips specs and roots among connected peers, so a node needs a few lasting
+//! neighbours even without overlays. It dials until it has `mesh_min`: configured addresses first,
+//! then random known peers. It keeps inbound connections up to `mesh_max`. Other connections last
+//! only while a machine wants them, which bounds their number when Kademlia and overlays contact
+//! many peers.
 //!
-//! Of several connections to one neighbour the mesh keeps the one that messages use, and lets the
-//! others time out. A connection that may be dead is checked ([`Behaviour::check`]) and closed if
-//! it is, since no dial of that peer starts before.
+//! If a neighbour has several connections, the mesh keeps the one that messages use and lets the
+//! others time out. [`Behaviour::check`] closes unresponsive connections, which would otherwise
+//! block new dials to the peer.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -38,7 +38,7 @@ use super::{
     keep::{Dead, Keep, Order},
 };
 
-/// How many neighbours a node wants and accepts.
+/// Size limits and check interval of the mesh.
 #[derive(Clone, Copy, Debug)]
 pub struct MeshConfig {
     /// Target number of mesh connections to dial.
@@ -60,18 +60,21 @@ impl Default for MeshConfig {
     }
 }
 
-/// Most dials started in one look at the mesh.
+/// Maximum dials started per mesh check.
+// RENAME DIALS_PER_LOOK DIALS_PER_CHECK
 const DIALS_PER_LOOK: usize = 3;
-/// Longest wait between two dials of a bootstrap address that names no peer: as for other peers
-/// that the operator wrote.
+/// Maximum backoff for a bootstrap address without a peer id, the same as for other configured
+/// peers.
+// RENAME NAMELESS_BACKOFF_MAX ANONYMOUS_BACKOFF_MAX
 const NAMELESS_BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// A server that tests whether this node is reachable dials it within this time.
 const DIAL_BACK_MAX: Duration = Duration::from_secs(40);
 
 /// The connections to one peer; the swarm's limits bound their number.
 #[derive(Debug, Default)]
+// RENAME Link NeighbourState
 struct Link {
-    /// Ascending: messages use the first.
+    /// Sorted by ascending rank. Messages use the first.
     connections: Vec<(Rank, ConnectionId)>,
     /// The connection that the mesh keeps open.
     kept: Option<ConnectionId>,
@@ -82,13 +85,14 @@ struct Link {
 /// the other, then the older.
 type Rank = (bool, bool);
 
-/// Why a dial-back is closed as soon as it has succeeded.
+/// The reason for closing a successful dial-back.
 #[derive(Debug, thiserror::Error)]
-#[error("the peer has found out that this node is reachable")]
+#[error("dial-back completed; the connection is not needed")]
 struct DialedBack;
 
-/// A bootstrap address that does not say which peer lives there.
+/// A bootstrap address without a peer id.
 #[derive(Debug)]
+// RENAME Nameless AnonymousBootstrap
 struct Nameless {
     address: Multiaddr,
     failures: u32,
@@ -97,20 +101,22 @@ struct Nameless {
     peer: Option<PeerId>,
 }
 
-/// The behaviour. `book` is open to the node.
+/// The mesh behaviour, which also owns the address book.
 #[derive(Debug)]
 pub struct Behaviour {
-    /// Where peers may be reached.
+    /// Known peer addresses.
     pub book: Book,
     config: MeshConfig,
     clock: Clock,
     rng: Rng,
     links: BTreeMap<PeerId, Link>,
     dialling: BTreeMap<PeerId, ConnectionId>,
-    /// Servers that test whether this node is reachable, and since when. One or two at a time.
+    /// Servers that are testing this node's reachability, with the start time. Usually one or two.
     testers: BTreeMap<PeerId, Time>,
+    // RENAME nameless anonymous
     nameless: Vec<Nameless>,
     actions: VecDeque<ToSwarm<Infallible, Order>>,
+    // RENAME look check_timer
     look: Delay,
 }
 
@@ -171,7 +177,7 @@ impl Behaviour {
         self.links.values().filter(|link| link.wanted).count()
     }
 
-    /// Checks all connections to `peer`, and closes those on which it does not answer.
+    /// Pings all connections to `peer`, and closes the unresponsive ones.
     pub fn check(&mut self, peer: PeerId) {
         if let Some(link) = self.links.get(&peer) {
             let connections = link.connections.iter().map(|(_, id)| *id);
@@ -179,7 +185,7 @@ impl Behaviour {
         }
     }
 
-    /// The same for all peers: the network around this node has changed.
+    /// Checks the connections to all peers, after a change of the local network.
     pub fn check_all(&mut self) {
         let peers: Vec<PeerId> = self.links.keys().copied().collect();
         for peer in peers {
@@ -187,7 +193,7 @@ impl Behaviour {
         }
     }
 
-    /// A server is about to dial this node, to find out whether it is reachable. That connection
+    /// Expects a dial-back from a server that tests this node's reachability. That connection
     /// serves no other purpose.
     pub fn expect_dial_back(&mut self, server: PeerId) {
         let now = self.clock.now();
@@ -195,11 +201,13 @@ impl Behaviour {
         self.testers.insert(server, now);
     }
 
-    /// Looks at the mesh at once, for example after addresses were learned.
+    /// Schedules an immediate mesh check, for example after new addresses were learned.
+    // RENAME-PUB hurry maintain_now
     pub fn hurry(&mut self) {
         self.look = Delay::new(Duration::ZERO);
     }
 
+    // RENAME look_at_mesh maintain_mesh
     fn look_at_mesh(&mut self) {
         let now = self.clock.now();
         self.dial_nameless(now);
@@ -217,8 +225,9 @@ impl Behaviour {
                 && !self.dialling.contains_key(peer)
         };
         let candidates = self.book.dialable(now).filter(|(peer, _)| free(peer));
-        let (written, learned): (Vec<_>, Vec<_>) = candidates.partition(|(_, written)| *written);
-        let mut chosen: Vec<PeerId> = written.into_iter().map(|(peer, _)| *peer).collect();
+        let (configured, learned): (Vec<_>, Vec<_>) =
+            candidates.partition(|(_, configured)| *configured);
+        let mut chosen: Vec<PeerId> = configured.into_iter().map(|(peer, _)| *peer).collect();
         chosen.truncate(wanted);
         let more = wanted - chosen.len();
         chosen.extend(
@@ -244,12 +253,13 @@ impl Behaviour {
         self.actions.push_back(ToSwarm::Dial { opts });
     }
 
+    // RENAME dial_nameless dial_anonymous
     fn dial_nameless(&mut self, now: Time) {
         for entry in &mut self.nameless {
-            let there = entry
+            let is_connected = entry
                 .peer
                 .is_some_and(|peer| self.links.contains_key(&peer));
-            if there || entry.dialling.is_some() || entry.retry_at > now {
+            if is_connected || entry.dialling.is_some() || entry.retry_at > now {
                 continue;
             }
             let opts = DialOpts::unknown_peer_id()
@@ -261,7 +271,7 @@ impl Behaviour {
     }
 
     fn on_established(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
-        // Nothing of Opus moves there, and the peer closes it soon.
+        // A dial-back carries no Opus traffic, and the peer closes it soon.
         if opus_swarm::is_dial_back(end) {
             return;
         }
@@ -271,8 +281,8 @@ impl Behaviour {
             if entry.dialling == Some(connection) {
                 entry.dialling = None;
                 entry.failures = 0;
-                // The node there may end the connection at once, again and again. The book dials
-                // the peer anyway.
+                // Back off in case the peer keeps closing the connection. The mesh also dials it
+                // through the address book.
                 entry.retry_at = now + NAMELESS_BACKOFF_MAX;
                 entry.peer = Some(peer);
                 self.book.write(now, peer, entry.address.clone());
@@ -280,14 +290,14 @@ impl Behaviour {
             }
         }
         self.book.connected(now, &peer);
-        let room = self.kept() < self.config.mesh_max;
-        // The peer may have dialled because the others are dead at its end.
+        let has_capacity = self.kept() < self.config.mesh_max;
+        // The peer may have dialled because it lost the existing connections.
         self.check(peer);
         let rank = rank_of(end, self.book.me(), peer);
         let link = self.links.entry(peer).or_default();
         link.connections.push((rank, connection));
         link.connections.sort_unstable();
-        link.wanted |= wanted || room;
+        link.wanted |= wanted || has_capacity;
         keep(&mut self.actions, peer, link);
     }
 
@@ -344,6 +354,7 @@ fn keep(actions: &mut VecDeque<ToSwarm<Infallible, Order>>, peer: PeerId, link: 
     order(actions, peer, best.into_iter(), Order::Keep(true));
 }
 
+// RENAME order notify_handlers
 fn order(
     actions: &mut VecDeque<ToSwarm<Infallible, Order>>,
     peer_id: PeerId,
@@ -378,8 +389,8 @@ impl NetworkBehaviour for Behaviour {
         local: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        // Behaviours after this one never hear of it, so that no traffic moves to a connection that
-        // is about to close.
+        // Deny the dial-back before later behaviours see it, so that no traffic moves to a
+        // connection that is about to close.
         if !is_relayed(local)
             && self.links.contains_key(&peer)
             && self.testers.remove(&peer).is_some()
@@ -414,7 +425,7 @@ impl NetworkBehaviour for Behaviour {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; what is not named here is no concern of this behaviour"
+        reason = "FromSwarm is non-exhaustive; only connections and dials concern this behaviour"
     )]
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         match event {
@@ -435,7 +446,7 @@ impl NetworkBehaviour for Behaviour {
         connection: ConnectionId,
         Dead: THandlerOutEvent<Self>,
     ) {
-        tracing::debug!(%peer_id, %connection, "no answer; closing the connection");
+        tracing::debug!(%peer_id, %connection, "ping failed; closing the connection");
         self.actions.push_back(ToSwarm::CloseConnection {
             peer_id,
             connection: CloseConnection::One(connection),

@@ -1,4 +1,4 @@
-//! Records of dicast's directory, as Kademlia keeps them: contacts under a name.
+//! Kademlia records of dicast's directory, which map a name to contacts.
 //!
 //! The key is a hash of network and name. The value repeats the name, so that a storing node can
 //! check the key, and lists contacts. Records are unauthenticated hints, trusted only once a
@@ -9,7 +9,7 @@ use opus_dicast::{DirectoryName, label::Label};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// Bytes of a value: a record's store takes 1 KiB, and each contact is up to 170.
+/// Decoding limits of a value. The store accepts 1 KiB, and a contact takes up to 170 bytes.
 const LIMITS: Limits = Limits {
     bytes: 1_000,
     depth: 4,
@@ -17,25 +17,25 @@ const LIMITS: Limits = Limits {
     text_keys: false,
 };
 
-/// Contacts of one record: an agent and its three deputies.
+/// Maximum contacts per record: an agent and its three deputies.
 const CONTACTS_MAX: usize = 4;
 
-/// For a hash that no other part of the project makes.
+/// Domain separation for record keys.
 const CONTEXT: &str = "opus dicast directory 1";
 
 const ROOT: &[u8] = b"root";
 
-/// Before the 16 bytes of a label.
+/// Prefix of a label's 16 bytes.
 const LABEL: &[u8] = b"label ";
 
-/// For other hashes that no other part of the project makes.
+/// Domain separation for the labels of sites and programs.
 const SITE_CONTEXT: &str = "opus dicast site 1";
 const ITEM_CONTEXT: &str = "opus fetch item 1";
 
 #[derive(Serialize, Deserialize)]
 struct Value(ByteBuf, Vec<(NodeId, Hint)>);
 
-/// The label of a site of `network`: part of a hash of both.
+/// The label of a site: a truncated hash of network and site name.
 pub fn label_of(network: &str, site: &str) -> Label {
     label(SITE_CONTEXT, network, site.as_bytes())
 }
@@ -55,7 +55,7 @@ fn label(context: &str, network: &str, of: &[u8]) -> Label {
     Label(label)
 }
 
-/// Under which key the records of `name` stand in `network`.
+/// The record key of `name` in `network`.
 pub fn key_of(network: &str, name: DirectoryName) -> [u8; 32] {
     hash(network, &bytes_of(name))
 }
@@ -68,7 +68,7 @@ fn hash(network: &str, name: &[u8]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// The value of a record of `name`: of the first four contacts.
+/// Encodes a record's value with the first four contacts.
 pub fn value_of(name: DirectoryName, contacts: &[Contact]) -> Vec<u8> {
     let contacts = contacts.iter().take(CONTACTS_MAX);
     let contacts = contacts.map(|it| (it.id, it.hint.clone())).collect();
@@ -83,8 +83,8 @@ pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(DirectoryName, V
     let fits = (1..=CONTACTS_MAX).contains(&contacts.len());
     let contacts = contacts.into_iter().map(|(id, hint)| Contact { id, hint });
     let contacts: Vec<Contact> = contacts.filter(|_| fits).collect();
-    let lawful = contacts.iter().all(|contact| contact.check().is_ok());
-    (lawful && fits).then_some((name, contacts))
+    let is_valid = contacts.iter().all(|contact| contact.check().is_ok());
+    (is_valid && fits).then_some((name, contacts))
 }
 
 fn bytes_of(name: DirectoryName) -> Vec<u8> {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_fits_into_the_store() {
+    fn record_round_trips_and_fits_the_store() {
         let key = key_of("main", DirectoryName::Root);
         let written = contacts(4, Hint::BYTES_MAX);
         let value = value_of(DirectoryName::Root, &written);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_has_a_label_of_its_own_in_each_network_and_a_record_under_it() {
+    fn site_labels_are_distinct_and_their_records_round_trip() {
         let label = label_of("main", "paris-1");
         assert_eq!(label, label_of("main", "paris-1"));
         assert_ne!(label, label_of("main", "paris-2"));
@@ -143,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_under_another_key_or_is_of_another_network_is_no_record() {
+    fn rejects_record_with_wrong_key_or_network() {
         let key = key_of("main", DirectoryName::Root);
         let value = value_of(DirectoryName::Root, &contacts(1, 0));
         assert!(read("main", &key, &value).is_some());
         assert_eq!(read("other", &key, &value), None);
         assert_eq!(read("main", &[0; 32], &value), None);
-        let stranger = codec::encode(&Value(ByteBuf::from(*b"else"), Vec::new()));
-        assert_eq!(read("main", &hash("main", b"else"), &stranger), None);
+        let unknown_name = codec::encode(&Value(ByteBuf::from(*b"else"), Vec::new()));
+        assert_eq!(read("main", &hash("main", b"else"), &unknown_name), None);
     }
 
     #[test]
-    fn too_many_contacts_none_at_all_and_hints_without_end_are_refused() {
+    fn rejects_invalid_contact_counts_and_oversized_hints() {
         let key = key_of("main", DirectoryName::Root);
         let value = |contacts: Vec<Contact>| {
             let contacts = contacts.into_iter().map(|it| (it.id, it.hint));

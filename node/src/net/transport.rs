@@ -38,13 +38,13 @@ use super::{
 };
 use crate::traffic::{Traffic, metered};
 
-/// Streams of one connection: more than all our protocols need, less than the default of 256.
+/// Maximum yamux streams per connection. Enough for all protocols, and below the default of 256.
 const YAMUX_STREAMS_MAX: usize = 128;
 
-/// The same over QUIC.
+/// Maximum QUIC streams per connection.
 const QUIC_STREAMS_MAX: u32 = 128;
-/// Bytes of a peer that may wait here until they are read, over QUIC: one substream's, and all of
-/// a connection. 4 MiB carry 330 Mbit/s over a round trip of 100 ms.
+/// QUIC receive windows per substream and per connection, bytes. 4 MiB sustain 330 Mbit/s at a
+/// round trip of 100 ms.
 const QUIC_WINDOWS: (u32, u32) = (4 << 20, 6 << 20);
 /// Smallest window of a substream: a dozen packets.
 const QUIC_WINDOW_MIN: u32 = 16 << 10;
@@ -77,18 +77,18 @@ pub struct Guard {
 struct Rules {
     policy: Policy,
     /// Addresses from the configuration, without their final peer.
-    written: Vec<Multiaddr>,
+    configured: Vec<Multiaddr>,
     lists: Arc<Lists>,
     /// See [`Guard::limit_window`].
     window: Option<u64>,
 }
 
 impl Guard {
-    /// Allows what `policy` allows, and the addresses in `written`, which the operator configured.
-    pub fn new(policy: Policy, written: &[Multiaddr]) -> Self {
+    /// Allows the addresses that `policy` allows, and those in `configured`.
+    pub fn new(policy: Policy, configured: &[Multiaddr]) -> Self {
         let rules = Rules {
             policy,
-            written: dialled_for(written),
+            configured: dialled_for(configured),
             lists: Arc::default(),
             window: None,
         };
@@ -106,14 +106,14 @@ impl Guard {
     }
 
     /// Replaces the operator's addresses and lists.
-    pub fn reconfigure(&self, written: &[Multiaddr], lists: Lists) {
+    pub fn reconfigure(&self, configured: &[Multiaddr], lists: Lists) {
         let mut rules = self.rules();
-        rules.written = dialled_for(written);
+        rules.configured = dialled_for(configured);
         rules.lists = Arc::new(lists);
     }
 
-    /// Limits the bytes that a peer may send ahead on a substream over QUIC. It applies to the
-    /// transports that are built afterwards: libp2p cannot change the windows of a running one.
+    /// Limits the QUIC receive window of a substream. Applies only to transports built afterwards,
+    /// because libp2p cannot change the windows of a running one.
     pub fn limit_window(&self, bytes: Option<u64>) {
         self.rules().window = bytes;
     }
@@ -141,25 +141,31 @@ impl Guard {
     /// Whether datagrams are exchanged with this address: one that may be dialled, at any port.
     pub fn admits(&self, ip: IpAddr) -> bool {
         let rules = self.rules();
-        let written = || rules.written.iter().any(|known| ip_of(known) == Some(ip));
-        rules.policy.allows(&Multiaddr::from(ip)) || written()
+        let configured = || {
+            rules
+                .configured
+                .iter()
+                .any(|known| ip_of(known) == Some(ip))
+        };
+        rules.policy.allows(&Multiaddr::from(ip)) || configured()
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules> {
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_written(&self, address: &Multiaddr) -> bool {
+    fn is_configured(&self, address: &Multiaddr) -> bool {
         let address = without_peer(address.clone());
-        self.rules().written.contains(&address)
+        self.rules().configured.contains(&address)
     }
 
-    /// Judges a resolved address before it is dialled. Returns the lists, for the peer that
-    /// answers there.
+    /// Checks a resolved address before it is dialled. Returns the lists, to check the peer after
+    /// the handshake.
+    // RENAME judge check_address
     fn judge(&self, address: &Multiaddr) -> Result<Arc<Lists>, Refused> {
         let rules = self.rules();
-        let configured = CONFIGURED.try_with(|()| ()).is_ok();
-        if !configured && !rules.policy.allows(address) {
+        let is_configured = CONFIGURED.try_with(|()| ()).is_ok();
+        if !is_configured && !rules.policy.allows(address) {
             return Err(Refused::Policy(address.clone()));
         }
         if !rules.lists.may_admit(peer_of(address), address) {
@@ -172,15 +178,15 @@ impl Guard {
     }
 }
 
-/// The addresses that are dialled for those in the configuration: of a circuit, its relay.
-fn dialled_for(written: &[Multiaddr]) -> Vec<Multiaddr> {
+/// The addresses actually dialled for the configured ones. For a circuit, that is its relay.
+fn dialled_for(configured: &[Multiaddr]) -> Vec<Multiaddr> {
     let direct = |address: &Multiaddr| {
         let parts = address.iter();
         parts
             .take_while(|part| !matches!(part, Protocol::P2pCircuit))
             .collect()
     };
-    written.iter().map(direct).map(without_peer).collect()
+    configured.iter().map(direct).map(without_peer).collect()
 }
 
 /// Whether an address begins with a name that DNS resolves.
@@ -202,7 +208,7 @@ enum Refused {
     Offline,
 }
 
-/// Why a transport could not be made.
+/// An error while building the transport.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportFailure {
     /// The noise keys could not be derived from the identity.
@@ -212,9 +218,8 @@ pub enum TransportFailure {
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
 ///
-/// With a private network key TCP is closed to others, and QUIC, which cannot use one, is off.
-/// DNS that cannot be set up (no resolver configured) is left out with a warning: a node that is
-/// told IP addresses works without.
+/// A private network key closes TCP to outsiders and disables QUIC, which cannot use such a key. If
+/// no resolver is configured, DNS is skipped with a warning, and IP addresses still work.
 pub fn real(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
@@ -278,8 +283,8 @@ fn direct(
     )
 }
 
-/// Receive windows of a substream and of a connection. The connection's is so much larger that
-/// paced substreams cannot block the control messages.
+/// Receive windows of a substream and of a connection. The connection's window is larger, so that
+/// paced substreams cannot block control messages.
 fn quic_windows(limit: Option<u64>) -> (u32, u32) {
     let stream = limit.and_then(|bytes| u32::try_from(bytes).ok());
     let stream = stream.unwrap_or(u32::MAX);
@@ -287,7 +292,7 @@ fn quic_windows(limit: Option<u64>) -> (u32, u32) {
     (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }
 
-/// Noise and yamux over any byte stream, as all transports but QUIC have it.
+/// Adds Noise and yamux to a byte stream transport. Used for all transports except QUIC.
 pub fn secure<T>(transport: T, keypair: &identity::Keypair) -> Result<Connections, TransportFailure>
 where
     T: Transport + Send + Unpin + 'static,
@@ -306,14 +311,14 @@ where
     Ok(upgraded.boxed())
 }
 
-/// Marks dials to addresses from the configuration. Stands above DNS, where their names are known.
+/// Marks dials to configured addresses. Wraps the DNS transport, so that it sees unresolved names.
 struct Marked {
     inner: Connections,
     guard: Guard,
 }
 
-/// Applies the address rules. Stands below DNS, where names are resolved, and below the circuit
-/// relay client, so that it judges the relay's address.
+/// Applies the address rules. It is below DNS and the circuit relay client, so it sees resolved
+/// addresses and the relay's address.
 struct Guarded {
     inner: Connections,
     guard: Guard,
@@ -327,7 +332,7 @@ impl Marked {
         address: Multiaddr,
         opts: DialOpts,
     ) -> Result<Dial, TransportError<io::Error>> {
-        if !self.guard.is_written(&address) {
+        if !self.guard.is_configured(&address) {
             return self.inner.dial(address, opts);
         }
         let dial = CONFIGURED.sync_scope((), || self.inner.dial(address, opts))?;
@@ -353,7 +358,7 @@ impl Guarded {
             }
             let count = || traffic.meter().count_dial(route);
             count();
-            // Without an answer, the first packet was repeated about three times.
+            // A failed dial has retransmitted its first packet about three times.
             let (peer, muxer) = dial.await.inspect_err(|_| (0..3).for_each(|_| count()))?;
             if lists.admit(peer, &address) {
                 return Ok((peer, muxer));

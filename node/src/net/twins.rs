@@ -5,8 +5,9 @@
 //! differ, it passes each process the token of the other. Boot counts would not do, because copies
 //! start from the same count.
 //!
-//! A node believes a token only if its own key signed it for another instance after this process
-//! started. A stranger can therefore neither forge the finding nor replay an earlier run's token.
+//! A node accepts a token only if its own key signed it for another instance after this process
+//! started. An attacker can therefore neither forge a detection nor replay a token from an earlier
+//! run.
 
 mod handler;
 
@@ -32,7 +33,7 @@ use crate::wall_clock::since_1970;
 const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// Interval at which known twins are examined and notified again.
 pub const REPEAT: Duration = Duration::from_secs(30);
-/// Keeps these signatures apart from all others of the identity.
+/// Domain separation for token signatures.
 const DOMAIN: &[u8] = b"opus instance token 1";
 
 /// Instance number (8 bytes), milliseconds since 1970 (8 bytes, big endian), signature (64 bytes).
@@ -41,7 +42,7 @@ type Token = [u8; 80];
 /// Sent by a neighbour that only asks for a token.
 const NO_TOKEN: Token = [0; 80];
 
-/// A finding.
+/// A detected duplicate identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// This node's identity runs in another process too.
@@ -50,7 +51,7 @@ pub enum Event {
     Peer(PeerId),
 }
 
-/// See the module.
+/// Compares the instances behind multiple connections to one peer.
 #[derive(Debug)]
 pub struct Behaviour {
     instance: Arc<Instance>,
@@ -206,7 +207,7 @@ impl NetworkBehaviour for Behaviour {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; only connections concern this behaviour"
+        reason = "FromSwarm is non-exhaustive; only connections concern this behaviour"
     )]
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         match event {
@@ -256,12 +257,12 @@ mod tests {
 
     #[test]
     fn only_a_concurrent_token_of_the_own_key_proves_a_twin() {
-        let (key, stranger) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+        let (key, other_key) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
         let (me, other) = (instance(&key, 1, 5_000), instance(&key, 2, 1_000));
         assert!(me.is_twin(&other.token(6_000)));
         assert!(!me.is_twin(&other.token(4_999)), "from an earlier run");
         assert!(!me.is_twin(&me.token(6_000)), "reflected");
-        assert!(!me.is_twin(&instance(&stranger, 2, 0).token(6_000)));
+        assert!(!me.is_twin(&instance(&other_key, 2, 0).token(6_000)));
         let mut postdated = other.token(4_999);
         postdated[8] = 1;
         assert!(!me.is_twin(&postdated) && !me.is_twin(&NO_TOKEN));

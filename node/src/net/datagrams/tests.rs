@@ -1,4 +1,4 @@
-//! Nodes that write to each other over sockets on loopback.
+//! Nodes that exchange datagrams over loopback sockets.
 
 use super::*;
 use crate::net::limits::Lists;
@@ -7,6 +7,7 @@ use crate::{config::Rule, net::addr::Policy};
 struct Node {
     id: NodeId,
     datagrams: Datagrams,
+    // RENAME heard inbound
     heard: mpsc::Receiver<Heard>,
 }
 
@@ -28,18 +29,20 @@ impl Node {
         Self::new(key, "main", Policy::LoopbackOnly, Lists::default())
     }
 
+    // RENAME place address
     fn place(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.datagrams.port()).into()
     }
 
-    fn say(&self, to: &Self, word: &[u8]) {
+    // RENAME say send
+    fn say(&self, to: &Self, message: &[u8]) {
         let places = vec![to.place()];
-        self.datagrams.send(to.id, places, word.to_vec());
+        self.datagrams.send(to.id, places, message.to_vec());
     }
 }
 
 #[tokio::test]
-async fn a_word_arrives_and_its_answer_finds_the_way_back() {
+async fn reply_goes_to_the_source_address() {
     let (a, mut b) = (Node::friendly(1), Node::friendly(2));
     a.say(&b, b"how far?");
     assert_eq!(b.heard.recv().await, Some((a.id, b"how far?".to_vec())));
@@ -49,7 +52,7 @@ async fn a_word_arrives_and_its_answer_finds_the_way_back() {
 }
 
 #[tokio::test]
-async fn other_networks_other_addresses_and_denied_peers_are_not_heard() {
+async fn ignores_other_networks_forbidden_addresses_and_denied_peers() {
     let mut b = Node::friendly(2);
     let mut c = Node::new(3, "main", Policy::GlobalOnly, Lists::default());
     let deny = |peer: &Node| Lists {
@@ -74,7 +77,7 @@ async fn other_networks_other_addresses_and_denied_peers_are_not_heard() {
 }
 
 #[test]
-fn both_ends_reckon_one_key_and_a_weak_identity_has_none() {
+fn derives_symmetric_key_and_rejects_weak_identities() {
     let secret = |key, network| {
         let keypair = identity::Keypair::ed25519_from_bytes([key; 32]).unwrap();
         Secret::new(&keypair, network).unwrap()

@@ -19,12 +19,12 @@ async fn dial(policy: Policy, configured: bool, lists: Lists) -> Result<PeerId, 
         .to_string()
         .replace("ip4/127.0.0.1", "dns4/localhost");
     let named: Multiaddr = named.parse().unwrap();
-    let written = if configured {
+    let addresses = if configured {
         vec![named.clone()]
     } else {
         Vec::new()
     };
-    let guard = Guard::new(policy, &written).with_lists(lists);
+    let guard = Guard::new(policy, &addresses).with_lists(lists);
     let client = identity::Keypair::generate_ed25519();
     let (mut client, _) = real(&client, None, false, guard).unwrap();
     let opts = DialOpts {
@@ -61,7 +61,7 @@ fn allow(rule: &str) -> Lists {
 }
 
 #[tokio::test]
-async fn policy_judges_the_address_behind_a_name() {
+async fn policy_applies_to_resolved_addresses() {
     let refused = dial(Policy::GlobalOnly, false, Lists::default()).await;
     assert!(refused.unwrap_err().contains("private_addresses"));
     dial(Policy::GlobalOnly, true, Lists::default())
@@ -73,7 +73,7 @@ async fn policy_judges_the_address_behind_a_name() {
 }
 
 #[tokio::test]
-async fn lists_judge_the_address_behind_a_name() {
+async fn lists_apply_to_resolved_addresses() {
     let refused = dial(Policy::Any, true, deny("127.0.0.0/8")).await;
     assert!(refused.unwrap_err().contains("deny"));
     dial(Policy::Any, true, deny("203.0.113.0/24"))
@@ -108,21 +108,21 @@ async fn dial_to_a_silent_listener_times_out() {
 
 #[test]
 fn configured_addresses_pass_the_guard() {
-    let written: Multiaddr = "/ip4/10.0.0.1/tcp/4801".parse().unwrap();
+    let addresses: Multiaddr = "/ip4/10.0.0.1/tcp/4801".parse().unwrap();
     let peer = Protocol::P2p(PeerId::random());
-    let guard = Guard::new(Policy::GlobalOnly, &[written.clone().with(peer.clone())]);
-    assert!(guard.is_written(&written));
+    let guard = Guard::new(Policy::GlobalOnly, &[addresses.clone().with(peer.clone())]);
+    assert!(guard.is_configured(&addresses));
     let other: Multiaddr = "/ip4/10.0.0.1/tcp/22".parse().unwrap();
-    assert!(!guard.is_written(&other) && guard.judge(&other).is_err());
+    assert!(!guard.is_configured(&other) && guard.judge(&other).is_err());
     guard.set_policy(Policy::Any);
     assert!(guard.judge(&other).is_ok());
-    let circuit = written
+    let circuit = addresses
         .clone()
         .with(peer.clone())
         .with(Protocol::P2pCircuit);
     let guard = Guard::new(Policy::GlobalOnly, &[circuit.with(peer.clone())]);
     assert!(
-        guard.is_written(&written.with(peer)),
+        guard.is_configured(&addresses.with(peer)),
         "the relay of a circuit"
     );
 }

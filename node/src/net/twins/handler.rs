@@ -41,7 +41,7 @@ pub enum Exchanged {
     Twin,
 }
 
-/// See the module. Holds one exchange in each direction; a new one replaces it.
+/// Runs at most one exchange per direction. A new exchange replaces the previous one.
 pub struct Handler {
     instance: Arc<Instance>,
     /// To be sent when a substream is open.
@@ -88,7 +88,8 @@ async fn reply(mut stream: Stream, instance: Arc<Instance>) -> io::Result<Option
     Ok(instance.is_twin(&token).then_some(Exchanged::Twin))
 }
 
-/// An exchange that fails has no result: the peer is a released node, or the connection is dead.
+/// Applies the timeout. A failed exchange has no result: the peer runs an earlier release, or the
+/// connection is broken.
 async fn bounded(
     exchange: impl Future<Output = io::Result<Option<Exchanged>>>,
 ) -> Option<Exchanged> {
@@ -135,7 +136,7 @@ impl ConnectionHandler for Handler {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "libp2p's enum is open; only negotiated substreams concern this handler"
+        reason = "ConnectionEvent is non-exhaustive; only new substreams concern this handler"
     )]
     fn on_connection_event(
         &mut self,
