@@ -1,4 +1,4 @@
-//! What the market costs: an allotment from nothing, and going on after a change of demand.
+//! Benchmarks of the solver, from scratch and after a change of demand.
 
 use divan::{Bencher, black_box};
 use opus_optimum::allocate::Market;
@@ -17,7 +17,7 @@ const SIZES: [Size; 4] = [
     (1_000, 200, 1.0),
 ];
 
-/// Slots that a move must gain a thousandth of a value for: the `eps` of the protocol.
+/// Minimum gain of a move, a thousandth of a unit of value: the protocol's `eps`.
 const EPS: i64 = 1_000;
 
 fn main() {
@@ -28,7 +28,7 @@ fn main() {
 fn from_nothing_to_the_optimum(bencher: Bencher<'_, '_>, size: Size) {
     let instance = instance(size);
     bencher
-        .with_inputs(|| Market::new(instance.clone()).expect("the instance is right"))
+        .with_inputs(|| Market::new(instance.clone()).expect("the instance is valid"))
         .bench_values(|mut market| {
             market.solve();
             market
@@ -36,7 +36,7 @@ fn from_nothing_to_the_optimum(bencher: Bencher<'_, '_>, size: Size) {
 }
 
 fn after_a_change(bencher: Bencher<'_, '_>, size: Size, eps: i64) {
-    let mut market = Market::new(instance(size)).expect("the instance is right");
+    let mut market = Market::new(instance(size)).expect("the instance is valid");
     market.solve();
     let mut rng = Rng::seed_from_u64(2);
     bencher.bench_local(|| {

@@ -8,14 +8,13 @@
 //! the change in demand.
 //!
 //! The search runs over cells. The costs of moving, releasing or taking a slot do not depend on
-//! prices. The cheapest of each is cached per cell (`ways`, `takers`) until the tenants change.
+//! prices. The cheapest of each is cached per cell (`exits`, `takers`) until the tenants change.
 //!
 //! Any prices give an upper bound on the optimum ([`Market::bound`]), and thus on the optimality
 //! gap of an allotment.
 //!
-//! Weaknesses: equal neighbours are searched one by one, so thousands of cells at the same delay
-//! and the same price take long. Costs that depend on whole nodes, or that scale value by delay,
-//! are not of this kind.
+//! Limitations: equivalent cells are searched one by one, so thousands with the same delay and
+//! price are slow. The model cannot express per-node costs, or values that scale with delay.
 //!
 //! Source: Opus 3.2; successive shortest paths with potentials: Edmonds, Karp 1972, Tomizawa 1971;
 //! prices as certificate: Shapley, Shubik 1971, "The assignment game".
@@ -24,6 +23,7 @@ mod auction;
 mod chain;
 mod choice;
 mod costs;
+mod exits;
 mod marks;
 mod offers;
 mod prices;
@@ -32,17 +32,16 @@ mod report;
 mod search;
 mod takers;
 mod trade;
-mod ways;
 
 use thiserror::Error;
 
 use self::{
     chain::Chain,
+    exits::Ways,
     marks::Marks,
     offers::Offers,
     search::{ChainSearch, id},
     takers::Taker,
-    ways::Ways,
 };
 pub use self::{
     reasons::CellReason,
@@ -55,13 +54,14 @@ use opus_model::{
 
 use crate::instance::{DEMAND_MAX, Instance, InstanceError};
 
-/// Entries of all marginal tables: half a gibibyte.
+/// Maximum total entries of the marginal value tables, which then take 512 MiB.
 pub const ENTRIES_MAX: usize = 1 << 26;
 
-/// Above every price and every bid, and so far below the largest number that some can be added.
+/// Stands for infinity. It exceeds all prices and bids, and a few can be added without overflow.
+// RENAME NEVER INFINITE
 const NEVER: Micro = Micro::MAX / 4;
 
-/// An instance with an allotment, and prices that say how good it is.
+/// An instance with its current allotment, and the prices that certify it.
 #[derive(Debug)]
 pub struct Market {
     instance: Instance,
@@ -73,18 +73,19 @@ pub struct Market {
     /// All pairs that have ever had demand.
     pairs: Vec<Pair>,
     /// Region and application of each pair.
+    // RENAME places pair_keys
     places: Vec<(u32, u32)>,
-    /// Which pairs a region has, by application.
+    /// The pairs of each region, sorted by application.
     of_region: Vec<Vec<u32>>,
-    /// What each pair bids for one slot more: beside `pairs`, because it is read of all pairs of a
-    /// region at once.
+    /// Each pair's bid for one more slot. Separate from `pairs` for cache locality when scanning a
+    /// region.
     next: Vec<Micro>,
     /// Each pair's bid for its last slot.
     last: Vec<Micro>,
     /// Each application's fee for moving a slot.
     fees: Vec<Micro>,
-    /// What a slot of each application loses per millisecond: beside `instance`, as it is read with
-    /// `next`.
+    /// Each application's delay cost per slot and millisecond. Copied from `instance` for cache
+    /// locality.
     delay_costs: Vec<f64>,
     /// Whether any fee is positive.
     charged: bool,
@@ -95,10 +96,11 @@ pub struct Market {
     /// The highest rejected bid for each cell.
     takers: Vec<Taker>,
     /// The cheapest ways to free a slot of each cell.
+    // RENAME ways exits
     ways: Vec<Ways>,
-    /// Where in a list of ways the one to each cell is, while the list is made.
+    /// Scratch index from a cell to its position in the list of moves being built.
     at: Vec<u32>,
-    /// How far prices can have moved against each other, all in all.
+    /// Upper bound on the accumulated relative change of prices.
     drift: Micro,
     search: ChainSearch,
     chain: Chain,
@@ -110,7 +112,7 @@ struct Cell {
     /// Idle slots.
     free: u32,
     reserve: Micro,
-    /// Pairs that have slots here, or had some before.
+    /// Pairs that hold slots here, now or in their baseline.
     tenants: Vec<Tenant>,
 }
 
@@ -134,25 +136,27 @@ struct Pair {
 
 /// Slots of a pair in one cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Held Holding
 struct Held {
     cell: u32,
     slots: u32,
-    /// Those that it began with: up to so many no move is paid for.
+    /// Slots in the baseline. Returning to this number costs no move fee.
+    // RENAME before baseline
     before: u32,
     /// Delay cost per slot.
     delay: Micro,
 }
 
-/// Why an instance cannot be allocated. Nothing is kept.
+/// An error from [`Market::new`]. No market is created.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum MarketError {
-    /// The instance is wrong.
+    /// The instance is invalid.
     #[error(transparent)]
     Instance(#[from] InstanceError),
-    /// Demand in too small units.
+    /// The tables are too large, because demand is counted in too small a unit.
     #[error(
-        "more than {ENTRIES_MAX} slots are worth something to somebody; count demand and slots in \
-         larger units"
+        "more than {ENTRIES_MAX} slots have a positive value; count demand and slots in larger \
+         units"
     )]
     TooLarge,
 }
@@ -187,10 +191,12 @@ impl Market {
             cells,
         };
         let parts: Vec<Vec<Part>> = (0..apps).map(|app| market.instance.parts(app)).collect();
-        let (least, mut entries) = (market.reserve_min, 0);
+        let (reserve_min, mut entries) = (market.reserve_min, 0);
         for region in 0..regions {
             for (app, parts) in parts.iter().enumerate() {
-                let table = market.instance.table(app, region, parts[region], least);
+                let table = market
+                    .instance
+                    .table(app, region, parts[region], reserve_min);
                 entries += table.len();
                 if entries > ENTRIES_MAX {
                     return Err(MarketError::TooLarge);
@@ -201,32 +207,35 @@ impl Market {
         Ok(market)
     }
 
-    /// The instance, with the demand of the present.
+    /// The instance, with the current demand.
     pub const fn instance(&self) -> &Instance {
         &self.instance
     }
 
-    /// The marginal table of an application in a region, if any slot is worth something there.
+    /// The marginal values of an application in a region; `None` if no slot has value there.
     pub fn table(&self, app: usize, region: usize) -> Option<&Table> {
         let table = &self.pairs[self.find(app, region)?].table;
         (!table.is_empty()).then_some(table)
     }
 
-    /// Another demand of an application in a region, in slots; 0 or more. Panics out of range.
+    /// Sets an application's demand in a region, in slots (0 or more). Panics if an index is out of
+    /// range.
     ///
-    /// What it has beyond its new worth is idle until [`solve`](Self::solve).
+    /// Slots that are no longer worth their price stay idle until [`solve`](Self::solve).
     pub fn demand(&mut self, app: usize, region: usize, demand: f64) {
         self.instance.regions[region].demand[app] = demand.clamp(0.0, DEMAND_MAX);
         let terms = &self.instance.apps[app].terms;
-        let least = self.reserve_min;
+        let reserve_min = self.reserve_min;
         // Floors and ceilings are split over all regions.
         if terms.floor > 0 || terms.ceiling.is_some() {
             for (region, part) in self.instance.parts(app).into_iter().enumerate() {
-                let table = self.instance.table(app, region, part, least);
+                let table = self.instance.table(app, region, part, reserve_min);
                 self.replace(app, region, table);
             }
         } else {
-            let table = self.instance.table(app, region, Part::default(), least);
+            let table = self
+                .instance
+                .table(app, region, Part::default(), reserve_min);
             self.replace(app, region, table);
         }
     }
@@ -268,7 +277,7 @@ impl Market {
         pair
     }
 
-    /// A pair has so many slots more.
+    /// Adds `slots` to a pair's total and updates its cached bids.
     fn gain(&mut self, pair: usize, slots: u32) {
         let of = &mut self.pairs[pair];
         of.total += slots;
@@ -307,7 +316,7 @@ impl Market {
 impl Cell {
     fn new(cell: &crate::instance::Cell) -> Self {
         Self {
-            // More than all tables together have entries.
+            // Saturating is safe, since this exceeds the total number of table entries.
             free: u32::try_from(cell.slots).unwrap_or(u32::MAX),
             reserve: micro(cell.reserve),
             tenants: Vec::new(),
@@ -316,12 +325,13 @@ impl Cell {
 }
 
 impl Held {
-    /// Whether the last of the slots was started here.
+    /// Whether the pair holds more slots here than in its baseline.
     const fn is_new(&self) -> bool {
         self.slots > self.before
     }
 
-    /// Whether the next slot would be one that it began with.
+    /// Whether the pair holds fewer slots here than in its baseline.
+    // RENAME returns is_below_baseline
     const fn returns(&self) -> bool {
         self.slots < self.before
     }

@@ -11,13 +11,13 @@ use opus_model::{
 };
 use thiserror::Error;
 
-/// Applications, regions or cells.
+/// Maximum number of applications, of regions and of cells.
 pub const ROWS_MAX: usize = 20_000;
 
-/// Pairs of an application and a region, and of a region and a cell.
+/// Maximum number of application-region pairs, and of region-cell pairs.
 pub const PAIRS_MAX: usize = 25_000_000;
 
-/// Slots that a region can demand: some more than there are processors.
+/// Maximum demand of a region, in slots. Far above any real supply.
 pub const DEMAND_MAX: f64 = 1e18;
 
 /// Applications, regions that demand slots for them, and cells that have slots.
@@ -25,9 +25,9 @@ pub const DEMAND_MAX: f64 = 1e18;
 pub struct Instance {
     /// Applications.
     pub apps: Vec<App>,
-    /// Regions: where demand comes from.
+    /// Regions, the sources of demand.
     pub regions: Vec<Region>,
-    /// Cells: where slots are.
+    /// Cells, which supply the slots.
     pub cells: Vec<Cell>,
     /// From each region to each cell, row-major, `regions * cells` values, milliseconds; infinite
     /// where slots of the cell cannot serve the region.
@@ -74,7 +74,7 @@ pub struct Cell {
 /// An invalid instance.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum InstanceError {
-    /// There is more than a table can hold.
+    /// The instance exceeds a size limit.
     #[error("{count} {what}; at most {most} are possible")]
     TooMany {
         /// The kind of item.
@@ -84,7 +84,7 @@ pub enum InstanceError {
         /// The maximum number.
         most: usize,
     },
-    /// Rows and columns do not fit together.
+    /// A list has the wrong length.
     #[error("{whose} has {count} {what}, but there are {right} {of}; give one for each")]
     Length {
         /// The owner of the list.
@@ -118,7 +118,7 @@ pub enum InstanceError {
         /// The allowed range.
         range: String,
     },
-    /// A region is at home in no cell.
+    /// A region's home cell does not exist.
     #[error("region {region:?}: home is {home}, which is no cell; cells are 0 to {}", cells - 1)]
     Home {
         /// Its name.
@@ -131,8 +131,8 @@ pub enum InstanceError {
 }
 
 impl Instance {
-    /// Whether everything is in its range and every list as long as it should be. Errors:
-    /// [`InstanceError`], the first in order of applications, regions, delays, cells.
+    /// Validates all ranges and list lengths. Returns the first [`InstanceError`], in the order
+    /// applications, regions, delays, cells.
     pub fn check(&self) -> Result<(), InstanceError> {
         self.check_sizes()?;
         for app in &self.apps {
@@ -180,8 +180,8 @@ impl Instance {
         Ok(())
     }
 
-    /// What a slot costs an application beside its price, if it is `delay_ms` from its region;
-    /// `None` if it cannot serve it.
+    /// An application's delay cost per slot of `cell` that serves `region`; `None` if the cell
+    /// cannot serve it.
     pub fn delay_cost(&self, app: usize, region: usize, cell: usize) -> Option<Micro> {
         let delay_ms = self.delay_ms[region * self.cells.len() + cell];
         delay_ms
@@ -189,13 +189,13 @@ impl Instance {
             .then(|| micro(self.apps[app].delay_cost * delay_ms))
     }
 
-    /// The least reservation price of all cells; 0 without any.
+    /// The lowest reserve price of all cells; 0 if there are none.
     pub fn reserve_min(&self) -> Micro {
         let reserves = self.cells.iter().map(|cell| micro(cell.reserve));
         reserves.min().unwrap_or(0)
     }
 
-    /// The part of each region in an application's floor and ceiling. Panics out of range.
+    /// Each region's part of an application's floor and ceiling. Panics if `app` is out of range.
     pub fn parts(&self, app: usize) -> Vec<Part> {
         let demand: Vec<f64> = self.regions.iter().map(|of| of.demand[app]).collect();
         self.apps[app].terms.parts(&demand)
@@ -203,11 +203,11 @@ impl Instance {
 
     /// The marginal table of an application in a region.
     ///
-    /// `part`: of [`parts`](Self::parts); `least`: [`reserve_min`](Self::reserve_min). Panics
-    /// out of range.
-    pub fn table(&self, app: usize, region: usize, part: Part, least: Micro) -> Table {
+    /// `part` comes from [`parts`](Self::parts), and `reserve_min` from
+    /// [`reserve_min`](Self::reserve_min). Panics if an index is out of range.
+    pub fn table(&self, app: usize, region: usize, part: Part, reserve_min: Micro) -> Table {
         let (of, demand) = (&self.apps[app], self.regions[region].demand[app]);
-        Table::new(&of.worth, &of.terms, part, demand, least)
+        Table::new(&of.worth, &of.terms, part, demand, reserve_min)
     }
 }
 
@@ -272,7 +272,8 @@ fn value_max() -> f64 {
     value(i128::from(SLOT_MAX))
 }
 
-/// Refuses what is not from 0 to `most`.
+/// Checks that `value` is between 0 and `most`.
+// RENAME number check_range
 fn number(whose: String, what: String, value: f64, most: f64) -> Result<(), InstanceError> {
     if (0.0..=most).contains(&value) {
         return Ok(());
@@ -290,7 +291,7 @@ fn number(whose: String, what: String, value: f64, most: f64) -> Result<(), Inst
     })
 }
 
-/// Without a row of zeros.
+/// Formats a number, in scientific notation if it is large.
 fn short(value: f64) -> String {
     if value.abs() < 1e15 {
         value.to_string()

@@ -1,4 +1,4 @@
-//! The optimum beside that of a linear program.
+//! Compares the optimum with that of a linear program.
 
 mod market;
 
@@ -12,9 +12,9 @@ use rand::SeedableRng;
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
 #[test]
-fn at_first_and_after_each_change_the_utility_is_that_of_the_linear_program() {
+fn utility_matches_linear_program_after_each_change() {
     for size in [(3, 4, 1.0), (12, 5, 1.0), (30, 8, 0.5)] {
-        let mut market = Market::new(instance(size)).expect("the instance is right");
+        let mut market = Market::new(instance(size)).expect("the instance is valid");
         let mut rng = Rng::seed_from_u64(1);
         for step in 0..3 {
             market.solve();

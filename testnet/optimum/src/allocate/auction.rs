@@ -16,23 +16,24 @@ use opus_model::money::{Micro, micro};
 
 use super::{Market, NEVER, offers::Offer, search::id};
 
-/// The step of the first auction, and how much smaller each is than the one before; as shares of
-/// the highest value of a slot. Measured on 1,000 cells and 200 applications: 0.4 s, of which the
-/// exact rest takes a quarter.
+/// Divisors of the step: the first step is the highest slot value divided by `STEP_FIRST`, and each
+/// auction divides it by `STEP_SHRINKS`. With 1,000 cells and 200 applications, solving takes 0.4
+/// s, a quarter of it in the exact search.
 const STEP_FIRST: Micro = 32;
 const STEP_SHRINKS: Micro = 4;
 const AUCTIONS: u32 = 6;
 
-/// By how many of its steps an auction may end above the right prices. Prices that are too low are
-/// mended faster than those that are too high.
+/// Steps by which an auction may overshoot the clearing prices. The search corrects low prices
+/// faster than high ones.
 const STEPS_ABOVE: Micro = 2;
 
-/// By how many steps prices are fitted to the tenants, and how often at most.
+/// Maximum price reduction when fitting prices to tenants, in steps, and the maximum number of
+/// passes.
 const STEPS_FITTED: Micro = 4;
 const FITS_MAX: u32 = 20;
 
-/// Bids of one auction for each slot that is wanted: more are a war of many for few that are all
-/// alike, which the exact search ends sooner.
+/// Maximum bids per bidder and auction, on average. More indicate a price war over identical slots,
+/// which the exact search resolves faster.
 const BIDS_MAX: usize = 64;
 
 /// A cell's tenants as (price, pair, slots), lowest bid first.
@@ -67,8 +68,8 @@ impl Market {
         }
     }
 
-    /// Lowers prices by some steps where that lets tenants stay: where cells differ by less than
-    /// the auction could tell, all their tenants would else change for nothing.
+    /// Lowers prices by a few steps where that keeps tenants in place. Otherwise, cost differences
+    /// below the auction's step would cause needless moves.
     fn fit(&mut self, step: Micro) {
         let lowest: Vec<Micro> = (self.asks.iter().zip(&self.cells))
             .map(|(ask, cell)| (ask - STEPS_FITTED * step).max(cell.reserve))
@@ -79,12 +80,12 @@ impl Market {
                 if self.pairs[pair].total == 0 {
                     continue;
                 }
-                let least = self.least(pair);
+                let lowest_cost = self.least(pair);
                 for held in &self.pairs[pair].held {
                     let cell = held.cell as usize;
-                    let most = (least - held.delay).max(lowest[cell]);
-                    if self.asks[cell] > most {
-                        self.asks[cell] = most;
+                    let limit = (lowest_cost - held.delay).max(lowest[cell]);
+                    if self.asks[cell] > limit {
+                        self.asks[cell] = limit;
                         is_fit = false;
                     }
                 }
@@ -124,7 +125,7 @@ impl Market {
         cells
     }
 
-    /// One bid of a pair. Returns whether it made one.
+    /// Places one bid for a pair. Returns whether it did.
     fn bid(
         &mut self,
         pair: usize,
@@ -135,12 +136,12 @@ impl Market {
         let Some((cell, cost, second)) = self.two_cheapest(pair) else {
             return false;
         };
-        let most = self.next[pair];
-        if most <= cost {
+        let limit = self.next[pair];
+        if limit <= cost {
             return false;
         }
-        let raise = second.min(most) - cost + step;
-        let wanted = self.pairs[pair].wanted((cost + raise).min(most));
+        let raise = second.min(limit) - cost + step;
+        let wanted = self.pairs[pair].wanted((cost + raise).min(limit));
         let price = self.asks[cell] + raise;
         let tenants = &mut cells[cell];
         let slots = if self.cells[cell].free > 0 {
@@ -177,17 +178,18 @@ impl Market {
         for offer in &self.offers.to[region] {
             let cost = cost(offer);
             match best {
-                Some((_, least)) if cost >= least => second = second.min(cost),
+                Some((_, lowest_cost)) if cost >= lowest_cost => second = second.min(cost),
                 _ => {
-                    second = best.map_or(second, |(_, least)| least);
+                    second = best.map_or(second, |(_, lowest_cost)| lowest_cost);
                     best = Some((offer.other as usize, cost));
                 }
             }
         }
-        best.map(|(cell, least)| (cell, least, second))
+        best.map(|(cell, lowest_cost)| (cell, lowest_cost, second))
     }
 
     /// Records the result of an auction.
+    // RENAME move_in apply_auction
     fn move_in(&mut self, cells: Vec<Tenants>) {
         for (cell, tenants) in cells.into_iter().enumerate() {
             let mut won: Vec<(u32, u32)> = tenants

@@ -2,7 +2,7 @@
 
 use super::{Held, Market, Pair, Tenant, search::id, takers::NOBODY};
 
-/// The steps of a chain, and how many slots can go along it at once.
+/// The steps of the chain being applied.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Chain {
     steps: Vec<Step>,
@@ -15,7 +15,7 @@ struct Step {
     gains: bool,
 }
 
-/// Where a chain begins, and how many slots can go along it.
+/// The start of a chain, and its capacity in slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Start {
     /// The pair that takes a slot; `None` if a slot becomes idle.
@@ -25,7 +25,9 @@ pub(super) struct Start {
 }
 
 impl Market {
-    /// Takes the shortest chain to a cell, where a slot is idle or `giver` gives one up.
+    /// Traces the shortest chain back from cell `end`, where a slot is idle or `giver` releases
+    /// one.
+    // RENAME follow trace_chain
     pub(super) fn follow(&mut self, end: usize, giver: Option<usize>) -> Start {
         self.chain.steps.clear();
         let mut slots_max = giver.map_or(u32::MAX, |giver| self.step(giver, end, false));
@@ -116,11 +118,11 @@ impl Market {
         }
     }
 
-    /// A pair is no tenant of a cell any more.
+    /// Removes a pair from a cell's tenants.
     pub(super) fn leave(&mut self, pair: usize, cell: usize) {
         let tenants = &mut self.cells[cell].tenants;
         let tenant = tenants.iter().position(|tenant| tenant.pair == id(pair));
-        tenants.swap_remove(tenant.expect("who has slots in a cell is its tenant"));
+        tenants.swap_remove(tenant.expect("a pair with slots in a cell is its tenant"));
         self.drop_ways(cell, id(pair));
     }
 }

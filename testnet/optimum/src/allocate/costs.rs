@@ -15,6 +15,7 @@ impl Market {
     }
 
     /// A pair's lowest total cost for one more slot.
+    // RENAME least cheapest_cost
     pub(super) fn least(&self, pair: usize) -> Micro {
         let (region, app) = self.place(pair);
         let delay_cost = self.delay_costs[app];
@@ -28,6 +29,7 @@ impl Market {
     }
 
     /// Region and application of a pair.
+    // RENAME place pair_key
     pub(super) fn place(&self, pair: usize) -> (usize, usize) {
         let (region, app) = self.places[pair];
         (region as usize, app as usize)
@@ -35,10 +37,10 @@ impl Market {
 }
 
 impl Pair {
-    /// Number of further slots with a bid of at least `least`.
-    pub(super) fn wanted(&self, least: Micro) -> u32 {
+    /// Number of further slots with a bid of at least `bid_min`.
+    pub(super) fn wanted(&self, bid_min: Micro) -> u32 {
         let bids = (self.total as usize..).map_while(|at| self.table.bid(at));
-        super::search::id(bids.take_while(|&bid| bid >= least).count())
+        super::search::id(bids.take_while(|&bid| bid >= bid_min).count())
     }
 
     /// Number of further slots with the same bid as the next; at least 1.

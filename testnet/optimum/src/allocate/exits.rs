@@ -9,19 +9,20 @@ use super::{
     search::{Step, id},
 };
 
-/// By how much prices may move until ways are put in order again: so much that this many more are
-/// looked at each time.
+/// A list is sorted again once price drift could force a search to scan this many extra moves.
+// RENAME WAYS_MORE EXTRA_MOVES_MAX
 const WAYS_MORE: usize = 8;
 
-/// Any move of prices is too much.
+/// A drift limit that forces a sort on the next use.
 const UNSORTED: Micro = -1;
 
-/// The ways out of one cell.
+/// The cached options for freeing a slot of one cell.
 #[derive(Clone, Debug)]
+// RENAME Ways CellExits
 pub(super) struct Ways {
-    /// To other cells, the cheapest first by the prices of when they were put in order.
+    /// Moves to other cells, in ascending order of cost at the last sort.
     to: Vec<Way>,
-    /// How far prices had moved then, and how far they may until it is done again.
+    /// The price drift at the last sort, and the further drift that triggers the next.
     drift: Micro,
     drift_max: Micro,
     /// The tenant with the least valuable slot, and its break-even price.
@@ -32,8 +33,10 @@ pub(super) struct Ways {
 
 /// A move to another cell.
 #[derive(Clone, Copy, Debug)]
+// RENAME Way SlotMove
 struct Way {
     /// Reduced cost at the last sort.
+    // RENAME beyond reduced_cost
     beyond: Micro,
     /// Cost excluding prices.
     cost: Micro,
@@ -53,14 +56,18 @@ impl Ways {
         }
     }
 
-    /// Puts them in the order of what they cost beyond the prices.
+    /// Sorts the moves by reduced cost.
     fn sort(&mut self, cell: usize, asks: &[Micro], drift: Micro) {
-        for way in &mut self.to {
-            way.beyond = way.cost + asks[way.cell as usize] - asks[cell];
+        for candidate in &mut self.to {
+            candidate.beyond = candidate.cost + asks[candidate.cell as usize] - asks[cell];
         }
-        self.to.sort_unstable_by_key(|way| (way.beyond, way.cell));
+        self.to
+            .sort_unstable_by_key(|candidate| (candidate.beyond, candidate.cell));
         self.drift = drift;
-        self.drift_max = self.to.get(WAYS_MORE).map_or(NEVER, |way| way.beyond);
+        self.drift_max = self
+            .to
+            .get(WAYS_MORE)
+            .map_or(NEVER, |candidate| candidate.beyond);
     }
 }
 
@@ -80,7 +87,8 @@ impl Market {
         self.ways[cell].giver
     }
 
-    /// From a cell to all where its tenants could have a slot instead, below `limit`.
+    /// Relaxes the cells that this cell's tenants could move to, below `limit`.
+    // RENAME reach_ways relax_moves
     pub(super) fn reach_ways(&mut self, cell: usize, distance: Micro, limit: Micro) {
         if self.ways[cell].is_stale {
             self.survey(cell);
@@ -88,81 +96,84 @@ impl Market {
         if self.drift - self.ways[cell].drift > self.ways[cell].drift_max {
             self.ways[cell].sort(cell, &self.asks, self.drift);
         }
-        let ways = &self.ways[cell];
+        let moves = &self.ways[cell];
         let from = id(cell);
-        let (base, nearer) = (distance - self.asks[cell], self.drift - ways.drift);
-        for way in &ways.to {
-            if distance + way.beyond - nearer >= limit {
+        let (base, nearer) = (distance - self.asks[cell], self.drift - moves.drift);
+        for candidate in &moves.to {
+            if distance + candidate.beyond - nearer >= limit {
                 return;
             }
-            let far = base + way.cost + self.asks[way.cell as usize];
+            let far = base + candidate.cost + self.asks[candidate.cell as usize];
             if far < limit {
                 let step = Step {
-                    pair: way.pair,
+                    pair: candidate.pair,
                     from,
                 };
-                self.search.reach(way.cell as usize, far, step);
+                self.search.reach(candidate.cell as usize, far, step);
             }
         }
     }
 
     /// Finds the cheapest move to each other cell.
+    // RENAME survey rebuild_moves
     fn survey(&mut self, cell: usize) {
-        let mut ways = std::mem::take(&mut self.ways[cell].to);
-        ways.clear();
+        let mut moves = std::mem::take(&mut self.ways[cell].to);
+        moves.clear();
         for at in 0..self.cells[cell].tenants.len() {
-            self.compare(cell, at, &mut ways, true);
+            self.compare(cell, at, &mut moves, true);
         }
-        self.ways[cell].to = ways;
+        self.ways[cell].to = moves;
         self.ways[cell].is_stale = false;
         self.ways[cell].drift_max = UNSORTED;
     }
 
-    /// A cell has one tenant more, the last.
+    /// Updates a cell's moves after a tenant was appended.
+    // RENAME add_ways add_moves
     pub(super) fn add_ways(&mut self, cell: usize) {
         self.ways[cell].is_giver_stale = true;
         if self.charged || self.ways[cell].is_stale {
             self.forget_ways(cell);
             return;
         }
-        let mut ways = std::mem::take(&mut self.ways[cell].to);
-        for (at, way) in ways.iter().enumerate() {
-            self.at[way.cell as usize] = id(at);
+        let mut moves = std::mem::take(&mut self.ways[cell].to);
+        for (at, candidate) in moves.iter().enumerate() {
+            self.at[candidate.cell as usize] = id(at);
         }
-        self.compare(cell, self.cells[cell].tenants.len() - 1, &mut ways, true);
-        self.ways[cell].to = ways;
+        self.compare(cell, self.cells[cell].tenants.len() - 1, &mut moves, true);
+        self.ways[cell].to = moves;
         self.ways[cell].drift_max = UNSORTED;
     }
 
-    /// A pair is no tenant of a cell any more: who is the next to go where it would have gone?
+    /// Replaces the moves of a departed tenant with the next cheapest ones.
+    // RENAME drop_ways drop_moves
     pub(super) fn drop_ways(&mut self, cell: usize, pair: u32) {
         self.ways[cell].is_giver_stale = true;
         if self.charged || self.ways[cell].is_stale {
             self.forget_ways(cell);
             return;
         }
-        let mut ways = std::mem::take(&mut self.ways[cell].to);
+        let mut moves = std::mem::take(&mut self.ways[cell].to);
         let mut is_lost = false;
-        for (at, way) in ways.iter_mut().enumerate() {
-            if way.pair == pair {
-                self.at[way.cell as usize] = id(at);
-                way.cost = NEVER;
+        for (at, candidate) in moves.iter_mut().enumerate() {
+            if candidate.pair == pair {
+                self.at[candidate.cell as usize] = id(at);
+                candidate.cost = NEVER;
                 is_lost = true;
             }
         }
         if is_lost {
             for at in 0..self.cells[cell].tenants.len() {
-                self.compare(cell, at, &mut ways, false);
+                self.compare(cell, at, &mut moves, false);
             }
-            ways.retain(|way| way.cost < NEVER);
+            moves.retain(|candidate| candidate.cost < NEVER);
             self.ways[cell].drift_max = UNSORTED;
         }
-        self.ways[cell].to = ways;
+        self.ways[cell].to = moves;
     }
 
-    /// Compares the moves of one tenant with `ways`, to which `self.at` points. `adds`: whether
-    /// they get those to other cells, too.
-    fn compare(&mut self, cell: usize, tenant: usize, ways: &mut Vec<Way>, adds: bool) {
+    /// Merges one tenant's moves into `moves`, which `self.at` indexes. If `adds`, also appends
+    /// moves to new destinations.
+    fn compare(&mut self, cell: usize, tenant: usize, moves: &mut Vec<Way>, adds: bool) {
         let tenant = self.cells[cell].tenants[tenant];
         let pair = tenant.pair as usize;
         let Some(saved) = self.saved_by(pair, cell) else {
@@ -171,23 +182,23 @@ impl Market {
         let at = &mut self.at;
         let mut compare = |other: u32, cost: &dyn Fn() -> Micro| {
             // A stale index is out of range or points to another cell.
-            let known = ways.get_mut(at[other as usize] as usize);
-            let known = known.filter(|way| way.cell == other);
+            let known = moves.get_mut(at[other as usize] as usize);
+            let known = known.filter(|candidate| candidate.cell == other);
             if known.is_none() && !adds {
                 return;
             }
-            let way = Way {
+            let candidate = Way {
                 beyond: 0,
                 cost: cost() - tenant.delay - saved,
                 cell: other,
                 pair: tenant.pair,
             };
             match known {
-                Some(old) if way.cost < old.cost => *old = way,
+                Some(old) if candidate.cost < old.cost => *old = candidate,
                 Some(_) => {}
                 None => {
-                    at[other as usize] = id(ways.len());
-                    ways.push(way);
+                    at[other as usize] = id(moves.len());
+                    moves.push(candidate);
                 }
             }
         };
@@ -219,23 +230,25 @@ impl Market {
         (held.slots > 0).then(|| self.saved(pair, held.is_new()))
     }
 
-    /// The ways out of a cell are to be found again.
+    /// Invalidates a cell's cached exits.
+    // RENAME forget_ways invalidate_exits
     pub(super) fn forget_ways(&mut self, cell: usize) {
         self.ways[cell].is_stale = true;
         self.ways[cell].is_giver_stale = true;
     }
 
-    /// Prices are others than those that searches have moved.
+    /// Invalidates all cached exits after prices changed outside a search.
+    // RENAME forget_all_ways invalidate_all_exits
     pub(super) fn forget_all_ways(&mut self) {
         for cell in 0..self.cells.len() {
             self.forget_ways(cell);
         }
     }
 
-    /// All prices moved against each other by at most `change`.
+    /// Records that relative prices changed by at most `change`.
     pub(super) fn drifted(&mut self, change: Micro) {
         self.drift += change;
-        // Long before it could overflow all ways are put in order once.
+        // Reset the drift long before it can overflow.
         if self.drift > NEVER {
             self.drift = 0;
             self.forget_all_ways();

@@ -1,16 +1,17 @@
-//! Pairs that something has happened to.
+//! A set of pairs that need to be revisited.
 
 use super::search::id;
 
 /// A list of pairs, each at most once.
 #[derive(Clone, Debug, Default)]
+// RENAME Marks PairSet
 pub(super) struct Marks {
     list: Vec<u32>,
     is_in: Vec<bool>,
 }
 
 impl Marks {
-    /// There is one pair more.
+    /// Extends the set's range by one pair.
     pub(super) fn grow(&mut self) {
         self.is_in.push(false);
     }

@@ -9,7 +9,7 @@ use opus_model::money::Micro;
 use super::search::id;
 use crate::instance::Instance;
 
-/// Nearest cells that are offered from the beginning.
+/// Number of nearest cells offered initially.
 const NEAREST: usize = 8;
 
 /// Cells by region and regions by cell.
@@ -19,7 +19,7 @@ pub(super) struct Offers {
     pub(super) to: Vec<Vec<Offer>>,
     /// Regions that each cell is offered to, with the delay.
     pub(super) by: Vec<Vec<Offer>>,
-    /// All living cells that can serve a region, the nearest first.
+    /// For each region, the cells with slots that can serve it, nearest first.
     all: Vec<Vec<u32>>,
 }
 
@@ -47,7 +47,7 @@ impl Offers {
         offers
     }
 
-    /// Offers a cell to a region. Returns whether it was not already.
+    /// Offers a cell to a region. Returns whether the offer is new.
     pub(super) fn add(&mut self, region: usize, offer: Offer) -> bool {
         if self.has(region, &offer) {
             return false;
@@ -65,7 +65,7 @@ impl Offers {
         self.to[region].iter().any(|old| old.other == offer.other)
     }
 
-    /// The nearest of those cells that are `cheaper` for a region.
+    /// The nearest cells to a region that satisfy `cheaper`.
     pub(super) fn nearest(
         &self,
         instance: &Instance,
@@ -77,18 +77,18 @@ impl Offers {
         offers.filter(cheaper).take(NEAREST).collect()
     }
 
-    /// Cells that are cheaper than all nearer ones, the nearest first. `asks`: by cell; `least`: of
-    /// all living cells.
+    /// Cells that are cheaper than all nearer ones, nearest first. `asks` is indexed by cell, and
+    /// `price_min` is the lowest price of any cell with slots.
     pub(super) fn best(
         &self,
         region: usize,
         asks: &[Micro],
-        least: Micro,
+        price_min: Micro,
     ) -> impl Iterator<Item = u32> {
         let mut cheapest = Micro::MAX;
         let mut cells = self.all[region].iter();
         std::iter::from_fn(move || {
-            if cheapest <= least {
+            if cheapest <= price_min {
                 return None;
             }
             let &cell = cells.find(|&&cell| asks[cell as usize] < cheapest)?;
@@ -109,8 +109,8 @@ impl Offer {
     }
 }
 
-/// Living cells that can serve a region, the nearest first. Of equals each region begins with
-/// another one: if all began with the same, all would crowd there.
+/// The cells with slots that can serve a region, nearest first. Ties are broken differently for
+/// each region, so that regions do not all compete for the same cell.
 fn by_delay(instance: &Instance, region: usize) -> Vec<u32> {
     let width = instance.cells.len();
     let delays = &instance.delay_ms[region * width..][..width];

@@ -1,4 +1,4 @@
-//! The least prices that clear the market.
+//! Computes the lowest clearing prices.
 //!
 //! An optimum has many clearing prices, between the values of the next and the last slot. The
 //! lowest are independent of how the optimum was found.
@@ -12,8 +12,8 @@ use super::{Market, NEVER};
 impl Market {
     /// The lowest clearing price of each cell, including the reserve and excluding floor premiums.
     ///
-    /// After [`solve`](Self::solve) without costs of moving they prove the optimum:
-    /// [`bound`](Self::bound) is the utility then.
+    /// After [`solve`](Self::solve) without move fees, they certify optimality:
+    /// [`bound`](Self::bound) equals the utility.
     pub fn prices(&mut self) -> Vec<Micro> {
         loop {
             let prices = self.lowered();
@@ -35,6 +35,7 @@ impl Market {
     }
 
     /// Removes the premiums of unmet floors from reported prices.
+    // RENAME without_raises without_premiums
     fn without_raises(&self, mut prices: Vec<Micro>) -> Vec<Micro> {
         if self.floors().iter().all(|floor| floor.met == floor.asked) {
             return prices;
@@ -60,7 +61,7 @@ impl Market {
         costs.max().unwrap_or(-NEVER).max(self.next[pair])
     }
 
-    /// Prices less by how far each is from being needed, over the cells that are offered.
+    /// Lowers each price as far as the bids for offered cells allow.
     fn lowered(&mut self) -> Vec<Micro> {
         self.rate_takers();
         self.reach_takers(NEVER);

@@ -1,4 +1,4 @@
-//! Why the allotment is as it is, for one application.
+//! Explains the allotment of one application.
 
 use opus_model::{
     money::Micro,
@@ -15,17 +15,18 @@ use super::{
 /// The explanation for one application and cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CellReason {
-    /// Why it has slots there or none, for the region that lacks least.
+    /// Why the application has or lacks slots there, for the region closest to winning one.
     pub reason: Reason,
-    /// The application that would have a slot less if somebody took one more; `None` if one is
-    /// idle, or there is no cell.
+    /// The application that would lose a slot if another took one more. `None` if a slot is idle or
+    /// the cell is down.
     pub loses: Option<usize>,
 }
 
 impl Market {
     /// Explains, for each cell, why an application has or lacks slots there.
     ///
-    /// `prices`: of [`prices`](Self::prices). Panics if `app` is out of range. Nothing changes.
+    /// `prices` must come from [`prices`](Self::prices). Panics if `app` is out of range. The
+    /// allotment is unchanged.
     pub fn why(&mut self, app: usize, prices: &[Micro]) -> Vec<CellReason> {
         let parts = self.instance.parts(app);
         (0..self.cells.len())

@@ -7,18 +7,19 @@ use opus_model::money::{Micro, SLOT_MAX, micro};
 use super::{Market, offers::Offer};
 use crate::instance::App;
 
-/// Seconds in which a move must have earned what it cost.
+/// Period over which a move must recover its cost, seconds.
+// RENAME MOVE_EARNS_S MOVE_PAYBACK_S
 const MOVE_EARNS_S: f64 = 600.0;
 
 /// Slots of one cell that an application has for one region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 // RENAME-PUB Row AllotmentRow
 pub struct Row {
-    /// Position of the application.
+    /// Index of the application.
     pub app: usize,
-    /// Position of the region.
+    /// Index of the region.
     pub region: usize,
-    /// Position of the cell.
+    /// Index of the cell.
     pub cell: usize,
     /// Number of slots; at least 1.
     pub slots: u32,
@@ -27,20 +28,20 @@ pub struct Row {
 /// The fulfilment of an application's floor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Floor {
-    /// Position of the application.
+    /// Index of the application.
     pub app: usize,
-    /// Slots that it should have.
+    /// Slots that the floor requires.
     pub asked: u64,
     /// Slots of the floor that it holds.
     pub met: u64,
 }
 
 impl Market {
-    /// Begins with an earlier allotment instead of none, and with its prices.
+    /// Starts from an earlier allotment and its prices.
     ///
-    /// `rows` that are not possible any more are left out. `prices`: by cell, with the reserve;
-    /// any, but the nearer they are to the right ones, the less is to do. `eps`: as of
-    /// [`charge_moves`](Self::charge_moves). Panics if a position is out of range.
+    /// Infeasible `rows` are skipped. `prices` are indexed by cell and include the reserve. Any
+    /// prices work, but solving is faster near the clearing prices. For `eps`, see
+    /// [`charge_moves`](Self::charge_moves). Panics if an index is out of range.
     pub fn restore(&mut self, rows: &[Row], prices: &[Micro], eps: Micro) {
         for ((ask, cell), &price) in self.asks.iter_mut().zip(&self.cells).zip(prices) {
             *ask = price.min(SLOT_MAX).max(cell.reserve);
@@ -56,8 +57,9 @@ impl Market {
         }
     }
 
-    /// From here on a slot moves only if that gains more than `eps` and, in ten minutes, what the
-    /// move costs its application. With 0 and without such costs all goes on to the optimum.
+    /// Sets move fees. A slot then moves only if the gain exceeds `eps` plus the application's move
+    /// cost, spread over ten minutes. With `eps` 0 and no move costs, the solver reaches the
+    /// optimum.
     pub fn charge_moves(&mut self, eps: Micro) {
         let fee = |app: &App| {
             let earned = micro(app.move_cost / MOVE_EARNS_S);
@@ -80,13 +82,14 @@ impl Market {
         for cell in 0..self.cells.len() {
             self.takers[cell].is_stale = true;
         }
-        // With lower fees others want to move.
+        // Lower fees can make further moves worthwhile.
         for pair in 0..self.pairs.len() {
             self.settle(pair);
         }
     }
 
     /// Makes a pair's current holdings its baseline for move fees.
+    // RENAME begin reset_baseline
     fn begin(&mut self, pair: usize) {
         let mut all = std::mem::take(&mut self.pairs[pair].held);
         all.retain_mut(|held| {
@@ -102,6 +105,7 @@ impl Market {
         self.changed.add(pair);
     }
 
+    // RENAME give restore_row
     fn give(&mut self, row: &Row) {
         let delay_ms = self.instance.delay_ms[row.region * self.cells.len() + row.cell];
         let slots = row.slots.min(self.cells[row.cell].free);
@@ -153,8 +157,9 @@ impl Market {
     /// An upper bound for any allotment that meets all floors: buyers' surplus at these prices plus
     /// the cells' revenue.
     ///
-    /// `prices`: by cell, with the reserve, not below it; those of dead cells do not matter. At the
-    /// prices of the optimum it is the optimum. Source: Lagrangian duality.
+    /// `prices` are indexed by cell and must be at least the reserve. Prices of cells without slots
+    /// are ignored. At the clearing prices, the bound equals the optimum. Source: Lagrangian
+    /// duality.
     pub fn bound(&self, prices: &[Micro]) -> i128 {
         let earned = self.instance.cells.iter().zip(&self.cells).zip(prices);
         let mut sum: i128 = earned
@@ -171,7 +176,7 @@ impl Market {
         sum
     }
 
-    /// Applications with a floor, and how much of it they have.
+    /// The fulfilment of each application's floor, if it has one.
     pub fn floors(&self) -> Vec<Floor> {
         let mut floors: BTreeMap<usize, Floor> = (self.instance.apps.iter().enumerate())
             .filter(|(_, of)| of.terms.floor > 0)

@@ -1,16 +1,16 @@
-//! Shortest chains of moves over the cells, in the order of their length.
+//! Dijkstra's search for the shortest chains of moves between cells.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use opus_model::money::Micro;
 
-/// Distances from where chains begin. What a search costs depends on what it reaches, not on the
-/// network.
+/// The state of a search. Its cost depends on the cells reached, not on the size of the instance.
 #[derive(Clone, Debug)]
 pub(super) struct ChainSearch {
     labels: Vec<Label>,
     round: u32,
-    /// At the present distance: most steps of a chain cost nothing beyond the prices.
+    /// Cells at the current distance. They bypass the heap, because most steps have a reduced cost
+    /// of 0.
     near: Vec<u32>,
     far: BinaryHeap<Reverse<(Micro, u32)>>,
     present: Micro,
@@ -25,11 +25,12 @@ struct Label {
     round: u32,
 }
 
-/// How a chain comes to a cell: a pair takes a slot there, and leaves one in the cell before.
+/// The last step of a chain to a cell: a pair takes a slot there and releases one in the previous
+/// cell.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
     pub(super) pair: u32,
-    /// The cell itself where the chain begins.
+    /// The previous cell, or the cell itself at the start of the chain.
     pub(super) from: u32,
 }
 
@@ -45,7 +46,7 @@ impl ChainSearch {
         }
     }
 
-    /// Begins anew, from all cells that are reached next.
+    /// Starts a new search. The cells reached next are its sources.
     pub(super) fn restart(&mut self) {
         self.near.clear();
         self.far.clear();
@@ -78,9 +79,9 @@ impl ChainSearch {
         None
     }
 
-    /// There is a chain of this length to `cell`, and this is its last step.
+    /// Relaxes `cell` with a chain of length `distance` that ends in `step`.
     pub(super) fn reach(&mut self, cell: usize, distance: Micro, step: Step) {
-        debug_assert!(distance >= self.present, "prices of neighbours agree");
+        debug_assert!(distance >= self.present, "reduced costs are non-negative");
         let label = &mut self.labels[cell];
         if label.round != self.round {
             self.reached.push(id(cell));
@@ -115,7 +116,7 @@ impl ChainSearch {
     }
 }
 
-/// Cells and pairs are counted in 32 bits: there are below a hundred million.
+/// Converts an index to 32 bits. An instance has fewer than a hundred million cells and pairs.
 pub(super) fn id(node: usize) -> u32 {
-    u32::try_from(node).expect("an instance has fewer cells and pairs")
+    u32::try_from(node).expect("instance limits keep indices within 32 bits")
 }

@@ -6,10 +6,11 @@ use opus_model::money::{Micro, micro};
 
 use super::{Market, search::id};
 
-/// Nobody: the slot stays idle, which is worth its reserve.
+/// Marks the absence of a bidder. The slot stays idle and is worth its reserve.
+// RENAME NOBODY NO_PAIR
 pub(super) const NOBODY: u32 = u32::MAX;
 
-/// The highest refused bid for a slot of a cell, less the delay.
+/// The highest rejected bid for a slot of a cell, minus the delay cost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Taker {
     pub(super) bid: Micro,
@@ -28,9 +29,10 @@ impl Taker {
 }
 
 impl Market {
-    /// Makes all takers right again, after pairs have changed.
+    /// Updates all takers after pairs have changed.
+    // RENAME rate_takers update_takers
     pub(super) fn rate_takers(&mut self) {
-        // Who is looked for again anyway needs no comparison.
+        // If many pairs changed, recomputing all takers is cheaper than comparing each pair.
         let is_many = self.changed.len() > self.pairs.len() / 8;
         while let Some(pair) = self.changed.pop() {
             if !is_many {
@@ -45,6 +47,7 @@ impl Market {
     }
 
     /// Compares a pair with the takers of all cells that are offered to it.
+    // RENAME rate update_takers_for
     fn rate(&mut self, pair: usize) {
         let (region, app) = self.place(pair);
         let (delay_cost, next) = (self.delay_costs[app], self.next[pair] - self.fees[app]);
@@ -60,7 +63,7 @@ impl Market {
         }
     }
 
-    /// Looks for the taker of a cell among all pairs.
+    /// Scans all pairs for the taker of a cell.
     fn taker(&self, cell: usize) -> Taker {
         let mut best = Taker {
             is_stale: false,
@@ -90,7 +93,7 @@ impl Market {
 }
 
 impl Taker {
-    /// Takes a higher bid. A lower one of the same pair may be beneath another's.
+    /// Accepts a higher bid. If the current taker lowers its bid, the entry becomes stale.
     fn compare(&mut self, bid: Micro, pair: u32) {
         if bid > self.bid {
             (self.bid, self.pair) = (bid, pair);

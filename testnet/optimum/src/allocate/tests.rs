@@ -1,4 +1,4 @@
-//! The optimum beside brute force, and its certificate.
+//! Compares the solver with brute force, and checks its optimality certificate.
 
 use opus_model::{
     money::{Micro, micro},
@@ -37,7 +37,8 @@ fn app(rng: &mut Rng, name: usize) -> App {
     }
 }
 
-/// As many regions as cells, each at home in one; some cells are dead, some ways do not exist.
+/// A random instance with one region per cell. Some cells are down, and some are unreachable from
+/// some regions.
 fn instance(rng: &mut Rng, apps: usize, cells: usize, slots: u64) -> Instance {
     let apps: Vec<App> = (0..apps).map(|name| app(rng, name)).collect();
     let mut region = |home: usize| {
@@ -75,7 +76,8 @@ fn solved(instance: Instance) -> Market {
     market
 }
 
-/// Nobody has more than there is, and the figures of the market are those of its rows.
+/// Checks that no cell is oversold and that the reported utility matches the rows.
+// RENAME check_books check_consistency
 fn check_books(market: &Market) {
     let instance = market.instance();
     let mut free: Vec<u64> = instance.cells.iter().map(|cell| cell.slots).collect();
@@ -94,14 +96,14 @@ fn check_books(market: &Market) {
     assert_eq!(utility, market.utility());
 }
 
-/// The best that can be made of a few slots: each goes to everybody in turn.
+/// The optimum of a small instance, found by trying every assignment of its slots.
 fn brute_force(market: &Market) -> i128 {
     fn best(market: &Market, slots: &[usize], had: &mut [usize]) -> i128 {
         let Some((&cell, rest)) = slots.split_first() else {
             return 0;
         };
         let instance = market.instance();
-        let mut most = best(market, rest, had);
+        let mut maximum = best(market, rest, had);
         for app in 0..instance.apps.len() {
             for region in 0..instance.regions.len() {
                 let pair = region * instance.apps.len() + app;
@@ -111,12 +113,12 @@ fn brute_force(market: &Market) -> i128 {
                 if let (Some(delay), Some(worth)) = (delay, worth) {
                     had[pair] += 1;
                     let gain = worth - delay - micro(instance.cells[cell].reserve);
-                    most = most.max(i128::from(gain) + best(market, rest, had));
+                    maximum = maximum.max(i128::from(gain) + best(market, rest, had));
                     had[pair] -= 1;
                 }
             }
         }
-        most
+        maximum
     }
     let instance = market.instance();
     let slots = instance.cells.iter().enumerate();
@@ -128,7 +130,7 @@ fn brute_force(market: &Market) -> i128 {
 }
 
 #[test]
-fn the_optimum_is_that_of_brute_force() {
+fn optimum_matches_brute_force() {
     let mut rng = Rng::seed_from_u64(2);
     for case in 0..1_000 {
         let cells = rng.random_range(1..3);
@@ -139,8 +141,7 @@ fn the_optimum_is_that_of_brute_force() {
     }
 }
 
-/// What `slots` of one cell are worth at most, by dynamic programming over the pairs: right also if
-/// tables were not concave.
+/// The optimum of a single cell by dynamic programming, which does not rely on concave tables.
 fn best_of_one_cell(market: &Market) -> i128 {
     let instance = market.instance();
     let slots = usize::try_from(instance.cells[0].slots).unwrap();
@@ -155,8 +156,8 @@ fn best_of_one_cell(market: &Market) -> i128 {
         }
         best = (0..=slots)
             .map(|all| {
-                let most = sums.len().min(all + 1);
-                (0..most)
+                let maximum = sums.len().min(all + 1);
+                (0..maximum)
                     .map(|own| sums[own] + best[all - own])
                     .max()
                     .unwrap()
@@ -167,7 +168,7 @@ fn best_of_one_cell(market: &Market) -> i128 {
 }
 
 #[test]
-fn one_cell_after_a_change_is_as_if_begun_anew_and_as_the_best_of_all() {
+fn incremental_solution_of_one_cell_is_optimal() {
     let mut rng = Rng::seed_from_u64(3);
     let mut cases = 0;
     while cases < 100_000 {
@@ -178,15 +179,15 @@ fn one_cell_after_a_change_is_as_if_begun_anew_and_as_the_best_of_all() {
             market.demand(rng.random_range(0..apps), 0, demand);
             market.solve();
             assert_eq!(market.utility(), best_of_one_cell(&market), "case {cases}");
-            let anew = solved(market.instance().clone());
-            assert_eq!(market.utility(), anew.utility(), "case {cases}");
+            let fresh = solved(market.instance().clone());
+            assert_eq!(market.utility(), fresh.utility(), "case {cases}");
             cases += 1;
         }
     }
 }
 
 #[test]
-fn the_optimum_proves_itself_on_random_instances() {
+fn bound_equals_utility_on_random_instances() {
     let mut rng = Rng::seed_from_u64(1);
     for case in 0..3_000 {
         let (apps, cells) = (rng.random_range(1..5), rng.random_range(1..7));
@@ -213,7 +214,7 @@ fn any_prices_bound_the_optimum() {
 }
 
 #[test]
-fn after_changes_the_market_is_where_one_that_begins_anew_is() {
+fn incremental_solution_matches_fresh_solution() {
     let mut rng = Rng::seed_from_u64(5);
     for case in 0..300 {
         let mut market = solved(instance(&mut rng, 4, 6, 6));
@@ -224,15 +225,15 @@ fn after_changes_the_market_is_where_one_that_begins_anew_is() {
             }
             market.solve();
             check_books(&market);
-            let mut anew = solved(market.instance().clone());
-            assert_eq!(market.utility(), anew.utility(), "case {case}");
-            assert_eq!(market.prices(), anew.prices(), "case {case}");
+            let mut fresh = solved(market.instance().clone());
+            assert_eq!(market.utility(), fresh.utility(), "case {case}");
+            assert_eq!(market.prices(), fresh.prices(), "case {case}");
         }
     }
 }
 
 #[test]
-fn prices_are_what_one_slot_more_would_bring() {
+fn price_equals_marginal_value_of_an_extra_slot() {
     let mut rng = Rng::seed_from_u64(6);
     for case in 0..500 {
         let mut market = solved(instance(&mut rng, 3, 4, 5));
@@ -254,7 +255,7 @@ fn prices_are_what_one_slot_more_would_bring() {
 }
 
 #[test]
-fn from_its_own_allotment_nothing_moves_and_costs_of_moving_keep_slots_where_they_are() {
+fn restored_allotment_is_stable_and_fees_reduce_moves() {
     let mut rng = Rng::seed_from_u64(7);
     let (mut moved, mut moved_if_charged) = (0, 0);
     for case in 0..300 {
@@ -279,9 +280,9 @@ fn from_its_own_allotment_nothing_moves_and_costs_of_moving_keep_slots_where_the
             );
             let after = restored(changed.clone());
             let best = solved(changed.clone()).utility();
-            let most_lost = i128::from(eps) * after.rows().iter().map(total).sum::<i128>();
+            let loss_max = i128::from(eps) * after.rows().iter().map(total).sum::<i128>();
             assert!(
-                (best - most_lost..=best).contains(&after.utility()),
+                (best - loss_max..=best).contains(&after.utility()),
                 "case {case}"
             );
             let count = after
@@ -303,7 +304,7 @@ fn from_its_own_allotment_nothing_moves_and_costs_of_moving_keep_slots_where_the
 }
 
 #[test]
-fn a_market_that_charges_for_moves_loses_no_more_than_they_cost_however_often_it_changes() {
+fn move_fees_bound_the_loss_across_repeated_changes() {
     let mut rng = Rng::seed_from_u64(10);
     for case in 0..200 {
         let mut market = solved(instance(&mut rng, 3, 5, 6));
@@ -316,8 +317,8 @@ fn a_market_that_charges_for_moves_loses_no_more_than_they_cost_however_often_it
             market.solve();
             check_books(&market);
             let best = solved(market.instance().clone());
-            let most_lost = i128::from(eps) * best.rows().iter().map(total).sum::<i128>();
-            let range = best.utility() - most_lost..=best.utility();
+            let loss_max = i128::from(eps) * best.rows().iter().map(total).sum::<i128>();
+            let range = best.utility() - loss_max..=best.utility();
             assert!(range.contains(&market.utility()), "case {case}, {eps}");
         }
     }
@@ -328,7 +329,7 @@ fn total(row: &Row) -> i128 {
 }
 
 #[test]
-fn floors_that_are_met_are_part_of_the_proof_whatever_they_cost() {
+fn bound_is_tight_when_all_floors_are_met() {
     let mut rng = Rng::seed_from_u64(8);
     let mut met = 0;
     for case in 0..2_000 {
@@ -336,7 +337,7 @@ fn floors_that_are_met_are_part_of_the_proof_whatever_they_cost() {
         for app in &mut instance.apps {
             app.terms.floor = rng.random_range(0..4);
             app.terms.tier = rng.random_range(0..4);
-            // More than a slot is worth: where it is matters most.
+            // Delay then costs more than a slot is worth, so placement dominates.
             app.delay_cost *= 10.0;
         }
         let mut market = solved(instance);
@@ -351,7 +352,7 @@ fn floors_that_are_met_are_part_of_the_proof_whatever_they_cost() {
 }
 
 #[test]
-fn cells_that_are_all_alike_are_no_trap() {
+fn solves_instances_with_identical_cells() {
     let mut rng = Rng::seed_from_u64(9);
     for far_ms in [0.0, 10.0] {
         let mut instance = instance(&mut rng, 8, 60, 12);

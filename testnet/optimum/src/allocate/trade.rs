@@ -13,7 +13,7 @@ use super::{
 impl Market {
     /// Serves all excess demand, or raises prices until it disappears.
     pub(super) fn buy_all(&mut self) {
-        // Only a pair that changed can want anything: prices are right for all others.
+        // Only changed pairs can have excess demand.
         let mut waiting: BinaryHeap<(Micro, usize)> = BinaryHeap::new();
         for pair in self.changed.iter() {
             if self.next[pair] > self.least(pair) {
@@ -23,14 +23,14 @@ impl Market {
         // Highest bids first, so that few trades are undone.
         while let Some((_, pair)) = waiting.pop() {
             let others = waiting.peek().map_or(-NEVER, |next| next.0);
-            // Prices may have risen since it asked.
+            // Prices may have risen since the pair was queued.
             if self.buy(pair, others) {
                 waiting.push((self.next[pair], pair));
             }
         }
     }
 
-    /// Finds tenants for all idle slots that have a price, or takes the price away.
+    /// Sells all idle slots priced above their reserve, or lowers their price to it.
     pub(super) fn sell_all(&mut self) {
         self.rate_takers();
         while self.sell() {
@@ -41,13 +41,13 @@ impl Market {
     /// Buys slots for which the pair bids at least `others`, or raises prices to its bid. Returns
     /// whether it bought any.
     fn buy(&mut self, buyer: usize, others: Micro) -> bool {
-        let least = self.least(buyer);
-        let mut limit = self.next[buyer] - least;
+        let cheapest = self.least(buyer);
+        let mut limit = self.next[buyer] - cheapest;
         if limit <= 0 {
             return false;
         }
         self.search.restart();
-        self.reach_offers(buyer, least, limit);
+        self.reach_offers(buyer, cheapest, limit);
         let end = self.cheapest_end(&mut limit);
         for (cell, left) in self.search.within(limit) {
             self.asks[cell] += left;
@@ -56,13 +56,13 @@ impl Market {
         let Some((cell, giver)) = end else {
             return false;
         };
-        let most = match giver {
+        let available = match giver {
             None => self.cells[cell].free,
             Some(giver) => self.pairs[giver].equal_last(),
         };
-        let wanted = self.pairs[buyer].wanted(others.max(least + limit + 1));
+        let wanted = self.pairs[buyer].wanted(others.max(cheapest + limit + 1));
         let start = self.follow(cell, giver);
-        let slots = start.slots_max.min(most).min(wanted.max(1));
+        let slots = start.slots_max.min(available).min(wanted.max(1));
         self.commit(slots);
         self.gain(buyer, slots);
         match giver {
@@ -72,8 +72,8 @@ impl Market {
         true
     }
 
-    /// Where the cheapest chain below `limit` ends: a cell, and the pair that gives up a slot there
-    /// unless one is idle. The limit is what the chain costs then.
+    /// Finds the end of the cheapest chain below `limit`: a cell, and the pair that releases a slot
+    /// there unless one is idle. Sets `limit` to the chain's cost.
     pub(super) fn cheapest_end(&mut self, limit: &mut Micro) -> Option<(usize, Option<usize>)> {
         let mut end = None;
         while let Some((distance, cell)) = self.search.next(*limit) {
@@ -81,7 +81,7 @@ impl Market {
                 *limit = distance;
                 return Some((cell, None));
             }
-            // Whoever ends the chain at once limits the search.
+            // A tenant that could release its slot here tightens the limit.
             if let Some((price, giver)) = self.giver(cell) {
                 let lost = distance + price - self.asks[cell];
                 if lost < *limit {
@@ -93,12 +93,12 @@ impl Market {
         end
     }
 
-    /// From a pair to the cells where it could have a slot, by what they cost above `least`.
-    fn reach_offers(&mut self, pair: usize, least: Micro, limit: Micro) {
+    /// Starts a search at a pair's candidate cells, with their cost above `cheapest` as distance.
+    fn reach_offers(&mut self, pair: usize, cheapest: Micro, limit: Micro) {
         let (region, app) = self.place(pair);
         let (delay_cost, fee) = (self.delay_costs[app], self.fees[app]);
         let mut reach = |cell: u32, cost: Micro| {
-            let far = cost + self.asks[cell as usize] - least;
+            let far = cost + self.asks[cell as usize] - cheapest;
             if far < limit {
                 let (pair, from) = (id(pair), cell);
                 self.search.reach(cell as usize, far, Step { pair, from });
@@ -114,8 +114,8 @@ impl Market {
         }
     }
 
-    /// Sells the idle slot whose price is nearest to what somebody pays for it, all prices falling
-    /// alike until then. Returns whether there was one.
+    /// Lowers all prices equally until an idle slot finds a buyer, and sells it. Returns whether
+    /// there was one.
     fn sell(&mut self) -> bool {
         let sells = |market: &Self, cell: usize| {
             market.cells[cell].free > 0 && market.asks[cell] > market.cells[cell].reserve
@@ -150,7 +150,7 @@ impl Market {
         true
     }
 
-    /// Begins a search from all cells, by how much less somebody would pay there than the price.
+    /// Starts a search at all cells, with the gap between price and best rejected bid as distance.
     pub(super) fn reach_takers(&mut self, limit: Micro) {
         self.search.restart();
         for (cell, (ask, taker)) in self.asks.iter().zip(&self.takers).enumerate() {
@@ -175,12 +175,12 @@ impl Market {
 
     /// Releases a pair's slots that cost more than their value, or are cheaper elsewhere.
     pub(super) fn settle(&mut self, pair: usize) {
-        let least = self.least(pair);
+        let cheapest = self.least(pair);
         while let Some((held, cost)) = self.dearest(pair) {
-            if cost <= least && cost <= self.last[pair] {
+            if cost <= cheapest && cost <= self.last[pair] {
                 break;
             }
-            let slots = match (cost > least, held.is_new()) {
+            let slots = match (cost > cheapest, held.is_new()) {
                 (true, true) => held.slots - held.before,
                 (true, false) => held.slots,
                 (false, _) => 1,
@@ -192,7 +192,8 @@ impl Market {
         self.changed.add(pair);
     }
 
-    /// The slots of a pair that save it most if it gives up one, and how much.
+    /// The holding in which releasing a slot saves a pair the most, and that saving.
+    // RENAME dearest costliest_holding
     fn dearest(&self, pair: usize) -> Option<(Held, Micro)> {
         let held = self.pairs[pair].held.iter().filter(|held| held.slots > 0);
         held.map(|&held| {
@@ -215,31 +216,31 @@ impl Market {
         !changed.is_empty()
     }
 
-    /// Offers cells to pairs for which they cost less than `most`: the cheapest, and some of the
-    /// nearest, or all would crowd in one. Returns the pairs.
-    pub(super) fn discover(&mut self, most: impl Fn(&Self, usize) -> Micro) -> Vec<usize> {
+    /// Offers new cells to pairs for which they cost less than `cost_max`. Adds the cheapest cell
+    /// and a few of the nearest, to spread the demand. Returns the affected pairs.
+    pub(super) fn discover(&mut self, cost_max: impl Fn(&Self, usize) -> Micro) -> Vec<usize> {
         let mut found = Vec::new();
         let mut best: Vec<Option<(Micro, usize, Micro)>> = vec![None; self.of_region.len()];
         self.each_missed(&self.asks, |pair, offer, cost| {
-            let most = most(self, pair);
-            if cost < most {
+            let limit = cost_max(self, pair);
+            if cost < limit {
                 found.push((pair, offer));
                 let best = &mut best[self.place(pair).0];
-                if best.is_none_or(|(saved, ..)| saved < most - cost) {
-                    *best = Some((most - cost, pair, most));
+                if best.is_none_or(|(saved, ..)| saved < limit - cost) {
+                    *best = Some((limit - cost, pair, limit));
                 }
             }
         });
         for &(pair, cheapest) in &found {
             self.offer(self.place(pair).0, cheapest);
         }
-        for (_, pair, most) in best.into_iter().flatten() {
+        for (_, pair, limit) in best.into_iter().flatten() {
             let (region, app) = self.place(pair);
             let cost = |offer: &Offer| {
                 let delay = micro(self.delay_costs[app] * offer.delay_ms);
                 delay + self.asks[offer.other as usize]
             };
-            let cheaper = |offer: &Offer| cost(offer) < most;
+            let cheaper = |offer: &Offer| cost(offer) < limit;
             for offer in self.offers.nearest(&self.instance, region, cheaper) {
                 self.offer(region, offer);
             }

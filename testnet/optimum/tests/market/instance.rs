@@ -1,4 +1,4 @@
-//! A market like a real one: cells on a plane, more demand than slots, values of all kinds.
+//! Generates realistic instances: cells on a plane, excess demand and mixed utility curves.
 
 use opus_model::{
     service::Service,
@@ -12,7 +12,8 @@ use opus_optimum::{
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
-/// Number of cells and of applications, and the share of regions that want each of them.
+/// Number of cells, number of applications, and the fraction of regions with demand for each
+/// application.
 pub(crate) type Size = (usize, usize, f64);
 
 fn app(rng: &mut Rng, name: usize) -> App {
@@ -40,8 +41,8 @@ fn app(rng: &mut Rng, name: usize) -> App {
     }
 }
 
-/// Cells of 40 slots on a plane of 200 by 100 ms, and one and a half times as much demand, three
-/// times as much in some regions as in others.
+/// Cells with 40 slots on average, on a plane of 200 by 100 ms. Demand is 1.5 times the supply, and
+/// varies by a factor of three between regions.
 pub(crate) fn instance((cells, apps, share): Size) -> Instance {
     let rng = &mut Rng::seed_from_u64(1);
     let apps: Vec<App> = (0..apps).map(|name| app(rng, name)).collect();
@@ -79,7 +80,7 @@ pub(crate) fn instance((cells, apps, share): Size) -> Instance {
     }
 }
 
-/// One in a hundred pairs wants something between nothing and twice as much.
+/// Scales the demand of 1 % of the pairs by a random factor between 0 and 2.
 pub(crate) fn change(market: &mut Market, rng: &mut Rng) {
     let (apps, regions) = (
         market.instance().apps.len(),

@@ -1,4 +1,4 @@
-//! What the tests and benches of the allocation share.
+//! Helpers shared by the allocation tests and benchmarks.
 
 pub(crate) mod instance;
 pub(crate) mod program;

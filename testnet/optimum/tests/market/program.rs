@@ -1,7 +1,7 @@
-//! The same allotment as a linear program, for a solver that knows nothing of ours.
+//! The allocation problem as a linear program, for an independent solver.
 //!
-//! Variables are the slots of each pair in each cell, and for each slot that is worth something to
-//! a pair how much of it there is. Shares of slots are allowed; the optimum is the same.
+//! The variables are each pair's slots per cell, and the used fraction of each slot that has value
+//! to a pair. Fractional slots are allowed and do not change the optimum.
 
 use clarabel::{
     algebra::CscMatrix,
@@ -13,7 +13,7 @@ use clarabel::{
 use opus_model::money::{micro, value};
 use opus_optimum::allocate::Market;
 
-/// Rows of a sparse matrix, the right-hand side, and what is minimised.
+/// A sparse constraint matrix, its right-hand side, and the costs to minimise.
 #[derive(Default)]
 struct Program {
     rows: Vec<usize>,
@@ -30,25 +30,25 @@ impl Program {
         self.values.push(value);
     }
 
-    /// A new variable of this cost each.
+    /// Adds a variable with the given unit cost.
     fn variable(&mut self, cost: f64) -> usize {
         self.costs.push(cost);
         self.costs.len() - 1
     }
 
-    /// `variable` is at least 0 and, if there is one, at most `most`.
-    fn range(&mut self, variable: usize, most: Option<f64>) {
+    /// Constrains `variable` to be at least 0, and at most `max` if given.
+    fn range(&mut self, variable: usize, max: Option<f64>) {
         self.entry(self.right.len(), variable, -1.0);
         self.right.push(0.0);
-        if let Some(most) = most {
+        if let Some(max) = max {
             self.entry(self.right.len(), variable, 1.0);
-            self.right.push(most);
+            self.right.push(max);
         }
     }
 }
 
-/// The greatest utility of a market without floors by an interior point method, to some 1e-8 of
-/// itself. `nearest`: how many cells a region may use.
+/// The maximum utility of a market without floors, by an interior point method with a relative
+/// error near 1e-8. Each region may use its `nearest` cells.
 pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
     let instance = market.instance();
     let cells = instance.cells.len();
@@ -56,7 +56,8 @@ pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
         .flat_map(|region| (0..instance.apps.len()).map(move |app| (region, app)))
         .filter(|&(region, app)| market.table(app, region).is_some())
         .collect();
-    // What a pair uses is what it has; then what a cell gives is at most what it has.
+    // The first rows equate each pair's used and held slots. The next rows limit each cell's sales
+    // to its slots.
     let slots = instance.cells.iter().map(|cell| cell.slots as f64);
     let mut program = Program {
         right: pairs.iter().map(|_| 0.0).chain(slots).collect(),
@@ -64,7 +65,9 @@ pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
     };
     let mut ranges = Vec::new();
     for (row, &(region, app)) in pairs.iter().enumerate() {
-        let table = market.table(app, region).expect("it was asked for above");
+        let table = market
+            .table(app, region)
+            .expect("pairs without a table were filtered out");
         for &worth in table.worth() {
             let used = program.variable(-value(worth.into()));
             program.entry(row, used, 1.0);
@@ -84,8 +87,8 @@ pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
             ranges.push((had, None));
         }
     }
-    for (variable, most) in ranges {
-        program.range(variable, most);
+    for (variable, max) in ranges {
+        program.range(variable, max);
     }
     solve(program, pairs.len())
 }
