@@ -39,7 +39,7 @@ pub use self::{
 pub(crate) use self::{clients::metered_socket, stream::Counted, transport::metered};
 use crate::net::addr::ip_of;
 
-/// 1 Mbit/s; see [`Traffic::is_narrow`].
+/// Upload limit that makes an uplink narrow ([`Traffic::is_narrow`]): 1 Mbit/s.
 const NARROW_BYTES_PER_S: u64 = 125_000;
 
 /// The meter and the accounts of one node. Cheap to clone.
@@ -50,7 +50,7 @@ pub struct Traffic(Arc<TrafficState>);
 struct TrafficState {
     meter: Meter,
     zones: Zones,
-    /// All payload but frames, which the data plane notes under its own lock.
+    /// Payload other than frames. The data plane counts frames under its own lock.
     tally: Mutex<Tally>,
     refuses_circuits: AtomicBool,
     is_offline: AtomicBool,

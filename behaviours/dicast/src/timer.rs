@@ -34,7 +34,7 @@ pub(crate) enum Timer {
     AgentSilence(u8),
     /// A member of the cluster at this level may be late or due for eviction.
     MemberSilence(u8),
-    /// The next step against the silent agent at this level is due.
+    /// The next ping or role claim for this level's silent agent is due.
     Takeover(u8),
     /// A split, merge or role transfer at this level must be retried or has timed out.
     Change(u8),

@@ -8,18 +8,18 @@ mod arrivals;
 mod bounds;
 mod interval;
 mod reduce;
+mod scenarios;
 mod strata;
 mod surest;
 #[cfg(test)]
 mod tests;
-mod worlds;
 
 pub use self::bounds::Bounds;
 use self::{
     interval::{draws_for, interval},
     reduce::Reduced,
+    scenarios::{BLOCK_SCENARIOS, Fixed, Scenarios},
     strata::Strata,
-    worlds::{BLOCK_SCENARIOS, Fixed, Scenarios},
 };
 use crate::network::{Flow, Network};
 

@@ -26,16 +26,16 @@
 //!
 //! Source: Opus 3.4, restricted flooding.
 
-mod course;
+mod compiled;
+mod explore;
+mod frame_state;
 mod sample;
-mod spread;
-mod stage;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use self::{
-    spread::{Explorer, Precision},
-    stage::CompiledPlan,
+    compiled::CompiledPlan,
+    explore::{Explorer, Precision},
 };
 use crate::{
     flow::{Mode, Plan, Reach},

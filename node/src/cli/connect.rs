@@ -38,9 +38,9 @@ pub(super) fn names_node(global: &Global) -> bool {
         || is_set("OPUS_DATA_DIR")
 }
 
-/// Whether a command may describe the node's next start, after `failure` to reach it. Warns if
-/// only a socket was named, since that does not identify a configuration. Scripts call these
-/// commands before they start their node, so it is no error.
+/// Whether `failure` means that no node runs, so that the command can describe the next start. This
+/// is not an error, because scripts call such commands before they start their node. Warns if only
+/// a socket was named, since that does not identify a configuration.
 pub(super) fn is_for_next_start(global: &Global, failure: &Failure) -> bool {
     let is_absent = failure.exit == Exit::NoNode;
     if is_absent && global.socket.is_some() && global.data_dir.is_none() {

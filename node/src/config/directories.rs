@@ -78,7 +78,7 @@ impl BaseDirectories {
         self.config_home.as_ref().map(|home| home.join("opus"))
     }
 
-    /// The configuration files, the weaker first.
+    /// The configuration files, in ascending precedence.
     pub fn config_files(&self) -> Vec<PathBuf> {
         let (system, user) = (Path::new(SYSTEM_CONFIG_DIR), self.config_dir());
         let mut files = vec![system.join(CONFIG_FILE)];

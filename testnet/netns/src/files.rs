@@ -40,7 +40,7 @@ const SPECS: [(&str, &str); 4] = [
 /// Pause between two checks whether a node knows an application.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limit until all nodes know a deployed application.
+/// Timeout for a deployed spec to reach all nodes.
 const SPREAD: Duration = Duration::from_secs(60);
 
 impl Bed {

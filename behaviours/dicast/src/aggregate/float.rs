@@ -30,7 +30,7 @@ pub(crate) fn ceil32(x: f64) -> f32 {
     up.min(f32::MAX)
 }
 
-/// The `f32` nearest to `x`, within the finite ones. `x`: not NaN.
+/// The finite `f32` nearest to `x`, which must not be NaN.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "rounding to nearest is the purpose"

@@ -16,8 +16,8 @@ use rand::RngExt;
 use super::{
     arrivals::{BLOCK, Block},
     reduce::Reduced,
+    scenarios::{BLOCK_SCENARIOS, Fixed, generator},
     surest::PathSearch,
-    worlds::{BLOCK_SCENARIOS, Fixed, generator},
 };
 
 /// A partial classification of a network's states.

@@ -7,9 +7,9 @@ use rand_xoshiro::SplitMix64;
 
 use super::{
     EXACT, Prediction,
-    course::{FrameState, Randomness, Sent},
-    spread::Exploration,
-    stage::CompiledPlan,
+    compiled::CompiledPlan,
+    explore::Exploration,
+    frame_state::{FrameState, Randomness, Sent},
 };
 use crate::reliability::Method;
 

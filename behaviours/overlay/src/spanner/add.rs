@@ -19,8 +19,8 @@ use super::{
 };
 use crate::local::Local;
 
-/// A peer without a path over the mesh gets an offer only this soon after its measurement. Later it
-/// may have failed. If it is alive, its own offers or the tree reconnect it.
+/// Maximum age of a measurement for an offer to a peer without a mesh path. After that, the peer
+/// may have failed. A live peer reconnects through its own offers or the tree.
 const FRESH: Duration = Duration::from_secs(30);
 
 impl Spanner {

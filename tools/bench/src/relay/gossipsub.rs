@@ -40,7 +40,7 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
     let mut above: Option<Multiaddr> = None;
     for index in 0..relays + 2 {
         let (ready, listening) = oneshot::channel();
-        let node = Node {
+        let node = GossipNode {
             above: above.take(),
             ready: Some(ready),
             publish: to_publish.take().filter(|_| index == 0),
@@ -72,7 +72,7 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
     ))
 }
 
-struct Node {
+struct GossipNode {
     /// The address of the upstream node.
     above: Option<Multiaddr>,
     /// Receives this node's listen address.
@@ -83,7 +83,7 @@ struct Node {
     deliver: Option<mpsc::Sender<Bytes>>,
 }
 
-impl Node {
+impl GossipNode {
     /// Runs until dropped.
     async fn run(mut self) -> anyhow::Result<()> {
         let mut swarm = swarm()?;

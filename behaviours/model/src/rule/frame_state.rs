@@ -4,7 +4,7 @@
 //! past sends, and risks known to be up or down. Irrelevant history is erased, so that states with
 //! the same future compare equal.
 
-use super::stage::CompiledPlan;
+use super::compiled::CompiledPlan;
 use crate::flow::Mode;
 
 /// A source of random outcomes.

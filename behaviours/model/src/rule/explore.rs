@@ -6,8 +6,8 @@
 use std::{cmp::Ordering, collections::BinaryHeap};
 
 use super::{
-    course::{FrameState, Randomness, Sent},
-    stage::CompiledPlan,
+    compiled::CompiledPlan,
+    frame_state::{FrameState, Randomness, Sent},
 };
 
 /// The precision of an exploration.
