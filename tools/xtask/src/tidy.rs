@@ -3,11 +3,13 @@
 //!
 //! A finding has a location, a rule, the rule's rationale and a suggested fix.
 
+mod cycles;
 mod layout;
 mod lex;
 mod links;
 mod purity;
 mod rooms;
+mod structure;
 mod tree;
 mod words;
 
@@ -62,6 +64,8 @@ pub(crate) fn run(root: &Path, out: &mut impl Write) -> Result<bool> {
 fn check_files(tree: &Tree) -> Vec<Finding> {
     let mut findings = purity::check(tree);
     findings.extend(layout::check(tree));
+    findings.extend(structure::check(tree));
+    findings.extend(cycles::check(tree));
     findings.extend(words::check(tree));
     findings.extend(links::check(tree));
     findings.extend(links::check_tests(tree));

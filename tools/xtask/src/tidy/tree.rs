@@ -73,6 +73,17 @@ impl Tree {
             .filter(move |(path, _)| extension_of(path) == Some(extension))
     }
 
+    /// The Rust files of libraries and programs, without their tests.
+    pub(super) fn sources(&self) -> impl Iterator<Item = (&str, &str)> {
+        let is_test = |part: &str| matches!(part, "tests" | "tests.rs" | "benches" | "examples");
+        self.with_extension("rs")
+            .filter(move |(file, _)| !file.split('/').any(is_test))
+            .map(|(file, text)| {
+                let tests = text.find("#[cfg(test)]\nmod tests {");
+                (file, &text[..tests.unwrap_or(text.len())])
+            })
+    }
+
     #[cfg(test)]
     pub(super) fn of(files: &[(&str, &str)]) -> Self {
         let own = |&(path, text): &(&str, &str)| (path.to_owned(), text.to_owned());
