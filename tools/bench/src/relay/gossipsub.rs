@@ -65,7 +65,7 @@ pub(super) async fn start(relays: usize) -> anyhow::Result<Line> {
     }
     let meters = hosts[1..=relays].iter().map(Host::meter).collect();
     Ok(Line::new(
-        Source(publish),
+        GossipSource(publish),
         Sink(delivered),
         meters,
         (hosts, running),
@@ -152,10 +152,10 @@ fn swarm() -> anyhow::Result<Swarm<Behaviour>> {
     Ok(swarm)
 }
 
-struct Source(mpsc::Sender<Vec<Bytes>>);
+struct GossipSource(mpsc::Sender<Vec<Bytes>>);
 
 #[async_trait]
-impl Publisher for Source {
+impl Publisher for GossipSource {
     async fn publish(&mut self, payloads: &[Bytes]) -> anyhow::Result<()> {
         let sent = self.0.send(payloads.to_vec()).await;
         sent.context("the first node has ended")
