@@ -47,7 +47,7 @@ use crate::{
     data::Data,
     net::{
         Behaviour, Connections, Guard, Machines, NetOptions,
-        datagrams::{Datagrams, Heard, Line},
+        datagrams::{DatagramTransport, Datagrams, InboundDatagram},
     },
 };
 
@@ -98,7 +98,7 @@ pub struct Parts {
     /// The transport for connections.
     pub transport: Connections,
     /// The datagram socket for probing unconnected peers. With `None`, the probe dials them.
-    pub line: Option<Box<dyn Line>>,
+    pub line: Option<Box<dyn DatagramTransport>>,
     /// The circuit relay client that belongs to the transport, if it has one.
     pub relay_client: Option<libp2p::relay::client::Behaviour>,
     /// The dial policy, shared with the transport if that enforces it too.
@@ -167,7 +167,7 @@ pub struct Runtime {
     core: Core,
     requests: mpsc::Receiver<LoopRequest>,
     /// Received datagrams.
-    received: mpsc::Receiver<Heard>,
+    received: mpsc::Receiver<InboundDatagram>,
     plans: mpsc::Receiver<Command>,
 }
 
@@ -273,7 +273,10 @@ impl Runtime {
 }
 
 /// Starts the datagram socket. Without one, the probe measures over connections.
-fn open_datagrams(parts: &mut Parts, clock: Clock) -> (Option<Datagrams>, mpsc::Receiver<Heard>) {
+fn open_datagrams(
+    parts: &mut Parts,
+    clock: Clock,
+) -> (Option<Datagrams>, mpsc::Receiver<InboundDatagram>) {
     let line = parts.line.take();
     let (keypair, options, guard) = (&parts.keypair, &parts.options, &parts.guard);
     let (datagrams, received) = datagrams::start(line, keypair, options, guard, clock);

@@ -10,7 +10,7 @@ use opus_node::{
     net::{
         Guard, NetOptions,
         addr::{self, Policy},
-        datagrams::{Line, Socket},
+        datagrams::{DatagramTransport, Socket},
         peers::MeshConfig,
         transport,
     },
@@ -32,11 +32,11 @@ impl Node {
         let guard = Guard::new(Policy::LoopbackOnly, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard.clone()).unwrap();
         let line = datagrams.then(|| Socket::open(&listen, 0).unwrap());
-        let port = line.as_ref().map(Line::port);
+        let port = line.as_ref().map(DatagramTransport::port);
         let parts = Parts {
             keypair,
             transport,
-            line: line.map(|line| Box::new(line) as Box<dyn Line>),
+            line: line.map(|line| Box::new(line) as Box<dyn DatagramTransport>),
             relay_client: None,
             guard,
             options: NetOptions {

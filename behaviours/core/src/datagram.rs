@@ -21,9 +21,9 @@
 //!
 //! Weaknesses. Datagrams are not encrypted: an eavesdropper sees the sender and both network
 //! coordinates. They can be replayed. A replay costs one reply from the sender's rate limit, and
-//! redirects the receiver's own requests to that peer for [`HEARD_FOR`]. While forged datagrams
-//! exhaust the derivation limit, unknown senders are ignored and have to dial. That also affects
-//! known peers once an attacker with a thousand identities has evicted them from the cache.
+//! redirects the receiver's own requests to that peer for [`REPLY_ADDRESS_TTL`]. While forged
+//! datagrams exhaust the derivation limit, unknown senders are ignored and have to dial. That also
+//! affects known peers once an attacker with a thousand identities has evicted them from the cache.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,8 +37,7 @@ pub const BODY_BYTES: usize = 50;
 
 /// How long the source address of a request is used for replies. Replies are sent immediately, so
 /// this can be short.
-// RENAME-PUB HEARD_FOR REPLY_ADDRESS_TTL
-pub const HEARD_FOR: Duration = Duration::from_secs(5);
+pub const REPLY_ADDRESS_TTL: Duration = Duration::from_secs(5);
 
 /// Capacity of the key cache. Overflow: the least recently used key is evicted.
 pub const PAIRS_MAX: usize = 1_024;
@@ -61,8 +60,7 @@ pub type Key = [u8; 32];
 
 /// Seals outgoing datagrams and opens incoming ones. `A` is the driver's address type.
 #[derive(Clone, Debug)]
-// RENAME-PUB Post Sealer
-pub struct Post<A> {
+pub struct Sealer<A> {
     me: NodeId,
     /// At most [`PAIRS_MAX`].
     pairs: BTreeMap<NodeId, Pair<A>>,
@@ -79,7 +77,7 @@ struct Pair<A> {
     reads: Bucket,
 }
 
-impl<A: Copy> Post<A> {
+impl<A: Copy> Sealer<A> {
     /// Creates the state of node `me`, with an empty key cache.
     pub fn new(me: NodeId) -> Self {
         Self {
@@ -122,10 +120,9 @@ impl<A: Copy> Post<A> {
     }
 
     /// The address for a reply to `peer`: the source of its last datagram, if that is recent.
-    // RENAME-PUB way_back reply_address
-    pub fn way_back(&self, now: Time, peer: NodeId) -> Option<A> {
+    pub fn reply_address(&self, now: Time, peer: NodeId) -> Option<A> {
         let (at, source) = self.pairs.get(&peer)?.last_source?;
-        (now.since(at) <= HEARD_FOR).then_some(source)
+        (now.since(at) <= REPLY_ADDRESS_TTL).then_some(source)
     }
 
     /// Opens a datagram received from `source`. Returns the authenticated sender and its message.
@@ -215,9 +212,9 @@ mod tests {
     #[test]
     fn rate_limit_applies_per_sender() {
         let [a, b, c] = [1, 2, 3].map(id);
-        let mut to = Post::new(c);
+        let mut to = Sealer::new(c);
         let mut read = |from: NodeId, times: u32| {
-            let sealed = Post::<u16>::new(from).seal(Time(1), c, b"?", agree_with(from));
+            let sealed = Sealer::<u16>::new(from).seal(Time(1), c, b"?", agree_with(from));
             let sealed = sealed.unwrap();
             let opened = |_: &u32| to.open(Time(2), 9, &sealed, agree_with(c)).is_some();
             u32::try_from((0..times).filter(opened).count()).unwrap()
@@ -229,31 +226,34 @@ mod tests {
     #[test]
     fn only_the_receiver_opens_a_datagram() {
         let [a, b, c] = [1, 2, 3].map(id);
-        let mut from = Post::<u16>::new(a);
+        let mut from = Sealer::<u16>::new(a);
         let sealed = from.seal(Time(1), b, b"how far?", agree_with(a)).unwrap();
-        let mut to = Post::new(b);
+        let mut to = Sealer::new(b);
         let opened = to.open(Time(2), 9, &sealed, agree_with(b));
         assert_eq!(opened, Some((a, &b"how far?"[..])));
-        assert_eq!(to.way_back(Time(3), a), Some(9));
-        assert_eq!(to.way_back(Time(3) + HEARD_FOR, a), None);
-        assert_eq!(Post::new(c).open(Time(2), 9, &sealed, agree_with(c)), None);
+        assert_eq!(to.reply_address(Time(3), a), Some(9));
+        assert_eq!(to.reply_address(Time(3) + REPLY_ADDRESS_TTL, a), None);
+        assert_eq!(
+            Sealer::new(c).open(Time(2), 9, &sealed, agree_with(c)),
+            None
+        );
         assert_eq!(from.open(Time(2), 9, &sealed, agree_with(a)), None, "ours");
     }
 
     #[test]
     fn rejects_modified_or_resized_datagram() {
         let [a, b] = [1, 2].map(id);
-        let mut from = Post::<u16>::new(a);
+        let mut from = Sealer::<u16>::new(a);
         let sealed = from.seal(Time(1), b, &[5; 50], agree_with(a)).unwrap();
         for at in 0..BYTES {
             let mut changed = sealed;
             changed[at] ^= 1;
-            let opened = Post::new(b).open(Time(2), 9, &changed, agree_with(b));
+            let opened = Sealer::new(b).open(Time(2), 9, &changed, agree_with(b));
             assert_eq!(opened, None, "byte {at}");
         }
         let longer = [&sealed[..], &[0]].concat();
         for other in [&sealed[1..], &longer, &[]] {
-            assert_eq!(Post::new(b).open(Time(2), 9, other, agree_with(b)), None);
+            assert_eq!(Sealer::new(b).open(Time(2), 9, other, agree_with(b)), None);
         }
         assert_eq!(from.seal(Time(1), b, &[5; 51], agree_with(a)), None);
     }
@@ -261,8 +261,8 @@ mod tests {
     #[test]
     fn forgeries_cost_bounded_derivations_and_evict_no_key() {
         let [a, b] = [1, 2].map(id);
-        let mut to = Post::new(b);
-        let friendly = Post::<u16>::new(a).seal(Time(1), b, b"hello", agree_with(a));
+        let mut to = Sealer::new(b);
+        let friendly = Sealer::<u16>::new(a).seal(Time(1), b, b"hello", agree_with(a));
         let friendly = friendly.unwrap();
         assert!(to.open(Time(1), 1, &friendly, agree_with(b)).is_some());
         let derived = Cell::new(0);
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn full_cache_evicts_least_recently_used_key() {
         let me = id(1);
-        let mut sealer = Post::<u16>::new(me);
+        let mut sealer = Sealer::<u16>::new(me);
         for index in 0..=PAIRS_MAX {
             let peer = id(u32::try_from(index).unwrap() + 10);
             let now = Time(index as u64 + 1);

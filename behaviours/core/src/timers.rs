@@ -72,8 +72,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
     }
 
     /// Postpones to `until` all timers that match `which` and are due earlier.
-    // RENAME-PUB put_off postpone
-    pub fn put_off(&mut self, until: Time, which: impl Fn(K) -> bool) {
+    pub fn postpone(&mut self, until: Time, which: impl Fn(K) -> bool) {
         let due = self.queue.keys().take_while(|(at, _)| *at < until);
         let due = due.map(|&(_, key)| key).filter(|&key| which(key));
         for key in due.collect::<Vec<_>>() {
@@ -146,10 +145,10 @@ mod tests {
         let mut timers = Timers::new(2);
         timers.set(Name::Tick, Time(10));
         timers.set(Name::Beat, Time(10));
-        timers.put_off(Time(20), |name| name == Name::Beat);
+        timers.postpone(Time(20), |name| name == Name::Beat);
         assert_eq!(timers.get(Name::Tick), Some(Time(10)));
         assert_eq!(timers.get(Name::Beat), Some(Time(20)));
-        timers.put_off(Time(15), |_| true);
+        timers.postpone(Time(15), |_| true);
         assert_eq!(timers.get(Name::Tick), Some(Time(15)));
         assert_eq!(timers.get(Name::Beat), Some(Time(20)));
     }

@@ -12,7 +12,7 @@ use opus_core::{
     pack::{Few, Pack, Reader, Writer},
     packed,
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 mod entry;
 
@@ -344,7 +344,7 @@ pub(crate) mod tests {
         MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
-            place: Place::default(),
+            place: OptionalPosition::default(),
             status: EntryStatus::of(MemberFlags::of(true), None),
             size: 1,
         }

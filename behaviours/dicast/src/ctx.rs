@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use opus_core::{
     ClusterRef, Contact, Draws, FlatMap, Lane, NodeId, Offence, Output, Rng, Time, Timers,
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use rand::RngExt;
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ pub(crate) struct Ctx {
 pub(crate) struct LocalNode {
     pub(crate) contact: Contact,
     pub(crate) incarnation: u64,
-    pub(crate) place: Place,
+    pub(crate) place: OptionalPosition,
     /// Whether arbitrary peers can dial this node.
     pub(crate) reachable: bool,
     pub(crate) label: Option<Label>,
@@ -104,7 +104,7 @@ impl Ctx {
             me: LocalNode {
                 contact,
                 incarnation,
-                place: Place::default(),
+                place: OptionalPosition::default(),
                 reachable: true,
                 label: None,
                 running: false,

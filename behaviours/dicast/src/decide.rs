@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 use opus_core::{Contact, NodeId};
-use opus_model::{Place, Position};
+use opus_model::{OptionalPosition, Position};
 
 use crate::{
     cluster::{MemberEntry, Roster},
@@ -101,7 +101,7 @@ const FARTHER: u32 = 2;
 /// for seconds. An undersized sibling is penalised too, because both might ask each other.
 pub(crate) fn host_rank(
     entry: &MemberEntry,
-    (members, place, up): (usize, Place, Duration),
+    (members, place, up): (usize, OptionalPosition, Duration),
     valid_sizes: &Range<usize>,
 ) -> (bool, u32) {
     let (size, us) = (entry.size as usize, entry.place.estimate_us(place));
@@ -123,10 +123,10 @@ pub(crate) fn is_more_central(roster: &Roster, one: u8, other: u8) -> bool {
 }
 
 /// Returns the centroid of the known positions.
-pub(crate) fn centre(places: impl Iterator<Item = Place>) -> Place {
-    let known: Vec<_> = places.filter_map(Place::position).collect();
+pub(crate) fn centre(places: impl Iterator<Item = OptionalPosition>) -> OptionalPosition {
+    let known: Vec<_> = places.filter_map(OptionalPosition::position).collect();
     if known.is_empty() {
-        return Place::default();
+        return OptionalPosition::default();
     }
     let count = i64::try_from(known.len()).unwrap_or(i64::MAX);
     let mean = |us: i64| i32::try_from(us / count).unwrap_or_default();
@@ -135,7 +135,7 @@ pub(crate) fn centre(places: impl Iterator<Item = Place>) -> Place {
     let error = known.iter().map(|p| p.2).max().unwrap_or(u16::MAX);
     let point = std::array::from_fn(axis);
     let height = u32::try_from(height / known.len() as u64).unwrap_or(u32::MAX);
-    Place::at(Position(point, height, error).clamped())
+    OptionalPosition::at(Position(point, height, error).clamped())
 }
 
 /// Returns two distant members as the poles of a split, by 2-means over positions. Any two are
@@ -283,9 +283,9 @@ fn together(sides: Vec<(u8, u32, u32)>, label: impl Fn(u8) -> Option<Label>) -> 
 /// Returns up to `max` members, nearest to `place` first.
 pub(crate) fn nearest<'a>(
     entries: impl Iterator<Item = (u8, &'a MemberEntry)>,
-    place: Place,
+    place: OptionalPosition,
     max: usize,
-) -> Vec<(Contact, Place)> {
+) -> Vec<(Contact, OptionalPosition)> {
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by_key(|(slot, entry)| (entry.place.estimate_us(place), *slot));
     let named = entries.into_iter().take(max);
@@ -300,7 +300,7 @@ pub(crate) fn spread<'a>(
     entries: impl Iterator<Item = (u8, &'a MemberEntry)>,
     from: usize,
     max: usize,
-) -> Vec<(Contact, Place)> {
+) -> Vec<(Contact, OptionalPosition)> {
     let mut left: Vec<&MemberEntry> = entries.map(|(_, entry)| entry).collect();
     let mut chosen: Vec<&MemberEntry> = Vec::new();
     let mut next = (!left.is_empty()).then(|| from % left.len());
@@ -327,7 +327,7 @@ mod tests {
         MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
-            place: Place::at(Position([x_ms * 1_000, 0, 0], 1_000, 10)),
+            place: OptionalPosition::at(Position([x_ms * 1_000, 0, 0], 1_000, 10)),
             status: EntryStatus::of(MemberFlags::of(fit), None).after(up_s),
             size: 1,
         }
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn merge_prefers_nearby_sibling_with_free_capacity() {
-        let here = Place::at(Position([0, 0, 0], 1_000, 10));
+        let here = OptionalPosition::at(Position([0, 0, 0], 1_000, 10));
         let host = |up_s, x_ms, size| {
             let entry = MemberEntry {
                 size,
@@ -499,7 +499,7 @@ mod tests {
     #[test]
     fn member_without_position_is_not_a_pole() {
         let mut entries: Vec<MemberEntry> = (0..6).map(|index| entry(index, 0, 0, true)).collect();
-        entries[3].place = Place::default();
+        entries[3].place = OptionalPosition::default();
         let (one, other) = poles(&roster(entries)).unwrap();
         assert!(one != other && one != 3 && other != 3, "{one} and {other}");
     }
@@ -507,7 +507,7 @@ mod tests {
     #[test]
     fn finds_poles_without_any_positions() {
         let blind = |index| MemberEntry {
-            place: Place::default(),
+            place: OptionalPosition::default(),
             ..entry(index, 0, 0, true)
         };
         let (one, other) = poles(&roster((0..5).map(blind).collect())).unwrap();
@@ -547,7 +547,7 @@ mod tests {
             .zip(0..)
             .map(|(&x, index)| entry(index, x, 0, true));
         let roster = roster(entries.collect());
-        let here = Place::at(Position([0, 0, 0], 1_000, 10));
+        let here = OptionalPosition::at(Position([0, 0, 0], 1_000, 10));
         let named = nearest(roster.iter(), here, 2);
         let ids: Vec<u32> = named
             .iter()

@@ -88,7 +88,7 @@ pub(crate) fn count(roster: &Roster, label: Label) -> usize {
 #[cfg(test)]
 mod tests {
     use opus_core::{Contact, NodeId, pack};
-    use opus_model::Place;
+    use opus_model::OptionalPosition;
 
     use super::*;
     use crate::cluster::EntryStatus;
@@ -101,7 +101,7 @@ mod tests {
         MemberEntry {
             contact: Contact::bare(NodeId::from_index(index)),
             incarnation: 1,
-            place: Place::default(),
+            place: OptionalPosition::default(),
             status: EntryStatus::of(flags, None),
             size: 1,
         }

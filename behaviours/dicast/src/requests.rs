@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use opus_core::{Contact, LEVELS_MAX, NodeId, Time};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use crate::{
     Event, Message, Refusal,
@@ -86,12 +86,12 @@ pub(crate) enum MeasurementPurpose {
     JoinSearch {
         target: u8,
         level: u8,
-        agents: Vec<(Contact, Place)>,
+        agents: Vec<(Contact, OptionalPosition)>,
     },
     /// Compares clusters of this level during relocation.
     Relocation {
         level: u8,
-        agents: Vec<(Contact, Place)>,
+        agents: Vec<(Contact, OptionalPosition)>,
     },
     /// Selects this node's side in a split.
     SplitProbe {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use opus_core::{ClusterRef, LEVELS_MAX, NodeId, pack::Few, testing::Draw};
-use opus_model::{Place, Position};
+use opus_model::{OptionalPosition, Position};
 
 use crate::{
     Definition, Dicast, Echo, Message,
@@ -113,10 +113,10 @@ impl MessageGenerator<'_, '_> {
         }
     }
 
-    fn place(&mut self) -> Place {
+    fn place(&mut self) -> OptionalPosition {
         self.draw
             .maybe(position)
-            .map_or_else(Place::default, Place::at)
+            .map_or_else(OptionalPosition::default, OptionalPosition::at)
     }
 
     /// Draws one of two fixed labels, or an arbitrary one.

@@ -21,7 +21,7 @@ use opus_core::{
     pack::{self, Few, Pack, Reader, Writer},
     packed,
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
@@ -82,7 +82,7 @@ pub struct Redirect {
     /// best.
     pub same: bool,
     /// Contacts with the positions of their clusters.
-    pub agents: Few<(Contact, Place), REDIRECT_CONTACTS_MAX>,
+    pub agents: Few<(Contact, OptionalPosition), REDIRECT_CONTACTS_MAX>,
 }
 
 packed!(Redirect {

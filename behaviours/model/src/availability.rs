@@ -105,8 +105,7 @@ pub struct Site {
 
 /// The network path between two cells.
 #[derive(Clone, Copy, Debug, PartialEq)]
-// RENAME-PUB Way CellPath
-pub struct Way {
+pub struct CellPath {
     /// Fraction of the time that the path is down, 0 to 1.
     pub out: f64,
     /// Delay in milliseconds. Infinite if the path is too slow for requests; writes still replicate
@@ -145,7 +144,7 @@ impl Sites {
     pub fn new(
         sites: Vec<Site>,
         regions: Vec<f64>,
-        mut way: impl FnMut(usize, usize) -> Way,
+        mut way: impl FnMut(usize, usize) -> CellPath,
     ) -> Self {
         let share = |value: f64| (0.0..=1.0).contains(&value);
         let is_valid = |site: &Site| {
@@ -162,7 +161,7 @@ impl Sites {
         let mut delays = vec![0.0; count * count];
         for u in 0..count {
             for v in u + 1..count {
-                let Way { out, delay_ms } = way(u, v);
+                let CellPath { out, delay_ms } = way(u, v);
                 assert!(
                     share(out) && delay_ms >= 0.0,
                     "invalid path from {u} to {v}"

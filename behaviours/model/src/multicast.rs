@@ -29,7 +29,7 @@ mod sinks;
 mod tests;
 mod ways;
 
-pub use self::sinks::{Many, NEIGHBOURS_MAX, SinkForecast, Sinks};
+pub use self::sinks::{MulticastPlan, NEIGHBOURS_MAX, SinkForecast, Sinks};
 use self::{evaluator::Evaluator, round::with_detours, search::MulticastSearch};
 use crate::{
     flow::{Plan, Reach},
@@ -41,13 +41,13 @@ use crate::{
 ///
 /// `tree` holds the links to start from, such as the current tree; it may be empty or incomplete.
 /// Panics if the target is not a probability, and if a node or link is out of range.
-pub fn plan_many(network: &Network, flow: &Sinks<'_>, goal: Goal, tree: &[usize]) -> Many {
+pub fn plan_many(network: &Network, flow: &Sinks<'_>, goal: Goal, tree: &[usize]) -> MulticastPlan {
     assert!(
         (0.0..=1.0).contains(&goal.target),
         "invalid target: {goal:?}"
     );
     match flow.sinks {
-        [] => return Many::default(),
+        [] => return MulticastPlan::default(),
         &[sink] => return plan_single_sink(network, flow, goal, |reach| plan(reach, goal), sink),
         _ => {}
     }
@@ -60,13 +60,13 @@ pub fn plan_many(network: &Network, flow: &Sinks<'_>, goal: Goal, tree: &[usize]
 /// [`plan_many`].
 ///
 /// Panics like [`plan_many`], and if `old` contains an unknown link.
-pub fn revise_many(network: &Network, flow: &Sinks<'_>, goal: Goal, old: &Plan) -> Many {
+pub fn revise_many(network: &Network, flow: &Sinks<'_>, goal: Goal, old: &Plan) -> MulticastPlan {
     assert!(
         (0.0..=1.0).contains(&goal.target),
         "invalid target: {goal:?}"
     );
     match flow.sinks {
-        [] => return Many::default(),
+        [] => return MulticastPlan::default(),
         &[sink] => {
             return plan_single_sink(network, flow, goal, |reach| revise(reach, goal, old), sink);
         }
@@ -85,7 +85,7 @@ fn plan_single_sink(
     goal: Goal,
     find: impl FnOnce(&Reach<'_>) -> Plan,
     sink: usize,
-) -> Many {
+) -> MulticastPlan {
     let reach = Reach::new(network, flow.to(sink));
     let mut plan = find(&reach);
     if goal.recovery {
@@ -94,5 +94,5 @@ fn plan_single_sink(
     let predicted = crate::rule::predict(&reach, &plan, 0).reliability;
     let attainable = Evaluator::new(network, flow, goal).attainable()[0];
     let sinks = vec![SinkForecast::new(sink, predicted, attainable, goal)];
-    Many { plan, sinks }
+    MulticastPlan { plan, sinks }
 }

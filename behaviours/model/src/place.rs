@@ -10,8 +10,7 @@ use crate::Position;
 /// An optional network coordinate, clamped when unpacked. Takes only 20 bytes, because each member
 /// stores one for every other member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME-PUB Place OptionalPosition
-pub struct Place {
+pub struct OptionalPosition {
     /// The fields of the position; zero if it is unknown.
     point: [i32; 3],
     height: u32,
@@ -19,7 +18,7 @@ pub struct Place {
     known: bool,
 }
 
-impl Place {
+impl OptionalPosition {
     /// A known position.
     pub const fn at(position: Position) -> Self {
         let Position(point, height, error) = position;
@@ -73,7 +72,7 @@ const MOVED_US: u32 = 2_000;
 /// Assumed round trip to an unknown position: 1 s, more than any real one.
 const UNKNOWN_US: u32 = 1_000_000;
 
-impl Pack for Place {
+impl Pack for OptionalPosition {
     fn pack(&self, to: &mut Writer) {
         self.known.pack(to);
         if let Some(Position(point, height, error)) = self.position() {
@@ -105,9 +104,9 @@ mod tests {
 
     #[test]
     fn reports_only_moves_larger_than_jitter() {
-        let at = |x_us, height| Place::at(Position([x_us, 0, 0], height, 10));
-        assert!(Place::default().has_moved(at(0, 100)));
-        assert!(!at(0, 100).has_moved(Place::default()));
+        let at = |x_us, height| OptionalPosition::at(Position([x_us, 0, 0], height, 10));
+        assert!(OptionalPosition::default().has_moved(at(0, 100)));
+        assert!(!at(0, 100).has_moved(OptionalPosition::default()));
         assert!(!at(0, 100).has_moved(at(1_500, 1_500)));
         assert!(at(0, 100).has_moved(at(0, 5_000)));
         assert!(at(-3_000, 100).has_moved(at(0, 100)));

@@ -12,8 +12,7 @@ const TERMS_MAX: u32 = 100_000;
 ///
 /// Returns 1 if `count` is not above `expected`, or if either is NaN. Counts are real numbers
 /// because old ones decay.
-// RENAME-PUB surprise poisson_tail
-pub fn surprise(count: f64, expected: f64) -> f64 {
+pub fn poisson_tail(count: f64, expected: f64) -> f64 {
     if count.is_nan() || count <= 0.0 || expected.is_nan() || count <= expected {
         return 1.0;
     }
@@ -42,8 +41,7 @@ pub fn surprise(count: f64, expected: f64) -> f64 {
 /// Each p-value may be divided by a prior weight; the weights must have mean 1. Sorts
 /// `likelihoods`. `tests` is the total number of tests, so the caller may omit p-values above
 /// `rate`.
-// RENAME-PUB believed discovery_threshold
-pub fn believed(likelihoods: &mut [f64], tests: usize, rate: f64) -> Option<f64> {
+pub fn discovery_threshold(likelihoods: &mut [f64], tests: usize, rate: f64) -> Option<f64> {
     likelihoods.sort_unstable_by(f64::total_cmp);
     let all = tests.max(likelihoods.len()) as f64;
     let ranked = (1_u32..).map(f64::from).zip(likelihoods.iter());
@@ -70,7 +68,7 @@ mod tests {
             (1_000.0, 900.0, 0.000_549_902_265_712_71),
         ];
         for (count, expected, right) in cases {
-            let got = surprise(count, expected);
+            let got = poisson_tail(count, expected);
             assert!((got / right - 1.0).abs() < 1e-9, "{count}: {got}");
         }
     }
@@ -78,17 +76,17 @@ mod tests {
     #[test]
     fn threshold_follows_benjamini_hochberg() {
         let mut likelihoods = [0.5, 0.04, 0.001, 0.029, 0.02];
-        assert_eq!(believed(&mut likelihoods, 5, 0.05), Some(0.04));
+        assert_eq!(discovery_threshold(&mut likelihoods, 5, 0.05), Some(0.04));
         let mut likelihoods = [0.9, 0.04, 0.001, 0.029, 0.5];
-        assert_eq!(believed(&mut likelihoods, 5, 0.05), Some(0.001));
-        assert_eq!(believed(&mut [0.03], 2, 0.05), None);
-        assert_eq!(believed(&mut [], 0, 0.05), None);
+        assert_eq!(discovery_threshold(&mut likelihoods, 5, 0.05), Some(0.001));
+        assert_eq!(discovery_threshold(&mut [0.03], 2, 0.05), None);
+        assert_eq!(discovery_threshold(&mut [], 0, 0.05), None);
     }
 
     proptest! {
         #[test]
         fn p_value_is_a_probability_for_any_input(count: f64, expected: f64) {
-            let likelihood = surprise(count, expected);
+            let likelihood = poisson_tail(count, expected);
             prop_assert!((0.0..=1.0).contains(&likelihood));
         }
     }

@@ -18,8 +18,7 @@ pub struct Weights<'a> {
 /// The delay and cost matrices differ in size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("costs of {costs} nodes where the delays are of {delays}")]
-// RENAME-PUB OtherNodes SizeMismatch
-pub struct OtherNodes {
+pub struct SizeMismatch {
     /// Size of the delay matrix.
     pub delays: usize,
     /// Size of the cost matrix.
@@ -29,12 +28,12 @@ pub struct OtherNodes {
 impl<'a> Weights<'a> {
     /// Delays in milliseconds of round trip and costs in any unit, each of the same `n` nodes.
     ///
-    /// Errors: [`OtherNodes`]. Source: Opus 3.1: link costs are arbitrary.
-    pub const fn new(delay: &'a Matrix, cost: &'a Matrix) -> Result<Self, OtherNodes> {
+    /// Errors: [`SizeMismatch`]. Source: Opus 3.1: link costs are arbitrary.
+    pub const fn new(delay: &'a Matrix, cost: &'a Matrix) -> Result<Self, SizeMismatch> {
         if delay.len() == cost.len() {
             Ok(Self { delay, cost })
         } else {
-            Err(OtherNodes {
+            Err(SizeMismatch {
                 delays: delay.len(),
                 costs: cost.len(),
             })
@@ -78,7 +77,7 @@ mod tests {
     fn delays_and_costs_are_of_the_same_nodes() {
         let two = Matrix::parse("0 1\n1 0").unwrap();
         let three = Matrix::parse("0 1 2\n1 0 3\n2 3 0").unwrap();
-        let other = OtherNodes {
+        let other = SizeMismatch {
             delays: 2,
             costs: 3,
         };

@@ -29,8 +29,7 @@ pub struct Want<'a> {
 
 /// A cell from the perspective of an application's region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Place CellOffer
-pub struct Place {
+pub struct CellOffer {
     /// Slots that the application holds there.
     pub held: u64,
     /// Delay cost per slot; `None` if the cell is down or cannot serve the region.
@@ -74,7 +73,7 @@ impl Reason {
     };
 
     /// Explains the situation of `want` in the cell `cell`.
-    pub fn new(want: &Want<'_>, cell: &Place) -> Self {
+    pub fn new(want: &Want<'_>, cell: &CellOffer) -> Self {
         let Some(delay_cost) = cell.delay_cost else {
             return Self::NO_CELL;
         };
@@ -143,7 +142,7 @@ mod tests {
         }
     }
 
-    fn reason(terms: &Terms, slots: u64, cell: Place) -> Reason {
+    fn reason(terms: &Terms, slots: u64, cell: CellOffer) -> Reason {
         let worth = worth();
         let want = Want {
             worth: &worth,
@@ -155,7 +154,7 @@ mod tests {
         Reason::new(&want, &cell)
     }
 
-    const CELL: Place = Place {
+    const CELL: CellOffer = CellOffer {
         held: 0,
         delay_cost: Some(100_000),
         price: 500_000,
@@ -168,7 +167,7 @@ mod tests {
         let short = reason(&terms, 2, CELL);
         let values = (short.why, short.value, short.short_by());
         assert_eq!(values, (Why::BelowPrice, Some(300_000), Some(200_000)));
-        let held = reason(&terms, 2, Place { held: 1, ..CELL });
+        let held = reason(&terms, 2, CellOffer { held: 1, ..CELL });
         assert_eq!((held.why, held.short_by()), (Why::Held, Some(200_000)));
         assert_eq!(Reason::of_all([short, held]), Some(held));
     }
@@ -187,7 +186,7 @@ mod tests {
 
     #[test]
     fn without_a_cell_there_is_no_price() {
-        let cell = Place {
+        let cell = CellOffer {
             delay_cost: None,
             ..CELL
         };

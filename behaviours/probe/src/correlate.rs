@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use opus_model::{Beta, significance::believed};
+use opus_model::{Beta, significance::discovery_threshold};
 
 pub use self::hinted::Hinted;
 use self::{
@@ -240,7 +240,7 @@ impl Candidate {
 /// Keeps the candidates that are significant among `pairs` tests.
 fn significant(mut candidates: Vec<Candidate>, pairs: usize) -> Vec<Candidate> {
     let mut values: Vec<f64> = candidates.iter().map(|it| it.p_value).collect();
-    let bound = believed(&mut values, pairs, FALSE_RATE);
+    let bound = discovery_threshold(&mut values, pairs, FALSE_RATE);
     candidates.retain(|candidate| bound.is_some_and(|bound| candidate.p_value <= bound));
     candidates
 }

@@ -27,7 +27,7 @@ use libp2p::{
 };
 use opus_core::{Input, Lane, Machine, NodeId, Offence, Output, Time, Wire, codec, datagram};
 
-use self::peers::{DialAnswer, Peers};
+use self::peers::{DialOutcome, Peers};
 use crate::{
     Clock, FromHandler, Handler, Stats,
     connections::{Rank, is_circuit, is_dial_back},
@@ -56,8 +56,7 @@ pub struct Config {
     pub lane_bytes_max: usize,
     /// Maximum peers that the machine wants at once. Overflow: evicts a peer that is neither
     /// connected nor being dialled, or else the dial fails.
-    // RENAME-PUB wishes_max wanted_peers_max
-    pub wishes_max: usize,
+    pub wanted_peers_max: usize,
     /// Idle timeout of a substream to a peer that the machine has not dialled.
     pub linger: Duration,
     /// Score at which a peer is banned. The ban ends when the score has decayed to half of this.
@@ -77,7 +76,7 @@ impl Config {
             local,
             lane_messages_max: 256,
             lane_bytes_max: 256 << 10,
-            wishes_max: 4_096,
+            wanted_peers_max: 4_096,
             linger: Duration::from_secs(3),
             ban_score: 100,
             fade: Duration::from_secs(6),
@@ -158,7 +157,7 @@ impl<M: Machine + 'static> Behaviour<M> {
             bytes: config.lane_bytes_max,
         };
         let mut behaviour = Self {
-            peers: Peers::new(lanes, config.wishes_max),
+            peers: Peers::new(lanes, config.wanted_peers_max),
             scores: Scores::new(config.fade),
             config,
             clock,
@@ -182,8 +181,7 @@ impl<M: Machine + 'static> Behaviour<M> {
 
     /// Handles a datagram from an authenticated sender; it may be a replay. Malformed ones are
     /// counted but not penalised.
-    // RENAME-PUB hear handle_datagram
-    pub fn hear(&mut self, from: NodeId, message: &[u8]) {
+    pub fn handle_datagram(&mut self, from: NodeId, message: &[u8]) {
         if self.peers.is_banned(from) {
             return;
         }
@@ -275,7 +273,7 @@ impl<M: Machine + 'static> Behaviour<M> {
             add(&self.counters.unsendable, 1);
             return;
         }
-        add(&self.counters.dropped, mailbox.post(lane, bytes));
+        add(&self.counters.dropped, mailbox.enqueue(lane, bytes));
     }
 
     fn send_datagram(&mut self, to: NodeId, message: &M::Message) {
@@ -292,10 +290,10 @@ impl<M: Machine + 'static> Behaviour<M> {
 
     fn dial(&mut self, peer: NodeId) {
         match self.peers.want(peer) {
-            DialAnswer::Connected => self.inputs.push_back(Input::Connected(peer)),
-            DialAnswer::Refused => self.inputs.push_back(Input::DialFailed(peer)),
-            DialAnswer::Wait => {}
-            DialAnswer::Dial => self.actions.push_back(ToSwarm::Dial {
+            DialOutcome::Connected => self.inputs.push_back(Input::Connected(peer)),
+            DialOutcome::Refused => self.inputs.push_back(Input::DialFailed(peer)),
+            DialOutcome::Wait => {}
+            DialOutcome::Dial => self.actions.push_back(ToSwarm::Dial {
                 opts: DialOpts::peer_id(peer_id(&peer))
                     .condition(PeerCondition::DisconnectedAndNotDialing)
                     .build(),
@@ -511,7 +509,7 @@ impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
             Either::Left(FromHandler::Gone) => {
                 let protocol = M::PROTOCOL;
                 tracing::debug!(?peer, %id, protocol, "peer unreachable on this protocol");
-                if self.peers.gone(peer, id) {
+                if self.peers.mark_unusable(peer, id) {
                     self.input(Input::Disconnected(peer));
                 }
             }

@@ -152,7 +152,7 @@ impl<P: Plane> Behaviour<P> {
             port,
             Arc::clone(&self.plane),
             Arc::clone(&self.counters),
-            has_own_order(over),
+            has_independent_streams(over),
             Pacer::new(&*self.plane, remote),
         ))
     }
@@ -173,7 +173,7 @@ impl<P: Plane> Behaviour<P> {
         });
         peer.established += 1;
         peer.usable.insert(rank, port);
-        peer.settle(node, &*self.plane);
+        peer.update_active(node, &*self.plane);
     }
 
     fn on_closed(&mut self, event: ConnectionClosed<'_>) {
@@ -187,7 +187,7 @@ impl<P: Plane> Behaviour<P> {
             return;
         };
         peer.usable.remove(event.connection_id);
-        peer.settle(node, &*self.plane);
+        peer.update_active(node, &*self.plane);
         peer.established -= 1;
         if peer.established == 0 {
             self.peers.remove(&node);
@@ -200,7 +200,7 @@ impl<P: Plane> Behaviour<P> {
         };
         // Report `down` even if only the peer sends on this connection, since its frames may be
         // lost.
-        peer.lower(node, &*self.plane);
+        peer.report_down(node, &*self.plane);
         if let Some(port) = peer.usable.get(id) {
             port.acknowledge(breaks);
         }
@@ -208,19 +208,18 @@ impl<P: Plane> Behaviour<P> {
             tracing::debug!(peer = ?node, %id, "connection cannot carry frames");
             peer.usable.remove(id);
         }
-        peer.settle(node, &*self.plane);
+        peer.update_active(node, &*self.plane);
     }
 }
 
 impl PeerChannel {
     /// Notifies the plane if the active connection has changed.
-    // RENAME settle update_active
-    fn settle<P: Plane>(&mut self, node: NodeId, plane: &P) {
+    fn update_active<P: Plane>(&mut self, node: NodeId, plane: &P) {
         let active = self.usable.active();
         if self.up == active {
             return;
         }
-        self.lower(node, plane);
+        self.report_down(node, plane);
         if let Some(port) = active.and_then(|id| self.usable.get(id)) {
             plane.up(node, port.wake());
             port.set_active(true);
@@ -228,8 +227,7 @@ impl PeerChannel {
         }
     }
 
-    // RENAME lower report_down
-    fn lower<P: Plane>(&mut self, node: NodeId, plane: &P) {
+    fn report_down<P: Plane>(&mut self, node: NodeId, plane: &P) {
         let Some(up) = self.up.take() else {
             return;
         };
@@ -313,8 +311,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
 }
 
 /// Whether each substream of a connection keeps its own order, as over QUIC.
-// RENAME has_own_order has_independent_streams
-fn has_own_order(address: &Multiaddr) -> bool {
+fn has_independent_streams(address: &Multiaddr) -> bool {
     address.iter().any(|part| part == Protocol::QuicV1)
 }
 

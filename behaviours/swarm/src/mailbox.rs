@@ -41,8 +41,7 @@ struct MailboxState {
 
 /// The state that a handler needs to manage its outbound substream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Duty SendStatus
-pub(crate) struct Duty {
+pub(crate) struct SendStatus {
     /// Whether outgoing messages use this connection.
     pub(crate) active: bool,
     /// Whether the machine wants the peer.
@@ -60,8 +59,7 @@ impl Mailbox {
     }
 
     /// Enqueues an encoded message. Returns the number of older messages dropped.
-    // RENAME post enqueue
-    pub(crate) fn post(&self, lane: Lane, message: Vec<u8>) -> u64 {
+    pub(crate) fn enqueue(&self, lane: Lane, message: Vec<u8>) -> u64 {
         let mut shared = self.lock();
         let queue = match lane {
             Lane::Control => &mut shared.control,
@@ -98,8 +96,7 @@ impl Mailbox {
     }
 
     /// Returns the status of connection `id`, and registers `cx` to be woken when it changes.
-    // RENAME duty status
-    pub(crate) fn duty(&self, id: ConnectionId, cx: &Context<'_>) -> Duty {
+    pub(crate) fn status(&self, id: ConnectionId, cx: &Context<'_>) -> SendStatus {
         let mut shared = self.lock();
         if let Some((_, waker)) = shared.wakers.iter_mut().find(|(other, _)| *other == id) {
             waker.clone_from(cx.waker());
@@ -107,7 +104,7 @@ impl Mailbox {
             shared.wakers.reserve_exact(1);
             shared.wakers.push((id, cx.waker().clone()));
         }
-        Duty {
+        SendStatus {
             active: shared.active == Some(id),
             wanted: shared.wanted,
             waiting: !shared.is_empty(),
@@ -219,8 +216,8 @@ mod tests {
     fn only_active_connection_dequeues_and_control_comes_first() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
-        mailbox.post(Lane::Bulk, vec![1]);
-        mailbox.post(Lane::Control, vec![2]);
+        mailbox.enqueue(Lane::Bulk, vec![1]);
+        mailbox.enqueue(Lane::Control, vec![2]);
         let mut out = Vec::new();
         assert_eq!(mailbox.take(id(2), &mut out, 1_000), 0);
         assert_eq!(mailbox.take(id(1), &mut out, 1_000), 2);
@@ -231,8 +228,8 @@ mod tests {
     fn message_counts_as_unsent_until_the_next_batch() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
-        mailbox.post(Lane::Bulk, vec![1]);
-        mailbox.post(Lane::Control, vec![2]);
+        mailbox.enqueue(Lane::Bulk, vec![1]);
+        mailbox.enqueue(Lane::Control, vec![2]);
         assert_eq!(mailbox.unsent(), 2);
         let mut out = Vec::new();
         mailbox.take(id(1), &mut out, 1);
@@ -240,7 +237,7 @@ mod tests {
         mailbox.take(id(1), &mut out, 1_000);
         mailbox.take(id(1), &mut out, 1_000);
         assert_eq!(mailbox.unsent(), 0);
-        mailbox.post(Lane::Bulk, vec![3]);
+        mailbox.enqueue(Lane::Bulk, vec![3]);
         mailbox.set_active(None);
         assert_eq!(mailbox.unsent(), 0, "no connection is left");
     }
@@ -249,11 +246,11 @@ mod tests {
     fn full_lane_drops_oldest_by_count_and_bytes() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
-        let dropped: u64 = (0..5).map(|n| mailbox.post(Lane::Bulk, vec![n])).sum();
+        let dropped: u64 = (0..5).map(|n| mailbox.enqueue(Lane::Bulk, vec![n])).sum();
         assert_eq!(dropped, 2);
-        assert_eq!(mailbox.post(Lane::Bulk, vec![9; 99]), 2);
+        assert_eq!(mailbox.enqueue(Lane::Bulk, vec![9; 99]), 2);
         assert_eq!(
-            mailbox.post(Lane::Control, vec![7; 500]),
+            mailbox.enqueue(Lane::Control, vec![7; 500]),
             0,
             "the other lane"
         );
@@ -266,11 +263,11 @@ mod tests {
     fn queue_survives_failover_but_not_disconnection() {
         let mailbox = Mailbox::new(LIMITS);
         mailbox.set_active(Some(id(1)));
-        mailbox.post(Lane::Control, vec![1]);
+        mailbox.enqueue(Lane::Control, vec![1]);
         mailbox.set_active(Some(id(2)));
         let mut out = Vec::new();
         assert_eq!(mailbox.take(id(2), &mut out, 1_000), 1);
-        mailbox.post(Lane::Control, vec![2]);
+        mailbox.enqueue(Lane::Control, vec![2]);
         mailbox.set_active(None);
         mailbox.set_active(Some(id(3)));
         assert_eq!(mailbox.take(id(3), &mut out, 1_000), 0);

@@ -9,8 +9,7 @@ const REOPENINGS_MAX: u32 = 5;
 /// Delay before the first reopening. Doubles with each failure.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 /// The failure count resets after this long without a failure.
-// RENAME FORGIVEN_AFTER RESET_AFTER
-const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+const RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// Counts failures of one substream.
 #[derive(Debug, Default)]
@@ -22,7 +21,7 @@ pub(crate) struct Retry {
 impl Retry {
     /// Records a failure. Returns the delay before the next attempt, or `None` to give up.
     pub(crate) fn failed(&mut self) -> Option<Duration> {
-        let long_ago = self.last.is_some_and(|at| at.elapsed() >= FORGIVEN_AFTER);
+        let long_ago = self.last.is_some_and(|at| at.elapsed() >= RESET_AFTER);
         self.last = Some(Instant::now());
         self.failures = if long_ago { 1 } else { self.failures + 1 };
         if self.failures > REOPENINGS_MAX {
@@ -50,7 +49,7 @@ mod tests {
     async fn resets_after_a_minute_without_failures() {
         let mut retry = Retry::default();
         while retry.failed().is_some() {}
-        tokio::time::advance(FORGIVEN_AFTER).await;
+        tokio::time::advance(RESET_AFTER).await;
         assert_eq!(retry.failed(), Some(DELAY_MIN));
     }
 }

@@ -53,13 +53,11 @@ const INBOUND_MAX: usize = 64;
 pub const DIRECT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// A substream request that waits for a connection.
-// RENAME Waiting PendingOpen
-struct Waiting {
+struct PendingOpen {
     peer: NodeId,
     opening: Opening,
     /// Time left to wait for a direct connection. `None` once a circuit is acceptable.
-    // RENAME patience direct_wait
-    patience: Option<Delay>,
+    direct_wait: Option<Delay>,
 }
 
 /// Delivers an opened substream. Dropped if opening fails.
@@ -75,7 +73,7 @@ pub struct Behaviour {
     /// Connections by peer, each with whether it is relayed. Bounded by the swarm's connection
     /// limits.
     peers: BTreeMap<NodeId, Connections<bool>>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingOpen>,
     /// Pending requests to the swarm: one per call of `open`, and one per request that had to wait.
     actions: VecDeque<ToSwarm<Infallible, THandlerInEvent<Self>>>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
@@ -124,15 +122,15 @@ impl Behaviour {
     pub fn open(&mut self, peer: NodeId) -> oneshot::Receiver<Stream> {
         let (opening, opened) = oneshot::channel();
         if let Some(id) = self.direct(peer) {
-            self.order(peer, id, opening);
+            self.request_substream(peer, id, opening);
             return opened;
         }
         self.waiting.retain(|it| !it.opening.is_canceled());
         if self.waiting.len() < WAITING_MAX {
-            self.waiting.push(Waiting {
+            self.waiting.push(PendingOpen {
                 peer,
                 opening,
-                patience: Some(Delay::new(DIRECT_WAIT)),
+                direct_wait: Some(Delay::new(DIRECT_WAIT)),
             });
             let opts = DialOpts::peer_id(peer_id(&peer));
             // Dial even if a circuit exists, since a direct address may be known.
@@ -150,8 +148,7 @@ impl Behaviour {
         (connections.get(best) == Some(&false)).then_some(best)
     }
 
-    // RENAME order request_substream
-    fn order(&mut self, peer: NodeId, id: ConnectionId, opening: Opening) {
+    fn request_substream(&mut self, peer: NodeId, id: ConnectionId, opening: Opening) {
         self.actions.push_back(ToSwarm::NotifyHandler {
             peer_id: peer_id(&peer),
             handler: NotifyHandler::One(id),
@@ -180,10 +177,11 @@ impl Behaviour {
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
         let connections = self.peers.entry(node).or_insert_with(Connections::new);
         connections.insert(rank, relayed);
-        let serves = |it: &mut Waiting| it.peer == node && (!relayed || it.patience.is_none());
+        let serves =
+            |it: &mut PendingOpen| it.peer == node && (!relayed || it.direct_wait.is_none());
         let waited = self.waiting.extract_if(.., serves);
         for waiting in waited.collect::<Vec<_>>() {
-            self.order(node, event.connection_id, waiting.opening);
+            self.request_substream(node, event.connection_id, waiting.opening);
         }
     }
 
@@ -191,19 +189,19 @@ impl Behaviour {
     fn take_circuits(&mut self, cx: &mut Context<'_>) {
         let Self { waiting, peers, .. } = self;
         let mut taken = Vec::new();
-        let expired = |it: &mut Waiting| {
-            let over = it.patience.as_mut();
+        let expired = |it: &mut PendingOpen| {
+            let over = it.direct_wait.as_mut();
             if over.is_none_or(|patience| patience.poll_unpin(cx).is_pending()) {
                 return false;
             }
-            it.patience = None;
+            it.direct_wait = None;
             let circuit = peers.get(&it.peer).and_then(Connections::active);
             taken.extend(circuit);
             circuit.is_some()
         };
-        let expired: Vec<Waiting> = waiting.extract_if(.., expired).collect();
-        for (Waiting { peer, opening, .. }, id) in expired.into_iter().zip(taken) {
-            self.order(peer, id, opening);
+        let expired: Vec<PendingOpen> = waiting.extract_if(.., expired).collect();
+        for (PendingOpen { peer, opening, .. }, id) in expired.into_iter().zip(taken) {
+            self.request_substream(peer, id, opening);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::{
     net::{
         Guard, NetOptions, PublicQuota,
         addr::Policy,
-        datagrams::{Line, Socket},
+        datagrams::{DatagramTransport, Socket},
         limits::{AddressLimits, Lists},
         peers::MeshConfig,
         transport,
@@ -108,7 +108,7 @@ pub(super) async fn follow(settings: &Settings, handle: &Handle) {
 }
 
 /// The socket for datagrams. A node without one measures by dials.
-fn open_line(config: &Config, port: u16) -> Option<Box<dyn Line>> {
+fn open_line(config: &Config, port: u16) -> Option<Box<dyn DatagramTransport>> {
     // A listener that the operator configured at that port comes first.
     let is_taken = |address: &libp2p::Multiaddr| address.iter().any(|it| it == Protocol::Udp(port));
     let port = if config.net.listen.iter().any(is_taken) {

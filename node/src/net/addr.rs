@@ -42,8 +42,7 @@ pub fn addresses_of(hint: &Hint) -> Vec<Multiaddr> {
 }
 
 /// The datagram addresses in a hint: each of its IP addresses with its datagram port.
-// RENAME-PUB places_of datagram_addresses_of
-pub fn places_of(hint: &Hint) -> Vec<SocketAddr> {
+pub fn datagram_addresses_of(hint: &Hint) -> Vec<SocketAddr> {
     let (addresses, port) = read(hint);
     let Some(port) = port else {
         return Vec::new();
@@ -51,7 +50,7 @@ pub fn places_of(hint: &Hint) -> Vec<SocketAddr> {
     let mut sockets: Vec<SocketAddr> = Vec::new();
     // A circuit's IP address belongs to the relay, not to the node.
     for address in addresses.iter().filter(|address| !is_relayed(address)) {
-        let socket = place_of(address, port).filter(|socket| !sockets.contains(socket));
+        let socket = datagram_address_of(address, port).filter(|socket| !sockets.contains(socket));
         sockets.extend(socket);
     }
     sockets
@@ -59,8 +58,7 @@ pub fn places_of(hint: &Hint) -> Vec<SocketAddr> {
 
 /// Combines the IP address of `address` with a datagram port. In-memory addresses map into
 /// `100::/64`, which routers discard (RFC 6666).
-// RENAME-PUB place_of datagram_address_of
-pub fn place_of(address: &Multiaddr, port: u16) -> Option<SocketAddr> {
+pub fn datagram_address_of(address: &Multiaddr, port: u16) -> Option<SocketAddr> {
     const DISCARD: u128 = 0x0100 << 112;
     let ip = if let Protocol::Memory(number) = address.iter().next()? {
         Ipv6Addr::from(DISCARD | u128::from(number)).into()
@@ -318,7 +316,7 @@ mod tests {
         let with_peer = quic.clone().with(Protocol::P2p(peer));
         let hint = hint_of(&[with_peer, tcp.clone(), addr("/ip4/1.2.3.4/tcp/1")], None);
         assert_eq!(addresses_of(&hint), [quic, tcp]);
-        assert!(places_of(&hint).is_empty());
+        assert!(datagram_addresses_of(&hint).is_empty());
     }
 
     #[test]
@@ -331,7 +329,7 @@ mod tests {
         assert_eq!(hint.0.len(), hint_of(&addresses, None).0.len() + 3);
         assert_eq!(addresses_of(&hint), addresses);
         let sockets = ["203.0.113.9:4802", "[2001:db8::1]:4802"].map(|text| text.parse().unwrap());
-        assert_eq!(places_of(&hint), sockets);
+        assert_eq!(datagram_addresses_of(&hint), sockets);
         // Read as a length, the mark exceeds the remaining bytes.
         assert!(usize::from(PORT_MARK) > Hint::BYTES_MAX);
         let name = format!("/dns/{}/tcp/1", "x".repeat(50));
@@ -405,7 +403,11 @@ mod tests {
         let circuits = [circuit("203.0.113.9"), circuit("198.51.100.7")];
         let hint = hint_of(&circuits, Some(4_802));
         assert_eq!(addresses_of(&hint), circuits);
-        assert_eq!(places_of(&hint), [], "relays do not forward datagrams");
+        assert_eq!(
+            datagram_addresses_of(&hint),
+            [],
+            "relays do not forward datagrams"
+        );
     }
 
     #[test]

@@ -19,8 +19,7 @@ const BURST: usize = 4 << 10;
 
 /// A connection with a read-ahead buffer.
 #[derive(Debug)]
-// RENAME Ahead ReadAhead
-pub(super) struct Ahead<T> {
+pub(super) struct ReadAhead<T> {
     inner: T,
     /// Allocated only during a burst.
     buffer: Box<[u8]>,
@@ -29,7 +28,7 @@ pub(super) struct Ahead<T> {
     to: usize,
 }
 
-impl<T> Ahead<T> {
+impl<T> ReadAhead<T> {
     pub(super) fn new(inner: T) -> Self {
         Self {
             inner,
@@ -48,7 +47,7 @@ impl<T> Ahead<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Ahead<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -76,7 +75,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Ahead<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Ahead<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ReadAhead<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -123,7 +122,7 @@ mod tests {
     /// Reads `bytes` in 8 KiB parts. Returns the data, the number of socket reads and the final
     /// buffer size.
     fn read(bytes: &[u8], read_max: usize) -> (Vec<u8>, usize, usize) {
-        let mut ahead = Ahead::new(Socket {
+        let mut ahead = ReadAhead::new(Socket {
             bytes: Cursor::new(bytes.to_vec()),
             read_max,
             reads: 0,

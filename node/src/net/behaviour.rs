@@ -23,7 +23,7 @@ use opus_swarm::{Clock, Opaque, Quiet, frames, streams};
 
 use super::{
     addr::peer_of,
-    book::{Book, Source},
+    book::{AddressBook, AddressSource},
     claims::Claims,
     limits,
     peers::{self, MeshConfig},
@@ -35,8 +35,7 @@ use crate::{data::Data, tunnel::PROTOCOL as TUNNEL_PROTOCOL};
 /// Interval of libp2p's pings, which supply RTTs for `peers` and detect dead unused connections.
 /// The machines detect failures within seconds themselves. More frequent pings made up over half of
 /// the idle traffic.
-// RENAME PING_EVERY PING_INTERVAL
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// All protocols of a node: the control plane and frames.
 #[derive(NetworkBehaviour)]
@@ -333,7 +332,7 @@ impl Behaviour {
                 rng("mesh"),
             ),
             identify: identify::Behaviour::new(identify_of(keypair, options)),
-            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_EVERY)),
+            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL)),
             twins: twins::Behaviour::new(
                 keypair.clone(),
                 rand::Rng::next_u64(&mut rng("instance")),
@@ -388,11 +387,11 @@ impl Behaviour {
 }
 
 /// An address book with the peers of the last run.
-fn address_book(me: PeerId, options: &NetOptions, guard: &Guard, clock: Clock) -> Book {
-    let mut book = Book::new(me, guard.policy());
+fn address_book(me: PeerId, options: &NetOptions, guard: &Guard, clock: Clock) -> AddressBook {
+    let mut book = AddressBook::new(me, guard.policy());
     for address in &options.known {
         if let Some(peer) = peer_of(address) {
-            book.learn(clock.now(), peer, address.clone(), Source::Told);
+            book.learn(clock.now(), peer, address.clone(), AddressSource::Remote);
         }
     }
     book

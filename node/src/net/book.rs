@@ -8,8 +8,7 @@ use opus_core::Time;
 use super::addr::{Policy, is_relayed, relay_of, without_peer};
 
 /// Maximum datagram addresses per peer; a request goes to all. Overflow: evicts the oldest.
-// RENAME PLACES_MAX DATAGRAM_ADDRESSES_MAX
-const PLACES_MAX: usize = 3;
+const DATAGRAM_ADDRESSES_MAX: usize = 3;
 /// Maximum peers. Overflow: evicts the least recently seen peer that is not configured.
 const PEERS_MAX: usize = 4_096;
 /// Maximum addresses per peer. Overflow: evicts the oldest learned one.
@@ -20,47 +19,39 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Maximum backoff for a configured peer. It may be the only way into the network, and users expect
 /// recovery within 30 s of its return.
-// RENAME BACKOFF_WRITTEN_MAX BACKOFF_CONFIGURED_MAX
-const BACKOFF_WRITTEN_MAX: Duration = Duration::from_secs(8);
+const BACKOFF_CONFIGURED_MAX: Duration = Duration::from_secs(8);
 
 /// How an address became known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Source AddressSource
-pub enum Source {
+pub enum AddressSource {
     /// From the local network: mDNS, or a peer that is connected over a private address.
-    // RENAME-PUB Near Local
-    Near,
+    Local,
     /// From a hint, a record, or a peer elsewhere.
-    // RENAME-PUB Told Remote
-    Told,
+    Remote,
 }
 
 #[derive(Clone, Debug)]
 struct Learned {
     address: Multiaddr,
-    source: Source,
+    source: AddressSource,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     /// Configured addresses. They bypass the policy and are never evicted.
-    // RENAME written configured
-    written: Vec<Multiaddr>,
+    configured: Vec<Multiaddr>,
     /// Learned from others, oldest first; each allowed by the policy.
     learned: Vec<Learned>,
-    /// Datagram addresses allowed by the policy, newest last; at most [`PLACES_MAX`].
-    // RENAME places datagram_addresses
-    places: Vec<SocketAddr>,
-    // RENAME heard last_seen
-    heard: Time,
+    /// Datagram addresses allowed by the policy, newest last; at most [`DATAGRAM_ADDRESSES_MAX`].
+    datagram_addresses: Vec<SocketAddr>,
+    last_seen: Time,
     failures: u32,
     retry_at: Time,
 }
 
 /// Addresses by peer.
 #[derive(Debug)]
-// RENAME-PUB Book AddressBook
-pub struct Book {
+pub struct AddressBook {
     me: PeerId,
     policy: Policy,
     /// True while no peer is connected over a public address. Private addresses are then
@@ -69,7 +60,7 @@ pub struct Book {
     entries: BTreeMap<PeerId, Entry>,
 }
 
-impl Book {
+impl AddressBook {
     /// An empty book of node `me`.
     pub fn new(me: PeerId, policy: Policy) -> Self {
         Self {
@@ -83,28 +74,27 @@ impl Book {
     /// Replaces the policy, and drops the learned addresses that it does not allow.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
-        self.review();
+        self.apply_policy();
     }
 
     /// Sets whether all of this node's connections use private addresses. Private addresses from
     /// hints are accepted only in that case.
     pub fn set_secluded(&mut self, is_secluded: bool) {
         if std::mem::replace(&mut self.is_secluded, is_secluded) && !is_secluded {
-            self.review();
+            self.apply_policy();
         }
     }
 
     /// Drops addresses that the policy forbids.
-    // RENAME review apply_policy
-    fn review(&mut self) {
+    fn apply_policy(&mut self) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
         for entry in self.entries.values_mut() {
             entry
                 .learned
                 .retain(|it| allows(policy, is_secluded, &it.address, it.source));
             entry
-                .places
-                .retain(|place| allows(policy, is_secluded, &at(place), Source::Told));
+                .datagram_addresses
+                .retain(|place| allows(policy, is_secluded, &at(place), AddressSource::Remote));
         }
     }
 
@@ -119,27 +109,31 @@ impl Book {
     }
 
     /// Adds a configured address.
-    // RENAME-PUB write add_configured
-    pub fn write(&mut self, now: Time, peer: PeerId, address: Multiaddr) {
+    pub fn add_configured(&mut self, now: Time, peer: PeerId, address: Multiaddr) {
         let address = without_peer(address);
         if let Some(entry) = self.entry(now, peer)
-            && !entry.written.contains(&address)
-            && entry.written.len() < ADDRESSES_MAX
+            && !entry.configured.contains(&address)
+            && entry.configured.len() < ADDRESSES_MAX
         {
-            entry.written.push(address);
+            entry.configured.push(address);
         }
     }
 
     /// Removes all configured addresses.
-    // RENAME-PUB clear_written clear_configured
-    pub fn clear_written(&mut self) {
+    pub fn clear_configured(&mut self) {
         for entry in self.entries.values_mut() {
-            entry.written.clear();
+            entry.configured.clear();
         }
     }
 
     /// Adds an address learned from a peer. Returns whether it may be dialled.
-    pub fn learn(&mut self, now: Time, peer: PeerId, address: Multiaddr, source: Source) -> bool {
+    pub fn learn(
+        &mut self,
+        now: Time,
+        peer: PeerId,
+        address: Multiaddr,
+        source: AddressSource,
+    ) -> bool {
         let address = without_peer(address);
         // A peer with a reservation at this node is already connected to it.
         let is_ours = relay_of(&address) == Some(self.me);
@@ -149,12 +143,12 @@ impl Book {
         let Some(entry) = self.entry(now, peer) else {
             return false;
         };
-        entry.heard = now;
+        entry.last_seen = now;
         let known = entry.learned.iter().position(|it| it.address == address);
         let mut learned = Learned { address, source };
         if let Some(known) = known.map(|at| entry.learned.remove(at)) {
-            if known.source == Source::Near {
-                learned.source = Source::Near;
+            if known.source == AddressSource::Local {
+                learned.source = AddressSource::Local;
             }
         } else if entry.learned.len() >= ADDRESSES_MAX {
             entry.learned.remove(0);
@@ -164,25 +158,33 @@ impl Book {
     }
 
     /// Adds datagram addresses learned from a peer.
-    // RENAME-PUB learn_places learn_datagram_addresses
-    pub fn learn_places(&mut self, now: Time, peer: PeerId, mut places: Vec<SocketAddr>) {
+    pub fn learn_datagram_addresses(
+        &mut self,
+        now: Time,
+        peer: PeerId,
+        mut places: Vec<SocketAddr>,
+    ) {
         let (policy, is_secluded) = (&self.policy, self.is_secluded);
-        places.retain(|place| allows(policy, is_secluded, &at(place), Source::Told));
+        places.retain(|place| allows(policy, is_secluded, &at(place), AddressSource::Remote));
         let Some(entry) = self.entry(now, peer).filter(|_| !places.is_empty()) else {
             return;
         };
         // New addresses may be wrong, so keep the old ones while there is room.
-        entry.places.retain(|place| !places.contains(place));
-        entry.places.append(&mut places);
-        let beyond = entry.places.len().saturating_sub(PLACES_MAX);
-        entry.places.drain(..beyond);
+        entry
+            .datagram_addresses
+            .retain(|place| !places.contains(place));
+        entry.datagram_addresses.append(&mut places);
+        let beyond = entry
+            .datagram_addresses
+            .len()
+            .saturating_sub(DATAGRAM_ADDRESSES_MAX);
+        entry.datagram_addresses.drain(..beyond);
     }
 
     /// The known datagram addresses of `peer`.
-    // RENAME-PUB places datagram_addresses
-    pub fn places(&self, peer: &PeerId) -> &[SocketAddr] {
+    pub fn datagram_addresses(&self, peer: &PeerId) -> &[SocketAddr] {
         let entry = self.entries.get(peer);
-        entry.map_or(&[], |entry| &entry.places)
+        entry.map_or(&[], |entry| &entry.datagram_addresses)
     }
 
     fn entry(&mut self, now: Time, peer: PeerId) -> Option<&mut Entry> {
@@ -193,7 +195,7 @@ impl Book {
             self.evict()?;
         }
         Some(self.entries.entry(peer).or_insert_with(|| Entry {
-            heard: now,
+            last_seen: now,
             ..Entry::default()
         }))
     }
@@ -202,9 +204,9 @@ impl Book {
         let learned = self
             .entries
             .iter()
-            .filter(|(_, entry)| entry.written.is_empty());
+            .filter(|(_, entry)| entry.configured.is_empty());
         let oldest = learned
-            .min_by_key(|(_, entry)| entry.heard)
+            .min_by_key(|(_, entry)| entry.last_seen)
             .map(|(peer, _)| *peer)?;
         self.entries.remove(&oldest).map(|_| ())
     }
@@ -217,7 +219,7 @@ impl Book {
         };
         let learned = entry.learned.iter().rev().map(|it| &it.address);
         let (circuits, direct): (Vec<_>, Vec<_>) = learned.partition(|address| is_relayed(address));
-        let all = entry.written.iter().chain(direct).chain(circuits);
+        let all = entry.configured.iter().chain(direct).chain(circuits);
         all.cloned().collect()
     }
 
@@ -231,10 +233,10 @@ impl Book {
     /// Records a failed dial and extends the peer's backoff.
     pub fn failed(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
-            let backoff_max = if entry.written.is_empty() {
+            let backoff_max = if entry.configured.is_empty() {
                 BACKOFF_MAX
             } else {
-                BACKOFF_WRITTEN_MAX
+                BACKOFF_CONFIGURED_MAX
             };
             let wait = BACKOFF_MIN.saturating_mul(1 << entry.failures.min(6));
             entry.failures = entry.failures.saturating_add(1);
@@ -243,16 +245,14 @@ impl Book {
     }
 
     /// Applies the maximum backoff to a peer of another network.
-    // RENAME-PUB shun back_off_fully
-    pub fn shun(&mut self, now: Time, peer: &PeerId) {
+    pub fn back_off_fully(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
             entry.retry_at = now + BACKOFF_MAX;
         }
     }
 
     /// Resets all backoffs after a change of the local network.
-    // RENAME-PUB forgive reset_backoffs
-    pub fn forgive(&mut self) {
+    pub fn reset_backoffs(&mut self) {
         for entry in self.entries.values_mut() {
             entry.failures = 0;
             entry.retry_at = Time::ZERO;
@@ -264,7 +264,7 @@ impl Book {
         if let Some(entry) = self.entries.get_mut(peer) {
             entry.failures = 0;
             entry.retry_at = Time::ZERO;
-            entry.heard = now;
+            entry.last_seen = now;
         }
     }
 
@@ -273,8 +273,8 @@ impl Book {
         self.entries
             .iter()
             .filter(move |(_, entry)| entry.retry_at <= now)
-            .filter(|(_, entry)| !(entry.written.is_empty() && entry.learned.is_empty()))
-            .map(|(peer, entry)| (peer, !entry.written.is_empty()))
+            .filter(|(_, entry)| !(entry.configured.is_empty() && entry.learned.is_empty()))
+            .map(|(peer, entry)| (peer, !entry.configured.is_empty()))
     }
 
     /// Number of peers known.
@@ -288,8 +288,8 @@ impl Book {
     }
 }
 
-fn allows(policy: &Policy, is_secluded: bool, address: &Multiaddr, source: Source) -> bool {
-    let is_valid_here = source == Source::Near || is_secluded || !policy.is_local(address);
+fn allows(policy: &Policy, is_secluded: bool, address: &Multiaddr, source: AddressSource) -> bool {
+    let is_valid_here = source == AddressSource::Local || is_secluded || !policy.is_local(address);
     policy.allows(address) && is_valid_here
 }
 
@@ -308,16 +308,16 @@ mod tests {
         format!("/ip4/203.0.113.9/tcp/{port}").parse().unwrap()
     }
 
-    fn book() -> Book {
-        Book::new(PeerId::random(), Policy::GlobalOnly)
+    fn book() -> AddressBook {
+        AddressBook::new(PeerId::random(), Policy::GlobalOnly)
     }
 
     #[test]
     fn configured_addresses_bypass_the_policy() {
         let (mut book, peer) = (book(), PeerId::random());
         let private: Multiaddr = "/ip4/10.0.0.1/tcp/1".parse().unwrap();
-        assert!(!book.learn(Time::ZERO, peer, private.clone(), Source::Near));
-        book.write(Time::ZERO, peer, private.clone());
+        assert!(!book.learn(Time::ZERO, peer, private.clone(), AddressSource::Local));
+        book.add_configured(Time::ZERO, peer, private.clone());
         assert_eq!(book.addresses(&peer), [private]);
     }
 
@@ -325,25 +325,25 @@ mod tests {
     fn datagrams_go_only_where_the_policy_would_dial() {
         let (mut book, peer) = (book(), PeerId::random());
         let places = ["10.0.0.1:1", "203.0.113.9:1"].map(|text| text.parse().unwrap());
-        book.learn_places(Time::ZERO, peer, places.to_vec());
-        assert_eq!(book.places(&peer), &places[1..]);
+        book.learn_datagram_addresses(Time::ZERO, peer, places.to_vec());
+        assert_eq!(book.datagram_addresses(&peer), &places[1..]);
         book.set_policy(Policy::LoopbackOnly);
-        assert!(book.places(&peer).is_empty());
+        assert!(book.datagram_addresses(&peer).is_empty());
     }
 
     #[test]
     fn private_addresses_of_other_homes_are_not_dialled() {
         let own = Subnet::new("192.168.1.20".parse().unwrap(), 24);
-        let mut book = Book::new(PeerId::random(), Policy::GlobalAndOwn(vec![own]));
+        let mut book = AddressBook::new(PeerId::random(), Policy::GlobalAndOwn(vec![own]));
         let private: Multiaddr = "/ip4/192.168.1.77/tcp/1".parse().unwrap();
         let [remote, near] = [PeerId::random(), PeerId::random()];
         // In a network without public addresses there is no other home.
-        assert!(book.learn(Time::ZERO, remote, private.clone(), Source::Told));
-        assert!(book.learn(Time::ZERO, near, private.clone(), Source::Near));
+        assert!(book.learn(Time::ZERO, remote, private.clone(), AddressSource::Remote));
+        assert!(book.learn(Time::ZERO, near, private.clone(), AddressSource::Local));
         assert_eq!(book.shareable(&near).len(), 1);
         book.set_secluded(false);
         assert!(book.addresses(&remote).is_empty());
-        assert!(!book.learn(Time::ZERO, remote, private.clone(), Source::Told));
+        assert!(!book.learn(Time::ZERO, remote, private.clone(), AddressSource::Remote));
         assert_eq!(book.addresses(&near), [private]);
         assert!(book.shareable(&near).is_empty());
     }
@@ -351,15 +351,15 @@ mod tests {
     #[test]
     fn dials_circuits_last_and_never_through_itself() {
         let me = PeerId::random();
-        let (mut book, peer) = (Book::new(me, Policy::GlobalOnly), PeerId::random());
+        let (mut book, peer) = (AddressBook::new(me, Policy::GlobalOnly), PeerId::random());
         let via = |relay| {
             let relay = addr(1).with(Protocol::P2p(relay));
             relay.with(Protocol::P2pCircuit)
         };
         let circuit = via(PeerId::random());
-        assert!(!book.learn(Time::ZERO, peer, via(me), Source::Told));
-        assert!(book.learn(Time::ZERO, peer, addr(2), Source::Told));
-        assert!(book.learn(Time::ZERO, peer, circuit.clone(), Source::Told));
+        assert!(!book.learn(Time::ZERO, peer, via(me), AddressSource::Remote));
+        assert!(book.learn(Time::ZERO, peer, addr(2), AddressSource::Remote));
+        assert!(book.learn(Time::ZERO, peer, circuit.clone(), AddressSource::Remote));
         assert_eq!(book.addresses(&peer), [addr(2), circuit]);
     }
 
@@ -367,7 +367,7 @@ mod tests {
     fn dials_newest_address_first_and_evicts_oldest() {
         let (mut book, peer) = (book(), PeerId::random());
         for port in 0..20 {
-            book.learn(Time::ZERO, peer, addr(port), Source::Told);
+            book.learn(Time::ZERO, peer, addr(port), AddressSource::Remote);
         }
         let expected: Vec<_> = (12..20).rev().map(addr).collect();
         assert_eq!(book.addresses(&peer), expected);
@@ -376,10 +376,15 @@ mod tests {
     #[test]
     fn full_book_evicts_least_recent_unconfigured_peer() {
         let (mut book, friend) = (book(), PeerId::random());
-        book.write(Time::ZERO, friend, addr(1));
+        book.add_configured(Time::ZERO, friend, addr(1));
         let peers: Vec<_> = (0..PEERS_MAX).map(|_| PeerId::random()).collect();
         for (second, peer) in (1..).zip(&peers) {
-            book.learn(Time::from_secs(second), *peer, addr(2), Source::Told);
+            book.learn(
+                Time::from_secs(second),
+                *peer,
+                addr(2),
+                AddressSource::Remote,
+            );
         }
         assert_eq!(book.len(), PEERS_MAX);
         assert!(book.addresses(&peers[0]).is_empty());
@@ -389,8 +394,8 @@ mod tests {
     #[test]
     fn failed_dials_back_off_up_to_a_minute() {
         let (mut book, peer) = (book(), PeerId::random());
-        book.learn(Time::ZERO, peer, addr(1), Source::Told);
-        let dialable = |book: &Book, now| book.dialable(now).count() == 1;
+        book.learn(Time::ZERO, peer, addr(1), AddressSource::Remote);
+        let dialable = |book: &AddressBook, now| book.dialable(now).count() == 1;
         book.failed(Time::ZERO, &peer);
         assert!(!dialable(&book, Time::from_millis(999)));
         assert!(dialable(&book, Time::from_secs(1)));

@@ -19,7 +19,7 @@ use ed25519_dalek::{SigningKey, VerifyingKey};
 use libp2p::{Multiaddr, identity};
 use opus_core::{
     NodeId,
-    datagram::{self, Key, Post},
+    datagram::{self, Key, Sealer},
 };
 use opus_swarm::{
     Clock,
@@ -30,14 +30,12 @@ use tokio::{io::ReadBuf, net::UdpSocket, sync::mpsc};
 use super::{addr::ip_of, transport::Guard};
 
 /// Capacity of each queue between the node's loop and the task. Overflow: the newest is dropped.
-// RENAME WAITING_MAX QUEUE_MAX
-const WAITING_MAX: usize = 256;
+const QUEUE_MAX: usize = 256;
 /// Pause after a socket error.
 const FAILED_WAIT: Duration = Duration::from_millis(100);
 
 /// A datagram transport: a UDP socket, or an emulated link in the lab.
-// RENAME-PUB Line DatagramTransport
-pub trait Line: Send + 'static {
+pub trait DatagramTransport: Send + 'static {
     /// The local port.
     fn port(&self) -> u16;
 
@@ -108,7 +106,7 @@ fn ip_for(listen: &[Multiaddr]) -> IpAddr {
     ips.next().unwrap_or(all)
 }
 
-impl Line for Socket {
+impl DatagramTransport for Socket {
     fn port(&self) -> u16 {
         self.port
     }
@@ -137,8 +135,7 @@ impl Line for Socket {
 
 /// An outgoing message.
 #[derive(Debug)]
-// RENAME Letter OutboundDatagram
-struct Letter {
+struct OutboundDatagram {
     to: NodeId,
     /// Candidate addresses of the peer, best first.
     places: Vec<SocketAddr>,
@@ -146,32 +143,31 @@ struct Letter {
 }
 
 /// A received message with its sender.
-// RENAME-PUB Heard InboundDatagram
-pub type Heard = (NodeId, Vec<u8>);
+pub type InboundDatagram = (NodeId, Vec<u8>);
 
 /// The node's handle to the datagram task.
 #[derive(Clone, Debug)]
 pub struct Datagrams {
     port: u16,
-    queue: mpsc::Sender<Letter>,
+    queue: mpsc::Sender<OutboundDatagram>,
 }
 
 impl Datagrams {
     /// Spawns the task that serves `line` until this handle is dropped. Returns `None` if the
     /// identity is not an ed25519 key.
     pub fn start(
-        line: Box<dyn Line>,
+        line: Box<dyn DatagramTransport>,
         keypair: &identity::Keypair,
         network: &str,
         guard: Guard,
         clock: Clock,
-    ) -> Option<(Self, mpsc::Receiver<Heard>)> {
+    ) -> Option<(Self, mpsc::Receiver<InboundDatagram>)> {
         let secret = Secret::new(keypair, network)?;
-        let (queue, outgoing) = mpsc::channel(WAITING_MAX);
-        let (inbound, incoming) = mpsc::channel(WAITING_MAX);
+        let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
+        let (inbound, incoming) = mpsc::channel(QUEUE_MAX);
         let port = line.port();
-        let task = Carrier {
-            post: Post::new(secret.me),
+        let task = DatagramTask {
+            post: Sealer::new(secret.me),
             line,
             secret,
             guard,
@@ -190,7 +186,7 @@ impl Datagrams {
 
     /// Sends a message to the address that the peer last sent from, or else to all of `places`.
     pub fn send(&self, to: NodeId, places: Vec<SocketAddr>, message: Vec<u8>) {
-        let outbound = Letter {
+        let outbound = OutboundDatagram {
             to,
             places,
             message,
@@ -202,18 +198,17 @@ impl Datagrams {
 }
 
 /// The task that seals, sends, receives and opens datagrams.
-// RENAME Carrier DatagramTask
-struct Carrier {
-    line: Box<dyn Line>,
-    post: Post<SocketAddr>,
+struct DatagramTask {
+    line: Box<dyn DatagramTransport>,
+    post: Sealer<SocketAddr>,
     secret: Secret,
     guard: Guard,
     clock: Clock,
-    outgoing: mpsc::Receiver<Letter>,
-    inbound: mpsc::Sender<Heard>,
+    outgoing: mpsc::Receiver<OutboundDatagram>,
+    inbound: mpsc::Sender<InboundDatagram>,
 }
 
-impl Carrier {
+impl DatagramTask {
     async fn run(mut self) {
         // One extra byte reveals oversized datagrams.
         let mut buffer = [0; datagram::BYTES + 1];
@@ -235,7 +230,7 @@ impl Carrier {
         }
     }
 
-    fn send(&mut self, outbound: &Letter) {
+    fn send(&mut self, outbound: &OutboundDatagram) {
         let now = self.clock.now();
         let agree = |peer| self.secret.agree(peer);
         let sealed = self.post.seal(now, outbound.to, &outbound.message, agree);
@@ -245,7 +240,7 @@ impl Carrier {
         // Without a reply address, try all addresses of the peer.
         let back = self
             .post
-            .way_back(now, outbound.to)
+            .reply_address(now, outbound.to)
             .map(|place| vec![place]);
         for place in back.as_ref().unwrap_or(&outbound.places) {
             let traffic = self.guard.traffic();

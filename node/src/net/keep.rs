@@ -23,15 +23,13 @@ use libp2p::{
 };
 
 /// Ping timeout. With a 300 ms round trip and 5 % loss, one reply in a thousand takes over 4 s.
-// RENAME ANSWER_MAX PING_TIMEOUT
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Size of a ping in libp2p's protocol, bytes.
 const PING_BYTES: usize = 32;
 
 /// A request to a [`Keep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Order KeepCommand
-pub enum Order {
+pub enum KeepCommand {
     /// Sets whether the connection stays open while unused.
     Keep(bool),
     /// Checks whether the peer still responds.
@@ -40,8 +38,7 @@ pub enum Order {
 
 /// The peer did not respond on this connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME-PUB Dead Unresponsive
-pub struct Dead;
+pub struct Unresponsive;
 
 #[derive(Default)]
 enum Check {
@@ -77,8 +74,8 @@ async fn ping(mut stream: Stream) -> io::Result<()> {
 }
 
 impl ConnectionHandler for Keep {
-    type FromBehaviour = Order;
-    type ToBehaviour = Dead;
+    type FromBehaviour = KeepCommand;
+    type ToBehaviour = Unresponsive;
     type InboundProtocol = DeniedUpgrade;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
@@ -92,24 +89,24 @@ impl ConnectionHandler for Keep {
         self.keep
     }
 
-    fn on_behaviour_event(&mut self, command: Order) {
+    fn on_behaviour_event(&mut self, command: KeepCommand) {
         match command {
-            Order::Keep(keep) => self.keep = keep,
-            Order::Check if matches!(self.check, Check::None) => self.check = Check::Wanted,
-            Order::Check => {}
+            KeepCommand::Keep(keep) => self.keep = keep,
+            KeepCommand::Check if matches!(self.check, Check::None) => self.check = Check::Wanted,
+            KeepCommand::Check => {}
         }
     }
 
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, (), Dead>> {
+    ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, (), Unresponsive>> {
         match &mut self.check {
             Check::None => Poll::Pending,
             Check::Wanted => {
-                self.check = Check::Running(Delay::new(ANSWER_MAX), None);
+                self.check = Check::Running(Delay::new(PING_TIMEOUT), None);
                 let upgrade = ReadyUpgrade::new(ping::PROTOCOL_NAME);
-                let protocol = SubstreamProtocol::new(upgrade, ()).with_timeout(ANSWER_MAX);
+                let protocol = SubstreamProtocol::new(upgrade, ()).with_timeout(PING_TIMEOUT);
                 Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
             }
             Check::Running(limit, reply) => {
@@ -123,7 +120,7 @@ impl ConnectionHandler for Keep {
                 };
                 self.check = Check::None;
                 if dead {
-                    Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Dead))
+                    Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Unresponsive))
                 } else {
                     Poll::Pending
                 }

@@ -229,7 +229,7 @@ impl Behaviour {
         {
             self.recent.pop_front();
         }
-        let result = self.judge(ip);
+        let result = self.check_limits(ip);
         if self.recent.len() < RECENT_MAX && !self.is_expected(ip) {
             self.recent.push_back((now, block_of(ip)));
         }
@@ -253,8 +253,7 @@ impl Behaviour {
         self.pending.remove(&connection);
     }
 
-    // RENAME listed check_lists
-    fn listed(&mut self, peer: PeerId, remote: &Multiaddr) -> Result<(), Denied> {
+    fn check_lists(&mut self, peer: PeerId, remote: &Multiaddr) -> Result<(), Denied> {
         if self.lists.admit(peer, remote) {
             return Ok(());
         }
@@ -262,8 +261,7 @@ impl Behaviour {
         Err(Denied::Listed(peer))
     }
 
-    // RENAME judge check_limits
-    fn judge(&self, ip: IpAddr) -> Result<(), Denied> {
+    fn check_limits(&self, ip: IpAddr) -> Result<(), Denied> {
         let block = block_of(ip);
         let expected = self.is_expected(ip);
         let recent = self
@@ -327,7 +325,8 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.listed(peer, remote).map_err(ConnectionDenied::new)?;
+        self.check_lists(peer, remote)
+            .map_err(ConnectionDenied::new)?;
         Ok(dummy::ConnectionHandler)
     }
 
@@ -341,7 +340,8 @@ impl NetworkBehaviour for Behaviour {
     ) -> Result<THandler<Self>, ConnectionDenied> {
         // The transport has already checked the resolved addresses of DNS names.
         if is_relayed(remote) || !is_name(remote) {
-            self.listed(peer, remote).map_err(ConnectionDenied::new)?;
+            self.check_lists(peer, remote)
+                .map_err(ConnectionDenied::new)?;
         }
         Ok(dummy::ConnectionHandler)
     }

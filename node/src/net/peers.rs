@@ -34,8 +34,8 @@ use rand::seq::IteratorRandom;
 
 use super::{
     addr::{is_relayed, peer_of},
-    book::Book,
-    keep::{Dead, Keep, Order},
+    book::AddressBook,
+    keep::{Keep, KeepCommand, Unresponsive},
 };
 
 /// Size limits and check interval of the mesh.
@@ -61,19 +61,16 @@ impl Default for MeshConfig {
 }
 
 /// Maximum dials started per mesh check.
-// RENAME DIALS_PER_LOOK DIALS_PER_CHECK
-const DIALS_PER_LOOK: usize = 3;
+const DIALS_PER_CHECK: usize = 3;
 /// Maximum backoff for a bootstrap address without a peer id, the same as for other configured
 /// peers.
-// RENAME NAMELESS_BACKOFF_MAX ANONYMOUS_BACKOFF_MAX
-const NAMELESS_BACKOFF_MAX: Duration = Duration::from_secs(8);
+const ANONYMOUS_BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// A server that tests whether this node is reachable dials it within this time.
 const DIAL_BACK_MAX: Duration = Duration::from_secs(40);
 
 /// The connections to one peer; the swarm's limits bound their number.
 #[derive(Debug, Default)]
-// RENAME Link NeighbourState
-struct Link {
+struct NeighbourState {
     /// Sorted by ascending rank. Messages use the first.
     connections: Vec<(Rank, ConnectionId)>,
     /// The connection that the mesh keeps open.
@@ -92,8 +89,7 @@ struct DialedBack;
 
 /// A bootstrap address without a peer id.
 #[derive(Debug)]
-// RENAME Nameless AnonymousBootstrap
-struct Nameless {
+struct AnonymousBootstrap {
     address: Multiaddr,
     failures: u32,
     retry_at: Time,
@@ -105,25 +101,23 @@ struct Nameless {
 #[derive(Debug)]
 pub struct Behaviour {
     /// Known peer addresses.
-    pub book: Book,
+    pub book: AddressBook,
     config: MeshConfig,
     clock: Clock,
     rng: Rng,
-    links: BTreeMap<PeerId, Link>,
+    links: BTreeMap<PeerId, NeighbourState>,
     dialling: BTreeMap<PeerId, ConnectionId>,
     /// Servers that are testing this node's reachability, with the start time. Usually one or two.
     testers: BTreeMap<PeerId, Time>,
-    // RENAME nameless anonymous
-    nameless: Vec<Nameless>,
-    actions: VecDeque<ToSwarm<Infallible, Order>>,
-    // RENAME look check_timer
-    look: Delay,
+    anonymous: Vec<AnonymousBootstrap>,
+    actions: VecDeque<ToSwarm<Infallible, KeepCommand>>,
+    check_timer: Delay,
 }
 
 impl Behaviour {
     /// Starts without neighbours. `bootstrap` holds the configured addresses.
     pub fn new(
-        book: Book,
+        book: AddressBook,
         bootstrap: &[Multiaddr],
         config: MeshConfig,
         clock: Clock,
@@ -137,9 +131,9 @@ impl Behaviour {
             links: BTreeMap::new(),
             dialling: BTreeMap::new(),
             testers: BTreeMap::new(),
-            nameless: Vec::new(),
+            anonymous: Vec::new(),
             actions: VecDeque::new(),
-            look: Delay::new(Duration::ZERO),
+            check_timer: Delay::new(Duration::ZERO),
         };
         behaviour.set_bootstrap(bootstrap);
         behaviour
@@ -148,15 +142,18 @@ impl Behaviour {
     /// Replaces the operator's addresses. Connections to removed ones stay until they end.
     pub fn set_bootstrap(&mut self, bootstrap: &[Multiaddr]) {
         let now = self.clock.now();
-        self.book.clear_written();
-        self.nameless
+        self.book.clear_configured();
+        self.anonymous
             .retain(|entry| bootstrap.contains(&entry.address));
         for address in bootstrap {
-            let known = self.nameless.iter().find(|entry| entry.address == *address);
+            let known = self
+                .anonymous
+                .iter()
+                .find(|entry| entry.address == *address);
             match peer_of(address).or(known.and_then(|entry| entry.peer)) {
-                Some(peer) => self.book.write(now, peer, address.clone()),
+                Some(peer) => self.book.add_configured(now, peer, address.clone()),
                 None if known.is_some() => {}
-                None => self.nameless.push(Nameless {
+                None => self.anonymous.push(AnonymousBootstrap {
                     address: address.clone(),
                     failures: 0,
                     retry_at: Time::ZERO,
@@ -181,7 +178,7 @@ impl Behaviour {
     pub fn check(&mut self, peer: PeerId) {
         if let Some(link) = self.links.get(&peer) {
             let connections = link.connections.iter().map(|(_, id)| *id);
-            order(&mut self.actions, peer, connections, Order::Check);
+            notify_handlers(&mut self.actions, peer, connections, KeepCommand::Check);
         }
     }
 
@@ -202,21 +199,19 @@ impl Behaviour {
     }
 
     /// Schedules an immediate mesh check, for example after new addresses were learned.
-    // RENAME-PUB hurry maintain_now
-    pub fn hurry(&mut self) {
-        self.look = Delay::new(Duration::ZERO);
+    pub fn maintain_now(&mut self) {
+        self.check_timer = Delay::new(Duration::ZERO);
     }
 
-    // RENAME look_at_mesh maintain_mesh
-    fn look_at_mesh(&mut self) {
+    fn maintain_mesh(&mut self) {
         let now = self.clock.now();
-        self.dial_nameless(now);
+        self.dial_anonymous(now);
         let kept = self.kept() + self.dialling.len();
         let wanted = self
             .config
             .mesh_min
             .saturating_sub(kept)
-            .min(DIALS_PER_LOOK);
+            .min(DIALS_PER_CHECK);
         if wanted == 0 {
             return;
         }
@@ -253,9 +248,8 @@ impl Behaviour {
         self.actions.push_back(ToSwarm::Dial { opts });
     }
 
-    // RENAME dial_nameless dial_anonymous
-    fn dial_nameless(&mut self, now: Time) {
-        for entry in &mut self.nameless {
+    fn dial_anonymous(&mut self, now: Time) {
+        for entry in &mut self.anonymous {
             let is_connected = entry
                 .peer
                 .is_some_and(|peer| self.links.contains_key(&peer));
@@ -277,15 +271,15 @@ impl Behaviour {
         }
         let now = self.clock.now();
         let mut wanted = self.dialling.remove(&peer).is_some();
-        for entry in &mut self.nameless {
+        for entry in &mut self.anonymous {
             if entry.dialling == Some(connection) {
                 entry.dialling = None;
                 entry.failures = 0;
                 // Back off in case the peer keeps closing the connection. The mesh also dials it
                 // through the address book.
-                entry.retry_at = now + NAMELESS_BACKOFF_MAX;
+                entry.retry_at = now + ANONYMOUS_BACKOFF_MAX;
                 entry.peer = Some(peer);
-                self.book.write(now, peer, entry.address.clone());
+                self.book.add_configured(now, peer, entry.address.clone());
                 wanted = true;
             }
         }
@@ -320,12 +314,12 @@ impl Behaviour {
     ) {
         let now = self.clock.now();
         for entry in self
-            .nameless
+            .anonymous
             .iter_mut()
             .filter(|e| e.dialling == Some(connection))
         {
             entry.dialling = None;
-            let wait = Duration::from_secs(1 << entry.failures.min(6)).min(NAMELESS_BACKOFF_MAX);
+            let wait = Duration::from_secs(1 << entry.failures.min(6)).min(ANONYMOUS_BACKOFF_MAX);
             entry.failures = entry.failures.saturating_add(1);
             entry.retry_at = now + wait;
         }
@@ -341,7 +335,11 @@ impl Behaviour {
 }
 
 /// Keeps the connection that messages use, and no other.
-fn keep(actions: &mut VecDeque<ToSwarm<Infallible, Order>>, peer: PeerId, link: &mut Link) {
+fn keep(
+    actions: &mut VecDeque<ToSwarm<Infallible, KeepCommand>>,
+    peer: PeerId,
+    link: &mut NeighbourState,
+) {
     let first = link.connections.first().map(|(_, id)| *id);
     let best = first.filter(|_| link.wanted);
     if link.kept == best {
@@ -350,16 +348,15 @@ fn keep(actions: &mut VecDeque<ToSwarm<Infallible, Order>>, peer: PeerId, link: 
     let before = std::mem::replace(&mut link.kept, best);
     // A closed connection has no handler to notify.
     let before = before.filter(|id| link.connections.iter().any(|(_, other)| other == id));
-    order(actions, peer, before.into_iter(), Order::Keep(false));
-    order(actions, peer, best.into_iter(), Order::Keep(true));
+    notify_handlers(actions, peer, before.into_iter(), KeepCommand::Keep(false));
+    notify_handlers(actions, peer, best.into_iter(), KeepCommand::Keep(true));
 }
 
-// RENAME order notify_handlers
-fn order(
-    actions: &mut VecDeque<ToSwarm<Infallible, Order>>,
+fn notify_handlers(
+    actions: &mut VecDeque<ToSwarm<Infallible, KeepCommand>>,
     peer_id: PeerId,
     connections: impl Iterator<Item = ConnectionId>,
-    event: Order,
+    event: KeepCommand,
 ) {
     actions.extend(connections.map(|id| ToSwarm::NotifyHandler {
         peer_id,
@@ -444,7 +441,7 @@ impl NetworkBehaviour for Behaviour {
         &mut self,
         peer_id: PeerId,
         connection: ConnectionId,
-        Dead: THandlerOutEvent<Self>,
+        Unresponsive: THandlerOutEvent<Self>,
     ) {
         tracing::debug!(%peer_id, %connection, "ping failed; closing the connection");
         self.actions.push_back(ToSwarm::CloseConnection {
@@ -458,11 +455,11 @@ impl NetworkBehaviour for Behaviour {
             if let Some(action) = self.actions.pop_front() {
                 return Poll::Ready(action);
             }
-            match self.look.poll_unpin(cx) {
+            match self.check_timer.poll_unpin(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(()) => {
-                    self.look = Delay::new(self.config.interval);
-                    self.look_at_mesh();
+                    self.check_timer = Delay::new(self.config.interval);
+                    self.maintain_mesh();
                 }
             }
         }

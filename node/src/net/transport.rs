@@ -32,7 +32,7 @@ use opus_swarm::meter::{Transport::Quic, Zone};
 
 use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
-    ahead::Ahead,
+    ahead::ReadAhead,
     gather::Gathering,
     limits::Lists,
 };
@@ -161,8 +161,7 @@ impl Guard {
 
     /// Checks a resolved address before it is dialled. Returns the lists, to check the peer after
     /// the handshake.
-    // RENAME judge check_address
-    fn judge(&self, address: &Multiaddr) -> Result<Arc<Lists>, Refused> {
+    fn check_address(&self, address: &Multiaddr) -> Result<Arc<Lists>, Refused> {
         let rules = self.rules();
         let is_configured = CONFIGURED.try_with(|()| ()).is_ok();
         if !is_configured && !rules.policy.allows(address) {
@@ -304,7 +303,7 @@ where
     let mut mux = yamux::Config::default();
     mux.set_max_num_streams(YAMUX_STREAMS_MAX);
     let upgraded = transport
-        .map(|socket, _| Ahead::new(socket))
+        .map(|socket, _| ReadAhead::new(socket))
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keypair)?)
         .multiplex(Gathering(mux));
@@ -347,7 +346,7 @@ impl Guarded {
         opts: DialOpts,
     ) -> Result<Dial, TransportError<io::Error>> {
         let refuse = |refused| TransportError::Other(io::Error::other(refused));
-        let lists = self.guard.judge(&address).map_err(refuse)?;
+        let lists = self.guard.check_address(&address).map_err(refuse)?;
         let dial = self.inner.dial(address.clone(), opts)?;
         let traffic = self.guard.traffic.clone();
         let checked = async move {

@@ -142,8 +142,8 @@ impl Addresses {
             // one are dead, and dials that failed there may succeed now.
             self.check_connections(ctx);
             let peers = &mut ctx.behaviour().links.peers;
-            peers.book.forgive();
-            peers.hurry();
+            peers.book.reset_backoffs();
+            peers.maintain_now();
             let has = |ip: &IpAddr| ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
             if let Some(lost) = ip_of(address).filter(|ip| !up && !has(ip)) {
                 self.reach.forget(lost);

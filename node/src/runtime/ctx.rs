@@ -23,7 +23,7 @@ use crate::{
     net::{
         Behaviour, Guard, NetOptions,
         addr::{self, ip_of},
-        book::{Book, Source},
+        book::{AddressBook, AddressSource},
         datagrams::Datagrams,
     },
 };
@@ -104,7 +104,7 @@ impl RuntimeCtx {
         let id = opus_swarm::node_id(peer)?;
         // The contact is passed on to other nodes.
         let known = self.book().shareable(peer);
-        let places = self.book().places(peer);
+        let places = self.book().datagram_addresses(peer);
         let port = places.first().map(SocketAddr::port);
         let hint = addr::hint_of(&known, port);
         Some(Contact { id, hint })
@@ -116,7 +116,7 @@ impl RuntimeCtx {
         known.map_or_else(|| format!("{app:?}"), |row| row.app.app.to_string())
     }
 
-    pub(super) fn book(&self) -> &Book {
+    pub(super) fn book(&self) -> &AddressBook {
         &self.swarm.behaviour().links.peers.book
     }
 
@@ -138,7 +138,7 @@ impl RuntimeCtx {
         }
     }
 
-    pub(super) fn book_mut(&mut self) -> &mut Book {
+    pub(super) fn book_mut(&mut self) -> &mut AddressBook {
         &mut self.behaviour().links.peers.book
     }
 
@@ -213,7 +213,12 @@ impl RuntimeCtx {
     }
 
     /// Stores an address of a peer. Returns whether it can be dialled.
-    pub(super) fn learn(&mut self, peer: PeerId, address: &Multiaddr, source: Source) -> bool {
+    pub(super) fn learn(
+        &mut self,
+        peer: PeerId,
+        address: &Multiaddr,
+        source: AddressSource,
+    ) -> bool {
         let now = self.clock.now();
         let book = &mut self.behaviour().links.peers.book;
         book.learn(now, peer, address.clone(), source)
@@ -223,10 +228,10 @@ impl RuntimeCtx {
         let peer = opus_swarm::peer_id(&contact.id);
         let mut known = false;
         for address in addr::addresses_of(&contact.hint) {
-            known |= self.learn(peer, &address, Source::Told);
+            known |= self.learn(peer, &address, AddressSource::Remote);
         }
-        let (now, places) = (self.clock.now(), addr::places_of(&contact.hint));
-        self.book_mut().learn_places(now, peer, places);
+        let (now, places) = (self.clock.now(), addr::datagram_addresses_of(&contact.hint));
+        self.book_mut().learn_datagram_addresses(now, peer, places);
         known
     }
 
@@ -251,7 +256,7 @@ impl RuntimeCtx {
     /// Sends a probe message to an unconnected peer, and informs the probe if no address is known.
     pub(super) fn send_datagram(&mut self, to: NodeId, message: Vec<u8>) {
         let book = &self.swarm.behaviour().links.peers.book;
-        let places = book.places(&opus_swarm::peer_id(&to)).to_vec();
+        let places = book.datagram_addresses(&opus_swarm::peer_id(&to)).to_vec();
         let unknown = places.is_empty();
         if let Some(datagrams) = &self.datagrams {
             // This also covers replies, which go to the source address of their request.

@@ -6,17 +6,17 @@ use tokio::sync::mpsc;
 
 use crate::net::{
     Guard, NetOptions,
-    datagrams::{Datagrams, Heard, Line},
+    datagrams::{DatagramTransport, Datagrams, InboundDatagram},
 };
 
 /// Starts the socket, if there is one. Otherwise the returned receiver is already closed.
 pub(super) fn start(
-    line: Option<Box<dyn Line>>,
+    line: Option<Box<dyn DatagramTransport>>,
     keypair: &identity::Keypair,
     options: &NetOptions,
     guard: &Guard,
     clock: Clock,
-) -> (Option<Datagrams>, mpsc::Receiver<Heard>) {
+) -> (Option<Datagrams>, mpsc::Receiver<InboundDatagram>) {
     let guard = guard.clone().with_lists(options.lists.clone());
     let started =
         line.and_then(|line| Datagrams::start(line, keypair, &options.network, guard, clock));

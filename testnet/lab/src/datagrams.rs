@@ -12,7 +12,7 @@ use std::{
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_core::Time;
 use opus_net::Fate;
-use opus_node::net::{addr::place_of, datagrams::Line};
+use opus_node::net::{addr::datagram_address_of, datagrams::DatagramTransport};
 use tokio::sync::mpsc;
 
 use crate::Wires;
@@ -57,7 +57,7 @@ impl EmulatedLine {
     }
 
     fn deliver(&self, at: Time, inlet: &Inlet, datagram: &[u8]) {
-        let Some(from) = place_of(&self.wires.address(self.me), PORT) else {
+        let Some(from) = datagram_address_of(&self.wires.address(self.me), PORT) else {
             return;
         };
         let (wait, inlet, bytes) = (at - self.wires.now(), inlet.clone(), datagram.to_vec());
@@ -69,7 +69,7 @@ impl EmulatedLine {
     }
 }
 
-impl Line for EmulatedLine {
+impl DatagramTransport for EmulatedLine {
     fn port(&self) -> u16 {
         PORT
     }

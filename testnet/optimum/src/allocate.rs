@@ -37,15 +37,15 @@ use thiserror::Error;
 
 use self::{
     chain::Chain,
-    exits::Ways,
-    marks::Marks,
+    exits::CellExits,
+    marks::PairSet,
     offers::Offers,
     search::{ChainSearch, id},
     takers::Taker,
 };
 pub use self::{
     reasons::CellReason,
-    report::{Floor, Row},
+    report::{AllotmentRow, Floor},
 };
 use opus_model::{
     money::{Micro, micro},
@@ -58,8 +58,7 @@ use crate::instance::{DEMAND_MAX, Instance, InstanceError};
 pub const ENTRIES_MAX: usize = 1 << 26;
 
 /// Stands for infinity. It exceeds all prices and bids, and a few can be added without overflow.
-// RENAME NEVER INFINITE
-const NEVER: Micro = Micro::MAX / 4;
+const INFINITE: Micro = Micro::MAX / 4;
 
 /// An instance with its current allotment, and the prices that certify it.
 #[derive(Debug)]
@@ -73,8 +72,7 @@ pub struct Market {
     /// All pairs that have ever had demand.
     pairs: Vec<Pair>,
     /// Region and application of each pair.
-    // RENAME places pair_keys
-    places: Vec<(u32, u32)>,
+    pair_keys: Vec<(u32, u32)>,
     /// The pairs of each region, sorted by application.
     of_region: Vec<Vec<u32>>,
     /// Each pair's bid for one more slot. Separate from `pairs` for cache locality when scanning a
@@ -90,14 +88,13 @@ pub struct Market {
     /// Whether any fee is positive.
     charged: bool,
     /// Pairs whose bids changed since `takers` was updated.
-    changed: Marks,
+    changed: PairSet,
     /// Pairs whose slots have moved; tracked only if moves have a fee.
-    moved: Marks,
+    moved: PairSet,
     /// The highest rejected bid for each cell.
     takers: Vec<Taker>,
     /// The cheapest ways to free a slot of each cell.
-    // RENAME ways exits
-    ways: Vec<Ways>,
+    exits: Vec<CellExits>,
     /// Scratch index from a cell to its position in the list of moves being built.
     at: Vec<u32>,
     /// Upper bound on the accumulated relative change of prices.
@@ -131,18 +128,16 @@ struct Tenant {
 struct Pair {
     table: Table,
     total: u32,
-    held: Vec<Held>,
+    held: Vec<Holding>,
 }
 
 /// Slots of a pair in one cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Held Holding
-struct Held {
+struct Holding {
     cell: u32,
     slots: u32,
     /// Slots in the baseline. Returning to this number costs no move fee.
-    // RENAME before baseline
-    before: u32,
+    baseline: u32,
     /// Delay cost per slot.
     delay: Micro,
 }
@@ -172,17 +167,17 @@ impl Market {
             reserve_min: instance.reserve_min(),
             asks: cells.iter().map(|cell| cell.reserve).collect(),
             pairs: Vec::new(),
-            places: Vec::new(),
+            pair_keys: Vec::new(),
             of_region: vec![Vec::new(); regions],
             next: Vec::new(),
             last: Vec::new(),
             fees: vec![0; apps],
             delay_costs: instance.apps.iter().map(|app| app.delay_cost).collect(),
             charged: false,
-            changed: Marks::default(),
-            moved: Marks::default(),
+            changed: PairSet::default(),
+            moved: PairSet::default(),
             takers: cells.iter().map(|cell| Taker::none(cell.reserve)).collect(),
-            ways: vec![Ways::new(); cells.len()],
+            exits: vec![CellExits::new(); cells.len()],
             at: vec![0; cells.len()],
             drift: 0,
             search: ChainSearch::new(cells.len()),
@@ -242,7 +237,7 @@ impl Market {
 
     fn find(&self, app: usize, region: usize) -> Option<usize> {
         let pairs = self.of_region.get(region)?;
-        let at = pairs.binary_search_by_key(&app, |&pair| self.place(pair as usize).1);
+        let at = pairs.binary_search_by_key(&app, |&pair| self.pair_key(pair as usize).1);
         at.ok().map(|at| pairs[at] as usize)
     }
 
@@ -262,16 +257,16 @@ impl Market {
     fn add(&mut self, app: usize, region: usize, table: Table) -> usize {
         let pair = self.pairs.len();
         let of_region = &self.of_region[region];
-        let at = of_region.partition_point(|&pair| self.place(pair as usize).1 < app);
+        let at = of_region.partition_point(|&pair| self.pair_key(pair as usize).1 < app);
         self.of_region[region].insert(at, id(pair));
-        self.places.push((id(region), id(app)));
+        self.pair_keys.push((id(region), id(app)));
         self.pairs.push(Pair {
             table,
             total: 0,
             held: Vec::new(),
         });
-        self.next.push(-NEVER);
-        self.last.push(NEVER);
+        self.next.push(-INFINITE);
+        self.last.push(INFINITE);
         self.changed.grow();
         self.moved.grow();
         pair
@@ -281,14 +276,14 @@ impl Market {
     fn gain(&mut self, pair: usize, slots: u32) {
         let of = &mut self.pairs[pair];
         of.total += slots;
-        let bid = |at: usize| of.table.bid(at).unwrap_or(-NEVER);
+        let bid = |at: usize| of.table.bid(at).unwrap_or(-INFINITE);
         self.next[pair] = bid(of.total as usize);
         self.last[pair] = match of.total {
-            0 => NEVER,
+            0 => INFINITE,
             total => bid(total as usize - 1),
         };
         for held in &self.pairs[pair].held {
-            self.ways[held.cell as usize].is_giver_stale = true;
+            self.exits[held.cell as usize].is_giver_stale = true;
         }
         self.changed.add(pair);
     }
@@ -324,16 +319,15 @@ impl Cell {
     }
 }
 
-impl Held {
+impl Holding {
     /// Whether the pair holds more slots here than in its baseline.
     const fn is_new(&self) -> bool {
-        self.slots > self.before
+        self.slots > self.baseline
     }
 
     /// Whether the pair holds fewer slots here than in its baseline.
-    // RENAME returns is_below_baseline
-    const fn returns(&self) -> bool {
-        self.slots < self.before
+    const fn is_below_baseline(&self) -> bool {
+        self.slots < self.baseline
     }
 }
 

@@ -147,11 +147,11 @@ impl Instance {
             let region = &self.regions[at / width].name;
             let whose = format!("region {region:?}");
             let what = format!("delay to cell {}", at % width);
-            return number(whose, what, self.delay_ms[at], f64::INFINITY);
+            return check_range(whose, what, self.delay_ms[at], f64::INFINITY);
         }
         for cell in &self.cells {
             let whose = format!("cell {:?}", cell.name);
-            number(whose, "reserve".to_owned(), cell.reserve, value_max())?;
+            check_range(whose, "reserve".to_owned(), cell.reserve, value_max())?;
         }
         Ok(())
     }
@@ -222,21 +222,21 @@ impl App {
             })?;
         let whose = || format!("app {:?}", self.name);
         let steepest = self.worth.curve.gain(f64::INFINITY);
-        number(
+        check_range(
             whose(),
             "its greatest value".to_owned(),
             steepest,
             value_max(),
         )?;
-        number(
+        check_range(
             whose(),
             "delay_cost".to_owned(),
             self.delay_cost,
             value_max(),
         )?;
-        number(whose(), "move_cost".to_owned(), self.move_cost, value_max())?;
+        check_range(whose(), "move_cost".to_owned(), self.move_cost, value_max())?;
         let tier = f64::from(self.terms.tier);
-        number(whose(), "tier".to_owned(), tier, f64::from(TIER_MAX))
+        check_range(whose(), "tier".to_owned(), tier, f64::from(TIER_MAX))
     }
 }
 
@@ -262,7 +262,7 @@ impl Region {
         }
         for (app, &demand) in instance.apps.iter().zip(&self.demand) {
             let what = format!("demand for {:?}", app.name);
-            number(whose.clone(), what, demand, DEMAND_MAX)?;
+            check_range(whose.clone(), what, demand, DEMAND_MAX)?;
         }
         Ok(())
     }
@@ -273,8 +273,7 @@ fn value_max() -> f64 {
 }
 
 /// Checks that `value` is between 0 and `most`.
-// RENAME number check_range
-fn number(whose: String, what: String, value: f64, most: f64) -> Result<(), InstanceError> {
+fn check_range(whose: String, what: String, value: f64, most: f64) -> Result<(), InstanceError> {
     if (0.0..=most).contains(&value) {
         return Ok(());
     }

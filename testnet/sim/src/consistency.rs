@@ -12,7 +12,7 @@ mod scenario;
 
 use opus_core::Seed;
 use opus_model::availability::{
-    Bid, Choice, Consistency, Need, Site, Sites, Way, availability, choose,
+    Bid, CellPath, Choice, Consistency, Need, Site, Sites, availability, choose,
 };
 use serde::Serialize;
 
@@ -151,7 +151,7 @@ fn sites(world: &ConsistencyWorld) -> Sites {
         room: f64::INFINITY,
     });
     let regions = vec![world.region_out; world.regions];
-    Sites::new(sites.collect(), regions, |u, v| Way {
+    Sites::new(sites.collect(), regions, |u, v| CellPath {
         out: world.link_out,
         delay_ms: delay_ms(world, u, v),
     })

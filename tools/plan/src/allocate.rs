@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, fmt::Write, io, path::PathBuf};
 
 use clap::Args;
 use opus_model::money::{Micro, micro, value};
-use opus_optimum::allocate::{Market, MarketError, Row};
+use opus_optimum::allocate::{AllotmentRow, Market, MarketError};
 use serde::Serialize;
 use thiserror::Error;
 
@@ -139,7 +139,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Allotted, AllocateError> {
 }
 
 /// Counts the slots added or removed between two allotments.
-fn moves(before: &[Row], after: &[Row]) -> u64 {
+fn moves(before: &[AllotmentRow], after: &[AllotmentRow]) -> u64 {
     let mut change: BTreeMap<[usize; 3], i64> = BTreeMap::new();
     for (rows, sign) in [(before, -1), (after, 1)] {
         for row in rows {

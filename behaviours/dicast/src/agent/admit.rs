@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::{NodeId, Time, pack::Few};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::{
     fitness::{self, KEPT_FOR_FIT},
@@ -199,7 +199,7 @@ pub(super) fn agent_of(view: &View) -> Redirect {
     Redirect {
         level: view.level,
         same: true,
-        agents: Few(vec![(view.agent.clone(), Place::default())]),
+        agents: Few(vec![(view.agent.clone(), OptionalPosition::default())]),
     }
 }
 
@@ -207,7 +207,7 @@ pub(super) fn agent_of(view: &View) -> Redirect {
 fn root_contacts(root: &Ancestor) -> Redirect {
     let agents = root
         .contacts()
-        .map(|contact| (contact.clone(), Place::default()));
+        .map(|contact| (contact.clone(), OptionalPosition::default()));
     Redirect {
         level: root.level,
         same: true,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use opus_core::{ClusterRef, Contact, LEVELS_MAX, NodeId, Time, pack::Few};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::{role, roster, transfer};
 use crate::{
@@ -291,7 +291,7 @@ fn leaving(
     sides: &BTreeMap<u8, (u32, u32)>,
     size_min: usize,
     agent: NodeId,
-    place: Place,
+    place: OptionalPosition,
 ) -> Vec<u8> {
     let estimate = |entry: &MemberEntry, pole: u8| {
         let pole = roster.get(pole).map(|pole| pole.place).unwrap_or_default();

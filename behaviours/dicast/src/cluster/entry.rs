@@ -5,7 +5,7 @@ use opus_core::{
     pack::{Pack, Reader, Writer},
 };
 
-use super::{ClusterRef, Place};
+use super::{ClusterRef, OptionalPosition};
 use crate::label::{Label, MemberFlags};
 
 /// A member of a cluster: a node at level 1, otherwise a child cluster with its agent.
@@ -16,7 +16,7 @@ pub struct MemberEntry {
     /// Increases with each start of the node, so that a restarted node replaces its old entry.
     pub incarnation: u64,
     /// Network coordinate.
-    pub place: Place,
+    pub place: OptionalPosition,
     /// Uptime, flags and child cluster.
     pub status: EntryStatus,
     /// Number of nodes in the subtree; 1 at level 1.
@@ -131,7 +131,7 @@ impl Pack for MemberEntry {
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let contact = Contact::unpack(from)?;
-        let (incarnation, place) = <(u64, Place)>::unpack(from)?;
+        let (incarnation, place) = <(u64, OptionalPosition)>::unpack(from)?;
         let (flags, up_s) = <(MemberFlags, u32)>::unpack(from)?;
         let child = <Option<ClusterRef>>::unpack(from)?;
         Ok(Self {

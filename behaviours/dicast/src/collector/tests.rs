@@ -1,7 +1,7 @@
 //! Tests of published records, their ages, and duplicate counting.
 
 use opus_core::{Contact, pack::Few};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::*;
 use crate::{
@@ -43,7 +43,7 @@ fn view_of(nodes: u32) -> View {
     let entry = |index| MemberEntry {
         contact: Contact::bare(NodeId::from_index(index)),
         incarnation: 1,
-        place: Place::default(),
+        place: OptionalPosition::default(),
         status: status(u64::from(index)),
         size: 20,
     };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::{ClusterRef, NodeId, Time};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::{Echo, Inbox, SendTimes, first_8};
 use crate::{
@@ -27,7 +27,7 @@ pub(crate) struct Uplink {
     /// The latest snapshot of the members' values.
     pub(crate) snapshot: aggregate::ReceivedValues,
     /// The last position reported to the agent, and the number of heartbeats that will repeat it.
-    place: (Place, u8),
+    place: (OptionalPosition, u8),
 }
 
 /// Number of heartbeats that carry a new position, to tolerate loss.
@@ -44,19 +44,19 @@ impl Uplink {
             unacknowledged: None,
             inbox: Inbox::default(),
             snapshot: aggregate::ReceivedValues::default(),
-            place: (Place::default(), 0),
+            place: (OptionalPosition::default(), 0),
         }
     }
 
     /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
     /// date.
-    pub(crate) fn place_to_report(&mut self, here: Place) -> Place {
+    pub(crate) fn place_to_report(&mut self, here: OptionalPosition) -> OptionalPosition {
         let (reported, repeats) = &mut self.place;
         if reported.has_moved(here) {
             (*reported, *repeats) = (here, PLACE_REPEATS);
         }
         if *repeats == 0 {
-            return Place::default();
+            return OptionalPosition::default();
         }
         *repeats -= 1;
         *reported
@@ -82,7 +82,7 @@ impl Uplink {
         self.inbox.pushed = 0;
         self.snapshot = aggregate::ReceivedValues::default();
         // A new agent may know only the position from the join.
-        self.place = (Place::default(), 0);
+        self.place = (OptionalPosition::default(), 0);
     }
 
     /// Makes the next report start a new term, after the represented cluster was renamed.

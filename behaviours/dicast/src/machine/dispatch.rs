@@ -1,7 +1,7 @@
 //! Routing of commands, messages and timers to the parts of the machine.
 
 use opus_core::{Deadline, Input, Machine, NodeId, Offence, Output, Time};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use crate::{
     Command, Dicast, Event, Message,
@@ -69,7 +69,7 @@ impl Dicast {
             Command::Start { id, seeds } => self.on_start(now, id, seeds),
             Command::Found { id, name, contacts } => self.on_found(now, id, name, contacts),
             Command::Measured { id, peer, rtt_us } => self.on_measured(now, id, peer, rtt_us),
-            Command::Coordinate(position) => ctx.me.place = Place::at(position),
+            Command::Coordinate(position) => ctx.me.place = OptionalPosition::at(position),
             Command::Label { id, label } => self.on_label(id, label),
             Command::Hint(hint) => self.on_hint(now, hint),
             Command::Reachable(reachable) => ctx.me.reachable = reachable,

@@ -193,7 +193,7 @@ impl Dicast {
             }
         }
         let read = now + ctx.config.liveness.ping_interval;
-        ctx.timers.put_off(read, Timer::awaits_others);
+        ctx.timers.postpone(read, Timer::awaits_others);
     }
 
     /// Releases the memory of state that has become empty.

@@ -9,7 +9,7 @@
 //! Source: Opus 3.3, clusters of nodes that are near each other.
 
 use opus_core::{Contact, NodeId, Time};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use rand::RngExt;
 
 use crate::{
@@ -288,7 +288,7 @@ impl Relocation {
             // Without a position, the reply lists widely spread clusters, which locate this node
             // best.
             entry = entry.map(|entry| MemberEntry {
-                place: Place::default(),
+                place: OptionalPosition::default(),
                 ..entry
             });
         }
@@ -344,7 +344,7 @@ impl Relocation {
         }
         let others = redirect.agents.0.iter();
         let others = others.filter(|(contact, _)| contact.id != me && contact.id != ours.id);
-        let mut agents: Vec<(Contact, Place)> = others.cloned().collect();
+        let mut agents: Vec<(Contact, OptionalPosition)> = others.cloned().collect();
         agents.truncate(MEASURED_MAX);
         let own_us = leaf.uplink.rtt.as_micros();
         let own_us = u64::try_from(own_us).unwrap_or(u64::MAX);
@@ -360,7 +360,7 @@ impl Relocation {
             return true;
         }
         if redirect.level == 1 {
-            agents.push((ours, Place::default()));
+            agents.push((ours, OptionalPosition::default()));
         }
         let targets = agents.iter().map(|(contact, _)| contact.clone()).collect();
         let level = redirect.level;
@@ -379,7 +379,7 @@ impl Relocation {
         ctx: &mut Ctx,
         now: Time,
         level: u8,
-        agents: &[(Contact, Place)],
+        agents: &[(Contact, OptionalPosition)],
         rtts: &[(NodeId, u32)],
     ) {
         let Some(leaf) = ctx.tree.leaf.as_ref().filter(|_| may_move(ctx)) else {

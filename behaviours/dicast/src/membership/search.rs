@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use opus_core::{Contact, NodeId, Time, pack::Few};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use rand::RngExt;
 
 use super::{events, relocation::Relocation};
@@ -250,7 +250,7 @@ fn measure_children(
     now: Time,
     target: u8,
     level: u8,
-    mut agents: Vec<(Contact, Place)>,
+    mut agents: Vec<(Contact, OptionalPosition)>,
 ) {
     agents.truncate(ctx.config.membership.measured_max);
     for (contact, _) in agents.iter().take(1) {
@@ -351,7 +351,7 @@ pub(crate) fn on_children_measured(
     relocation: &mut Relocation,
     now: Time,
     (target, level): (u8, u8),
-    agents: Vec<(Contact, Place)>,
+    agents: Vec<(Contact, OptionalPosition)>,
     rtt: impl Fn(NodeId) -> Option<u32>,
 ) {
     let here = ctx.me.place;

@@ -6,7 +6,7 @@ use opus_core::{
     ClusterRef, Malformed,
     pack::{Pack, Reader, Writer},
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use crate::{aggregate::ValueReport, collector::Echo, label::MemberFlags};
 
@@ -24,7 +24,7 @@ pub struct Heartbeat {
     /// The sender's fitness and, for a cluster, its admission policy.
     pub flags: MemberFlags,
     /// The sender's position if it has changed, otherwise the unknown position.
-    pub place: Place,
+    pub place: OptionalPosition,
     /// The cluster that the sender is the agent of, above level 1.
     pub child: Option<ClusterRef>,
     /// Digest of the key table.
@@ -88,9 +88,9 @@ impl Pack for Heartbeat {
         let keys = u16::unpack(from)?;
         let (echo, pushed) = <(Echo, u32)>::unpack(from)?;
         let place = if has(PLACED) {
-            Place::unpack(from)?
+            OptionalPosition::unpack(from)?
         } else {
-            Place::default()
+            OptionalPosition::default()
         };
         if has(PLACED) && !place.is_known() {
             return Err(Malformed::Invalid(
@@ -134,7 +134,7 @@ mod tests {
             seq: 3,
             size: 1,
             flags: MemberFlags::of(true),
-            place: Place::default(),
+            place: OptionalPosition::default(),
             child: None,
             keys: 4,
             echo: Echo {

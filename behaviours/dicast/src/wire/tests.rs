@@ -4,7 +4,7 @@ use opus_core::{
     Hint, LEVELS_MAX, NodeId,
     codec::{decode_wire, encode},
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use proptest::prelude::*;
 
 use super::*;
@@ -29,7 +29,7 @@ fn entry(index: u32, hint: usize) -> MemberEntry {
     MemberEntry {
         contact,
         incarnation: u64::MAX,
-        place: Place::at(opus_model::Position([-20_000_000; 3], 20_000_000, 1_000)),
+        place: OptionalPosition::at(opus_model::Position([-20_000_000; 3], 20_000_000, 1_000)),
         status: EntryStatus::of(FLAGS, Some(child)).after(u32::MAX),
         size: u32::MAX,
     }
@@ -67,7 +67,7 @@ fn heartbeat() -> Heartbeat {
         seq: 100_000,
         size: 1,
         flags: MemberFlags::of(true),
-        place: Place::default(),
+        place: OptionalPosition::default(),
         child: None,
         keys: u16::MAX,
         echo: Echo {
@@ -95,7 +95,7 @@ fn heartbeat_round_trips() {
         ..heartbeat()
     };
     let moved = Heartbeat {
-        place: Place::at(opus_model::Position([-3, 70_000, 5], 900, 40)),
+        place: OptionalPosition::at(opus_model::Position([-3, 70_000, 5], 900, 40)),
         urgent: true,
         ..cluster.clone()
     };

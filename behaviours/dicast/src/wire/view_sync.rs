@@ -132,7 +132,7 @@ impl ViewDelta {
 #[cfg(test)]
 mod tests {
     use opus_core::{ClusterRef, Contact, NodeId};
-    use opus_model::Place;
+    use opus_model::OptionalPosition;
 
     use super::*;
     use crate::{cluster::EntryStatus, label::MemberFlags};
@@ -141,7 +141,7 @@ mod tests {
         MemberEntry {
             contact: Contact::bare(NodeId::from_index(node)),
             incarnation,
-            place: Place::default(),
+            place: OptionalPosition::default(),
             status: EntryStatus::of(MemberFlags::of(true), None),
             size: 1,
         }

@@ -7,7 +7,7 @@
 //!
 //! Source: Opus 2 (placement near demand).
 
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 /// Round-trip time up to which placement within a cell ignores distance.
 const WIDE_US: u32 = 20_000;
@@ -37,19 +37,19 @@ pub(super) struct UserDelays {
 
 impl DelayMatrix {
     /// Returns `None` if all nodes are close to each other.
-    pub(super) fn new(places: &[Place]) -> Option<Self> {
+    pub(super) fn new(places: &[OptionalPosition]) -> Option<Self> {
         let middle = places.iter().find(|place| place.is_known())?;
         let known = places.iter().filter(|place| place.is_known());
         if known.map(|place| middle.estimate_us(*place)).max()? <= WIDE_US {
             return None;
         }
-        let delay_ms = |one: &Place, other: &Place| {
+        let delay_ms = |one: &OptionalPosition, other: &OptionalPosition| {
             let both = one.is_known() && other.is_known();
             #[expect(clippy::cast_precision_loss, reason = "round-trip times are small")]
             let ms = one.estimate_us(*other) as f32 / 1e3;
             if both { ms } else { UNKNOWN_MS }
         };
-        let row = |(at, one): (usize, &Place)| {
+        let row = |(at, one): (usize, &OptionalPosition)| {
             let mut row: Vec<f32> = places.iter().map(|other| delay_ms(one, other)).collect();
             row[at] = 0.0;
             row
@@ -138,14 +138,14 @@ mod tests {
 
     use super::*;
 
-    fn at(x_ms: i32) -> Place {
-        Place::at(Position([x_ms * 1_000, 0, 0], 0, 10))
+    fn at(x_ms: i32) -> OptionalPosition {
+        OptionalPosition::at(Position([x_ms * 1_000, 0, 0], 0, 10))
     }
 
     #[test]
     fn nearby_nodes_need_no_matrix() {
         assert!(DelayMatrix::new(&[at(0), at(19), at(5)]).is_none());
-        assert!(DelayMatrix::new(&[Place::default(); 3]).is_none());
+        assert!(DelayMatrix::new(&[OptionalPosition::default(); 3]).is_none());
         assert!(DelayMatrix::new(&[at(0), at(90), at(5)]).is_some());
     }
 

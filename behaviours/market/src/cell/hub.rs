@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use opus_core::{NodeId, pack::Few};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::{
     replicas::{Candidate, Outages},
@@ -371,7 +371,7 @@ impl Hub {
         let others = self.children.values().flat_map(|child| &child.cells);
         // A child's cells are close to each other, so any fixed one represents its position.
         let listed = child.cells.iter().min_by_key(|listed| listed.price.cell);
-        let place = listed.map_or(Place::default(), |listed| listed.place);
+        let place = listed.map_or(OptionalPosition::default(), |listed| listed.place);
         let knows = |cell| child.sent.contains_key(&cell);
         let recipient = Recipient { id, place };
         let mut selected = Vec::new();

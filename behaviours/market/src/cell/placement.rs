@@ -11,7 +11,7 @@ use std::{
 };
 
 use opus_core::NodeId;
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::{
     distance::{CROWD_MS, DelayMatrix, UserDelays},
@@ -47,13 +47,13 @@ pub(super) struct Placement {
     /// Remaining rounds before slots may follow their users.
     wait_rounds: u32,
     /// Cached delay matrix and the coordinates that it was built from.
-    map: (Vec<Place>, Option<Arc<DelayMatrix>>),
+    map: (Vec<OptionalPosition>, Option<Arc<DelayMatrix>>),
 }
 
 #[derive(Debug, Default)]
 struct MemberNode {
     slots: u32,
-    place: Place,
+    place: OptionalPosition,
     reserve: Money,
     choice: AppFilter,
     demand: BTreeMap<u64, f64>,
@@ -328,7 +328,7 @@ impl Placement {
     fn map(&mut self) -> Option<Arc<DelayMatrix>> {
         let places = self.nodes.values().map(|node| node.place);
         if !places.clone().eq(self.map.0.iter().copied()) {
-            let places: Vec<Place> = places.collect();
+            let places: Vec<OptionalPosition> = places.collect();
             let map = DelayMatrix::new(&places).map(Arc::new);
             self.map = (places, map);
         }
@@ -477,7 +477,7 @@ mod tests {
             let offer = MemberOffer {
                 cell: Some((Cell(7), size)),
                 slots: Slots(slots),
-                place: Place::default(),
+                place: OptionalPosition::default(),
                 reserve: Money(i64::from(index) * 10),
                 choice: AppFilter::default(),
                 demand: Few(vec![Demand { app: 1, slots: 1.5 }]),

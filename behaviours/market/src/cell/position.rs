@@ -1,7 +1,7 @@
 //! The part of the dicast hierarchy that a trader needs.
 
 use opus_core::{ClusterRef, NodeId};
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 /// A node's position in the dicast tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct HierarchyPosition {
     /// The clusters above level 1 that this node is the agent of, by ascending level.
     pub hub_roles: Vec<HubRole>,
     /// This node's network coordinate.
-    pub place: Place,
+    pub place: OptionalPosition,
 }
 
 /// A cluster above level 1 that this node is the agent of.

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{OverlayId, pack::Few};
 use opus_model::{
-    availability::{Bid, Choice, Consistency, Need, Site, Sites, Way, choose},
+    availability::{Bid, CellPath, Choice, Consistency, Need, Site, Sites, choose},
     money::value,
 };
 
@@ -256,7 +256,7 @@ fn sites(terms: &AppTerms, cells: &[Candidate<'_>]) -> Sites {
         } else {
             latency_ms / 2.0
         };
-        Way {
+        CellPath {
             // Link failures are already part of the cell's outage rate.
             out: 0.0,
             delay_ms: if trip_ms > latency_ms {

@@ -9,7 +9,7 @@
 //! elsewhere.
 
 use opus_core::NodeId;
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::wire::ListedCell;
 use crate::{Cell, Money};
@@ -24,7 +24,7 @@ const NEAR_US: u32 = 16_384;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recipient {
     pub(super) id: NodeId,
-    pub(super) place: Place,
+    pub(super) place: OptionalPosition,
 }
 
 /// Selects at most `max` of `cells`. `knows` returns whether the recipient already has a cell.

@@ -6,7 +6,7 @@
 
 use opus_model::{
     money::value,
-    why::{Place, Reason, Want, Why},
+    why::{CellOffer, Reason, Want, Why},
 };
 
 use super::{
@@ -76,7 +76,7 @@ pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<CellExplanation> {
     let row = |offered: &super::CellQuote| {
         let for_sale = offered.ask <= Money::MOST || offered.held > Slots(0);
         let delay = terms.delay_cost(offered.delay_us).filter(|_| for_sale);
-        let place = Place {
+        let place = CellOffer {
             held: offered.held.0.into(),
             delay_cost: delay.map(|cost| cost.0),
             price: offered.ask.0,

@@ -5,7 +5,7 @@ use opus_core::{
     pack::{self, Few, Pack, Reader, Writer},
     packed,
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
@@ -163,7 +163,7 @@ pub struct MemberOffer {
     /// Total number of slots.
     pub slots: Slots,
     /// The member's network coordinate.
-    pub place: Place,
+    pub place: OptionalPosition,
     /// Minimum price; below it, slots stay idle.
     pub reserve: Money,
     /// The applications that may lease the slots.
@@ -280,7 +280,7 @@ pub struct ListedCell {
     /// The cell's price and agent.
     pub price: Price,
     /// The cell's network coordinate.
-    pub place: Place,
+    pub place: OptionalPosition,
     /// Whether the cell also receives the recipient's price, which makes an introduction
     /// unnecessary.
     pub near: bool,
@@ -300,7 +300,7 @@ packed!(ListedCell {
 
 impl ListedCell {
     /// The estimated round-trip time from `place`, if both coordinates are known.
-    pub(super) fn delay_us(&self, place: Place) -> Option<u32> {
+    pub(super) fn delay_us(&self, place: OptionalPosition) -> Option<u32> {
         (place.is_known() && self.place.is_known()).then(|| place.estimate_us(self.place))
     }
 }

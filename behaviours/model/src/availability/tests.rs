@@ -31,7 +31,7 @@ fn random(rng: &mut Xoshiro256PlusPlus, cells: usize, regions: usize, worst: f64
     });
     let sites = sites.collect();
     let cuts = (0..regions).map(|_| share()).collect();
-    Sites::new(sites, cuts, |_, _| Way {
+    Sites::new(sites, cuts, |_, _| CellPath {
         out: rng.random_range(0.0..worst),
         delay_ms: if rng.random_bool(0.2) {
             f64::INFINITY
@@ -134,7 +134,7 @@ fn even(cells: usize) -> Sites {
         room: f64::INFINITY,
     };
     Sites::new((0..cells).map(site).collect(), vec![0.0; cells], |u, v| {
-        Way {
+        CellPath {
             out: 0.02,
             delay_ms: 10.0 * (v - u) as f64,
         }
@@ -212,7 +212,7 @@ fn set_grows_with_value_and_shrinks_with_strictness() {
 fn limited_capacity_adds_replicas_despite_strict_consistency() {
     let full = even(6);
     let cells = full.sites().iter().map(|&site| Site { room: 2.5, ..site });
-    let sites = Sites::new(cells.collect(), vec![0.0; 6], |_, _| Way {
+    let sites = Sites::new(cells.collect(), vec![0.0; 6], |_, _| CellPath {
         out: 0.02,
         delay_ms: 10.0,
     });

@@ -2,7 +2,7 @@
 
 use super::{
     evaluator::{Evaluator, Trial, plan},
-    sinks::{Many, SinkForecast},
+    sinks::{MulticastPlan, SinkForecast},
     ways::{allowed, bridge, bridges},
 };
 
@@ -82,7 +82,7 @@ impl<'a> MulticastSearch<'a> {
         }
     }
 
-    pub(super) fn finish(&mut self, found: &Trial) -> Many {
+    pub(super) fn finish(&mut self, found: &Trial) -> MulticastPlan {
         let attainable = self.evaluator.attainable();
         let Evaluator { network, goal, .. } = self.evaluator;
         let sinks = self
@@ -91,7 +91,7 @@ impl<'a> MulticastSearch<'a> {
             .iter()
             .zip(&found.low)
             .zip(attainable);
-        Many {
+        MulticastPlan {
             plan: plan(network, &self.evaluator.ordered(&found.hot), goal.recovery),
             sinks: sinks
                 .map(|((reach, &low), attainable)| {

@@ -24,8 +24,7 @@ pub struct Sinks<'a> {
 
 /// A plan with a forecast for each sink.
 #[derive(Clone, Debug, Default, PartialEq)]
-// RENAME-PUB Many MulticastPlan
-pub struct Many {
+pub struct MulticastPlan {
     /// The plan for all nodes.
     pub plan: Plan,
     /// In the order of the flow's sinks.

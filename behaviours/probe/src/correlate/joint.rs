@@ -4,7 +4,7 @@
 //! only these are compared. The number of slots known for both links is first estimated from 1,024
 //! sampled slots. That estimate already rules out nearly all pairs.
 
-use opus_model::significance::surprise;
+use opus_model::significance::poisson_tail;
 
 use super::history::{LossHistory, starts};
 
@@ -114,7 +114,7 @@ impl JointSlots {
     pub(super) fn p_value(&self, a: &LossHistory, b: &LossHistory, episodes: f64) -> f64 {
         let expected = self.slots * a.loss_rate * b.loss_rate / a.episode_length(b);
         // This scaling gives weighted counts the variance of plain counts.
-        surprise(episodes / self.weight, expected / self.weight)
+        poisson_tail(episodes / self.weight, expected / self.weight)
     }
 
     /// Correlation coefficient of the two links, -1..=1.

@@ -11,7 +11,7 @@ use std::{
 use opus_core::{NodeId, OverlayId};
 use opus_model::{
     flow::{Hot, Mode, Plan, Standby},
-    multicast::{Many, Sinks, plan_many, revise_many},
+    multicast::{MulticastPlan, Sinks, plan_many, revise_many},
     plan::Goal,
 };
 use opus_probe::{
@@ -142,7 +142,7 @@ impl Job {
         })
     }
 
-    fn result(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &Many) -> Planned {
+    fn result(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &MulticastPlan) -> Planned {
         let terms = PlanParams {
             flow: FlowId {
                 overlay: self.overlay,

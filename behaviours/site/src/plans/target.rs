@@ -11,7 +11,7 @@
 
 use opus_model::{
     audience::{Audience, Choice},
-    multicast::{Many, Sinks},
+    multicast::{MulticastPlan, Sinks},
     network::Network,
 };
 
@@ -49,8 +49,8 @@ impl TargetSearch {
     pub(super) fn choose(
         &self,
         promise: f64,
-        plan: impl Fn(f64) -> (Many, Choice),
-    ) -> (Option<PlanTarget>, Many) {
+        plan: impl Fn(f64) -> (MulticastPlan, Choice),
+    ) -> (Option<PlanTarget>, MulticastPlan) {
         let beyond = TARGETS.into_iter().filter(|&aim| aim > promise);
         let targets: Vec<f64> = std::iter::once(promise).chain(beyond).collect();
         let present = self.present.unwrap_or(promise);
@@ -76,8 +76,8 @@ impl TargetSearch {
     fn climb<'a>(
         &self,
         targets: impl IntoIterator<Item = &'a f64>,
-        best: &mut (f64, (Many, Choice)),
-        plan: impl Fn(f64) -> (Many, Choice),
+        best: &mut (f64, (MulticastPlan, Choice)),
+        plan: impl Fn(f64) -> (MulticastPlan, Choice),
     ) -> bool {
         let mut is_better = false;
         for &target in targets {
@@ -96,7 +96,12 @@ impl TargetSearch {
     }
 
     /// Returns a plan's cost, in milliseconds of round-trip time, and its utility to all sinks.
-    pub(super) fn weigh(&self, network: &Network, flow: &Sinks<'_>, many: &Many) -> Choice {
+    pub(super) fn weigh(
+        &self,
+        network: &Network,
+        flow: &Sinks<'_>,
+        many: &MulticastPlan,
+    ) -> Choice {
         let reach = flow.reach(network, &many.plan);
         let hot = many.plan.hot.iter();
         let deliveries = many.sinks.iter().map(|sink| {
@@ -131,7 +136,7 @@ mod tests {
         let plan = |target: f64| {
             let cost = 100.0 - 10.0 * (1.0 - target).log(3.0);
             let value = worth * target;
-            (Many::default(), Choice { cost, value })
+            (MulticastPlan::default(), Choice { cost, value })
         };
         let (aim, _) = search.choose(0.95, plan);
         assert!(aim.is_none_or(|aim| (aim.value - worth * aim.target).abs() < 1e-9));

@@ -7,7 +7,7 @@ use opus_core::{NodeId, OverlayId};
 use opus_dicast::{Dicast, cluster::View};
 use opus_market::cell::{AppTerms, Command, HierarchyPosition, HubRole, Trader};
 use opus_model::{
-    Coordinate, Place,
+    Coordinate, OptionalPosition,
     coordinate::ERROR_MAX,
     grant::{Cut, Grant},
     money::value,
@@ -141,9 +141,9 @@ fn position(dicast: &Dicast, coordinate: &Coordinate) -> HierarchyPosition {
             })
             .collect(),
         place: if known {
-            Place::at((*coordinate).into())
+            OptionalPosition::at((*coordinate).into())
         } else {
-            Place::default()
+            OptionalPosition::default()
         },
     }
 }

@@ -48,8 +48,7 @@ enum Interest {
 
 /// The result of a machine's dial request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME DialAnswer DialOutcome
-pub(super) enum DialAnswer {
+pub(super) enum DialOutcome {
     /// The peer is already connected.
     Connected,
     /// The caller must dial the peer.
@@ -122,7 +121,7 @@ impl Peers {
 
     /// Records a closed connection. Returns whether it was the peer's last usable one.
     pub(super) fn closed(&mut self, node: NodeId, id: ConnectionId) -> bool {
-        let last = self.gone(node, id);
+        let last = self.mark_unusable(node, id);
         if let Some(peer) = self.connected.get_mut(&node) {
             peer.mailbox.forget(id);
             peer.established -= 1;
@@ -135,8 +134,7 @@ impl Peers {
 
     /// Marks a connection as unusable for this protocol. Returns whether it was the last usable
     /// one.
-    // RENAME gone mark_unusable
-    pub(super) fn gone(&mut self, node: NodeId, id: ConnectionId) -> bool {
+    pub(super) fn mark_unusable(&mut self, node: NodeId, id: ConnectionId) -> bool {
         let Some(peer) = self.connected.get_mut(&node) else {
             return false;
         };
@@ -193,22 +191,22 @@ impl Peers {
 
     /// Registers the machine's interest in `node`. If the table is full, evicts a peer that is
     /// neither connected nor being dialled. If there is no such peer, the request is refused.
-    pub(super) fn want(&mut self, node: NodeId) -> DialAnswer {
+    pub(super) fn want(&mut self, node: NodeId) -> DialOutcome {
         let known = self.interests.contains_key(&node);
         if !known && self.interests.len() >= self.wanted_peers_max && !self.evict_idle_interest() {
-            return DialAnswer::Refused;
+            return DialOutcome::Refused;
         }
         let interest = self.interests.entry(node).or_insert(Interest::Standing);
         match self.connected.get(&node) {
             Some(peer) if peer.usable.active().is_some() => {
                 peer.mailbox.set_wanted(true);
-                DialAnswer::Connected
+                DialOutcome::Connected
             }
-            Some(_) => DialAnswer::Refused,
-            None if *interest == Interest::Dialling => DialAnswer::Wait,
+            Some(_) => DialOutcome::Refused,
+            None if *interest == Interest::Dialling => DialOutcome::Wait,
             None => {
                 *interest = Interest::Dialling;
-                DialAnswer::Dial
+                DialOutcome::Dial
             }
         }
     }
@@ -264,11 +262,11 @@ mod tests {
     #[test]
     fn second_request_waits_for_the_pending_dial() {
         let mut peers = peers(8);
-        assert_eq!(peers.want(node(1)), DialAnswer::Dial);
-        assert_eq!(peers.want(node(1)), DialAnswer::Wait);
+        assert_eq!(peers.want(node(1)), DialOutcome::Dial);
+        assert_eq!(peers.want(node(1)), DialOutcome::Wait);
         assert!(peers.dial_failed(node(1)));
         assert!(!peers.dial_failed(node(1)), "reported only once");
-        assert_eq!(peers.want(node(1)), DialAnswer::Dial);
+        assert_eq!(peers.want(node(1)), DialOutcome::Dial);
     }
 
     #[test]
@@ -281,9 +279,9 @@ mod tests {
         let mut peers = peers(2);
         peers.want(node(1));
         peers.want(node(2));
-        assert_eq!(peers.want(node(3)), DialAnswer::Refused);
+        assert_eq!(peers.want(node(3)), DialOutcome::Refused);
         assert!(peers.dial_failed(node(1)));
-        assert_eq!(peers.want(node(3)), DialAnswer::Dial);
+        assert_eq!(peers.want(node(3)), DialOutcome::Dial);
         assert_eq!(peers.interests.len(), 2);
     }
 }

@@ -382,7 +382,7 @@ fn read<P: Plane>(
     (peer, plane, counters): (NodeId, &P, &Counters),
 ) -> Poll<Stop> {
     for _ in 0..READS_MAX {
-        let count = match Pin::new(&mut *stream).poll_read(cx, reader.room()) {
+        let count = match Pin::new(&mut *stream).poll_read(cx, reader.spare_mut()) {
             Poll::Ready(Ok(count)) if count > 0 => count,
             Poll::Ready(Ok(_) | Err(_)) => return Poll::Ready(Stop::Broken),
             Poll::Pending => {

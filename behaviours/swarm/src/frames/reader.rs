@@ -30,8 +30,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Returns the buffer for the next read, which is never empty.
-    // RENAME room spare_mut
-    pub(super) fn room(&mut self) -> &mut [u8] {
+    pub(super) fn spare_mut(&mut self) -> &mut [u8] {
         let size = self.size.clamp(CHUNK_MIN, CHUNK_MAX);
         let needed = self.frame_needs().max(self.filled + ROOM_MIN);
         if self.chunk.len() < needed {
@@ -145,7 +144,7 @@ mod tests {
             if rest.is_empty() {
                 break;
             }
-            let room = reader.room();
+            let room = reader.spare_mut();
             let count = room.len().min(*size).min(rest.len());
             room[..count].copy_from_slice(&rest[..count]);
             rest = &rest[count..];

@@ -80,11 +80,9 @@ impl Lane {
 /// Whether stripes are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Requests {
-    // RENAME Made Enabled
-    Made,
+    Enabled,
     /// Stripes failed too often since the channel opened.
-    // RENAME Spent Exhausted
-    Spent,
+    Exhausted,
     /// The peer does not support stripes.
     Unsupported,
 }
@@ -105,8 +103,7 @@ pub(super) struct Stripes {
     opening: usize,
     retry: Retry,
     /// Backoff before the next request.
-    // RENAME rest backoff
-    rest: Option<Delay>,
+    backoff: Option<Delay>,
     requests: Requests,
     /// Rate limit for inbound stripes.
     pub(super) opens: Opens,
@@ -122,8 +119,8 @@ impl Stripes {
             more: false,
             opening: 0,
             retry: Retry::default(),
-            rest: None,
-            requests: Requests::Made,
+            backoff: None,
+            requests: Requests::Enabled,
             opens: Opens::new(STRIPES.into()),
         }
     }
@@ -131,9 +128,9 @@ impl Stripes {
     /// Closes all stripes after the channel broke. This does not count as a stripe failure.
     pub(super) fn stop(&mut self) {
         self.retry = Retry::default();
-        self.rest = None;
-        if self.requests == Requests::Spent {
-            self.requests = Requests::Made;
+        self.backoff = None;
+        if self.requests == Requests::Exhausted {
+            self.requests = Requests::Enabled;
         }
         self.outs.clear();
         self.streams.clear();
@@ -144,12 +141,12 @@ impl Stripes {
 
     /// Whether a substream must be requested.
     pub(super) fn poll_open(&mut self, cx: &mut Context<'_>) -> bool {
-        if let Some(delay) = &mut self.rest
+        if let Some(delay) = &mut self.backoff
             && delay.poll_unpin(cx).is_ready()
         {
-            self.rest = None;
+            self.backoff = None;
         }
-        let may_open = self.wanted && self.rest.is_none() && self.requests == Requests::Made;
+        let may_open = self.wanted && self.backoff.is_none() && self.requests == Requests::Enabled;
         let opens = may_open && self.streams.len() + self.opening < STRIPES.into();
         self.opening += usize::from(opens);
         opens
@@ -175,10 +172,10 @@ impl Stripes {
 
     /// Starts the backoff. Simultaneous failures count as one.
     fn pause(&mut self) {
-        if self.rest.is_none() && self.requests == Requests::Made {
-            self.rest = self.retry.failed().map(Delay::new);
-            if self.rest.is_none() {
-                self.requests = Requests::Spent;
+        if self.backoff.is_none() && self.requests == Requests::Enabled {
+            self.backoff = self.retry.failed().map(Delay::new);
+            if self.backoff.is_none() {
+                self.requests = Requests::Exhausted;
             }
         }
     }

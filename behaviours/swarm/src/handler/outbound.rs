@@ -13,7 +13,7 @@ use libp2p::{Stream, swarm::ConnectionId};
 
 use crate::{
     counters::{Counters, add},
-    mailbox::{Duty, Mailbox},
+    mailbox::{Mailbox, SendStatus},
     retry::Retry,
 };
 
@@ -48,8 +48,7 @@ struct Open {
     /// At most a batch and one message.
     buffer: Vec<u8>,
     written: usize,
-    // RENAME closes idle_timer
-    closes: Option<Delay>,
+    idle_timer: Option<Delay>,
 }
 
 /// The handler's next action.
@@ -84,7 +83,7 @@ impl Outbound {
             stream,
             buffer: Vec::new(),
             written: 0,
-            closes: None,
+            idle_timer: None,
         }));
     }
 
@@ -105,7 +104,7 @@ impl Outbound {
         counters: &Counters,
     ) -> Step {
         for _ in 0..BATCHES_MAX {
-            let status = mailbox.duty(id, cx);
+            let status = mailbox.status(id, cx);
             match &mut self.state {
                 State::Idle if status.active && (status.wanted || status.waiting) => {
                     self.state = State::Opening;
@@ -153,7 +152,7 @@ impl Open {
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        status: Duty,
+        status: SendStatus,
         linger: Duration,
         take: impl FnOnce(&mut Vec<u8>) -> u64,
         counters: &Counters,
@@ -170,7 +169,7 @@ impl Open {
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
             return self.poll_idle(cx, status, linger).map(Ok);
         }
-        self.closes = None;
+        self.idle_timer = None;
         let rest = &self.buffer[self.written..];
         let count = ready!(Pin::new(&mut self.stream).poll_write(cx, rest))?;
         if count == 0 {
@@ -183,17 +182,17 @@ impl Open {
     fn poll_idle(
         &mut self,
         cx: &mut Context<'_>,
-        status: Duty,
+        status: SendStatus,
         linger: Duration,
     ) -> Poll<Progress> {
         if !status.active {
             return Poll::Ready(Progress::Finished);
         }
         if status.wanted {
-            self.closes = None;
+            self.idle_timer = None;
             return Poll::Pending;
         }
-        let closes = self.closes.get_or_insert_with(|| Delay::new(linger));
+        let closes = self.idle_timer.get_or_insert_with(|| Delay::new(linger));
         ready!(closes.poll_unpin(cx));
         Poll::Ready(Progress::Finished)
     }

@@ -30,8 +30,7 @@ pub struct Handler {
     /// Requests not yet passed to the connection.
     wanted: VecDeque<Opening>,
     /// Requests in progress. They are interchangeable, so substreams may arrive in any order.
-    // RENAME asked requested
-    asked: VecDeque<Opening>,
+    requested: VecDeque<Opening>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opens: Opens,
 }
@@ -46,7 +45,7 @@ impl Handler {
             peer,
             protocol,
             wanted: VecDeque::new(),
-            asked: VecDeque::new(),
+            requested: VecDeque::new(),
             inbound,
             opens: Opens::new(OPENS),
         }
@@ -84,7 +83,7 @@ impl ConnectionHandler for Handler {
         let Some(opening) = self.wanted.pop_front() else {
             return Poll::Pending;
         };
-        self.asked.push_back(opening);
+        self.requested.push_back(opening);
         let protocol = self.listen_protocol();
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
@@ -104,12 +103,12 @@ impl ConnectionHandler for Handler {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(event) => self.on_inbound(event.protocol),
             ConnectionEvent::FullyNegotiatedOutbound(event) => {
-                if let Some(opening) = self.asked.pop_front() {
+                if let Some(opening) = self.requested.pop_front() {
                     // The caller may have given up.
                     drop(opening.send(event.protocol));
                 }
             }
-            ConnectionEvent::DialUpgradeError(_) => drop(self.asked.pop_front()),
+            ConnectionEvent::DialUpgradeError(_) => drop(self.requested.pop_front()),
             _ => {}
         }
     }

@@ -157,11 +157,11 @@ async fn circuits_carry_messages_but_no_frames() {
     let [a, b] = [nodes[0].id, nodes[1].id];
     nodes[0].dial(b, circuit);
     settle(&mut nodes, &mut relay).await;
-    let say = Command::Say(b, message(7), Lane::Control);
+    let say = Command::Send(b, message(7), Lane::Control);
     nodes[0].swarm.behaviour_mut().any.command(say);
     settle(&mut nodes, &mut relay).await;
     assert_eq!(nodes[0].any, [Event::Connected(b)]);
-    assert_eq!(nodes[1].any, [Event::Connected(a), Event::Heard(a, 7)]);
+    assert_eq!(nodes[1].any, [Event::Connected(a), Event::Received(a, 7)]);
     assert_eq!((&nodes[0].direct, &nodes[1].direct), (&vec![], &vec![]));
     assert!(!nodes[0].plane.is_up(b) && !nodes[1].plane.is_up(a));
 }

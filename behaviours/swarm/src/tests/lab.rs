@@ -293,10 +293,9 @@ impl Node {
     }
 
     /// The numbers of the received messages, in order.
-    // RENAME heard received_numbers
-    pub(super) fn heard(&self) -> Vec<u64> {
+    pub(super) fn received_numbers(&self) -> Vec<u64> {
         let number = |event: Event<toy::Event>| match event {
-            Event::Machine(toy::Event::Heard(_, number)) => Some(number),
+            Event::Machine(toy::Event::Received(_, number)) => Some(number),
             Event::Machine(_) | Event::Datagram { .. } | Event::Penalised { .. } => None,
         };
         self.events().into_iter().filter_map(number).collect()

@@ -11,22 +11,21 @@ use super::{
 };
 use crate::Event as SwarmOutput;
 
-// RENAME say send_numbers
-async fn say(from: &Node, to: &Node, numbers: std::ops::Range<u64>) {
+async fn send_numbers(from: &Node, to: &Node, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        let command = Command::Say(to.id(), message(number), Lane::Control);
+        let command = Command::Send(to.id(), message(number), Lane::Control);
         from.command(command).await;
     }
 }
 
 async fn exchange(over: Over) {
     let (a, b) = Node::connected_pair(over).await;
-    say(&a, &b, 0..50).await;
-    say(&b, &a, 100..150).await;
-    a.until_event(Event::Heard(b.id(), 149)).await;
-    b.until_event(Event::Heard(a.id(), 49)).await;
-    assert_eq!(a.heard(), (100..150).collect::<Vec<_>>());
-    assert_eq!(b.heard(), (0..50).collect::<Vec<_>>());
+    send_numbers(&a, &b, 0..50).await;
+    send_numbers(&b, &a, 100..150).await;
+    a.until_event(Event::Received(b.id(), 149)).await;
+    b.until_event(Event::Received(a.id(), 49)).await;
+    assert_eq!(a.received_numbers(), (100..150).collect::<Vec<_>>());
+    assert_eq!(b.received_numbers(), (0..50).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,19 +76,19 @@ async fn dial_to_connected_peer_succeeds_immediately() {
 #[tokio::test(start_paused = true)]
 async fn reports_disconnection_at_both_ends_and_reconnects() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
-    say(&a, &b, 0..1).await;
-    b.until_event(Event::Heard(a.id(), 0)).await;
+    send_numbers(&a, &b, 0..1).await;
+    b.until_event(Event::Received(a.id(), 0)).await;
     b.swarm.disconnect(a.id()).await;
     a.until_event(Event::Disconnected(b.id())).await;
     b.until_event(Event::Disconnected(a.id())).await;
-    a.command(Command::Say(b.id(), message(1), Lane::Bulk))
+    a.command(Command::Send(b.id(), message(1), Lane::Bulk))
         .await;
     assert_eq!(a.stats().await.unsendable, 1, "not connected: dropped");
     a.command(Command::Dial(b.id())).await;
     b.until_events(Event::Connected(a.id()), 2).await;
-    say(&a, &b, 2..3).await;
-    b.until_event(Event::Heard(a.id(), 2)).await;
-    assert_eq!(b.heard(), [0, 2]);
+    send_numbers(&a, &b, 2..3).await;
+    b.until_event(Event::Received(a.id(), 2)).await;
+    assert_eq!(b.received_numbers(), [0, 2]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,11 +108,14 @@ async fn unwanted_connection_closes_when_idle() {
     a.swarm.dial(b.swarm.address.clone()).await;
     a.until_event(Event::Connected(b.id())).await;
     b.until_event(Event::Connected(a.id())).await;
-    say(&a, &b, 0..1).await;
-    say(&b, &a, 1..2).await;
+    send_numbers(&a, &b, 0..1).await;
+    send_numbers(&b, &a, 1..2).await;
     a.until_event(Event::Disconnected(b.id())).await;
     b.until_event(Event::Disconnected(a.id())).await;
-    assert_eq!((a.heard(), b.heard()), (vec![1], vec![0]));
+    assert_eq!(
+        (a.received_numbers(), b.received_numbers()),
+        (vec![1], vec![0])
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,17 +130,20 @@ async fn simultaneous_dials_converge_on_one_connection() {
         .await;
     a.command(Command::Dial(b.id())).await;
     b.command(Command::Dial(a.id())).await;
-    say(&a, &b, 0..20).await;
-    say(&b, &a, 20..40).await;
+    send_numbers(&a, &b, 0..20).await;
+    send_numbers(&b, &a, 20..40).await;
     a.swarm
         .until("the spare one closed", async || {
             a.swarm.connections().await == 1
         })
         .await;
-    say(&a, &b, 40..60).await;
-    b.until_event(Event::Heard(a.id(), 59)).await;
-    assert_eq!(b.heard(), (0..20).chain(40..60).collect::<Vec<_>>());
-    assert_eq!(a.heard(), (20..40).collect::<Vec<_>>());
+    send_numbers(&a, &b, 40..60).await;
+    b.until_event(Event::Received(a.id(), 59)).await;
+    assert_eq!(
+        b.received_numbers(),
+        (0..20).chain(40..60).collect::<Vec<_>>()
+    );
+    assert_eq!(a.received_numbers(), (20..40).collect::<Vec<_>>());
     for (node, other) in [(&a, &b), (&b, &a)] {
         assert_eq!(node.count(&Event::Disconnected(other.id())), 0);
     }
@@ -155,8 +160,8 @@ async fn failover_to_second_connection_is_transparent() {
         })
         .await;
     a.command(Command::Dial(b.id())).await;
-    say(&a, &b, 0..1).await;
-    b.until_event(Event::Heard(a.id(), 0)).await;
+    send_numbers(&a, &b, 0..1).await;
+    b.until_event(Event::Received(a.id(), 0)).await;
     let used = a.used_connection(b.id()).await;
     assert!(
         a.swarm
@@ -166,8 +171,8 @@ async fn failover_to_second_connection_is_transparent() {
     a.swarm
         .until("one is left", async || a.swarm.connections().await == 1)
         .await;
-    say(&a, &b, 1..2).await;
-    b.until_event(Event::Heard(a.id(), 1)).await;
+    send_numbers(&a, &b, 1..2).await;
+    b.until_event(Event::Received(a.id(), 1)).await;
     assert_eq!(a.count(&Event::Disconnected(b.id())), 0);
 }
 
@@ -176,7 +181,7 @@ async fn peer_without_the_protocol_counts_as_disconnected() {
     let (node, hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
-    node.command(Command::Say(peer, message(1), Lane::Control))
+    node.command(Command::Send(peer, message(1), Lane::Control))
         .await;
     node.until_event(Event::Disconnected(peer)).await;
     node.command(Command::Dial(peer)).await;
@@ -189,7 +194,7 @@ async fn disconnects_after_five_failed_reopenings() {
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
     for number in 0..1_000 {
-        node.command(Command::Say(peer, message(number), Lane::Control))
+        node.command(Command::Send(peer, message(number), Lane::Control))
             .await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -233,7 +238,7 @@ async fn bans_peer_after_four_malformed_substreams() {
         let expected = [25, 50, 75, 100].map(|score| (Offence::Malformed, score, score == 100));
         assert_eq!(scores, expected);
         assert_eq!(node.stats().await.malformed, 4);
-        assert_eq!(node.heard(), [0; 0]);
+        assert_eq!(node.received_numbers(), [0; 0]);
         hostile
             .swarm
             .until("it is disconnected", async || {
@@ -294,12 +299,12 @@ async fn a_second_substream_replaces_the_first() {
     let (half, rest) = bytes.split_at(bytes.len() / 2);
     let _first = hostile.write(&node, TOY, half).await;
     let _second = hostile.write(&node, TOY, &bytes).await;
-    node.until_event(Event::Heard(hostile.swarm.id, 5)).await;
+    node.until_event(Event::Received(hostile.swarm.id, 5)).await;
     let mut third = hostile.write(&node, TOY, half).await;
     futures::AsyncWriteExt::write_all(&mut third, rest)
         .await
         .unwrap();
-    node.until_events(Event::Heard(hostile.swarm.id, 5), 2)
+    node.until_events(Event::Received(hostile.swarm.id, 5), 2)
         .await;
 }
 
@@ -313,7 +318,7 @@ async fn drops_oldest_messages_for_a_stalled_reader() {
         text: "x".repeat(8_000),
     };
     for _ in 0..2_000 {
-        let command = Command::Say(peer, large.clone(), Lane::Bulk);
+        let command = Command::Send(peer, large.clone(), Lane::Bulk);
         node.command(command).await;
     }
     let stats = node.stats().await;
@@ -334,11 +339,11 @@ async fn does_not_send_oversized_message() {
         number: 1,
         text: "x".repeat(9_000),
     };
-    a.command(Command::Say(b.id(), large, Lane::Bulk)).await;
-    say(&a, &b, 2..3).await;
-    b.until_event(Event::Heard(a.id(), 2)).await;
+    a.command(Command::Send(b.id(), large, Lane::Bulk)).await;
+    send_numbers(&a, &b, 2..3).await;
+    b.until_event(Event::Received(a.id(), 2)).await;
     assert_eq!(a.stats().await.unsendable, 1);
-    assert_eq!(b.heard(), [2]);
+    assert_eq!(b.received_numbers(), [2]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,5 +353,5 @@ async fn invalid_frames_do_not_affect_messages() {
     let body = codec::encode(&message(5));
     let bytes = [&u32::try_from(body.len()).unwrap().to_be_bytes(), &body[..]].concat();
     let _good = hostile.write(&node, TOY, &bytes).await;
-    node.until_event(Event::Heard(hostile.swarm.id, 5)).await;
+    node.until_event(Event::Received(hostile.swarm.id, 5)).await;
 }

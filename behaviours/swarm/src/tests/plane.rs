@@ -21,8 +21,7 @@ pub(super) struct TestPlane {
     /// Refuses all frames.
     pub(super) strict: AtomicBool,
     /// Sends reorderable frames only on stripes, as if the main substream were blocked.
-    // RENAME apart stripes_only
-    pub(super) apart: AtomicBool,
+    pub(super) stripes_only: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +45,7 @@ impl TestPlane {
             state: Mutex::default(),
             changed,
             strict: AtomicBool::new(false),
-            apart: AtomicBool::new(false),
+            stripes_only: AtomicBool::new(false),
         }
     }
 
@@ -76,8 +75,7 @@ impl TestPlane {
         self.state().wakes.contains_key(&peer)
     }
 
-    // RENAME tell notify
-    fn tell(&self) {
+    fn notify(&self) {
         self.changed.send_modify(|version| *version += 1);
     }
 }
@@ -89,7 +87,7 @@ impl Plane for TestPlane {
         assert!(state.wakes.insert(peer, wake).is_none(), "up twice");
         state.channels.push((peer, true));
         drop(state);
-        self.tell();
+        self.notify();
     }
 
     fn down(&self, peer: NodeId) {
@@ -97,7 +95,7 @@ impl Plane for TestPlane {
         assert!(state.wakes.remove(&peer).is_some(), "down without up");
         state.channels.push((peer, false));
         drop(state);
-        self.tell();
+        self.notify();
     }
 
     fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
@@ -106,14 +104,14 @@ impl Plane for TestPlane {
             let frames = frames.drain(..).map(|frame| (peer, frame));
             self.state().received.extend(frames);
         }
-        self.tell();
+        self.notify();
         accepted
     }
 
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
         let mut state = self.state();
         let before = out.len();
-        if !self.apart.load(Relaxed) {
+        if !self.stripes_only.load(Relaxed) {
             let loose = std::mem::take(state.loose.entry(peer).or_default());
             state.queues.entry(peer).or_default().extend(loose);
         }

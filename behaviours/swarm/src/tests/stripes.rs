@@ -60,7 +60,7 @@ async fn quic_uses_eight_stripes_and_preserves_ordered_frames() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stripes_drain_while_main_substream_is_blocked() {
     let (a, b) = Node::connected_pair(Over::Quic).await;
-    a.plane.apart.store(true, Relaxed);
+    a.plane.stripes_only.store(true, Relaxed);
     // A single wake for many more frames than one fill takes.
     a.plane.send_loose(b.id(), frames(0..500));
     until_received(&b, 500).await;

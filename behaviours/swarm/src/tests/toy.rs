@@ -17,8 +17,7 @@ pub(super) struct Toy {
 pub(super) enum Command {
     Dial(NodeId),
     Release(NodeId),
-    // RENAME Say Send
-    Say(NodeId, Message, Lane),
+    Send(NodeId, Message, Lane),
     Penalise(NodeId, Offence),
     AlarmIn(Duration),
 }
@@ -48,8 +47,7 @@ pub(super) enum Event {
     Connected(NodeId),
     Disconnected(NodeId),
     DialFailed(NodeId),
-    // RENAME Heard Received
-    Heard(NodeId, u64),
+    Received(NodeId, u64),
     Alarm(Time),
 }
 
@@ -70,7 +68,7 @@ impl Machine for Toy {
         let output = match input {
             Input::Command(Command::Dial(peer)) => Output::Dial(peer),
             Input::Command(Command::Release(peer)) => Output::Release(peer),
-            Input::Command(Command::Say(to, message, lane)) => Output::Send { to, message, lane },
+            Input::Command(Command::Send(to, message, lane)) => Output::Send { to, message, lane },
             Input::Command(Command::Penalise(peer, offence)) => Output::Penalise(peer, offence),
             Input::Command(Command::AlarmIn(delay)) => {
                 self.alarm = Some(now + delay);
@@ -79,7 +77,9 @@ impl Machine for Toy {
             Input::Connected(peer) => Output::Event(Event::Connected(peer)),
             Input::Disconnected(peer) => Output::Event(Event::Disconnected(peer)),
             Input::DialFailed(peer) => Output::Event(Event::DialFailed(peer)),
-            Input::Received { from, message } => Output::Event(Event::Heard(from, message.number)),
+            Input::Received { from, message } => {
+                Output::Event(Event::Received(from, message.number))
+            }
         };
         self.outputs.push_back(output);
     }

@@ -7,8 +7,7 @@ use crate::{config::Rule, net::addr::Policy};
 struct Node {
     id: NodeId,
     datagrams: Datagrams,
-    // RENAME heard inbound
-    heard: mpsc::Receiver<Heard>,
+    inbound: mpsc::Receiver<InboundDatagram>,
 }
 
 impl Node {
@@ -21,7 +20,7 @@ impl Node {
         Self {
             id: opus_swarm::node_id(&keypair.public().to_peer_id()).unwrap(),
             datagrams,
-            heard,
+            inbound: heard,
         }
     }
 
@@ -29,14 +28,12 @@ impl Node {
         Self::new(key, "main", Policy::LoopbackOnly, Lists::default())
     }
 
-    // RENAME place address
-    fn place(&self) -> SocketAddr {
+    fn address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.datagrams.port()).into()
     }
 
-    // RENAME say send
-    fn say(&self, to: &Self, message: &[u8]) {
-        let places = vec![to.place()];
+    fn send(&self, to: &Self, message: &[u8]) {
+        let places = vec![to.address()];
         self.datagrams.send(to.id, places, message.to_vec());
     }
 }
@@ -44,11 +41,11 @@ impl Node {
 #[tokio::test]
 async fn reply_goes_to_the_source_address() {
     let (a, mut b) = (Node::friendly(1), Node::friendly(2));
-    a.say(&b, b"how far?");
-    assert_eq!(b.heard.recv().await, Some((a.id, b"how far?".to_vec())));
+    a.send(&b, b"how far?");
+    assert_eq!(b.inbound.recv().await, Some((a.id, b"how far?".to_vec())));
     b.datagrams.send(a.id, Vec::new(), b"so far".to_vec());
     let mut a = a;
-    assert_eq!(a.heard.recv().await, Some((b.id, b"so far".to_vec())));
+    assert_eq!(a.inbound.recv().await, Some((b.id, b"so far".to_vec())));
 }
 
 #[tokio::test]
@@ -62,18 +59,18 @@ async fn ignores_other_networks_forbidden_addresses_and_denied_peers() {
     let a = Node::friendly(1);
     let mut d = Node::new(4, "main", Policy::LoopbackOnly, deny(&a));
     let foreign = Node::new(5, "other", Policy::LoopbackOnly, Lists::default());
-    foreign.say(&b, b"never");
-    a.say(&c, b"never");
-    a.say(&d, b"never");
-    c.say(&b, b"never");
+    foreign.send(&b, b"never");
+    a.send(&c, b"never");
+    a.send(&d, b"never");
+    c.send(&b, b"never");
     // Loopback keeps the order of one sender's datagrams, and of these the last is awaited.
-    foreign.say(&b, b"never");
-    a.say(&b, b"heard");
-    assert_eq!(b.heard.recv().await, Some((a.id, b"heard".to_vec())));
+    foreign.send(&b, b"never");
+    a.send(&b, b"heard");
+    assert_eq!(b.inbound.recv().await, Some((a.id, b"heard".to_vec())));
     let friend = Node::friendly(6);
-    friend.say(&d, b"heard");
-    assert_eq!(d.heard.recv().await, Some((friend.id, b"heard".to_vec())));
-    assert!(c.heard.try_recv().is_err());
+    friend.send(&d, b"heard");
+    assert_eq!(d.inbound.recv().await, Some((friend.id, b"heard".to_vec())));
+    assert!(c.inbound.try_recv().is_err());
 }
 
 #[test]

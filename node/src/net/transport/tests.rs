@@ -113,9 +113,9 @@ fn configured_addresses_pass_the_guard() {
     let guard = Guard::new(Policy::GlobalOnly, &[addresses.clone().with(peer.clone())]);
     assert!(guard.is_configured(&addresses));
     let other: Multiaddr = "/ip4/10.0.0.1/tcp/22".parse().unwrap();
-    assert!(!guard.is_configured(&other) && guard.judge(&other).is_err());
+    assert!(!guard.is_configured(&other) && guard.check_address(&other).is_err());
     guard.set_policy(Policy::Any);
-    assert!(guard.judge(&other).is_ok());
+    assert!(guard.check_address(&other).is_ok());
     let circuit = addresses
         .clone()
         .with(peer.clone())

@@ -230,8 +230,8 @@ impl Core {
     /// Dials an address that the operator has configured.
     pub fn dial(&mut self, peer: PeerId, address: Multiaddr) {
         let now = self.ctx.clock.now();
-        self.ctx.book_mut().write(now, peer, address);
-        self.ctx.behaviour().links.peers.hurry();
+        self.ctx.book_mut().add_configured(now, peer, address);
+        self.ctx.behaviour().links.peers.maintain_now();
     }
 
     /// Leaves all overlays and the hierarchy, handing over children and agent roles. The loop keeps

@@ -9,7 +9,7 @@ use opus_swarm::Event as SwarmOutput;
 
 use super::Core;
 use crate::{
-    net::{addr, datagrams::Heard},
+    net::{addr, datagrams::InboundDatagram},
     runtime::{attachments::MemberChange, downloads, event_log::Level, hierarchy},
     traffic::{Payload, SendReason},
 };
@@ -202,7 +202,11 @@ impl Core {
         }
     }
 
-    pub(in crate::runtime) fn on_datagram(&mut self, (from, message): Heard) {
-        self.ctx.behaviour().opus.probe.hear(from, &message);
+    pub(in crate::runtime) fn on_datagram(&mut self, (from, message): InboundDatagram) {
+        self.ctx
+            .behaviour()
+            .opus
+            .probe
+            .handle_datagram(from, &message);
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     net::{
         BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
         addr::{self, ip_of, is_global, is_relayed},
-        book::Source,
+        book::AddressSource,
     },
     runtime::{
         ctx::COMMAND_ID, event_log::Level, hierarchy::supports_dicast, peers::PeerConnection,
@@ -188,9 +188,9 @@ impl Core {
             ReachEvent::Kad(event) => self.on_kademlia(event),
             ReachEvent::Mdns(mdns::Event::Discovered(found)) => {
                 for (peer, address) in found {
-                    self.ctx.learn(peer, &address, Source::Near);
+                    self.ctx.learn(peer, &address, AddressSource::Local);
                 }
-                self.ctx.behaviour().links.peers.hurry();
+                self.ctx.behaviour().links.peers.maintain_now();
             }
             ReachEvent::Autonat(event) => self.addresses.on_autonat(&mut self.ctx, event),
             ReachEvent::Upnp(event) => {
@@ -254,13 +254,13 @@ impl Core {
                 format!("{peer_id} belongs to another network ({theirs:?}); disconnected"),
             );
             let now = self.ctx.now();
-            self.ctx.book_mut().shun(now, &peer_id);
+            self.ctx.book_mut().back_off_fully(now, &peer_id);
             if self.ctx.swarm.disconnect_peer_id(peer_id).is_err() {
                 tracing::debug!(%peer_id, "already disconnected");
             }
             return;
         }
-        let mut source = Source::Told;
+        let mut source = AddressSource::Remote;
         if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
             link.version = info.agent_version.chars().take(64).collect();
             link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
@@ -269,7 +269,7 @@ impl Core {
                 let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
                 end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
                 if !end.is_relayed && !is_global(&end.address) {
-                    source = Source::Near;
+                    source = AddressSource::Local;
                 }
             }
         }
@@ -320,7 +320,7 @@ impl Core {
     fn on_peers_found(&mut self, found: Vec<kad::PeerInfo>) {
         for peer in found {
             for address in peer.addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
-                self.ctx.learn(peer.peer_id, address, Source::Told);
+                self.ctx.learn(peer.peer_id, address, AddressSource::Remote);
             }
         }
     }

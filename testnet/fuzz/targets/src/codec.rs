@@ -6,7 +6,7 @@ use opus_apps::{AppRef, SignedApp, SignedError, Spec};
 use opus_core::{
     Contact, Limits, NodeId, Time, Wire,
     codec::{self, decode_wire, encode},
-    datagram::{self, Post},
+    datagram::{self, Sealer},
     pack::{self, Few, Pack},
 };
 use opus_dicast::{
@@ -47,11 +47,11 @@ pub fn core_cbor(bytes: &[u8]) {
 pub fn core_datagram(bytes: &[u8]) {
     let [sender, receiver] = [1, 2].map(NodeId::from_index);
     let agree = |_| Some([7; 32]);
-    let mut post = Post::new(receiver);
+    let mut post = Sealer::new(receiver);
     let opened = post.open(Time(1), 0, bytes, agree);
     assert!(opened.is_none_or(|(from, _)| from != receiver));
     let (change, message) = bytes.split_at(bytes.len().min(2));
-    let sealed = Post::<u8>::new(sender).seal(Time(1), receiver, message, agree);
+    let sealed = Sealer::<u8>::new(sender).seal(Time(1), receiver, message, agree);
     let Some(mut sealed) = sealed else {
         assert!(message.len() > datagram::BODY_BYTES);
         return;

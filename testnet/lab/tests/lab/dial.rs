@@ -83,7 +83,7 @@ async fn dialled_measurement_costs_four_times_more_than_datagrams() {
         .links
         .peers
         .book
-        .write(Clock::new().now(), peer, address);
+        .add_configured(Clock::new().now(), peer, address);
     behaviour.opus.probe.command(Command::Measure {
         id: 1,
         targets: vec![target],

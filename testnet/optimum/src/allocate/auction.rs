@@ -14,7 +14,7 @@ use std::{
 
 use opus_model::money::{Micro, micro};
 
-use super::{Market, NEVER, offers::Offer, search::id};
+use super::{INFINITE, Market, offers::Offer, search::id};
 
 /// Divisors of the step: the first step is the highest slot value divided by `STEP_FIRST`, and each
 /// auction divides it by `STEP_SHRINKS`. With 1,000 cells and 200 applications, solving takes 0.4
@@ -51,18 +51,18 @@ impl Market {
         for auction in 1..=AUCTIONS {
             step = (step / STEP_SHRINKS).max(1);
             let cells = self.auction(step);
-            self.discover(Self::least);
+            self.discover(Self::cheapest_cost);
             for (ask, cell) in self.asks.iter_mut().zip(&self.cells) {
                 *ask = (*ask - STEPS_ABOVE * step).max(cell.reserve);
             }
             if auction == AUCTIONS {
-                self.move_in(cells);
+                self.apply_auction(cells);
             } else {
                 self.clear(&cells);
             }
         }
         self.fit(step);
-        self.forget_all_ways();
+        self.invalidate_all_exits();
         for pair in 0..self.pairs.len() {
             self.settle(pair);
         }
@@ -80,7 +80,7 @@ impl Market {
                 if self.pairs[pair].total == 0 {
                     continue;
                 }
-                let lowest_cost = self.least(pair);
+                let lowest_cost = self.cheapest_cost(pair);
                 for held in &self.pairs[pair].held {
                     let cell = held.cell as usize;
                     let limit = (lowest_cost - held.delay).max(lowest[cell]);
@@ -104,7 +104,7 @@ impl Market {
         }
         for pair in 0..self.pairs.len() {
             // Most pairs hold no slots, and `last` is faster to read.
-            if self.last[pair] < NEVER {
+            if self.last[pair] < INFINITE {
                 self.lose(pair, self.pairs[pair].total);
             }
         }
@@ -114,7 +114,7 @@ impl Market {
     fn auction(&mut self, step: Micro) -> Vec<Tenants> {
         let mut cells: Vec<Tenants> = vec![Tenants::new(); self.cells.len()];
         let mut waiting: VecDeque<u32> = (0..id(self.pairs.len()))
-            .filter(|&pair| self.next[pair as usize] > -NEVER)
+            .filter(|&pair| self.next[pair as usize] > -INFINITE)
             .collect();
         let mut bids = waiting.len().saturating_mul(BIDS_MAX);
         while let Some(pair) = waiting.pop_front() {
@@ -170,7 +170,7 @@ impl Market {
 
     /// A pair's cheapest cell, with the slot costs there and in the second cheapest.
     fn two_cheapest(&self, pair: usize) -> Option<(usize, Micro, Micro)> {
-        let (region, app) = self.place(pair);
+        let (region, app) = self.pair_key(pair);
         let delay_cost = self.delay_costs[app];
         let cost =
             |offer: &Offer| micro(delay_cost * offer.delay_ms) + self.asks[offer.other as usize];
@@ -189,8 +189,7 @@ impl Market {
     }
 
     /// Records the result of an auction.
-    // RENAME move_in apply_auction
-    fn move_in(&mut self, cells: Vec<Tenants>) {
+    fn apply_auction(&mut self, cells: Vec<Tenants>) {
         for (cell, tenants) in cells.into_iter().enumerate() {
             let mut won: Vec<(u32, u32)> = tenants
                 .into_iter()

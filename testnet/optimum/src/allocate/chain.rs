@@ -1,6 +1,6 @@
 //! A chain of trades: pairs that gain a slot in one cell and give one up in another.
 
-use super::{Held, Market, Pair, Tenant, search::id, takers::NOBODY};
+use super::{Holding, Market, Pair, Tenant, search::id, takers::NO_PAIR};
 
 /// The steps of the chain being applied.
 #[derive(Clone, Debug, Default)]
@@ -27,15 +27,14 @@ pub(super) struct Start {
 impl Market {
     /// Traces the shortest chain back from cell `end`, where a slot is idle or `giver` releases
     /// one.
-    // RENAME follow trace_chain
-    pub(super) fn follow(&mut self, end: usize, giver: Option<usize>) -> Start {
+    pub(super) fn trace_chain(&mut self, end: usize, giver: Option<usize>) -> Start {
         self.chain.steps.clear();
         let mut slots_max = giver.map_or(u32::MAX, |giver| self.step(giver, end, false));
         let mut cell = end;
         loop {
             let step = self.search.step(cell);
             let (pair, from) = (step.pair as usize, step.from as usize);
-            if step.pair == NOBODY {
+            if step.pair == NO_PAIR {
                 let taker = None;
                 return Start {
                     taker,
@@ -62,9 +61,9 @@ impl Market {
         self.chain.steps.push(Step { pair, cell, gains });
         let held = self.pairs[pair].held(cell);
         match gains {
-            true if held.returns() => held.before - held.slots,
+            true if held.is_below_baseline() => held.baseline - held.slots,
             true => u32::MAX,
-            false if held.is_new() => held.slots - held.before,
+            false if held.is_new() => held.slots - held.baseline,
             false => held.slots,
         }
     }
@@ -84,14 +83,14 @@ impl Market {
             // Its move fees depend on all its holdings.
             self.moved.add(pair);
             for at in 0..self.pairs[pair].held.len() {
-                self.forget_ways(self.pairs[pair].held[at].cell as usize);
+                self.invalidate_exits(self.pairs[pair].held[at].cell as usize);
             }
         }
-        let (region, app) = self.place(pair);
+        let (region, app) = self.pair_key(pair);
         let held = &mut self.pairs[pair].held;
         let at = held.iter().position(|held| held.cell as usize == cell);
         match at {
-            Some(at) if slots == 0 && held[at].before == 0 => {
+            Some(at) if slots == 0 && held[at].baseline == 0 => {
                 held.swap_remove(at);
                 self.leave(pair, cell);
             }
@@ -101,10 +100,10 @@ impl Market {
                 let delay = self.instance.delay_cost(app, region, cell);
                 let delay = delay.expect("slots are only held where they can serve");
                 let (cell_id, before) = (id(cell), 0);
-                held.push(Held {
+                held.push(Holding {
                     cell: cell_id,
                     slots,
-                    before,
+                    baseline: before,
                     delay,
                 });
                 self.cells[cell].tenants.push(Tenant {
@@ -113,7 +112,7 @@ impl Market {
                     app: id(app),
                     delay,
                 });
-                self.add_ways(cell);
+                self.add_moves(cell);
             }
         }
     }
@@ -123,18 +122,18 @@ impl Market {
         let tenants = &mut self.cells[cell].tenants;
         let tenant = tenants.iter().position(|tenant| tenant.pair == id(pair));
         tenants.swap_remove(tenant.expect("a pair with slots in a cell is its tenant"));
-        self.drop_ways(cell, id(pair));
+        self.drop_moves(cell, id(pair));
     }
 }
 
 impl Pair {
     /// The pair's holding in a cell.
-    pub(super) fn held(&self, cell: usize) -> Held {
+    pub(super) fn held(&self, cell: usize) -> Holding {
         let held = self.held.iter().find(|held| held.cell as usize == cell);
-        held.copied().unwrap_or(Held {
+        held.copied().unwrap_or(Holding {
             cell: id(cell),
             slots: 0,
-            before: 0,
+            baseline: 0,
             delay: 0,
         })
     }

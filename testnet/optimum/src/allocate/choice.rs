@@ -56,7 +56,7 @@ impl Market {
             }
             for &pair in &self.of_region[region] {
                 let pair = pair as usize;
-                let rate = self.delay_costs[self.place(pair).1];
+                let rate = self.delay_costs[self.pair_key(pair).1];
                 let is_for = |cell: &&Missed| (cell.rate_min..=cell.rate_max).contains(&rate);
                 let cheapest = missed.iter().filter(is_for).map(|cell| {
                     let cost = self.cost(pair, &cell.offer, prices);
@@ -92,7 +92,7 @@ impl Market {
 
     /// A pair's cost per slot in a cell, excluding fees.
     fn cost(&self, pair: usize, offer: &Offer, prices: &[Micro]) -> Micro {
-        let delay_cost = self.delay_costs[self.place(pair).1];
+        let delay_cost = self.delay_costs[self.pair_key(pair).1];
         micro(delay_cost * offer.delay_ms) + prices[offer.other as usize]
     }
 }

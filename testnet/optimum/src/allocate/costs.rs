@@ -2,36 +2,37 @@
 
 use opus_model::money::{Micro, micro};
 
-use super::{Market, NEVER, Pair, offers::Offer};
+use super::{INFINITE, Market, Pair, offers::Offer};
 
 impl Market {
     /// The move fee that a pair saves by releasing a slot, if the slot is new.
     pub(super) fn saved(&self, pair: usize, is_new: bool) -> Micro {
         if is_new {
-            self.fees[self.place(pair).1]
+            self.fees[self.pair_key(pair).1]
         } else {
             0
         }
     }
 
     /// A pair's lowest total cost for one more slot.
-    // RENAME least cheapest_cost
-    pub(super) fn least(&self, pair: usize) -> Micro {
-        let (region, app) = self.place(pair);
+    pub(super) fn cheapest_cost(&self, pair: usize) -> Micro {
+        let (region, app) = self.pair_key(pair);
         let delay_cost = self.delay_costs[app];
         let cost = |offer: &Offer| {
             micro(delay_cost * offer.delay_ms) + self.asks[offer.other as usize] + self.fees[app]
         };
         let offered = self.offers.to[region].iter().map(cost);
-        let held = self.pairs[pair].held.iter().filter(|held| held.returns());
+        let held = self.pairs[pair]
+            .held
+            .iter()
+            .filter(|held| held.is_below_baseline());
         let back = held.map(|held| held.delay + self.asks[held.cell as usize]);
-        offered.chain(back).min().unwrap_or(NEVER)
+        offered.chain(back).min().unwrap_or(INFINITE)
     }
 
     /// Region and application of a pair.
-    // RENAME place pair_key
-    pub(super) fn place(&self, pair: usize) -> (usize, usize) {
-        let (region, app) = self.places[pair];
+    pub(super) fn pair_key(&self, pair: usize) -> (usize, usize) {
+        let (region, app) = self.pair_keys[pair];
         (region as usize, app as usize)
     }
 }
@@ -45,7 +46,7 @@ impl Pair {
 
     /// Number of further slots with the same bid as the next; at least 1.
     pub(super) fn equal_next(&self) -> u32 {
-        let next = self.table.bid(self.total as usize).unwrap_or(NEVER);
+        let next = self.table.bid(self.total as usize).unwrap_or(INFINITE);
         self.wanted(next).max(1)
     }
 

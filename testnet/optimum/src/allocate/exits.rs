@@ -5,23 +5,21 @@
 use opus_model::money::{Micro, micro};
 
 use super::{
-    Market, NEVER,
+    INFINITE, Market,
     search::{Step, id},
 };
 
 /// A list is sorted again once price drift could force a search to scan this many extra moves.
-// RENAME WAYS_MORE EXTRA_MOVES_MAX
-const WAYS_MORE: usize = 8;
+const EXTRA_MOVES_MAX: usize = 8;
 
 /// A drift limit that forces a sort on the next use.
 const UNSORTED: Micro = -1;
 
 /// The cached options for freeing a slot of one cell.
 #[derive(Clone, Debug)]
-// RENAME Ways CellExits
-pub(super) struct Ways {
+pub(super) struct CellExits {
     /// Moves to other cells, in ascending order of cost at the last sort.
-    to: Vec<Way>,
+    to: Vec<SlotMove>,
     /// The price drift at the last sort, and the further drift that triggers the next.
     drift: Micro,
     drift_max: Micro,
@@ -33,18 +31,16 @@ pub(super) struct Ways {
 
 /// A move to another cell.
 #[derive(Clone, Copy, Debug)]
-// RENAME Way SlotMove
-struct Way {
+struct SlotMove {
     /// Reduced cost at the last sort.
-    // RENAME beyond reduced_cost
-    beyond: Micro,
+    reduced_cost: Micro,
     /// Cost excluding prices.
     cost: Micro,
     cell: u32,
     pair: u32,
 }
 
-impl Ways {
+impl CellExits {
     pub(super) const fn new() -> Self {
         Self {
             to: Vec::new(),
@@ -59,48 +55,47 @@ impl Ways {
     /// Sorts the moves by reduced cost.
     fn sort(&mut self, cell: usize, asks: &[Micro], drift: Micro) {
         for candidate in &mut self.to {
-            candidate.beyond = candidate.cost + asks[candidate.cell as usize] - asks[cell];
+            candidate.reduced_cost = candidate.cost + asks[candidate.cell as usize] - asks[cell];
         }
         self.to
-            .sort_unstable_by_key(|candidate| (candidate.beyond, candidate.cell));
+            .sort_unstable_by_key(|candidate| (candidate.reduced_cost, candidate.cell));
         self.drift = drift;
         self.drift_max = self
             .to
-            .get(WAYS_MORE)
-            .map_or(NEVER, |candidate| candidate.beyond);
+            .get(EXTRA_MOVES_MAX)
+            .map_or(INFINITE, |candidate| candidate.reduced_cost);
     }
 }
 
 impl Market {
     /// The break-even price of a cell's least valuable slot, and its tenant.
     pub(super) fn giver(&mut self, cell: usize) -> Option<(Micro, u32)> {
-        if self.ways[cell].is_giver_stale {
+        if self.exits[cell].is_giver_stale {
             let tenants = self.cells[cell].tenants.iter();
             let losses = tenants.filter_map(|tenant| {
                 let saved = self.saved_by(tenant.pair as usize, cell)?;
                 let last = self.last[tenant.pair as usize];
                 Some((last - tenant.delay - saved, tenant.pair))
             });
-            self.ways[cell].giver = losses.min();
-            self.ways[cell].is_giver_stale = false;
+            self.exits[cell].giver = losses.min();
+            self.exits[cell].is_giver_stale = false;
         }
-        self.ways[cell].giver
+        self.exits[cell].giver
     }
 
     /// Relaxes the cells that this cell's tenants could move to, below `limit`.
-    // RENAME reach_ways relax_moves
-    pub(super) fn reach_ways(&mut self, cell: usize, distance: Micro, limit: Micro) {
-        if self.ways[cell].is_stale {
-            self.survey(cell);
+    pub(super) fn relax_moves(&mut self, cell: usize, distance: Micro, limit: Micro) {
+        if self.exits[cell].is_stale {
+            self.rebuild_moves(cell);
         }
-        if self.drift - self.ways[cell].drift > self.ways[cell].drift_max {
-            self.ways[cell].sort(cell, &self.asks, self.drift);
+        if self.drift - self.exits[cell].drift > self.exits[cell].drift_max {
+            self.exits[cell].sort(cell, &self.asks, self.drift);
         }
-        let moves = &self.ways[cell];
+        let moves = &self.exits[cell];
         let from = id(cell);
         let (base, nearer) = (distance - self.asks[cell], self.drift - moves.drift);
         for candidate in &moves.to {
-            if distance + candidate.beyond - nearer >= limit {
+            if distance + candidate.reduced_cost - nearer >= limit {
                 return;
             }
             let far = base + candidate.cost + self.asks[candidate.cell as usize];
@@ -115,49 +110,46 @@ impl Market {
     }
 
     /// Finds the cheapest move to each other cell.
-    // RENAME survey rebuild_moves
-    fn survey(&mut self, cell: usize) {
-        let mut moves = std::mem::take(&mut self.ways[cell].to);
+    fn rebuild_moves(&mut self, cell: usize) {
+        let mut moves = std::mem::take(&mut self.exits[cell].to);
         moves.clear();
         for at in 0..self.cells[cell].tenants.len() {
             self.compare(cell, at, &mut moves, true);
         }
-        self.ways[cell].to = moves;
-        self.ways[cell].is_stale = false;
-        self.ways[cell].drift_max = UNSORTED;
+        self.exits[cell].to = moves;
+        self.exits[cell].is_stale = false;
+        self.exits[cell].drift_max = UNSORTED;
     }
 
     /// Updates a cell's moves after a tenant was appended.
-    // RENAME add_ways add_moves
-    pub(super) fn add_ways(&mut self, cell: usize) {
-        self.ways[cell].is_giver_stale = true;
-        if self.charged || self.ways[cell].is_stale {
-            self.forget_ways(cell);
+    pub(super) fn add_moves(&mut self, cell: usize) {
+        self.exits[cell].is_giver_stale = true;
+        if self.charged || self.exits[cell].is_stale {
+            self.invalidate_exits(cell);
             return;
         }
-        let mut moves = std::mem::take(&mut self.ways[cell].to);
+        let mut moves = std::mem::take(&mut self.exits[cell].to);
         for (at, candidate) in moves.iter().enumerate() {
             self.at[candidate.cell as usize] = id(at);
         }
         self.compare(cell, self.cells[cell].tenants.len() - 1, &mut moves, true);
-        self.ways[cell].to = moves;
-        self.ways[cell].drift_max = UNSORTED;
+        self.exits[cell].to = moves;
+        self.exits[cell].drift_max = UNSORTED;
     }
 
     /// Replaces the moves of a departed tenant with the next cheapest ones.
-    // RENAME drop_ways drop_moves
-    pub(super) fn drop_ways(&mut self, cell: usize, pair: u32) {
-        self.ways[cell].is_giver_stale = true;
-        if self.charged || self.ways[cell].is_stale {
-            self.forget_ways(cell);
+    pub(super) fn drop_moves(&mut self, cell: usize, pair: u32) {
+        self.exits[cell].is_giver_stale = true;
+        if self.charged || self.exits[cell].is_stale {
+            self.invalidate_exits(cell);
             return;
         }
-        let mut moves = std::mem::take(&mut self.ways[cell].to);
+        let mut moves = std::mem::take(&mut self.exits[cell].to);
         let mut is_lost = false;
         for (at, candidate) in moves.iter_mut().enumerate() {
             if candidate.pair == pair {
                 self.at[candidate.cell as usize] = id(at);
-                candidate.cost = NEVER;
+                candidate.cost = INFINITE;
                 is_lost = true;
             }
         }
@@ -165,15 +157,15 @@ impl Market {
             for at in 0..self.cells[cell].tenants.len() {
                 self.compare(cell, at, &mut moves, false);
             }
-            moves.retain(|candidate| candidate.cost < NEVER);
-            self.ways[cell].drift_max = UNSORTED;
+            moves.retain(|candidate| candidate.cost < INFINITE);
+            self.exits[cell].drift_max = UNSORTED;
         }
-        self.ways[cell].to = moves;
+        self.exits[cell].to = moves;
     }
 
     /// Merges one tenant's moves into `moves`, which `self.at` indexes. If `adds`, also appends
     /// moves to new destinations.
-    fn compare(&mut self, cell: usize, tenant: usize, moves: &mut Vec<Way>, adds: bool) {
+    fn compare(&mut self, cell: usize, tenant: usize, moves: &mut Vec<SlotMove>, adds: bool) {
         let tenant = self.cells[cell].tenants[tenant];
         let pair = tenant.pair as usize;
         let Some(saved) = self.saved_by(pair, cell) else {
@@ -187,8 +179,8 @@ impl Market {
             if known.is_none() && !adds {
                 return;
             }
-            let candidate = Way {
-                beyond: 0,
+            let candidate = SlotMove {
+                reduced_cost: 0,
                 cost: cost() - tenant.delay - saved,
                 cell: other,
                 pair: tenant.pair,
@@ -213,7 +205,7 @@ impl Market {
         }
         if self.moved.has(pair) {
             for held in &self.pairs[pair].held {
-                if held.returns() && held.cell as usize != cell {
+                if held.is_below_baseline() && held.cell as usize != cell {
                     compare(held.cell, &|| held.delay);
                 }
             }
@@ -231,17 +223,15 @@ impl Market {
     }
 
     /// Invalidates a cell's cached exits.
-    // RENAME forget_ways invalidate_exits
-    pub(super) fn forget_ways(&mut self, cell: usize) {
-        self.ways[cell].is_stale = true;
-        self.ways[cell].is_giver_stale = true;
+    pub(super) fn invalidate_exits(&mut self, cell: usize) {
+        self.exits[cell].is_stale = true;
+        self.exits[cell].is_giver_stale = true;
     }
 
     /// Invalidates all cached exits after prices changed outside a search.
-    // RENAME forget_all_ways invalidate_all_exits
-    pub(super) fn forget_all_ways(&mut self) {
+    pub(super) fn invalidate_all_exits(&mut self) {
         for cell in 0..self.cells.len() {
-            self.forget_ways(cell);
+            self.invalidate_exits(cell);
         }
     }
 
@@ -249,9 +239,9 @@ impl Market {
     pub(super) fn drifted(&mut self, change: Micro) {
         self.drift += change;
         // Reset the drift long before it can overflow.
-        if self.drift > NEVER {
+        if self.drift > INFINITE {
             self.drift = 0;
-            self.forget_all_ways();
+            self.invalidate_all_exits();
         }
     }
 }

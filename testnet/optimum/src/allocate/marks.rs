@@ -4,13 +4,12 @@ use super::search::id;
 
 /// A list of pairs, each at most once.
 #[derive(Clone, Debug, Default)]
-// RENAME Marks PairSet
-pub(super) struct Marks {
+pub(super) struct PairSet {
     list: Vec<u32>,
     is_in: Vec<bool>,
 }
 
-impl Marks {
+impl PairSet {
     /// Extends the set's range by one pair.
     pub(super) fn grow(&mut self) {
         self.is_in.push(false);

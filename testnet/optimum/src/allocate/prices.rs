@@ -7,7 +7,7 @@
 
 use opus_model::money::Micro;
 
-use super::{Market, NEVER};
+use super::{INFINITE, Market};
 
 impl Market {
     /// The lowest clearing price of each cell, including the reserve and excluding floor premiums.
@@ -20,13 +20,13 @@ impl Market {
             let mut missed = Vec::new();
             self.each_missed(&prices, |pair, offer, cost| {
                 let paid = self.pays(pair, &prices);
-                let (region, app) = self.place(pair);
+                let (region, app) = self.pair_key(pair);
                 if cost + self.fees[app] < paid {
                     missed.push((region, offer));
                 }
             });
             if missed.is_empty() {
-                return self.without_raises(prices);
+                return self.without_premiums(prices);
             }
             for (region, offer) in missed {
                 self.offer(region, offer);
@@ -35,8 +35,7 @@ impl Market {
     }
 
     /// Removes the premiums of unmet floors from reported prices.
-    // RENAME without_raises without_premiums
-    fn without_raises(&self, mut prices: Vec<Micro>) -> Vec<Micro> {
+    fn without_premiums(&self, mut prices: Vec<Micro>) -> Vec<Micro> {
         if self.floors().iter().all(|floor| floor.met == floor.asked) {
             return prices;
         }
@@ -58,19 +57,19 @@ impl Market {
             let price = prices[held.cell as usize] + self.saved(pair, held.is_new());
             held.delay + price
         });
-        costs.max().unwrap_or(-NEVER).max(self.next[pair])
+        costs.max().unwrap_or(-INFINITE).max(self.next[pair])
     }
 
     /// Lowers each price as far as the bids for offered cells allow.
     fn lowered(&mut self) -> Vec<Micro> {
-        self.rate_takers();
-        self.reach_takers(NEVER);
-        while let Some((distance, cell)) = self.search.next(NEVER) {
-            self.reach_ways(cell, distance, NEVER);
+        self.update_takers();
+        self.reach_takers(INFINITE);
+        while let Some((distance, cell)) = self.search.next(INFINITE) {
+            self.relax_moves(cell, distance, INFINITE);
         }
         let mut prices = self.asks.clone();
-        for (cell, left) in self.search.within(NEVER) {
-            prices[cell] -= NEVER - left;
+        for (cell, left) in self.search.within(INFINITE) {
+            prices[cell] -= INFINITE - left;
         }
         prices
     }

@@ -3,13 +3,13 @@
 use opus_model::{
     money::Micro,
     terms::Part,
-    why::{Place, Reason, Want},
+    why::{CellOffer, Reason, Want},
 };
 
 use super::{
-    Market, NEVER,
+    INFINITE, Market,
     search::{Step, id},
-    takers::NOBODY,
+    takers::NO_PAIR,
 };
 
 /// The explanation for one application and cell.
@@ -53,7 +53,7 @@ impl Market {
             demand: self.instance.regions[region].demand[app],
             slots: pair.map_or(0, |pair| pair.total.into()),
         };
-        let place = Place {
+        let place = CellOffer {
             held: pair.map_or(0, |pair| pair.held(cell).slots.into()),
             delay_cost: self
                 .instance
@@ -70,9 +70,9 @@ impl Market {
             return None;
         }
         self.search.restart();
-        let (pair, from) = (NOBODY, id(cell));
+        let (pair, from) = (NO_PAIR, id(cell));
         self.search.reach(cell, 0, Step { pair, from });
-        let (_, giver) = self.cheapest_end(&mut { NEVER })?;
-        giver.map(|pair| self.place(pair).1)
+        let (_, giver) = self.cheapest_end(&mut { INFINITE })?;
+        giver.map(|pair| self.pair_key(pair).1)
     }
 }

@@ -8,13 +8,11 @@ use super::{Market, offers::Offer};
 use crate::instance::App;
 
 /// Period over which a move must recover its cost, seconds.
-// RENAME MOVE_EARNS_S MOVE_PAYBACK_S
-const MOVE_EARNS_S: f64 = 600.0;
+const MOVE_PAYBACK_S: f64 = 600.0;
 
 /// Slots of one cell that an application has for one region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME-PUB Row AllotmentRow
-pub struct Row {
+pub struct AllotmentRow {
     /// Index of the application.
     pub app: usize,
     /// Index of the region.
@@ -42,16 +40,16 @@ impl Market {
     /// Infeasible `rows` are skipped. `prices` are indexed by cell and include the reserve. Any
     /// prices work, but solving is faster near the clearing prices. For `eps`, see
     /// [`charge_moves`](Self::charge_moves). Panics if an index is out of range.
-    pub fn restore(&mut self, rows: &[Row], prices: &[Micro], eps: Micro) {
+    pub fn restore(&mut self, rows: &[AllotmentRow], prices: &[Micro], eps: Micro) {
         for ((ask, cell), &price) in self.asks.iter_mut().zip(&self.cells).zip(prices) {
             *ask = price.min(SLOT_MAX).max(cell.reserve);
         }
-        self.forget_all_ways();
+        self.invalidate_all_exits();
         for row in rows {
-            self.give(row);
+            self.restore_row(row);
         }
         self.charge_moves(eps);
-        self.discover(Self::least);
+        self.discover(Self::cheapest_cost);
         for pair in 0..self.pairs.len() {
             self.settle(pair);
         }
@@ -62,7 +60,7 @@ impl Market {
     /// optimum.
     pub fn charge_moves(&mut self, eps: Micro) {
         let fee = |app: &App| {
-            let earned = micro(app.move_cost / MOVE_EARNS_S);
+            let earned = micro(app.move_cost / MOVE_PAYBACK_S);
             eps.saturating_add(earned).min(SLOT_MAX)
         };
         let fees: Vec<Micro> = self.instance.apps.iter().map(fee).collect();
@@ -70,14 +68,14 @@ impl Market {
         if fees == self.fees {
             // Only moved pairs differ from their baseline.
             while let Some(pair) = self.moved.pop() {
-                self.begin(pair);
+                self.reset_baseline(pair);
             }
             return;
         }
         self.fees = fees;
         self.moved.clear();
         for pair in 0..self.pairs.len() {
-            self.begin(pair);
+            self.reset_baseline(pair);
         }
         for cell in 0..self.cells.len() {
             self.takers[cell].is_stale = true;
@@ -89,13 +87,12 @@ impl Market {
     }
 
     /// Makes a pair's current holdings its baseline for move fees.
-    // RENAME begin reset_baseline
-    fn begin(&mut self, pair: usize) {
+    fn reset_baseline(&mut self, pair: usize) {
         let mut all = std::mem::take(&mut self.pairs[pair].held);
         all.retain_mut(|held| {
             let cell = held.cell as usize;
-            held.before = if self.charged { held.slots } else { 0 };
-            self.forget_ways(cell);
+            held.baseline = if self.charged { held.slots } else { 0 };
+            self.invalidate_exits(cell);
             if held.slots == 0 {
                 self.leave(pair, cell);
             }
@@ -105,8 +102,7 @@ impl Market {
         self.changed.add(pair);
     }
 
-    // RENAME give restore_row
-    fn give(&mut self, row: &Row) {
+    fn restore_row(&mut self, row: &AllotmentRow) {
         let delay_ms = self.instance.delay_ms[row.region * self.cells.len() + row.cell];
         let slots = row.slots.min(self.cells[row.cell].free);
         if slots == 0 || !delay_ms.is_finite() {
@@ -124,11 +120,11 @@ impl Market {
     }
 
     /// The allotment, sorted by application, region and cell.
-    pub fn rows(&self) -> Vec<Row> {
-        let mut rows: Vec<Row> = (self.pairs.iter().zip(&self.places))
+    pub fn rows(&self) -> Vec<AllotmentRow> {
+        let mut rows: Vec<AllotmentRow> = (self.pairs.iter().zip(&self.pair_keys))
             .flat_map(|(pair, &(region, app))| {
                 let held = pair.held.iter().filter(|held| held.slots > 0);
-                held.map(move |held| Row {
+                held.map(move |held| AllotmentRow {
                     app: app as usize,
                     region: region as usize,
                     cell: held.cell as usize,
@@ -185,7 +181,7 @@ impl Market {
                 (app, Floor { app, asked, met })
             })
             .collect();
-        for (pair, (_, app)) in self.pairs.iter().zip(&self.places) {
+        for (pair, (_, app)) in self.pairs.iter().zip(&self.pair_keys) {
             if let Some(floor) = floors.get_mut(&(*app as usize)) {
                 floor.met += pair.table.floor().min(pair.total as usize) as u64;
             }

@@ -7,8 +7,7 @@ use opus_model::money::{Micro, micro};
 use super::{Market, search::id};
 
 /// Marks the absence of a bidder. The slot stays idle and is worth its reserve.
-// RENAME NOBODY NO_PAIR
-pub(super) const NOBODY: u32 = u32::MAX;
+pub(super) const NO_PAIR: u32 = u32::MAX;
 
 /// The highest rejected bid for a slot of a cell, minus the delay cost.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +21,7 @@ impl Taker {
     pub(super) const fn none(reserve: Micro) -> Self {
         Self {
             bid: reserve,
-            pair: NOBODY,
+            pair: NO_PAIR,
             is_stale: true,
         }
     }
@@ -30,13 +29,12 @@ impl Taker {
 
 impl Market {
     /// Updates all takers after pairs have changed.
-    // RENAME rate_takers update_takers
-    pub(super) fn rate_takers(&mut self) {
+    pub(super) fn update_takers(&mut self) {
         // If many pairs changed, recomputing all takers is cheaper than comparing each pair.
         let is_many = self.changed.len() > self.pairs.len() / 8;
         while let Some(pair) = self.changed.pop() {
             if !is_many {
-                self.rate(pair);
+                self.update_takers_for(pair);
             }
         }
         for cell in 0..self.cells.len() {
@@ -47,16 +45,19 @@ impl Market {
     }
 
     /// Compares a pair with the takers of all cells that are offered to it.
-    // RENAME rate update_takers_for
-    fn rate(&mut self, pair: usize) {
-        let (region, app) = self.place(pair);
+    fn update_takers_for(&mut self, pair: usize) {
+        let (region, app) = self.pair_key(pair);
         let (delay_cost, next) = (self.delay_costs[app], self.next[pair] - self.fees[app]);
         for offer in &self.offers.to[region] {
             let bid = next - micro(delay_cost * offer.delay_ms);
             self.takers[offer.other as usize].compare(bid, id(pair));
         }
         if self.moved.has(pair) {
-            for held in self.pairs[pair].held.iter().filter(|held| held.returns()) {
+            for held in self.pairs[pair]
+                .held
+                .iter()
+                .filter(|held| held.is_below_baseline())
+            {
                 let bid = self.next[pair] - held.delay;
                 self.takers[held.cell as usize].compare(bid, id(pair));
             }
@@ -75,7 +76,7 @@ impl Market {
                 if next <= best.bid {
                     continue;
                 }
-                let (_, app) = self.place(pair as usize);
+                let (_, app) = self.pair_key(pair as usize);
                 let delay = micro(self.delay_costs[app] * offer.delay_ms);
                 best.compare(next - delay - self.fees[app], pair);
             }
@@ -83,7 +84,7 @@ impl Market {
         if self.charged {
             for tenant in &self.cells[cell].tenants {
                 let pair = tenant.pair as usize;
-                if self.moved.has(pair) && self.pairs[pair].held(cell).returns() {
+                if self.moved.has(pair) && self.pairs[pair].held(cell).is_below_baseline() {
                     best.compare(self.next[pair] - tenant.delay, tenant.pair);
                 }
             }

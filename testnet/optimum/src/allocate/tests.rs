@@ -9,7 +9,7 @@ use opus_model::{
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
-use super::{Market, Row};
+use super::{AllotmentRow, Market};
 use crate::instance::{App, Cell, Instance, Region};
 
 fn app(rng: &mut Rng, name: usize) -> App {
@@ -77,8 +77,7 @@ fn solved(instance: Instance) -> Market {
 }
 
 /// Checks that no cell is oversold and that the reported utility matches the rows.
-// RENAME check_books check_consistency
-fn check_books(market: &Market) {
+fn check_consistency(market: &Market) {
     let instance = market.instance();
     let mut free: Vec<u64> = instance.cells.iter().map(|cell| cell.slots).collect();
     let mut had = vec![0; instance.apps.len() * instance.regions.len()];
@@ -136,7 +135,7 @@ fn optimum_matches_brute_force() {
         let cells = rng.random_range(1..3);
         let apps = rng.random_range(1..3);
         let market = solved(instance(&mut rng, apps, cells, 3));
-        check_books(&market);
+        check_consistency(&market);
         assert_eq!(market.utility(), brute_force(&market), "case {case}");
     }
 }
@@ -224,7 +223,7 @@ fn incremental_solution_matches_fresh_solution() {
                 market.demand(app, region, f64::from(rng.random_range(0..60_u8)) / 10.0);
             }
             market.solve();
-            check_books(&market);
+            check_consistency(&market);
             let mut fresh = solved(market.instance().clone());
             assert_eq!(market.utility(), fresh.utility(), "case {case}");
             assert_eq!(market.prices(), fresh.prices(), "case {case}");
@@ -270,7 +269,7 @@ fn restored_allotment_is_stable_and_fees_reduce_moves() {
                 let mut market = Market::new(instance).unwrap();
                 market.restore(&rows, &prices, eps);
                 market.solve();
-                check_books(&market);
+                check_consistency(&market);
                 market
             };
             assert_eq!(
@@ -315,7 +314,7 @@ fn move_fees_bound_the_loss_across_repeated_changes() {
                 market.demand(app, region, f64::from(rng.random_range(0..60_u8)) / 10.0);
             }
             market.solve();
-            check_books(&market);
+            check_consistency(&market);
             let best = solved(market.instance().clone());
             let loss_max = i128::from(eps) * best.rows().iter().map(total).sum::<i128>();
             let range = best.utility() - loss_max..=best.utility();
@@ -324,7 +323,7 @@ fn move_fees_bound_the_loss_across_repeated_changes() {
     }
 }
 
-fn total(row: &Row) -> i128 {
+fn total(row: &AllotmentRow) -> i128 {
     i128::from(row.slots)
 }
 
@@ -341,7 +340,7 @@ fn bound_is_tight_when_all_floors_are_met() {
             app.delay_cost *= 10.0;
         }
         let mut market = solved(instance);
-        check_books(&market);
+        check_consistency(&market);
         let prices = market.prices();
         if market.floors().iter().all(|floor| floor.met == floor.asked) {
             assert_eq!(market.bound(&prices), market.utility(), "case {case}");
@@ -360,7 +359,7 @@ fn solves_instances_with_identical_cells() {
             *delay_ms = if at / 60 == at % 60 { 0.0 } else { far_ms };
         }
         let mut market = solved(instance);
-        check_books(&market);
+        check_consistency(&market);
         let prices = market.prices();
         assert_eq!(market.bound(&prices), market.utility());
     }

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 use opus_model::money::{Micro, micro};
 
 use super::{
-    Held, Market, NEVER,
+    Holding, INFINITE, Market,
     offers::Offer,
     search::{Step, id},
 };
@@ -16,13 +16,13 @@ impl Market {
         // Only changed pairs can have excess demand.
         let mut waiting: BinaryHeap<(Micro, usize)> = BinaryHeap::new();
         for pair in self.changed.iter() {
-            if self.next[pair] > self.least(pair) {
+            if self.next[pair] > self.cheapest_cost(pair) {
                 waiting.push((self.next[pair], pair));
             }
         }
         // Highest bids first, so that few trades are undone.
         while let Some((_, pair)) = waiting.pop() {
-            let others = waiting.peek().map_or(-NEVER, |next| next.0);
+            let others = waiting.peek().map_or(-INFINITE, |next| next.0);
             // Prices may have risen since the pair was queued.
             if self.buy(pair, others) {
                 waiting.push((self.next[pair], pair));
@@ -32,16 +32,16 @@ impl Market {
 
     /// Sells all idle slots priced above their reserve, or lowers their price to it.
     pub(super) fn sell_all(&mut self) {
-        self.rate_takers();
+        self.update_takers();
         while self.sell() {
-            self.rate_takers();
+            self.update_takers();
         }
     }
 
     /// Buys slots for which the pair bids at least `others`, or raises prices to its bid. Returns
     /// whether it bought any.
     fn buy(&mut self, buyer: usize, others: Micro) -> bool {
-        let cheapest = self.least(buyer);
+        let cheapest = self.cheapest_cost(buyer);
         let mut limit = self.next[buyer] - cheapest;
         if limit <= 0 {
             return false;
@@ -61,7 +61,7 @@ impl Market {
             Some(giver) => self.pairs[giver].equal_last(),
         };
         let wanted = self.pairs[buyer].wanted(others.max(cheapest + limit + 1));
-        let start = self.follow(cell, giver);
+        let start = self.trace_chain(cell, giver);
         let slots = start.slots_max.min(available).min(wanted.max(1));
         self.commit(slots);
         self.gain(buyer, slots);
@@ -88,14 +88,14 @@ impl Market {
                     (*limit, end) = (lost, Some((cell, Some(giver as usize))));
                 }
             }
-            self.reach_ways(cell, distance, *limit);
+            self.relax_moves(cell, distance, *limit);
         }
         end
     }
 
     /// Starts a search at a pair's candidate cells, with their cost above `cheapest` as distance.
     fn reach_offers(&mut self, pair: usize, cheapest: Micro, limit: Micro) {
-        let (region, app) = self.place(pair);
+        let (region, app) = self.pair_key(pair);
         let (delay_cost, fee) = (self.delay_costs[app], self.fees[app]);
         let mut reach = |cell: u32, cost: Micro| {
             let far = cost + self.asks[cell as usize] - cheapest;
@@ -108,7 +108,11 @@ impl Market {
             reach(offer.other, micro(delay_cost * offer.delay_ms) + fee);
         }
         if self.moved.has(pair) {
-            for held in self.pairs[pair].held.iter().filter(|held| held.returns()) {
+            for held in self.pairs[pair]
+                .held
+                .iter()
+                .filter(|held| held.is_below_baseline())
+            {
                 reach(held.cell, held.delay);
             }
         }
@@ -133,11 +137,11 @@ impl Market {
                 (fall, end) = (distance, Some(cell));
                 break;
             }
-            self.reach_ways(cell, distance, fall + 1);
+            self.relax_moves(cell, distance, fall + 1);
         }
         self.lower(fall);
         let Some(end) = end else { return false };
-        let start = self.follow(end, None);
+        let start = self.trace_chain(end, None);
         let wanted = start.taker.map(|pair| self.pairs[pair].equal_next());
         let slots = start.slots_max.min(self.cells[end].free);
         let slots = slots.min(wanted.unwrap_or(u32::MAX));
@@ -175,13 +179,13 @@ impl Market {
 
     /// Releases a pair's slots that cost more than their value, or are cheaper elsewhere.
     pub(super) fn settle(&mut self, pair: usize) {
-        let cheapest = self.least(pair);
-        while let Some((held, cost)) = self.dearest(pair) {
+        let cheapest = self.cheapest_cost(pair);
+        while let Some((held, cost)) = self.costliest_holding(pair) {
             if cost <= cheapest && cost <= self.last[pair] {
                 break;
             }
             let slots = match (cost > cheapest, held.is_new()) {
-                (true, true) => held.slots - held.before,
+                (true, true) => held.slots - held.baseline,
                 (true, false) => held.slots,
                 (false, _) => 1,
             };
@@ -193,8 +197,7 @@ impl Market {
     }
 
     /// The holding in which releasing a slot saves a pair the most, and that saving.
-    // RENAME dearest costliest_holding
-    fn dearest(&self, pair: usize) -> Option<(Held, Micro)> {
+    fn costliest_holding(&self, pair: usize) -> Option<(Holding, Micro)> {
         let held = self.pairs[pair].held.iter().filter(|held| held.slots > 0);
         held.map(|&held| {
             let price = self.asks[held.cell as usize] + self.saved(pair, held.is_new());
@@ -207,7 +210,7 @@ impl Market {
     /// any.
     pub(super) fn widen(&mut self) -> bool {
         let changed = self.discover(|market, pair| {
-            let (_, app) = market.place(pair);
+            let (_, app) = market.pair_key(pair);
             market.pays(pair, &market.asks) - market.fees[app]
         });
         for &pair in &changed {
@@ -225,17 +228,17 @@ impl Market {
             let limit = cost_max(self, pair);
             if cost < limit {
                 found.push((pair, offer));
-                let best = &mut best[self.place(pair).0];
+                let best = &mut best[self.pair_key(pair).0];
                 if best.is_none_or(|(saved, ..)| saved < limit - cost) {
                     *best = Some((limit - cost, pair, limit));
                 }
             }
         });
         for &(pair, cheapest) in &found {
-            self.offer(self.place(pair).0, cheapest);
+            self.offer(self.pair_key(pair).0, cheapest);
         }
         for (_, pair, limit) in best.into_iter().flatten() {
-            let (region, app) = self.place(pair);
+            let (region, app) = self.pair_key(pair);
             let cost = |offer: &Offer| {
                 let delay = micro(self.delay_costs[app] * offer.delay_ms);
                 delay + self.asks[offer.other as usize]
@@ -256,7 +259,7 @@ impl Market {
         self.takers[offer.other as usize].is_stale = true;
         for &pair in &self.of_region[region] {
             for held in &self.pairs[pair as usize].held {
-                self.ways[held.cell as usize].is_stale = true;
+                self.exits[held.cell as usize].is_stale = true;
             }
         }
     }

@@ -15,7 +15,7 @@ mod heuristics;
 
 use opus_core::Seed;
 use opus_market::exchange::Config;
-use opus_optimum::{allocate::Row, instance::Instance};
+use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -73,8 +73,8 @@ impl Others {
 
         let age = conditions.staleness as usize + 1;
         let rounds = self.rounds as usize;
-        let worth = |rows: &[Row]| worth(&after, rows);
-        let two = |old: &[Row], new: &[Row], age: usize| {
+        let worth = |rows: &[AllotmentRow]| worth(&after, rows);
+        let two = |old: &[AllotmentRow], new: &[AllotmentRow], age: usize| {
             let mut utility = vec![worth(old); age.min(rounds + 1)];
             utility.resize(rounds + 1, worth(new));
             utility
@@ -120,7 +120,7 @@ fn row(name: &str, utility: &[i128], top: i128) -> PolicyResult {
     }
 }
 
-fn worth(instance: &Instance, rows: &[Row]) -> i128 {
+fn worth(instance: &Instance, rows: &[AllotmentRow]) -> i128 {
     let scene = Scene::new(instance, rows);
     let replay = Replay::new(&scene).expect("no policy oversells a cell");
     replay.utility()
@@ -128,7 +128,7 @@ fn worth(instance: &Instance, rows: &[Row]) -> i128 {
 
 /// POP: splits the bidders randomly into parts, gives each part a tenth of every cell, and solves
 /// each part exactly.
-fn pop(instance: &Instance, seed: Seed) -> Vec<Row> {
+fn pop(instance: &Instance, seed: Seed) -> Vec<AllotmentRow> {
     let mut rng = seed.derive("pop", 0).rng();
     let of_pair: Vec<Vec<usize>> = (instance.regions.iter())
         .map(|region| {

@@ -20,7 +20,7 @@ use opus_model::{
     utility::{Curve, Shape},
 };
 use opus_net::{Conditions, Network, Regions, Topology};
-use opus_optimum::allocate::Row;
+use opus_optimum::allocate::AllotmentRow;
 use opus_probe as probe;
 use opus_stack::{MachineCommand, MarketNode, NodeEvent};
 use rand::RngExt;
@@ -248,12 +248,14 @@ impl Observer {
                 *rows.entry((app, region, at)).or_default() += slots;
             }
         }
-        let rows = rows.into_iter().map(|((app, region, cell), slots)| Row {
-            app,
-            region,
-            cell,
-            slots,
-        });
+        let rows = rows
+            .into_iter()
+            .map(|((app, region, cell), slots)| AllotmentRow {
+                app,
+                region,
+                cell,
+                slots,
+            });
         LeaseSnapshot {
             rows: rows.collect(),
             agents,

@@ -7,7 +7,7 @@ use opus_model::{
     money::{Micro, micro},
     terms::Table,
 };
-use opus_optimum::{allocate::Row, instance::Instance};
+use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 
 use super::replay::{Demand, Scene};
 
@@ -20,7 +20,7 @@ impl Scene {
     ///
     /// The bidder index is `app * regions + region`. An instance without cells has no agents and
     /// therefore no bidders. Panics if `rows` refer to an unknown application, region or cell.
-    pub fn new(instance: &Instance, rows: &[Row]) -> Self {
+    pub fn new(instance: &Instance, rows: &[AllotmentRow]) -> Self {
         let cells = instance.cells.iter().map(|cell| {
             let slots = u32::try_from(cell.slots).unwrap_or(u32::MAX);
             (slots.min(COUNT_MAX), Money(micro(cell.reserve)))
@@ -44,7 +44,7 @@ impl Scene {
         scene
     }
 
-    fn hold(&mut self, instance: &Instance, rows: &[Row]) {
+    fn hold(&mut self, instance: &Instance, rows: &[AllotmentRow]) {
         let mut free: Vec<_> = self.cells.iter().map(|&(slots, _)| slots).collect();
         for row in rows {
             let reach = instance.delay_cost(row.app, row.region, row.cell).is_some();

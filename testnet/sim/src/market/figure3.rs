@@ -8,7 +8,7 @@ use opus_model::{
     utility::{Curve, Shape},
 };
 use opus_optimum::{
-    allocate::Row,
+    allocate::AllotmentRow,
     instance::{App, Cell, Instance, Region},
 };
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ impl Figure3 {
         let instance = self.instance();
         let (after, top) = solve(&instance);
         let even = [self.slots.div_ceil(2), self.slots / 2];
-        let row = |(app, slots)| Row {
+        let row = |(app, slots)| AllotmentRow {
             app,
             region: 0,
             cell: 0,

@@ -12,7 +12,7 @@ use opus_model::{
 };
 use opus_net::Topology;
 use opus_optimum::{
-    allocate::{Market, Row},
+    allocate::{AllotmentRow, Market},
     instance::{self, Instance},
 };
 
@@ -24,7 +24,7 @@ pub struct LeaseSnapshot {
     pub(super) agents: Vec<usize>,
     pub(super) demand: Vec<Vec<f64>>,
     pub(super) slots: Vec<u64>,
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<AllotmentRow>,
 }
 
 impl LeaseSnapshot {
@@ -172,7 +172,7 @@ impl OptimumSolver {
 }
 
 /// Returns the utility of `rows`, net of delay cost and reserve price.
-fn worth(market: &Market, rows: &[Row]) -> f64 {
+fn worth(market: &Market, rows: &[AllotmentRow]) -> f64 {
     let mut slots: BTreeMap<(usize, usize), usize> = BTreeMap::new();
     let mut spent = 0;
     for row in rows {

@@ -5,7 +5,7 @@
 
 use opus_market::{Money, exchange::Config};
 use opus_optimum::{
-    allocate::{Market, Row},
+    allocate::{AllotmentRow, Market},
     instance::Instance,
 };
 
@@ -26,7 +26,7 @@ const KINDS: [&str; 10] = [
 /// An allotment and the ask price of each cell at that allotment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Allotment {
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<AllotmentRow>,
     pub(super) prices: Vec<Money>,
 }
 
@@ -134,7 +134,7 @@ impl TradingPhase {
     /// Returns the agents' current holdings and prices.
     pub(super) fn held(&mut self) -> Allotment {
         let held = self.network.held().into_iter();
-        let rows = held.map(|(pair, cell, slots)| Row {
+        let rows = held.map(|(pair, cell, slots)| AllotmentRow {
             app: pair / self.regions,
             region: pair % self.regions,
             cell,

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use opus_model::money::{Micro, micro};
-use opus_optimum::{allocate::Row, instance::Instance};
+use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 use serde::Deserialize;
 
 use super::{
@@ -21,7 +21,7 @@ struct File {
 /// The slots and prices of a previous allotment.
 #[derive(Debug)]
 pub(crate) struct Previous {
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<AllotmentRow>,
     /// Price per cell.
     pub(crate) prices: Vec<Micro>,
 }
@@ -59,7 +59,7 @@ pub(crate) fn read(path: &Path, instance: &Instance) -> Result<Previous, FileErr
         }
         let [app, region, cell, slots] = place;
         let slots = u32::try_from(slots).unwrap_or(u32::MAX);
-        rows.push(Row {
+        rows.push(AllotmentRow {
             app,
             region,
             cell,

@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use opus_core::Seed;
-use opus_model::{Matrix, MatrixError, OtherNodes, Weights};
+use opus_model::{Matrix, MatrixError, SizeMismatch, Weights};
 use opus_net::{
     BadMembers, Topology,
     alt::{self, AltError},
@@ -91,7 +91,7 @@ pub(crate) enum InputError {
     Between(MatrixError),
     /// The cost matrix and the delay matrix differ in size.
     #[error("--cost: {0}; expected a square matrix with one row per node")]
-    Costs(#[from] OtherNodes),
+    Costs(#[from] SizeMismatch),
     /// The root is out of range.
     #[error("--root {root} is out of range; expected 0 to {}", nodes - 1)]
     Root {

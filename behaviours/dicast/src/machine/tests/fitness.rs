@@ -6,7 +6,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 use opus_core::{
     Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::LinkFault,
 };
-use opus_model::Place;
+use opus_model::OptionalPosition;
 
 use super::world::World;
 use crate::{Command, Config, Dicast, Event, Message, wire::Redirect};
@@ -308,7 +308,7 @@ impl Joiner {
         let redirect = Redirect {
             level: 1,
             same: true,
-            agents: Few(vec![(Contact::bare(agent), Place::default())]),
+            agents: Few(vec![(Contact::bare(agent), OptionalPosition::default())]),
         };
         let message = Message::Redirect(redirect);
         self.handle(Input::Received { from, message });

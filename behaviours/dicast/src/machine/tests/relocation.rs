@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{
     ClusterRef, Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::contract,
 };
-use opus_model::{Place, Position};
+use opus_model::{OptionalPosition, Position};
 
 use crate::{
     Command, Config, Dicast, Event, MembershipConfig, Message,
@@ -189,7 +189,7 @@ impl Bench {
     fn find_from(&mut self, agent: u32, own_us: u32, others: &[(u32, u32)]) {
         let agents = others
             .iter()
-            .map(|(index, _)| (contact(*index), Place::default()));
+            .map(|(index, _)| (contact(*index), OptionalPosition::default()));
         let redirect = Redirect {
             level: 1,
             same: false,
@@ -295,13 +295,13 @@ fn offer_of_another_slot_counts_as_new() {
 fn repeats_join_request_after_getting_a_coordinate() {
     let mut bench = Bench::seeking(Config::default(), ROOT);
     let join = bench.wait_for_join(ROOT);
-    assert_eq!(join.entry.place, Place::default());
+    assert_eq!(join.entry.place, OptionalPosition::default());
     let at = Position([7_000, 0, 0], 1_000, 300);
     bench.input(Input::Command(Command::Coordinate(at)));
     bench.find_from(ROOT, 0, &[(11, 20_000), (12, 10_000)]);
     let again = bench.joins(ROOT);
     assert_eq!(again.len(), 1);
-    assert_eq!(again[0].entry.place, Place::at(at));
+    assert_eq!(again[0].entry.place, OptionalPosition::at(at));
     bench.find_from(ROOT, 0, &[(13, 5_000), (12, 10_000)]);
     assert_eq!(bench.joins(13).len(), 1);
 }

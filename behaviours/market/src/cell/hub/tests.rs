@@ -24,7 +24,7 @@ fn listed(cell: u64, version: u64) -> ListedCell {
                 liked: crate::exchange::wire::Savings::default(),
             },
         },
-        place: Place::default(),
+        place: OptionalPosition::default(),
         near: false,
         slots: Slots(4),
         silent: 0,
@@ -110,7 +110,7 @@ fn price_change_does_not_count_as_a_move() {
         ..Board::default()
     };
     let at = |x_ms: i32, version| ListedCell {
-        place: Place::at(Position([x_ms * 1_000, 0, 0], 0, 10)),
+        place: OptionalPosition::at(Position([x_ms * 1_000, 0, 0], 0, 10)),
         ..listed(1, version)
     };
     let mut cells = BTreeMap::new();

@@ -75,7 +75,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use opus_core::pack::Few;
-    use opus_model::{Place, Position};
+    use opus_model::{OptionalPosition, Position};
 
     use super::{
         super::{
@@ -95,7 +95,7 @@ mod tests {
             let x_us = if index < 2 { 0 } else { 200_000 };
             let offer = MemberOffer {
                 slots: Slots(2),
-                place: Place::at(Position([x_us, 0, 0], 100, 10)),
+                place: OptionalPosition::at(Position([x_us, 0, 0], 100, 10)),
                 demand: Few(vec![Demand {
                     app: 1,
                     slots: users,

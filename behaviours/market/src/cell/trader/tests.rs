@@ -10,7 +10,7 @@ use opus_core::{
     ClusterRef, NodeId, OverlayId, Rng, Seed, Time, codec, pack::Few, seed::test_seed,
     testing::contract,
 };
-use opus_model::{Place, Position, availability::Consistency, grant::Grant};
+use opus_model::{OptionalPosition, Position, availability::Consistency, grant::Grant};
 use rand::RngExt;
 
 use super::*;
@@ -91,7 +91,7 @@ fn price(rng: &mut Rng) -> Price {
 fn listed(rng: &mut Rng) -> ListedCell {
     ListedCell {
         price: price(rng),
-        place: Place::default(),
+        place: OptionalPosition::default(),
         near: rng.random(),
         slots: slots(rng),
         silent: rng.random(),
@@ -136,7 +136,9 @@ fn message(rng: &mut Rng) -> Message {
         1 => Message::Offer(Box::new(MemberOffer {
             cell: rng.random_bool(0.5).then(|| (cell(rng), rng.random())),
             slots: slots(rng),
-            place: Place::at(Position([rng.random(); 3], rng.random(), rng.random()).clamped()),
+            place: OptionalPosition::at(
+                Position([rng.random(); 3], rng.random(), rng.random()).clamped(),
+            ),
             reserve: money(rng),
             choice: AppFilter::new(
                 &(0..4).map(|app| (OverlayId(app), rng.random())).collect(),
@@ -225,7 +227,7 @@ fn position(rng: &mut Rng, me: NodeId) -> HierarchyPosition {
         members: mates,
         hub: rng.random_bool(0.5).then(|| peer(rng)),
         hub_roles: posts.into_iter().flatten().collect(),
-        place: Place::default(),
+        place: OptionalPosition::default(),
     }
 }
 
@@ -324,7 +326,7 @@ fn largest_report_and_board_decode() {
                 liked: (0..99).map(|cell| (Cell(cell), Money::MOST)).collect(),
             },
         },
-        place: Place::at(Position([i32::MAX; 3], u32::MAX, u16::MAX).clamped()),
+        place: OptionalPosition::at(Position([i32::MAX; 3], u32::MAX, u16::MAX).clamped()),
         near: true,
         slots: Slots(u32::MAX),
         silent: u16::MAX,

@@ -2,14 +2,14 @@
 
 use opus_core::Seed;
 use opus_model::terms::split;
-use opus_optimum::{allocate::Row, instance::Instance};
+use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 use rand::seq::SliceRandom;
 
 /// Computes an allotment. Equal seeds give equal results.
-pub(super) type Policy = fn(&Instance, Seed) -> Vec<Row>;
+pub(super) type Policy = fn(&Instance, Seed) -> Vec<AllotmentRow>;
 
 /// Allots slots in proportion to load, up to each bidder's demand. Autoscalers converge to this.
-pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
+pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<AllotmentRow> {
     let mut placement = Placement::new(instance);
     let pairs = pairs(instance);
     let slots: u64 = instance.cells.iter().map(|cell| cell.slots).sum();
@@ -25,7 +25,7 @@ pub(super) fn proportional(instance: &Instance, _: Seed) -> Vec<Row> {
 }
 
 /// Serves applications completely, in descending order of value per request.
-pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<Row> {
+pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<AllotmentRow> {
     let mut placement = Placement::new(instance);
     let mut pairs = pairs(instance);
     let scale = |app: usize| instance.apps[app].worth.curve.scale;
@@ -37,7 +37,7 @@ pub(super) fn priority(instance: &Instance, _: Seed) -> Vec<Row> {
 }
 
 /// Gives each request the nearest free slot, in random arrival order.
-pub(super) fn nearest(instance: &Instance, seed: Seed) -> Vec<Row> {
+pub(super) fn nearest(instance: &Instance, seed: Seed) -> Vec<AllotmentRow> {
     let mut placement = Placement::new(instance);
     let mut queue: Vec<(usize, usize)> = (pairs(instance).into_iter())
         .flat_map(|(app, region, wants)| (0..wants).map(move |_| (app, region)))
@@ -69,7 +69,7 @@ struct Placement {
     free: Vec<u64>,
     /// Reachable cells of each region, nearest first.
     near: Vec<Vec<usize>>,
-    rows: Vec<Row>,
+    rows: Vec<AllotmentRow>,
 }
 
 impl Placement {
@@ -97,7 +97,7 @@ impl Placement {
             if taken > 0 {
                 self.free[cell] -= taken;
                 wants -= taken;
-                self.rows.push(Row {
+                self.rows.push(AllotmentRow {
                     app,
                     region,
                     cell,

@@ -72,7 +72,7 @@ impl Cells {
                     members: if leads { mates.clone() } else { Vec::new() },
                     hub: hub.filter(|_| leads).map(id),
                     hub_roles: (hub == Some(node)).then_some(role).into_iter().collect(),
-                    place: Place::default(),
+                    place: OptionalPosition::default(),
                 };
                 self.place(node, position);
             }
