@@ -35,7 +35,6 @@ mod handler;
 mod identity;
 mod mailbox;
 pub mod meter;
-mod opaque;
 mod opens;
 mod quiet;
 mod retry;
@@ -51,6 +50,5 @@ pub use crate::{
     counters::Stats,
     handler::{FromHandler, Handler},
     identity::{node_id, peer_id},
-    opaque::Opaque,
     quiet::{Quiet, QuietHandler},
 };

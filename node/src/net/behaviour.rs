@@ -19,7 +19,7 @@ use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_site::{Site, help::Help};
-use opus_swarm::{Clock, Opaque, Quiet, frames, streams};
+use opus_swarm::{Clock, Quiet, frames, streams};
 
 use super::{
     addr::peer_of,
@@ -40,7 +40,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// All protocols of a node: the control plane and frames.
 #[derive(NetworkBehaviour)]
 pub struct Behaviour {
-    control: Quiet<Opaque<Control>>,
+    control: Quiet<Control>,
     frames: frames::Behaviour<Data>,
 }
 
@@ -380,7 +380,7 @@ impl Behaviour {
         };
         let control = Control { links, reach, opus };
         Self {
-            control: Quiet::new(Opaque(control)),
+            control: Quiet::new(control),
             frames: frames::Behaviour::new(machines.data, local),
         }
     }
