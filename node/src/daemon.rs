@@ -76,9 +76,9 @@ pub(crate) async fn run(
     let server = ipc_server(&config, &service, about);
     let roles = Roles::of_this_machine().without(runner.barred().clone());
     let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
-    let mut node = tokio::spawn(runtime.run());
+    let mut node = crate::task::spawn(runtime.run());
     specs.restore(&handle).await;
-    let acceptor = tokio::spawn(accept);
+    let acceptor = crate::task::spawn(accept);
     let mut notifier = Notifier::start(service, handle.clone());
     greeting::print(&config, &identity, files.is_fresh, page.as_deref());
     let asked = tokio::select! {

@@ -122,7 +122,7 @@ async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels, clients
             sleep(RETRY_DELAY).await;
         }
         let (app, tunnels) = (app.clone(), tunnels.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             if let Err(error) = serve(client, &app, &tunnels).await {
                 tracing::debug!(%app, %error, "failed to serve a gateway client");
             }

@@ -26,6 +26,7 @@ pub mod settings;
 pub mod specs;
 pub mod state;
 pub mod systemd;
+mod task;
 pub mod traffic;
 pub mod tunnel;
 mod wall_clock;

@@ -68,7 +68,7 @@ impl Limiter {
             reported: Mutex::new((BudgetStage::Open, Restraint::None)),
         }));
         limiter.apply(&specs);
-        tokio::spawn(limiter.clone().run(specs));
+        crate::task::spawn(limiter.clone().run(specs));
         limiter
     }
 

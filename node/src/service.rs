@@ -70,7 +70,7 @@ impl NodeService {
     /// Creates the service of the node behind `handle`.
     pub fn new(handle: Handle, process: ProcessInfo) -> Self {
         if let Some(settings) = &process.settings {
-            tokio::spawn(prices::follow(handle.clone(), settings.watch()));
+            crate::task::spawn(prices::follow(handle.clone(), settings.watch()));
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(ServiceCtx {
@@ -137,7 +137,7 @@ impl Service for NodeService {
             Request::MarketWant(params, reply) => market::want(ctx, conn, params, reply),
             request => {
                 let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
-                tokio::spawn(async move { dispatch(&state, &conn, request).await });
+                crate::task::spawn(async move { dispatch(&state, &conn, request).await });
             }
         }
     }

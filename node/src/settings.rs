@@ -159,7 +159,7 @@ impl Settings {
         let early = EARLY_HANGUPS.lock().ok().and_then(|mut it| it.take());
         let mut hangups = early.map_or_else(|| signal(SignalKind::hangup()), Ok)?;
         let settings = self.clone();
-        let task = tokio::spawn(async move {
+        let task = crate::task::spawn(async move {
             while hangups.recv().await.is_some() {
                 let settings = settings.clone();
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || settings.reload()).await

@@ -87,7 +87,7 @@ impl Specs {
             }
         }
         let (specs, handle) = (self.clone(), handle.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let mut ticks = interval(STORE_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             while specs.store(&handle).await.is_ok() {

@@ -130,7 +130,7 @@ impl Tunnels {
             let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
             let link = Tunnel { requests, permits };
             let (handle, permits) = (self.handle.clone(), Arc::clone(&link.permits));
-            tokio::spawn(muxer::dial(
+            crate::task::spawn(muxer::dial(
                 handle,
                 (to.clone(), service),
                 receiver,

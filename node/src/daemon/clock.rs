@@ -87,7 +87,7 @@ mod tests {
         let (config, _) = Config::load(&sources).unwrap();
         let identity = Identity::from_secret([7; 32]);
         let (runtime, handle) = super::super::parts::build(&config, &identity, 1, &[]).unwrap();
-        tokio::spawn(runtime.run());
+        crate::task::spawn(runtime.run());
         handle
     }
 
@@ -98,7 +98,7 @@ mod tests {
         let shown = Arc::clone(&offset_s);
         let read = move || started.elapsed() + Duration::from_secs(shown.load(Ordering::Relaxed));
         let following = handle.clone();
-        tokio::spawn(async move { follow(&following, read).await });
+        crate::task::spawn(async move { follow(&following, read).await });
         // 1970, corrected to 2027, an hour of suspend, and set back by a day.
         for offset in [0, 1_800_000_000, 1_800_003_600, 1_799_917_200] {
             offset_s.store(offset, Ordering::Relaxed);

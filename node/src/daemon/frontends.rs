@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use tokio::{
     sync::{Semaphore, watch},
     task::{JoinHandle, JoinSet},
@@ -52,31 +53,34 @@ pub(super) async fn open(settings: &Settings, handle: &Handle) -> Result<Fronten
     };
     let tunnels = Tunnels::new(handle.clone());
     let mut tasks = JoinSet::new();
-    tasks.spawn(tunnel::serve(handle.clone()));
-    tasks.spawn(tunnel::verify(tunnels.clone()));
+    tasks.spawn(tunnel::serve(handle.clone()).boxed());
+    tasks.spawn(tunnel::verify(tunnels.clone()).boxed());
     let mut gateways = Gateways {
         tunnels,
         clients: gateway::client_permits(),
         open: Vec::new(),
     };
     gateways.set(&config.frontends.gateway).await?;
-    tasks.spawn(async move {
-        let mut failure = None;
-        while is_due(&mut changes, failure.is_some()).await {
-            let config = changes.borrow_and_update().clone();
-            let result = gateways.set(&config.frontends.gateway).await;
-            let latest = result.err().map(|error| error.to_string());
-            if let Some(error) = latest.as_ref().filter(|_| latest != failure) {
-                let tellers = gateways.tunnels.handle().event_log();
-                tellers.record(
-                    Level::Warn,
-                    "life",
-                    format!("{error}; the node keeps retrying"),
-                );
+    tasks.spawn(
+        async move {
+            let mut failure = None;
+            while is_due(&mut changes, failure.is_some()).await {
+                let config = changes.borrow_and_update().clone();
+                let result = gateways.set(&config.frontends.gateway).await;
+                let latest = result.err().map(|error| error.to_string());
+                if let Some(error) = latest.as_ref().filter(|_| latest != failure) {
+                    let tellers = gateways.tunnels.handle().event_log();
+                    tellers.record(
+                        Level::Warn,
+                        "life",
+                        format!("{error}; the node keeps retrying"),
+                    );
+                }
+                failure = latest;
             }
-            failure = latest;
         }
-    });
+        .boxed(),
+    );
     Ok(Frontends {
         _names: names,
         _tasks: tasks,
@@ -121,7 +125,7 @@ impl Gateways {
         let listener = gateway::bind(gate).await?;
         let address = listener.local_addr()?;
         let (tunnels, clients) = (self.tunnels.clone(), Arc::clone(&self.clients));
-        let task = tokio::spawn(gateway::run(listener, gate.app.clone(), tunnels, clients));
+        let task = crate::task::spawn(gateway::run(listener, gate.app.clone(), tunnels, clients));
         self.open.push((gate.clone(), address, task));
         Ok(())
     }

@@ -64,7 +64,10 @@ pub(super) async fn start(
         }
     };
     let Some((listener, address)) = bound else {
-        return Ok((tokio::spawn(std::future::ready(())).abort_handle(), None));
+        return Ok((
+            crate::task::spawn(std::future::ready(())).abort_handle(),
+            None,
+        ));
     };
     tracing::info!("metrics at http://{address}/metrics");
     let is_local = address.ip().to_canonical().is_loopback();
@@ -77,7 +80,10 @@ pub(super) async fn start(
         is_local,
         series: Mutex::default(),
     });
-    Ok((tokio::spawn(server.accept(listener)).abort_handle(), page))
+    Ok((
+        crate::task::spawn(server.accept(listener)).abort_handle(),
+        page,
+    ))
 }
 
 async fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {

@@ -114,13 +114,13 @@ impl Server {
         };
         let (cleaned, limits) = (Arc::clone(&names), Arc::new(limits));
         let tasks = vec![
-            tokio::spawn(answer_datagrams(
+            crate::task::spawn(answer_datagrams(
                 udp,
                 Arc::clone(&names),
                 Arc::clone(&limits),
             )),
-            tokio::spawn(accept(tcp, names, limits)),
-            tokio::spawn(evict(cleaned)),
+            crate::task::spawn(accept(tcp, names, limits)),
+            crate::task::spawn(evict(cleaned)),
         ];
         Ok(Self { address, tasks })
     }
@@ -170,7 +170,7 @@ async fn answer_datagrams(socket: UdpSocket, names: Arc<Names>, limits: Arc<Limi
             continue;
         };
         let (socket, names) = (Arc::clone(&socket), Arc::clone(&names));
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let answer = resolve(&names, &request).await;
             if let Some(bytes) = answer::datagram(&request, &answer) {
                 reply(&socket, &bytes, from, names.handle.traffic()).await;
@@ -205,7 +205,7 @@ async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
             continue;
         };
         let (names, limits) = (Arc::clone(&names), Arc::clone(&limits));
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             // An error only means that the client disconnected.
             drop(serve_tcp(stream, from.ip(), &names, &limits).await);
             drop(permit);

@@ -175,7 +175,7 @@ impl Datagrams {
             outgoing,
             inbound,
         };
-        tokio::spawn(task.run());
+        crate::task::spawn(task.run());
         Some((Self { port, queue }, incoming))
     }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use futures::FutureExt;
 use opus_apps::AppKind;
 use opus_fetch::Digest;
 use opus_ipc::serve::{About, Budget, Config, Peer, Server};
@@ -202,7 +203,7 @@ impl Lifecycle {
         let budget = Budget::new(UNSENT_BYTES_MAX);
         let server = Server::with(service, self.about.clone(), config, budget);
         let mut accepting = JoinSet::new();
-        accepting.spawn(accept(listener, server.clone(), pid, self.app.app.clone()));
+        accepting.spawn(accept(listener, server.clone(), pid, self.app.app.clone()).boxed());
         let mut readers = self.capture_output(&mut child);
         let outcome = self
             .watch(&mut child, (grant, slots_max), grants, workspace, &server)
@@ -264,11 +265,11 @@ impl Lifecycle {
         let clock = self.runner.clock();
         if let Some(output) = child.stdout.take() {
             let log = Arc::clone(&self.log);
-            readers.spawn(async move { log.follow(output, clock).await });
+            readers.spawn(async move { log.follow(output, clock).await }.boxed());
         }
         if let Some(errors) = child.stderr.take() {
             let log = Arc::clone(&self.log);
-            readers.spawn(async move { log.follow(errors, clock).await });
+            readers.spawn(async move { log.follow(errors, clock).await }.boxed());
         }
         readers
     }
@@ -425,7 +426,7 @@ async fn accept(listener: UnixListener, server: Server, pid: Option<i32>, app: S
             ..Peer::component(app.clone())
         };
         let server = server.clone();
-        tokio::spawn(async move { server.serve(stream, peer).await });
+        crate::task::spawn(async move { server.serve(stream, peer).await });
     }
 }
 

@@ -67,7 +67,7 @@ impl Runner {
     /// Removes the files that a killed node left, and runs the components that the owner approves.
     /// The task ends after [`Runner::stop`], when no component is left.
     pub fn start(&self, service: NodeService, about: About) -> JoinHandle<()> {
-        tokio::spawn(Supervisor::new(self.clone(), service, about).run())
+        crate::task::spawn(Supervisor::new(self.clone(), service, about).run())
     }
 }
 
@@ -222,7 +222,7 @@ impl Supervisor {
                 about: self.about.clone(),
             };
             let (grant, granted) = watch::channel(Some(grant));
-            let lifecycle = tokio::spawn(lifecycle.supervise(granted));
+            let lifecycle = crate::task::spawn(lifecycle.supervise(granted));
             self.tenants.insert(overlay, Tenant { grant, lifecycle });
         }
     }

@@ -74,7 +74,7 @@ impl Handle {
     pub fn order(&self, order: impl FnOnce(&mut Core) + Send + 'static) {
         if let Err(mpsc::error::TrySendError::Full(ask)) = self.requests.try_send(Box::new(order)) {
             let requests = self.requests.clone();
-            tokio::spawn(async move { drop(requests.send(ask).await) });
+            crate::task::spawn(async move { drop(requests.send(ask).await) });
         }
     }
 

@@ -129,7 +129,7 @@ async fn register(
     attachments.insert(att, attachment);
     let (weak_ctx, weak_attachments) = (Arc::downgrade(ctx), Arc::downgrade(attachments));
     let program = Arc::clone(conn);
-    let watcher = tokio::spawn(async move {
+    let watcher = crate::task::spawn(async move {
         let ended = attached.ended.await;
         let (Ok(why), Some(ctx), Some(attachments)) =
             (ended, weak_ctx.upgrade(), weak_attachments.upgrade())

@@ -86,7 +86,7 @@ fn run_in_order<T: Body>(
             KeyReply::Refused(refusal) => reply.err(refused(&refusal)),
             KeyReply::Busy => reply.err(busy("too many key changes are pending")),
             KeyReply::Pending(refusal) => {
-                tokio::spawn(async move { reply.err(await_refusal(refusal).await) });
+                crate::task::spawn(async move { reply.err(await_refusal(refusal).await) });
             }
         }
     });

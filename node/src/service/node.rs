@@ -86,7 +86,7 @@ pub(super) fn set_log_filter(ctx: &Arc<ServiceCtx>, params: &NodeLogSet) -> Resu
     })?;
     if let Some(ms) = params.for_ms {
         let weak_ctx = Arc::downgrade(ctx);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             if let (Err(why), Some(ctx)) = (log.set(&before), weak_ctx.upgrade()) {
                 let msg = format!("failed to restore the log filter {before:?}: {why}");

@@ -37,7 +37,7 @@ impl Outbox {
         let (jobs, mut queue) = mpsc::channel(OUTBOX_MAX);
         let (ended, mut end) = watch::channel(None::<String>);
         let data = Arc::clone(handle.data());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             while let Some(job) = queue.recv().await {
                 run(&data, overlay, job, &mut end).await;
             }

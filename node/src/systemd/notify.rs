@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use opus_ipc::message::{Status, Verdict};
 use sd_notify::NotifyState;
 use tokio::{
@@ -35,9 +36,9 @@ impl Notifier {
     pub fn start(service: NodeService, handle: Handle) -> Self {
         let mut tasks = JoinSet::new();
         let is_enabled = std::env::var_os("NOTIFY_SOCKET").is_some();
-        let status = is_enabled.then(|| tasks.spawn(report_status(service)));
+        let status = is_enabled.then(|| tasks.spawn(report_status(service).boxed()));
         if let Some(period) = sd_notify::watchdog_enabled().filter(|_| is_enabled) {
-            tasks.spawn(feed_watchdog(handle, period));
+            tasks.spawn(feed_watchdog(handle, period).boxed());
         }
         Self { tasks, status }
     }
@@ -54,9 +55,12 @@ impl Notifier {
             NotifyState::Status("draining"),
             NotifyState::ExtendTimeoutUsec(usec.unwrap_or(u32::MAX)),
         ];
-        self.tasks.spawn(async move {
-            drop(timeout(SEND_LIMIT, send(move || sd_notify::notify(&messages))).await);
-        });
+        self.tasks.spawn(
+            async move {
+                drop(timeout(SEND_LIMIT, send(move || sd_notify::notify(&messages))).await);
+            }
+            .boxed(),
+        );
     }
 }
 

@@ -109,7 +109,7 @@ mod tests {
         tokio::task::JoinHandle<io::Result<()>>,
     ) {
         let ((client, near), (far, program)) = (duplex(1 << 10), duplex(1 << 10));
-        (client, program, tokio::spawn(proxy(near, far)))
+        (client, program, crate::task::spawn(proxy(near, far)))
     }
 
     #[tokio::test(start_paused = true)]
@@ -140,7 +140,9 @@ mod tests {
             if ends {
                 client.shutdown().await.unwrap();
             }
-            tokio::spawn(async move { while program.write_all(&[1; 1 << 10]).await.is_ok() {} });
+            crate::task::spawn(
+                async move { while program.write_all(&[1; 1 << 10]).await.is_ok() {} },
+            );
             assert!(task.await.unwrap().is_err());
             let took = started.elapsed();
             assert!(limit / 2 <= took && took <= limit, "{ends}: {took:?}");

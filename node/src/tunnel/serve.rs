@@ -95,7 +95,7 @@ pub(crate) async fn serve(handle: Handle) {
             };
             let (handle, all) = (handle.clone(), Arc::clone(&all));
             let served = Arc::clone(&own.served);
-            tokio::spawn(async move {
+            crate::task::spawn(async move {
                 let permits = async {
                     Ok::<_, AcquireError>((served.acquire().await?, all.acquire().await?))
                 };
@@ -107,7 +107,7 @@ pub(crate) async fn serve(handle: Handle) {
                 drop(admitted);
             });
         };
-        let task = tokio::spawn(muxer::accept(socket, client)).abort_handle();
+        let task = crate::task::spawn(muxer::accept(socket, client)).abort_handle();
         inbound_tunnels.retain(|_, tunnel| !tunnel.task.is_finished() || !tunnel.quota.is_free());
         // A peer has one tunnel, so a new one replaces its broken predecessor.
         inbound_tunnels.insert(peer, InboundTunnel { task, quota });

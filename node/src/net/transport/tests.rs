@@ -35,7 +35,7 @@ async fn dial(policy: Policy, configured: bool, lists: Lists) -> Result<PeerId, 
     let accept = async {
         while let Some(event) = server.next().await {
             if let TransportEvent::Incoming { upgrade, .. } = event {
-                drop(tokio::spawn(upgrade));
+                drop(crate::task::spawn(upgrade));
             }
         }
     };
