@@ -163,7 +163,7 @@ mod tests {
             inside: Some(0.0),
             ..OverlayPriceSet::default()
         };
-        assert!(refused(&inside).starts_with("overlay.inside: 0.0 does not fit, must be"));
+        assert!(refused(&inside).starts_with("overlay.inside: 0.0 is invalid, must be"));
         let long = OverlayPriceSet {
             provider: Some("a".repeat(65)),
             ..OverlayPriceSet::default()

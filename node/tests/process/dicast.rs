@@ -117,7 +117,7 @@ async fn dicast_shows_the_hierarchy_and_rejects_unknown_keys() {
     let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.contains("  nodes    1, as of "), "{status}");
     for (line, expected) in [
-        ("dicast weather", "those of every node are nodes, "),
+        ("dicast weather", "the built-in keys are nodes, "),
         ("dicast 62", "no key 62 in this tree"),
         (
             "dicast --level 5",

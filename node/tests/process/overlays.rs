@@ -122,7 +122,7 @@ async fn reports_empty_overlay_list() {
     assert_eq!(text, "this node is not a member of any overlay\n");
     let none = bench.run("--socket n/s overlays film").await;
     assert_eq!(code(&none), 1);
-    assert!(errors(&none).contains("no member"), "{}", errors(&none));
+    assert!(errors(&none).contains("not a member"), "{}", errors(&none));
 }
 
 /// The response to `GET /metrics` at `port`, with the Host header `host`.

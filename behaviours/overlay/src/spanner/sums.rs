@@ -13,7 +13,7 @@ use crate::wire::{COVERED_MAX, RTT_US_MAX};
 const STRETCH_MILLI_MAX: u32 = 1_000_000;
 
 /// Totals for the spanner edges of a branch. Coverage and age are given by the enclosing
-/// [`crate::Sums`].
+/// [`crate::BranchSums`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeshSums {
     /// Number of edges whose end with the lower id is in the branch.

@@ -58,7 +58,7 @@ impl SharedClock {
     }
 }
 
-/// The contents of a [`crate::Message::Tried`].
+/// The contents of a [`crate::Message::LinkProbeReply`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProbeReply {
     pub(crate) newest: u32,

@@ -37,7 +37,7 @@ impl Forward {
     }
 
     /// Calls `count` with overlay, purpose and payload bytes for the data frames in `written`,
-    /// which [`Forward::poll_send`] or [`Forward::poll_stripes`] has just filled. Consecutive
+    /// which [`Forward::poll_send`] or [`Forward::poll_parallel`] has just filled. Consecutive
     /// frames of one flow are summed up.
     pub fn payloads(&self, mut written: &[u8], mut count: impl FnMut(OverlayId, Purpose, u64)) {
         let mut report = |(tag, bytes): (u64, u64)| {

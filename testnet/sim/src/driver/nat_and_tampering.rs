@@ -9,7 +9,8 @@ pub type Tamper<M> = fn(&mut M, &mut Rng);
 
 impl<H: Host> Driver<H> {
     /// Puts `node` behind a NAT: incoming dials are dropped and time out. Its outgoing connections
-    /// work in both directions. With [`super::Options::circuits`], it is reachable through relays.
+    /// work in both directions. With [`super::DriverOptions::circuits`], it is reachable through
+    /// relays.
     pub fn hide(&mut self, node: usize) {
         self.nodes[node].hidden = true;
     }
@@ -20,8 +21,8 @@ impl<H: Host> Driver<H> {
     }
 
     /// Applies `how` to each message that `node` sends from now on. With
-    /// [`super::Options::encode`], the receiver decodes the bytes and rejects malformed messages.
-    /// These do not count as defects of the sender.
+    /// [`super::DriverOptions::encode`], the receiver decodes the bytes and rejects malformed
+    /// messages. These do not count as defects of the sender.
     pub fn tamper(&mut self, node: usize, how: Tamper<H::Message>, rng: Rng) {
         self.tampers.insert(node, (how, rng));
     }

@@ -65,7 +65,7 @@ pub struct ExchangeCounts {
     pub silent: u64,
     /// Number of times that an agent corrected the holdings of a bidder.
     pub mended: u64,
-    /// By kind, in the order of [`opus_market::exchange::wire::Body`].
+    /// By kind, in the order of [`opus_market::exchange::wire::Payload`].
     pub kinds: [u64; 11],
 }
 
