@@ -52,8 +52,10 @@ fn rejects_sibling_dependency_even_in_tests() {
 }
 
 #[test]
-fn model_knows_nothing_of_ours() {
+fn model_depends_on_core_but_on_no_protocol() {
     let model = member("opus-model", "behaviours/model", &["opus-core"], &[], &[]);
+    assert!(broken(model).is_empty());
+    let model = member("opus-model", "behaviours/model", &["opus-probe"], &[], &[]);
     assert_eq!(broken(model)[0].0, "direction");
 }
 
