@@ -19,6 +19,9 @@ use crate::{
     id::NodeId,
 };
 
+/// Initial buffer size, which holds most messages without growing.
+const USUAL_BYTES: usize = 128;
+
 /// A value with a packed form.
 pub trait Pack: Sized {
     /// Appends the packed form.
@@ -72,7 +75,7 @@ macro_rules! packed {
 
 /// The packed form of `value`.
 pub fn to_bytes<T: Pack>(value: &T) -> Vec<u8> {
-    let mut writer = Writer::default();
+    let mut writer = Writer::with_capacity(USUAL_BYTES);
     value.pack(&mut writer);
     writer.bytes
 }
@@ -118,11 +121,13 @@ impl Writer {
     }
 
     /// Appends bytes without a length prefix.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     /// Appends a varint.
+    #[inline]
     pub fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.bytes.push((value & 0x7f) as u8 | 0x80);
@@ -208,6 +213,7 @@ impl<'a> Reader<'a> {
 macro_rules! unsigned {
     ($($type:ty),*) => {$(
         impl Pack for $type {
+            #[inline]
             fn pack(&self, to: &mut Writer) {
                 to.varint(u64::from(*self));
             }
@@ -225,6 +231,7 @@ unsigned!(u32, u64);
 /// Fixed width, because most `u16` values are parts of hashes, for which a varint needs three
 /// bytes.
 impl Pack for u16 {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         to.raw(&self.to_le_bytes());
     }
@@ -235,6 +242,7 @@ impl Pack for u16 {
 }
 
 impl Pack for u8 {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         to.bytes.push(*self);
     }
@@ -245,6 +253,7 @@ impl Pack for u8 {
 }
 
 impl Pack for i32 {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         let bits = (self << 1) ^ (self >> 31);
         to.varint(u64::from(bits.cast_unsigned()));
@@ -257,6 +266,7 @@ impl Pack for i32 {
 }
 
 impl Pack for bool {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         to.bytes.push(u8::from(*self));
     }
@@ -273,6 +283,7 @@ impl Pack for bool {
 macro_rules! float {
     ($($type:ty, $bytes:literal);*) => {$(
         impl Pack for $type {
+            #[inline]
             fn pack(&self, to: &mut Writer) {
                 to.raw(&self.to_le_bytes());
             }
@@ -292,6 +303,7 @@ macro_rules! float {
 float!(f32, 4; f64, 8);
 
 impl<const N: usize> Pack for [u8; N] {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         to.raw(self);
     }
@@ -305,6 +317,7 @@ impl<const N: usize> Pack for [u8; N] {
 }
 
 impl Pack for NodeId {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         self.0.pack(to);
     }
@@ -316,6 +329,7 @@ impl Pack for NodeId {
 
 /// Whole milliseconds, rounded up: an age never shrinks on the wire.
 impl Pack for Duration {
+    #[inline]
     fn pack(&self, to: &mut Writer) {
         let ms = self.as_micros().div_ceil(1_000);
         to.varint(u64::try_from(ms).unwrap_or(u64::MAX).min(MS_MAX));

@@ -43,6 +43,7 @@ impl Add<Duration> for Time {
     type Output = Self;
 
     /// Saturates at [`Time::MAX`], so that a duration from a peer cannot wrap.
+    #[inline]
     fn add(self, delay: Duration) -> Self {
         let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(micros))
@@ -52,6 +53,7 @@ impl Add<Duration> for Time {
 impl Sub for Time {
     type Output = Duration;
 
+    #[inline]
     fn sub(self, earlier: Self) -> Duration {
         self.since(earlier)
     }

@@ -16,6 +16,9 @@ pub struct Timers<K> {
     capacity: usize,
     at: FlatMap<K, Time>,
     queue: FlatMap<(Time, K), ()>,
+    /// The first entry of `queue`. Drivers read it after every input, and this copy saves them a
+    /// cache miss.
+    first: Option<(Time, K)>,
 }
 
 impl<K: Ord + Copy + Debug> Timers<K> {
@@ -25,6 +28,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
             capacity,
             at: FlatMap::new(),
             queue: FlatMap::new(),
+            first: None,
         }
     }
 
@@ -33,13 +37,15 @@ impl<K: Ord + Copy + Debug> Timers<K> {
     /// # Panics
     /// If the table is full. A peer must not be able to cause this.
     pub fn set(&mut self, key: K, at: Time) {
-        self.clear(key);
+        if let Some(before) = self.at.insert(key, at) {
+            self.queue.remove(&(before, key));
+        }
         assert!(
-            self.at.len() < self.capacity,
+            self.at.len() <= self.capacity,
             "timer table is full, cannot set {key:?}"
         );
-        self.at.insert(key, at);
         self.queue.insert((at, key), ());
+        self.first = self.queue.keys().next().copied();
     }
 
     /// Sets timer `key` to `at` unless it is due earlier already.
@@ -53,6 +59,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
     pub fn clear(&mut self, key: K) {
         if let Some(at) = self.at.remove(&key) {
             self.queue.remove(&(at, key));
+            self.first = self.queue.keys().next().copied();
         }
     }
 
@@ -63,7 +70,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
 
     /// Takes the earliest timer that is due at `now`; ties go to the smaller key.
     pub fn pop_due(&mut self, now: Time) -> Option<K> {
-        let (&(at, key), ()) = self.queue.first()?;
+        let (at, key) = self.first?;
         if at > now {
             return None;
         }
@@ -82,7 +89,7 @@ impl<K: Ord + Copy + Debug> Timers<K> {
 
     /// The earliest deadline. `name` maps its key to the reason.
     pub fn next(&self, name: impl Fn(K) -> &'static str) -> Option<Deadline> {
-        self.queue.first().map(|(&(at, key), ())| Deadline {
+        self.first.map(|(at, key)| Deadline {
             at,
             reason: name(key),
         })
@@ -103,6 +110,24 @@ mod tests {
         match key {
             Name::Tick => "tick",
             Name::Beat => "beat",
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn next_is_the_earliest_deadline(
+            steps in proptest::collection::vec((0..3_u8, 0..6_u8, 0..20_u64), 0..60),
+        ) {
+            let mut timers = Timers::new(6);
+            for (step, key, at) in steps {
+                match step {
+                    0 => timers.set(key, Time(at)),
+                    1 => timers.clear(key),
+                    _ => _ = timers.pop_due(Time(at)),
+                }
+                let earliest = (0..6).filter_map(|key| timers.get(key)).min();
+                proptest::prop_assert_eq!(timers.next(|_| "").map(|next| next.at), earliest);
+            }
         }
     }
 

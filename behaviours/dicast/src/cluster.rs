@@ -14,6 +14,8 @@ use opus_core::{
 };
 use opus_model::OptionalPosition;
 
+use crate::slot_map::{SetBits, SlotMap};
+
 mod entry;
 
 pub use self::entry::{EntryStatus, MemberEntry};
@@ -27,13 +29,8 @@ pub const DEPUTIES: usize = 3;
 /// Initial buffer size for digests; most packed rosters are smaller.
 const DIGESTED_BYTES: usize = 2 << 10;
 
-// A roster has one bit per slot.
-const _: () = assert!(SLOTS_MAX <= 64);
-
-/// Iterates over all slot numbers.
-fn slots() -> impl DoubleEndedIterator<Item = u8> {
-    0..u8::try_from(SLOTS_MAX).expect("slot numbers fit one byte")
-}
+/// Initial buffer size for a path, or for a view without its roster.
+const HEAD_BYTES: usize = 256;
 
 /// Maximum number of nodes that one member of a cluster at `level` can represent.
 pub(crate) fn nodes_max(level: u8) -> u32 {
@@ -42,28 +39,34 @@ pub(crate) fn nodes_max(level: u8) -> u32 {
 }
 
 /// The member entries of a cluster, by slot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub struct Roster {
-    /// Bitmap of the occupied slots.
-    taken: u64,
-    /// Entries in slot order. Every node stores a roster, and a map would take 50 % more memory.
-    entries: Vec<MemberEntry>,
+    entries: SlotMap<MemberEntry>,
+    /// The last result of [`View::cached_digest`] in the lowest 16 bits, below a hash of the view's
+    /// other fields. Every change of the entries resets it to 0.
+    digested: u64,
+}
+
+impl PartialEq for Roster {
+    fn eq(&self, other: &Self) -> bool {
+        self.entries == other.entries
+    }
 }
 
 impl Roster {
     /// Number of members.
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.values().len()
     }
 
     /// Bitmap of the occupied slots.
     pub(crate) const fn taken(&self) -> u64 {
-        self.taken
+        self.entries.taken()
     }
 
     /// Whether the roster has no members.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.taken() == 0
     }
 
     /// Returns the occupied slots that are empty or hold another node in `after`.
@@ -75,37 +78,23 @@ impl Roster {
 
     /// Iterates over the entries in slot order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u8, &MemberEntry)> {
-        slots().filter_map(|slot| Some((slot, self.get(slot)?)))
+        self.entries.iter()
     }
 
     /// Returns the entry in `slot`.
     pub fn get(&self, slot: u8) -> Option<&MemberEntry> {
-        let at = self.position(slot).ok()?;
-        self.entries.get(at)
+        self.entries.get(slot)
     }
 
     /// Returns the entry in `slot` mutably.
     pub fn get_mut(&mut self, slot: u8) -> Option<&mut MemberEntry> {
-        let at = self.position(slot).ok()?;
-        self.entries.get_mut(at)
-    }
-
-    /// Returns the list index of `slot`, or its insertion point.
-    fn position(&self, slot: u8) -> Result<usize, usize> {
-        let bit = 1_u64.checked_shl(u32::from(slot)).unwrap_or(0);
-        let below = self.taken & bit.wrapping_sub(1);
-        let at = below.count_ones() as usize;
-        if self.taken & bit == 0 {
-            Err(at)
-        } else {
-            Ok(at)
-        }
+        self.digested = 0;
+        self.entries.get_mut(slot)
     }
 
     /// Returns the lowest slot whose entry matches.
     fn place(&self, is_it: impl Fn(&MemberEntry) -> bool) -> Option<u8> {
-        let at = self.entries.iter().position(is_it)?;
-        slots().find(|&slot| self.position(slot) == Ok(at))
+        self.iter().find(|(_, entry)| is_it(entry)).map(|it| it.0)
     }
 
     /// Returns the slot of node `id`.
@@ -135,7 +124,7 @@ impl Roster {
 
     /// Like [`Roster::add`], but uses a `reserved` slot only if no other is free.
     pub fn add_sparing(&mut self, entry: MemberEntry, reserved: impl Fn(u8) -> bool) -> Option<u8> {
-        let free = slots().filter(|&slot| self.position(slot).is_err());
+        let free = SetBits(!self.taken()).filter(|&slot| usize::from(slot) < SLOTS_MAX);
         let slot = free.min_by_key(|&slot| (reserved(slot), slot))?;
         self.put(slot, entry);
         Some(slot)
@@ -143,25 +132,14 @@ impl Roster {
 
     /// Puts an entry into the given slot. Slots from [`SLOTS_MAX`] on are ignored.
     pub fn put(&mut self, slot: u8, entry: MemberEntry) {
-        if usize::from(slot) >= SLOTS_MAX {
-            return;
-        }
-        match self.position(slot) {
-            Ok(at) => self.entries[at] = entry,
-            Err(at) => {
-                // Joins are rare and every member stores this list, so it has no spare capacity.
-                self.entries.reserve_exact(1);
-                self.entries.insert(at, entry);
-                self.taken |= 1 << slot;
-            }
-        }
+        self.digested = 0;
+        self.entries.insert(slot, entry);
     }
 
     /// Removes and returns the entry in `slot`.
     pub fn remove(&mut self, slot: u8) -> Option<MemberEntry> {
-        let at = self.position(slot).ok()?;
-        self.taken &= !(1 << slot);
-        Some(self.entries.remove(at))
+        self.digested = 0;
+        self.entries.remove(slot)
     }
 
     /// Keeps only the highest slot of each node. A member's copy can list a node twice after late
@@ -184,22 +162,21 @@ impl Roster {
 
 impl FromIterator<(u8, MemberEntry)> for Roster {
     fn from_iter<I: IntoIterator<Item = (u8, MemberEntry)>>(entries: I) -> Self {
-        let mut roster = Self::default();
-        let entries = entries.into_iter();
-        roster
-            .entries
-            .reserve_exact(entries.size_hint().0.min(SLOTS_MAX));
-        for (slot, entry) in entries {
-            roster.put(slot, entry);
+        Self {
+            entries: entries.into_iter().collect(),
+            digested: 0,
         }
-        roster
     }
 }
 
 impl Pack for Roster {
     fn pack(&self, to: &mut Writer) {
-        let entries = self.iter().map(|(slot, entry)| (slot, entry.clone()));
-        Few::<_, SLOTS_MAX>(entries.collect()).pack(to);
+        // The layout of a `Few`, without a copy of the entries.
+        to.varint(self.len() as u64);
+        for (slot, entry) in self.iter() {
+            slot.pack(to);
+            entry.pack(to);
+        }
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -242,13 +219,31 @@ impl View {
     /// Returns a 16-bit digest that very likely differs between different views.
     pub fn digest(&self) -> u16 {
         digest(|to| {
-            self.cluster.pack(to);
-            self.agent.pack(to);
-            self.deputies.pack(to);
+            self.note_head(to);
             for (slot, entry) in self.roster.iter() {
                 entry.note(slot, to);
             }
         })
+    }
+
+    /// Returns [`View::digest`], but reads the entries only if the view may have changed since the
+    /// last call. Members need the digest for every agent heartbeat.
+    pub(crate) fn cached_digest(&mut self) -> u16 {
+        // One bit is always set, so that the hash differs from a reset cache.
+        let head = hash(HEAD_BYTES, |to| self.note_head(to)) & !0xffff | 0x1_0000;
+        if self.roster.digested & !0xffff != head {
+            self.roster.digested = head | u64::from(self.digest());
+        }
+        let digest = u16::try_from(self.roster.digested & 0xffff).expect("16 bits are left");
+        debug_assert_eq!(digest, self.digest(), "the cached digest is outdated");
+        digest
+    }
+
+    /// Writes the fields that the digest covers, apart from the roster.
+    fn note_head(&self, to: &mut Writer) {
+        self.cluster.pack(to);
+        self.agent.pack(to);
+        self.deputies.pack(to);
     }
 
     /// Returns the rank of `slot` among the deputies, from 0.
@@ -306,7 +301,7 @@ pub type Path = Few<Ancestor, { LEVELS_MAX as usize }>;
 /// Returns a 16-bit digest of a path. It covers only the parent's deputies, which handle claims for
 /// a lost agent's role. Covering the root's deputies would send each change to all nodes.
 pub fn path_digest(path: &Path) -> u16 {
-    digest(|to| {
+    shortened(hash(HEAD_BYTES, |to| {
         let Few(ancestors) = path;
         for ancestor in ancestors {
             ancestor.cluster.pack(to);
@@ -315,24 +310,31 @@ pub fn path_digest(path: &Path) -> u16 {
         for deputy in ancestors.iter().take(1).flat_map(|it| &it.deputies.0) {
             deputy.id.pack(to);
         }
-    })
+    }))
 }
 
-/// Hashes packed values eight bytes at a time. It detects differences but not forgeries, and must
-/// be cheap: each member digests its view every second.
+/// Returns 16 bits of the [`hash`] of packed values.
 pub(crate) fn digest(write: impl FnOnce(&mut Writer)) -> u16 {
-    let mut writer = Writer::with_capacity(DIGESTED_BYTES);
+    shortened(hash(DIGESTED_BYTES, write))
+}
+
+/// Hashes about `bytes` of packed values, eight bytes at a time. It detects differences but not
+/// forgeries.
+fn hash(bytes: usize, write: impl FnOnce(&mut Writer)) -> u64 {
+    let mut writer = Writer::with_capacity(bytes);
     write(&mut writer);
-    let (send_times, rest) = writer.as_bytes().as_chunks::<8>();
+    let (words, rest) = writer.as_bytes().as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
-    let send_times = send_times.iter().chain([&last]);
     let mix = |hash: u64, word: &[u8; 8]| {
         let mixed = hash.rotate_left(23) ^ u64::from_le_bytes(*word);
         mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     };
-    let whole = send_times.fold(writer.len() as u64, mix);
-    u16::try_from(whole >> 48).expect("16 bits are left")
+    mix(words.iter().fold(writer.len() as u64, mix), &last)
+}
+
+fn shortened(hash: u64) -> u16 {
+    u16::try_from(hash >> 48).expect("16 bits are left")
 }
 
 #[cfg(test)]
@@ -399,6 +401,32 @@ pub(crate) mod tests {
         assert_eq!(view.digest(), before);
         view.roster.get_mut(1).unwrap().incarnation = 2;
         assert_ne!(view.digest(), before);
+    }
+
+    #[test]
+    fn cached_digest_follows_every_change() {
+        let mut view = View {
+            cluster: ClusterRef { id: 1, epoch: 1 },
+            level: 1,
+            agent: Contact::bare(NodeId::from_index(0)),
+            deputies: Few(vec![1]),
+            roster: [(0, entry(0)), (1, entry(1))].into_iter().collect(),
+        };
+        let changes: [fn(&mut View); 7] = [
+            |view| view.cluster.epoch = 2,
+            |view| view.agent = Contact::bare(NodeId::from_index(1)),
+            |view| view.deputies = Few(vec![0]),
+            |view| view.roster.put(1, entry(7)),
+            |view| _ = view.roster.add(entry(8)),
+            |view| _ = view.roster.remove(0),
+            |view| view.roster.get_mut(1).unwrap().incarnation = 2,
+        ];
+        for change in changes {
+            let before = view.cached_digest();
+            change(&mut view);
+            assert_ne!(view.cached_digest(), before);
+            assert_eq!(view.cached_digest(), view.digest());
+        }
     }
 
     #[test]

@@ -13,8 +13,9 @@ use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time};
 
 use crate::{
     aggregate::{Departure, Grants, KeyId, KeySpec, Occupant, Record, Slots, SnapshotLog, Term},
-    cluster::{MemberEntry, Roster, SLOTS_MAX, View, nodes_max},
+    cluster::{MemberEntry, SLOTS_MAX, View, nodes_max},
     keys::Keys,
+    slot_map::{SetBits, SlotMap},
 };
 
 mod adjustments;
@@ -23,10 +24,10 @@ mod published;
 mod transit;
 mod uplink;
 
-use self::published::Published;
 pub use self::transit::Echo;
 pub(crate) use self::{
     inbox::{Ages, Inbox},
+    published::Published,
     transit::SendTimes,
     uplink::Uplink,
 };
@@ -71,7 +72,7 @@ pub(crate) struct Collector {
     /// The cluster to which the terms refer.
     of: ClusterRef,
     epoch: u32,
-    occupants: BTreeMap<u8, Occupancy>,
+    occupants: SlotMap<Occupancy>,
     doubles: BTreeMap<u8, (Time, u64)>,
     /// Slots that count as missing until the given time.
     held: BTreeMap<u8, Time>,
@@ -135,7 +136,7 @@ impl Collector {
             grants: Grants::default(),
             of: view.cluster,
             epoch: 1,
-            occupants: BTreeMap::new(),
+            occupants: SlotMap::default(),
             doubles: BTreeMap::new(),
             held: BTreeMap::new(),
             inherited: (0, now),
@@ -155,7 +156,7 @@ impl Collector {
 
     /// Resets a slot and discards its earlier reports.
     pub(crate) fn restart(&mut self, now: Time, slot: u8, view: &View) {
-        self.occupants.remove(&slot);
+        self.occupants.remove(slot);
         self.sync(now, view);
     }
 
@@ -176,27 +177,18 @@ impl Collector {
             self.of = view.cluster;
             self.epoch += 1;
         }
-        let entries: BTreeMap<u8, Occupancy> = occupants_of(&view.roster);
-        let gone: Vec<u8> = self
-            .occupants
-            .keys()
-            .copied()
-            .filter(|slot| !entries.contains_key(slot))
-            .collect();
-        for slot in gone {
-            self.occupants.remove(&slot);
+        for slot in SetBits(self.occupants.taken() & !view.roster.taken()) {
+            self.occupants.remove(slot);
             if !self.absorbed.contains_key(&slot) {
                 self.vacate(now, slot, Departure::Left);
             }
         }
-        for (slot, occupancy) in entries {
-            let before = self.occupants.insert(slot, occupancy);
-            if before == Some(occupancy) {
+        for (slot, entry) in view.roster.iter() {
+            let occupancy = Occupancy::of(entry);
+            if self.occupants.get(slot) == Some(&occupancy) {
                 continue;
             }
-            let Some(entry) = view.roster.get(slot) else {
-                continue;
-            };
+            self.occupants.insert(slot, occupancy);
             if self.absorbed.remove(&slot).is_some() {
                 self.vacate(now, slot, Departure::Lost);
             }
@@ -243,7 +235,7 @@ impl Collector {
     /// Counts the slot's nodes as missing, because they may be alive. Call before removing the
     /// member.
     pub(crate) fn lose(&mut self, now: Time, slot: u8) {
-        if self.occupants.remove(&slot).is_some() {
+        if self.occupants.remove(slot).is_some() {
             self.vacate(now, slot, Departure::Lost);
         }
     }
@@ -268,7 +260,7 @@ impl Collector {
     /// Keeps counting a merged child until the absorbing sibling reports its nodes. Call before
     /// removing the member.
     pub(crate) fn mark_absorbed(&mut self, now: Time, slot: u8) {
-        if self.occupants.contains_key(&slot) {
+        if self.occupants.get(slot).is_some() {
             // Only this slot counts them.
             self.doubles.remove(&slot);
             self.slots.suspect_double(slot, 0);
@@ -389,13 +381,6 @@ impl Collector {
 fn stale(level: u8) -> Duration {
     let levels = usize::from(level.clamp(1, LEVELS_MAX));
     STALE[levels - 1]
-}
-
-fn occupants_of(roster: &Roster) -> BTreeMap<u8, Occupancy> {
-    roster
-        .iter()
-        .map(|(slot, entry)| (slot, Occupancy::of(entry)))
-        .collect()
 }
 
 /// Removes the expired entries and returns their slots.

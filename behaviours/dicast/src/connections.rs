@@ -93,6 +93,9 @@ impl Connections {
 
     /// Whether exactly these peers are the permanent connections.
     pub(crate) fn keeps(&self, mut peers: impl Iterator<Item = NodeId> + Clone) -> bool {
+        if peers.clone().eq(self.kept.iter().copied()) {
+            return true;
+        }
         let named = |kept: &NodeId| peers.clone().any(|peer| peer == *kept);
         self.kept.iter().all(named) && peers.all(|peer| self.kept.contains(&peer))
     }

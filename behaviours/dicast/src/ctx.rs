@@ -36,7 +36,7 @@ pub(crate) struct Ctx {
     pub(crate) rng: Draws,
     pub(crate) timers: Timers<Timer>,
     /// The outputs of one input; the driver drains them before the next.
-    outputs: VecDeque<Output<Message, Event>>,
+    outputs: VecDeque<Output<Box<Message>, Event>>,
     /// Messages to this node itself: an agent is an ordinary member of its level-1 cluster.
     loopback: VecDeque<Message>,
     pub(crate) links: Connections,
@@ -131,7 +131,7 @@ impl Ctx {
     }
 
     /// Takes the next output.
-    pub(crate) fn poll_output(&mut self) -> Option<Output<Message, Event>> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output<Box<Message>, Event>> {
         let output = self.outputs.pop_front();
         if output.is_none() {
             // Most nodes send one or two messages per second, so release the capacity of a burst.
@@ -158,10 +158,15 @@ impl Ctx {
                 LinkAction::Send(to, message) => Output::Send {
                     to,
                     lane: lane(&message),
-                    message: *message,
+                    message,
                 },
             });
         }
+    }
+
+    /// Whether this node has sent itself a message that it has not handled yet.
+    pub(crate) fn has_loopback(&self) -> bool {
+        !self.loopback.is_empty()
     }
 
     pub(crate) fn penalise(&mut self, peer: NodeId, offence: Offence) {

@@ -28,14 +28,19 @@ pub(crate) fn rank(
     may: impl Fn(&MemberEntry) -> bool,
 ) -> Vec<u8> {
     let own = label::common(roster).is_some();
-    let candidates = || roster.iter().filter(|(_, entry)| may(entry));
-    let any_fit = candidates().any(|(_, entry)| entry.flags().fit);
-    let mut ranked: Vec<_> = candidates()
-        .filter(|(_, entry)| entry.flags().fit || !any_fit)
-        .map(|(slot, entry)| {
+    let any_fit = roster
+        .iter()
+        .any(|(_, entry)| may(entry) && entry.flags().fit);
+    let sums_us = OptionalPosition::estimate_sums_us(roster.iter().map(|(_, entry)| entry.place));
+    let mut ranked: Vec<_> = roster
+        .iter()
+        .zip(sums_us)
+        .filter(|((_, entry), _)| may(entry) && (entry.flags().fit || !any_fit))
+        .map(|((slot, entry), sum_us)| {
             let proven = u64::from(entry.status.up_s) >= proven.as_secs();
             let goes = !own && entry.flags().label.is_some();
-            let key = (Reverse(proven), goes, mean_us(roster, entry), entry.id());
+            let mean_us = sum_us / roster.len() as u64;
+            let key = (Reverse(proven), goes, mean_us, entry.id());
             (key, slot)
         })
         .collect();
@@ -287,7 +292,7 @@ pub(crate) fn nearest<'a>(
     max: usize,
 ) -> Vec<(Contact, OptionalPosition)> {
     let mut entries: Vec<_> = entries.collect();
-    entries.sort_by_key(|(slot, entry)| (entry.place.estimate_us(place), *slot));
+    entries.sort_by_cached_key(|(slot, entry)| (entry.place.estimate_us(place), *slot));
     let named = entries.into_iter().take(max);
     named
         .map(|(_, entry)| (entry.contact.clone(), entry.place))
@@ -301,16 +306,17 @@ pub(crate) fn spread<'a>(
     from: usize,
     max: usize,
 ) -> Vec<(Contact, OptionalPosition)> {
-    let mut left: Vec<&MemberEntry> = entries.map(|(_, entry)| entry).collect();
+    // Each member has its distance to the nearest chosen one.
+    let mut left: Vec<(&MemberEntry, u32)> = entries.map(|(_, entry)| (entry, u32::MAX)).collect();
     let mut chosen: Vec<&MemberEntry> = Vec::new();
     let mut next = (!left.is_empty()).then(|| from % left.len());
     while let Some(at) = next.filter(|_| chosen.len() < max) {
-        chosen.push(left.swap_remove(at));
-        let apart = |entry: &MemberEntry| {
-            let us = chosen.iter().map(|it| entry.place.estimate_us(it.place));
-            us.min()
-        };
-        next = (0..left.len()).max_by_key(|&at| apart(left[at]));
+        let (last, _) = left.swap_remove(at);
+        chosen.push(last);
+        for (entry, apart_us) in &mut left {
+            *apart_us = entry.place.estimate_us(last.place).min(*apart_us);
+        }
+        next = (0..left.len()).max_by_key(|&at| left[at].1);
     }
     let named = chosen.into_iter();
     named

@@ -97,6 +97,7 @@ mod membership;
 #[cfg(test)]
 mod misreport;
 mod requests;
+mod slot_map;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod timer;

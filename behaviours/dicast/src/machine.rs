@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use opus_core::{ClusterRef, Contact, NodeId, Rng, Time};
+use opus_core::{ClusterRef, Contact, NodeId, Output, Rng, Time};
 
 use crate::{
-    Config,
+    Config, Event, Message,
     aggregate::{AggregateAnswer, KeyId, KeySpec},
     audit::Audits,
     cluster::{Ancestor, View},
@@ -42,7 +42,7 @@ pub struct Dicast {
     directory: RootPublisher,
     key_sync: KeySync,
     audits: Audits,
-    /// The root in the last [`Event::RootChanged`](crate::Event::RootChanged).
+    /// The root in the last [`Event::RootChanged`].
     announced_root: Option<ClusterRef>,
 }
 
@@ -67,6 +67,12 @@ impl Dicast {
             audits: Audits::default(),
             announced_root: None,
         }
+    }
+
+    /// Like [`Machine::poll_output`](opus_core::Machine::poll_output), for a caller that would box
+    /// the message again.
+    pub fn poll_boxed_output(&mut self) -> Option<Output<Box<Message>, Event>> {
+        self.ctx.poll_output()
     }
 
     /// Returns this node's id.

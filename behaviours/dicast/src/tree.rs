@@ -11,6 +11,7 @@ use self::{
 };
 use crate::{
     cluster::{Ancestor, View},
+    slot_map::SetBits,
     wire::RoleTransfer,
 };
 
@@ -181,10 +182,12 @@ impl TreePosition {
     }
 
     /// Returns the levels at which this node is a member.
-    pub(crate) fn membership_levels(&self) -> Vec<u8> {
-        let leaf = self.leaf.iter().map(|_| 1);
-        let above = self.roles.iter().filter(|(_, role)| role.up.is_some());
-        leaf.chain(above.map(|(level, _)| level + 1)).collect()
+    pub(crate) fn membership_levels(&self) -> SetBits {
+        let mut levels = u64::from(self.leaf.is_some()) << 1;
+        for (level, role) in &self.roles {
+            levels |= u64::from(role.up.is_some()) << (level + 1);
+        }
+        SetBits(levels)
     }
 
     /// Returns the level at which this node is a member of the cluster with this tag and agent.
@@ -193,7 +196,7 @@ impl TreePosition {
             let view = self.membership(*level).map(|m| &m.view);
             view.is_some_and(|view| view.cluster.tag() == tag && view.agent.id == agent)
         };
-        self.membership_levels().into_iter().find(is_it)
+        self.membership_levels().find(is_it)
     }
 
     /// Returns the level of the role whose cluster has this tag.
@@ -220,7 +223,7 @@ impl TreePosition {
             let cluster = self.membership(*level).map(|m| m.view.cluster);
             cluster.is_some_and(|cluster| cluster.id == id)
         };
-        self.membership_levels().into_iter().find(is_it)
+        self.membership_levels().find(is_it)
     }
 
     /// Returns the level and slot of a child cluster, by its current name or its name before the
@@ -232,7 +235,7 @@ impl TreePosition {
                 let mut children = role.children.iter();
                 children.find(|(_, child)| child.before == Some(cluster))
             };
-            let slot = by_name.or_else(|| before().map(|(&slot, _)| slot))?;
+            let slot = by_name.or_else(|| before().map(|(slot, _)| slot))?;
             Some((level, slot))
         })
     }
@@ -265,13 +268,13 @@ impl TreePosition {
     /// Whether the member in `slot` is under suspicion.
     pub(crate) fn is_suspected(&self, level: u8, slot: u8) -> bool {
         let role = self.roles.get(&level);
-        let child = role.and_then(|role| role.children.get(&slot));
+        let child = role.and_then(|role| role.children.get(slot));
         child.is_some_and(|child| child.suspicion.is_some())
     }
 
     /// Whether `about` is an agent of this node and failed to answer its pings.
     pub(crate) fn is_silent_agent(&self, about: NodeId) -> bool {
-        let levels = self.membership_levels().into_iter();
+        let levels = self.membership_levels();
         let mut memberships = levels.filter_map(|level| self.membership(level));
         memberships.any(|it| {
             let silent = matches!(
@@ -284,21 +287,21 @@ impl TreePosition {
 
     /// Whether `peer` is a member or the agent of one of this node's clusters.
     pub(crate) fn shares_cluster_with(&self, peer: NodeId) -> bool {
-        let levels = self.membership_levels().into_iter();
+        let levels = self.membership_levels();
         let mut memberships = levels.filter_map(|level| self.membership(level));
         let mut roles = self.roles.values();
         memberships.any(|it| it.knows(peer)) || roles.any(|it| it.view.roster.find(peer).is_some())
     }
 
     pub(crate) fn has_agent(&self, id: NodeId) -> bool {
-        let levels = self.membership_levels().into_iter();
+        let levels = self.membership_levels();
         let mut memberships = levels.filter_map(|level| self.membership(level));
         memberships.any(|membership| membership.view.agent.id == id)
     }
 
     /// Returns this node's agents and members.
     pub(crate) fn neighbours(&self) -> Vec<NodeId> {
-        let levels = self.membership_levels().into_iter();
+        let levels = self.membership_levels();
         let agents = levels.filter_map(|level| Some(self.membership(level)?.view.agent.id));
         let memberships = self.roles.values().flat_map(|role| role.view.roster.iter());
         let mut ids: Vec<NodeId> = agents

@@ -93,9 +93,9 @@ impl Coordinate {
     }
 
     /// Estimated round-trip time to `peer` in milliseconds; positive, symmetric.
+    #[inline]
     pub fn estimate_ms(&self, peer: &Self) -> f64 {
-        let (_, distance) = self.away_from(peer);
-        distance + self.heights_ms(peer)
+        length(self.offset_from(peer)) + self.heights_ms(peer)
     }
 
     /// The coordinate after measuring a round trip of `rtt_ms` to a node at `peer`.
@@ -135,13 +135,7 @@ impl Coordinate {
 
     /// The unit vector from `peer` to here and the distance of both points; zero vector if equal.
     pub(crate) fn away_from(&self, peer: &Self) -> ([f64; DIMENSIONS], f64) {
-        let mut away = [0.0; DIMENSIONS];
-        for (away, (own, theirs)) in away
-            .iter_mut()
-            .zip(self.position_ms.into_iter().zip(peer.position_ms))
-        {
-            *away = f64::from(own) - f64::from(theirs);
-        }
+        let away = self.offset_from(peer);
         let distance = length(away);
         if distance > 0.0 {
             (away.map(|x| x / distance), distance)
@@ -150,6 +144,14 @@ impl Coordinate {
         }
     }
 
+    #[inline]
+    fn offset_from(&self, peer: &Self) -> [f64; DIMENSIONS] {
+        std::array::from_fn(|axis| {
+            f64::from(self.position_ms[axis]) - f64::from(peer.position_ms[axis])
+        })
+    }
+
+    #[inline]
     fn heights_ms(&self, peer: &Self) -> f64 {
         f64::from(self.height_ms) + f64::from(peer.height_ms)
     }
@@ -168,6 +170,7 @@ pub(crate) fn unit(direction: [f32; DIMENSIONS]) -> [f64; DIMENSIONS] {
     }
 }
 
+#[inline]
 fn length(vector: [f64; DIMENSIONS]) -> f64 {
     vector.iter().map(|x| x * x).sum::<f64>().sqrt()
 }

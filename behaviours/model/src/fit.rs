@@ -122,24 +122,31 @@ impl Coordinate {
 impl Samples<'_> {
     /// Takes `steps` steps from `start`, with the damping `damping`.
     fn walk(&self, start: Coordinate, steps: usize, damping: f64) -> Coordinate {
-        (0..steps).fold(start, |at, _| self.step(&at, damping))
+        let mut at = (start, self.cost(&start));
+        for _ in 0..steps {
+            // A step that fails would fail again from the same point.
+            let Some(next) = self.step(at, damping) else {
+                break;
+            };
+            at = next;
+        }
+        at.0
     }
 
-    /// One Gauss-Newton step with line search.
-    fn step(&self, at: &Coordinate, damping: f64) -> Coordinate {
-        let Some(step) = solved(self.equations(at, damping)) else {
-            return *at;
-        };
+    /// One Gauss-Newton step with line search, from a coordinate with its cost to one with a lower
+    /// cost.
+    fn step(&self, (at, before): (Coordinate, f64), damping: f64) -> Option<(Coordinate, f64)> {
+        let step = solved(self.equations(&at, damping))?;
         let mut step = step.map(|ms| ms.clamp(-STEP_MS_MAX, STEP_MS_MAX));
-        let before = self.cost(at);
         for _ in 0..LENGTHS {
-            let next = moved(at, step);
-            if self.cost(&next) < before {
-                return next;
+            let next = moved(&at, step);
+            let cost = self.cost(&next);
+            if cost < before {
+                return Some((next, cost));
             }
             step = step.map(|ms| ms / 2.0);
         }
-        *at
+        None
     }
 
     /// The objective: the Huber loss plus the height regularisation.

@@ -5,7 +5,7 @@ use opus_core::{
     pack::{Pack, Reader, Writer},
 };
 
-use crate::Position;
+use crate::{Coordinate, Position, position::estimate_us};
 
 /// An optional network coordinate, clamped when unpacked. Takes only 20 bytes, because each member
 /// stores one for every other member.
@@ -50,6 +50,25 @@ impl OptionalPosition {
             (Some(one), Some(other)) => one.estimate_us(other),
             _ => UNKNOWN_US,
         }
+    }
+
+    /// For each of `places`, the sum of [`Self::estimate_us`] to all of them, including itself.
+    /// Each position is converted once, and each pair is estimated once.
+    pub fn estimate_sums_us(places: impl Iterator<Item = Self>) -> Vec<u64> {
+        let coordinates = places.map(|place| place.position().map(Coordinate::from));
+        let coordinates: Vec<_> = coordinates.collect();
+        let mut sums = vec![0; coordinates.len()];
+        for (at, one) in coordinates.iter().enumerate() {
+            for (other_at, other) in coordinates[..=at].iter().enumerate() {
+                let pair = one.as_ref().zip(other.as_ref());
+                let us = pair.map_or(UNKNOWN_US, |(one, other)| estimate_us(one, other));
+                sums[at] += u64::from(us);
+                if other_at != at {
+                    sums[other_at] += u64::from(us);
+                }
+            }
+        }
+        sums
     }
 
     /// Whether `now` is known and differs enough to be reported.
@@ -101,6 +120,27 @@ impl Pack for OptionalPosition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sums_equal_the_single_estimates() {
+        let at = |x_us, height| OptionalPosition::at(Position([x_us, 7, -x_us / 3], height, 10));
+        let places = [
+            at(0, 100),
+            OptionalPosition::default(),
+            at(-31_001, 900),
+            at(4_567, 100),
+        ];
+        let plain = places.map(|one| {
+            places
+                .iter()
+                .map(move |other| u64::from(one.estimate_us(*other)))
+                .sum::<u64>()
+        });
+        assert_eq!(
+            OptionalPosition::estimate_sums_us(places.into_iter()),
+            plain
+        );
+    }
 
     #[test]
     fn reports_only_moves_larger_than_jitter() {

@@ -25,15 +25,19 @@ impl Position {
     }
 
     /// Estimated round trip to `other`, microseconds.
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "an estimate is positive, and a cast from float saturates"
-    )]
     pub fn estimate_us(self, other: Self) -> u32 {
-        let estimate_ms = Coordinate::from(self).estimate_ms(&Coordinate::from(other));
-        (estimate_ms * 1e3) as u32
+        estimate_us(&self.into(), &other.into())
     }
+}
+
+/// Estimated round trip between two coordinates, microseconds.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "an estimate is positive, and a cast from float saturates"
+)]
+pub(crate) fn estimate_us(one: &Coordinate, other: &Coordinate) -> u32 {
+    (one.estimate_ms(other) * 1e3) as u32
 }
 
 impl From<Position> for Coordinate {

@@ -370,11 +370,13 @@ impl<E: Envelope> Node<E> {
     fn step_dicast(&mut self, now: Time, cell_changed: &mut bool) -> bool {
         use opus_dicast::Event;
         let dicast = self.machines.dicast.as_deref_mut();
-        let Some(output) = dicast.and_then(Dicast::poll_output) else {
+        let Some(output) = dicast.and_then(Dicast::poll_boxed_output) else {
             return false;
         };
-        let tag = |message| Message::Dicast(Box::new(message));
-        let Some(event) = self.outbox.forward(MachineSet::DICAST, output, tag) else {
+        let Some(event) = self
+            .outbox
+            .forward(MachineSet::DICAST, output, Message::Dicast)
+        else {
             return true;
         };
         if let Some(command) = wiring::from_dicast(&event) {

@@ -31,7 +31,7 @@ pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, l
     };
     let (mut suspects, mut pending) = (Vec::new(), Vec::new());
     for (slot, entry) in role.view.roster.iter() {
-        let Some(child) = role.children.get_mut(&slot) else {
+        let Some(child) = role.children.get_mut(slot) else {
             continue;
         };
         let timeout = health.stretch(child.timeout(silences));
@@ -72,7 +72,7 @@ fn ping_late_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u
         .iter()
         .filter(|(_, entry)| entry.id() != me)
     {
-        let child = role.children.get_mut(&slot);
+        let child = role.children.get_mut(slot);
         let Some(child) = child.filter(|child| child.suspicion.is_none()) else {
             continue;
         };
@@ -99,7 +99,7 @@ pub(crate) fn on_member_silent(
     slot: u8,
 ) {
     let role = ctx.tree.roles.get_mut(&level);
-    let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) else {
+    let Some(child) = role.and_then(|role| role.children.get_mut(slot)) else {
         return;
     };
     if let Some(suspicion) = &mut child.suspicion {
@@ -130,7 +130,7 @@ fn request_indirect_ping(ctx: &mut Ctx, requests: &mut Requests, now: Time, leve
         .children
         .iter()
         .filter(|(_, child)| now.since(child.last_received) < silence);
-    let active: Vec<u8> = active.map(|(&slot, _)| slot).collect();
+    let active: Vec<u8> = active.map(|(slot, _)| slot).collect();
     let witnesses = role.view.roster.iter().filter(|(other, entry)| {
         active.contains(other) && *other != slot && entry.id() != me && entry.id() != about.id
     });
@@ -143,7 +143,7 @@ fn request_indirect_ping(ctx: &mut Ctx, requests: &mut Requests, now: Time, leve
         return;
     }
     witnesses.sort_by_key(|(slot, _)| {
-        std::cmp::Reverse(role.children.get(slot).map(|child| child.last_received))
+        std::cmp::Reverse(role.children.get(*slot).map(|child| child.last_received))
     });
     witnesses.truncate(4);
     let chosen = ctx.rng.random_range(0..witnesses.len());
@@ -167,7 +167,7 @@ pub(crate) fn retry_indirect_ping(
 ) {
     let late = ctx.config.heartbeat + ctx.config.liveness.grace;
     let role = ctx.tree.roles.get(&level);
-    let child = role.and_then(|role| role.children.get(&slot));
+    let child = role.and_then(|role| role.children.get(slot));
     if child.is_some_and(|child| now.since(child.last_alive()) > late) {
         request_indirect_ping(ctx, requests, now, level, slot);
     }
@@ -176,7 +176,7 @@ pub(crate) fn retry_indirect_ping(
 /// Notes that no other member reaches the member in `slot` either.
 pub(crate) fn confirm_silence(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let role = ctx.tree.roles.get_mut(&level);
-    let child = role.and_then(|role| role.children.get_mut(&slot));
+    let child = role.and_then(|role| role.children.get_mut(slot));
     if let Some(suspicion) = child.and_then(|child| child.suspicion.as_mut()) {
         suspicion.confirmed = true;
     }
@@ -188,7 +188,7 @@ pub(crate) fn confirm_silence(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
 pub(crate) fn on_late_pong(ctx: &mut Ctx, now: Time, from: NodeId) {
     let suspect = ctx.tree.roles.iter().find_map(|(&level, role)| {
         let slot = role.view.roster.find(from)?;
-        let suspicion = role.children.get(&slot)?.suspicion;
+        let suspicion = role.children.get(slot)?.suspicion;
         suspicion.map(|_| (level, slot))
     });
     if let Some((level, slot)) = suspect {
@@ -202,7 +202,7 @@ pub(crate) fn on_member_alive(ctx: &mut Ctx, now: Time, level: u8, slot: u8, to_
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(child) = role.children.get_mut(&slot) else {
+    let Some(child) = role.children.get_mut(slot) else {
         return;
     };
     if child.suspicion.is_none() {
@@ -232,7 +232,7 @@ fn try_evict(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(child) = role.children.get_mut(&slot) else {
+    let Some(child) = role.children.get_mut(slot) else {
         return;
     };
     let suspicion = child.suspicion;
@@ -265,9 +265,9 @@ fn try_evict(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
 /// Advances all suspicions and pings late members.
 pub(crate) fn on_silence_timer(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
     let role = ctx.tree.roles.get(&level);
-    let children = role.into_iter().flat_map(|role| &role.children);
+    let children = role.into_iter().flat_map(|role| role.children.iter());
     let pending = children.filter(|(_, child)| child.suspicion.is_some());
-    let pending: Vec<u8> = pending.map(|(slot, _)| *slot).collect();
+    let pending: Vec<u8> = pending.map(|(slot, _)| slot).collect();
     for slot in pending {
         try_evict(ctx, now, level, slot);
     }
@@ -279,7 +279,7 @@ pub(super) fn all_members_active(ctx: &Ctx, now: Time, level: u8) -> bool {
     let lately = ctx.config.gap_max();
     let role = ctx.tree.roles.get(&level);
     role.is_some_and(|role| {
-        let mut children = role.children.values();
+        let mut children = role.children.values().iter();
         children.all(|child| child.seq > 0 && now.since(child.last_received) <= lately)
     })
 }

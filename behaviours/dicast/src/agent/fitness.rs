@@ -53,7 +53,7 @@ pub(super) fn has_to_resign(ctx: &Ctx, now: Time, level: u8) -> bool {
     }
     let lately = ctx.config.gap_max();
     let deputy = first_deputy(ctx, level);
-    let child = deputy.and_then(|(slot, _)| ctx.tree.roles.get(&level)?.children.get(&slot));
+    let child = deputy.and_then(|(slot, _)| ctx.tree.roles.get(&level)?.children.get(slot));
     child.is_some_and(|child| child.seq > 0 && now.since(child.last_received) <= lately)
 }
 

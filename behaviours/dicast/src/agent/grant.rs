@@ -40,7 +40,7 @@ pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: RoleClaim)
         send_grant(ctx, now, from, level, slot, claim.cluster);
         return;
     }
-    let child = role.children.get(&slot);
+    let child = role.children.get(slot);
     let unacknowledged = child.is_none_or(|child| child.seq == 0);
     let timeout = if unacknowledged {
         // Children send a heartbeat as soon as they learn of a new parent.
@@ -110,14 +110,14 @@ fn redirect_claim(ctx: &mut Ctx, now: Time, to: NodeId, claim: &RoleClaim) {
         let entry = view.roster.find_child(claim.cluster);
         entry.is_some() && view.agent.id != me && membership.suspicion == AgentSuspicion::None
     };
-    let levels = ctx.tree.membership_levels().into_iter();
+    let levels = ctx.tree.membership_levels();
     let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
     if let Some(answer) = memberships.find(lists_child).map(|m| agent_of(&m.view)) {
         ctx.send(now, to, Message::Redirect(answer));
         return;
     }
     // If this node's view lists the cluster, some agent will be able to grant the claim.
-    let levels = ctx.tree.membership_levels().into_iter();
+    let levels = ctx.tree.membership_levels();
     let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
     let known = memberships.any(|it| it.view.roster.find_child(claim.cluster).is_some());
     if !known && ctx.tree.roles.keys().any(|&level| level > 1) {
@@ -131,7 +131,7 @@ fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut entry: Membe
         return;
     };
     let role = ctx.tree.roles.get(&level);
-    let child = role.and_then(|role| role.children.get(&slot));
+    let child = role.and_then(|role| role.children.get(slot));
     let named_here = child.is_some_and(|child| child.named_here);
     let next = if named_here {
         before.next()
@@ -141,7 +141,7 @@ fn advance_epoch(ctx: &mut Ctx, now: Time, level: u8, slot: u8, mut entry: Membe
     entry.set_child(next);
     roster::replace_entry(ctx, now, level, slot, entry);
     let role = ctx.tree.roles.get_mut(&level);
-    if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
+    if let Some(child) = role.and_then(|role| role.children.get_mut(slot)) {
         child.named_here = true;
         child.before = Some(before);
     }
@@ -201,7 +201,7 @@ pub(crate) fn on_reshape(ctx: &mut Ctx, now: Time, from: NodeId, reshape: Reshap
         .and_then(|entry| roster::add_member(ctx, now, level, entry, false));
     if let (Some(role), Some(at)) = (ctx.tree.roles.get_mut(&level), added_at) {
         role.collector.suspect(now, at, nodes, DOUBLE_JOINED);
-        if let Some(child) = role.children.get_mut(&at) {
+        if let Some(child) = role.children.get_mut(at) {
             child.named_here = true;
         }
         role.collector.until_reported(slot, &role.view, at);
@@ -246,7 +246,7 @@ pub(super) fn reconcile(ctx: &mut Ctx, now: Time, level: u8, slot: u8, child: Cl
     let Some(entry) = role.view.roster.get(slot) else {
         return;
     };
-    let before = role.children.get(&slot).and_then(|child| child.before);
+    let before = role.children.get(slot).and_then(|child| child.before);
     if before == Some(child) {
         let to = entry.id();
         confirm_reshape(ctx, now, to, level, slot, (child, None));
@@ -256,7 +256,7 @@ pub(super) fn reconcile(ctx: &mut Ctx, now: Time, level: u8, slot: u8, child: Cl
     entry.set_child(child);
     roster::replace_entry(ctx, now, level, slot, entry);
     let role = ctx.tree.roles.get_mut(&level);
-    if let Some(child) = role.and_then(|role| role.children.get_mut(&slot)) {
+    if let Some(child) = role.and_then(|role| role.children.get_mut(slot)) {
         child.named_here = false;
         child.before = None;
     }

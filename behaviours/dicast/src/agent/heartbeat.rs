@@ -60,20 +60,20 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
     if flags_changed {
         entry.set_flags(flags);
     }
-    let child = role
-        .children
-        .entry(heartbeat.slot)
-        .or_insert_with(|| MemberState::new(now));
+    let new = || MemberState::new(now);
+    let Some(child) = role.children.get_or_insert_with(heartbeat.slot, new) else {
+        return;
+    };
     child.last_received = now;
     child.seq = heartbeat.seq;
     child.suspicion = None;
     child.pongs_without_heartbeat = 0;
     child.second_chance = false;
-    if let Some(rtt) = child.delivery.send_times.round_trip(now, heartbeat.echo) {
-        child.delivery.rtt = rtt;
-    }
-    let transit = child.delivery.send_times.transit(now, heartbeat.echo);
-    child.delivery.acked = heartbeat.pushed;
+    let delivery = &mut child.delivery;
+    let transit = delivery
+        .send_times
+        .transit(now, heartbeat.echo, &mut delivery.rtt);
+    delivery.acked = heartbeat.pushed;
     let known = role
         .view
         .roster
@@ -148,7 +148,7 @@ fn send_round(ctx: &mut Ctx, now: Time, level: u8) {
         let lacks = lacks
             && role
                 .children
-                .get(&slot)
+                .get(slot)
                 .is_some_and(|it| it.delivery.lacks_snapshot);
         if often || turn || lacks {
             due_slots.push((slot, level == 1 && (turn || lacks)));
@@ -180,7 +180,7 @@ fn send_agent_heartbeat(
         return;
     };
     let entry = role.view.roster.get(slot);
-    let (Some(entry), Some(child)) = (entry, role.children.get_mut(&slot)) else {
+    let (Some(entry), Some(child)) = (entry, role.children.get_mut(slot)) else {
         return;
     };
     let heartbeat = AgentHeartbeat {
@@ -214,7 +214,7 @@ fn on_values(
         report::on_report(ctx, now, from, (level, heartbeat.slot), report, transit);
     }
     let role = ctx.tree.roles.get_mut(&level);
-    if let Some(child) = role.and_then(|role| role.children.get_mut(&heartbeat.slot)) {
+    if let Some(child) = role.and_then(|role| role.children.get_mut(heartbeat.slot)) {
         child.delivery.lacks_snapshot = heartbeat.lacks_snapshot;
         let recent = child
             .delivery

@@ -113,7 +113,7 @@ pub(super) fn rank_deputies(ctx: &mut Ctx, now: Time, level: u8) {
         ranked.truncate(DEPUTIES);
     }
     role.view.deputies = Few(ranked);
-    role.heartbeats.view_digest = role.view.digest();
+    role.heartbeats.view_digest = role.view.cached_digest();
     role.collector.sync(now, &role.view);
 }
 
@@ -122,7 +122,7 @@ pub(super) fn rank_deputies(ctx: &mut Ctx, now: Time, level: u8) {
 pub(crate) fn on_path_changed(ctx: &mut Ctx, level: u8) {
     if let Some(role) = ctx.tree.roles.get_mut(&level) {
         role.heartbeats.path_digest = path_digest(&role.path());
-        role.heartbeats.view_digest = role.view.digest();
+        role.heartbeats.view_digest = role.view.cached_digest();
     }
 }
 

@@ -73,10 +73,10 @@ pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, entry
         who(old) == who(&entry)
     });
     role.view.roster.put(slot, entry);
-    let child = role
-        .children
-        .entry(slot)
-        .or_insert_with(|| MemberState::new(now));
+    let new = || MemberState::new(now);
+    let Some(child) = role.children.get_or_insert_with(slot, new) else {
+        return;
+    };
     child.last_received = now;
     child.suspicion = None;
     if !same {
@@ -89,7 +89,7 @@ pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, entry
 pub(super) fn remove_member(ctx: &mut Ctx, now: Time, level: u8, slot: u8) -> Option<MemberEntry> {
     let role = ctx.tree.roles.get_mut(&level)?;
     let entry = role.view.roster.remove(slot)?;
-    role.children.remove(&slot);
+    role.children.remove(slot);
     on_entry_changed(ctx, now, level, slot);
     Some(entry)
 }

@@ -263,7 +263,7 @@ pub(super) fn finish_split(
     };
     for slot in &away {
         role.view.roster.remove(*slot);
-        role.children.remove(slot);
+        role.children.remove(*slot);
     }
     ctx.tree.forwardings.push(Forwarding {
         old: role.view.cluster,

@@ -17,6 +17,13 @@ pub(super) struct BitReader<'a> {
 }
 
 impl BitWriter {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(bytes),
+            ..Self::default()
+        }
+    }
+
     /// Appends the lowest `count` bits of `bits`; `count` is at most 32.
     pub(super) fn put(&mut self, bits: u32, count: u32) {
         self.rest |= (u64::from(bits) & ((1 << count) - 1)) << self.count;
@@ -44,13 +51,12 @@ impl<'a> BitReader<'a> {
 
     /// Reads `count` bits, at most 32. Returns `None` at the end of the input.
     pub(super) fn take(&mut self, count: u32) -> Option<u32> {
-        let mut bits = 0;
-        for place in 0..count {
-            let byte = self.bytes.get(self.at / 8)?;
-            bits |= u32::from(byte >> (self.at % 8) & 1) << place;
-            self.at += 1;
-        }
-        Some(bits)
+        let end = self.at + count as usize;
+        let bytes = self.bytes.get(self.at / 8..end.div_ceil(8))?.iter().rev();
+        let word = bytes.fold(0, |word, &byte| word << 8 | u64::from(byte));
+        let bits = word >> (self.at % 8) & ((1 << count) - 1);
+        self.at = end;
+        u32::try_from(bits).ok()
     }
 
     /// Whether only the zero padding of the last byte remains.

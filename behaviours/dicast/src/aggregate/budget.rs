@@ -149,15 +149,36 @@ pub fn within_cluster(budget: f64, steps: &[f32]) -> Vec<f32> {
 /// each level, in the unit of `age`; the sum is at most `age`. Waits of `t ~ N^(1/2)` minimise the
 /// number of reports.
 pub fn waits(age: f64, senders: &[u64]) -> [f32; LEVELS_MAX] {
-    let mut roots = [0.0; LEVELS_MAX];
-    for (root, n) in roots.iter_mut().zip(senders) {
-        *root = square_root(*n as f64);
+    let shares = WaitShares::new(senders);
+    std::array::from_fn(|level| shares.wait(age, level).unwrap_or(0.0))
+}
+
+/// The part of [`waits`] that is the same for all keys.
+pub(crate) struct WaitShares {
+    roots: [f64; LEVELS_MAX],
+    total: f64,
+}
+
+impl WaitShares {
+    pub(crate) fn new(senders: &[u64]) -> Self {
+        let mut roots = [0.0; LEVELS_MAX];
+        for (root, &n) in roots.iter_mut().zip(senders).filter(|(_, n)| **n > 0) {
+            *root = square_root(n as f64);
+        }
+        let total = roots.iter().sum();
+        Self { roots, total }
     }
-    let total: f64 = roots.iter().sum();
-    if total <= 0.0 {
-        return [0.0; LEVELS_MAX];
+
+    /// Returns the entry of [`waits`] with the index `level`.
+    pub(crate) fn wait(&self, age: f64, level: usize) -> Option<f32> {
+        let root = self.roots.get(level)?;
+        let any = self.total > 0.0;
+        Some(if any {
+            floor32(age * root / self.total)
+        } else {
+            0.0
+        })
     }
-    roots.map(|root| floor32(age * root / total))
 }
 
 fn cube_root(x: f64) -> f64 {

@@ -66,6 +66,13 @@ impl Origin {
     }
 }
 
+/// Encodes an age in milliseconds.
+fn encoded_age(age: Duration) -> Up16 {
+    // The processor converts 64 bits to a float, but not 128.
+    let age_us = u64::try_from(age.min(AGE_MAX).as_micros()).unwrap_or(u64::MAX);
+    Up16::of(age_us as f64 / 1e3)
+}
+
 /// Decodes an age in milliseconds.
 fn age_of(age: Up16) -> Duration {
     Duration::from_secs_f64(age.value() / 1e3)
@@ -121,7 +128,7 @@ impl PushedRecord {
             body,
             half: Up16::of(half),
             count: record.count,
-            age: Up16::of(record.age.min(AGE_MAX).as_micros() as f64 / 1e3),
+            age: encoded_age(record.age),
             missing: Up8::of(record.missing),
             double: Up8::of(record.double.min(record.count)),
         })
@@ -192,7 +199,7 @@ impl PushedRecord {
 
     /// Sets the age after the sender confirmed that the record is still within its filter.
     pub fn freshen(&mut self, age: Duration) {
-        self.age = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
+        self.age = encoded_age(age);
     }
 
     /// Evaluates the record after `held` in transit and storage. `width` is the sender's maximum

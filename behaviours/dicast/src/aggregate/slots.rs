@@ -12,9 +12,9 @@
 //!
 //! The nodes of a lost member count as missing for ten minutes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{FlatMap, Time};
 
 use self::column::Column;
 pub use self::result::{Outcome, ReportResult};
@@ -68,7 +68,7 @@ pub struct Slots {
     nodes_max: u64,
     /// A slot with older values counts as missing.
     age_max: Duration,
-    columns: BTreeMap<KeyId, Column>,
+    columns: FlatMap<KeyId, Column>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,11 +109,13 @@ impl Default for Slots {
 impl Slots {
     /// Creates empty slots that track only the member count.
     pub fn new() -> Self {
+        let mut columns = FlatMap::new();
+        columns.insert(KeyId::MEMBERS, Column::default());
         Self {
             states: [None; SLOTS_MAX],
             nodes_max: NODES_MAX,
             age_max: AGE_MAX,
-            columns: BTreeMap::from([(KeyId::MEMBERS, Column::default())]),
+            columns,
         }
     }
 
@@ -441,9 +443,9 @@ impl Slots {
         changed: &mut Vec<KeyId>,
     ) -> bool {
         let nodes_max = self.nodes_max;
-        let newest_first = (0_u32..).zip(&report.sets.0);
-        let numbered = newest_first.map(|(back, set)| (report.seq.saturating_sub(back), set));
-        for (seq, set) in numbered.collect::<Vec<_>>().into_iter().rev() {
+        for (back, set) in report.sets.0.iter().enumerate().rev() {
+            let back = u32::try_from(back).unwrap_or(u32::MAX);
+            let seq = report.seq.saturating_sub(back);
             if seq <= state.seen {
                 continue;
             }
@@ -477,7 +479,7 @@ impl Slots {
 
     /// Drops all records of a slot, except the member count of a leaf.
     fn empty(&mut self, slot: u8, leaf: bool, changed: &mut Vec<KeyId>) {
-        for (key, column) in &mut self.columns {
+        for (key, column) in self.columns.iter_mut() {
             if (*key != KeyId::MEMBERS || !leaf) && column.remove(slot) {
                 changed.push(*key);
             }

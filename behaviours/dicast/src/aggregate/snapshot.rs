@@ -16,7 +16,7 @@ use super::{
     key::{Function, KeyId, KeySpec},
     report::KEYS_MAX,
 };
-use crate::cluster::SLOTS_MAX;
+use crate::{cluster::SLOTS_MAX, slot_map::SetBits};
 
 mod observed;
 
@@ -105,18 +105,37 @@ impl Column {
     }
 
     fn slots(&self) -> impl Iterator<Item = u8> {
-        let occupied = self.occupied;
-        (0..64_u8).filter(move |slot| occupied >> slot & 1 != 0)
+        SetBits(self.occupied)
     }
 
     /// Encodes the delta from `base` with the Rice parameter that gives the fewest bytes.
     fn pack(&self, base: &Self) -> Vec<u8> {
-        let packed = (0..=RICE_MAX).map(|rice| self.pack_with(base, rice));
-        packed.min_by_key(Vec::len).unwrap_or_default()
+        let mut fixed = 1 + 4;
+        if self.occupied != base.occupied {
+            fixed += 7 + 64 - self.occupied.leading_zeros();
+        }
+        let mut bits = [0; RICE_MAX as usize + 1];
+        for (slot, code) in self.slots().zip(&self.codes) {
+            let Some(before) = base.get(slot) else {
+                fixed += 16;
+                continue;
+            };
+            let change = zigzag(i32::from(code.0) - i32::from(before.0));
+            for (bits, rice) in bits.iter_mut().zip(0..) {
+                let ones = change >> rice;
+                *bits += if ones >= ESCAPE {
+                    ESCAPE + 17
+                } else {
+                    ones + 1 + rice
+                };
+            }
+        }
+        let best = (0..=RICE_MAX).min_by_key(|&rice| (fixed + bits[rice as usize]).div_ceil(8));
+        self.pack_with(base, best.unwrap_or(0))
     }
 
     fn pack_with(&self, base: &Self, rice: u32) -> Vec<u8> {
-        let mut to = BitWriter::default();
+        let mut to = BitWriter::with_capacity(2 * self.codes.len() + 10);
         to.put(u32::from(self.occupied == base.occupied), 1);
         if self.occupied != base.occupied {
             let occupied = 64 - self.occupied.leading_zeros();
@@ -153,7 +172,7 @@ impl Column {
             occupied,
             codes: Vec::with_capacity(occupied.count_ones() as usize),
         };
-        for slot in (0..64_u8).filter(|slot| occupied >> slot & 1 != 0) {
+        for slot in SetBits(occupied) {
             let code = match base.get(slot) {
                 Some(before) => i32::from(before.0) + unzigzag(take_change(&mut from, rice)?),
                 None => unzigzag(from.take(16)?),

@@ -353,8 +353,8 @@ pub(crate) fn kept_connection(ctx: &Ctx) -> Option<NodeId> {
         .leaf
         .as_ref()
         .filter(|_| ctx.config.audit.is_some())?;
+    (leaf.view.deputies.0.first() == Some(&leaf.slot)).then_some(())?;
     leaf.uplink.snapshot.keys().next()?;
-    (leaf.view.rank(leaf.slot) == Some(0)).then_some(())?;
     parent_to_ask(ctx).map(|parent| parent.id)
 }
 

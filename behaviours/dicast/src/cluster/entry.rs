@@ -109,7 +109,7 @@ impl MemberEntry {
 
     /// Returns an 8-bit digest of the entry.
     pub(crate) fn digest(&self, slot: u8) -> u8 {
-        super::digest(|to| self.note(slot, to)).to_be_bytes()[0]
+        super::hash(super::HEAD_BYTES, |to| self.note(slot, to)).to_be_bytes()[0]
     }
 
     /// Sets the represented cluster.

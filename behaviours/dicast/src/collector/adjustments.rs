@@ -47,7 +47,7 @@ impl Collector {
     pub(crate) fn apply_adjustments(&mut self, now: Time, adjustments: &[SlotAdjustment]) {
         for adjustment in adjustments
             .iter()
-            .filter(|it| self.occupants.contains_key(&it.slot))
+            .filter(|it| self.occupants.get(it.slot).is_some())
         {
             let left = adjustment.left.min(DOUBLE_JOINED);
             if adjustment.double == 0 {

@@ -1,8 +1,8 @@
 //! The records that an agent publishes to its members, numbered for cumulative acknowledgement.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{FlatMap, Time};
 
 use crate::aggregate::{KeyId, Origin, PushedRecord};
 
@@ -11,7 +11,7 @@ use crate::aggregate::{KeyId, Origin, PushedRecord};
 pub(crate) struct Published {
     /// Number of the latest record.
     pushed: u32,
-    table: BTreeMap<(KeyId, Origin), SentRecord>,
+    table: FlatMap<(KeyId, Origin), SentRecord>,
     /// First record number after the last removal. A member with an older acknowledgement must
     /// replace all its records.
     reset_at: u32,
@@ -49,8 +49,13 @@ impl Published {
 
     /// Returns the highest record number among the selected keys, or 0.
     pub(crate) fn newest(&self, meant: impl Fn(KeyId) -> bool) -> u32 {
-        let of = self.table.iter().filter(|((key, _), _)| meant(*key));
-        of.map(|(_, sent)| sent.number).max().unwrap_or(0)
+        let mut newest = 0;
+        for ((key, _), sent) in &self.table {
+            if sent.number > newest && meant(*key) {
+                newest = sent.number;
+            }
+        }
+        newest
     }
 
     /// Publishes a record to the members.

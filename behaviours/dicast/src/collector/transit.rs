@@ -3,7 +3,7 @@
 //! A smoothed estimate would be exceeded by a single late datagram. Charging the whole round trip
 //! overstates an age by the return path, but never understates it.
 
-use std::{collections::VecDeque, time::Duration};
+use std::time::Duration;
 
 use opus_core::{Time, packed};
 
@@ -33,8 +33,10 @@ packed!(Echo { number, dwell });
 pub(crate) struct SendTimes {
     /// Number of the last message.
     number: u32,
-    /// Send times of consecutive messages, oldest first.
-    send_times: VecDeque<Time>,
+    /// Number of valid send times.
+    count: u8,
+    /// Send times of consecutive messages, newest first.
+    send_times: [Time; SEND_TIMES_MAX],
 }
 
 impl SendTimes {
@@ -44,18 +46,16 @@ impl SendTimes {
         let millis = now.as_micros() / 1_000;
         Self {
             number: u32::try_from(millis & 0x3fff).unwrap_or_default(),
-            send_times: VecDeque::new(),
+            ..Self::default()
         }
     }
 
     /// Records a message sent at `now` and returns its number.
     pub(crate) fn record_send(&mut self, now: Time) -> u32 {
         self.number = self.number.saturating_add(1);
-        if self.send_times.len() >= SEND_TIMES_MAX {
-            self.send_times.pop_front();
-        }
-        self.send_times.reserve_exact(1);
-        self.send_times.push_back(now);
+        self.count += u8::from(usize::from(self.count) < SEND_TIMES_MAX);
+        self.send_times.copy_within(..SEND_TIMES_MAX - 1, 1);
+        self.send_times[0] = now;
         self.number
     }
 
@@ -63,17 +63,18 @@ impl SendTimes {
     /// `echo`.
     pub(crate) fn round_trip(&self, now: Time, echo: Echo) -> Option<Duration> {
         let since = self.number.checked_sub(echo.number)?;
-        let back = usize::try_from(since).ok()?.checked_add(1)?;
-        let sent_at = self
-            .send_times
-            .get(self.send_times.len().checked_sub(back)?)?;
+        let sent_at = self.send_times[..usize::from(self.count)].get(since as usize)?;
         let dwell = echo.dwell.saturating_sub(echo.dwell / DRIFT);
         // Dwell times are rounded up on the wire.
         let dwell = dwell.saturating_sub(Duration::from_millis(1));
         Some(now.since(*sent_at).saturating_sub(dwell))
     }
 
-    pub(crate) fn transit(&self, now: Time, echo: Echo) -> Duration {
-        self.round_trip(now, echo).unwrap_or(TRANSIT_UNKNOWN)
+    /// Returns an upper bound of the transit time of the message that carried `echo`, and updates
+    /// `rtt` if the echo is usable.
+    pub(crate) fn transit(&self, now: Time, echo: Echo, rtt: &mut Duration) -> Duration {
+        let measured = self.round_trip(now, echo);
+        *rtt = measured.unwrap_or(*rtt);
+        measured.unwrap_or(TRANSIT_UNKNOWN)
     }
 }

@@ -102,15 +102,12 @@ impl Uplink {
     /// bound of its transit time.
     pub(crate) fn on_agent_message(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
         self.last_received = Some((number, now));
-        if let Some(rtt) = self.send_times.round_trip(now, echo) {
-            self.rtt = rtt;
-        }
         if self
             .unacknowledged
             .is_some_and(|(heartbeat, _)| echo.number >= heartbeat)
         {
             self.unacknowledged = None;
         }
-        self.send_times.transit(now, echo)
+        self.send_times.transit(now, echo, &mut self.rtt)
     }
 }

@@ -7,9 +7,12 @@ use crate::{
     Command, Dicast, Event, Message,
     agent::{admit, eviction, grant, heartbeat, maintenance, merge, role, roster, split, transfer},
     audit::checks,
+    ctx::Ctx,
     membership::{search, takeover, updates},
+    slot_map::SetBits,
     timer::Timer,
     values::{key_sync, push, query, report, widths},
+    wire::Heartbeat,
 };
 
 /// Maximum number of messages to itself that one input may cause; more would indicate a loop.
@@ -23,6 +26,7 @@ impl Machine for Dicast {
 
     fn handle(&mut self, now: Time, input: Input<Command, Message>) {
         self.detect_stall(now);
+        let keeps_position = keeps_position(&input);
         match input {
             Input::Command(command) => self.on_command(now, command),
             Input::Connected(peer) => self.ctx.links.on_connected(now, peer),
@@ -36,7 +40,15 @@ impl Machine for Dicast {
                 }
             }
         }
-        self.finish_input(now);
+        if keeps_position && !self.ctx.has_loopback() {
+            debug_assert!(
+                self.ctx.links.keeps(kept_peers(&self.ctx)),
+                "the input changed the position"
+            );
+            self.ctx.flush_links();
+        } else {
+            self.finish_input(now);
+        }
     }
 
     fn handle_timeout(&mut self, now: Time) {
@@ -58,7 +70,16 @@ impl Machine for Dicast {
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
-        self.ctx.poll_output()
+        Some(match self.poll_boxed_output()? {
+            Output::Send { to, message, lane } => {
+                let message = *message;
+                Output::Send { to, message, lane }
+            }
+            Output::Dial(peer) => Output::Dial(peer),
+            Output::Release(peer) => Output::Release(peer),
+            Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
+            Output::Event(event) => Output::Event(event),
+        })
     }
 }
 
@@ -183,16 +204,9 @@ impl Dicast {
 
     /// Keeps connections open to this node's agents and to the parent used for audits.
     fn keep_connections(&mut self, now: Time) {
-        let ctx = &mut self.ctx;
-        let me = ctx.id();
-        let above = ctx.tree.roles.values().filter_map(|role| role.up.as_ref());
-        let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
-        let agents = agents
-            .chain(checks::kept_connection(ctx))
-            .filter(|agent| *agent != me);
-        if !ctx.links.keeps(agents.clone()) {
-            let kept = agents.collect();
-            ctx.links.keep(now, kept);
+        if !self.ctx.links.keeps(kept_peers(&self.ctx)) {
+            let kept = kept_peers(&self.ctx).collect();
+            self.ctx.links.keep(now, kept);
         }
     }
 
@@ -244,8 +258,8 @@ impl Dicast {
             report::send_heartbeat(ctx, now, level);
             takeover::check_agent(ctx, requests, relocation, now, level);
         }
-        let roles: Vec<u8> = ctx.tree.roles.keys().copied().collect();
-        for level in roles {
+        let roles = ctx.tree.roles.keys();
+        for level in SetBits(roles.fold(0, |levels, level| levels | 1 << level)) {
             heartbeat::on_role_tick(ctx, requests, relocation, &self.colocation, now, level);
         }
         query::remember_tree_size(ctx, now);
@@ -256,4 +270,32 @@ impl Dicast {
         self.audits.on_heartbeat_tick(ctx, relocation, now);
         self.try_finish_leaving(now);
     }
+}
+
+/// Whether an input leaves this node's clusters, agents and root as they are. These are the most
+/// frequent inputs, and checking the position after each would cost several cache misses.
+const fn keeps_position(input: &Input<Command, Message>) -> bool {
+    matches!(
+        input,
+        Input::Connected(_)
+            | Input::Command(Command::Set { .. } | Command::Coordinate(_))
+            | Input::Received {
+                message: Message::Heartbeat(Heartbeat { child: None, .. })
+                    | Message::Push(_)
+                    | Message::PushAck(_)
+                    | Message::Widths(_)
+                    | Message::Ping(_),
+                ..
+            }
+    )
+}
+
+/// Iterates over this node's agents and the parent used for audits.
+fn kept_peers(ctx: &Ctx) -> impl Iterator<Item = NodeId> + Clone {
+    let me = ctx.id();
+    let above = ctx.tree.roles.values().filter_map(|role| role.up.as_ref());
+    let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
+    agents
+        .chain(checks::kept_connection(ctx))
+        .filter(move |agent| *agent != me)
 }

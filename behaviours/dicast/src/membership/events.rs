@@ -1,7 +1,5 @@
 //! Events that inform the local node of changes in its level-1 cluster.
 
-use std::collections::BTreeSet;
-
 use opus_core::{Contact, NodeId};
 
 use crate::{Event, cluster::Roster, ctx::Ctx};
@@ -9,25 +7,18 @@ use crate::{Event, cluster::Roster, ctx::Ctx};
 /// Emits the events for the differences between two rosters.
 pub(super) fn emit_roster_changes(ctx: &mut Ctx, before: &Roster, after: &Roster) {
     let me = ctx.id();
-    let others = |roster: &Roster| {
-        let entries = roster.iter().map(|(_, entry)| entry.contact.clone());
-        entries
-            .filter(|contact| contact.id != me)
-            .collect::<Vec<_>>()
+    let is_missing_from = |id: NodeId, slot: u8, other: &Roster| {
+        let kept = other.get(slot).is_some_and(|entry| entry.id() == id);
+        id != me && !kept && other.find(id).is_none()
     };
-    let ids = |roster: &Roster| {
-        let ids = roster.iter().map(|(_, entry)| entry.id());
-        ids.collect::<BTreeSet<NodeId>>()
-    };
-    let (had, has) = (ids(before), ids(after));
-    for contact in others(after) {
-        if !had.contains(&contact.id) {
-            ctx.emit(Event::MemberUp(contact));
+    for (slot, entry) in after.iter() {
+        if is_missing_from(entry.id(), slot, before) {
+            ctx.emit(Event::MemberUp(entry.contact.clone()));
         }
     }
-    for contact in others(before) {
-        if !has.contains(&contact.id) {
-            ctx.emit(Event::MemberDown(contact.id));
+    for (slot, entry) in before.iter() {
+        if is_missing_from(entry.id(), slot, after) {
+            ctx.emit(Event::MemberDown(entry.id()));
         }
     }
 }

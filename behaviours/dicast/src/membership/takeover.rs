@@ -141,7 +141,7 @@ pub(crate) fn on_claim_redirected(ctx: &mut Ctx, now: Time, from: NodeId, redire
             claiming && membership.is_above(from) && redirect.level == level + 1
         })
     };
-    let level = ctx.tree.membership_levels().into_iter().find(claims);
+    let level = ctx.tree.membership_levels().find(claims);
     let agent = redirect.agents.0.first().map(|(agent, _)| agent.clone());
     let (Some(level), Some(agent)) = (level, agent) else {
         return;
@@ -173,8 +173,7 @@ pub(super) fn on_claim_unknown(
         let by_it = asked.id == from && membership.view.cluster.tag() == tag;
         by_it.then_some((level, tries as usize >= contacts.len()))
     };
-    let levels = ctx.tree.membership_levels();
-    let Some((level, all)) = levels.into_iter().find_map(asked) else {
+    let Some((level, all)) = ctx.tree.membership_levels().find_map(asked) else {
         return;
     };
     if !all {

@@ -46,7 +46,7 @@ pub(crate) fn apply_agent_heartbeat(
         above: heartbeat.above_age.saturating_add(transit),
         siblings: heartbeat.sibling_age.saturating_add(transit),
     };
-    let view_differs = membership.view.digest() != heartbeat.view;
+    let view_differs = membership.view.cached_digest() != heartbeat.view;
     let uplink = &mut membership.uplink;
     uplink.inbox.confirm(now, heartbeat.pushed, level, ages);
     if let Some(snapshot) = heartbeat.snapshot.as_ref().filter(|_| level == 1) {
@@ -111,8 +111,7 @@ pub(crate) fn apply_view(
     };
     membership.on_agent_message(now);
     membership.asked_at = None;
-    let before = membership.view.roster.clone();
-    membership.view = welcome.view;
+    let before = std::mem::replace(&mut membership.view, welcome.view).roster;
     membership.slot = welcome.slot;
     membership.path = welcome.path;
     if level == 1 {

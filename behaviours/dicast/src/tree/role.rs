@@ -9,6 +9,7 @@ use crate::{
     cluster::{MemberEntry, Path, View},
     collector::{Collector, Echo, SendTimes},
     keys::Keys,
+    slot_map::SlotMap,
     wire::Merge,
 };
 
@@ -25,7 +26,7 @@ pub(crate) struct AgentRole {
     /// The authoritative view.
     pub(crate) view: View,
     /// State per member, by slot.
-    pub(crate) children: BTreeMap<u8, MemberState>,
+    pub(crate) children: SlotMap<MemberState>,
     /// The cluster's membership in its parent. `None` at the root and during a search for a new
     /// parent.
     pub(crate) up: Option<Membership>,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use opus_core::{
-    NodeId, Time,
-    pack::{Few, to_bytes},
+    FlatMap, NodeId, Time,
+    pack::{Few, Pack, Writer},
 };
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
 use crate::{
     Message,
     aggregate::{KeyId, KeySpec, Origin, PushedRecord, Record, Up8, Urgency},
-    collector::{Ages, Uplink},
+    collector::{Ages, Published, Uplink},
     ctx::Ctx,
     keys::Keys,
     timer::Timer,
@@ -149,9 +149,8 @@ fn publish_own(ctx: &mut Ctx, now: Time, level: u8, before: u32) -> Vec<(KeyId, 
         together.filter_map(|(key, _)| Some(role.collector.published.sent((key, ours))?.1));
     let together = together.max();
     // The member count comes last, so that it can piggyback on the other keys.
-    let (members, others): (Vec<_>, Vec<_>) =
-        keys.iter().partition(|(key, _)| *key == KeyId::MEMBERS);
-    for (key, spec) in others.into_iter().chain(members) {
+    let others = keys.iter().filter(|(key, _)| *key != KeyId::MEMBERS);
+    for (key, spec) in others.chain([(KeyId::MEMBERS, &KeySpec::MEMBERS)]) {
         let every = match (root, spec.urgency) {
             (false, _) if piggybacked => INTERVAL_PIGGYBACKED,
             (false, _) => INTERVAL_ALONE,
@@ -234,7 +233,7 @@ pub(crate) fn on_push_due(ctx: &mut Ctx, now: Time, level: u8) {
     let mut pushes = Vec::new();
     let mut next: Option<Time> = None;
     let newest = role.collector.published.latest();
-    for (&slot, child) in &mut role.children {
+    for (slot, child) in role.children.iter_mut() {
         if child.delivery.acked >= newest {
             continue;
         }
@@ -261,33 +260,57 @@ pub(crate) fn on_push_due(ctx: &mut Ctx, now: Time, level: u8) {
     if let Some(next) = next {
         ctx.timers.set_earliest(Timer::Push(level), next);
     }
+    // Most members have acknowledged the same records, so they share one batch.
+    let mut batches = FlatMap::new();
     for slot in pushes {
-        send_push(ctx, now, level, slot);
+        send_push(ctx, now, (level, slot), urgent, &mut batches);
     }
 }
 
-/// Sends a member as many of its unacknowledged records as fit.
-fn send_push(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
-    let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
-    let Some(role) = roles.get_mut(&level) else {
+/// The records of one push, and the number up to which they are complete.
+type Batch = (Vec<PushedRecord>, u32);
+
+/// Sends a member as many of its unacknowledged records as fit. `urgent` is the highest number of
+/// an eager record, and `batches` holds the batches composed at `now`, by their base.
+fn send_push(
+    ctx: &mut Ctx,
+    now: Time,
+    (level, slot): (u8, u8),
+    urgent: u32,
+    batches: &mut FlatMap<u32, Batch>,
+) {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     let entry = role.view.roster.get(slot);
-    let (Some(entry), Some(child)) = (entry, role.children.get_mut(&slot)) else {
+    let (Some(entry), Some(child)) = (entry, role.children.get_mut(slot)) else {
         return;
     };
-    let (to, base) = (
-        entry.contact.clone(),
-        role.collector.published.base(child.delivery.acked),
-    );
-    let urgent = role.collector.published.newest(|key| is_eager(keys, key)) > base;
-    let mut fitting = role.collector.published.since(now, base);
+    let published = &role.collector.published;
+    let base = published.base(child.delivery.acked);
+    let (records, last) = batches.get_or_insert_with(base, || batch(published, now, base));
+    let push = Push {
+        tag: role.view.cluster.tag(),
+        number: child.delivery.send_times.record_send(now),
+        echo: child.echo(now),
+        urgent: urgent > base,
+        base,
+        last: *last,
+        records: Few(records.clone()),
+    };
+    let to = entry.contact.clone();
+    ctx.send_to(now, &to, Message::Push(push));
+}
+
+/// Selects as many of the records after `base` as fit one push.
+fn batch(published: &Published, now: Time, base: u32) -> Batch {
+    let mut fitting = published.since(now, base);
     let due = fitting.len();
-    let mut bytes = 0;
+    let mut packed = Writer::with_capacity(BYTES_MAX / 2);
     let mut fits = |(_, down): &(u32, PushedRecord)| {
-        let first = bytes == 0;
-        bytes += to_bytes(down).len();
-        first || bytes <= BYTES_MAX
+        let first = packed.is_empty();
+        down.pack(&mut packed);
+        first || packed.len() <= BYTES_MAX
     };
     let fit = fitting
         .iter()
@@ -295,21 +318,9 @@ fn send_push(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
         .take_while(|it| fits(it))
         .count();
     fitting.truncate(fit);
-    let all = fit == due;
-    let last = fitting
-        .last()
-        .filter(|_| !all)
-        .map_or(role.collector.published.latest(), |(number, _)| *number);
-    let push = Push {
-        tag: role.view.cluster.tag(),
-        number: child.delivery.send_times.record_send(now),
-        echo: child.echo(now),
-        urgent,
-        base,
-        last,
-        records: Few(fitting.into_iter().map(|(_, down)| down).collect()),
-    };
-    ctx.send_to(now, &to, Message::Push(push));
+    let last = fitting.last().filter(|_| fit < due);
+    let last = last.map_or(published.latest(), |(number, _)| *number);
+    (fitting.into_iter().map(|(_, down)| down).collect(), last)
 }
 
 /// Schedules a push if a member's heartbeat shows that it lacks records.
@@ -318,7 +329,7 @@ pub(crate) fn resend_if_behind(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
         return;
     };
     let pushed = role.collector.published.latest();
-    let Some(child) = role.children.get_mut(&slot) else {
+    let Some(child) = role.children.get_mut(slot) else {
         return;
     };
     if child.delivery.acked > pushed {
@@ -385,7 +396,7 @@ pub(crate) fn on_push_ack(ctx: &mut Ctx, now: Time, from: NodeId, ack: &PushAck)
         return;
     }
     let pushed = role.collector.published.latest();
-    let Some(child) = role.children.get_mut(&ack.slot) else {
+    let Some(child) = role.children.get_mut(ack.slot) else {
         return;
     };
     if ack.pushed <= pushed && ack.pushed > child.delivery.acked {

@@ -161,7 +161,7 @@ pub(crate) fn tree_size(ctx: &Ctx, now: Time) -> Option<(u64, Time)> {
         let record = role.record(now, true, KeyId::MEMBERS, &KeySpec::MEMBERS)?;
         Some(record.count + record.missing)
     });
-    let levels = ctx.tree.membership_levels().into_iter().rev();
+    let levels = ctx.tree.membership_levels().rev();
     let mut received = levels.filter_map(|level| {
         let inbox = &ctx.tree.membership(level)?.uplink.inbox;
         let received = inbox.get(KeyId::MEMBERS, None)?;

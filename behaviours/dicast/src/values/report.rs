@@ -65,7 +65,7 @@ fn current_values(ctx: &Ctx, now: Time, level: u8) -> Option<Vec<Current>> {
     if role.is_some_and(|role| now.since(role.since) < FIRST_REPORT_DELAY) {
         return None;
     }
-    let senders = senders(height);
+    let shares = budget::WaitShares::new(&senders(height));
     let current = ctx.keys.iter().filter_map(|(key, spec)| {
         let value = match role {
             None => CurrentValue::Own(ctx.values.get(key)?.clone()),
@@ -77,9 +77,7 @@ fn current_values(ctx: &Ctx, now: Time, level: u8) -> Option<Vec<Current>> {
                 (!is_empty).then_some(CurrentValue::Cluster(record))?
             }
         };
-        let age = spec.age_max.as_secs_f64();
-        let waits = budget::waits(age, &senders);
-        let wait = waits.get(usize::from(level - 1)).copied()?;
+        let wait = shares.wait(spec.age_max.as_secs_f64(), usize::from(level - 1))?;
         Some(Current {
             key,
             spec: *spec,

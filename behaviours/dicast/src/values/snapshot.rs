@@ -46,7 +46,7 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
 /// Returns the snapshot for the member in `slot`, unless it is up to date.
 pub(crate) fn snapshot_for(ctx: &mut Ctx, now: Time, slot: u8) -> Option<Snapshot> {
     let role = ctx.tree.roles.get_mut(&1)?;
-    let child = role.children.get_mut(&slot)?;
+    let child = role.children.get_mut(slot)?;
     let snapshots = &role.collector.snapshots;
     if snapshots.is_empty()
         || !child.delivery.lacks_snapshot && child.delivery.snapshot == snapshots.number()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::Time;
 
 use super::{
-    AGE_MAX, KeyId, Origin, PushedRecord, PushedValue, Up8, Up16, age_of, round16, round32,
+    KeyId, Origin, PushedRecord, PushedValue, Up8, Up16, age_of, encoded_age, round16, round32,
 };
 
 /// Capacity: 24 siblings on each of two levels, for 42 keys. Overflow: new records are dropped.
@@ -201,7 +201,7 @@ impl SiblingRecords {
 
     /// Lowers the age of all records to `age` after the agent confirmed them.
     pub(crate) fn confirm(&mut self, now: Time, age: Duration) {
-        let confirmed = Up16::of(age.min(AGE_MAX).as_micros() as f64 / 1e3);
+        let confirmed = encoded_age(age);
         let confirmed = Moment::before(now, age_of(confirmed));
         for moment in &mut self.moments {
             if age < moment.age(now) {

@@ -246,3 +246,25 @@ proptest! {
         }
     }
 }
+
+proptest! {
+    #[test]
+    fn packs_the_shortest_of_all_encodings(
+        slots in prop::collection::vec((0..8_u8, -20.0..100.0_f64, -1.0..1.0_f64), 0..64),
+        scale in 0..12,
+    ) {
+        let (mut before, mut after) = (MemberValues::default(), MemberValues::default());
+        for (slot, (presence, x, step)) in (0..).zip(slots) {
+            if presence != 0 {
+                before.put(KEY, slot, x, &spec());
+            }
+            if presence != 1 {
+                after.put(KEY, slot, x + step * f64::from(1 << scale) / 50.0, &spec());
+            }
+        }
+        let column = |values: &MemberValues| values.columns.get(&KEY).cloned().unwrap_or_default();
+        let (base, column) = (column(&before), column(&after));
+        let all = (0..=RICE_MAX).map(|rice| column.pack_with(&base, rice));
+        prop_assert_eq!(Some(column.pack(&base)), all.min_by_key(Vec::len));
+    }
+}

@@ -112,7 +112,7 @@ impl Digest {
         self.view(&it.view);
         (it.since, it.paused_until, it.heartbeats.round).hash(&mut self.0);
         self.debug(&it.phase);
-        for (slot, child) in &it.children {
+        for (slot, child) in it.children.iter() {
             let silent = child.seq == 0;
             (
                 slot,

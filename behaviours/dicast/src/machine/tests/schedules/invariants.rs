@@ -104,7 +104,7 @@ fn entries(machine: &Dicast) -> Result<(), String> {
             ));
         }
         let occupied: Vec<u8> = role.view.roster.iter().map(|(slot, _)| slot).collect();
-        let children: Vec<u8> = role.children.keys().copied().collect();
+        let children: Vec<u8> = role.children.iter().map(|(slot, _)| slot).collect();
         if occupied != children {
             return Err(format!("slots {occupied:?} but children {children:?}"));
         }

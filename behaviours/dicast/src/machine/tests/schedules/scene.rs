@@ -474,7 +474,7 @@ impl Flight {
 
 /// Returns the levels at which a machine is a member under this agent.
 fn levels_under(machine: &Dicast, agent: Option<NodeId>) -> Vec<u8> {
-    let mut levels = machine.ctx.tree.membership_levels();
+    let mut levels: Vec<u8> = machine.ctx.tree.membership_levels().collect();
     levels.retain(|&level| {
         let membership = machine.ctx.tree.membership(level);
         membership.is_some_and(|it| Some(it.view.agent.id) == agent)
