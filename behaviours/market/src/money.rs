@@ -40,6 +40,10 @@ impl Money {
     /// Returns `hundredths` percent of the absolute value.
     #[must_use]
     pub fn percent(self, hundredths: u32) -> Self {
+        // A division of 128 bits is a slow library call, and few amounts need it.
+        if let Some(product) = self.0.unsigned_abs().checked_mul(hundredths.into()) {
+            return Self((product / 100).cast_signed());
+        }
         let share = i128::from(self.0).abs() * i128::from(hundredths) / 100;
         Self(i64::try_from(share).unwrap_or(i64::MAX))
     }
@@ -98,6 +102,14 @@ mod tests {
             prop_assert_eq!(decoded, Money(amount).clamped());
             let again: Money = from_bytes(&to_bytes(&decoded)).unwrap();
             prop_assert_eq!(again, decoded);
+        }
+
+        #[test]
+        fn percent_is_exact_or_saturates(amount: i64, shift in 0..64, hundredths in 0..300_u32) {
+            let amount = amount >> shift;
+            let exact = i128::from(amount).abs() * i128::from(hundredths) / 100;
+            let expected = Money(i64::try_from(exact).unwrap_or(i64::MAX));
+            prop_assert_eq!(Money(amount).percent(hundredths), expected);
         }
 
         #[test]

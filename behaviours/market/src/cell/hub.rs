@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use opus_core::{NodeId, pack::Few};
+use opus_core::{FlatMap, NodeId, pack::Few};
 use opus_model::OptionalPosition;
 
 use super::{
@@ -63,7 +63,7 @@ struct Child {
     demand: Vec<Demand>,
     spent: Vec<Spent>,
     /// The price version and epoch last sent to this child, by cell.
-    sent: BTreeMap<Cell, (u64, u64)>,
+    sent: FlatMap<Cell, (u64, u64)>,
     /// Agents of dissolved clusters that are not announced to this child yet. At most `GONE_MAX`.
     /// Overflow: the child detects the failure by timeout.
     ended: Vec<NodeId>,
@@ -404,20 +404,28 @@ impl Child {
         if !self.synced {
             self.sent.clear();
         }
-        let mut left = std::mem::take(&mut self.sent);
         let mut changed = Vec::new();
+        let mut seen: Vec<Cell> = Vec::with_capacity(selected.len());
         for &Selected { listed, near } in selected {
             let cell = listed.price.cell;
             let state = (listed.price.quote.version, listed.price.epoch);
-            let before = left.remove(&cell);
-            if self.sent.insert(cell, state).is_none() && before != Some(state) {
+            // A cell may be selected twice while its agent changes.
+            if self.sent.insert(cell, state) != Some(state) && !seen.contains(&cell) {
                 changed.push(ListedCell {
                     near,
                     ..listed.clone()
                 });
             }
+            seen.push(cell);
         }
-        (changed, left.into_keys().collect())
+        let mut gone = Vec::new();
+        seen.sort_unstable();
+        self.sent.retain(|cell, _| {
+            let stays = seen.binary_search(cell).is_ok();
+            gone.extend((!stays).then_some(*cell));
+            stays
+        });
+        (changed, gone)
     }
 }
 

@@ -36,11 +36,17 @@ pub struct HubRole {
 impl HierarchyPosition {
     /// Returns whether `now` differs by more than the normal drift of a coordinate.
     pub fn has_changed(&self, now: &Self) -> bool {
-        let place = self.place;
-        let still = Self {
+        let Self {
+            cell,
+            agent,
+            size,
+            members,
+            hub,
+            hub_roles,
             place,
-            ..now.clone()
-        };
-        place.has_moved(now.place) || *self != still
+        } = now;
+        self.place.has_moved(*place)
+            || (cell, agent, size, hub) != (&self.cell, &self.agent, &self.size, &self.hub)
+            || (members, hub_roles) != (&self.members, &self.hub_roles)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::NodeId;
+use opus_core::{FlatMap, NodeId};
 
 use super::{
     ctx::TraderCtx,
@@ -27,7 +27,7 @@ pub(super) struct PriceList {
     listed: BTreeMap<Cell, ListedCell>,
     /// The agent that the hub last listed for each cell, including dissolved cells. At most
     /// [`VOUCHED_MAX`]. Overflow: only the currently listed cells are kept.
-    vouched: BTreeMap<Cell, NodeId>,
+    vouched: FlatMap<Cell, NodeId>,
     /// An epoch, and the agents that this cell was introduced to in that epoch.
     introduced: (u64, BTreeSet<NodeId>),
     /// The agents that introduced themselves, with their cell and the epoch.

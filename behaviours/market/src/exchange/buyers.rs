@@ -129,15 +129,11 @@ impl Buyers {
             money: if exact { Money(gain.0 / 20) } else { gain },
             prices: if exact { PRICES } else { HOPS },
         };
-        let cells = ctx.views.iter().map(|(cell, _)| cell);
-        let silent: Vec<_> = cells
-            .filter(|&cell| cell != ctx.local.cell && ctx.is_silent(cell))
-            .collect();
+        let is_silent =
+            |cell| cell != ctx.local.cell && ctx.views.get(cell).is_some() && ctx.is_silent(cell);
         let mut by_cell: BTreeMap<Cell, Vec<ReleaseOffer>> = BTreeMap::new();
         for (&bidder, buyer) in &mut self.by_bidder {
-            for &cell in &silent {
-                buyer.holding.mark_unsent(cell);
-            }
+            buyer.holding.mark_unsent_where(is_silent);
             for (cell, release_prices) in buyer.holding.take_price_changes(&ctx.views, threshold) {
                 let liked = Few(buyer.holding.liked(cell));
                 let exit = ReleaseOffer {
@@ -155,10 +151,7 @@ impl Buyers {
     /// books.
     pub(crate) fn resend_release_prices(&mut self) {
         for buyer in self.by_bidder.values_mut() {
-            let cells: Vec<_> = buyer.holding.held().map(|(cell, _)| cell).collect();
-            for cell in cells {
-                buyer.holding.mark_unsent(cell);
-            }
+            buyer.holding.mark_unsent_where(|_| true);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{FlatMap, NodeId, Time};
+use opus_core::{NodeId, Time};
 
 use crate::{
     Cell, Money,
@@ -13,12 +13,35 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Views {
     max: usize,
-    /// At most `max`. Overflow: a further cell is not traded with.
-    cells: FlatMap<Cell, View>,
+    /// The asks of each cell, sorted by cell. Searches and scans read only this compact list. At
+    /// most `max`. Overflow: a further cell is not traded with.
+    cells: Vec<CellAsks>,
+    /// The view of each entry of `cells`.
+    views: Vec<View>,
     /// Incremented whenever a cell is added or removed, or changes its ask.
     changes: u64,
-    /// The cells of the most recent changes; at most [`CHANGED_MAX`].
-    changed: VecDeque<Cell>,
+    /// The results of the most recent changes; at most [`CHANGED_MAX`].
+    changed: VecDeque<CellAsks>,
+}
+
+/// The two asks by which bidders rank a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CellAsks {
+    pub(crate) cell: Cell,
+    /// The ask that trades use.
+    pub(crate) now: Money,
+    /// The [`View::steady`] ask.
+    pub(crate) steady: Money,
+}
+
+impl CellAsks {
+    pub(crate) fn of(cell: Cell, view: &View) -> Self {
+        Self {
+            cell,
+            now: view.quote.asks.last(),
+            steady: view.steady(),
+        }
+    }
 }
 
 /// A price drop up to this percentage counts as steady immediately.
@@ -92,7 +115,8 @@ impl Views {
     pub(crate) const fn new(max: usize) -> Self {
         Self {
             max,
-            cells: FlatMap::new(),
+            cells: Vec::new(),
+            views: Vec::new(),
             changes: 0,
             changed: VecDeque::new(),
         }
@@ -103,46 +127,55 @@ impl Views {
         self.changes
     }
 
-    /// The cells that changed since [`Self::changes`] returned `before`. `None` if there are too
-    /// many or a cell was removed.
-    pub(crate) fn changed_since(&self, before: u64) -> Option<impl Iterator<Item = Cell>> {
+    /// The changes, oldest first, since [`Self::changes`] returned `before`. `None` if there are
+    /// too many or a cell was removed.
+    pub(crate) fn changed_since(&self, before: u64) -> Option<impl Iterator<Item = CellAsks>> {
         let count = usize::try_from(self.changes - before).ok()?;
         let first = self.changed.len().checked_sub(count)?;
         Some(self.changed.range(first..).copied())
     }
 
-    fn change(&mut self, cell: Cell) {
+    /// Records that the asks of the cell with index `at` may have changed.
+    fn change(&mut self, at: usize) {
+        self.cells[at] = CellAsks::of(self.cells[at].cell, &self.views[at]);
         self.changes += 1;
         if self.changed.len() == CHANGED_MAX {
             self.changed.pop_front();
         }
-        self.changed.push_back(cell);
+        self.changed.push_back(self.cells[at]);
+    }
+
+    /// Returns the index of `cell`, or its insertion point.
+    fn position(&self, cell: Cell) -> Result<usize, usize> {
+        self.cells.binary_search_by_key(&cell, |asks| asks.cell)
+    }
+
+    fn get_mut(&mut self, cell: Cell) -> Option<&mut View> {
+        let at = self.position(cell).ok()?;
+        self.views.get_mut(at)
     }
 
     /// Starts a round and drops the oldest ask from each cell's history.
     pub(crate) fn begin_round(&mut self) {
-        let mut changed = Vec::new();
-        for (&cell, view) in self.cells.iter_mut() {
+        for at in 0..self.views.len() {
+            let view = &mut self.views[at];
             let ask = view.quote.asks.0[0];
             if view.before != [ask; 2] {
                 view.before = [ask, view.before[0]];
-                changed.push(cell);
+                self.change(at);
             }
-        }
-        for cell in changed {
-            self.change(cell);
         }
     }
 
     /// Adjusts the number of slots that unanswered bids request from `cell`.
     pub(crate) fn bid_for(&mut self, cell: Cell, change: i32) {
-        if let Some(view) = self.cells.get_mut(&cell) {
+        if let Some(view) = self.get_mut(cell) {
             view.bid_for = view.bid_for.saturating_add_signed(change);
         }
     }
 
     pub(crate) fn get(&self, cell: Cell) -> Option<&View> {
-        self.cells.get(&cell)
+        self.views.get(self.position(cell).ok()?)
     }
 
     pub(crate) fn asks(&self, cell: Cell) -> HopPrices {
@@ -173,13 +206,21 @@ impl Views {
             before: [price.quote.asks.0[0]; 2],
             bid_for: 0,
         };
-        let Some(view) = self.cells.get_mut(&price.cell) else {
-            if self.cells.len() < self.max {
-                self.cells.insert(price.cell, last_seen);
-                self.change(price.cell);
+        let at = match self.position(price.cell) {
+            Ok(at) => at,
+            Err(at) => {
+                if self.cells.len() < self.max {
+                    if self.views.len() == self.views.capacity() {
+                        self.views.reserve_exact(1 + self.views.len() / 4);
+                    }
+                    self.cells.insert(at, CellAsks::of(price.cell, &last_seen));
+                    self.views.insert(at, last_seen);
+                    self.change(at);
+                }
+                return None;
             }
-            return None;
         };
+        let view = &mut self.views[at];
         view.last_seen = now;
         if price.epoch > view.epoch {
             view.epoch = price.epoch;
@@ -196,21 +237,21 @@ impl Views {
         let asks = std::mem::replace(&mut view.quote, price.quote).asks;
         let old = std::mem::replace(&mut view.agent, price.agent);
         if asks != price.quote.asks {
-            self.change(price.cell);
+            self.change(at);
         }
         (old != price.agent).then_some(old)
     }
 
     /// Makes `agent` the agent of `cell` and returns the version of its last known price.
     pub(crate) fn take_over(&mut self, cell: Cell, agent: NodeId) -> u64 {
-        self.cells.get_mut(&cell).map_or(0, |view| {
+        self.get_mut(cell).map_or(0, |view| {
             view.agent = agent;
             view.quote.version
         })
     }
 
     pub(crate) fn mark_seen(&mut self, now: Time, cell: Cell) {
-        if let Some(view) = self.cells.get_mut(&cell) {
+        if let Some(view) = self.get_mut(cell) {
             view.last_seen = now;
         }
     }
@@ -218,9 +259,13 @@ impl Views {
     /// Removes cells that have been silent for longer than `lasts`, unless they are `needed`.
     pub(crate) fn forget(&mut self, now: Time, lasts: Duration, needed: impl Fn(Cell) -> bool) {
         let before = self.cells.len();
-        self.cells
-            .retain(|&cell, view| now - view.last_seen <= lasts || needed(cell));
+        let stays = |(cell, view): (Cell, &View)| now - view.last_seen <= lasts || needed(cell);
+        let stays: Vec<bool> = self.iter().map(stays).collect();
+        let (mut cells, mut views) = (stays.iter(), stays.iter());
+        self.cells.retain(|_| cells.next() == Some(&true));
+        self.views.retain(|_| views.next() == Some(&true));
         if self.cells.len() != before {
+            self.views.shrink_to(2 * self.views.len());
             self.changes += 1;
             self.changed.clear();
         }
@@ -228,22 +273,22 @@ impl Views {
 
     /// Marks a cell as not for sale until a newer price arrives.
     pub(crate) fn close(&mut self, cell: Cell) {
-        if let Some(view) = self.cells.get_mut(&cell) {
-            view.quote.asks = HopPrices::NEVER;
-            self.change(cell);
+        if let Ok(at) = self.position(cell) {
+            self.views[at].quote.asks = HopPrices::NEVER;
+            self.change(at);
         }
     }
 
     /// Applies a quote if its version is newer. Direct replies are more recent than relayed prices.
     pub(crate) fn on_quote(&mut self, cell: Cell, quote: Quote) {
         let quote = clamped(quote);
-        if let Some(view) = self.cells.get_mut(&cell)
-            && quote.version > view.quote.version
+        if let Ok(at) = self.position(cell)
+            && quote.version > self.views[at].quote.version
             && quote.version <= VERSION_MAX
         {
-            let asks = std::mem::replace(&mut view.quote, quote).asks;
+            let asks = std::mem::replace(&mut self.views[at].quote, quote).asks;
             if asks != quote.asks {
-                self.change(cell);
+                self.change(at);
             }
         }
     }
@@ -253,16 +298,34 @@ impl Views {
         &'a self,
         costs: &'a [(Cell, Money)],
     ) -> impl Iterator<Item = (Cell, Money, &'a View)> {
-        let mut views = self.cells.iter().peekable();
+        let known = self.indices_along(costs);
+        known.map(|(at, cost)| (self.cells[at].cell, cost, &self.views[at]))
+    }
+
+    /// Like [`Self::along`], with only the asks of each cell.
+    pub(crate) fn asks_along<'a>(
+        &'a self,
+        costs: &'a [(Cell, Money)],
+    ) -> impl Iterator<Item = (CellAsks, Money)> {
+        let known = self.indices_along(costs);
+        known.map(|(at, cost)| (self.cells[at], cost))
+    }
+
+    fn indices_along<'a>(
+        &'a self,
+        costs: &'a [(Cell, Money)],
+    ) -> impl Iterator<Item = (usize, Money)> {
+        let mut at = 0;
         costs.iter().filter_map(move |&(cell, cost)| {
-            while views.next_if(|(known, _)| **known < cell).is_some() {}
-            let (_, view) = views.next_if(|(known, _)| **known == cell)?;
-            Some((cell, cost, view))
+            while self.cells.get(at)?.cell < cell {
+                at += 1;
+            }
+            (self.cells[at].cell == cell).then_some((at, cost))
         })
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Cell, &View)> {
-        self.cells.iter().map(|(&cell, view)| (cell, view))
+        self.cells.iter().map(|asks| asks.cell).zip(&self.views)
     }
 }
 

@@ -9,7 +9,7 @@ use std::cell;
 use crate::{
     Cell, Money,
     exchange::{
-        view::{View, Views},
+        view::{CellAsks, Views},
         wire::PRICES,
     },
 };
@@ -24,7 +24,7 @@ const NOTHING: Two = [(Money(i64::MAX), Cell(u64::MAX)); 2];
 pub(crate) struct Cheapest {
     /// At the asks that trades use.
     now: Two,
-    /// At the [`View::steady`] asks, which involve no further move.
+    /// At the [`CellAsks::steady`] asks, which involve no further move.
     steady: Two,
 }
 
@@ -35,9 +35,13 @@ pub(crate) struct Memo(cell::Cell<Option<(u64, Cheapest)>>);
 impl Memo {
     /// Returns the cached result, updated from `costs` and `views` if necessary.
     pub(crate) fn get(&self, costs: &[(Cell, Money)], views: &Views) -> Cheapest {
-        let known = self.0.get().and_then(|(of, mut cheapest)| {
+        let cached = self.0.get();
+        if let Some((_, cheapest)) = cached.filter(|(of, _)| *of == views.changes()) {
+            return cheapest;
+        }
+        let known = cached.and_then(|(of, mut cheapest)| {
             let mut changed = views.changed_since(of)?;
-            let follows = changed.all(|cell| cheapest.follow(cell, costs, views));
+            let follows = changed.all(|asks| cheapest.follow(asks, costs));
             follows.then_some(cheapest)
         });
         let cheapest = known.unwrap_or_else(|| Cheapest::new(costs, views));
@@ -57,31 +61,35 @@ impl Cheapest {
             now: NOTHING,
             steady: NOTHING,
         };
-        for (cell, cost, view) in views.along(costs) {
-            for (two, ask) in cheapest.both(view) {
-                insert(two, (cost + ask, cell));
+        for (asks, cost) in views.asks_along(costs) {
+            for (two, ask) in cheapest.both(asks) {
+                insert(two, (cost + ask, asks.cell));
             }
         }
         cheapest
     }
 
     /// Pairs each of the two rankings with the cell's price for that ranking.
-    fn both(&mut self, view: &View) -> [(&mut Two, Money); 2] {
-        [
-            (&mut self.now, view.quote.asks.last()),
-            (&mut self.steady, view.steady()),
-        ]
+    const fn both(&mut self, asks: CellAsks) -> [(&mut Two, Money); 2] {
+        [(&mut self.now, asks.now), (&mut self.steady, asks.steady)]
     }
 
-    /// Applies a price change of `cell`. Returns `false` if one of the cheapest cells became more
+    /// Applies a price change of a cell. Returns `false` if one of the cheapest cells became more
     /// expensive, which requires a full scan.
-    fn follow(&mut self, cell: Cell, costs: &[(Cell, Money)], views: &Views) -> bool {
-        let cost = costs.binary_search_by_key(&cell, |&(cell, _)| cell);
-        let (Ok(at), Some(view)) = (cost, views.get(cell)) else {
+    fn follow(&mut self, asks: CellAsks, costs: &[(Cell, Money)]) -> bool {
+        let cell = asks.cell;
+        // No delay cost is negative, so the ask alone rules out most cells.
+        let is_out = |(two, ask): &(&mut Two, Money)| {
+            *ask > two[1].0 && two.iter().all(|(_, known)| *known != cell)
+        };
+        if self.both(asks).iter().all(is_out) {
+            return true;
+        }
+        let Ok(at) = costs.binary_search_by_key(&cell, |&(cell, _)| cell) else {
             return true;
         };
         let cost = costs[at].1;
-        self.both(view).into_iter().all(|(two, ask)| {
+        self.both(asks).into_iter().all(|(two, ask)| {
             let price = cost + ask;
             let known = two.iter_mut().find(|(_, known)| *known == cell);
             match known {
@@ -202,6 +210,9 @@ mod tests {
                     }
                     _ => receive(&mut views, cell, version, ask),
                 }
+                let asks = views.asks_along(&costs).map(|(asks, _)| asks);
+                let plain = views.along(&costs).map(|(cell, _, view)| CellAsks::of(cell, view));
+                prop_assert!(asks.eq(plain));
                 // Sometimes let several changes accumulate.
                 if what != 3 {
                     prop_assert_eq!(memo.get(&costs, &views), Cheapest::new(&costs, &views));

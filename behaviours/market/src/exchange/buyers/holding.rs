@@ -296,8 +296,9 @@ impl Holding {
     /// uses only asks for `h - 1` hops.
     pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> HopPrices {
         // Skip the slots that a pending trade may take, since that trade ends soon.
-        let lost = self.loss(cell, self.dropping) + self.move_cost;
-        let here = self.cost(cell) - self.move_cost;
+        let cost = self.cost(cell);
+        let lost = self.marginal(self.slots.saturating_sub(self.dropping)) - cost + self.move_cost;
+        let here = cost - self.move_cost;
         let cheapest = self.cheapest(views);
         // The last price is for certificates, which need current asks.
         let elsewhere = [cheapest.steady_outside(cell), cheapest.outside(cell)];
@@ -319,39 +320,48 @@ impl Holding {
         }
     }
 
+    /// Like [`Self::mark_unsent`], for all cells that `which` selects.
+    pub(crate) fn mark_unsent_where(&mut self, which: impl Fn(Cell) -> bool) {
+        for (_, held) in self.held.iter_mut().filter(|(cell, _)| which(**cell)) {
+            held.sent = None;
+        }
+    }
+
     /// Returns the release prices that changed significantly, by cell, and marks them as sent.
     pub(crate) fn take_price_changes(
         &mut self,
         views: &Views,
         threshold: PriceThreshold,
     ) -> Vec<(Cell, HopPrices)> {
-        let cells: Vec<_> = self.held.keys().copied().collect();
-        let release_prices = cells
-            .into_iter()
-            .map(|cell| (cell, self.release_prices(cell, views)));
-        let mut release_prices: Vec<_> = release_prices.collect();
-        release_prices.retain(|&(cell, release_prices)| {
-            let held = self.held.get_mut(&cell);
-            held.is_some_and(|held| {
-                let changed = held
-                    .sent
-                    .is_none_or(|sent| threshold.is_exceeded(sent, release_prices));
-                if changed {
-                    held.sent = Some(release_prices);
-                }
-                changed
-            })
-        });
-        release_prices
+        let mut changes = Vec::new();
+        for (&cell, held) in &self.held {
+            let prices = self.release_prices(cell, views);
+            if held
+                .sent
+                .is_none_or(|sent| threshold.is_exceeded(sent, prices))
+            {
+                changes.push((cell, prices));
+            }
+        }
+        for &(cell, prices) in &changes {
+            self.mark_sent(cell, prices);
+        }
+        changes
     }
 
     /// The cells closer than `cell`, nearest first, with the delay cost saved per slot.
     pub(crate) fn liked(&self, cell: Cell) -> Vec<(Cell, Money)> {
         let here = self.cost(cell);
         let nearer = self.costs.iter().filter(|&&(_, cost)| cost < here);
-        let mut liked: Vec<_> = nearer.map(|&(other, cost)| (other, here - cost)).collect();
-        liked.sort_by_key(|&(other, saved)| (std::cmp::Reverse(saved), other));
-        liked.truncate(LIKED_MAX);
+        let mut liked: Vec<(Cell, Money)> = Vec::new();
+        for &(other, cost) in nearer {
+            // The cells come in ascending order, so the lower one wins a tie.
+            let at = liked.partition_point(|&(_, saved)| saved >= here - cost);
+            if at < LIKED_MAX {
+                liked.truncate(LIKED_MAX - 1);
+                liked.insert(at, (other, here - cost));
+            }
+        }
         liked
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A swap needs no price and no vote. Each cell only receives a transfer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
 
 use super::Buyers;
 use crate::{
@@ -17,8 +17,14 @@ use crate::{
 /// Swaps per round and agent. The rest follow in the next round.
 const SWAPS_MAX: usize = 64;
 
-/// For each source and target cell: the highest delay cost that one slot saves, and its bidder.
-type BestMoves = BTreeMap<(Cell, Cell), (Money, Bidder)>;
+/// The best moves between the cells with tradable slots.
+struct BestMoves {
+    /// In ascending order.
+    cells: Vec<Cell>,
+    /// One row per source cell and one column per target cell: the highest delay cost that one slot
+    /// saves, and its bidder.
+    moves: Vec<Option<(Money, Bidder)>>,
+}
 
 /// Source cell, target cell and bidder.
 type SwapMove = (Cell, Cell, Bidder);
@@ -60,42 +66,44 @@ impl Buyers {
     /// Finds the best moves between cells with tradable slots. Other cells cannot take part in a
     /// swap.
     fn best_moves(&self) -> BestMoves {
-        let mut best = BestMoves::new();
-        let open = self
-            .by_bidder
-            .values()
-            .flat_map(|buyer| buyer.holding.open());
-        let open: BTreeSet<Cell> = open.collect();
-        if open.len() < 2 {
-            return best;
-        }
-        for (&bidder, buyer) in &self.by_bidder {
+        let buyers = self.by_bidder.values();
+        let mut cells: Vec<Cell> = buyers.flat_map(|buyer| buyer.holding.open()).collect();
+        cells.sort_unstable();
+        cells.dedup();
+        let mut moves: Vec<Option<(Money, Bidder)>> = vec![None; cells.len() * cells.len()];
+        let mut costs: Vec<Option<Money>> = Vec::new();
+        for (&bidder, buyer) in self.by_bidder.iter().filter(|_| cells.len() > 1) {
             let holding = &buyer.holding;
+            costs.clear();
             for from in holding.open() {
+                if costs.is_empty() {
+                    costs.extend(cells.iter().map(|&to| holding.known_cost(to)));
+                }
                 let here = holding.cost(from) - holding.move_cost;
-                for &to in open.iter().filter(|&&to| to != from) {
-                    let Some(cost) = holding.known_cost(to) else {
-                        continue;
-                    };
-                    let gain = here - cost;
-                    let most = best.entry((from, to)).or_insert((gain, bidder));
-                    if gain > most.0 {
-                        *most = (gain, bidder);
+                let row = cells.partition_point(|&cell| cell < from) * cells.len();
+                for (best, cost) in moves[row..].iter_mut().zip(&costs) {
+                    if let Some(gain) = cost.map(|cost| here - cost)
+                        && best.is_none_or(|(most, _)| gain > most)
+                    {
+                        *best = Some((gain, bidder));
                     }
                 }
             }
         }
-        best
+        BestMoves { cells, moves }
     }
 }
 
 /// Returns the gain per slot and both moves of the best swap that gains more than `gain_min`.
-fn best_swap(ways: &BestMoves, gain_min: Money) -> Option<(Money, [SwapMove; 2])> {
-    let both = ways.iter().filter_map(|(&(from, to), &(gain, bidder))| {
-        let &(back, other) = ways.get(&(to, from)).filter(|_| from < to)?;
-        let sum = gain + back;
+fn best_swap(best: &BestMoves, gain_min: Money) -> Option<(Money, [SwapMove; 2])> {
+    let count = best.cells.len();
+    let pairs = (0..count).flat_map(|one| (one + 1..count).map(move |other| (one, other)));
+    let both = pairs.filter_map(|(row, column)| {
+        let (gain, bidder) = best.moves[row * count + column]?;
+        let (back, other) = best.moves[column * count + row]?;
+        let (from, to, sum) = (best.cells[row], best.cells[column], gain + back);
         (sum > gain_min && bidder != other)
             .then_some((sum, [(from, to, bidder), (to, from, other)]))
     });
-    both.max_by_key(|&(gain, [(from, to, _), _])| (gain, std::cmp::Reverse((from, to))))
+    both.max_by_key(|&(gain, [(from, to, _), _])| (gain, Reverse((from, to))))
 }
