@@ -11,16 +11,24 @@ mod run;
 mod scale;
 mod up;
 
-use std::{alloc::System, io::Write, path::Path, process::ExitCode};
+use std::{io::Write, path::Path, process::ExitCode};
 
-use cap::Cap;
 use clap::{Parser, Subcommand};
+use mockalloc::Mockalloc;
 use opus_lab::run_live;
 
-/// Counts allocated bytes, so that dropping a node reveals its memory use. It wraps the same
-/// allocator as `opus-node` to keep the numbers comparable.
+/// The allocator of a development build is that of `opus-node`, so that `scale` measures the memory
+/// of real nodes. `Mockalloc` counts bytes on request, so that dropping a node reveals its memory
+/// use. It counts per thread, because a shared counter would slow the simulator's threads.
+#[cfg(debug_assertions)]
 #[global_allocator]
-static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
+static MEMORY: Mockalloc<std::alloc::System> = Mockalloc(std::alloc::System);
+
+/// The allocator of a release build suits large simulations, whose threads free each other's
+/// memory. With glibc's allocator they wait for its locks, and a run takes 1.5 times as long.
+#[cfg(not(debug_assertions))]
+#[global_allocator]
+static MEMORY: Mockalloc<mimalloc::MiMalloc> = Mockalloc(mimalloc::MiMalloc);
 
 #[derive(Parser)]
 #[command(version, about = "Run many Opus nodes on one machine")]
@@ -60,13 +68,18 @@ fn main() -> ExitCode {
     // `internet` runs this program under another name, so that its nodes are never an older build.
     let name = std::env::args_os().next();
     if name.is_some_and(|name| Path::new(&name).file_name() == Some("opus-node".as_ref())) {
+        disable_huge_pages();
         return opus_node::cli::main();
     }
     tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_env("OPUS_LOG"))
         .with_writer(std::io::stderr)
         .init();
-    let result = match Args::parse().command {
+    let command = Args::parse().command;
+    if !matches!(command, Command::Run(_)) {
+        disable_huge_pages();
+    }
+    let result = match command {
         Command::Demo(args) => run_live(opus_demo::run(&args)),
         Command::Up(args) => run_live(up::run(&args)),
         Command::Kill(args) => run_live(up::send_command("kill", &args)),
@@ -85,4 +98,12 @@ fn main() -> ExitCode {
         drop(writeln!(std::io::stderr(), "opus-testnet: {error:#}"));
         ExitCode::FAILURE
     })
+}
+
+/// Keeps mimalloc from using huge pages. They speed up the simulator, but would count the untouched
+/// buffers of real nodes as resident memory.
+fn disable_huge_pages() {
+    // A failure only makes the memory figures larger.
+    #[cfg(all(target_os = "linux", not(debug_assertions)))]
+    rustix::thread::disable_transparent_huge_pages(true).ok();
 }

@@ -10,6 +10,7 @@ mod trials;
 mod write;
 
 use std::{
+    num::NonZeroUsize,
     path::PathBuf,
     process::ExitCode,
     sync::{
@@ -22,7 +23,7 @@ use anyhow::bail;
 use clap::Args;
 use opus_sim::{
     ConsistencyScenario, Delays, DicastScenario, Outcome, RelayScenario, RunOptions, Scenario,
-    market,
+    Threads, market,
 };
 
 pub(crate) use self::{data::folder as data_folder, write::complain};
@@ -41,6 +42,17 @@ pub(crate) struct RunArgs {
     /// Override the number of nodes
     #[arg(long)]
     nodes: Option<usize>,
+    /// Run a hierarchy scenario at each of these sizes, and compare their traffic and CPU time
+    #[arg(
+        long,
+        value_name = "NODES,...",
+        value_delimiter = ',',
+        conflicts_with = "nodes"
+    )]
+    sizes: Vec<usize>,
+    /// Threads to use; results do not depend on it [default: one per core]
+    #[arg(long)]
+    threads: Option<NonZeroUsize>,
     /// Override the tree's alpha: 1 to 16, or inf
     #[arg(long)]
     alpha: Option<f64>,
@@ -68,6 +80,11 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    fn threads(&self) -> Threads {
+        let cores = || std::thread::available_parallelism().ok();
+        Threads::new(self.threads.or_else(cores).map_or(1, NonZeroUsize::get))
+    }
+
     /// Rejects flags that do not apply to scenarios of this kind.
     fn refuse_knobs(&self, kind: &str) -> anyhow::Result<()> {
         let flags = [
@@ -105,6 +122,10 @@ pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         if DicastScenario::matches_kind(&text) {
             return hierarchy::run(args, &text);
         }
+        if !args.sizes.is_empty() {
+            complain("opus-testnet run: --sizes applies only to scenarios of the hierarchy");
+            return Ok(ExitCode::from(USAGE));
+        }
         if RelayScenario::matches_kind(&text) {
             return trials::run::<RelayScenario>(args, &text);
         }
@@ -141,14 +162,13 @@ pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Runs the seeds with one thread per core. Returns the error of the first seed that cannot run.
+/// Runs the seeds in parallel. Returns the error of the first seed that cannot run.
 fn sweep(plan: &Plan, args: &RunArgs) -> anyhow::Result<Results> {
     let seeds = &plan.scenario.seeds;
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
-        for _ in 0..cores.min(seeds.len()) {
+        for _ in 0..args.threads().get().min(seeds.len()) {
             scope.spawn(|| {
                 while let Some((at, &seed)) = take(&next, seeds) {
                     let record = args.out.is_some() && at == 0;

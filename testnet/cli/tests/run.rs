@@ -140,6 +140,25 @@ fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
 }
 
 #[test]
+fn sizes_report_cpu_time_and_threads_keep_the_trace() {
+    let folder = TempDir::new().unwrap();
+    let runs = ["1", "2"].map(|threads| {
+        let args = ["--sizes", "20,40", "--threads", threads, "--json", "r.json"];
+        let (code, stderr) = run(folder.path(), HIERARCHY, &args);
+        assert!(matches!(code, Some(0 | 1)), "{stderr}");
+        json(&folder.path().join("r.json"))["runs"][1].clone()
+    });
+    assert_eq!(runs[0]["nodes"], 40);
+    assert!(runs[0]["cpu_s"].as_f64() > Some(0.0));
+    assert_eq!(runs[0]["trace_hash"], runs[1]["trace_hash"]);
+    for flag in [["--sizes", "20,40"], ["--threads", "0"]] {
+        let (code, stderr) = run(folder.path(), SCENARIO, &flag);
+        assert_eq!(code, Some(2), "{stderr}");
+        assert!(stderr.contains(flag[0]), "{stderr}");
+    }
+}
+
+#[test]
 fn market_scenario_is_checked_per_seed_and_by_median() {
     let folder = TempDir::new().unwrap();
     let scenario = "kind = 'market'\nname = 'small'\nclaim = 'small'\nseeds = [1, 2]\n\

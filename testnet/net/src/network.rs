@@ -15,8 +15,9 @@ use crate::{
     topology::Topology,
 };
 
-/// Number of link states above which idle ones are dropped. About 400 MiB.
-pub const LINKS_MAX: usize = 1 << 22;
+/// Number of link states above which idle ones are dropped. It stays just below the load at which
+/// a hash table of 2^22 entries, or about 200 MiB, would double.
+pub const LINKS_MAX: usize = 3_600_000;
 
 /// An emulated network that decides the fate of each frame.
 ///

@@ -152,6 +152,24 @@ impl Topology {
         })
     }
 
+    /// A lower bound of the one-way delay between distinct nodes. It is zero for a generated
+    /// transit-stub network. For a matrix, this reads every pair.
+    pub fn one_way_min(&self) -> Duration {
+        let nodes = 0..self.len();
+        let us = match &self.delays {
+            Delays::Matrix(_) => {
+                let pairs = nodes.flat_map(|u| (0..u).flat_map(move |v| [(u, v), (v, u)]));
+                pairs.map(|(u, v)| self.rtt_us(u, v) / 2).min()
+            }
+            Delays::Regions(regions) => {
+                let access = nodes.map(|node| regions.access_us(node)).min();
+                access.map(|us| 2 * u64::from(us))
+            }
+            Delays::TransitStub(_) => None,
+        };
+        Duration::from_micros(us.unwrap_or(0))
+    }
+
     /// Returns all round-trip times. Errors: there are too many nodes for a matrix.
     pub fn to_matrix(&self) -> Result<Matrix, MatrixError> {
         match &self.delays {
@@ -220,6 +238,7 @@ mod tests {
         assert_eq!(topology.one_way(0, 1), Duration::from_micros(3));
         assert_eq!(topology.one_way(1, 0), Duration::from_micros(2));
         assert_eq!(topology.one_way(1, 1), Duration::ZERO);
+        assert_eq!(topology.one_way_min(), Duration::from_micros(2));
         assert_eq!(topology.routers(), None);
     }
 
@@ -282,6 +301,7 @@ mod tests {
             for (u, v) in (0..50).flat_map(|u| (0..50).map(move |v| (u, v))) {
                 assert_eq!(copy.rtt_us(u, v), topology.rtt_us(u, v));
                 assert_eq!(copy.one_way(u, v), topology.one_way(u, v));
+                assert!(u == v || topology.one_way_min() <= topology.one_way(u, v));
             }
         }
     }

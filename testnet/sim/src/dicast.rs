@@ -47,6 +47,7 @@ pub use self::{
 use crate::{
     driver::{Driver, DriverOptions, Transport, id_of},
     hierarchy::Hierarchy,
+    threads::Threads,
 };
 
 /// Key of the mean load.
@@ -69,6 +70,16 @@ pub fn run_dicast(
     seed: u64,
     weigh: Option<Weigh<'_>>,
 ) -> Result<DicastOutcome, DicastScenarioError> {
+    run_dicast_on(scenario, seed, weigh, Threads::ONE)
+}
+
+/// Like [`run_dicast`], on several threads. The outcome is the same for any number of threads.
+pub fn run_dicast_on(
+    scenario: &DicastScenario,
+    seed: u64,
+    weigh: Option<Weigh<'_>>,
+    threads: Threads,
+) -> Result<DicastOutcome, DicastScenarioError> {
     scenario.check()?;
     let named = seed;
     let seed = Seed::new(seed);
@@ -89,12 +100,15 @@ pub fn run_dicast(
     let options = DriverOptions {
         transport: Transport::Datagrams,
         recent: 0,
+        count_probes: false,
         idle: Duration::from_secs(10),
         // Forged messages must pass the codec, as they would on a real network.
         encode: scenario.liars > 0.0 || scenario.lying_agents.is_some(),
         ..DriverOptions::default()
     };
-    let driver = Driver::new(network, options);
+    let mut driver = Driver::new(network, options);
+    driver.use_threads(threads);
+    driver.filter_events(needs_reaction);
     let adversity = Faults::new(scenario, &driver, seed)?;
     let labels = scenario.sites.as_ref().map_or_else(
         || vec![None; scenario.nodes],
@@ -120,6 +134,21 @@ pub fn run_dicast(
     };
     run.run_to_end();
     Ok(run.monitor.outcome(scenario, named, run.driver, weigh))
+}
+
+/// Whether [`DicastRun::second`] may react to an event. The others are most events of a formation.
+const fn needs_reaction(event: &NodeEvent) -> bool {
+    !matches!(
+        event,
+        NodeEvent::Dicast(
+            Event::Joined(_)
+                | Event::Address(_)
+                | Event::MemberUp(_)
+                | Event::MemberDown(_)
+                | Event::AgentChanged(_)
+                | Event::RootChanged(_)
+        )
+    )
 }
 
 struct DicastRun<'a> {
@@ -171,11 +200,8 @@ impl DicastRun<'_> {
     fn second(&mut self, second: u64) {
         let now = Time::from_secs(second);
         self.begin_faults(second);
-        for (node, command) in self.workload.step(second) {
-            if self.driver.is_running(node) {
-                self.driver.command(node, command);
-            }
-        }
+        self.workload.step(second);
+        self.driver.command_all(self.workload.values());
         self.mark(second);
         let end = Time::from_secs(second + 1);
         self.act_until(end);

@@ -3,7 +3,8 @@
 //! Events wait in a queue ordered by time. Each event is one input to one host, whose outputs are
 //! drained before the next event. Ties are broken in scheduling order, so equal seeds give equal
 //! runs. Applications run outside the driver: they call [`Driver::command`], and call
-//! [`Driver::poll_event`] after each [`Driver::step`].
+//! [`Driver::poll_event`] after each [`Driver::step`]. An application that acts only at fixed times
+//! calls [`Driver::run_until`], which can use several threads ([`Driver::use_threads`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,6 +15,8 @@ use opus_core::{NodeId, Rng, Time};
 use opus_net::Network;
 
 pub mod account;
+mod ahead;
+mod batch;
 mod clock;
 mod connection_table;
 mod connections;
@@ -35,6 +38,7 @@ pub use self::{
     stall::{STALLED_MAX, Wake},
 };
 use self::{
+    ahead::{Lender, Window},
     packets::PacketSlab,
     stall::Stalls,
     state::{NodeState, Scheduled},
@@ -43,11 +47,15 @@ use self::{
 use crate::{
     host::Host,
     queue::Queue,
+    threads::Threads,
     trace::{Trace, TraceKind},
 };
 
 /// Maximum number of defects kept. Overflow: later defects are dropped.
 const DEFECTS_MAX: usize = 64;
+
+/// Returns whether the application reads an event.
+pub type EventFilter<E> = fn(&E) -> bool;
 
 /// Runs a set of hosts on an emulated network in virtual time.
 #[derive(Debug)]
@@ -55,6 +63,10 @@ pub struct Driver<H: Host> {
     options: DriverOptions,
     now: Time,
     queue: Queue<Scheduled>,
+    window: Window,
+    threads: Threads,
+    /// Present if hosts can run ahead on other threads.
+    lender: Option<Lender<H>>,
     network: Network,
     nodes: Vec<NodeState<H>>,
     packets: PacketSlab<H::Message>,
@@ -69,6 +81,7 @@ pub struct Driver<H: Host> {
     tampers: BTreeMap<usize, (Tamper<H::Message>, Rng)>,
     connections: u32,
     events: VecDeque<(usize, H::Event)>,
+    keeps_event: EventFilter<H::Event>,
     /// The trace so far.
     pub trace: Trace,
     counts: DriverCounts,
@@ -86,6 +99,9 @@ impl<H: Host> Driver<H> {
             options,
             now: Time::ZERO,
             queue: Queue::new(),
+            window: Window::default(),
+            threads: Threads::ONE,
+            lender: None,
             network,
             packets: PacketSlab::new(),
             dialling: BTreeSet::new(),
@@ -95,6 +111,7 @@ impl<H: Host> Driver<H> {
             tampers: BTreeMap::new(),
             connections: 0,
             events: VecDeque::new(),
+            keeps_event: |_| true,
             counts: DriverCounts::default(),
             defects: Vec::new(),
             command_text: String::new(),
@@ -109,7 +126,7 @@ impl<H: Host> Driver<H> {
             "node {node} is already running"
         );
         assert!(self.network.is_up(node), "node {node} is down; restart it");
-        self.nodes[node].host = Some(host);
+        self.nodes[node].host = Some(Box::new(host));
         self.trace_event(node, TraceKind::Started, None, &[]);
         self.drain(node);
         for peer in self.nodes[node].kept.clone() {
@@ -141,7 +158,9 @@ impl<H: Host> Driver<H> {
         }
         let mut words = std::mem::take(&mut self.command_text);
         words.clear();
-        write!(words, "{command:?}").expect("writing into a string cannot fail");
+        if self.trace.keeps_text() {
+            write!(words, "{command:?}").expect("writing into a string cannot fail");
+        }
         self.trace_event(node, TraceKind::Command, None, words.as_bytes());
         self.command_text = words;
         self.input(node, opus_core::Input::Command(command));
@@ -152,7 +171,7 @@ impl<H: Host> Driver<H> {
     /// are drained afterwards, or on resume if the host is stalled.
     pub fn mutate<T>(&mut self, node: usize, act: impl FnOnce(&mut H, Time) -> T) -> Option<T> {
         let now = self.local_time(node);
-        let result = act(self.nodes[node].host.as_mut()?, now);
+        let result = act(self.host_mut(node)?, now);
         self.drain(node);
         Some(result)
     }
@@ -169,9 +188,9 @@ impl<H: Host> Driver<H> {
         true
     }
 
-    /// Processes all events up to and including `until`.
-    pub fn run_until(&mut self, until: Time) {
-        while self.step(until) {}
+    /// Drops all later events that `keeps` rejects. This saves memory if events are polled rarely.
+    pub fn filter_events(&mut self, keeps: EventFilter<H::Event>) {
+        self.keeps_event = keeps;
     }
 
     /// Returns the next event that a host emitted.
@@ -186,24 +205,25 @@ impl<H: Host> Driver<H> {
 
     /// Returns the host of `node`, if it is running.
     pub fn host(&self, node: usize) -> Option<&H> {
-        self.nodes[node].host.as_ref()
+        self.nodes[node].host.as_deref()
     }
 
     /// Returns all running nodes with their hosts, in ascending order.
     pub fn hosts(&self) -> impl Iterator<Item = (usize, &H)> {
         let nodes = self.nodes.iter().enumerate();
-        nodes.filter_map(|(node, state)| Some((node, state.host.as_ref()?)))
+        nodes.filter_map(|(node, state)| Some((node, state.host.as_deref()?)))
     }
 
     /// Ends the run and returns the running hosts for inspection.
     pub fn into_hosts(self) -> impl Iterator<Item = (usize, H)> {
         let nodes = self.nodes.into_iter().enumerate();
-        nodes.filter_map(|(node, state)| Some((node, state.host?)))
+        nodes.filter_map(|(node, state)| Some((node, *state.host?)))
     }
 
     /// Whether a host runs at `node`.
     pub fn is_running(&self, node: usize) -> bool {
-        self.nodes[node].host.is_some()
+        let state = &self.nodes[node];
+        state.host.is_some() || state.lent
     }
 
     /// Number of nodes, running or not.
@@ -314,13 +334,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    fn schedule(&mut self, at: Time, what: Scheduled) {
-        self.queue.push(at, what);
-    }
-
     fn index_of(&self, id: NodeId) -> Option<usize> {
-        let index = usize::try_from(id.index()).ok()?;
-        (index < self.nodes.len() && id == id_of(index)).then_some(index)
+        index_among(id, self.nodes.len())
     }
 
     fn trace_event(&mut self, node: usize, kind: TraceKind, peer: Option<usize>, bytes: &[u8]) {
@@ -343,6 +358,12 @@ impl<H: Host> Driver<H> {
 /// The identity of node `index`.
 pub fn id_of(index: usize) -> NodeId {
     NodeId::from_index(u32::try_from(index).expect("a topology is far below 2^32 nodes"))
+}
+
+/// The index of the node with this identity, in a network of `nodes` nodes.
+fn index_among(id: NodeId, nodes: usize) -> Option<usize> {
+    let index = usize::try_from(id.index()).ok()?;
+    (index < nodes && id == id_of(index)).then_some(index)
 }
 
 #[cfg(test)]

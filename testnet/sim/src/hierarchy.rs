@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{ClusterRef, NodeId};
-use opus_dicast::{cluster::View, label::Label};
+use opus_dicast::{Dicast, cluster::View, label::Label};
 use opus_stack::DicastNode;
 
 use crate::driver::Driver;
@@ -15,6 +15,8 @@ use crate::driver::Driver;
 #[derive(Debug)]
 pub struct Hierarchy<'a> {
     roles: BTreeMap<ClusterRef, AgentRole<'a>>,
+    /// By node: its level-1 cluster, if the node and the agent agree on the membership.
+    members: Vec<Option<Membership>>,
     /// Agent roles held by two hosts at once, which is always a violation.
     pub doubles: Vec<ClusterRef>,
     /// Clusters with a path to the largest tree's root.
@@ -31,6 +33,14 @@ struct AgentRole<'a> {
     view: &'a View,
     /// The agent's view of the parent cluster, and its slot there.
     above: Option<(&'a View, u8)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Membership {
+    cluster: ClusterRef,
+    agent: usize,
+    /// The root above the cluster, if both ends of every link on the path agree.
+    top: Option<ClusterRef>,
 }
 
 /// Summary counts of a hierarchy.
@@ -51,44 +61,65 @@ pub struct Census {
 }
 
 impl<'a> Hierarchy<'a> {
-    /// Takes a snapshot of all hosts of `driver`.
+    /// Takes a snapshot of all hosts of `driver`. Each host is read once, because a large network
+    /// does not fit into the processor's caches.
     pub fn of(driver: &'a Driver<DicastNode>) -> Self {
-        let mut posts = BTreeMap::new();
-        let mut doubles = Vec::new();
-        for (agent, host) in driver.hosts() {
-            let dicast = host.dicast();
-            for view in dicast.agent_views() {
-                let above = dicast.parent_view(view.level);
-                let role = AgentRole { agent, view, above };
-                if posts.insert(view.cluster, role).is_some() {
-                    doubles.push(view.cluster);
-                }
-            }
-        }
+        let machines = driver.hosts().map(|(node, host)| (node, host.dicast()));
+        let machines: Vec<(usize, &Dicast)> = machines.collect();
+        let mut positions = driver.threads().map(&machines, |&(agent, dicast)| {
+            let roles = dicast.agent_views().map(|view| AgentRole {
+                agent,
+                view,
+                above: dicast.parent_view(view.level),
+            });
+            let leaf = dicast.leaf().map(|(view, slot)| (view.cluster, slot));
+            (agent, leaf, roles.collect::<Vec<_>>())
+        });
         let mut hierarchy = Self {
-            roles: posts,
-            doubles,
+            roles: BTreeMap::new(),
+            members: vec![None; driver.len()],
+            doubles: Vec::new(),
             linked: BTreeSet::new(),
             root: None,
             roots: 0,
         };
-        hierarchy.link(driver);
+        for role in positions.iter_mut().flat_map(|(.., roles)| roles.drain(..)) {
+            let cluster = role.view.cluster;
+            if hierarchy.roles.insert(cluster, role).is_some() {
+                hierarchy.doubles.push(cluster);
+            }
+        }
+        let mut leaves = vec![None; driver.len()];
+        for (node, leaf, _) in positions {
+            leaves[node] = leaf;
+        }
+        hierarchy.link(&leaves);
         hierarchy
     }
 
-    /// Finds the root with the most nodes and the clusters below it.
-    fn link(&mut self, driver: &Driver<DicastNode>) {
-        let tops: BTreeMap<ClusterRef, ClusterRef> = self
-            .roles
-            .keys()
-            .filter_map(|&cluster| Some((cluster, self.top_of(cluster)?)))
-            .collect();
+    /// Finds the members, the root with the most nodes and the clusters below it. `leaves` holds
+    /// the cluster and slot that each node claims.
+    fn link(&mut self, leaves: &[Option<(ClusterRef, u8)>]) {
+        let mut tops = Vec::new();
         let mut sizes: BTreeMap<ClusterRef, usize> = BTreeMap::new();
-        for (node, host) in driver.hosts() {
-            let leaf = host.dicast().leaf().map(|(view, _)| view.cluster);
-            let is_member = self.is_member(driver, node);
-            if let Some(top) = leaf.filter(|_| is_member).and_then(|leaf| tops.get(&leaf)) {
-                *sizes.entry(*top).or_default() += 1;
+        for (&cluster, role) in &self.roles {
+            let top = self.top_of(cluster);
+            tops.extend(top.map(|top| (cluster, top)));
+            let mut members = 0;
+            for (slot, entry) in role.view.roster.iter() {
+                let node = index(entry.id());
+                if leaves.get(node) == Some(&Some((cluster, slot))) && entry.id() == id(node) {
+                    let agent = role.agent;
+                    self.members[node] = Some(Membership {
+                        cluster,
+                        agent,
+                        top,
+                    });
+                    members += 1;
+                }
+            }
+            if let Some(top) = top.filter(|_| members > 0) {
+                *sizes.entry(top).or_default() += members;
             }
         }
         self.roots = self
@@ -100,9 +131,8 @@ impl<'a> Hierarchy<'a> {
             .iter()
             .max_by_key(|(cluster, size)| (**size, **cluster));
         self.root = largest.map(|(cluster, _)| *cluster);
-        let leads = |(_, top): &(&ClusterRef, &ClusterRef)| Some(**top) == self.root;
-        let linked = tops.iter().filter(leads).map(|(cluster, _)| *cluster);
-        self.linked = linked.collect();
+        let linked = tops.into_iter().filter(|(_, top)| Some(*top) == self.root);
+        self.linked = linked.map(|(cluster, _)| cluster).collect();
     }
 
     /// Returns the root above `cluster`, if both ends of every link on the path agree.
@@ -125,15 +155,8 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node and its level-1 agent agree on its membership.
-    pub fn is_member(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
-        let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
-        leaf.is_some_and(|(view, slot)| {
-            let entry = self
-                .roles
-                .get(&view.cluster)
-                .and_then(|role| role.view.roster.get(slot));
-            entry.is_some_and(|entry| entry.id() == id(node))
-        })
+    pub fn is_member(&self, node: usize) -> bool {
+        self.members[node].is_some()
     }
 
     /// Returns the ids of the tree's clusters that are outside the size limits. `size_min` is d.
@@ -164,9 +187,9 @@ impl<'a> Hierarchy<'a> {
         size_min: usize,
     ) -> BTreeSet<Label> {
         let mut clusters: BTreeMap<Label, BTreeMap<ClusterRef, usize>> = BTreeMap::new();
-        for (node, host) in driver.hosts() {
-            let leaf = host.dicast().leaf().map(|(view, _)| view.cluster);
-            let covered = self.covers(driver, node);
+        for (node, member) in self.members.iter().enumerate() {
+            let leaf = member.map(|member| member.cluster);
+            let covered = self.covers(node);
             if let (Some(label), Some(leaf)) = (labels[node], leaf.filter(|_| covered)) {
                 *clusters.entry(label).or_default().entry(leaf).or_default() += 1;
             }
@@ -205,10 +228,9 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node is covered.
-    pub fn covers(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
-        let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
-        leaf.is_some_and(|(view, _)| self.linked.contains(&view.cluster))
-            && self.is_member(driver, node)
+    pub fn covers(&self, node: usize) -> bool {
+        let top = self.members[node].and_then(|member| member.top);
+        top.is_some() && top == self.root
     }
 
     /// Returns each cluster with its agent.
@@ -228,10 +250,8 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Returns the node's level-1 agent, if both agree on the membership.
-    pub fn agent_of(&self, driver: &Driver<DicastNode>, node: usize) -> Option<usize> {
-        let (view, _) = driver.host(node)?.dicast().leaf()?;
-        let role = self.roles.get(&view.cluster)?;
-        self.is_member(driver, node).then_some(role.agent)
+    pub fn agent_of(&self, node: usize) -> Option<usize> {
+        self.members[node].map(|member| member.agent)
     }
 
     /// Computes the summary counts. `size_min` is d.
@@ -239,7 +259,7 @@ impl<'a> Hierarchy<'a> {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;
-            census.covered += usize::from(self.covers(driver, node));
+            census.covered += usize::from(self.covers(node));
         }
         for role in self.roles.values() {
             let view = role.view;

@@ -11,6 +11,8 @@ use opus_stack::{
     OverlayEnvelope,
 };
 
+use crate::prefetch::prefetch;
+
 /// A node without its network. The methods up to `poll_output` follow the contract of
 /// [`opus_core::Machine`]: *one mutation, then drain*.
 pub trait Host: fmt::Debug {
@@ -59,6 +61,9 @@ pub trait Host: fmt::Debug {
         false
     }
 
+    /// Starts loading the state that the next input will need into the processor's caches.
+    fn prefetch(&self) {}
+
     /// Encodes a message.
     fn encode(message: &Self::Message) -> Vec<u8>;
     /// Appends the encoded message to `out`. Override this to avoid an allocation per message.
@@ -100,6 +105,9 @@ pub trait SimEnvelope: Envelope + Clone + fmt::Debug {
 
     /// See [`Host::tally`].
     fn tally(&self) -> Tally;
+
+    /// See [`Host::prefetch`].
+    fn prefetch(_node: &Node<Self>) {}
 }
 
 impl SimEnvelope for Message {
@@ -149,6 +157,10 @@ impl SimEnvelope for DicastEnvelope {
             Self::Dicast(_) => Tally::Other,
         }
     }
+
+    fn prefetch(node: &Node<Self>) {
+        prefetch(node.dicast());
+    }
 }
 
 impl SimEnvelope for MarketEnvelope {
@@ -157,6 +169,11 @@ impl SimEnvelope for MarketEnvelope {
             Self::Hierarchy(envelope) => envelope.tally(),
             Self::Trader(_) => Tally::Other,
         }
+    }
+
+    fn prefetch(node: &Node<Self>) {
+        prefetch(node.dicast());
+        prefetch(node.trader());
     }
 }
 
@@ -199,6 +216,10 @@ impl<E: SimEnvelope> Host for Node<E> {
 
     fn only_measures(&self, peer: NodeId) -> bool {
         Self::only_measures(self, peer)
+    }
+
+    fn prefetch(&self) {
+        E::prefetch(self);
     }
 
     fn encode(message: &E) -> Vec<u8> {

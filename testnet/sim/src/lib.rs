@@ -17,7 +17,7 @@
 //! [`run_consistency`], [`live::run`] and [`market::run`].
 //!
 //! The same scenario and seed give the same [`trace`] on any machine, because all randomness comes
-//! from sub-seeds derived by purpose and index.
+//! from sub-seeds derived by purpose and index. The number of [`Threads`] does not change it.
 //!
 //! The simulator does not run libp2p, measure CPU time, or read files or clocks.
 //!
@@ -48,12 +48,14 @@ pub mod host;
 pub mod live;
 pub mod market;
 pub mod outcome;
+mod prefetch;
 mod programs;
 mod queue;
 mod relay;
 pub mod scenario;
 mod sink;
 pub mod spanner;
+mod threads;
 pub mod trace;
 pub mod tree;
 
@@ -66,7 +68,7 @@ pub use crate::{
     dicast::{
         ChurnSettings, Crash, CrashRecovery, Cut, CutKind, DicastExpect, DicastOutcome,
         DicastScenario, DicastScenarioError, HistorySample, MisreportingAgents, PartitionRecovery,
-        Pauses, Sites, Weigh, run_dicast,
+        Pauses, Sites, Weigh, run_dicast, run_dicast_on,
     },
     driver::{Driver, DriverOptions, Transport},
     expect::Expect,
@@ -80,4 +82,5 @@ pub use crate::{
         SharedRisk, SharedRow, SinkRow, TargetExpect, TargetRow, run_relay,
     },
     scenario::{Scenario, ScenarioError},
+    threads::Threads,
 };

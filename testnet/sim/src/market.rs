@@ -43,29 +43,22 @@ pub use self::{
     figure3::{CLIMBERS, Climber, Figure3},
     misreport::Misreport,
     nodes::Nodes,
-    optimum::{Evaluator, LeaseSnapshot, OptimumSolver},
     outcome::{Outcome, PartitionSide, PolicyResult},
     partition::Partition,
     scenario::{MarketTrial, NetworkSettings, Scenario, ScenarioError},
     shock::Shock,
     world::MarketWorld,
 };
-
-/// Creates the evaluator that compares a run with the optimum.
-pub type EvaluatorFactory<'a> = dyn Fn(OptimumSolver) -> Box<dyn Evaluator> + 'a;
+use crate::threads::Threads;
 
 /// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, ScenarioError> {
-    run_with_evaluator(scenario, seed, &optimum::inline_evaluator)
+    run_on(scenario, seed, Threads::ONE)
 }
 
-/// Like [`run`], with a custom evaluator. Solving for the optimum takes much of the time in a large
-/// network, so the evaluator may do it on another thread.
-pub fn run_with_evaluator(
-    scenario: &Scenario,
-    seed: u64,
-    evaluator: &EvaluatorFactory<'_>,
-) -> Result<Outcome, ScenarioError> {
+/// Like [`run`], on several threads if the trial runs complete nodes. The outcome is the same for
+/// any number of threads.
+pub fn run_on(scenario: &Scenario, seed: u64, threads: Threads) -> Result<Outcome, ScenarioError> {
     scenario.check()?;
     let conditions = scenario.weather.of_seed(seed);
     let mut outcome = Outcome {
@@ -78,8 +71,8 @@ pub fn run_with_evaluator(
     let (out, seed) = (&mut outcome, Seed::new(seed));
     let totals = match (&scenario.trial, &scenario.world) {
         (MarketTrial::Figure3(trial), _) => trial.run(seed, conditions, out),
-        (MarketTrial::Nodes(trial), _) => trial.run(seed, out),
-        (MarketTrial::Day(trial), _) => trial.run(seed, evaluator, out),
+        (MarketTrial::Nodes(trial), _) => trial.run(seed, threads, out),
+        (MarketTrial::Day(trial), _) => trial.run(seed, threads, out),
         (MarketTrial::Shock(trial), Some(world)) => trial.run(world, seed, conditions, out),
         (MarketTrial::Crash(trial), Some(world)) => trial.run(world, seed, conditions, out),
         (MarketTrial::Partition(trial), Some(world)) => trial.run(world, seed, conditions, out),

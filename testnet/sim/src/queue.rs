@@ -68,6 +68,11 @@ impl<T> Queue<T> {
         self.place(at.0, what);
     }
 
+    /// The time of the last popped entry, before which nothing can be inserted.
+    pub(crate) const fn last_at(&self) -> Time {
+        Time(self.last)
+    }
+
     /// The time of the first entry.
     pub(crate) fn first_at(&self) -> Option<Time> {
         if !self.ready.is_empty() {
@@ -79,8 +84,18 @@ impl<T> Queue<T> {
 
     /// Removes and returns the first entry, unless it is later than `until`.
     pub(crate) fn pop(&mut self, until: Time) -> Option<(Time, T)> {
+        self.pop_and_preview(until, |_| {})
+    }
+
+    /// Like [`Self::pop`]. Also shows `preview` most entries shortly before they are first, at most
+    /// 64 microseconds early.
+    pub(crate) fn pop_and_preview(
+        &mut self,
+        until: Time,
+        preview: impl Fn(&T),
+    ) -> Option<(Time, T)> {
         if self.ready.is_empty() {
-            self.advance(until)?;
+            self.advance(until, preview)?;
         }
         if self.last > until.0 {
             return None;
@@ -91,7 +106,7 @@ impl<T> Queue<T> {
     }
 
     /// Moves the earliest entries to `ready`, unless they are later than `until`.
-    fn advance(&mut self, until: Time) -> Option<()> {
+    fn advance(&mut self, until: Time, preview: impl Fn(&T)) -> Option<()> {
         loop {
             let level = self.used.iter().position(|&used| used != 0)?;
             let index = self.first_slot(level);
@@ -109,6 +124,9 @@ impl<T> Queue<T> {
                 self.ready.extend(entries.map(|(_, what)| what));
             } else {
                 for (at, what) in entries.drain(..) {
+                    if level == 1 {
+                        preview(&what);
+                    }
                     self.place(at, what);
                 }
             }

@@ -162,6 +162,11 @@ impl Trace {
         self.recent.keeps()
     }
 
+    /// Whether the text of commands and timeouts is kept, in the history or in the recording.
+    pub const fn keeps_text(&self) -> bool {
+        self.remembers() || self.recorded.is_some()
+    }
+
     /// Events so far.
     pub const fn events(&self) -> u64 {
         self.events

@@ -1,6 +1,6 @@
 //! Runs the main dicast scenario at a small size and checks the aggregates of every node.
 
-use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
+use opus_sim::{DicastOutcome, DicastScenario, Threads, run_dicast, run_dicast_on};
 
 const SCENARIO: &str = include_str!("../../scenarios/dicast-10k.toml");
 
@@ -44,6 +44,19 @@ fn equal_seeds_give_equal_results() {
     let (one, again, other): (DicastOutcome, _, _) = (run(1), run(1), run(2));
     assert_eq!(one, again);
     assert_ne!(one.trace_hash, other.trace_hash);
+}
+
+#[test]
+fn two_threads_give_the_same_outcome_as_one() {
+    let faults = "[[cuts]]\nkind = \"side\"\nat_s = 25\nfor_s = 15\nshare = 0.2\n";
+    let mut scenario = DicastScenario::from_toml(&format!("{SCENARIO}\n{faults}")).unwrap();
+    (scenario.nodes, scenario.duration_s) = (600, 65);
+    (scenario.steady_s, scenario.marks_s) = ((60, 65), Some((55, 65)));
+    scenario.crashes.truncate(1);
+    scenario.crashes[0].at_s = 45;
+    let seed = opus_core::testing::test_seed(1);
+    let run = |threads| run_dicast_on(&scenario, seed, None, Threads::new(threads)).unwrap();
+    assert_eq!(run(1), run(2), "OPUS_SEED={seed}");
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Runs the market scenarios at small sizes.
 
 use opus_core::testing::test_seed;
-use opus_sim::market::{Outcome, Scenario, run};
+use opus_sim::{
+    Threads,
+    market::{MarketTrial, Outcome, Scenario, run, run_on},
+};
 
 const FIGURE3: &str = include_str!("../../scenarios/market-figure3.toml");
 const HERD: &str = include_str!("../../scenarios/market-herd.toml");
+const DIURNAL: &str = include_str!("../../scenarios/diurnal.toml");
 const CRASH: &str = include_str!("../../scenarios/market-agent-crash.toml");
 
 fn small(text: &str) -> Scenario {
@@ -46,6 +50,18 @@ fn equal_seeds_give_equal_trades() {
     let (one, again) = (outcome(&scenario, 1), outcome(&scenario, 1));
     assert_eq!(one, again);
     assert_ne!(one.trace_hash, outcome(&scenario, 2).trace_hash);
+}
+
+#[test]
+fn two_threads_give_the_same_day_as_one() {
+    let mut scenario = small(DIURNAL);
+    let MarketTrial::Day(day) = &mut scenario.trial else {
+        panic!("the scenario is a day");
+    };
+    (day.seconds, day.look_s) = (70, 1);
+    let seed = test_seed(1);
+    let two = run_on(&scenario, seed, Threads::new(2)).expect("the scenario is valid");
+    assert_eq!(outcome(&scenario, seed), two, "OPUS_SEED={seed}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ mod report;
 use std::{path::Path, process::ExitCode};
 
 use anyhow::Context;
-use opus_sim::{DicastOutcome, DicastScenario, Weigh};
+use opus_sim::{DicastOutcome, DicastScenario, Threads, Weigh};
 use serde::Serialize;
 
 use super::{RunArgs, USAGE, data, write};
@@ -37,7 +37,7 @@ struct Sweep<'a> {
 pub(super) fn run(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
     let families = plan(args, text).and_then(|scenario| {
         let seeds = scenario.seeds.iter();
-        let families = seeds.map(|seed| family(&scenario, *seed));
+        let families = seeds.map(|seed| family(&scenario, *seed, args.threads()));
         let families = families.collect::<anyhow::Result<Vec<_>>>()?;
         Ok((scenario, families))
     });
@@ -71,6 +71,9 @@ fn plan(args: &RunArgs, text: &str) -> anyhow::Result<DicastScenario> {
         scenario.nodes = nodes;
         scenario.sizes.clear();
     }
+    if !args.sizes.is_empty() {
+        scenario.sizes.clone_from(&args.sizes);
+    }
     if let Some(seed) = args.seed {
         scenario.seeds = vec![seed];
     }
@@ -78,14 +81,14 @@ fn plan(args: &RunArgs, text: &str) -> anyhow::Result<DicastScenario> {
     Ok(scenario)
 }
 
-fn family(scenario: &DicastScenario, seed: u64) -> anyhow::Result<Family> {
+fn family(scenario: &DicastScenario, seed: u64, threads: Threads) -> anyhow::Result<Family> {
     let mut runs = Vec::new();
     for nodes in scenario.all_sizes() {
         let sized = DicastScenario {
             nodes,
             ..scenario.clone()
         };
-        runs.push(one(&sized, seed)?);
+        runs.push(one(&sized, seed, threads)?);
     }
     let (bytes_over_first, failed) = scenario.expect.failed_of_sizes(&runs);
     Ok(Family {
@@ -95,18 +98,19 @@ fn family(scenario: &DicastScenario, seed: u64) -> anyhow::Result<Family> {
     })
 }
 
-fn one(scenario: &DicastScenario, seed: u64) -> anyhow::Result<DicastOutcome> {
+fn one(scenario: &DicastScenario, seed: u64, threads: Threads) -> anyhow::Result<DicastOutcome> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
     let weigh: Weigh<'_> = &|drop| {
-        let before = crate::MEMORY.allocated();
-        drop();
-        before.saturating_sub(crate::MEMORY.allocated()) as u64
+        let counted = mockalloc::record_allocs(drop);
+        counted.mem_freed().saturating_sub(counted.mem_allocated())
     };
-    let mut outcome = opus_sim::run_dicast(scenario, seed, Some(weigh))?;
+    let cpu_before_s = data::cpu_s();
+    let mut outcome = opus_sim::run_dicast_on(scenario, seed, Some(weigh), threads)?;
+    outcome.cpu_s = Some(data::cpu_s() - cpu_before_s);
     outcome.wall_s = Some(began.elapsed().as_secs_f64());
     outcome.peak_rss_bytes = data::peak_rss_bytes();
     outcome.expect_failed = scenario.expect.failed(&outcome);
@@ -188,7 +192,7 @@ fn summary(outcome: &DicastOutcome) -> anyhow::Result<String> {
     Ok(text.join("\n"))
 }
 
-/// Formats the traffic per size, if there are several sizes.
+/// Formats the traffic and the CPU time per size, if there are several sizes.
 fn sizes(family: &Family) -> Option<String> {
     if family.runs.len() < 2 {
         return None;
@@ -196,10 +200,33 @@ fn sizes(family: &Family) -> Option<String> {
     let rows = family.runs.iter().zip(&family.bytes_over_first);
     let rows = rows.map(|(run, ratio)| format!("{ratio:.3} at {}", run.nodes));
     let rows: Vec<String> = rows.collect();
-    let mut text = format!("bytes relative to the first size: {}", rows.join(", "));
+    let mut text = format!(
+        "{}\nbytes relative to the first size: {}",
+        costs(&family.runs),
+        rows.join(", ")
+    );
     if let Some(name) = family.failed {
         text.push_str("\ndoes not hold: ");
         text.push_str(name);
     }
     Some(text)
+}
+
+/// Formats the cost of simulating one node for one virtual second. The events show the work that
+/// the protocol causes, and the time per event shows the effect of the processor's caches.
+fn costs(runs: &[DicastOutcome]) -> String {
+    let head = "   nodes  CPU us per node-second  events per node-second  CPU us per event";
+    let rows = runs.iter().map(|run| {
+        let node_s = run.nodes as f64 * f64::from(run.virtual_s);
+        let (cpu_us, events) = (run.cpu_s.unwrap_or(0.0) * 1e6, run.events as f64);
+        format!(
+            "{:>8}{:>24.1}{:>24.2}{:>18.2}",
+            run.nodes,
+            cpu_us / node_s,
+            events / node_s,
+            cpu_us / events
+        )
+    });
+    let lines: Vec<String> = std::iter::once(head.to_owned()).chain(rows).collect();
+    lines.join("\n")
 }

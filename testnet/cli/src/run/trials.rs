@@ -1,10 +1,10 @@
 //! Runs the relay, live, consistency and market scenarios, which report metrics and tables.
 
-use std::{fmt::Write as _, path::Path, process::ExitCode, sync::mpsc, thread};
+use std::{fmt::Write as _, path::Path, process::ExitCode};
 
 use anyhow::{Context, bail};
 use opus_sim::{
-    ConsistencyOutcome, ConsistencyScenario, RelayOutcome, RelayScenario, live, market,
+    ConsistencyOutcome, ConsistencyScenario, RelayOutcome, RelayScenario, Threads, live, market,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -14,34 +14,6 @@ use super::{
     report::{STYLE, escaped},
     write,
 };
-
-/// Maximum snapshots queued for evaluation. The run blocks when the queue is full.
-const MOMENTS_MAX: usize = 64;
-
-/// Computes the optimal allotments of a run on a second thread.
-struct BackgroundEvaluator {
-    moments: mpsc::SyncSender<market::LeaseSnapshot>,
-    shares: thread::JoinHandle<Vec<f64>>,
-}
-
-impl market::Evaluator for BackgroundEvaluator {
-    fn submit(&mut self, leased: market::LeaseSnapshot) {
-        // A panic of the thread surfaces when it is joined.
-        self.moments.send(leased).ok();
-    }
-
-    fn shares(self: Box<Self>) -> Vec<f64> {
-        drop(self.moments);
-        let shares = self.shares.join();
-        shares.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-}
-
-fn spawn_evaluator(mut best: market::OptimumSolver) -> Box<dyn market::Evaluator> {
-    let (moments, coming) = mpsc::sync_channel(MOMENTS_MAX);
-    let shares = thread::spawn(move || coming.iter().map(|leased| best.share(leased)).collect());
-    Box::new(BackgroundEvaluator { moments, shares })
-}
 
 /// A kind of scenario.
 pub(super) trait ScenarioKind: Sized {
@@ -59,8 +31,8 @@ pub(super) trait ScenarioKind: Sized {
     fn resize(&mut self, nodes: usize) -> anyhow::Result<()>;
     /// Checks that all values are within their limits.
     fn check(&self) -> anyhow::Result<()>;
-    /// Runs one seed. Fails if `check` does.
-    fn run(&self, seed: u64) -> anyhow::Result<Self::Outcome>;
+    /// Runs one seed on at most `threads` threads. Fails if `check` does.
+    fn run(&self, seed: u64, threads: Threads) -> anyhow::Result<Self::Outcome>;
     /// Name and claim.
     fn title(&self) -> (&str, &str);
     fn seeds(&mut self) -> &mut Vec<u64>;
@@ -95,7 +67,7 @@ impl ScenarioKind for RelayScenario {
         Ok(self.check()?)
     }
 
-    fn run(&self, seed: u64) -> anyhow::Result<RelayOutcome> {
+    fn run(&self, seed: u64, _threads: Threads) -> anyhow::Result<RelayOutcome> {
         Ok(opus_sim::run_relay(self, seed)?)
     }
 
@@ -138,7 +110,7 @@ impl ScenarioKind for live::Scenario {
         Ok(self.check()?)
     }
 
-    fn run(&self, seed: u64) -> anyhow::Result<live::LiveOutcome> {
+    fn run(&self, seed: u64, _threads: Threads) -> anyhow::Result<live::LiveOutcome> {
         Ok(live::run(self, seed)?)
     }
 
@@ -180,7 +152,7 @@ impl ScenarioKind for ConsistencyScenario {
         Ok(self.check()?)
     }
 
-    fn run(&self, seed: u64) -> anyhow::Result<ConsistencyOutcome> {
+    fn run(&self, seed: u64, _threads: Threads) -> anyhow::Result<ConsistencyOutcome> {
         Ok(opus_sim::run_consistency(self, seed)?)
     }
 
@@ -223,8 +195,8 @@ impl ScenarioKind for market::Scenario {
         Ok(self.check()?)
     }
 
-    fn run(&self, seed: u64) -> anyhow::Result<market::Outcome> {
-        Ok(market::run_with_evaluator(self, seed, &spawn_evaluator)?)
+    fn run(&self, seed: u64, threads: Threads) -> anyhow::Result<market::Outcome> {
+        Ok(market::run_on(self, seed, threads)?)
     }
 
     fn title(&self) -> (&str, &str) {
@@ -262,7 +234,9 @@ struct Sweep<'a, O> {
 pub(super) fn run<K: ScenarioKind>(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
     let done = plan::<K>(args, text).and_then(|mut scenario| {
         let seeds = scenario.seeds().clone();
-        let runs = seeds.into_iter().map(|seed| one(&scenario, seed));
+        let runs = seeds
+            .into_iter()
+            .map(|seed| one(&scenario, seed, args.threads()));
         let runs = runs.collect::<anyhow::Result<Vec<_>>>()?;
         Ok((scenario, runs))
     });
@@ -306,13 +280,13 @@ fn plan<K: ScenarioKind>(args: &RunArgs, text: &str) -> anyhow::Result<K> {
     Ok(scenario)
 }
 
-fn one<K: ScenarioKind>(scenario: &K, seed: u64) -> anyhow::Result<K::Outcome> {
+fn one<K: ScenarioKind>(scenario: &K, seed: u64, threads: Threads) -> anyhow::Result<K::Outcome> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
-    let mut outcome = scenario.run(seed)?;
+    let mut outcome = scenario.run(seed, threads)?;
     let (wall_s, peak_rss_bytes) = K::cost(&mut outcome);
     *wall_s = Some(began.elapsed().as_secs_f64());
     *peak_rss_bytes = data::peak_rss_bytes();

@@ -13,6 +13,9 @@ use rand::RngExt;
 /// Iterations of k-means. Further iterations change the mean by less than 1 %.
 const ROUNDS: usize = 12;
 
+/// Points that share a running sum or maximum: about the square root of the largest network.
+const BLOCK: usize = 256;
+
 /// Returns the mean leaf-to-agent delay divided by that of the baseline, or `None` if no cluster
 /// has two nodes. `agents` maps each cluster member to its agent.
 pub(super) fn leaf_rtt_ratio(
@@ -66,8 +69,9 @@ fn k_means(places: &[Point], count: usize, rng: &mut Rng) -> Vec<usize> {
     let mut centres = initial_centres(&points, count, rng);
     let mut of = vec![0; points.len()];
     for _ in 0..ROUNDS {
+        let sorted = sorted_by_x(&centres);
         for (point, cluster) in points.iter().zip(&mut of) {
-            *cluster = nearest(&centres, *point);
+            *cluster = nearest(&sorted, *point);
         }
         let mut sums = vec![[0.0; 3]; centres.len()];
         for (point, &cluster) in points.iter().zip(&of) {
@@ -86,32 +90,74 @@ fn k_means(places: &[Point], count: usize, rng: &mut Rng) -> Vec<usize> {
 /// Picks initial centres by k-means++: weighted by squared distance from the earlier centres.
 fn initial_centres(points: &[[f64; 2]], count: usize, rng: &mut Rng) -> Vec<[f64; 2]> {
     let mut centres = Vec::with_capacity(count);
-    let mut left = vec![f64::MAX; points.len()];
     let mut next = rng.random_range(0..points.len().max(1));
+    let Some(&first) = points.get(next) else {
+        return centres;
+    };
+    // The weights are whole numbers, so their sums stay exact under subtraction.
+    let weights = points.iter().map(|point| squared_distance(*point, first));
+    let mut weights: Vec<f64> = weights.collect();
+    let mut sums: Vec<f64> = weights.chunks(BLOCK).map(|it| it.iter().sum()).collect();
+    // Each vertical strip has its largest weight. A centre beyond that distance changes nothing.
+    let sorted = sorted_by_x(points);
+    let mut strips: Vec<_> = sorted.chunks(BLOCK).map(|it| (it, f64::MAX)).collect();
     while centres.len() < count.min(points.len()) {
         let centre = points[next];
         centres.push(centre);
-        for (left, point) in left.iter_mut().zip(points) {
-            *left = left.min(squared_distance(*point, centre));
+        for (strip, largest) in &mut strips {
+            let (left, right) = (strip[0].0[0], strip[strip.len() - 1].0[0]);
+            let across = centre[0] - centre[0].clamp(left, right);
+            if across * across >= *largest {
+                continue;
+            }
+            *largest = 0.0;
+            for &(point, index) in *strip {
+                let weight = weights[index].min(squared_distance(point, centre));
+                sums[index / BLOCK] -= weights[index] - weight;
+                weights[index] = weight;
+                *largest = largest.max(weight);
+            }
         }
-        let mut draw = rng.random::<f64>() * left.iter().sum::<f64>();
-        let found = left.iter().position(|weight| {
-            draw -= weight;
-            draw < 0.0
+        let mut draw = rng.random::<f64>() * sums.iter().sum::<f64>();
+        let found = pick(&sums, &mut draw).and_then(|block| {
+            let start = block * BLOCK;
+            Some(start + pick(&weights[start..], &mut draw)?)
         });
         next = found.unwrap_or(0);
     }
     centres
 }
 
-fn nearest(centres: &[[f64; 2]], point: [f64; 2]) -> usize {
+/// Returns the weight in which `draw` falls, and subtracts the weights before it.
+fn pick(weights: &[f64], draw: &mut f64) -> Option<usize> {
+    weights.iter().position(|&weight| {
+        let found = *draw < weight;
+        *draw -= if found { 0.0 } else { weight };
+        found
+    })
+}
+
+/// Returns the points from left to right, each with its index.
+fn sorted_by_x(points: &[[f64; 2]]) -> Vec<([f64; 2], usize)> {
+    let mut sorted: Vec<_> = points.iter().copied().zip(0..).collect();
+    sorted.sort_by(|a, b| a.0[0].total_cmp(&b.0[0]));
+    sorted
+}
+
+/// Returns the lowest index among the nearest centres. `sorted` comes from [`sorted_by_x`].
+fn nearest(sorted: &[([f64; 2], usize)], point: [f64; 2]) -> usize {
     let mut best = (f64::MAX, 0);
-    for (index, centre) in centres.iter().enumerate() {
-        let far = squared_distance(point, *centre);
-        if far < best.0 {
+    // Returns false once the horizontal distance alone exceeds the best distance.
+    let mut visit = |&(centre, index): &([f64; 2], usize)| {
+        let (across, far) = (centre[0] - point[0], squared_distance(point, centre));
+        if (far, index) < best {
             best = (far, index);
         }
-    }
+        across * across <= best.0
+    };
+    let (left, right) = sorted.split_at(sorted.partition_point(|it| it.0[0] < point[0]));
+    right.iter().all(&mut visit);
+    left.iter().rev().all(&mut visit);
     best.1
 }
 
@@ -164,6 +210,19 @@ mod tests {
         assert!((ratio(&best) - 1.0).abs() < 1e-9, "{}", ratio(&best));
         let anywhere: BTreeMap<usize, usize> = (0..400).map(|node| (node, node % 16)).collect();
         assert!(ratio(&anywhere) > 2.0, "{}", ratio(&anywhere));
+    }
+
+    #[test]
+    fn nearest_centre_matches_a_full_search() {
+        let mut rng = Seed::new(2).rng();
+        let mut point = || [0, 1].map(|_| f64::from(rng.random_range(0..40)));
+        let centres: Vec<[f64; 2]> = (0..200).map(|_| point()).collect();
+        let sorted = sorted_by_x(&centres);
+        for point in (0..500).map(|_| point()) {
+            let far = |index: &usize| squared_distance(point, centres[*index]);
+            let best = (0..200).min_by(|a, b| far(a).total_cmp(&far(b)));
+            assert_eq!(Some(nearest(&sorted, point)), best);
+        }
     }
 
     #[test]

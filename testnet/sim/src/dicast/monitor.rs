@@ -116,23 +116,32 @@ impl Monitor {
     }
 
     pub(super) fn poll_marks(&mut self, driver: &Driver<DicastNode>, now: Time) {
-        for (marks, key) in self.marks.iter_mut().zip(MARKS) {
+        let mut waiting = Vec::new();
+        for marks in &mut self.marks {
             marks.seen.resize(self.parts.len(), 0);
-            for (node, host) in driver.hosts() {
-                let seen = &mut marks.seen[node];
-                if *seen == marks.set.len() {
-                    continue;
+        }
+        for node in 0..self.parts.len() {
+            for (which, marks) in self.marks.iter().enumerate() {
+                if marks.seen[node] < marks.set.len()
+                    && let Some(host) = driver.host(node)
+                {
+                    waiting.push((node, which, host.dicast(), driver.local_time(node)));
                 }
-                let answer = host
-                    .dicast()
-                    .view(driver.local_time(node), key, Scope::Root);
-                let Some(Value::Number(sum)) = answer.map(|answer| answer.value) else {
-                    continue;
-                };
-                while *seen < marks.set.len() && sum + 0.5 >= (*seen + 1) as f64 {
-                    marks.waits.push(now.since(marks.set[*seen]).as_secs_f64());
-                    *seen += 1;
-                }
+            }
+        }
+        let sums = driver.threads().map(&waiting, |&(_, which, dicast, now)| {
+            match dicast.view(now, MARKS[which], Scope::Root)?.value {
+                Value::Number(sum) => Some(sum),
+                Value::Top(_) | Value::Quantiles(_) => None,
+            }
+        });
+        for ((node, which, ..), sum) in waiting.into_iter().zip(sums) {
+            let marks = &mut self.marks[which];
+            let seen = &mut marks.seen[node];
+            while *seen < marks.set.len() && sum.is_some_and(|sum| sum + 0.5 >= (*seen + 1) as f64)
+            {
+                marks.waits.push(now.since(marks.set[*seen]).as_secs_f64());
+                *seen += 1;
             }
         }
     }
@@ -186,7 +195,7 @@ impl Monitor {
     ) {
         let agents = driver
             .hosts()
-            .filter_map(|(node, _)| Some((node, hierarchy.agent_of(driver, node)?)));
+            .filter_map(|(node, _)| Some((node, hierarchy.agent_of(node)?)));
         let agents: BTreeMap<usize, usize> = agents.collect();
         let mut rng = Seed::new(0).derive("yardstick", 0).rng();
         self.out.leaf_rtt_ratio = leaf_rtt_ratio(regions, &agents, &mut rng);

@@ -38,27 +38,35 @@ struct Window {
     misreporters: usize,
 }
 
-/// One extreme value per node, sorted once.
+/// One extreme value per node. Running sums make a query logarithmic in the number of nodes.
 #[derive(Default)]
 struct Extremes {
-    /// Values of the nodes in A, ascending.
+    /// Values of the nodes in A. The smallest come first in ascending order, as far as
+    /// `always_sums` reaches. Aggregates omit few nodes, so the rest stays unsorted.
     always: Vec<f64>,
-    /// Their sum.
+    /// Entry `i` is the sum of the `i` smallest values of `always`.
+    always_sums: Vec<f64>,
+    /// Sum of all values of `always`.
     sum: f64,
     /// Values of the nodes in B but not in A, descending.
     sometimes: Vec<f64>,
+    /// Entry `i` is the sum of the `i` largest values of `sometimes`.
+    sometimes_sums: Vec<f64>,
+    /// The largest value of both lists.
+    largest: Option<f64>,
 }
 
 /// Valid ranges for one second of the run, cached by age.
 pub(super) struct Oracle<'a> {
-    past: &'a [VecDeque<f32>],
+    /// Loads by second and node, newest last.
+    past: &'a VecDeque<Vec<f32>>,
     parts: Vec<Participation>,
     windows: BTreeMap<u64, Window>,
     means: BTreeMap<(u64, u64, u64), (f64, f64)>,
 }
 
 impl<'a> Oracle<'a> {
-    pub(super) fn new(past: &'a [VecDeque<f32>], parts: Vec<Participation>) -> Self {
+    pub(super) fn new(past: &'a VecDeque<Vec<f32>>, parts: Vec<Participation>) -> Self {
         Self {
             past,
             parts,
@@ -67,21 +75,23 @@ impl<'a> Oracle<'a> {
         }
     }
 
-    fn window(&mut self, seconds: u64) -> &Window {
+    fn window(&mut self, seconds: u64) -> &mut Window {
         let (past, parts) = (self.past, &self.parts);
         self.windows.entry(seconds).or_insert_with(|| {
             let mut window = Window::default();
-            for (past, part) in past.iter().zip(parts) {
-                let mine = past
-                    .iter()
-                    .rev()
-                    .take(usize::try_from(seconds).unwrap_or(usize::MAX));
+            let mut lows = vec![f32::MAX; parts.len()];
+            let mut highs = vec![f32::MIN; parts.len()];
+            let rows = past.iter().rev();
+            for row in rows.take(usize::try_from(seconds).unwrap_or(usize::MAX)) {
+                for ((low, high), &x) in lows.iter_mut().zip(&mut highs).zip(row) {
+                    (*low, *high) = (low.min(x), high.max(x));
+                }
+            }
+            for ((low, high), part) in lows.into_iter().zip(highs).zip(parts) {
                 let range = if part.misreports {
                     RANGE
                 } else {
-                    mine.fold((f64::MAX, f64::MIN), |(lo, hi), x| {
-                        (lo.min(f64::from(*x)), hi.max(f64::from(*x)))
-                    })
+                    (f64::from(low), f64::from(high))
                 };
                 match part.member_s {
                     Some(member_for) if member_for >= seconds && part.here => {
@@ -97,8 +107,8 @@ impl<'a> Oracle<'a> {
                     None => {}
                 }
             }
-            window.maxima.sort();
-            window.negated_minima.sort();
+            window.maxima.prepare();
+            window.negated_minima.prepare();
             window
         })
     }
@@ -141,15 +151,35 @@ impl Window {
 }
 
 impl Extremes {
-    fn sort(&mut self) {
-        self.always.sort_unstable_by(f64::total_cmp);
+    fn prepare(&mut self) {
         self.sometimes.sort_unstable_by(|a, b| b.total_cmp(a));
+        self.sometimes_sums = running_sums(&self.sometimes);
+        self.always_sums = running_sums(&[]);
         self.sum = self.always.iter().sum();
+        let candidates = self.always.iter().chain(self.sometimes.first());
+        self.largest = candidates.copied().reduce(f64::max);
+    }
+
+    /// Sorts at least the `count` smallest values of `always`, of which there must be enough.
+    fn sort_smallest(&mut self, count: usize) {
+        if count < self.always_sums.len() {
+            return;
+        }
+        // Each call passes over all values, so it sorts well beyond the need.
+        let count = (4 * count).max(self.always.len() / 64);
+        let count = count.min(self.always.len());
+        self.always
+            .select_nth_unstable_by(count - 1, f64::total_cmp);
+        self.always[..count].sort_unstable_by(f64::total_cmp);
+        self.always_sums = running_sums(&self.always[..count]);
     }
 
     /// Returns the maximum mean over all valid sets. A valid set omits up to `missing` values of
     /// `always`, includes any of `sometimes`, and repeats the largest value `double` times.
-    fn max_mean(&self, missing: u64, double: u64) -> f64 {
+    fn max_mean(&mut self, missing: u64, double: u64) -> f64 {
+        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
+        let missing = missing.min(self.always.len());
+        self.sort_smallest(missing);
         let mut mean = f64::NEG_INFINITY;
         // Iterate to a fixed point: the best set for one threshold raises the mean until it is
         // maximal.
@@ -165,30 +195,31 @@ impl Extremes {
     /// Returns the mean of the best set for the threshold `mean`. That set omits the smallest
     /// values of `always` below the threshold and includes the values of `sometimes` above it.
     /// Returns infinity if there are no values.
-    fn mean_beyond(&self, mean: f64, missing: u64, double: u64) -> f64 {
+    fn mean_beyond(&self, mean: f64, missing: usize, double: u64) -> f64 {
         let (mut sum, mut count) = (self.sum, self.always.len() as f64);
-        let ends = self.always.last().into_iter().chain(self.sometimes.first());
-        let largest = ends.copied().reduce(f64::max);
-        if let Some(largest) = largest {
+        if let Some(largest) = self.largest {
             sum += largest * double as f64;
             count += double as f64;
         }
-        for x in self.sometimes.iter().take_while(|x| **x > mean) {
-            sum += x;
-            count += 1.0;
-        }
-        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
-        let below = self.always.iter().take_while(|x| **x < mean);
-        for x in below.take(missing) {
-            sum -= x;
-            count -= 1.0;
-        }
-        match largest {
+        let included = self.sometimes.partition_point(|x| *x > mean);
+        let omitted = self.always[..missing].partition_point(|x| *x < mean);
+        sum += self.sometimes_sums[included] - self.always_sums[omitted];
+        count += included as f64 - omitted as f64;
+        match self.largest {
             None => f64::INFINITY,
             Some(largest) if count == 0.0 => largest,
             Some(_) => sum / count,
         }
     }
+}
+
+/// Returns the sums of all prefixes, starting with the empty one.
+fn running_sums(values: &[f64]) -> Vec<f64> {
+    let sums = values.iter().scan(0.0, |sum, x| {
+        *sum += x;
+        Some(*sum)
+    });
+    std::iter::once(0.0).chain(sums).collect()
 }
 
 #[cfg(test)]
@@ -200,10 +231,10 @@ mod tests {
         let mut side = Extremes {
             always: vec![3.0, 1.0, 2.0],
             sometimes: vec![0.0, 4.0],
-            sum: 0.0,
+            ..Extremes::default()
         };
-        side.sort();
-        let mean = |missing, double| side.max_mean(missing, double);
+        side.prepare();
+        let mut mean = |missing, double| side.max_mean(missing, double);
         assert!((mean(0, 0) - 2.5).abs() < 1e-12, "1 2 3 4");
         assert!((mean(1, 0) - 3.0).abs() < 1e-12, "2 3 4");
         assert!((mean(0, 1) - 2.8).abs() < 1e-12, "1 2 3 4 4");
@@ -211,19 +242,29 @@ mod tests {
         let mut side = Extremes {
             always: vec![0.0, 0.0, 0.0, 5.0],
             sometimes: vec![2.0, 2.0, 2.0],
-            sum: 0.0,
+            ..Extremes::default()
         };
-        side.sort();
+        side.prepare();
         assert!((side.max_mean(3, 0) - 5.0).abs() < 1e-12, "5");
     }
 
     #[test]
+    fn max_mean_sorts_as_many_values_as_it_omits() {
+        let mut side = Extremes {
+            always: (0..1_000).map(|x| f64::from(x * 387 % 1_000)).collect(),
+            ..Extremes::default()
+        };
+        side.prepare();
+        for missing in [0_u32, 1, 15, 16, 3, 200, 999, 5_000] {
+            let expected = f64::from(missing.min(999) + 999) / 2.0;
+            let mean = side.max_mean(u64::from(missing), 0);
+            assert!((mean - expected).abs() < 1e-9, "{missing}: {mean}");
+        }
+    }
+
+    #[test]
     fn recent_member_is_optional_and_stable_member_is_required() {
-        let past = [
-            VecDeque::from([1.0, 5.0]),
-            VecDeque::from([3.0, 3.0]),
-            VecDeque::from([9.0]),
-        ];
+        let past = VecDeque::from([vec![1.0, 3.0, 9.0], vec![5.0, 3.0, 9.0]]);
         let of = |seated_s, gone_s| Participation {
             member_s: seated_s,
             gone_s,
@@ -241,7 +282,7 @@ mod tests {
 
     #[test]
     fn allows_partitioned_nodes_missing_and_misreports_within_range() {
-        let past = [[2.0], [2.0], [2.0]].map(VecDeque::from);
+        let past = VecDeque::from([vec![2.0; 3]]);
         let of = |here, is_misreporter| Participation {
             member_s: Some(9),
             gone_s: 0,

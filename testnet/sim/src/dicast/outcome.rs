@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::HistorySample;
 
 /// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
-/// fills in `wall_s` and `peak_rss_bytes`.
+/// fills in `wall_s`, `cpu_s` and `peak_rss_bytes`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct DicastOutcome {
     /// Version of the result format.
@@ -26,6 +26,8 @@ pub struct DicastOutcome {
     pub events: u64,
     /// Wall-clock time in seconds.
     pub wall_s: Option<f64>,
+    /// CPU time of all threads in seconds.
+    pub cpu_s: Option<f64>,
     /// Peak resident memory.
     pub peak_rss_bytes: Option<u64>,
     /// Hash of all events.

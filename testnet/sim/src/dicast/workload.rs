@@ -29,8 +29,8 @@ pub(super) struct Workload {
     rng: Rng,
     step: Vec<f64>,
     load: Vec<f64>,
-    /// Past loads of each node as dicast admits them, newest last.
-    pub(super) past: Vec<VecDeque<f32>>,
+    /// Past loads as dicast admits them, by second and node, newest last.
+    pub(super) past: VecDeque<Vec<f32>>,
     marks: [Vec<f64>; 2],
     /// Values of the additional keys, indexed by key and node.
     more: Vec<Vec<f64>>,
@@ -65,7 +65,7 @@ impl Workload {
             rng,
             step,
             load,
-            past: vec![VecDeque::new(); nodes],
+            past: VecDeque::new(),
             marks: [vec![0.0; nodes], vec![0.0; nodes]],
             more: vec![vec![1.0; nodes]; scenario.keys - 1],
             more_rng: seed.derive("workload", 1).rng(),
@@ -75,23 +75,24 @@ impl Workload {
             surge: scenario.surge,
             drift: scenario.drift,
         };
-        for node in 0..nodes {
-            workload.note(node);
-        }
+        workload.note();
         workload
     }
 
-    fn note(&mut self, node: usize) {
-        self.load[node] = self.load[node].clamp(RANGE.0, RANGE.1);
-        let past = &mut self.past[node];
-        past.extend(self.spec.admit(self.load[node]));
-        if past.len() > PAST_MAX {
-            past.pop_front();
+    /// Clamps the loads to their range and appends them to the past.
+    fn note(&mut self) {
+        let admitted = self.load.iter_mut().map(|load| {
+            *load = load.clamp(RANGE.0, RANGE.1);
+            self.spec.admit(*load).expect("a load is a number")
+        });
+        self.past.push_back(admitted.collect());
+        if self.past.len() > PAST_MAX {
+            self.past.pop_front();
         }
     }
 
-    /// Advances all values by one second and returns the commands that set them.
-    pub(super) fn step(&mut self, second: u64) -> Vec<(usize, Command)> {
+    /// Advances all values by one second.
+    pub(super) fn step(&mut self, second: u64) {
         let within = |it: Option<(u64, u64, f64)>| {
             it.filter(|(from, to, _)| (*from..*to).contains(&second))
                 .map_or(0.0, |it| it.2)
@@ -102,17 +103,20 @@ impl Workload {
             let back = RETURN * (1.0 - self.load[node]);
             let surge = if self.surging[node] { surge } else { 0.0 };
             self.load[node] += walk + back + surge + drift;
-            self.note(node);
         }
+        self.note();
         for more in &mut self.more {
             for (x, step) in more.iter_mut().zip(&self.step) {
                 *x += step * normal(&mut self.more_rng) + RETURN * (1.0 - *x);
                 *x = x.clamp(RANGE.0, RANGE.1);
             }
         }
+    }
+
+    /// Returns the commands that set the values of all nodes, except for the marks.
+    pub(super) fn values(&self) -> impl Iterator<Item = (usize, Command)> {
         let nodes = 0..self.load.len();
-        let all = nodes.flat_map(|node| self.values_of(node).map(move |value| (node, value)));
-        all.collect()
+        nodes.flat_map(|node| self.values_of(node).map(move |value| (node, value)))
     }
 
     /// Returns the commands that set a node's values, except for the marks.

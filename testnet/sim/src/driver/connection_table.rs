@@ -57,6 +57,12 @@ impl ConnectionTable {
         if let Ok(at) = self.find(peer) {
             self.ends.remove(at);
             self.links.remove(at);
+            // A joining node has many times as many connections as it keeps.
+            let kept = 2 * self.ends.len() + 4;
+            if self.ends.capacity() > 2 * kept {
+                self.ends.shrink_to(kept);
+                self.links.shrink_to(kept);
+            }
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_core::datagram;
+use opus_core::{Time, datagram};
 
 use super::{
     Driver, Host,
@@ -22,10 +22,14 @@ const NAT_MAPPING_LIFETIME: Duration = Duration::from_secs(30);
 
 impl<H: Host> Driver<H> {
     /// Sends a message without a connection.
-    pub(super) fn send_datagram(&mut self, from: usize, to: usize, mut message: H::Message) {
-        self.tampered(from, &mut message);
-        let mut bytes = self.packets.scratch();
-        H::encode_into(&message, &mut bytes);
+    pub(super) fn send_datagram(
+        &mut self,
+        from: usize,
+        to: usize,
+        mut message: H::Message,
+        encoded: Option<&[u8]>,
+    ) {
+        let bytes = self.bytes_of(from, &mut message, encoded);
         self.counts.messages += 1;
         self.counts.datagrams += 1;
         self.counts.message_bytes += datagram::BYTES as u64;
@@ -48,11 +52,10 @@ impl<H: Host> Driver<H> {
     }
 
     /// Whether a datagram from `from` passes the NAT of `to` and finds a running host.
-    pub(super) fn accepts_datagram(&self, from: usize, to: usize) -> bool {
+    pub(super) fn accepts_datagram(&self, now: Time, from: usize, to: usize) -> bool {
         let node = &self.nodes[to];
         let asked = node.nat_mappings.get(&from);
-        let open =
-            !node.hidden || asked.is_some_and(|at| self.now.since(*at) < NAT_MAPPING_LIFETIME);
+        let open = !node.hidden || asked.is_some_and(|at| now.since(*at) < NAT_MAPPING_LIFETIME);
         open && node.host.is_some()
     }
 }

@@ -2,13 +2,33 @@
 
 use std::time::Duration;
 
-use opus_core::{Input, Lane, Output, Time};
+use opus_core::{Input, Lane, NodeId, Output, Time};
 
 use super::{
     Driver, Host,
     state::{Index, Scheduled},
 };
 use crate::trace::TraceKind;
+
+/// A timer that was due and has fired.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fired {
+    reason: &'static str,
+    /// Whether a timer is still due, which violates the host's contract.
+    due_again: bool,
+}
+
+impl Fired {
+    /// Fires the due timers of a host. Returns `None` if none is due.
+    pub(super) fn of(host: &mut impl Host, now: Time) -> Option<Self> {
+        let due = host.poll_timeout().filter(|deadline| deadline.at <= now)?;
+        host.handle_timeout(now);
+        Some(Self {
+            reason: due.reason,
+            due_again: host.poll_timeout().is_some_and(|next| next.at <= now),
+        })
+    }
+}
 
 impl<H: Host> Driver<H> {
     pub(super) fn on_timeout(&mut self, node: usize) {
@@ -24,23 +44,20 @@ impl<H: Host> Driver<H> {
     /// Fires the timers of a host that are due, and arms the next.
     pub(super) fn fire(&mut self, node: usize) {
         let now = self.local_time(node);
-        let Some(host) = &self.nodes[node].host else {
-            return;
-        };
-        let due = host.poll_timeout().filter(|deadline| deadline.at <= now);
-        let Some(reason) = due.map(|deadline| deadline.reason) else {
+        if let Some(fired) = self.host_mut(node).and_then(|host| Fired::of(host, now)) {
+            self.on_fired(node, fired);
+            self.drain(node);
+        } else {
             self.arm(node);
-            return;
-        };
-        self.trace_event(node, TraceKind::Timeout, None, reason.as_bytes());
-        if let Some(host) = &mut self.nodes[node].host {
-            host.handle_timeout(now);
-            if host.poll_timeout().is_some_and(|next| next.at <= now) {
-                let sentence = "after a due timeout the next one lies later";
-                self.defect(node, sentence, format!("{reason} is due again"));
-            }
         }
-        self.drain(node);
+    }
+
+    pub(super) fn on_fired(&mut self, node: usize, Fired { reason, due_again }: Fired) {
+        self.trace_event(node, TraceKind::Timeout, None, reason.as_bytes());
+        if due_again {
+            let sentence = "after a due timeout the next one lies later";
+            self.defect(node, sentence, format!("{reason} is due again"));
+        }
     }
 
     pub(super) fn input(&mut self, node: usize, input: Input<H::Command, H::Message>) {
@@ -57,49 +74,74 @@ impl<H: Host> Driver<H> {
             return;
         }
         while let Some(output) = self.host_mut(node).and_then(Host::poll_output) {
-            match output {
-                Output::Send { to, message, lane } => match (self.index_of(to), lane) {
-                    (Some(to), Lane::Datagram) => self.send_datagram(node, to, message),
-                    (Some(to), Lane::Control | Lane::Bulk) => self.send_message(node, to, message),
-                    (None, _) => {}
-                },
-                Output::Dial(peer) => self.on_dial(node, peer),
-                Output::Release(peer) => self.on_release(node, peer),
-                Output::Penalise(peer, offence) => {
-                    self.counts.penalties += 1;
-                    if self.trace.remembers() {
-                        let text = format!("penalises {peer:?} for {offence:?}");
-                        self.trace.remark(self.now, node, &text);
-                    }
+            self.apply(node, output, None);
+        }
+        let woken = self.host_mut(node).and_then(Host::poll_wake);
+        self.drain_frames(node, woken);
+    }
+
+    /// Carries out one output. `encoded` holds the bytes of its message, if they are known.
+    pub(super) fn apply(
+        &mut self,
+        node: usize,
+        output: Output<H::Message, H::Event>,
+        encoded: Option<&[u8]>,
+    ) {
+        match output {
+            Output::Send { to, message, lane } => match (self.index_of(to), lane) {
+                (Some(to), Lane::Datagram) => self.send_datagram(node, to, message, encoded),
+                (Some(to), Lane::Control | Lane::Bulk) => {
+                    self.send_message(node, to, message, encoded);
                 }
-                Output::Event(event) => {
-                    let text = self.trace.remembers().then(|| H::note(&event));
-                    if let Some(text) = text.flatten() {
-                        self.trace.remark(self.now, node, &text);
-                    }
-                    self.events.push_back((node, event));
+                (None, _) => {}
+            },
+            Output::Dial(peer) => self.on_dial(node, peer),
+            Output::Release(peer) => self.on_release(node, peer),
+            Output::Penalise(peer, offence) => {
+                self.counts.penalties += 1;
+                if self.trace.remembers() {
+                    let text = format!("penalises {peer:?} for {offence:?}");
+                    self.trace.remark(self.now, node, &text);
                 }
             }
+            Output::Event(event) if !(self.keeps_event)(&event) => {}
+            Output::Event(event) => {
+                let text = self.trace.remembers().then(|| H::note(&event));
+                if let Some(text) = text.flatten() {
+                    self.trace.remark(self.now, node, &text);
+                }
+                self.events.push_back((node, event));
+            }
         }
-        while let Some(peer) = self.host_mut(node).and_then(Host::poll_wake) {
+    }
+
+    /// Ends a drain: pulls the frames for `woken` and all further woken peers, and arms the timer.
+    pub(super) fn drain_frames(&mut self, node: usize, mut woken: Option<NodeId>) {
+        while let Some(peer) = woken {
             if let Some(peer) = self.index_of(peer) {
                 self.pump(node, peer);
             }
+            woken = self.host_mut(node).and_then(Host::poll_wake);
         }
         self.arm(node);
+    }
+
+    pub(super) fn arm(&mut self, node: usize) {
+        let deadline = self.host(node).and_then(Host::poll_timeout);
+        self.arm_for(node, deadline.map(|deadline| deadline.at));
     }
 
     /// Schedules a timeout for the host's next deadline, unless an earlier one is pending. The
     /// earlier timeout re-arms when it fires, so a deadline that moves with every message costs
     /// nothing.
-    pub(super) fn arm(&mut self, node: usize) {
+    pub(super) fn arm_for(&mut self, node: usize, deadline: Option<Time>) {
         let state = &mut self.nodes[node];
-        let Some(deadline) = state.host.as_ref().and_then(Host::poll_timeout) else {
+        let Some(deadline) = deadline else {
             return;
         };
         // A deadline in the past fires at the next microsecond, so that a defect cannot spin.
         let soonest = self.now + Duration::from_micros(1);
-        let at = state.clock.virtual_time_of(deadline.at).max(soonest);
+        let at = state.clock.virtual_time_of(deadline).max(soonest);
         if state.armed.is_none_or(|armed| armed > at) {
             state.armed = Some(at);
             let node = Index::of(node);
@@ -113,6 +155,6 @@ impl<H: Host> Driver<H> {
     }
 
     pub(super) fn host_mut(&mut self, node: usize) -> Option<&mut H> {
-        self.nodes[node].host.as_mut()
+        self.nodes[node].host.as_deref_mut()
     }
 }

@@ -27,7 +27,9 @@ impl<H: Host> Driver<H> {
         self.nodes[node].armed = None;
         self.nodes[node].wanted.clear();
         self.nodes[node].silent = silent;
-        self.dialling.retain(|&(from, _)| from != node);
+        while let Some(&dial) = self.dialling.range((node, 0)..(node + 1, 0)).next() {
+            self.dialling.remove(&dial);
+        }
         for (peer, connection, _) in std::mem::take(&mut self.nodes[node].links).iter() {
             self.drop_held(node, peer);
             let at = self.noticed_at(node, peer, silent);

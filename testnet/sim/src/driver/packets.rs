@@ -83,6 +83,18 @@ impl<M: Clone> PacketSlab<M> {
         std::mem::replace(&mut self.entries[key.0 as usize], empty)
     }
 
+    /// Takes only the message out of a packet, if the packet holds one that needs no decoding.
+    pub(super) fn take_message(&mut self, key: PacketKey) -> Option<M> {
+        let content = &mut self.entries[key.0 as usize].content;
+        match std::mem::replace(content, Content::Encoded) {
+            Content::Message(message) => Some(message),
+            other @ (Content::Encoded | Content::Frames(_)) => {
+                *content = other;
+                None
+            }
+        }
+    }
+
     /// Frees the entry of a taken packet and keeps its buffer for reuse.
     pub(super) fn free(&mut self, key: PacketKey, mut bytes: Vec<u8>) {
         if bytes.capacity() <= KEPT_BYTES {

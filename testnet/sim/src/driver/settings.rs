@@ -18,6 +18,7 @@ pub enum Transport {
 
 /// Settings of a driver.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct DriverOptions {
     /// How messages travel.
     pub transport: Transport,
@@ -32,6 +33,9 @@ pub struct DriverOptions {
     /// exchange control messages, but no frames. A public node gets a direct connection, because
     /// the hidden node dials back.
     pub circuits: bool,
+    /// Whether [`SendCounters::probes`] and [`SendCounters::repeated_probes`] are counted. This
+    /// needs an entry for each pair of nodes that exchange a ping.
+    pub count_probes: bool,
     /// Timeout of a dial across a cut or to a powered-off machine.
     pub dial_timeout: Duration,
     /// Time after which a silent connection breaks. Matches QUIC's idle timeout in libp2p.
@@ -50,6 +54,7 @@ impl Default for DriverOptions {
             record: false,
             recent: RECENT_MAX,
             circuits: false,
+            count_probes: true,
             dial_timeout: Duration::from_secs(10),
             silence: Duration::from_secs(10),
             idle: Duration::from_secs(60),

@@ -82,9 +82,34 @@ pub(super) enum Scheduled {
     },
 }
 
+impl Scheduled {
+    /// Returns the nodes whose hosts the event may call. The end of a pause may also call others.
+    pub(super) fn nodes(self) -> impl Iterator<Item = usize> {
+        let (one, other) = match self {
+            Self::Timeout { node }
+            | Self::Arrival { to: node, .. }
+            | Self::DialFailed { from: node, .. }
+            | Self::Closed { node, .. }
+            | Self::Idle { one: node, .. }
+            | Self::Redial { from: node, .. }
+            | Self::Writable { from: node, .. }
+            | Self::Resume { node, .. } => (node, None),
+            Self::Dialled { from, to, .. } => (from, Some(to)),
+            Self::Silence { one, other, .. } => (one, Some(other)),
+        };
+        std::iter::once(one).chain(other).map(Index::get)
+    }
+}
+
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct NodeState<H> {
-    pub(super) host: Option<H>,
+    /// `None` if the node is down or its host is lent.
+    pub(super) host: Option<Box<H>>,
+    /// Whether the host is running ahead in a batch.
+    pub(super) lent: bool,
+    /// Number of this node's events in the window.
+    pub(super) in_window: u32,
     /// The queued timeout that is still valid. It is never later than the host's deadline.
     pub(super) armed: Option<Time>,
     pub(super) links: ConnectionTable,
@@ -111,6 +136,8 @@ impl<H> NodeState<H> {
     pub(super) fn new() -> Self {
         Self {
             host: None,
+            lent: false,
+            in_window: 0,
             armed: None,
             links: ConnectionTable::default(),
             wanted: BTreeSet::new(),

@@ -11,6 +11,7 @@ use crate::host::Tally;
 mod accounts;
 mod datagrams;
 mod faults;
+mod threads;
 
 /// Sends, dials and sets timers on command, and emits an event for every input.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
-use opus_core::{Input, NodeId, datagram};
+use opus_core::{Input, NodeId, Time, datagram};
 use opus_net::Fate;
 
 use super::{
@@ -40,13 +40,17 @@ pub(super) type HeldPackets = VecDeque<(u32, PacketKey)>;
 impl<H: Host> Driver<H> {
     /// Sends a message if the peer is connected and drops it otherwise, as the machine contract
     /// specifies.
-    pub(super) fn send_message(&mut self, from: usize, to: usize, mut message: H::Message) {
+    pub(super) fn send_message(
+        &mut self,
+        from: usize,
+        to: usize,
+        mut message: H::Message,
+        encoded: Option<&[u8]>,
+    ) {
         let Some(connection) = self.connection(from, to) else {
             return;
         };
-        self.tampered(from, &mut message);
-        let mut bytes = self.packets.scratch();
-        H::encode_into(&message, &mut bytes);
+        let bytes = self.bytes_of(from, &mut message, encoded);
         self.counts.messages += 1;
         self.counts.message_bytes += bytes.len() as u64;
         self.nodes[from].traffic.message_sent(bytes.len());
@@ -60,13 +64,29 @@ impl<H: Host> Driver<H> {
         self.transmit(from, to, connection, packet);
     }
 
+    /// Applies the sender's tampering, and returns the bytes of the resulting message.
+    pub(super) fn bytes_of(
+        &mut self,
+        from: usize,
+        message: &mut H::Message,
+        encoded: Option<&[u8]>,
+    ) -> Vec<u8> {
+        self.tampered(from, message);
+        let mut bytes = self.packets.scratch();
+        match encoded.filter(|_| !self.tampers(from)) {
+            Some(encoded) => bytes.extend_from_slice(encoded),
+            None => H::encode_into(message, &mut bytes),
+        }
+        bytes
+    }
+
     /// Updates the send counters for a message of `on_wire` bytes.
     pub(super) fn tally(&mut self, from: usize, to: usize, tally: Tally, on_wire: u64) {
         let now = self.now;
         let node = &mut self.nodes[from];
         node.tallies.messages += 1;
         match tally {
-            Tally::Ping => {
+            Tally::Ping if self.options.count_probes => {
                 node.tallies.probe_bytes += on_wire;
                 let before = node.pinged.insert(to, now);
                 if before.is_none_or(|before| now.since(before) > PINGS_APART) {
@@ -77,7 +97,7 @@ impl<H: Host> Driver<H> {
                     self.nodes[from].tallies.repeated_probes += u64::from(again);
                 }
             }
-            Tally::Pong => node.tallies.probe_bytes += on_wire,
+            Tally::Ping | Tally::Pong => node.tallies.probe_bytes += on_wire,
             Tally::Overlay => node.tallies.overlay += 1,
             Tally::Other => {}
         }
@@ -242,12 +262,7 @@ impl<H: Host> Driver<H> {
     }
 
     pub(super) fn on_arrival(&mut self, from: usize, to: usize, connection: u32, key: PacketKey) {
-        let accepted = if connection == NO_CONNECTION {
-            self.accepts_datagram(from, to)
-        } else {
-            self.connection(to, from) == Some(connection)
-        };
-        if !accepted {
+        if !self.accepts(self.now, from, to, connection) {
             self.packets.discard(key);
             return;
         }
@@ -264,19 +279,33 @@ impl<H: Host> Driver<H> {
             Content::Message(message) => Some(message),
             Content::Encoded => None,
         };
-        let size = if connection == NO_CONNECTION {
-            datagram::BYTES
-        } else {
-            bytes.len()
-        };
-        self.nodes[to].traffic.message_received(size);
-        self.trace_event(to, TraceKind::Received, Some(from), &bytes);
+        self.count_received(from, to, connection, &bytes);
         let message = message.or_else(|| self.read(from, &bytes));
         self.packets.free(key, bytes);
         if let Some(message) = message {
             let from = id_of(from);
             self.input(to, Input::Received { from, message });
         }
+    }
+
+    /// Whether a packet that arrives at `at` reaches the host.
+    pub(super) fn accepts(&self, at: Time, from: usize, to: usize, connection: u32) -> bool {
+        if connection == NO_CONNECTION {
+            self.accepts_datagram(at, from, to)
+        } else {
+            self.connection(to, from) == Some(connection)
+        }
+    }
+
+    /// Adds a received message to the traffic totals and the trace.
+    pub(super) fn count_received(&mut self, from: usize, to: usize, connection: u32, bytes: &[u8]) {
+        let size = if connection == NO_CONNECTION {
+            datagram::BYTES
+        } else {
+            bytes.len()
+        };
+        self.nodes[to].traffic.message_received(size);
+        self.trace_event(to, TraceKind::Received, Some(from), bytes);
     }
 
     /// Counts refused frames. On streams this is a defect. With datagram loss, the ends of an edge

@@ -9,12 +9,12 @@ use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EvaluatorFactory, RunTotals,
-    deployment::{self, Deployment, Observer, register_apps, set_demand},
-    optimum::OptimumSolver,
+    RunTotals,
+    deployment::{self, Deployment, Observer, demand_commands, register_apps},
+    optimum::Evaluator,
     outcome::Outcome,
 };
-use crate::driver::Driver;
+use crate::{driver::Driver, threads::Threads};
 
 /// Time at which demand starts. The hierarchy has formed by then.
 const FORMED_S: u64 = 60;
@@ -136,27 +136,19 @@ impl Day {
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(
-        &self,
-        seed: Seed,
-        evaluator: &EvaluatorFactory<'_>,
-        out: &mut Outcome,
-    ) -> RunTotals {
+    pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {
         let parameters = RegionParameters::default();
         let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let mut setup = self.deployment(&regions, &mut rng);
         let mut users = users(&setup, &regions, parameters.side_ms);
-        let mut driver = deployment::start(&setup, self.slots, seed, &mut rng);
+        let mut driver = deployment::start(&setup, self.slots, seed, threads, &mut rng);
         driver.run_until(Time::from_secs(FORMED_S));
         self.update_demand(0, &regions, &mut users, &mut setup, &mut driver);
-        for node in 0..self.nodes {
-            register_apps(&mut driver, node, &setup.apps, &setup.demand[node]);
-        }
+        register_apps(&mut driver, &setup);
         driver.run_until(Time::from_secs(WARM_S));
-        let (mut observer, mut evaluator) =
-            (Observer::default(), evaluator(OptimumSolver::new(&setup)));
+        let (mut observer, mut evaluator) = (Observer::default(), Evaluator::new(threads));
         observer.drain_events(&mut driver, self.slots);
         // Moves during the initial allotment are not counted.
         observer.moves = 0;
@@ -171,7 +163,7 @@ impl Day {
                 let moved = observer.moves - before;
                 let leased = observer.snapshot(&driver, &setup, self.slots);
                 (samples.cells, samples.slots) = leased.size();
-                evaluator.submit(leased);
+                evaluator.submit(&setup, leased);
                 samples.times.push(second);
                 samples.moves.push(moved);
                 samples.floors += self.floor_misses(second, &driver);
@@ -183,7 +175,7 @@ impl Day {
             .copied()
             .zip(evaluator.shares())
             .collect();
-        self.write_outcome(&samples, &mut observer, out);
+        self.write_outcome(&samples, &mut observer, threads, out);
         let mut totals = RunTotals {
             rounds: WARM_S + self.seconds,
             cells: samples.cells,
@@ -225,6 +217,7 @@ impl Day {
                 }
             }
         }
+        let mut commands = Vec::new();
         for (node, (of, times)) in users.iter_mut().zip(times).enumerate() {
             let hour = of.phase + second as f64 / self.period_s as f64;
             let sun = libm::sin(std::f64::consts::TAU * hour);
@@ -235,8 +228,9 @@ impl Day {
             of.multiplier = now;
             let wanted = of.mean.iter().map(|&(app, slots)| (app, slots * now));
             setup.demand[node] = wanted.collect();
-            set_demand(driver, node, &setup.demand[node]);
+            commands.extend(demand_commands(node, &setup.demand[node]));
         }
+        driver.command_all(commands);
     }
 
     /// Crashes the sites that fail in this second and moves their users to the nearest live node.
@@ -309,7 +303,13 @@ impl Day {
         changes
     }
 
-    fn write_outcome(&self, samples: &DaySamples, observer: &mut Observer, out: &mut Outcome) {
+    fn write_outcome(
+        &self,
+        samples: &DaySamples,
+        observer: &mut Observer,
+        threads: Threads,
+        out: &mut Outcome,
+    ) {
         let shares: Vec<f64> = samples.shares.iter().map(|(_, share)| *share).collect();
         (out.start, out.end) = (shares.first().copied(), shares.last().copied());
         out.mean = Some(shares.iter().sum::<f64>() / shares.len().max(1) as f64);
@@ -324,7 +324,7 @@ impl Day {
         out.recovery_s = times.and_then(|all| all.into_iter().max());
         out.oversold = Some(observer.oversold);
         out.notice_short = Some(observer.late_notices);
-        out.ledger_error = Some(observer.ledgers.errors());
+        out.ledger_error = Some(observer.ledgers.errors(threads));
         out.moves = Some(observer.moves);
         out.moves_per_step = samples.moves.iter().copied().max();
         out.floor_misses = (self.tactical > 0).then_some(samples.floors);

@@ -26,7 +26,10 @@ use opus_stack::{MachineCommand, MarketNode, NodeEvent};
 use rand::RngExt;
 
 use super::{ledgers::Ledgers, optimum::LeaseSnapshot};
-use crate::driver::{Driver, DriverOptions, id_of};
+use crate::{
+    driver::{Driver, DriverOptions, id_of},
+    threads::Threads,
+};
 
 /// Reserve price, below which slots stay idle.
 pub(super) const RESERVE: f64 = 0.001;
@@ -72,8 +75,11 @@ impl Deployment {
     }
 }
 
-/// Creates incarnation `boots` of a node with `slots` slots and no contacts.
-pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> MarketNode {
+/// The configurations of probe and dicast, which all nodes share.
+type SharedConfigs = (Arc<probe::Config>, Arc<dicast::Config>);
+
+/// Creates a node with `slots` slots and no contacts.
+fn host(node: usize, slots: u32, seed: Seed, (probe, dicast): SharedConfigs) -> MarketNode {
     let config = Config {
         slots,
         reserve: Money(micro(RESERVE)),
@@ -83,16 +89,8 @@ pub(super) fn host(node: usize, slots: u32, seed: Seed, boots: u64) -> MarketNod
         secret: None,
         ..Config::default()
     };
-    let (probe, dicast): (Arc<probe::Config>, Arc<dicast::Config>) = Default::default();
     let seed = seed.derive("node", node as u64);
-    MarketNode::new(
-        probe,
-        dicast,
-        config,
-        Contact::bare(id_of(node)),
-        &seed,
-        boots,
-    )
+    MarketNode::new(probe, dicast, config, Contact::bare(id_of(node)), &seed, 1)
 }
 
 /// Starts dicast at `node` with seeds sampled from the first `among` nodes.
@@ -108,18 +106,22 @@ pub(super) fn start(
     deployment: &Deployment,
     slots: u32,
     seed: Seed,
+    threads: Threads,
     rng: &mut Rng,
 ) -> Driver<MarketNode> {
     let network = Network::new(deployment.topology.clone(), Conditions::default(), seed);
     let network = network.expect("the default conditions are valid");
     let options = DriverOptions {
         recent: 0,
+        count_probes: false,
         ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
-    let nodes = driver.len();
+    driver.use_threads(threads);
+    driver.filter_events(|event| matches!(event, NodeEvent::Trader(_)));
+    let (nodes, configs) = (driver.len(), SharedConfigs::default());
     for node in 0..nodes {
-        driver.start(node, host(node, slots, seed, 1));
+        driver.start(node, host(node, slots, seed, configs.clone()));
         introduce(&mut driver, node, node, rng);
         let at = 10_000_000 * (node as u64 + 1) / nodes as u64;
         driver.run_until(Time(at));
@@ -155,32 +157,31 @@ fn overlay(app: usize) -> OverlayId {
     OverlayId(app as u64 + 1)
 }
 
-/// Registers all applications at a node and sets its demand.
-pub(super) fn register_apps(
-    driver: &mut Driver<MarketNode>,
-    node: usize,
-    apps: &[AppTerms],
-    demand: &[(usize, f64)],
-) {
-    for (app, terms) in apps.iter().enumerate() {
-        let terms = Some(Box::new(terms.clone()));
-        let app = overlay(app);
-        driver.command(node, MachineCommand::Trader(Command::App { app, terms }));
+/// Registers all applications at every node and sets its demand.
+pub(super) fn register_apps(driver: &mut Driver<MarketNode>, deployment: &Deployment) {
+    for (node, demand) in deployment.demand.iter().enumerate() {
+        for (app, terms) in deployment.apps.iter().enumerate() {
+            let terms = Some(Box::new(terms.clone()));
+            let app = overlay(app);
+            driver.command(node, MachineCommand::Trader(Command::App { app, terms }));
+        }
+        driver.command_all(demand_commands(node, demand));
     }
-    set_demand(driver, node, demand);
 }
 
-/// Sets the demand of a node.
-pub(super) fn set_demand(driver: &mut Driver<MarketNode>, node: usize, demand: &[(usize, f64)]) {
+/// Returns the commands that set the demand of a node.
+pub(super) fn demand_commands(
+    node: usize,
+    demand: &[(usize, f64)],
+) -> impl Iterator<Item = (usize, MachineCommand)> {
     let mut sums: BTreeMap<usize, f64> = BTreeMap::new();
     for &(app, slots) in demand {
         *sums.entry(app).or_default() += slots;
     }
-    for (app, slots) in sums {
+    sums.into_iter().map(move |(app, slots)| {
         let app = overlay(app);
-        let demand = Command::Demand { app, slots };
-        driver.command(node, MachineCommand::Trader(demand));
-    }
+        (node, MachineCommand::Trader(Command::Demand { app, slots }))
+    })
 }
 
 /// Observes the events and leases of all nodes.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use opus_market::ledger::{Books, EPOCH_MS, LeaseUsage, Record, Signer};
 
+use crate::threads::Threads;
+
 /// Name of the network for which records are signed.
 const NETWORK: &str = "main";
 /// Bills batched into one write. Signing every epoch of every node would take a tenth of the run.
@@ -70,9 +72,11 @@ impl Ledgers {
 
     /// Counts invalid bills and inconsistent ledgers. A bill is invalid if, for example, it charges
     /// the same time twice or exceeds the node's capacity.
-    pub(super) fn errors(&mut self) -> u64 {
+    pub(super) fn errors(&mut self, threads: Threads) -> u64 {
         self.refused += self.of.values_mut().map(Ledger::write).sum::<u64>();
-        let wrong = self.of.values().filter(|ledger| !ledger.is_consistent());
+        let ledgers: Vec<&Ledger> = self.of.values().collect();
+        let audits = threads.map(&ledgers, |ledger| ledger.is_consistent());
+        let wrong = audits.into_iter().filter(|consistent| !consistent);
         self.refused + wrong.count() as u64
     }
 }

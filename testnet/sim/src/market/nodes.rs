@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     RunTotals,
-    deployment::{self, Deployment, Observer, register_apps, set_demand},
+    deployment::{self, Deployment, Observer, demand_commands, register_apps},
     optimum::OptimumSolver,
     outcome::Outcome,
 };
-use crate::driver::Driver;
+use crate::{driver::Driver, threads::Threads};
 
 /// Time allowed for forming the hierarchy and the initial allotment.
 const WARM_S: u64 = 120;
@@ -86,17 +86,15 @@ impl Nodes {
         wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
     }
 
-    pub(super) fn run(&self, seed: Seed, out: &mut Outcome) -> RunTotals {
+    pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {
         let regions = RegionParameters::default();
         let regions = Regions::new(&regions, self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let size = (self.apps, self.slots, self.load);
         let mut deployment = Deployment::new(&regions, size, &mut rng);
-        let mut driver = deployment::start(&deployment, self.slots, seed, &mut rng);
-        for (node, demand) in deployment.demand.iter().enumerate() {
-            register_apps(&mut driver, node, &deployment.apps, demand);
-        }
+        let mut driver = deployment::start(&deployment, self.slots, seed, threads, &mut rng);
+        register_apps(&mut driver, &deployment);
         let (mut observer, mut best) = (Observer::default(), OptimumSolver::new(&deployment));
         driver.run_until(Time::from_secs(WARM_S));
         observer.drain_events(&mut driver, self.slots);
@@ -128,7 +126,7 @@ impl Nodes {
         out.end = shares.last().copied();
         out.oversold = Some(observer.oversold);
         out.notice_short = Some(observer.late_notices);
-        out.ledger_error = Some(observer.ledgers.errors());
+        out.ledger_error = Some(observer.ledgers.errors(threads));
         out.moves = Some(observer.moves);
         let verdicts = driver
             .hosts()
@@ -159,7 +157,7 @@ impl Nodes {
             for (_, slots) in &mut deployment.demand[node] {
                 *slots *= self.crowd_times;
             }
-            set_demand(driver, node, &deployment.demand[node]);
+            driver.command_all(demand_commands(node, &deployment.demand[node]));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Compares the utility of the current leases with the optimum.
 //!
 //! During a flash crowd, solving for a few hundred cells takes seconds. The run does not depend on
-//! the result, so a caller with a second core can solve in parallel.
+//! the result, so snapshots are collected and then solved on all threads.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,16 @@ use opus_optimum::{
 };
 
 use super::deployment::{Deployment, LATENCY_MS, RESERVE};
+use crate::threads::Threads;
+
+/// Consecutive snapshots that one solver evaluates, each starting from the previous solution.
+const SERIES_SNAPSHOTS: usize = 4;
+/// Maximum series awaiting evaluation: about 50 MB with 10,000 nodes. Overflow: all are solved.
+const SERIES_MAX: usize = 16;
 
 /// A snapshot of all cells, ordered by agent, with their demand and their running slots.
 #[derive(Debug)]
-pub struct LeaseSnapshot {
+pub(super) struct LeaseSnapshot {
     pub(super) agents: Vec<usize>,
     pub(super) demand: Vec<Vec<f64>>,
     pub(super) slots: Vec<u64>,
@@ -36,7 +42,7 @@ impl LeaseSnapshot {
 
 /// An exact solver with global knowledge.
 #[derive(Debug)]
-pub struct OptimumSolver {
+pub(super) struct OptimumSolver {
     apps: Vec<AppTerms>,
     topology: Topology,
     /// The agents, slots and solved market of the previous snapshot.
@@ -44,30 +50,61 @@ pub struct OptimumSolver {
 }
 
 /// Computes the utility of a run's snapshots as fractions of the optimum.
-pub trait Evaluator {
-    /// Submits the next snapshot.
-    fn submit(&mut self, leased: LeaseSnapshot);
+pub(super) struct Evaluator {
+    threads: Threads,
+    waiting: Vec<Series>,
+    shares: Vec<f64>,
+}
+
+/// Consecutive snapshots with their solver and their results.
+struct Series {
+    solver: OptimumSolver,
+    snapshots: Vec<LeaseSnapshot>,
+    shares: Vec<f64>,
+}
+
+impl Evaluator {
+    pub(super) const fn new(threads: Threads) -> Self {
+        Self {
+            threads,
+            waiting: Vec::new(),
+            shares: Vec::new(),
+        }
+    }
+
+    /// Submits the next snapshot of `deployment`.
+    pub(super) fn submit(&mut self, deployment: &Deployment, leased: LeaseSnapshot) {
+        let open = self.waiting.last_mut();
+        if let Some(series) = open.filter(|series| series.snapshots.len() < SERIES_SNAPSHOTS) {
+            series.snapshots.push(leased);
+            return;
+        }
+        if self.waiting.len() == SERIES_MAX {
+            self.solve();
+        }
+        self.waiting.push(Series {
+            solver: OptimumSolver::new(deployment),
+            snapshots: vec![leased],
+            shares: Vec::new(),
+        });
+    }
+
     /// Returns one fraction per snapshot, in order.
-    fn shares(self: Box<Self>) -> Vec<f64>;
-}
-
-/// Evaluates each snapshot synchronously.
-struct InlineEvaluator(OptimumSolver, Vec<f64>);
-
-impl Evaluator for InlineEvaluator {
-    fn submit(&mut self, leased: LeaseSnapshot) {
-        let share = self.0.share(leased);
-        self.1.push(share);
+    pub(super) fn shares(mut self) -> Vec<f64> {
+        self.solve();
+        self.shares
     }
 
-    fn shares(self: Box<Self>) -> Vec<f64> {
-        self.1
+    fn solve(&mut self) {
+        let waiting = std::mem::take(&mut self.waiting);
+        let solved = self.threads.each(waiting, |series| {
+            let snapshots = series.snapshots.drain(..);
+            series.shares = snapshots.map(|it| series.solver.share(it)).collect();
+            series.solver.known = None;
+        });
+        let shares = solved.into_iter().flat_map(|series| series.shares);
+        self.shares.extend(shares);
     }
-}
-
-/// Returns an evaluator that runs on the calling thread.
-pub(super) fn inline_evaluator(best: OptimumSolver) -> Box<dyn Evaluator> {
-    Box::new(InlineEvaluator(best, Vec::new()))
 }
 
 impl OptimumSolver {
@@ -81,7 +118,7 @@ impl OptimumSolver {
 
     /// Returns the utility of `leased` as a fraction of the optimum. Snapshots must be in time
     /// order.
-    pub fn share(&mut self, leased: LeaseSnapshot) -> f64 {
+    pub(super) fn share(&mut self, leased: LeaseSnapshot) -> f64 {
         let LeaseSnapshot {
             agents,
             demand,

@@ -44,29 +44,29 @@ impl Monitor {
         let eps = f64::from(self.scenario.eps);
         let mut seen = AnswerStats::default();
         let mut honest = steady.then(|| self.honest(workload)).flatten();
+        let answers = answers(driver);
         for side in self.sides() {
             let mut oracle = Oracle::new(&workload.past, self.parts_of(side));
-            for (node, host) in driver.hosts() {
+            for (node, load, members) in &answers {
                 // Aggregates at a misreporting node carry no guarantee.
-                if self.misreporters[node] || !self.is_on(side, node) {
+                if self.misreporters[*node] || !self.is_on(side, *node) {
                     continue;
                 }
-                let now = driver.local_time(node);
-                if let Some(answer) = host.dicast().view(now, LOAD, Scope::Root) {
+                if let Some(answer) = load {
                     self.out.answer_samples += 1;
-                    self.out.bound_violations += u64::from(!is_valid_mean(&mut oracle, &answer));
+                    self.out.bound_violations += u64::from(!is_valid_mean(&mut oracle, answer));
                     seen.ages.push(answer.age.as_secs_f64());
                     seen.halves.push((answer.hi - answer.lo) / 2.0 / eps);
                     if let Value::Number(value) = answer.value {
                         seen.errors.push((value - truth).abs() / eps);
                         if let Some(honest) = &mut honest {
-                            seen.shift = seen.shift.max(shift(honest, value, &answer));
+                            seen.shift = seen.shift.max(shift(honest, value, answer));
                         }
                     }
                 }
-                if let Some(answer) = host.dicast().view(now, KeyId::MEMBERS, Scope::Root) {
+                if let Some(answer) = members {
                     self.out.answer_samples += 1;
-                    self.out.count_violations += u64::from(!is_valid_count(&mut oracle, &answer));
+                    self.out.count_violations += u64::from(!is_valid_count(&mut oracle, answer));
                 }
             }
         }
@@ -136,6 +136,18 @@ impl Monitor {
         };
         parts.map(of).collect()
     }
+}
+
+/// Returns each running node with its aggregates of the load and of the member count.
+fn answers(
+    driver: &Driver<DicastNode>,
+) -> Vec<(usize, Option<AggregateAnswer>, Option<AggregateAnswer>)> {
+    let machine = |(node, host)| (node, DicastNode::dicast(host), driver.local_time(node));
+    let machines: Vec<_> = driver.hosts().map(machine).collect();
+    driver.threads().map(&machines, |&(node, dicast, now)| {
+        let view = |key| dicast.view(now, key, Scope::Root);
+        (node, view(LOAD), view(KeyId::MEMBERS))
+    })
 }
 
 /// Returns the distance of `value` from the means that honest nodes had within the aggregate's age.

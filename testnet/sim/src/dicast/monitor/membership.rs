@@ -55,8 +55,9 @@ impl Monitor {
                 continue;
             }
             part.gone_s = 0;
-            let is_member = hierarchy.is_member(driver, node);
-            if part.member_s.is_some_and(|since| since > 0) && hierarchy.is_evicted(driver, node) {
+            let is_member = hierarchy.is_member(node);
+            let was_member = part.member_s.is_some_and(|since| since > 0);
+            if was_member && !is_member && hierarchy.is_evicted(driver, node) {
                 self.out.live_expelled += 1;
             }
             part.member_s = Some(match part.member_s {

@@ -1,0 +1,200 @@
+//! Several threads must give the same run as one.
+
+use std::time::Duration;
+
+use opus_net::{RegionParameters, Regions};
+use rand::RngExt;
+
+use super::*;
+
+const NODES: usize = 120;
+
+/// Answers each input with random work, so that any change of order changes the trace.
+#[derive(Debug)]
+struct BusyHost {
+    inner: ScriptedHost,
+    rng: Rng,
+    node: usize,
+}
+
+impl BusyHost {
+    fn new(node: usize, seed: Seed) -> Self {
+        let inner = ScriptedHost::default();
+        let rng = seed.derive("host", node as u64).rng();
+        Self { inner, rng, node }
+    }
+
+    fn act(&mut self, now: Time) {
+        // Offset 0 is the node itself, and some peers lie beyond the network. Such dials fail.
+        let peer = self.node + self.rng.random_range(0..5);
+        let script = match self.rng.random_range(0..100) {
+            0..8 => Script::Dial(peer),
+            8..16 => Script::Release(peer),
+            16..45 => Script::Send(peer, self.rng.random()),
+            45..65 => Script::SendDatagram(self.rng.random_range(0..NODES), self.rng.random()),
+            65..67 => Script::Frames(peer, 2),
+            // Shorter than the lookahead, and on a grid, so that many events have equal times.
+            67..80 => Script::Alarm(Time((now.0 / 500 + 1) * 500)),
+            _ => Script::Alarm(Time((now.0 / 500 + self.rng.random_range(1..60)) * 500)),
+        };
+        if !matches!(script, Script::SendDatagram(to, _) if to == self.node) {
+            self.inner.handle(now, Input::Command(script));
+        }
+    }
+}
+
+impl Host for BusyHost {
+    type Command = Script;
+    type Message = u64;
+    type Event = Observed;
+
+    fn handle(&mut self, now: Time, input: Input<Script, u64>) {
+        self.inner.handle(now, input);
+        self.act(now);
+    }
+
+    fn handle_timeout(&mut self, now: Time) {
+        self.inner.handle_timeout(now);
+        self.inner.alarm = Some(now + Duration::from_millis(20));
+        self.act(now);
+        self.act(now);
+    }
+
+    fn poll_timeout(&self) -> Option<Deadline> {
+        self.inner.poll_timeout()
+    }
+
+    fn poll_output(&mut self) -> Option<Output<u64, Observed>> {
+        self.inner.poll_output()
+    }
+
+    fn poll_wake(&mut self) -> Option<NodeId> {
+        self.inner.poll_wake()
+    }
+
+    fn fill(&mut self, now: Time, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
+        self.inner.fill(now, peer, out, budget)
+    }
+
+    fn received(&mut self, now: Time, peer: NodeId, frame: Bytes) -> bool {
+        self.inner.received(now, peer, frame)
+    }
+
+    fn encode(message: &u64) -> Vec<u8> {
+        ScriptedHost::encode(message)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<u64, Malformed> {
+        ScriptedHost::decode(bytes)
+    }
+
+    fn tally(message: &u64) -> Tally {
+        ScriptedHost::tally(message)
+    }
+
+    fn note(event: &Observed) -> Option<String> {
+        Some(format!("{event:?}"))
+    }
+}
+
+/// Creates a network whose delays are close to the lookahead. Odd seeds have equal delays without
+/// jitter, which gives the most ties.
+fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
+    let (seed, spread) = (Seed::new(number), f64::from(number.is_multiple_of(2)));
+    let parameters = RegionParameters {
+        regions: 2,
+        side_ms: spread,
+        sigma_ms: spread / 4.0,
+        access_ms: (1.0, 1.0 + spread),
+    };
+    let conditions = Conditions {
+        jitter: spread / 10.0,
+        loss: Loss::Bernoulli { rate: 0.01 },
+        duplicate: 0.01,
+        ..Conditions::default()
+    };
+    let regions = Regions::new(&parameters, NODES, seed).unwrap();
+    let options = DriverOptions {
+        transport: [Transport::Streams, Transport::Datagrams][usize::from(number % 4 < 2)],
+        encode: number % 5 == 4,
+        record: number.is_multiple_of(3),
+        recent: 0,
+        circuits: true,
+        count_probes: true,
+        dial_timeout: Duration::from_millis(30),
+        silence: Duration::from_millis(40),
+        idle: Duration::from_millis(1),
+        redial: Duration::from_millis(1),
+    };
+    let network = Network::new(regions.into(), conditions, seed).unwrap();
+    let mut driver = Driver::new(network, options);
+    driver.use_threads(Threads::new(threads));
+    driver.filter_events(|event| !matches!(event, Observed::Down(_)));
+    for node in 0..NODES {
+        driver.keep(node, (node + 1) % NODES);
+        driver.start(node, BusyHost::new(node, seed));
+    }
+    driver
+}
+
+/// Injects a random fault, sends commands to random nodes, and runs for 25 ms.
+fn disturb(driver: &mut Driver<BusyHost>, rng: &mut Rng) {
+    let node = rng.random_range(0..NODES);
+    let wake = [Wake::InputsFirst, Wake::TimersFirst][node % 2];
+    driver.pause(node, Duration::from_millis(rng.random_range(1..80)), wake);
+    let node = rng.random_range(0..NODES);
+    match rng.random_range(0..8) {
+        0 | 1 => {
+            driver.crash(node, rng.random());
+        }
+        2 => drop(driver.partition(&[node, (node + 2) % NODES])),
+        3 => drop(driver.hold(&[node])),
+        4 => driver.hide(node),
+        5 => driver.skew(node, Duration::from_millis(3), 50_000),
+        6 => driver.tamper(node, |message, _| *message /= 3, Seed::new(1).rng()),
+        _ => {
+            driver.repair_all();
+            for node in 0..NODES {
+                driver.restart(node, BusyHost::new(node, Seed::new(2)));
+            }
+        }
+    }
+    let until = driver.now() + Duration::from_millis(25);
+    driver.command_all((0..NODES).map(|_| (rng.random_range(0..NODES), Script::Alarm(until))));
+    driver.run_until(until);
+}
+
+#[test]
+fn any_thread_count_gives_the_same_run_under_faults() {
+    let first = opus_core::testing::test_seed(0);
+    for seed in first..first + 12 {
+        let run = |threads| {
+            let (mut driver, mut rng) = (busy_driver(seed, threads), Seed::new(seed).rng());
+            for _ in 0..60 {
+                disturb(&mut driver, &mut rng);
+            }
+            let events: Vec<_> = std::iter::from_fn(|| driver.poll_event()).collect();
+            let tallies: Vec<_> = (0..NODES).map(|node| driver.tallies_of(node)).collect();
+            let trace = (driver.trace.hash(), driver.trace.recorded().map(Vec::from));
+            let totals = (driver.counts(), driver.traffic(), tallies);
+            (trace, events, totals, driver.defects().to_vec())
+        };
+        let one = run(1);
+        assert!(one.1.len() > 10_000, "OPUS_SEED={seed}: {}", one.1.len());
+        assert!(!one.1.iter().any(|it| matches!(it.1, Observed::Down(_))));
+        assert!(one == run(2) && one == run(4), "OPUS_SEED={seed}");
+    }
+}
+
+#[test]
+fn second_thread_handles_inputs() {
+    let mut driver = busy_driver(0, 2);
+    driver.command_all((0..NODES).map(|node| (node, Script::Alarm(Time(1)))));
+    // On a busy machine, the worker may wait long for a core.
+    let worked = (1..=100_000).any(|step| {
+        driver.run_until(Time::from_millis(10 * step));
+        while driver.poll_event().is_some() {}
+        driver.batches_on_workers() >= 3
+    });
+    assert!(worked);
+}
