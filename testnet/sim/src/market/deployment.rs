@@ -213,6 +213,7 @@ impl Observer {
                 | NodeEvent::Delivery(_) => {}
             }
         }
+        self.ledgers.write_due(driver.threads());
     }
 
     /// Takes a snapshot of all cells with their demand and running slots.
