@@ -107,7 +107,7 @@ pub fn run_dicast_on(
         ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
-    driver.use_threads(threads);
+    driver.use_threads(threads.for_nodes(scenario.nodes));
     driver.filter_events(needs_reaction);
     let adversity = Faults::new(scenario, &driver, seed)?;
     let labels = scenario.sites.as_ref().map_or_else(

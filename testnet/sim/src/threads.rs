@@ -20,6 +20,9 @@ const SPINS: u32 = 4_000;
 /// Minimum items per thread in [`Threads::map`]. Fewer do not pay for starting a thread.
 const ITEMS_MIN: usize = 256;
 
+/// Minimum nodes for a second thread. It slows down 300 dicast nodes, and speeds up 1,000.
+const NODES_MIN: usize = 500;
+
 /// The number of threads that a run may use, including the caller's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Threads(NonZeroUsize);
@@ -36,6 +39,11 @@ impl Threads {
     /// The number of threads; at least 1.
     pub const fn get(self) -> usize {
         self.0.get()
+    }
+
+    /// Returns the threads that are useful for a network of `nodes` protocol nodes.
+    pub(crate) const fn for_nodes(self, nodes: usize) -> Self {
+        if nodes < NODES_MIN { Self::ONE } else { self }
     }
 
     /// Applies `work` to all items and returns the results in the same order.

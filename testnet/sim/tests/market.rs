@@ -58,7 +58,8 @@ fn two_threads_give_the_same_day_as_one() {
     let MarketTrial::Day(day) = &mut scenario.trial else {
         panic!("the scenario is a day");
     };
-    (day.seconds, day.look_s) = (70, 1);
+    // Smaller networks stay on one thread.
+    (day.nodes, day.seconds, day.look_s) = (500, 70, 1);
     let seed = test_seed(1);
     let two = run_on(&scenario, seed, Threads::new(2)).expect("the scenario is valid");
     assert_eq!(outcome(&scenario, seed), two, "OPUS_SEED={seed}");

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Minimum events in the window for a host to be lent. With fewer, the driver would reach the event
-/// before another thread has handled it. Small networks therefore stay on one thread.
+/// before another thread has handled it.
 const WINDOW_MIN: usize = 8;
 /// Maximum events or commands in the window. Overflow: later ones wait in the queue.
 const WINDOW_MAX: usize = 1_024;

@@ -117,6 +117,7 @@ pub(super) fn start(
         ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
+    let threads = threads.for_nodes(driver.len());
     driver.use_threads(threads);
     driver.filter_events(|event| matches!(event, NodeEvent::Trader(_)));
     let (nodes, configs) = (driver.len(), SharedConfigs::default());
