@@ -74,6 +74,8 @@ struct Upstream {
     last_hop: Option<u32>,
     /// Whether a digest is in its control queue.
     digest_queued: bool,
+    /// Whether its last digest limited it to a credit.
+    is_limited: bool,
     /// Digests sent since its last top.
     unanswered: u32,
     /// Ticks to wait before repeating an unanswered digest.
@@ -91,6 +93,7 @@ impl Upstream {
             echoed_position: None,
             last_hop: None,
             digest_queued: false,
+            is_limited: false,
             unanswered: 0,
             backoff_ticks: 0,
         }

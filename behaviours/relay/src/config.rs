@@ -70,7 +70,8 @@ pub struct CompleteConfig {
     pub window_bytes: usize,
     /// Interval between digests and tops while frames are outstanding.
     pub digest_interval: Duration,
-    /// Number of new frames that triggers an immediate digest.
+    /// Progress in frames that triggers an immediate digest, where the parent waits for it: under a
+    /// credit, and for the acknowledgements of children. Otherwise an eighth of the window does.
     pub digest_frames: u64,
     /// Delay before a gap is reported, so that reordered frames can still fill it.
     pub gap_delay: Duration,
@@ -86,7 +87,7 @@ pub struct CompleteConfig {
 impl Default for CompleteConfig {
     fn default() -> Self {
         Self {
-            window_frames: 1_024,
+            window_frames: 2_048,
             window_bytes: 8 << 20,
             digest_interval: Duration::from_millis(200),
             digest_frames: 64,

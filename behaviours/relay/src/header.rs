@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use aegis::aegis256::Aegis256Mac;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId};
 
 use crate::config::Config;
@@ -245,7 +245,10 @@ pub fn flow_tag(overlay: OverlayId, source: NodeId, flow: u8) -> u64 {
 /// MAC state over header bytes 20 to 47 and the payload. For 1 KiB, AEGIS-256 takes an eighth of
 /// the time of keyed BLAKE3.
 fn frame_mac(key: &[u8; 32], body: &[u8]) -> Aegis256Mac<16> {
-    let mut mac = Aegis256Mac::new(key);
+    absorb(Aegis256Mac::new(key), body)
+}
+
+fn absorb(mut mac: Aegis256Mac<16>, body: &[u8]) -> Aegis256Mac<16> {
     mac.update(&body[16..44]);
     mac.update(&body[BODY_BYTES..]);
     mac
@@ -265,6 +268,32 @@ pub(crate) fn sealed(key: &[u8; 32], header: &Header, payload: &[u8]) -> Bytes {
     let tag = frame_mac(key, &body).finalize();
     body[44..60].copy_from_slice(&tag);
     Bytes::from(body)
+}
+
+/// Like [`sealed`], for a batch. The frames share one allocation and one setup of the key.
+pub(crate) struct Sealer {
+    keyed: Aegis256Mac<16>,
+    buffer: BytesMut,
+}
+
+impl Sealer {
+    /// Prepares to seal `payloads`.
+    pub(crate) fn new(key: &[u8; 32], payloads: &[Bytes]) -> Self {
+        let bytes = payloads.iter().map(|it| BODY_BYTES + it.len()).sum();
+        Self {
+            keyed: Aegis256Mac::new(key),
+            buffer: BytesMut::with_capacity(bytes),
+        }
+    }
+
+    pub(crate) fn seal(&mut self, header: &Header, payload: &[u8]) -> Bytes {
+        let body = &mut self.buffer;
+        body.extend_from_slice(&header.write(payload.len())[4..]);
+        body.extend_from_slice(payload);
+        let tag = absorb(self.keyed.clone(), body).finalize();
+        body[44..60].copy_from_slice(&tag);
+        body.split().freeze()
+    }
 }
 
 /// Returns `body` with its tag under the key `to`, provided that it is authentic under `from`.
@@ -352,6 +381,11 @@ mod tests {
     fn tag_covers_everything_except_hop_fields() {
         let key = [5; 32];
         let body = sealed(&key, &header(), b"payload");
+        let mut sealer = Sealer::new(&key, &[]);
+        assert_eq!(
+            [(); 2].map(|()| sealer.seal(&header(), b"payload")),
+            [&body; 2].map(Bytes::clone)
+        );
         let hop = Hop {
             seq: 1 << 32 | 5,
             clock_us: 6,

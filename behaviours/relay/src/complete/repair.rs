@@ -177,6 +177,7 @@ impl Complete {
         self.last_digest = self.state();
         let up = &mut self.upstreams[index];
         up.digest_queued = false;
+        up.is_limited = digest.credit.is_some();
         up.unanswered = up.unanswered.saturating_add(1);
         up.backoff_ticks = up.unanswered.min(BACKOFF_TICKS_MAX);
         let control = ControlHeader {
@@ -254,10 +255,22 @@ impl Complete {
             .acked()
             .unwrap_or(0)
             .saturating_sub(self.last_digest.acked);
-        let progress = received.max(acked);
         let config = &ctx.config.complete;
-        // An eighth of the window, in frames or in bytes at the ring's mean frame size.
-        let is_due = progress >= config.digest_frames.min(config.window_frames as u64 / 8)
+        // Each digest costs a packet on every link up to the source. A relay passes on small steps,
+        // because its delay would add to that of every other level.
+        let eighth = config.window_frames as u64 / 8;
+        let small = config.digest_frames.min(eighth);
+        let (received_step, acked_step) = if self.upstreams.iter().any(|up| up.is_limited) {
+            (small, small)
+        } else if self.links.is_empty() {
+            (4 * eighth, eighth)
+        } else {
+            (4 * eighth, small)
+        };
+        // An eighth of the window in bytes, at the ring's mean frame size.
+        let progress = received.max(acked);
+        let is_due = received >= received_step
+            || acked >= acked_step
             || progress.saturating_mul(self.ring.bytes() as u64)
                 >= (config.window_bytes / 8 * self.ring.frames().max(1)) as u64;
         if is_due && progress > 0 {

@@ -11,6 +11,8 @@ use crate::{
 };
 
 const SLOT_BYTES: usize = size_of::<Option<RingEntry>>();
+/// Slots of a ring that do not count against the node's total, unless two windows need more.
+const UNCOUNTED_SLOTS_MAX: usize = 4_096;
 
 /// Evicts from the front of `ring`. Frames up to `acked` are not needed by any active receiver,
 /// and `others` bytes are in other buffers.
@@ -50,7 +52,7 @@ pub(super) fn is_overflowing(ring: &Ring, ctx: &Ctx<'_>, bytes: usize) -> bool {
     ring.payload() + bytes > bytes_max || ring.frames() >= ctx.policy.keep_frames
 }
 
-/// Bytes that `ring` adds to the node's total: its frames, and its slots beyond four windows.
+/// Bytes that `ring` adds to the node's total: its frames, and its slots beyond [`slots_min`].
 pub(super) fn memory(ring: &Ring, ctx: &Ctx<'_>) -> usize {
     ring.bytes() + ring.slots().saturating_sub(slots_min(ctx)) * SLOT_BYTES
 }
@@ -72,7 +74,8 @@ pub(super) fn slots_max(ring: &Ring, ctx: &Ctx<'_>) -> usize {
 
 /// The span that every ring may have. The local stable position lags by one window per round trip.
 pub(super) fn slots_min(ctx: &Ctx<'_>) -> usize {
-    4 * ctx.config.complete.window_frames
+    let window = ctx.config.complete.window_frames;
+    (4 * window).min(UNCOUNTED_SLOTS_MAX).max(2 * window)
 }
 
 /// Free bytes under both the limit of `ring` and the shared limit.

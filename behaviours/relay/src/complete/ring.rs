@@ -30,7 +30,7 @@ pub(crate) struct RingEntry {
     pub(crate) repaired: bool,
     /// Whether its tag has been verified.
     pub(crate) authentic: bool,
-    /// Whether `frame` is a slice of a transport's read buffer, all of which it keeps alive.
+    /// Whether `frame` is a slice of a read buffer or of a source's batch, all of which it keeps alive.
     pub(crate) is_slice: bool,
 }
 

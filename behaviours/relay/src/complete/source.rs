@@ -9,7 +9,7 @@ use crate::{
     command::Event,
     context::Ctx,
     flow::FlowId,
-    header::{BODY_BYTES, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, sealed},
+    header::{BODY_BYTES, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
     policy::Behind,
     sink::LocalSink,
     source::{Batch, SendError, SentBatch, data_header, ms_since},
@@ -56,10 +56,11 @@ impl Complete {
             self.window.started = ctx.now;
         }
         let ms = ms_since(self.window.started, ctx.now);
+        let mut sealer = Sealer::new(&ctx.key, &batch.frames[..fit]);
         for (seq, (index, payload)) in (first..).zip(batch.frames[..fit].iter().enumerate()) {
             let flags = FLAG_COMPLETE | batch.flags(index);
             let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
-            let frame = sealed(&ctx.key, &header, payload);
+            let frame = sealer.seal(&header, payload);
             self.window.bytes += frame.len();
             self.window.opening.on_sent(frame.len());
             self.stats.bytes += payload.len() as u64;
@@ -70,7 +71,7 @@ impl Complete {
                 hop_limit: ctx.config.hops_max,
                 repaired: false,
                 authentic: true,
-                is_slice: false,
+                is_slice: fit > 1,
             };
             self.ring.insert(seq, entry, usize::MAX);
         }
