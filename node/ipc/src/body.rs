@@ -65,6 +65,24 @@ pub fn put<T: Serialize + ?Sized>(out: &mut BytesMut, value: &T) {
         .expect("encoding into memory cannot fail");
 }
 
+/// Size of the encoding of `value`, bytes.
+pub(crate) fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
+    struct Count(usize);
+    impl Write for Count {
+        type Error = Infallible;
+
+        fn push(&mut self, input: &[u8]) -> Result<(), Infallible> {
+            self.0 += input.len();
+            Ok(())
+        }
+    }
+    let mut serializer = cbor4ii::serde::Serializer::new(Count(0));
+    value
+        .serialize(&mut serializer)
+        .expect("counting cannot fail");
+    serializer.into_inner().0
+}
+
 /// Decodes a type that owns all its parts.
 pub(crate) fn owned<T: DeserializeOwned>(item: &[u8]) -> Result<T, Malformed> {
     any_width(item, |item| borrowed(item), |wide| borrowed(wide))

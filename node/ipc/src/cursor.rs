@@ -40,10 +40,15 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn text(&mut self) -> Option<&'a str> {
-        let length = usize::try_from(self.expect(TEXT)?).ok()?;
-        let text = self.bytes.get(self.at..self.at.checked_add(length)?)?;
+        std::str::from_utf8(self.string(TEXT)?).ok()
+    }
+
+    /// Reads a string of the type `major`: [`BYTES`] or [`TEXT`].
+    pub(crate) fn string(&mut self, major: u8) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.expect(major)?).ok()?;
+        let string = self.bytes.get(self.at..self.at.checked_add(length)?)?;
         self.at += length;
-        std::str::from_utf8(text).ok()
+        Some(string)
     }
 
     /// Skips one item and returns its range.

@@ -174,7 +174,10 @@ impl SinkQueue {
     pub(super) fn push(&mut self, delivery: Delivery) {
         self.direct_bytes += direct_bytes(&delivery);
         self.items.push_back(delivery);
-        self.arrived.notify_one();
+        // A reader waits only after it has found the queue empty.
+        if self.items.len() == 1 {
+            self.arrived.notify_one();
+        }
     }
 
     /// Queues a direct frame for the attachment `att`, if it is the next one of its sender.

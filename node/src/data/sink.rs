@@ -23,7 +23,7 @@ pub struct Deliveries {
 }
 
 /// Maximum deliveries in a batch.
-const BATCH_MAX: usize = 64;
+const BATCH_MAX: usize = 256;
 
 impl Data {
     /// Opens the queue of sink `att`. The queue lives as long as the attachment, so a program can

@@ -131,9 +131,13 @@ async fn deliver(
     deliveries: &[Delivery],
     flow: Option<u8>,
 ) -> Result<(), usize> {
-    for (index, delivery) in deliveries.iter().enumerate() {
-        let wanted = flow.is_none_or(|flow| flow == delivery.flow.flow);
-        if wanted && delivery.flags & HIDDEN == 0 && sink.send(&frame(delivery)).await.is_err() {
+    let is_wanted = |delivery: &Delivery| {
+        flow.is_none_or(|flow| flow == delivery.flow.flow) && delivery.flags & HIDDEN == 0
+    };
+    // Most batches are wanted whole, and fit at once.
+    let sent = sink.try_send_many(deliveries.iter().take_while(|it| is_wanted(it)).map(frame));
+    for (index, delivery) in deliveries.iter().enumerate().skip(sent) {
+        if is_wanted(delivery) && sink.send(&frame(delivery)).await.is_err() {
             return Err(index);
         }
     }

@@ -118,7 +118,13 @@ async fn run(
                 biased;
                 fault = ended(&mut end) => reply.err(fault),
                 () = reply.over() => {}
-                sent = sender.send(&mut messages, &params) => reply.end(sent),
+                sent = sender.send(&mut messages, &params) => {
+                    if queue.is_empty() {
+                        // Let the connections send the frames before the reply is written.
+                        tokio::task::yield_now().await;
+                    }
+                    reply.end(sent);
+                }
             },
             OutboxStep::Flush(params, reply, marks) => {
                 let flushed = sender.flush(params.flow.unwrap_or(0), marks);

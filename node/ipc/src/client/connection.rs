@@ -2,12 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll, Waker},
 };
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, WriteHalf},
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::timeout,
 };
@@ -42,6 +44,38 @@ struct State {
     last: u32,
     closed: bool,
     fault: Option<Fault>,
+    /// The socket, while the writer has nothing to send.
+    idle: Option<IdleSocket>,
+}
+
+struct IdleSocket(WriteHalf<Box<dyn Io>>);
+
+impl std::fmt::Debug for IdleSocket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("IdleSocket").finish_non_exhaustive()
+    }
+}
+
+/// Drops the idle socket with the connection's task, even if its runtime ends first.
+struct SocketGuard<'a>(&'a Connection);
+
+impl Drop for SocketGuard<'_> {
+    fn drop(&mut self) {
+        self.0.state().idle = None;
+    }
+}
+
+impl State {
+    /// Writes as much of the send buffer as an idle socket takes. The writer handles the rest, and
+    /// all errors.
+    fn write_now(&mut self) {
+        let mut cx = Context::from_waker(Waker::noop());
+        if let Some(IdleSocket(socket)) = &mut self.idle
+            && let Poll::Ready(Ok(count)) = Pin::new(socket).poll_write(&mut cx, &self.out)
+        {
+            self.out.advance(count);
+        }
+    }
 }
 
 /// The receiver of a call's reply.
@@ -80,9 +114,8 @@ impl Connection {
         let written = write.write_all(&out).await;
         let mut reader = Reader::new(read, FRAME_MAX);
         let welcome = greet(&mut reader, written).await?;
-        let inflight = usize::try_from(welcome.limits.inflight).unwrap_or(usize::MAX);
         let link = Arc::new(Self {
-            inflight: Arc::new(Semaphore::new(inflight.clamp(1, 1 << 16))),
+            inflight: Arc::new(Semaphore::new(inflight_max(&welcome))),
             welcome,
             state: Mutex::default(),
             writer: Notify::new(),
@@ -91,7 +124,9 @@ impl Connection {
         });
         let task = Arc::clone(&link);
         tokio::spawn(async move {
+            let guard = SocketGuard(&task);
             tokio::join!(task.read(reader), task.write(write));
+            drop(guard);
         });
         Ok(link)
     }
@@ -218,8 +253,15 @@ impl Connection {
             params,
         };
         request.write(&mut state.out);
+        // A single call saves the wake-up of the writer. Pipelined calls share its writes instead.
+        if self.inflight.available_permits() + 1 == inflight_max(&self.welcome) {
+            state.write_now();
+        }
+        let is_sent = state.out.is_empty();
         drop(state);
-        self.writer.notify_one();
+        if !is_sent {
+            self.writer.notify_one();
+        }
         Ok(call)
     }
 
@@ -234,10 +276,13 @@ impl Connection {
 
     async fn read<R: AsyncRead + Unpin>(&self, mut reader: Reader<R>) {
         loop {
-            let frame = tokio::select! {
-                biased;
-                () = self.closed.notified() => return,
-                frame = reader.next() => frame,
+            let frame = match reader.buffered().transpose() {
+                Some(frame) => frame.map_err(ReadError::Refused),
+                None => tokio::select! {
+                    biased;
+                    () = self.closed.notified() => return,
+                    frame = reader.next() => frame,
+                },
             };
             let handled = match frame {
                 Ok(frame) => FromNode::read(&frame).and_then(|frame| self.handle_frame(frame)),
@@ -301,7 +346,7 @@ impl Connection {
         }
     }
 
-    async fn write<W: AsyncWrite + Unpin>(&self, mut write: W) {
+    async fn write(&self, mut write: WriteHalf<Box<dyn Io>>) {
         let mut chunk = BytesMut::new();
         loop {
             let closed = {
@@ -314,7 +359,10 @@ impl Connection {
                 break;
             }
             if chunk.is_empty() {
+                self.state().idle = Some(IdleSocket(write));
                 self.writer.notified().await;
+                let idle = self.state().idle.take();
+                write = idle.expect("only the writer takes the socket").0;
                 continue;
             }
             let done = tokio::select! {
@@ -391,6 +439,11 @@ pub(super) async fn greet<R: AsyncRead + Unpin>(
         }
         Err(refusal) => Err(ConnectError::Protocol(refusal.into())),
     }
+}
+
+fn inflight_max(welcome: &Welcome) -> usize {
+    let limit = usize::try_from(welcome.limits.inflight).unwrap_or(usize::MAX);
+    limit.clamp(1, 1 << 16)
 }
 
 fn deliver(answer: oneshot::Sender<Result<Raw, CallError>>, result: Result<Raw, CallError>) {

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    body::{Raw, bodies, owned, put},
+    body::{Raw, bodies, encoded_len, owned, put},
     cursor::{ARRAY, Cursor, MAP, UINT, head, text},
     method::Method,
     wire::Refusal,
@@ -447,7 +447,10 @@ pub(crate) fn answer(out: &mut BytesMut, kind: u64, call: u32, body: impl FnOnce
 
 /// Encodes params and adds `deadline_ms` when there is one.
 pub(crate) fn params<P: Serialize + ?Sized>(params: &P, deadline_ms: Option<u64>) -> Raw {
-    let plain = Raw::of(params);
+    // Payloads make a request large, and a growing buffer would copy them several times.
+    let mut plain = BytesMut::with_capacity(encoded_len(params));
+    put(&mut plain, params);
+    let plain = Raw(plain.freeze());
     let Some(deadline_ms) = deadline_ms else {
         return plain;
     };

@@ -12,6 +12,7 @@ use std::fmt;
 
 use crate::{
     body::{Body, bodies, borrowed, maybe_num},
+    cursor::{BYTES, Cursor},
     floats::any_width,
     wire::{BATCH_MAX, PAYLOAD_MAX},
 };
@@ -19,7 +20,8 @@ use crate::{
 /// Highest flow number.
 const FLOW_MAX: u8 = 15;
 
-/// Payloads below this many bytes are copied: a slice would pin its whole read buffer (64 KiB).
+/// The payloads of an item below this many bytes are copied: a slice would pin its whole read
+/// buffer (64 KiB).
 const SLICE_MIN: usize = 512;
 
 /// `frames.send`
@@ -249,7 +251,8 @@ impl Serialize for Frame {
 
 impl Body for Frame {
     fn read(item: &Bytes) -> Result<Self, Malformed> {
-        let (src, seq, flags, data): (NodeId, u64, u32, &[u8]) = borrowed(item)?;
+        // Serde takes several times as long, but knows all other encodings and the errors.
+        let (src, seq, flags, data) = frame_fields(item).map_or_else(|| borrowed(item), Ok)?;
         Ok(Self {
             src,
             seq,
@@ -257,6 +260,15 @@ impl Body for Frame {
             data: slice(item, data),
         })
     }
+}
+
+/// Decodes a [`Frame`] in the form in which nodes write it.
+fn frame_fields(item: &[u8]) -> Option<(NodeId, u64, u32, &[u8])> {
+    let mut cursor = Cursor::new(item);
+    cursor.array().filter(|&fields| fields == 4)?;
+    let src = NodeId(cursor.string(BYTES)?.try_into().ok()?);
+    let (seq, flags) = (cursor.uint()?, cursor.uint()?.try_into().ok()?);
+    Some((src, seq, flags, cursor.string(BYTES)?))
 }
 
 fn recv(params: &FramesRecv) -> Result<(), Malformed> {
@@ -275,7 +287,7 @@ fn flow(flow: Option<u8>) -> Result<(), Malformed> {
 }
 
 fn slice(item: &Bytes, payload: &[u8]) -> Bytes {
-    if payload.len() < SLICE_MIN {
+    if item.len() < SLICE_MIN {
         Bytes::copy_from_slice(payload)
     } else {
         item.slice_ref(payload)

@@ -69,6 +69,14 @@ impl<T: Body> Sink<T> {
         }
     }
 
+    /// Sends the first of `items` without waiting, as far as credit and buffer space allow, and
+    /// returns their number. [`Sink::try_send`] gives the reason why the next one was not sent.
+    ///
+    /// The connection is locked meanwhile, so the iterator must not use it.
+    pub fn try_send_many(&self, items: impl IntoIterator<Item = T>) -> usize {
+        self.ticket.0.items(items.into_iter())
+    }
+
     /// Sends one item, waiting if necessary. If cancelled, nothing is sent.
     pub async fn send(&self, item: &T) -> Result<(), Over> {
         loop {

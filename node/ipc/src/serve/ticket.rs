@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use serde::Serialize;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -110,6 +111,25 @@ impl Ticket {
                 push
             }
         }
+    }
+
+    /// Like [`Self::item`] for as many of `items` as fit, under one lock. Returns their number.
+    pub(super) fn items<T: Serialize>(&self, items: impl Iterator<Item = T>) -> usize {
+        let mut state = self.shared.state();
+        let State { calls, out, .. } = &mut *state;
+        let Some(entry) = calls.get_mut(&self.call) else {
+            return 0;
+        };
+        let config = &self.shared.config;
+        let push = |item| {
+            entry
+                .item(self.call, out, config, |out| put(out, &item))
+                .ok()
+        };
+        let sum = |(count, total), bytes| (count + 1, total + bytes);
+        let (count, bytes) = items.map_while(push).fold((0, 0), sum);
+        self.shared.pushed(state, bytes);
+        count
     }
 
     /// Returns false if the stream has ended.

@@ -9,6 +9,7 @@ use std::{collections::VecDeque, io, sync::Arc};
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::FutureExt;
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::{
     client::{Answer, Client, Config, Dial, Dialling, Io, Items},
@@ -19,6 +20,7 @@ use opus_node::data::{Data, Deliveries, SendBatch};
 use tokio::{
     net::UnixStream,
     sync::{Mutex, mpsc},
+    task::unconstrained,
 };
 
 use super::line::{Publisher, Subscriber};
@@ -69,13 +71,14 @@ async fn deliver(deliveries: Deliveries, sink: Sink<Frame>) {
         let Some(batch) = deliveries.next(credit).await else {
             return;
         };
-        for delivery in batch.iter() {
-            let frame = Frame {
-                src: delivery.flow.source,
-                seq: delivery.seq,
-                flags: 0,
-                data: delivery.data.clone(),
-            };
+        let frames = batch.iter().map(|delivery| Frame {
+            src: delivery.flow.source,
+            seq: delivery.seq,
+            flags: 0,
+            data: delivery.data.clone(),
+        });
+        let sent = sink.try_send_many(frames.clone());
+        for frame in frames.skip(sent) {
             if sink.send(&frame).await.is_err() {
                 return;
             }
@@ -103,6 +106,10 @@ async fn program(plane: DataPlane) -> anyhow::Result<Client> {
     runtime.spawn(async move {
         while let Some((params, reply)) = queue.recv().await {
             let taken = data.send(overlay, 0, SendBatch::of(&params.data)).await;
+            if queue.is_empty() {
+                // As in the node's own service, the frames leave before the reply.
+                tokio::task::yield_now().await;
+            }
             reply.end(match taken {
                 Ok(taken) => Ok(Sent {
                     seq: taken.seq,
@@ -193,6 +200,10 @@ impl Subscriber for Receiver {
     async fn next(&mut self, payloads: &mut Vec<Bytes>) -> anyhow::Result<()> {
         let frame = self.frames.next().await.context("the stream ended")??;
         payloads.push(frame.data);
+        // Like the clients of the other systems, return all frames that have arrived.
+        while let Some(frame) = unconstrained(self.frames.next()).now_or_never() {
+            payloads.push(frame.context("the stream ended")??.data);
+        }
         Ok(())
     }
 }

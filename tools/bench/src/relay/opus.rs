@@ -1,4 +1,4 @@
-//! The Opus side: full nodes in a chain over TCP with Noise and yamux, with programs on IPC.
+//! The Opus side: full nodes in a chain over TCP with TLS and yamux, with programs on IPC.
 //!
 //! Each node runs the daemon's behaviour in its own runtime with the daemon's thread count. The
 //! chain is configured directly in the data plane, because an overlay would choose a shorter tree.
