@@ -203,6 +203,13 @@ impl Data {
                 wake.wake();
             }
         }
+        if let Some(wake) = inner
+            .forward
+            .poll_stalled()
+            .and_then(|it| inner.wakes.get(&it))
+        {
+            wake.report_stalls();
+        }
         while let Some(event) = inner.forward.poll_event() {
             self.on_event(inner, event);
         }

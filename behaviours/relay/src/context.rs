@@ -59,6 +59,8 @@ pub(crate) struct Outputs {
     pub(crate) events: VecDeque<Event>,
     /// Bounded by each sink's `unconsumed_frames`.
     pub(crate) deliveries: VecDeque<Delivery>,
+    /// The neighbour whose link was last found to stall.
+    pub(crate) stalled: Option<NodeId>,
 }
 
 impl Outputs {

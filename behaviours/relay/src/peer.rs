@@ -3,6 +3,7 @@
 mod losses;
 mod receiver;
 mod sender;
+pub(crate) mod stalls;
 pub(crate) mod table;
 
 use std::{collections::VecDeque, time::Duration};

@@ -47,8 +47,9 @@ pub(crate) fn is_circuit(over: &Multiaddr) -> bool {
     over.iter().any(|part| part == Protocol::P2pCircuit)
 }
 
-/// Whether this end dialled only to test the peer's reachability, as `AutoNAT` does from a new
-/// port. The peer closes such a connection immediately, so it must not carry traffic.
+/// Whether this end dialled from a new port: to test the peer's reachability, as `AutoNAT` does, or
+/// for a spare of a frame channel. Such a connection may close at any time, so it must not carry
+/// other traffic.
 pub fn is_dial_back(end: &ConnectedPoint) -> bool {
     matches!(end, ConnectedPoint::Dialer { port_use, .. } if *port_use == PortUse::New)
 }
@@ -88,6 +89,11 @@ impl<P> Connections<P> {
     /// The connection to send on.
     pub(crate) fn active(&self) -> Option<ConnectionId> {
         self.items.first().map(|(rank, _)| rank.id)
+    }
+
+    /// The connection that would replace the active one.
+    pub(crate) fn second(&self) -> Option<ConnectionId> {
+        self.items.get(1).map(|(rank, _)| rank.id)
     }
 }
 

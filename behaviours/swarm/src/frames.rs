@@ -13,7 +13,7 @@
 //! Back-pressure comes from the transport: while the peer does not read, `fill` is not called. An
 //! idle connection holds no buffer. Beyond the muxer's buffers, a substream holds at most one
 //! outgoing batch (64 KiB and a frame) or one incoming chunk (68 KiB). Frames from one read share
-//! their chunk, but are copied if they fill less than a quarter of it. A retained frame thus pins
+//! their chunk, or one copy if they fill less than a quarter of it. A retained frame thus pins
 //! at most four times the size of its read.
 //!
 //! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
@@ -22,21 +22,30 @@
 //! Relayed connections do not carry frames, because a circuit relay closes them after a few MiB,
 //! possibly in the middle of a file.
 //!
-//! Frames do not keep connections alive; machines do. Limitations: over TCP, a lost packet stalls
-//! all flows to that peer. Frames in flight are lost when a channel breaks, and the plane must
+//! Over TCP, a lost packet stalls all flows to that peer. When the plane reports such stalls, the
+//! peer repeats its timed frames over a second connection, the *spare*.
+//!
+//! Frames do not keep connections alive; machines do, and copies keep a spare.
+//! Limitation: frames in flight are lost when a channel breaks, and the plane must
 //! detect which.
 
+mod channel;
+mod copies;
 mod counters;
 mod handler;
+mod lane;
 mod pacer;
 mod plane;
 mod reader;
+mod scratch;
+mod spare;
 mod stripes;
+mod substream;
 mod wake;
 mod wire;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     sync::Arc,
     task::{Context, Poll},
@@ -45,11 +54,11 @@ use std::{
 use bytes::BytesMut;
 use libp2p::{
     Multiaddr, PeerId,
-    core::{Endpoint, transport::PortUse},
+    core::{ConnectedPoint, Endpoint, transport::PortUse},
     multiaddr::Protocol,
     swarm::{
-        ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
-        THandlerOutEvent, ToSwarm,
+        ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler,
+        THandlerInEvent, THandlerOutEvent, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished},
         derive_prelude::Either,
         dummy,
@@ -57,17 +66,25 @@ use libp2p::{
 };
 use opus_core::NodeId;
 
-use self::{counters::Counters, handler::Port, pacer::Pacer};
+use self::{
+    channel::{Action, PeerChannel, UsableConnection},
+    counters::Counters,
+    handler::Port,
+    pacer::Pacer,
+    spare::Spare,
+};
 pub use self::{
+    copies::CopyQueue,
     counters::Stats,
-    handler::{FromHandler, Handler},
+    handler::{FromHandler, Handler, ToHandler},
     plane::Plane,
     wake::Wake,
-    wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
+    wire::{COPY_PROTOCOL, FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
 };
 use crate::{
+    Clock,
     connections::{Connections, Rank, is_circuit, is_dial_back},
-    identity::node_id,
+    identity::{node_id, peer_id},
 };
 
 /// An event from [`Behaviour`] to the node.
@@ -93,16 +110,11 @@ pub struct Behaviour<P> {
     /// The port of a handler whose connection another behaviour may still deny. One slot suffices,
     /// because the swarm reports the outcome before it creates another handler.
     prepared: Option<(ConnectionId, Arc<Port>)>,
+    /// Dials for spares that are in progress; at most one per peer.
+    spare_dials: BTreeSet<ConnectionId>,
     /// Drained by each poll of the swarm; connections wait before they add more.
-    events: VecDeque<Event>,
-}
-
-#[derive(Debug)]
-struct PeerChannel {
-    usable: Connections<Arc<Port>>,
-    established: usize,
-    /// The connection last reported to the plane as up.
-    up: Option<ConnectionId>,
+    actions: VecDeque<Action<Event>>,
+    clock: Clock,
 }
 
 impl<P> fmt::Debug for Behaviour<P> {
@@ -123,7 +135,9 @@ impl<P: Plane> Behaviour<P> {
             counters: Arc::default(),
             peers: BTreeMap::new(),
             prepared: None,
-            events: VecDeque::new(),
+            spare_dials: BTreeSet::new(),
+            actions: VecDeque::new(),
+            clock: Clock::new(),
         }
     }
 
@@ -165,21 +179,35 @@ impl<P: Plane> Behaviour<P> {
         let Some((_, port)) = prepared.filter(|(id, _)| *id == event.connection_id) else {
             return;
         };
+        if is_dial_back(event.endpoint) {
+            if let Some(spare) = self.dialled_spare(node, event.connection_id) {
+                spare.on_established(event.connection_id, port);
+            }
+            return;
+        }
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
         let peer = self.peers.entry(node).or_insert_with(|| PeerChannel {
             usable: Connections::new(),
             established: 0,
+            spare: None,
             up: None,
         });
         peer.established += 1;
-        peer.usable.insert(rank, port);
-        peer.update_active(node, &*self.plane);
+        let dialled = match event.endpoint {
+            ConnectedPoint::Dialer { address, .. } => Some(address.clone()),
+            ConnectedPoint::Listener { .. } => None,
+        };
+        peer.usable.insert(rank, UsableConnection { port, dialled });
+        peer.update_active(node, &*self.plane, &mut self.actions);
     }
 
     fn on_closed(&mut self, event: ConnectionClosed<'_>) {
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
+        if let Some(spare) = self.dialled_spare(node, event.connection_id) {
+            spare.take();
+        }
         if event.endpoint.is_relayed() || is_dial_back(event.endpoint) {
             return;
         }
@@ -187,54 +215,52 @@ impl<P: Plane> Behaviour<P> {
             return;
         };
         peer.usable.remove(event.connection_id);
-        peer.update_active(node, &*self.plane);
+        peer.update_active(node, &*self.plane, &mut self.actions);
         peer.established -= 1;
         if peer.established == 0 {
             self.peers.remove(&node);
         }
     }
 
-    fn on_broken(&mut self, node: NodeId, id: ConnectionId, breaks: u32, gone: bool) {
-        let Some(peer) = self.peers.get_mut(&node) else {
-            return;
+    fn on_handler_event(&mut self, node: NodeId, id: ConnectionId, event: FromHandler) {
+        let (now, peer) = (self.clock.now(), self.peers.get_mut(&node));
+        let action = match (event, peer) {
+            (FromHandler::Violated(what), _) => {
+                Some(ToSwarm::GenerateEvent(Event::Violated { peer: node, what }))
+            }
+            (_, None) => None,
+            (FromHandler::Broken { breaks, gone }, Some(peer)) => {
+                peer.on_broken(node, id, (breaks, gone), &*self.plane);
+                peer.update_active(node, &*self.plane, &mut self.actions);
+                None
+            }
+            (FromHandler::Stalled, Some(peer)) => {
+                let on = peer.on_stalled(now);
+                on.map(|on| notify(node, on, ToHandler::RequestCopies))
+            }
+            (FromHandler::SpareWanted, Some(peer)) => peer.dial_spare(now, node).map(|opts| {
+                self.spare_dials.insert(opts.connection_id());
+                ToSwarm::Dial { opts }
+            }),
+            (FromHandler::Copying(queue), Some(peer)) => {
+                peer.up.map(|up| notify(node, up, ToHandler::CopyTo(queue)))
+            }
         };
-        // Report `down` even if only the peer sends on this connection, since its frames may be
-        // lost.
-        peer.report_down(node, &*self.plane);
-        if let Some(port) = peer.usable.get(id) {
-            port.acknowledge(breaks);
-        }
-        if gone {
-            tracing::debug!(peer = ?node, %id, "connection cannot carry frames");
-            peer.usable.remove(id);
-        }
-        peer.update_active(node, &*self.plane);
+        self.actions.extend(action);
+    }
+
+    /// The spare of `node`, if connection `id` was dialled for it.
+    fn dialled_spare(&mut self, node: NodeId, id: ConnectionId) -> Option<&mut Spare> {
+        let spare = self.peers.get_mut(&node)?.spare.as_deref_mut();
+        spare.filter(|spare| spare.is(id))
     }
 }
 
-impl PeerChannel {
-    /// Notifies the plane if the active connection has changed.
-    fn update_active<P: Plane>(&mut self, node: NodeId, plane: &P) {
-        let active = self.usable.active();
-        if self.up == active {
-            return;
-        }
-        self.report_down(node, plane);
-        if let Some(port) = active.and_then(|id| self.usable.get(id)) {
-            plane.up(node, port.wake());
-            port.set_active(true);
-            self.up = active;
-        }
-    }
-
-    fn report_down<P: Plane>(&mut self, node: NodeId, plane: &P) {
-        let Some(up) = self.up.take() else {
-            return;
-        };
-        if let Some(port) = self.usable.get(up) {
-            port.set_active(false);
-        }
-        plane.down(node);
+fn notify(node: NodeId, connection: ConnectionId, command: ToHandler) -> Action<Event> {
+    ToSwarm::NotifyHandler {
+        peer_id: peer_id(&node),
+        handler: NotifyHandler::One(connection),
+        event: Either::Left(command),
     }
 }
 
@@ -260,7 +286,10 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         _role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        if port == PortUse::New {
+        if self.spare_dials.remove(&id) {
+            let spare = node_id(&peer).and_then(|node| self.dialled_spare(node, id));
+            spare.ok_or_else(|| ConnectionDenied::new("the spare's channel has closed"))?;
+        } else if port == PortUse::New {
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
         Ok(self.handler(id, peer, address, address))
@@ -274,6 +303,9 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         match event {
             FromSwarm::ConnectionEstablished(event) => self.on_established(event),
             FromSwarm::ConnectionClosed(event) => self.on_closed(event),
+            FromSwarm::DialFailure(event) => {
+                self.spare_dials.remove(&event.connection_id);
+            }
             _ => {}
         }
     }
@@ -288,12 +320,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
             return;
         };
         match event {
-            Either::Left(FromHandler::Broken { breaks, gone }) => {
-                self.on_broken(node, id, breaks, gone);
-            }
-            Either::Left(FromHandler::Violated(what)) => {
-                self.events.push_back(Event::Violated { peer: node, what });
-            }
+            Either::Left(event) => self.on_handler_event(node, id, event),
             Either::Right(never) => match never {},
         }
     }
@@ -303,10 +330,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         _cx: &mut Context<'_>,
     ) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
         // Events only come from callbacks, after which the swarm polls anyway.
-        match self.events.pop_front() {
-            Some(event) => Poll::Ready(ToSwarm::GenerateEvent(event)),
-            None => Poll::Pending,
-        }
+        self.actions.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

@@ -54,6 +54,13 @@ impl Plane for Data {
         more
     }
 
+    fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
+        let mut inner = self.lock();
+        let before = out.len();
+        inner.forward.copy_timed(self.clock.now(), peer, batch, out);
+        inner.count(peer, &out[before..]);
+    }
+
     fn gate(&self, remote: &Multiaddr, direction: Direction) -> Option<Gate> {
         let route = self.traffic.route_of(remote);
         (route.zone != Zone::Loopback).then(|| self.traffic.meter().gate(route, direction))

@@ -99,6 +99,8 @@ enum StreamKind {
         is_inbound: bool,
     },
     Frames,
+    /// Copies of frames, which only use spare capacity.
+    Copies,
     /// Bytes of local programs that bypass the overlay: tunnels and direct messages.
     Tunnel,
     Fetch,
@@ -133,6 +135,7 @@ impl StreamKind {
         };
         match str::from_utf8(protocol) {
             Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
+            Ok(frames::COPY_PROTOCOL) => Self::Copies,
             Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | DIRECT_PROTOCOL) => Self::Tunnel,
             Ok(Fetch::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
@@ -149,7 +152,7 @@ impl StreamKind {
     fn read_priority(self) -> Priority {
         match self {
             Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
-            Self::Circuit => Priority::Others,
+            Self::Copies | Self::Circuit => Priority::Others,
             Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Control,
         }
     }
@@ -160,7 +163,7 @@ impl StreamKind {
             Self::Frames => Priority::Committed,
             Self::Tunnel => Priority::Local,
             Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
-            Self::Fetch | Self::Circuit => Priority::Others,
+            Self::Copies | Self::Fetch | Self::Circuit => Priority::Others,
             Self::Control if bytes > HEARTBEAT_MAX => Priority::Control,
             Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Heartbeat,
         }
@@ -171,7 +174,9 @@ impl StreamKind {
     fn negotiation_priority(self) -> Priority {
         match self {
             Self::Negotiating { .. } | Self::Ping | Self::Frames => Priority::Heartbeat,
-            Self::Tunnel | Self::Fetch | Self::Circuit | Self::Control => Priority::Control,
+            Self::Copies | Self::Tunnel | Self::Fetch | Self::Circuit | Self::Control => {
+                Priority::Control
+            }
         }
     }
 }

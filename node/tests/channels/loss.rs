@@ -1,14 +1,18 @@
-//! Measures how many frames a lost packet delays.
+//! Measures how many timed frames a lost packet delays, with one substream and with the remedy of
+//! each transport: parallel streams over QUIC, and copies on a second connection over TCP.
 
 use std::{
+    collections::BTreeSet,
+    net::Ipv4Addr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
+use libp2p::Multiaddr;
 use opus_core::NodeId;
 use opus_model::Class;
 use opus_node::data::Data;
@@ -16,28 +20,42 @@ use opus_swarm::{
     Clock,
     frames::{Plane, Wake},
 };
+use tokio::time::{interval, sleep};
 
 use crate::{
-    node::{Arrived, Edges, Node, Over, Start},
+    node::{Arrived, Edges, Node, Over, Received, Start},
+    stream_wire,
     time::keep_pace,
     wire::Wire,
 };
 
-const DELAY: Duration = Duration::from_millis(20);
+pub(crate) const DELAY: Duration = Duration::from_millis(20);
+pub(crate) const DROP_RATE: f64 = 0.01;
 /// The path's delay plus half a round trip.
 const DEADLINE: Duration = Duration::from_millis(40);
 const FRAMES: u64 = 5_000;
-/// Send interval. With [`LENGTH`], about 1,300 bytes are in flight. With more, QUIC would hold back
-/// all substreams after a loss, since its congestion window can shrink to two packets.
-const EVERY: Duration = Duration::from_millis(4);
-const LENGTH: usize = 24;
 
-/// A data plane that counts late frames, and can disable parallel streams.
+/// The rates of docs/performance.md: the interval in milliseconds, and the payload in bytes.
+pub(crate) const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)];
+
+/// How two nodes are connected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Link {
+    pub(crate) over: Over,
+    pub(crate) ip: Ipv4Addr,
+    pub(crate) clock: Clock,
+    /// Whether the source dials the sink, instead of the reverse.
+    pub(crate) source_dials: bool,
+}
+
+/// A data plane that notes the punctual frames, and can restrict frames to one substream.
 struct Watched {
     data: Arc<Data>,
     clock: Clock,
-    striped: bool,
-    late: AtomicU64,
+    is_restricted: bool,
+    punctual: Mutex<BTreeSet<u64>>,
+    /// Data frames that arrived, with all copies.
+    arrived: AtomicU64,
 }
 
 impl Plane for Watched {
@@ -51,8 +69,11 @@ impl Plane for Watched {
 
     fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
         for frame in frames.iter().filter(|frame| frame[17] == 0) {
-            let took = Arrived::read(self.clock.now(), &frame.slice(60..)).took;
-            self.late.fetch_add(u64::from(took > DEADLINE), Relaxed);
+            self.arrived.fetch_add(1, Relaxed);
+            let frame = Arrived::read(self.clock.now(), &frame.slice(60..));
+            if frame.took <= DEADLINE {
+                self.punctual.lock().unwrap().insert(frame.number);
+            }
         }
         self.data.received(peer, frames)
     }
@@ -62,68 +83,195 @@ impl Plane for Watched {
     }
 
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        self.striped && self.data.fill_stripes(peer, outs, budget)
+        !self.is_restricted && self.data.fill_stripes(peer, outs, budget)
+    }
+
+    fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
+        if !self.is_restricted {
+            self.data.copy(peer, batch, out);
+        }
     }
 }
 
-/// The fractions of frames that arrive late and that miss the sink, at 1 % packet loss.
-async fn late(clock: Clock, striped: bool) -> [f64; 2] {
-    let start = |index, dial| Start {
-        index,
-        over: Over::Quic,
-        clock,
-        dial,
-    };
-    let watched = |data| {
-        Arc::new(Watched {
-            data,
-            clock,
-            striped,
-            late: AtomicU64::default(),
-        })
-    };
-    let source = Node::start(start(0, &[]), watched).await;
-    let wire = Wire::to(&source.address, DELAY, 0.01, 1).await;
-    let dial = [(source.id, wire.address.clone())];
-    let mut plane = None;
-    let watched = |data| Arc::clone(plane.insert(watched(data)));
-    let sink = Node::start(start(1, &dial), watched).await;
-    let plane = plane.unwrap();
-    source.until_up(sink.id).await;
-    sink.until_up(source.id).await;
-    source.measured(sink.id, DELAY);
-    sink.measured(source.id, DELAY);
-    let class = Class::Timed { deadline: DEADLINE };
-    source.join_tree(class, source.id, Edges::new(None, &[sink.id]));
-    sink.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
-    let received = sink.receive();
-    // Warm up until all substreams are open.
-    for number in 0..500 {
-        source.send(number, LENGTH).await;
-        tokio::time::sleep(EVERY).await;
+/// A source and a sink of a timed flow, with a wire between them.
+struct Pair {
+    source: Node,
+    sink: Arc<Watched>,
+    received: Received,
+    wire: Wire,
+    sent: u64,
+}
+
+/// What became of the frames of one [`Pair::send`].
+#[derive(Clone, Copy, Debug)]
+struct Fate {
+    late: u64,
+    /// Frames that the sink's program did not get.
+    missed: u64,
+    copies: u64,
+}
+
+impl Pair {
+    async fn start(
+        link: Link,
+        is_restricted: bool,
+        wire: impl AsyncFn(&Multiaddr) -> Wire,
+    ) -> Self {
+        let Link {
+            over, ip, clock, ..
+        } = link;
+        let start = async |index, dial: &[(NodeId, Multiaddr)]| {
+            let mut plane = None;
+            let watched = |data| {
+                Arc::clone(plane.insert(Arc::new(Watched {
+                    data,
+                    clock,
+                    is_restricted,
+                    punctual: Mutex::default(),
+                    arrived: AtomicU64::default(),
+                })))
+            };
+            let node = Node::start_at(
+                ip,
+                Start {
+                    index,
+                    over,
+                    clock,
+                    dial,
+                },
+                watched,
+            )
+            .await;
+            (node, plane.unwrap())
+        };
+        let listener = start(0, &[]).await;
+        let wire = wire(&listener.0.address).await;
+        wire.lossy.store(false, Relaxed);
+        let dialler = start(1, &[(listener.0.id, wire.address.clone())]).await;
+        let ((source, _), (sink, plane)) = if link.source_dials {
+            (dialler, listener)
+        } else {
+            (listener, dialler)
+        };
+        source.until_up(sink.id).await;
+        sink.until_up(source.id).await;
+        source.measured(sink.id, DELAY);
+        sink.measured(source.id, DELAY);
+        let class = Class::Timed { deadline: DEADLINE };
+        source.join_tree(class, source.id, Edges::new(None, &[sink.id]));
+        sink.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
+        Self {
+            source,
+            sink: plane,
+            received: sink.receive(),
+            wire,
+            sent: 0,
+        }
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let (before, late_before) = (received.count(), plane.late.load(Relaxed));
-    wire.lossy.store(true, Relaxed);
-    for number in 0..FRAMES {
-        source.send(number, LENGTH).await;
-        tokio::time::sleep(EVERY).await;
+
+    /// Sends `frames` at `rate`, and waits for the last ones.
+    async fn send(&mut self, frames: u64, (every_ms, length): (u64, usize)) -> Fate {
+        let (first, received) = (self.sent, self.received.count());
+        let arrived = self.sink.arrived.load(Relaxed);
+        let mut tick = interval(Duration::from_millis(every_ms));
+        self.sent += frames;
+        for number in first..self.sent {
+            tick.tick().await;
+            self.source.send(number, length).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        Fate {
+            late: frames - self.sink.punctual.lock().unwrap().range(first..).count() as u64,
+            missed: frames - (self.received.count() - received) as u64,
+            copies: (self.sink.arrived.load(Relaxed) - arrived).saturating_sub(frames),
+        }
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let missed = FRAMES - (received.count() - before) as u64;
-    let late = plane.late.load(Relaxed) - late_before;
-    let lost = wire.lost.load(Relaxed);
-    eprintln!("{late} of {FRAMES} frames late, {missed} missed; {lost} packets lost");
-    [late, missed].map(|count| count as f64 / FRAMES as f64)
+}
+
+/// Checks that the remedy leaves at most a quarter of the late and of the missed frames. The time
+/// that it takes to set in counts too.
+pub(crate) async fn compare(
+    link: Link,
+    rate: (u64, usize),
+    wire: &impl AsyncFn(&Multiaddr) -> Wire,
+) {
+    let mut fates = Vec::new();
+    for is_restricted in [true, false] {
+        let mut pair = Pair::start(link, is_restricted, wire).await;
+        // Warm up until all substreams are open.
+        pair.send(500, rate).await;
+        pair.wire.lossy.store(true, Relaxed);
+        fates.push(pair.send(FRAMES, rate).await);
+    }
+    let (one, remedy) = (fates[0], fates[1]);
+    let percent = |count| count as f64 * 100.0 / FRAMES as f64;
+    eprintln!(
+        "{:?}, {} frames/s of {} B: {:.1} % late on one substream, else {:.1} %; missed {:.1} and \
+         {:.1} %",
+        link.over,
+        1_000 / rate.0,
+        rate.1,
+        percent(one.late),
+        percent(remedy.late),
+        percent(one.missed),
+        percent(remedy.missed),
+    );
+    assert!(percent(one.late) > 3.0, "packet loss must delay frames");
+    assert!(remedy.late <= one.late / 4, "{remedy:?} versus {one:?}");
+    assert!(remedy.missed <= one.missed / 4, "{remedy:?} versus {one:?}");
+}
+
+fn on_loopback(over: Over) -> Link {
+    Link {
+        over,
+        ip: Ipv4Addr::LOCALHOST,
+        clock: keep_pace(),
+        source_dials: false,
+    }
+}
+
+async fn tcp_wire(listener: &Multiaddr) -> Wire {
+    stream_wire::to(listener, DELAY, DROP_RATE, 1).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn parallel_streams_cut_late_frames_to_a_quarter() {
-    let clock = keep_pace();
-    let one = late(clock, false).await;
-    let striped = late(clock, true).await;
-    for (one, striped) in one.into_iter().zip(striped) {
-        assert!(one > 0.05, "packet loss must delay some frames: {one}");
-        assert!(striped <= one / 4.0, "{striped} versus {one}");
+    let link = on_loopback(Over::Quic);
+    let wire = async |listener: &Multiaddr| Wire::to(listener, DELAY, DROP_RATE, 1).await;
+    for rate in RATES {
+        compare(link, rate, &wire).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn copies_cut_late_frames_to_a_quarter() {
+    let mut link = on_loopback(Over::Tcp);
+    for rate in RATES {
+        // Either end may be the one that can dial.
+        link.source_dials = !link.source_dials;
+        compare(link, rate, &tcp_wire).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn copies_flow_only_while_packets_are_lost() {
+    let rate = RATES[0];
+    let mut pair = Pair::start(on_loopback(Over::Tcp), false, tcp_wire).await;
+    for _ in 0..2 {
+        assert_eq!(pair.send(1_000, rate).await.copies, 0);
+        pair.wire.lossy.store(true, Relaxed);
+        pair.send(1_500, rate).await;
+        pair.wire.lossy.store(false, Relaxed);
+        let lossless = pair.send(200, rate).await;
+        assert_eq!((lossless.copies, lossless.missed), (200, 0));
+        sleep(Duration::from_mins(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn thick_flows_are_not_copied() {
+    let mut pair = Pair::start(on_loopback(Over::Tcp), false, tcp_wire).await;
+    pair.wire.lossy.store(true, Relaxed);
+    let fate = pair.send(2_000, (4, 1_000)).await;
+    assert!(fate.late > 0 && fate.copies == 0, "{fate:?}");
 }

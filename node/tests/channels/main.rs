@@ -7,8 +7,11 @@
 #![cfg(test)]
 
 mod hostile;
+#[cfg(target_os = "linux")]
+mod kernel;
 mod loss;
 mod node;
+mod stream_wire;
 mod stuck;
 mod time;
 mod wire;

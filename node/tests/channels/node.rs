@@ -1,6 +1,7 @@
 //! A node with only a data plane, and helpers that place it in a tree.
 
 use std::{
+    net::Ipv4Addr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -29,6 +30,8 @@ use crate::time::until;
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
+/// Time after which a connection without copies closes. No machine keeps it open here.
+const IDLE: Duration = Duration::from_hours(1);
 /// Attachment id of the only sink.
 const ATT: u32 = 1;
 
@@ -64,6 +67,15 @@ impl Node {
         start: Start<'_>,
         plane: impl FnOnce(Arc<Data>) -> Arc<P>,
     ) -> Self {
+        Self::start_at(Ipv4Addr::LOCALHOST, start, plane).await
+    }
+
+    /// Like [`Node::start`], for a node that listens at `ip`.
+    pub(crate) async fn start_at<P: Plane>(
+        ip: Ipv4Addr,
+        start: Start<'_>,
+        plane: impl FnOnce(Arc<Data>) -> Arc<P>,
+    ) -> Self {
         let keypair = Keypair::ed25519_from_bytes([start.index + 1; 32]).unwrap();
         let peer = keypair.public().to_peer_id();
         let id = opus_swarm::node_id(&peer).unwrap();
@@ -76,13 +88,12 @@ impl Node {
         let guard = Guard::new(Policy::Any, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard).unwrap();
         // Without an executor, stopping the swarm also stops all reads.
-        let config =
-            swarm::Config::without_executor().with_idle_connection_timeout(Duration::from_hours(1));
+        let config = swarm::Config::without_executor().with_idle_connection_timeout(IDLE);
         let behaviour = Behaviour::new(plane(Arc::clone(&data)), id);
         let mut swarm = Swarm::new(transport, behaviour, peer, config);
         let listen = match start.over {
-            Over::Tcp => "/ip4/127.0.0.1/tcp/0",
-            Over::Quic => "/ip4/127.0.0.1/udp/0/quic-v1",
+            Over::Tcp => format!("/ip4/{ip}/tcp/0"),
+            Over::Quic => format!("/ip4/{ip}/udp/0/quic-v1"),
         };
         swarm.listen_on(listen.parse().unwrap()).unwrap();
         let address = loop {

@@ -1,4 +1,4 @@
-//! A UDP proxy that delays and drops datagrams.
+//! A line that delays and drops packets, and its implementation as a UDP proxy.
 
 use std::{
     collections::VecDeque,
@@ -19,12 +19,13 @@ use tokio::{
 };
 
 /// Handle to a proxy between a dialer and a listener.
+#[derive(Clone)]
 pub(crate) struct Wire {
     /// The address to dial instead of the listener's.
     pub(crate) address: Multiaddr,
     /// Enables packet loss.
     pub(crate) lossy: Arc<AtomicBool>,
-    /// Number of dropped datagrams.
+    /// Number of dropped packets.
     pub(crate) lost: Arc<AtomicU64>,
 }
 
@@ -130,10 +131,12 @@ async fn bind() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()
 }
 
-fn socket_addr(address: &Multiaddr) -> SocketAddr {
+pub(crate) fn socket_addr(address: &Multiaddr) -> SocketAddr {
     let mut parts = address.iter();
     match (parts.next(), parts.next()) {
-        (Some(Protocol::Ip4(ip)), Some(Protocol::Udp(port))) => (ip, port).into(),
-        other => panic!("not a QUIC address: {other:?}"),
+        (Some(Protocol::Ip4(ip)), Some(Protocol::Udp(port) | Protocol::Tcp(port))) => {
+            (ip, port).into()
+        }
+        other => panic!("not a socket address: {other:?}"),
     }
 }

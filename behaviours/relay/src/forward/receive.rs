@@ -1,19 +1,52 @@
-//! Handles received control frames, and frames that arrived early.
+//! Handles received control frames and frames that arrived early, and watches links for stalls.
+
+use std::time::Duration;
 
 use bytes::Bytes;
-use opus_core::{Offence, OverlayId, Time};
+use opus_core::{NodeId, Offence, OverlayId, Time};
 
 use super::Forward;
 use crate::{
     command::FrameResult,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, FrameKind, Header, low, u64_at},
+    header::{BODY_BYTES, FrameKind, Header, LEFT_UNIT_US, low, u64_at},
     overlay::failover::wire::EdgeMessage,
-    peer::PeerIndex,
+    peer::{PeerIndex, stalls::FrameTiming},
 };
 
 impl Forward {
+    /// Returns a neighbour whose timed frames are stalled by lost packets, and would profit from
+    /// copies. While that lasts, it is returned again after 1 to 30 s. Call it after each batch of
+    /// frames, because only the latest report is kept.
+    pub fn poll_stalled(&mut self) -> Option<NodeId> {
+        self.out.stalled.take()
+    }
+
+    /// Passes the timing of a frame from `peer` to the link's stall detector.
+    pub(super) fn watch_stalls(
+        &mut self,
+        now: Time,
+        peer: PeerIndex,
+        header: &Header,
+        body: &[u8],
+        transit: Duration,
+    ) {
+        if !self.may_copy(header, body) {
+            return;
+        }
+        let peer = self.peers.get_mut(peer);
+        let timing = FrameTiming {
+            bytes: body.len(),
+            left: Duration::from_micros(u64::from(header.left) * LEFT_UNIT_US),
+            delay: peer.delay,
+            queueing: transit.saturating_sub(peer.delay),
+        };
+        if peer.receiver.stalls.on_frame(now, timing) {
+            self.out.stalled = Some(peer.id);
+        }
+    }
+
     pub(super) fn on_digest(
         &mut self,
         now: Time,

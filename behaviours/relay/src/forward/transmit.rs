@@ -9,6 +9,9 @@
 //! Frames on parallel streams have no hop sequence number. A gap in the hop sequence thus still
 //! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
 //! breaks, acknowledgement timeouts recover its frames.
+//!
+//! TCP has no independent streams. If the neighbour reports stalls there, the driver sends copies of
+//! the timed frames over a second connection. The duplicate window drops the later one of each pair.
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
@@ -18,7 +21,10 @@ use crate::{
     command::Event,
     context::ControlHeader,
     flow::FlowRef,
-    header::{BODY_BYTES, DELAY_ACK, FrameKind, Header, Hop, PARALLEL, rewrite, tag_and_seq},
+    header::{
+        BODY_BYTES, DELAY_ACK, FLAG_COMPLETE, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL,
+        data_of, is_kept, is_parallel, rewrite, tag_and_seq,
+    },
     peer::{PeerIndex, PendingControl},
 };
 
@@ -52,6 +58,39 @@ impl Forward {
         }
         let state = self.peers.get(at);
         !state.timed.is_empty() || state.control.iter().any(PendingControl::is_reply)
+    }
+
+    /// Appends copies of the timed frames in `written`, which [`Forward::poll_send`] has just
+    /// filled for `peer`. Frames beyond 128 kB/s for one neighbour are not copied.
+    pub fn copy_timed(&mut self, now: Time, peer: NodeId, mut written: &[u8], out: &mut BytesMut) {
+        let Some(at) = self.peers.find(peer) else {
+            return;
+        };
+        while let Some(head) = written.first_chunk::<HEADER_BYTES>()
+            && let Some((frame, rest)) = written.split_at_checked(HEADER_BYTES + data_of(head).0)
+        {
+            written = rest;
+            let body = &frame[HEADER_BYTES - BODY_BYTES..];
+            let may_copy = Header::read(body).is_ok_and(|header| self.may_copy(&header, body));
+            if may_copy && self.peers.get_mut(at).sender.take_copy(now, frame.len()) {
+                let start = out.len();
+                out.extend_from_slice(frame);
+                // The copy is outside the hop sequence, like a frame on a parallel stream.
+                out[start + 17] |= PARALLEL;
+            }
+        }
+    }
+
+    /// Whether `body` is a live timed frame on the first substream. Planned frames have their own
+    /// redundancy, and trees with failover promise a number of copies.
+    pub(super) fn may_copy(&self, header: &Header, body: &[u8]) -> bool {
+        let is_timed = header.kind == FrameKind::Data && header.flags & FLAG_COMPLETE == 0;
+        if !is_timed || header.epoch != 0 || is_kept(body) || is_parallel(body) {
+            return false;
+        }
+        let at = self.tags.get(&header.flow);
+        let overlay = at.and_then(|at| self.overlays[usize::from(at.overlay)].as_ref());
+        overlay.is_some_and(|overlay| !overlay.policy.has_failover)
     }
 
     fn write_parallel(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
+use super::stalls::StallDetector;
 use crate::header::low;
 
 /// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
@@ -18,6 +19,7 @@ pub(crate) struct HopReceiver {
     hops: HopHistory,
     clock: QueueingEstimator,
     heard: Time,
+    pub(crate) stalls: StallDetector,
 }
 
 impl HopReceiver {

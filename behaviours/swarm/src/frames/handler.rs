@@ -2,11 +2,10 @@
 
 use std::{
     collections::VecDeque,
-    convert::Infallible,
-    fmt, io,
+    fmt,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{
             AtomicBool, AtomicU32,
             Ordering::{Acquire, Release},
@@ -16,7 +15,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{AsyncRead, AsyncWrite, FutureExt};
+use futures::{AsyncWrite, FutureExt};
 use futures_timer::Delay;
 use libp2p::{
     Stream, StreamProtocol,
@@ -30,19 +29,19 @@ use opus_core::NodeId;
 
 use super::{
     Plane, Wake,
+    copies::{Copies, CopyQueue},
     counters::Counters,
+    lane::{Accept, Lane},
     pacer::Pacer,
     reader::{self, Reader},
-    stripes::{Accept, Lane, Stripes},
+    scratch,
+    stripes::Stripes,
+    substream::{Stop, read},
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
 /// Maximum writes per poll, so that other handlers can run. The muxer accepts 16 KiB per write.
 const WRITES_MAX: usize = 32;
-/// Maximum reads per poll, so that other handlers can run.
-const READS_MAX: usize = 8;
-/// Maximum capacity of the frame list that an idle handler retains.
-const FRAMES_IDLE_MAX: usize = 16;
 
 /// State shared between the behaviour and one connection's handler.
 #[derive(Debug, Default)]
@@ -84,6 +83,21 @@ pub enum FromHandler {
     },
     /// The peer broke the protocol.
     Violated(&'static str),
+    /// Lost packets stall the peer's frames on this connection.
+    Stalled,
+    /// One end has asked for copies, and the other supports them. There is no spare yet.
+    SpareWanted,
+    /// This connection is a spare, and writes the copies in this queue.
+    Copying(Weak<CopyQueue>),
+}
+
+/// A command from the behaviour to a [`Handler`].
+#[derive(Debug)]
+pub enum ToHandler {
+    /// Ask the peer for copies of its timed frames.
+    RequestCopies,
+    /// Put copies of the timed frames into this queue, while it exists.
+    CopyTo(Weak<CopyQueue>),
 }
 
 #[derive(Debug)]
@@ -102,6 +116,8 @@ enum Outbound {
 struct Inbound {
     stream: Option<Stream>,
     reader: Reader,
+    /// Frames of one read from any substream; empty between polls.
+    frames: Vec<Bytes>,
 }
 
 /// Reads and writes the frames of one connection. Created only by [`super::Behaviour`].
@@ -119,12 +135,13 @@ pub struct Handler<P> {
     inbound: Inbound,
     /// Present only on QUIC connections.
     stripes: Option<Box<Stripes>>,
-    /// Frames of one read; empty between polls.
-    frames: Vec<Bytes>,
+    /// Present once either end has asked for copies.
+    copies: Option<Box<Copies>>,
     opens: Opens,
     pacer: Pacer,
     breaks: u32,
-    /// Holds at most one break and one violation, because the handler then pauses.
+    /// Holds at most one break and one violation, because the handler then pauses, and one event
+    /// for each substream of copies that was opened since the last poll.
     events: VecDeque<FromHandler>,
 }
 
@@ -135,20 +152,6 @@ impl<P> fmt::Debug for Handler<P> {
             .field("outbound", &self.outbound)
             .field("breaks", &self.breaks)
             .finish_non_exhaustive()
-    }
-}
-
-/// Why a channel stops.
-enum Stop {
-    /// A substream failed, so frames may be lost.
-    Broken,
-    /// The peer broke the protocol.
-    Violated(&'static str),
-}
-
-impl From<io::Error> for Stop {
-    fn from(_: io::Error) -> Self {
-        Self::Broken
     }
 }
 
@@ -172,7 +175,7 @@ impl<P: Plane> Handler<P> {
             more: false,
             inbound: Inbound::default(),
             stripes: striped.then(|| Box::new(Stripes::new())),
-            frames: Vec::new(),
+            copies: None,
             opens: Opens::new(1),
             pacer,
             breaks: 0,
@@ -210,6 +213,7 @@ impl<P: Plane> Handler<P> {
     fn on_inbound(&mut self, (lane, mut stream): (Lane, Stream)) {
         let opens = match (lane, &mut self.stripes) {
             (Lane::Stripe, Some(stripes)) => &mut stripes.opens,
+            (Lane::Copies, _) => &mut self.copies().opens,
             (Lane::First | Lane::Stripe, _) => &mut self.opens,
         };
         if !opens.take() {
@@ -222,6 +226,15 @@ impl<P: Plane> Handler<P> {
         }
         if matches!(self.outbound, Outbound::Gone) {
             return;
+        }
+        if lane == Lane::Copies {
+            let event = if self.port.active.load(Acquire) {
+                FromHandler::SpareWanted
+            } else {
+                let wake = self.port.wake();
+                FromHandler::Copying(self.copies().on_inbound(stream, wake))
+            };
+            return self.events.push_back(event);
         }
         stream.ignore_for_keep_alive();
         if lane == Lane::Stripe {
@@ -239,21 +252,27 @@ impl<P: Plane> Handler<P> {
     }
 
     fn on_outbound(&mut self, lane: Lane, mut stream: Stream) {
+        if lane == Lane::Copies {
+            let is_active = self.port.active.load(Acquire);
+            self.copies().on_outbound((!is_active).then_some(stream));
+            self.events
+                .extend(is_active.then_some(FromHandler::SpareWanted));
+            return;
+        }
         stream.ignore_for_keep_alive();
-        match (lane, &mut self.stripes) {
-            (Lane::Stripe, Some(stripes)) => stripes.on_outbound(stream),
-            // Drop the substream if the channel broke while it was opening; a retry is scheduled.
-            (Lane::First | Lane::Stripe, _) => {
-                if matches!(self.outbound, Outbound::Opening) {
-                    self.outbound = Outbound::Open(stream);
-                    self.pacer.on_outbound();
-                }
-            }
+        if let (Lane::Stripe, Some(stripes)) = (lane, &mut self.stripes) {
+            stripes.on_outbound(stream);
+        } else if matches!(self.outbound, Outbound::Opening) {
+            // Otherwise the channel broke while the substream was opening; a retry is scheduled.
+            self.outbound = Outbound::Open(stream);
+            self.pacer.on_outbound();
         }
     }
 
     fn on_outbound_failed(&mut self, lane: Lane, unsupported: bool) {
-        if let (Lane::Stripe, Some(stripes)) = (lane, &mut self.stripes) {
+        if lane == Lane::Copies {
+            self.copies().on_outbound_failed(unsupported);
+        } else if let (Lane::Stripe, Some(stripes)) = (lane, &mut self.stripes) {
             stripes.on_outbound_failed(unsupported);
         } else if matches!(self.outbound, Outbound::Opening) {
             if unsupported {
@@ -276,8 +295,32 @@ impl<P: Plane> Handler<P> {
             self.outbound = Outbound::Opening;
             return Some(Lane::First);
         }
+        if self.copies.as_mut().is_some_and(|it| it.poll_open()) {
+            return Some(Lane::Copies);
+        }
         let stripes = self.stripes.as_mut()?;
         stripes.poll_open(cx).then_some(Lane::Stripe)
+    }
+
+    fn copies(&mut self) -> &mut Copies {
+        self.copies.get_or_insert_with(|| Box::new(Copies::new()))
+    }
+
+    /// Passes on the plane's reports of stalls, and writes and reads the copies of a spare.
+    fn poll_copies(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
+        if self.port.wake.take_stalls() && self.stripes.is_none() && self.pacer.accepts_extras() {
+            self.events.push_back(FromHandler::Stalled);
+        }
+        let Some(copies) = &mut self.copies else {
+            return Poll::Pending;
+        };
+        if self.port.active.load(Acquire) {
+            // A former spare has replaced the active connection.
+            copies.stop();
+        }
+        copies.poll_write(cx, &self.counters);
+        let to = (self.peer, &*self.plane, &*self.counters);
+        copies.poll_read(cx, &mut self.inbound.frames, to)
     }
 
     /// Writes and reads the stripes. They take timed frames first, and the main substream takes the
@@ -309,13 +352,13 @@ impl<P: Plane> Handler<P> {
             // be blocked.
             cx.waker().wake_by_ref();
         }
-        if !stripes.inbound.is_empty() && !self.pacer.accepts_stripes() {
+        if !stripes.inbound.is_empty() && !self.pacer.accepts_extras() {
             stripes.inbound.clear();
         }
         let mut at = 0;
         while let Some((stream, reader)) = stripes.inbound.get_mut(at) {
             let to = (self.peer, &*self.plane, &*self.counters);
-            match read(cx, stream, reader, &mut self.frames, to) {
+            match read(cx, stream, reader, &mut self.inbound.frames, to) {
                 Poll::Ready(Stop::Broken) => drop(stripes.inbound.swap_remove(at)),
                 Poll::Ready(violated) => return Poll::Ready(violated),
                 Poll::Pending => at += 1,
@@ -335,10 +378,15 @@ impl<P: Plane> Handler<P> {
                 if active && (self.port.wake.take() || self.more) {
                     match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
                         Poll::Ready(budget) => {
+                            scratch::return_batch(std::mem::take(&mut self.out));
+                            self.out = scratch::take_batch();
                             self.more = self.plane.fill(self.peer, &mut self.out, budget);
                             self.pacer.on_filled(self.out.len());
                             add(&self.counters.frames_out, reader::count(&self.out));
                             add(&self.counters.bytes_out, self.out.len() as u64);
+                            if let Some(copies) = &self.copies {
+                                copies.copy(&*self.plane, self.peer, &self.out);
+                            }
                         }
                         Poll::Pending => is_paced = true,
                     }
@@ -346,7 +394,7 @@ impl<P: Plane> Handler<P> {
             }
             if self.out.is_empty() {
                 // An idle channel holds no buffer.
-                self.out = BytesMut::new();
+                scratch::return_batch(std::mem::take(&mut self.out));
                 self.more = is_paced;
                 return match ready!(Pin::new(stream).poll_flush(cx)) {
                     Ok(()) => Poll::Pending,
@@ -369,49 +417,18 @@ impl<P: Plane> Handler<P> {
         };
         self.pacer.announce(cx, stream);
         let to = (self.peer, &*self.plane, &*self.counters);
-        read(cx, stream, &mut self.inbound.reader, &mut self.frames, to)
+        read(
+            cx,
+            stream,
+            &mut self.inbound.reader,
+            &mut self.inbound.frames,
+            to,
+        )
     }
-}
-
-/// Reads frames and delivers them to the plane. `frames` is scratch space, empty between calls.
-fn read<P: Plane>(
-    cx: &mut Context<'_>,
-    stream: &mut Stream,
-    reader: &mut Reader,
-    frames: &mut Vec<Bytes>,
-    (peer, plane, counters): (NodeId, &P, &Counters),
-) -> Poll<Stop> {
-    for _ in 0..READS_MAX {
-        let count = match Pin::new(&mut *stream).poll_read(cx, reader.spare_mut()) {
-            Poll::Ready(Ok(count)) if count > 0 => count,
-            Poll::Ready(Ok(_) | Err(_)) => return Poll::Ready(Stop::Broken),
-            Poll::Pending => {
-                reader.idle();
-                if frames.capacity() > FRAMES_IDLE_MAX {
-                    *frames = Vec::new();
-                }
-                return Poll::Pending;
-            }
-        };
-        let read = reader.advance(count, frames);
-        add(&counters.frames_in, frames.len() as u64);
-        add(&counters.bytes_in, count as u64);
-        let accepted = frames.is_empty() || plane.received(peer, frames);
-        frames.clear();
-        if let Err(bad) = read {
-            tracing::debug!(?peer, length = bad.0, "invalid frame length");
-            return Poll::Ready(Stop::Violated("frame of a bad length"));
-        }
-        if !accepted {
-            return Poll::Ready(Stop::Violated("frames that the plane refused"));
-        }
-    }
-    cx.waker().wake_by_ref();
-    Poll::Pending
 }
 
 impl<P: Plane> ConnectionHandler for Handler<P> {
-    type FromBehaviour = Infallible;
+    type FromBehaviour = ToHandler;
     type ToBehaviour = FromHandler;
     type InboundProtocol = Accept;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
@@ -419,8 +436,11 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
     type OutboundOpenInfo = Lane;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let striped = self.stripes.is_some() && self.pacer.accepts_stripes();
-        SubstreamProtocol::new(Accept { striped }, ())
+        let extra = match self.stripes {
+            Some(_) => self.pacer.accepts_extras().then_some(Lane::Stripe),
+            None => Some(Lane::Copies),
+        };
+        SubstreamProtocol::new(Accept { extra }, ())
     }
 
     fn poll(
@@ -443,6 +463,8 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
                 self.stop(&why);
             } else if let Poll::Ready(why) = self.poll_read(cx) {
                 self.stop(&why);
+            } else if let Poll::Ready(why) = self.poll_copies(cx) {
+                self.stop(&why);
             }
         }
         match self.events.pop_front() {
@@ -451,8 +473,11 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
         }
     }
 
-    fn on_behaviour_event(&mut self, event: Infallible) {
-        match event {}
+    fn on_behaviour_event(&mut self, event: ToHandler) {
+        match event {
+            ToHandler::RequestCopies => self.copies().request(),
+            ToHandler::CopyTo(queue) => self.copies().queue = queue,
+        }
     }
 
     #[expect(

@@ -24,8 +24,7 @@ use crate::{
     meter::{Direction, Gate, Priority},
 };
 
-/// Bytes requested per fill. With a final frame of a few KiB, a batch still fits one Noise message
-/// (under 64 KiB).
+/// Bytes requested per fill. With a final frame of a few KiB, a batch still fits one read buffer.
 const BATCH_BYTES: usize = 60 << 10;
 /// Smallest bucket for the peer's rate, bytes: its maximum debt then covers the largest frame.
 const BURST_BYTES_MIN: u32 = 9 << 10;
@@ -175,9 +174,9 @@ impl Pacer {
         cx.waker().wake_by_ref();
     }
 
-    /// Whether the peer may send on stripes. Not under an owner's download limit: each stripe has
-    /// a window of its own, by which a released peer could exceed the limit.
-    pub(super) fn accepts_stripes(&self) -> bool {
+    /// Whether the peer may send stripes or copies. Not under an owner's download limit: each
+    /// substream has a window of its own, by which a released peer could exceed the limit.
+    pub(super) fn accepts_extras(&self) -> bool {
         !self.0.as_ref().is_some_and(|it| it.down.has_owner_limit())
     }
 }

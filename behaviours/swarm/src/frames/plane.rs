@@ -39,6 +39,13 @@ pub trait Plane: Send + Sync + 'static {
         false
     }
 
+    /// Appends copies of the frames in `batch` that are worth sending twice. `batch` is the result
+    /// of a [`Plane::fill`]. Called only while the peer asks for copies; see
+    /// [`Wake::report_stalls`]. The receiving plane must drop duplicates.
+    fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
+        let _ = (peer, batch, out);
+    }
+
     /// A gate for the frames that leave for `remote`, or arrive from it. `None`: no limits apply.
     /// The channel only asks the gate before a fill; the transport counts the bytes.
     fn gate(&self, remote: &Multiaddr, direction: Direction) -> Option<Gate> {

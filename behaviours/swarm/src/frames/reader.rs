@@ -4,12 +4,11 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{FRAME_BYTES_MAX, PREFIX_BYTES};
+use super::{
+    FRAME_BYTES_MAX, PREFIX_BYTES,
+    scratch::{self, CHUNK_BYTES},
+};
 
-/// Initial chunk size, enough for a small frame or the start of a burst.
-const CHUNK_MIN: usize = 4 << 10;
-/// Maximum chunk size, enough for the largest frame.
-const CHUNK_MAX: usize = 68 << 10;
 /// A chunk with less free space than this counts as full.
 const ROOM_MIN: usize = 2 << 10;
 
@@ -17,24 +16,20 @@ const ROOM_MIN: usize = 2 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadLength(pub(super) usize);
 
-/// A read buffer that grows with the traffic, up to [`CHUNK_MAX`] bytes, and is freed when idle.
+/// A read buffer of up to [`CHUNK_BYTES`], which is given up when the substream is idle.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     /// Fully initialised. `..filled` holds bytes that were read but not yet delivered.
     chunk: BytesMut,
     filled: usize,
-    /// Size of the next chunk: doubled by a read that fills the chunk, halved by one that leaves
-    /// most of it empty.
-    size: usize,
 }
 
 impl Reader {
     /// Returns the buffer for the next read, which is never empty.
     pub(super) fn spare_mut(&mut self) -> &mut [u8] {
-        let size = self.size.clamp(CHUNK_MIN, CHUNK_MAX);
         let needed = self.frame_needs().max(self.filled + ROOM_MIN);
         if self.chunk.len() < needed {
-            let mut chunk = BytesMut::zeroed(size.max(needed));
+            let mut chunk = scratch::take_chunk();
             chunk[..self.filled].copy_from_slice(&self.chunk[..self.filled]);
             self.chunk = chunk;
         }
@@ -51,44 +46,27 @@ impl Reader {
     ) -> Result<(), BadLength> {
         self.filled += count;
         debug_assert!(self.filled <= self.chunk.len());
-        let size = self.size.clamp(CHUNK_MIN, CHUNK_MAX);
-        if self.filled == self.chunk.len() {
-            self.size = (size * 2).min(CHUNK_MAX);
-        } else if self.filled < self.chunk.len() / 8 {
-            self.size = (size / 2).max(CHUNK_MIN);
-        }
-        if self.filled >= self.chunk.len() / 4 {
-            self.share(frames)
-        } else {
-            self.copy(frames)
-        }
-    }
-
-    /// Frees the chunk unless it holds a partial frame.
-    pub(super) fn idle(&mut self) {
-        if self.filled == 0 {
-            self.chunk = BytesMut::new();
-        }
-    }
-
-    /// Delivers frames as slices of the chunk, and keeps the remainder for the next read.
-    fn share(&mut self, frames: &mut Vec<Bytes>) -> Result<(), BadLength> {
         let (end, bad) = walk(&self.chunk[..self.filled], |_| {});
-        let shared = self.chunk.split_to(end).freeze();
+        // A small read is copied, so that it does not pin the chunk and the chunk can be reused.
+        let shared = if end >= CHUNK_BYTES / 4 {
+            self.chunk.split_to(end).freeze()
+        } else {
+            let copy = Bytes::copy_from_slice(&self.chunk[..end]);
+            if end > 0 {
+                self.chunk.copy_within(end..self.filled, 0);
+            }
+            copy
+        };
         self.filled -= end;
         walk(&shared, |range| frames.push(shared.slice(range)));
         bad.map_or(Ok(()), Err)
     }
 
-    /// Delivers frames as copies, so that the whole chunk can be reused.
-    fn copy(&mut self, frames: &mut Vec<Bytes>) -> Result<(), BadLength> {
-        let filled = &self.chunk[..self.filled];
-        let (end, bad) = walk(filled, |range| {
-            frames.push(Bytes::copy_from_slice(&filled[range]));
-        });
-        self.chunk.copy_within(end..self.filled, 0);
-        self.filled -= end;
-        bad.map_or(Ok(()), Err)
+    /// Gives up the chunk unless it holds a partial frame.
+    pub(super) fn idle(&mut self) {
+        if self.filled == 0 {
+            scratch::return_chunk(std::mem::take(&mut self.chunk));
+        }
     }
 
     /// Size of the first buffered frame, including its prefix.
@@ -173,7 +151,7 @@ mod tests {
             prop_assert_eq!(result, Ok(()));
             prop_assert_eq!(frames, sent);
             prop_assert_eq!(reader.filled, 0);
-            prop_assert!(reader.chunk.len() <= CHUNK_MAX);
+            prop_assert!(reader.chunk.len() <= CHUNK_BYTES);
         }
     }
 
@@ -199,21 +177,18 @@ mod tests {
         assert_eq!(reader.chunk.capacity(), 0);
 
         let mut burst = BytesMut::new();
-        for _ in 0..4 {
+        for _ in 0..20 {
             put_frame(&mut burst, &[1; 1_000]);
         }
-        let (frames, _, _) = read(&burst, &[5_000]);
-        assert!(!frames[0].is_unique(), "shares its chunk");
+        let (_, reader, _) = read(&burst, &[usize::MAX]);
+        assert_eq!(reader.chunk.len(), CHUNK_BYTES - burst.len(), "split off");
     }
 
     #[test]
-    fn chunks_grow_with_the_traffic() {
-        let mut bytes = BytesMut::new();
-        for _ in 0..1_000 {
-            put_frame(&mut bytes, &[1; 1_000]);
-        }
-        let (frames, reader, _) = read(&bytes, &[usize::MAX]);
-        assert_eq!(frames.len(), 1_000);
-        assert_eq!(reader.size, CHUNK_MAX);
+    fn idle_readers_share_one_chunk() {
+        let (mut one, mut other) = (Reader::default(), Reader::default());
+        one.spare_mut()[CHUNK_BYTES - 1] = 7;
+        one.idle();
+        assert_eq!(other.spare_mut()[CHUNK_BYTES - 1], 7);
     }
 }

@@ -5,77 +5,22 @@
 //! frames until then. A blocked stripe is skipped, and a broken one is reopened without affecting
 //! the others. All close with the first substream.
 
-use std::{
-    future::{Ready, ready},
-    iter::Take,
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::task::Context;
 
-use bytes::{Buf, BytesMut};
-use futures::{AsyncWrite, FutureExt};
+use bytes::BytesMut;
+use futures::FutureExt;
 use futures_timer::Delay;
-use libp2p::{
-    Stream, StreamProtocol,
-    core::upgrade::{InboundUpgrade, UpgradeInfo},
-};
+use libp2p::Stream;
 
 use super::{
-    PROTOCOL, STRIPE_PROTOCOL,
     counters::Counters,
     reader::{self, Reader},
+    substream::write,
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
 /// Stripes per direction. With 8, a lost packet delays an eighth of the following frames.
 const STRIPES: u8 = 8;
-
-/// The purpose of a substream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// All frames, in order.
-    First,
-    /// Frames that may be reordered.
-    Stripe,
-}
-
-/// The inbound upgrade, which reports the purpose of each substream.
-#[derive(Clone, Copy, Debug)]
-pub struct Accept {
-    /// Whether stripes are accepted.
-    pub(super) striped: bool,
-}
-
-impl UpgradeInfo for Accept {
-    type Info = StreamProtocol;
-    type InfoIter = Take<std::array::IntoIter<StreamProtocol, 2>>;
-
-    fn protocol_info(&self) -> Self::InfoIter {
-        let names = [Lane::First, Lane::Stripe].map(Lane::protocol);
-        names.into_iter().take(1 + usize::from(self.striped))
-    }
-}
-
-impl<C> InboundUpgrade<C> for Accept {
-    type Output = (Lane, C);
-    type Error = std::convert::Infallible;
-    type Future = Ready<Result<Self::Output, Self::Error>>;
-
-    fn upgrade_inbound(self, stream: C, name: StreamProtocol) -> Self::Future {
-        let is_first = name == Lane::First.protocol();
-        let lane = if is_first { Lane::First } else { Lane::Stripe };
-        ready(Ok((lane, stream)))
-    }
-}
-
-impl Lane {
-    pub(super) fn protocol(self) -> StreamProtocol {
-        match self {
-            Self::First => const { StreamProtocol::new(PROTOCOL) },
-            Self::Stripe => const { StreamProtocol::new(STRIPE_PROTOCOL) },
-        }
-    }
-}
 
 /// Whether stripes are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -250,18 +195,4 @@ impl Stripes {
     pub(super) fn has_room(&self) -> bool {
         self.more && self.outs.iter().any(BytesMut::is_empty)
     }
-}
-
-/// Writes `out` until the substream blocks. Returns `false` if it broke.
-fn write(cx: &mut Context<'_>, stream: &mut Stream, out: &mut BytesMut) -> bool {
-    while !out.is_empty() {
-        match Pin::new(&mut *stream).poll_write(cx, out) {
-            Poll::Ready(Ok(count)) if count > 0 => out.advance(count),
-            Poll::Ready(Ok(_) | Err(_)) => return false,
-            Poll::Pending => return true,
-        }
-    }
-    // An idle stripe holds no buffer.
-    *out = BytesMut::new();
-    !matches!(Pin::new(stream).poll_flush(cx), Poll::Ready(Err(_)))
 }

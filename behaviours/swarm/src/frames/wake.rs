@@ -3,7 +3,10 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::AcqRel, Ordering::Acquire},
+        atomic::{
+            AtomicBool,
+            Ordering::{AcqRel, Acquire, Release},
+        },
     },
     task::Waker,
 };
@@ -17,6 +20,7 @@ pub struct Wake(Arc<WakeState>);
 #[derive(Debug, Default)]
 struct WakeState {
     pending: AtomicBool,
+    stalled: AtomicBool,
     waker: AtomicWaker,
 }
 
@@ -28,6 +32,13 @@ impl Wake {
         }
     }
 
+    /// Reports that lost packets stall the peer's timed frames. Over TCP, the channel then asks the
+    /// peer for copies on a second connection, until two minutes after the last report.
+    pub fn report_stalls(&self) {
+        self.0.stalled.store(true, Release);
+        self.nudge();
+    }
+
     /// Whether [`Wake::wake`] was called since the last [`Wake::take`].
     pub fn is_pending(&self) -> bool {
         self.0.pending.load(Acquire)
@@ -36,6 +47,11 @@ impl Wake {
     /// Returns and clears [`Wake::is_pending`]. For handlers, and for tests of planes.
     pub fn take(&self) -> bool {
         self.0.pending.swap(false, AcqRel)
+    }
+
+    /// Whether [`Wake::report_stalls`] was called since the last call.
+    pub(crate) fn take_stalls(&self) -> bool {
+        self.0.stalled.load(Acquire) && self.0.stalled.swap(false, AcqRel)
     }
 
     /// Polls the handler without asking for a `fill`.

@@ -6,6 +6,9 @@ pub const PROTOCOL: &str = "/opus/frames/1";
 /// The protocol name of stripes, whose frames may be reordered.
 pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
 
+/// The protocol name of copies. The receiver of the frames opens this substream.
+pub const COPY_PROTOCOL: &str = "/opus/frames/1/copy";
+
 /// Maximum frame size without the prefix: 64 bytes of header and 64 KiB of payload.
 pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10);
 

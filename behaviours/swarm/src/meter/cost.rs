@@ -26,7 +26,7 @@ pub enum Zone {
 pub enum Transport {
     /// Plain TCP.
     Tcp,
-    /// TCP with Noise and yamux.
+    /// TCP with Noise or TLS, and yamux.
     Yamux,
     /// QUIC.
     Quic,
