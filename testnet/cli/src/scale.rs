@@ -1,6 +1,6 @@
 //! Measures the time for N nodes to join one overlay, and the memory and connections per node.
 //!
-//! Run it with `cargo run --release --bin opus-testnet -- scale 300` (see docs/performance.md). It
+//! Run it with `cargo run --bin opus-testnet -- scale 300` (see docs/performance.md). It
 //! uses virtual time, so the wall time is the CPU time of all nodes on one core.
 //!
 //! Resident memory depends on the peak number of connections, which occurs while all nodes look for

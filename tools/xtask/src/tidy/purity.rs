@@ -54,7 +54,9 @@ const FORBIDDEN: [(&str, &Rule); 6] = [
 const OPEN_IN_TESTS: [&str; 2] = ["std::fs", "std::env"];
 
 /// Files that may use one forbidden module.
-const EXCEPTIONS: [(&str, &str); 4] = [
+const EXCEPTIONS: [(&str, &str); 5] = [
+    // Results do not depend on the number of threads; tests compare the traces.
+    ("testnet/sim/src/threads.rs", "std::thread"),
     // `OPUS_SEED` repeats a failed test; the function exists under the feature `testing` only.
     ("behaviours/core/src/seed.rs", "std::env"),
     // A benchmark takes its size from the command line, and reads the clock and its own memory.

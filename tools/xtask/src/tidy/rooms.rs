@@ -352,9 +352,10 @@ pub(super) const ROOMS: [Room; 30] = [
 ];
 
 /// External crates that a pure crate may depend on. All are pure themselves.
-const PURE_EXTERNAL: [&str; 14] = [
+const PURE_EXTERNAL: [&str; 15] = [
     "aegis",
     "blake3",
+    "branches",
     "bytes",
     "cbor4ii",
     "data-encoding",
