@@ -12,6 +12,9 @@ mod keep;
 pub mod limits;
 pub mod peers;
 pub mod record;
+pub(crate) mod repoll;
+mod security;
+mod tls;
 pub mod transport;
 pub mod twins;
 

@@ -361,7 +361,7 @@ fn start_swarm(
 }
 
 fn swarm_config(options: &NetOptions) -> libp2p::swarm::Config {
-    libp2p::swarm::Config::with_tokio_executor()
+    libp2p::swarm::Config::with_executor(crate::net::repoll::spawn_connection)
         .with_idle_connection_timeout(options.idle_timeout)
         .with_max_negotiating_inbound_streams(NEGOTIATING_STREAMS_MAX)
         .with_smart_dial()

@@ -1,8 +1,7 @@
 //! Read-ahead buffering, which reduces system calls during bursts.
 //!
-//! Noise reads 8 KiB at a time, although its messages are up to 64 KiB long. Once a read fills the
-//! caller's buffer, this wrapper reads 64 KiB at a time. The first small read after a burst frees
-//! the buffer.
+//! Noise reads 8 KiB at a time, and TLS 4 KiB. Once a read fills the caller's buffer, this wrapper
+//! reads 64 KiB at a time. The first small read after a burst frees the buffer.
 
 use std::{
     io,
@@ -82,6 +81,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ReadAhead<T> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write_vectored(cx, bufs)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,9 +1,8 @@
-//! Coalesces writes into large Noise messages.
+//! Coalesces the writes of a burst.
 //!
-//! The muxer splits writes into 16 KiB frames and flushes after each. Every flush costs one Noise
-//! message and one system call. This wrapper defers the flush after a full frame, so a burst leaves
-//! in messages of up to 64 KiB. Smaller frames, which include all idle traffic, are flushed
-//! immediately.
+//! The muxer flushes after each of its frames, and every flush costs a system call and a packet.
+//! This wrapper defers a flush that follows a write. The connection's task flushes again before it
+//! sleeps, so all frames of one poll leave together, without a delay.
 
 use std::{
     io,
@@ -12,26 +11,21 @@ use std::{
 };
 
 use futures::{AsyncRead, AsyncWrite};
-use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
 
-/// The muxer's maximum frame size, without the header.
-const FULL: usize = 16 << 10;
-
-/// A muxer over [`Gathered`] connections.
-#[derive(Clone, Debug)]
-pub(super) struct Gathering<M>(pub(super) M);
-
-/// A connection that defers the flush after a full frame until the burst ends.
+/// A connection that defers flushes until the burst ends.
 #[derive(Debug)]
 pub(super) struct Gathered<T> {
     inner: T,
-    /// Bytes since the last flush.
-    written: usize,
+    /// Whether there was a write since the last flush.
+    has_written: bool,
 }
 
 impl<T> Gathered<T> {
-    fn new(inner: T) -> Self {
-        Self { inner, written: 0 }
+    pub(super) fn new(inner: T) -> Self {
+        Self {
+            inner,
+            has_written: false,
+        }
     }
 }
 
@@ -52,14 +46,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
-        self.written += written;
+        self.has_written = true;
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let full = self.written >= FULL;
-        self.written = 0;
-        if full {
+        if std::mem::take(&mut self.has_written) {
             // Wake the connection's task, which flushes again.
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
@@ -69,35 +61,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_close(cx)
-    }
-}
-
-impl<M: UpgradeInfo> UpgradeInfo for Gathering<M> {
-    type Info = M::Info;
-    type InfoIter = M::InfoIter;
-
-    fn protocol_info(&self) -> M::InfoIter {
-        self.0.protocol_info()
-    }
-}
-
-impl<T, M: InboundConnectionUpgrade<Gathered<T>>> InboundConnectionUpgrade<T> for Gathering<M> {
-    type Output = M::Output;
-    type Error = M::Error;
-    type Future = M::Future;
-
-    fn upgrade_inbound(self, socket: T, info: M::Info) -> M::Future {
-        self.0.upgrade_inbound(Gathered::new(socket), info)
-    }
-}
-
-impl<T, M: OutboundConnectionUpgrade<Gathered<T>>> OutboundConnectionUpgrade<T> for Gathering<M> {
-    type Output = M::Output;
-    type Error = M::Error;
-    type Future = M::Future;
-
-    fn upgrade_outbound(self, socket: T, info: M::Info) -> M::Future {
-        self.0.upgrade_outbound(Gathered::new(socket), info)
     }
 }
 
@@ -151,25 +114,15 @@ mod tests {
     }
 
     #[test]
-    fn defers_flushes_until_a_partial_frame() {
+    fn defers_flushes_until_the_writes_pause() {
         let calls = Arc::new(Calls::default());
         let task = waker(Arc::clone(&calls));
         let mut cx = Context::from_waker(&task);
         let mut to = Gathered::new(Socket(0));
-        send(&mut to, &mut cx, FULL);
-        send(&mut to, &mut cx, FULL);
-        assert_eq!((to.inner.0, calls.0.load(Relaxed)), (0, 2));
+        send(&mut to, &mut cx, 16 << 10);
         send(&mut to, &mut cx, 100);
-        assert_eq!(to.inner.0, 1);
-    }
-
-    #[test]
-    fn next_flush_completes_a_burst_of_full_frames() {
-        let mut cx = Context::from_waker(futures::task::noop_waker_ref());
-        let mut to = Gathered::new(Socket(0));
-        send(&mut to, &mut cx, FULL);
-        assert_eq!(to.inner.0, 0);
+        assert_eq!((to.inner.0, calls.0.load(Relaxed)), (0, 2));
         assert!(Pin::new(&mut to).poll_flush(&mut cx).is_ready());
-        assert_eq!(to.inner.0, 1);
+        assert_eq!((to.inner.0, calls.0.load(Relaxed)), (1, 2));
     }
 }

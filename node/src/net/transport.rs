@@ -20,26 +20,22 @@ use libp2p::{
         transport::{
             Boxed, DialOpts, ListenerId, TransportError, TransportEvent, timeout::TransportTimeout,
         },
-        upgrade::Version,
     },
     dns, identity,
     multiaddr::Protocol,
     noise,
     pnet::{PnetConfig, PreSharedKey},
-    quic, relay, tcp, yamux,
+    quic, relay, tcp,
 };
 use opus_swarm::meter::{Transport::Quic, Zone};
 
 use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
-    ahead::ReadAhead,
-    gather::Gathering,
     limits::Lists,
+    security::Security,
+    tls::{SetupError, Tls},
 };
 use crate::traffic::{Ports, Traffic, metered};
-
-/// Maximum yamux streams per connection. Enough for all protocols, and below the default of 256.
-const YAMUX_STREAMS_MAX: usize = 128;
 
 /// Maximum QUIC streams per connection.
 const QUIC_STREAMS_MAX: u32 = 128;
@@ -213,6 +209,9 @@ pub enum TransportFailure {
     /// The noise keys could not be derived from the identity.
     #[error("the identity key does not fit the Noise handshake: {0}")]
     Noise(#[from] noise::Error),
+    /// The TLS certificate could not be derived from the identity.
+    #[error("the identity key does not fit the TLS handshake: {0}")]
+    Tls(#[from] SetupError),
 }
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
@@ -227,7 +226,7 @@ pub fn real(
 ) -> Result<(Connections, Option<relay::client::Behaviour>), TransportFailure> {
     let guarded = || {
         let probes_mtu = !guard.traffic.is_narrow();
-        let direct = direct(keypair, psk, guard.rules().window, probes_mtu)?;
+        let direct = direct(keypair, psk, &guard, probes_mtu)?;
         let direct = TransportTimeout::new(direct, CONNECT_MAX).boxed();
         let ports = Ports::default();
         let inner = metered(direct, guard.traffic.clone(), ports.clone(), probes_mtu);
@@ -267,27 +266,29 @@ pub fn real(
 fn direct(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
-    window: Option<u64>,
+    guard: &Guard,
     probes_mtu: bool,
 ) -> Result<Connections, TransportFailure> {
+    let security = Security {
+        noise: noise::Config::new(keypair)?,
+        tls: Some((Tls::new(keypair)?, guard.traffic.clone())),
+    };
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {
         let mut config = quic::Config::new(keypair);
         config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
-        (config.max_stream_data, config.max_connection_data) = quic_windows(window);
+        (config.max_stream_data, config.max_connection_data) = quic_windows(guard.rules().window);
         if !probes_mtu {
             config = config.disable_path_mtu_discovery();
         }
         let quic = quic::tokio::Transport::new(config)
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
-        let both = secure(tcp, keypair)?.or_transport(quic);
+        let both = upgraded(tcp, security).or_transport(quic);
         return Ok(both.map(|either, _| either.into_inner()).boxed());
     };
     let config = PnetConfig::new(key);
-    secure(
-        tcp.and_then(move |socket, _| config.handshake(socket)),
-        keypair,
-    )
+    let private = tcp.and_then(move |socket, _| config.handshake(socket));
+    Ok(upgraded(private, security))
 }
 
 /// Receive windows of a substream and of a connection. The connection's window is larger, so that
@@ -299,7 +300,8 @@ fn quic_windows(limit: Option<u64>) -> (u32, u32) {
     (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }
 
-/// Adds Noise and yamux to a byte stream transport. Used for all transports except QUIC.
+/// Adds Noise and yamux to a byte stream transport that has no use for TLS: circuits, which carry
+/// few bytes, and emulated links.
 pub fn secure<T>(transport: T, keypair: &identity::Keypair) -> Result<Connections, TransportFailure>
 where
     T: Transport + Send + Unpin + 'static,
@@ -308,14 +310,20 @@ where
     T::Dial: Send,
     T::ListenerUpgrade: Send,
 {
-    let mut mux = yamux::Config::default();
-    mux.set_max_num_streams(YAMUX_STREAMS_MAX);
-    let upgraded = transport
-        .map(|socket, _| ReadAhead::new(socket))
-        .upgrade(Version::V1Lazy)
-        .authenticate(noise::Config::new(keypair)?)
-        .multiplex(Gathering(mux));
-    Ok(upgraded.boxed())
+    let noise = noise::Config::new(keypair)?;
+    Ok(upgraded(transport, Security { noise, tls: None }))
+}
+
+fn upgraded<T>(transport: T, security: Security) -> Connections
+where
+    T: Transport + Send + Unpin + 'static,
+    T::Output: futures::AsyncRead + futures::AsyncWrite + Unpin + Send + 'static,
+    T::Error: Send + Sync,
+    T::Dial: Send,
+    T::ListenerUpgrade: Send,
+{
+    let upgrade = move |socket, end| security.upgrade(socket, end).boxed();
+    transport.and_then(upgrade).boxed()
 }
 
 /// Marks dials to configured addresses. Wraps the DNS transport, so that it sees unresolved names.
