@@ -5,6 +5,10 @@ use crate::cluster::SLOTS_MAX;
 // A bitmap has one bit per slot.
 const _: () = assert!(SLOTS_MAX <= 64);
 
+/// Unused entries that a map keeps after removals. Every node stores a roster, and a split or a
+/// wave of relocations would leave half of it empty.
+const SPARE_MAX: usize = 2;
+
 /// Iterates over the positions of the one bits of a bitmap, in ascending order.
 #[derive(Clone, Debug)]
 pub(crate) struct SetBits(pub(crate) u64);
@@ -35,8 +39,8 @@ impl DoubleEndedIterator for SetBits {
 
 impl ExactSizeIterator for SetBits {}
 
-/// A map from slots to values: a bitmap, and a list in slot order without spare capacity. A lookup
-/// reads only the wanted value, whereas a search would miss the cache at each step.
+/// A map from slots to values: a bitmap, and a list in slot order. A lookup reads only the
+/// wanted value, whereas a search would miss the cache at each step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SlotMap<T> {
     taken: u64,
@@ -82,7 +86,11 @@ impl<T> SlotMap<T> {
     pub(crate) fn remove(&mut self, slot: u8) -> Option<T> {
         let at = self.position(slot).ok()?;
         self.taken &= !(1 << slot);
-        Some(self.values.remove(at))
+        let value = self.values.remove(at);
+        if self.values.capacity() > self.values.len() + SPARE_MAX {
+            self.values.shrink_to_fit();
+        }
+        Some(value)
     }
 
     pub(crate) fn get_mut(&mut self, slot: u8) -> Option<&mut T> {

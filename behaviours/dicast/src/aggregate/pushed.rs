@@ -75,6 +75,16 @@ fn encoded_age(age: Duration) -> Up16 {
 
 /// Decodes an age in milliseconds.
 fn age_of(age: Up16) -> Duration {
+    // From 4 ms on, every encoded age is a whole number of nanoseconds. That conversion is several
+    // times as fast as rounding seconds.
+    if (4.0..1e8).contains(&age.value()) {
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "a whole number from 4e6 to 1e14"
+        )]
+        return Duration::from_nanos((age.value() * 1e6) as u64);
+    }
     Duration::from_secs_f64(age.value() / 1e3)
 }
 
@@ -394,5 +404,20 @@ impl Pack for PushedRecord {
             return Err(Malformed::Invalid("record is empty or older than a day"));
         }
         Ok(down)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::pack::from_bytes;
+
+    use super::*;
+
+    #[test]
+    fn every_age_decodes_to_the_nearest_nanosecond() {
+        let ages = (0..=u16::MAX).filter_map(|bits| from_bytes::<Up16>(&bits.to_le_bytes()).ok());
+        for age in ages.filter(|age| age.value() < 1e9) {
+            assert_eq!(age_of(age), Duration::from_secs_f64(age.value() / 1e3));
+        }
     }
 }

@@ -181,9 +181,12 @@ impl SiblingRecords {
     /// Drops unused and duplicate timestamps.
     fn tidy(&mut self) {
         let before = std::mem::take(&mut self.moments);
+        // Many records share a timestamp, so each is searched only once.
+        let mut places = vec![None; before.len()];
         for sibling in &mut self.records {
-            let moment = before[usize::from(sibling.moment)];
-            let place = place_among_last(&mut self.moments, moment);
+            let at = usize::from(sibling.moment);
+            let place =
+                *places[at].get_or_insert_with(|| place_among_last(&mut self.moments, before[at]));
             sibling.moment = u16::try_from(place).expect("at most one timestamp per record");
         }
         self.moments.shrink_to_fit();
