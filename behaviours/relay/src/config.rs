@@ -70,8 +70,8 @@ pub struct CompleteConfig {
     pub window_bytes: usize,
     /// Interval between digests and tops while frames are outstanding.
     pub digest_interval: Duration,
-    /// Progress in frames that triggers an immediate digest, where the parent waits for it: under a
-    /// credit, and for the acknowledgements of children. Otherwise an eighth of the window does.
+    /// Acknowledged frames that trigger a digest. A leaf may delay it by `gap_delay`, unless an
+    /// eighth of the window is acknowledged sooner.
     pub digest_frames: u64,
     /// Delay before a gap is reported, so that reordered frames can still fill it.
     pub gap_delay: Duration,

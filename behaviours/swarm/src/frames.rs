@@ -12,7 +12,7 @@
 //!
 //! Back-pressure comes from the transport: while the peer does not read, `fill` is not called. An
 //! idle connection holds no buffer. Beyond the muxer's buffers, a substream holds at most one
-//! outgoing batch (64 KiB and a frame) or one incoming chunk (68 KiB). Frames from one read share
+//! outgoing batch (60 KiB and a frame) or one incoming chunk (68 KiB). Frames from one read share
 //! their chunk, or one copy if they fill less than a quarter of it. A retained frame thus pins
 //! at most four times the size of its read.
 //!
@@ -25,7 +25,7 @@
 //! Over TCP, a lost packet stalls all flows to that peer. When the plane reports such stalls, the
 //! peer repeats its timed frames over a second connection, the *spare*.
 //!
-//! Frames do not keep connections alive; machines do, and copies keep a spare.
+//! Frames do not keep connections alive; machines do. Only copies keep their spare open.
 //! Limitation: frames in flight are lost when a channel breaks, and the plane must
 //! detect which.
 
@@ -194,8 +194,13 @@ impl<P: Plane> Behaviour<P> {
         });
         peer.established += 1;
         let dialled = match event.endpoint {
-            ConnectedPoint::Dialer { address, .. } => Some(address.clone()),
-            ConnectedPoint::Listener { .. } => None,
+            // After hole punching both ends dialled, but only one ranks as the dialler.
+            ConnectedPoint::Dialer {
+                address,
+                role_override: Endpoint::Dialer,
+                ..
+            } => Some(address.clone()),
+            ConnectedPoint::Dialer { .. } | ConnectedPoint::Listener { .. } => None,
         };
         peer.usable.insert(rank, UsableConnection { port, dialled });
         peer.update_active(node, &*self.plane, &mut self.actions);

@@ -327,8 +327,10 @@ impl Behaviour {
         if self.dialling.get(&peer) == Some(&connection) {
             self.dialling.remove(&peer);
         }
-        // A skipped duplicate dial is no evidence against the address.
-        if !matches!(error, DialError::DialPeerConditionFalse(_)) {
+        // A skipped duplicate dial is no evidence against the peer, nor is a failed second one.
+        let is_skipped = matches!(error, DialError::DialPeerConditionFalse(_));
+        let is_direct = |link: &NeighbourState| link.connections.iter().any(|(rank, _)| !rank.0);
+        if !is_skipped && !self.links.get(&peer).is_some_and(is_direct) {
             self.book.failed(now, &peer);
         }
     }

@@ -1,7 +1,7 @@
 //! Runs a connection's task without needless wake-ups.
 //!
 //! The muxer and its substreams share the task, and wake it for every frame that passes between
-//! them. tokio takes such a wake-up for a yield, and wakes a sleeping thread to steal the task.
+//! them. tokio treats such a wake-up as a yield, and wakes a sleeping thread to steal the task.
 //! Here the task is polled again at once instead. A wake-up of the muxer needs no further poll at
 //! all if the muxer's turn in the current one is still to come.
 
@@ -81,7 +81,7 @@ fn repolled(mut task: BoxFuture<'static, ()>) -> impl Future<Output = ()> {
     })
 }
 
-/// Calls `poll` with the muxer's waker, which settles the earlier wake-ups of the muxer. Outside a
+/// Calls `poll` with the muxer's waker, which clears the earlier wake-ups of the muxer. Outside a
 /// connection's task, it passes on `cx`.
 fn as_muxer<T>(cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
     let current = CURRENT.with_borrow(Clone::clone);
@@ -191,12 +191,12 @@ mod tests {
     }
 
     #[test]
-    fn polling_the_muxer_settles_only_its_own_wakes() {
-        let settled = |_, cx: &mut Context<'_>| {
+    fn polling_the_muxer_clears_only_its_own_wakes() {
+        let cleared = |_, cx: &mut Context<'_>| {
             as_muxer(cx, |cx| cx.waker().wake_by_ref());
             as_muxer(cx, |_| ());
         };
-        assert_eq!(run(settled), [1, 0, 1]);
+        assert_eq!(run(cleared), [1, 0, 1]);
         let pending = |_, cx: &mut Context<'_>| as_muxer(cx, |cx| cx.waker().wake_by_ref());
         assert_eq!(run(pending)[0], POLLS_MAX);
         let foreign = |_, cx: &mut Context<'_>| {

@@ -1,8 +1,8 @@
 //! Negotiates the encryption and the muxer of a byte stream: Noise or TLS, and then yamux.
 //!
-//! With AES instructions, TLS takes a quarter of the processor time of Noise for each byte. In
-//! return, its handshake is a round trip longer and about 1 kB larger. The listener accepts both.
-//! The dialler offers TLS first if the link can be fast. Released nodes decline it, and get Noise.
+//! With AES instructions, TLS takes a third of the processor time of Noise for each byte. However,
+//! its handshake is a round trip longer and about 1 kB larger. It is therefore used only if both
+//! ends have these instructions and a fast link. Released nodes decline it, and get Noise.
 
 use std::io;
 
@@ -12,7 +12,6 @@ use libp2p::{
     core::{
         ConnectedPoint, Endpoint, Negotiated,
         muxing::StreamMuxerBox,
-        transport::PortUse,
         upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, Version},
     },
     noise, yamux,
@@ -34,7 +33,7 @@ const YAMUX: &str = "/yamux/1.0.0";
 /// Maximum yamux streams per connection. Enough for all protocols, and below the default of 256.
 const YAMUX_STREAMS_MAX: usize = 128;
 
-/// Lowest upload limit at which TLS is offered, bytes per second: 100 Mbit/s. Below it, Noise takes
+/// Lowest upload limit at which TLS is used, bytes per second: 100 Mbit/s. Below it, Noise takes
 /// under 1 % of a core, and its smaller handshake matters more.
 const TLS_RATE_MIN: u64 = 12_500_000;
 
@@ -42,7 +41,7 @@ const TLS_RATE_MIN: u64 = 12_500_000;
 #[derive(Clone)]
 pub(super) struct Security {
     pub(super) noise: noise::Config,
-    /// TLS, and the limits that decide whether it is offered. `None`: only Noise is used.
+    /// TLS, and the limits that decide whether it is used. `None`: only Noise is used.
     pub(super) tls: Option<(Tls, Traffic)>,
 }
 
@@ -61,9 +60,8 @@ impl Security {
             ConnectedPoint::Dialer { role_override, .. } => role_override,
             ConnectedPoint::Listener { .. } => Endpoint::Listener,
         };
-        let tls = self.tls.and_then(|(tls, traffic)| {
-            (role.is_listener() || offers_tls(&end, &traffic)).then_some(tls)
-        });
+        let tls = self.tls.filter(|(_, traffic)| wants_tls(&end, traffic));
+        let tls = tls.map(|(tls, _)| tls);
         let names: &[_] = match tls {
             Some(_) => &[tls::PROTOCOL, NOISE],
             None => &[NOISE],
@@ -85,11 +83,10 @@ impl Security {
     }
 }
 
-/// Whether a dial may carry enough bytes to profit from TLS. Dials from a new port are tests of
-/// reachability, or spares for thin flows.
-fn offers_tls(end: &ConnectedPoint, traffic: &Traffic) -> bool {
-    let is_main =
-        matches!(end, ConnectedPoint::Dialer { port_use, .. } if *port_use == PortUse::Reuse);
+/// Whether a connection may carry enough bytes to profit from TLS. Dials from a new port are tests
+/// of reachability, or spares for thin flows.
+fn wants_tls(end: &ConnectedPoint, traffic: &Traffic) -> bool {
+    let is_main = !opus_swarm::is_dial_back(end);
     let limit = traffic.meter().rate(Direction::Up);
     let zone = traffic.route_of(end.get_remote_address()).zone;
     let is_fast = limit.is_none_or(|it| !it.applies(zone) || it.bytes_per_s >= TLS_RATE_MIN);
@@ -125,7 +122,11 @@ where
 
 #[cfg(test)]
 mod tests {
-    use libp2p::{Multiaddr, core::muxing::StreamMuxerExt, identity::Keypair};
+    use libp2p::{
+        Multiaddr,
+        core::{muxing::StreamMuxerExt, transport::PortUse},
+        identity::Keypair,
+    };
     use opus_swarm::meter::RateLimit;
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
@@ -179,7 +180,7 @@ mod tests {
     #[test]
     fn slow_links_and_dial_backs_get_noise() {
         let traffic = Traffic::default();
-        let offers = |address, port| offers_tls(&dialled(address, port), &traffic);
+        let offers = |address, port| wants_tls(&dialled(address, port), &traffic);
         assert_eq!(offers(REMOTE, PortUse::Reuse), tls::has_aes());
         assert!(!offers(REMOTE, PortUse::New));
         let limit = RateLimit {

@@ -40,10 +40,13 @@ const ALPN: &[u8] = b"libp2p";
 
 /// An error while preparing TLS for an identity.
 #[derive(Debug, thiserror::Error)]
-pub enum SetupError {
+pub(super) enum SetupError {
     /// The identity could not sign a certificate.
     #[error(transparent)]
     Certificate(#[from] certificate::GenError),
+    /// The certificate is not valid at the system's time, as with a clock that was never set.
+    #[error("the system's clock may be wrong: {0}")]
+    Invalid(#[from] certificate::ParseError),
     /// rustls refused the key or the configuration.
     #[error(transparent)]
     Config(#[from] Error),
@@ -59,6 +62,7 @@ pub(super) struct Tls {
 impl Tls {
     pub(super) fn new(keypair: &Keypair) -> Result<Self, SetupError> {
         let (certificate, key) = certificate::generate(keypair)?;
+        certificate::parse(&certificate)?;
         let key = ring::sign::any_supported_type(&key)?;
         Ok(Self::with_key(CertifiedKey::new(vec![certificate], key))?)
     }
@@ -101,8 +105,8 @@ impl Tls {
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        // AES is used only if both ends prefer it.
-        server.ignore_client_order = !has_aes();
+        // libp2p's own diallers prefer ChaCha20.
+        server.ignore_client_order = true;
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),
@@ -122,15 +126,11 @@ pub(super) fn has_aes() -> bool {
 
 /// The algorithms, fastest first. They come from `ring`, which uses vector AES without AVX-512.
 fn provider() -> CryptoProvider {
-    let mut cipher_suites = vec![
-        ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
-        ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    if !has_aes() {
-        cipher_suites.reverse();
-    }
     CryptoProvider {
-        cipher_suites,
+        cipher_suites: vec![
+            ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
+            ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        ],
         kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
         ..ring::default_provider()
     }

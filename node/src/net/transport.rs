@@ -33,7 +33,7 @@ use super::{
     addr::{Policy, ip_of, peer_of, without_peer},
     limits::Lists,
     security::Security,
-    tls::{SetupError, Tls},
+    tls::Tls,
 };
 use crate::traffic::{Ports, Traffic, metered};
 
@@ -209,9 +209,6 @@ pub enum TransportFailure {
     /// The noise keys could not be derived from the identity.
     #[error("the identity key does not fit the Noise handshake: {0}")]
     Noise(#[from] noise::Error),
-    /// The TLS certificate could not be derived from the identity.
-    #[error("the identity key does not fit the TLS handshake: {0}")]
-    Tls(#[from] SetupError),
 }
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
@@ -269,9 +266,11 @@ fn direct(
     guard: &Guard,
     probes_mtu: bool,
 ) -> Result<Connections, TransportFailure> {
+    let tls = Tls::new(keypair);
+    let tls = tls.inspect_err(|error| tracing::warn!(%error, "no TLS: TCP uses only Noise"));
     let security = Security {
         noise: noise::Config::new(keypair)?,
-        tls: Some((Tls::new(keypair)?, guard.traffic.clone())),
+        tls: tls.ok().map(|tls| (tls, guard.traffic.clone())),
     };
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {

@@ -134,7 +134,7 @@ async fn deliver(
     let is_wanted = |delivery: &Delivery| {
         flow.is_none_or(|flow| flow == delivery.flow.flow) && delivery.flags & HIDDEN == 0
     };
-    // Most batches are wanted whole, and fit at once.
+    // Most batches pass the filter and fit at once.
     let sent = sink.try_send_many(deliveries.iter().take_while(|it| is_wanted(it)).map(frame));
     for (index, delivery) in deliveries.iter().enumerate().skip(sent) {
         if is_wanted(delivery) && sink.send(&frame(delivery)).await.is_err() {

@@ -216,7 +216,9 @@ pub(crate) async fn compare(
         percent(one.missed),
         percent(remedy.missed),
     );
-    assert!(percent(one.late) > 3.0, "packet loss must delay frames");
+    // A loss delays the frames of the next 25 ms or so, which are fewer at the lowest rate.
+    let late_min = if rate == RATES[0] { 4.0 } else { 5.0 };
+    assert!(percent(one.late) > late_min, "losses must delay frames");
     assert!(remedy.late <= one.late / 4, "{remedy:?} versus {one:?}");
     assert!(remedy.missed <= one.missed / 4, "{remedy:?} versus {one:?}");
 }

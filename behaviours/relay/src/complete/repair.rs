@@ -275,6 +275,10 @@ impl Complete {
                 >= (config.window_bytes / 8 * self.ring.frames().max(1)) as u64;
         if is_due && progress > 0 {
             self.queue_digests(ctx);
+        } else if acked >= small.max(1) {
+            // The source may be waiting with less than a window: it may be short of memory.
+            self.gap.digest_due = true;
+            self.schedule_gap(ctx);
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct RingEntry {
     pub(crate) repaired: bool,
     /// Whether its tag has been verified.
     pub(crate) authentic: bool,
-    /// Whether `frame` is a slice of a read buffer or of a source's batch, all of which it keeps alive.
+    /// Whether `frame` is a slice that keeps a whole read buffer, or a source's batch, alive.
     pub(crate) is_slice: bool,
 }
 

@@ -10,8 +10,8 @@
 //! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
 //! breaks, acknowledgement timeouts recover its frames.
 //!
-//! TCP has no independent streams. If the neighbour reports stalls there, the driver sends copies of
-//! the timed frames over a second connection. The duplicate window drops the later one of each pair.
+//! TCP has no independent streams. If the neighbour reports stalls there, the driver sends copies
+//! of the timed frames over a second connection. The duplicate window drops the later of each pair.
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};

@@ -1,8 +1,8 @@
 //! Detects stalls: runs of timed frames that waited behind a lost packet.
 //!
 //! A reliable substream hides a loss, but delays all later frames until the packet is repeated.
-//! The receiver sees a jump in the queueing delay. A second connection avoids that delay if it
-//! carries copies of the frames, because both connections rarely stall together.
+//! The receiver sees a jump in the queueing delay. Copies of the frames on a second connection
+//! avoid that delay.
 //!
 //! Copies double the traffic, so they are only requested for thin flows on a link that is otherwise
 //! punctual. On an overloaded link most frames are late, and copies would make it worse.
@@ -72,10 +72,10 @@ impl StallDetector {
 }
 
 impl FrameTiming {
-    /// Whether the frame lost over half of its spare time in the link's queue.
+    /// Whether the frame lost over half of its slack in the link's queue.
     fn is_stalled(self) -> bool {
-        let spare = self.left.saturating_sub(self.delay);
-        self.delay >= LINK_DELAY_MIN && self.queueing > STALL_MIN.max(spare / 2)
+        let slack = self.left.saturating_sub(self.delay);
+        self.delay >= LINK_DELAY_MIN && self.queueing > STALL_MIN.max(slack / 2)
     }
 }
 

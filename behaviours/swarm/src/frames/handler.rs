@@ -196,6 +196,9 @@ impl<P: Plane> Handler<P> {
         if let Some(stripes) = &mut self.stripes {
             stripes.stop();
         }
+        if let Some(copies) = &mut self.copies {
+            copies.stop();
+        }
         if !matches!(self.outbound, Outbound::Gone) {
             self.outbound = match self.retry.failed() {
                 Some(delay) => Outbound::Waiting(Delay::new(delay)),

@@ -13,8 +13,8 @@ use opus_core::Time;
 
 use super::handler::Port;
 
-/// Minimum interval between two requests for a spare, and between two dials. A dial fails if the
-/// first connection came from hole punching.
+/// Minimum interval between two requests for a spare, and between two dials. Dials usually fail
+/// if the first connection came from hole punching.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The attempts to obtain a spare for one peer.
@@ -28,7 +28,7 @@ pub(super) struct Spare {
 }
 
 impl Spare {
-    /// Whether the peer may be told now that a spare is wanted.
+    /// Whether a request for a spare is due.
     pub(super) fn may_request(&mut self, now: Time) -> bool {
         let is_due = now >= self.next_request;
         if is_due {

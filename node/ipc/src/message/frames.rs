@@ -20,8 +20,8 @@ use crate::{
 /// Highest flow number.
 const FLOW_MAX: u8 = 15;
 
-/// The payloads of an item below this many bytes are copied: a slice would pin its whole read
-/// buffer (64 KiB).
+/// Payloads are copied if their item has fewer bytes than this, because a slice would pin its whole
+/// read buffer (64 KiB).
 const SLICE_MIN: usize = 512;
 
 /// `frames.send`

@@ -69,8 +69,8 @@ impl<T: Body> Sink<T> {
         }
     }
 
-    /// Sends the first of `items` without waiting, as far as credit and buffer space allow, and
-    /// returns their number. [`Sink::try_send`] gives the reason why the next one was not sent.
+    /// Sends a prefix of `items` without waiting, as far as credit and buffer space allow, and
+    /// returns its length. [`Sink::try_send`] gives the reason why the next one was not sent.
     ///
     /// The connection is locked meanwhile, so the iterator must not use it.
     pub fn try_send_many(&self, items: impl IntoIterator<Item = T>) -> usize {

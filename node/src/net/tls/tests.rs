@@ -32,10 +32,12 @@ fn connected(capacity: usize) -> (TlsStream<Pipe>, TlsStream<Pipe>) {
 }
 
 #[test]
-fn uses_aes_where_the_processor_has_it() {
+fn prefers_aes() {
     let suite = connected(4_096).0.session().negotiated_cipher_suite();
-    let is_aes = suite.unwrap().suite() == CipherSuite::TLS13_AES_128_GCM_SHA256;
-    assert_eq!(is_aes, has_aes());
+    assert_eq!(
+        suite.unwrap().suite(),
+        CipherSuite::TLS13_AES_128_GCM_SHA256
+    );
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl<H: Host> Batch<H> {
         }
         let mut open = jobs.drain(..);
         while let Some(job) = open.next() {
-            // A host must be in the caches before it can name the state that it points to.
+            // A host must be in the caches before it can prefetch the state that it points to.
             if let Some(later) = open.as_slice().get(1) {
                 prefetch(&*later.host);
             }
