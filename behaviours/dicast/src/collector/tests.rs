@@ -6,7 +6,7 @@ use opus_model::OptionalPosition;
 use super::*;
 use crate::{
     aggregate::{Item, ItemSource, Origin, PushedRecord, Reporter, Summary},
-    cluster::EntryStatus,
+    cluster::{EntryStatus, Roster},
     label::MemberFlags,
 };
 
