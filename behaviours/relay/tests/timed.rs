@@ -310,14 +310,14 @@ fn early_frames_from_a_non_parent_are_never_delivered() {
     net.edges(2);
     let command = Command::Edges {
         overlay: OVERLAY,
-        parent: Some(net::id(0)),
-        children: vec![net::id(1)],
+        parent: Some(id(0)),
+        children: vec![id(1)],
     };
     net.command(2, command);
     net.stream(0, 0, 200, PERIOD);
     let command = Command::Edges {
         overlay: OVERLAY,
-        parent: Some(net::id(0)),
+        parent: Some(id(0)),
         children: vec![],
     };
     net.command(1, command);

@@ -33,7 +33,7 @@ const FAR: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 const INSIDE: &str = "CHANNELS_TEST_IN_NAMESPACE";
 
 #[tokio::test]
-#[ignore = "takes four minutes of real time on an idle machine, and needs `unshare`"]
+#[ignore = "takes five minutes of real time on an idle machine, and needs `unshare`"]
 async fn copies_cut_late_frames_over_kernel_tcp() {
     if std::env::var_os(INSIDE).is_none() {
         let inside = Command::new("unshare")
@@ -55,9 +55,11 @@ async fn copies_cut_late_frames_over_kernel_tcp() {
         clock: Clock::new(),
         source_dials: false,
     };
+    let mut ratios = Vec::new();
     for rate in RATES {
-        compare(link, rate, &to).await;
+        ratios.push(compare(link, rate, &to).await);
     }
+    assert!(ratios.iter().all(|&ratio| ratio <= 0.25), "{ratios:?}");
 }
 
 /// Starts the device. The result has no address.
