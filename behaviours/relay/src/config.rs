@@ -64,7 +64,8 @@ impl Default for Config {
 /// Flow control and timeouts of complete flows.
 #[derive(Clone, Debug)]
 pub struct CompleteConfig {
-    /// Frames by which the source may lead the slowest sink.
+    /// Frames by which the source may lead the slowest sink; at most 1,024 once they exceed 1 MiB.
+    /// Released relays hold only 4,096 frames, including those that they keep.
     pub window_frames: usize,
     /// Payload bytes by which the source may lead the slowest sink.
     pub window_bytes: usize,
@@ -82,6 +83,18 @@ pub struct CompleteConfig {
     pub stall_timeout: Duration,
     /// Hold period for a child that switched to another parent.
     pub moved: Duration,
+}
+
+impl CompleteConfig {
+    /// Frames by which the source may lead if they have `bytes` together. Small frames need a long
+    /// window to form large batches. A link that fails silently wastes all bytes of the window.
+    pub(crate) fn frames_max(&self, bytes: usize) -> usize {
+        if bytes <= 1 << 20 {
+            self.window_frames
+        } else {
+            self.window_frames.min(1_024)
+        }
+    }
 }
 
 impl Default for CompleteConfig {

@@ -110,7 +110,7 @@ impl Policy {
                 Class::Complete => config.buffers.tail_bytes,
                 Class::Timed { .. } => 0,
             },
-            keep_frames: config.complete.window_frames,
+            keep_frames: config.complete.frames_max(usize::MAX),
             keep_for: None,
             has_failover: false,
         }

@@ -36,14 +36,14 @@ fn failed_receiver_delays_the_others_by_at_most_the_patience() {
             fail(&mut net, victim);
             // These fill the window at once, so that the whole wait shows.
             let began = net.now;
-            for n in 100..1_124 {
+            for n in 100..2_148 {
                 net.stream(0, n, 1, ms(0));
             }
-            net.feed(1_124..1_125, 8);
+            net.feed(2_148..2_149, 8);
             let wait = net.now - began;
             assert!(wait > PATIENCE / 2, "{kind} {victim}: {wait:?}");
             assert!(wait <= PATIENCE + ms(100), "{kind} {victim}: {wait:?}");
-            assert!(net.feed(1_125..7_000, 8) < ms(200), "{kind} {victim}");
+            assert!(net.feed(2_149..7_000, 8) < ms(200), "{kind} {victim}");
             if victim < 3 && !net.nodes[victim].alive {
                 net.attach(victim + 1, 4);
             }
@@ -116,7 +116,7 @@ fn idle_flow_does_not_use_up_the_patience() {
 fn implied_policy_waits_30_s_for_a_stalled_sink_and_detaches_it() {
     let mut net = net(Policy::implied(Class::Complete), LOSSLESS);
     net.nodes[3].stuck.push(att(3));
-    assert!(net.feed(0..2_000, 8) > ms(28_000));
+    assert!(net.feed(0..3_000, 8) > ms(28_000));
     let (overlay, att) = (OVERLAY, att(3));
     assert!(
         net.nodes[3]
@@ -124,7 +124,7 @@ fn implied_policy_waits_30_s_for_a_stalled_sink_and_detaches_it() {
             .contains(&Event::SlowSink { overlay, att })
     );
     net.kill(2);
-    assert!(net.feed(2_000..4_000, 8) < PATIENCE);
+    assert!(net.feed(3_000..6_000, 8) < PATIENCE);
 }
 
 #[test]

@@ -166,8 +166,8 @@ mod tests {
             done
         });
         let mut task = pin!(repolled(task.boxed()));
-        let waker = Waker::from(Arc::clone(&wakes));
-        let mut cx = Context::from_waker(&waker);
+        let runtime = Waker::from(Arc::clone(&wakes));
+        let mut cx = Context::from_waker(&runtime);
         assert!(task.as_mut().poll(&mut cx).is_pending());
         let (polls, before) = (polls.0.load(Relaxed), wakes.0.swap(0, Relaxed));
         drop(end);

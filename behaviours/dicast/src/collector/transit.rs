@@ -36,7 +36,7 @@ pub(crate) struct SendTimes {
     /// Number of valid send times.
     count: u8,
     /// Send times of consecutive messages, newest first.
-    send_times: [Time; SEND_TIMES_MAX],
+    sent_at: [Time; SEND_TIMES_MAX],
 }
 
 impl SendTimes {
@@ -54,8 +54,8 @@ impl SendTimes {
     pub(crate) fn record_send(&mut self, now: Time) -> u32 {
         self.number = self.number.saturating_add(1);
         self.count += u8::from(usize::from(self.count) < SEND_TIMES_MAX);
-        self.send_times.copy_within(..SEND_TIMES_MAX - 1, 1);
-        self.send_times[0] = now;
+        self.sent_at.copy_within(..SEND_TIMES_MAX - 1, 1);
+        self.sent_at[0] = now;
         self.number
     }
 
@@ -63,7 +63,7 @@ impl SendTimes {
     /// `echo`.
     pub(crate) fn round_trip(&self, now: Time, echo: Echo) -> Option<Duration> {
         let since = self.number.checked_sub(echo.number)?;
-        let sent_at = self.send_times[..usize::from(self.count)].get(since as usize)?;
+        let sent_at = self.sent_at[..usize::from(self.count)].get(since as usize)?;
         let dwell = echo.dwell.saturating_sub(echo.dwell / DRIFT);
         // Dwell times are rounded up on the wire.
         let dwell = dwell.saturating_sub(Duration::from_millis(1));

@@ -17,7 +17,7 @@ pub(crate) struct Views {
     /// most `max`. Overflow: a further cell is not traded with.
     cells: Vec<CellAsks>,
     /// The view of each entry of `cells`.
-    views: Vec<View>,
+    entries: Vec<View>,
     /// Incremented whenever a cell is added or removed, or changes its ask.
     changes: u64,
     /// The results of the most recent changes; at most [`CHANGED_MAX`].
@@ -116,7 +116,7 @@ impl Views {
         Self {
             max,
             cells: Vec::new(),
-            views: Vec::new(),
+            entries: Vec::new(),
             changes: 0,
             changed: VecDeque::new(),
         }
@@ -137,7 +137,7 @@ impl Views {
 
     /// Records that the asks of the cell with index `at` may have changed.
     fn change(&mut self, at: usize) {
-        self.cells[at] = CellAsks::of(self.cells[at].cell, &self.views[at]);
+        self.cells[at] = CellAsks::of(self.cells[at].cell, &self.entries[at]);
         self.changes += 1;
         if self.changed.len() == CHANGED_MAX {
             self.changed.pop_front();
@@ -152,13 +152,13 @@ impl Views {
 
     fn get_mut(&mut self, cell: Cell) -> Option<&mut View> {
         let at = self.position(cell).ok()?;
-        self.views.get_mut(at)
+        self.entries.get_mut(at)
     }
 
     /// Starts a round and drops the oldest ask from each cell's history.
     pub(crate) fn begin_round(&mut self) {
-        for at in 0..self.views.len() {
-            let view = &mut self.views[at];
+        for at in 0..self.entries.len() {
+            let view = &mut self.entries[at];
             let ask = view.quote.asks.0[0];
             if view.before != [ask; 2] {
                 view.before = [ask, view.before[0]];
@@ -175,7 +175,7 @@ impl Views {
     }
 
     pub(crate) fn get(&self, cell: Cell) -> Option<&View> {
-        self.views.get(self.position(cell).ok()?)
+        self.entries.get(self.position(cell).ok()?)
     }
 
     pub(crate) fn asks(&self, cell: Cell) -> HopPrices {
@@ -210,17 +210,17 @@ impl Views {
             Ok(at) => at,
             Err(at) => {
                 if self.cells.len() < self.max {
-                    if self.views.len() == self.views.capacity() {
-                        self.views.reserve_exact(1 + self.views.len() / 4);
+                    if self.entries.len() == self.entries.capacity() {
+                        self.entries.reserve_exact(1 + self.entries.len() / 4);
                     }
                     self.cells.insert(at, CellAsks::of(price.cell, &last_seen));
-                    self.views.insert(at, last_seen);
+                    self.entries.insert(at, last_seen);
                     self.change(at);
                 }
                 return None;
             }
         };
-        let view = &mut self.views[at];
+        let view = &mut self.entries[at];
         view.last_seen = now;
         if price.epoch > view.epoch {
             view.epoch = price.epoch;
@@ -263,9 +263,9 @@ impl Views {
         let stays: Vec<bool> = self.iter().map(stays).collect();
         let (mut cells, mut views) = (stays.iter(), stays.iter());
         self.cells.retain(|_| cells.next() == Some(&true));
-        self.views.retain(|_| views.next() == Some(&true));
+        self.entries.retain(|_| views.next() == Some(&true));
         if self.cells.len() != before {
-            self.views.shrink_to(2 * self.views.len());
+            self.entries.shrink_to(2 * self.entries.len());
             self.changes += 1;
             self.changed.clear();
         }
@@ -274,7 +274,7 @@ impl Views {
     /// Marks a cell as not for sale until a newer price arrives.
     pub(crate) fn close(&mut self, cell: Cell) {
         if let Ok(at) = self.position(cell) {
-            self.views[at].quote.asks = HopPrices::NEVER;
+            self.entries[at].quote.asks = HopPrices::NEVER;
             self.change(at);
         }
     }
@@ -283,10 +283,10 @@ impl Views {
     pub(crate) fn on_quote(&mut self, cell: Cell, quote: Quote) {
         let quote = clamped(quote);
         if let Ok(at) = self.position(cell)
-            && quote.version > self.views[at].quote.version
+            && quote.version > self.entries[at].quote.version
             && quote.version <= VERSION_MAX
         {
-            let asks = std::mem::replace(&mut self.views[at].quote, quote).asks;
+            let asks = std::mem::replace(&mut self.entries[at].quote, quote).asks;
             if asks != quote.asks {
                 self.change(at);
             }
@@ -299,7 +299,7 @@ impl Views {
         costs: &'a [(Cell, Money)],
     ) -> impl Iterator<Item = (Cell, Money, &'a View)> {
         let known = self.indices_along(costs);
-        known.map(|(at, cost)| (self.cells[at].cell, cost, &self.views[at]))
+        known.map(|(at, cost)| (self.cells[at].cell, cost, &self.entries[at]))
     }
 
     /// Like [`Self::along`], with only the asks of each cell.
@@ -325,7 +325,7 @@ impl Views {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Cell, &View)> {
-        self.cells.iter().map(|asks| asks.cell).zip(&self.views)
+        self.cells.iter().map(|asks| asks.cell).zip(&self.entries)
     }
 }
 

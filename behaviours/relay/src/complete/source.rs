@@ -100,7 +100,8 @@ impl Complete {
         let mut fit = 0;
         for (count, payload) in (ahead..).zip(frames) {
             let len = payload.len() + BODY_BYTES;
-            let full = count >= ctx.config.complete.window_frames || bytes + len > bytes_max;
+            let full =
+                count >= ctx.config.complete.frames_max(bytes + len) || bytes + len > bytes_max;
             if (full && count > 0) || len > allowance {
                 break;
             }
@@ -157,7 +158,8 @@ impl Complete {
         }
         self.evict_stable(ctx);
         let outstanding = self.ring.outstanding(self.stable);
-        let open = outstanding <= ctx.config.complete.window_frames * 3 / 4
+        let frames_max = ctx.config.complete.frames_max(self.window.bytes * 4 / 3);
+        let open = outstanding <= frames_max * 3 / 4
             && (outstanding == 0 || shared_space(&self.ring, ctx) >= FRAME_MAX)
             && self.window.bytes <= ctx.config.complete.window_bytes * 3 / 4
             && self.window.opening.allowance(ctx.now) >= FRAME_MAX;

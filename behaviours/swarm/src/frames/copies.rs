@@ -31,7 +31,7 @@ use super::{
 use crate::{counters::add, opens::Opens};
 
 /// Time for which copies flow after the last request. The plane reports stalls at least every 30 s.
-const LEASE: Duration = Duration::from_mins(2);
+const LEASE: Duration = Duration::from_secs(120);
 /// Maximum bytes that wait for a blocked spare, plus one batch. Overflow: frames are not copied.
 const QUEUED_MAX: usize = 16 << 10;
 

@@ -276,13 +276,14 @@ impl Connection {
 
     async fn read<R: AsyncRead + Unpin>(&self, mut reader: Reader<R>) {
         loop {
-            let frame = match reader.buffered().transpose() {
-                Some(frame) => frame.map_err(ReadError::Refused),
-                None => tokio::select! {
+            let frame = if let Some(frame) = reader.buffered().transpose() {
+                frame.map_err(ReadError::Refused)
+            } else {
+                tokio::select! {
                     biased;
                     () = self.closed.notified() => return,
                     frame = reader.next() => frame,
-                },
+                }
             };
             let handled = match frame {
                 Ok(frame) => FromNode::read(&frame).and_then(|frame| self.handle_frame(frame)),

@@ -33,7 +33,7 @@ const CALLS_MAX: usize = 2;
 /// source waits. Overflow: the oldest count as confirmed.
 const UNCONFIRMED_BYTES_MAX: usize = 16 << 20;
 
-/// Unconfirmed frames, with the same overflow policy. A source waits at 2,048.
+/// Unconfirmed frames, with the same overflow policy. A source waits at 2,048 or sooner.
 const UNCONFIRMED_FRAMES_MAX: usize = 16_384;
 
 /// Pause before a flush in mid-stream, which limits their rate.
