@@ -22,6 +22,8 @@ pub use self::entry::{EntryStatus, MemberEntry};
 
 /// Maximum number of members, reached only during a split: four times the minimum size.
 pub const SLOTS_MAX: usize = 64;
+// The bitmap of a `SlotMap` has one bit per slot.
+const _: () = assert!(SLOTS_MAX <= 64);
 
 /// Ranked deputies of a cluster of level 1.
 pub const DEPUTIES: usize = 3;

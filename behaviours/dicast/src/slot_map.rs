@@ -1,10 +1,5 @@
 //! Sets and maps of slot numbers, which are below 64 and therefore fit a bitmap.
 
-use crate::cluster::SLOTS_MAX;
-
-// A bitmap has one bit per slot.
-const _: () = assert!(SLOTS_MAX <= 64);
-
 /// Unused entries that a map keeps after removals. Every node stores a roster, and a split or a
 /// wave of relocations would leave half of it empty.
 const SPARE_MAX: usize = 2;

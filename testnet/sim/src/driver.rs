@@ -38,7 +38,7 @@ pub use self::{
     stall::{STALLED_MAX, Wake},
 };
 use self::{
-    ahead::{Lender, Window},
+    ahead::{AheadWindow, Lender},
     packets::PacketSlab,
     stall::Stalls,
     state::{NodeState, Scheduled},
@@ -63,7 +63,7 @@ pub struct Driver<H: Host> {
     options: DriverOptions,
     now: Time,
     queue: Queue<Scheduled>,
-    window: Window,
+    window: AheadWindow,
     threads: Threads,
     /// Present if hosts can run ahead on other threads.
     lender: Option<Lender<H>>,
@@ -99,7 +99,7 @@ impl<H: Host> Driver<H> {
             options,
             now: Time::ZERO,
             queue: Queue::new(),
-            window: Window::default(),
+            window: AheadWindow::default(),
             threads: Threads::ONE,
             lender: None,
             network,

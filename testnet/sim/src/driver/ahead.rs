@@ -24,7 +24,7 @@ use opus_core::{Input, Time};
 
 use super::{
     Driver, Host,
-    batch::{Batch, Job, Rest, map_event},
+    batch::{Batch, HostJob, Rest, map_event},
     id_of,
     state::Scheduled,
 };
@@ -62,7 +62,7 @@ pub(super) struct Lender<H: Host> {
 
 /// Events that have left the queue and are not yet dispatched. Empty between calls of the driver.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct AheadWindow {
     /// Events from the queue in order, each with whether its host is lent.
     taken: VecDeque<(Time, Scheduled, bool)>,
     /// Events that were scheduled for a time that the queue has passed, mostly short timers. The
@@ -208,7 +208,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Lends the host of an event, if the event is a timeout or a message that can run ahead.
-    fn job(&mut self, at: Time, what: Scheduled) -> Option<Job<H>> {
+    fn job(&mut self, at: Time, what: Scheduled) -> Option<HostJob<H>> {
         if let Scheduled::Timeout { node } = what {
             let node = node.get();
             return self.can_lend(node).then(|| self.lend(node, at, None));
@@ -240,10 +240,10 @@ impl<H: Host> Driver<H> {
         node: usize,
         at: Time,
         input: Option<Input<H::Command, H::Message>>,
-    ) -> Job<H> {
+    ) -> HostJob<H> {
         let state = &mut self.nodes[node];
         state.lent = true;
-        Job {
+        HostJob {
             node,
             host: state.host.take().expect("checked by `can_lend`"),
             now: state.clock.read(at),
@@ -326,7 +326,7 @@ impl<H: Host> Driver<H> {
 
 impl<H: Host> Lender<H> {
     /// Adds a job that has `ahead` events before it.
-    fn push(&mut self, job: Job<H>, ahead: usize) {
+    fn push(&mut self, job: HostJob<H>, ahead: usize) {
         self.filling.jobs.push(job);
         if self.filling.jobs.len() >= (ahead / BATCHES).clamp(BATCH_JOBS.0, BATCH_JOBS.1) {
             let empty = self.spare.pop();
@@ -359,7 +359,7 @@ impl<H: Host> fmt::Debug for Lender<H> {
     }
 }
 
-impl Window {
+impl AheadWindow {
     fn first_at(&self) -> Option<Time> {
         let taken = self.taken.front().map(|&(at, ..)| at);
         let inserted = self.inserted.first_key_value().map(|(&(at, _), _)| at);

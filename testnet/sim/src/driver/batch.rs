@@ -8,7 +8,7 @@ use super::{EventFilter, Host, drain::Fired, index_among};
 use crate::prefetch::prefetch;
 
 /// One input for one host.
-pub(super) struct Job<H: Host> {
+pub(super) struct HostJob<H: Host> {
     pub(super) node: usize,
     pub(super) host: Box<H>,
     /// The node's local time at the input.
@@ -50,7 +50,7 @@ pub(super) type Recorded<H> = (
 pub(super) struct Batch<H: Host> {
     /// Number of nodes in the network.
     nodes: usize,
-    pub(super) jobs: Vec<Job<H>>,
+    pub(super) jobs: Vec<HostJob<H>>,
     pub(super) replies: VecDeque<Reply<H>>,
     pub(super) outputs: VecDeque<Recorded<H>>,
     pub(super) bytes: Vec<u8>,
@@ -91,7 +91,7 @@ impl<H: Host> Batch<H> {
         self.jobs = jobs;
     }
 
-    fn run_job(&mut self, job: Job<H>) -> Reply<H> {
+    fn run_job(&mut self, job: HostJob<H>) -> Reply<H> {
         let (mut host, before) = (job.host, self.outputs.len());
         let mut fired = None;
         let mutated = if let Some(input) = job.input {
