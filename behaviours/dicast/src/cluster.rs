@@ -19,11 +19,7 @@ use crate::slot_map::{SetBits, SlotMap};
 mod entry;
 
 pub use self::entry::{EntryStatus, MemberEntry};
-
-/// Maximum number of members, reached only during a split: four times the minimum size.
-pub const SLOTS_MAX: usize = 64;
-// The bitmap of a `SlotMap` has one bit per slot.
-const _: () = assert!(SLOTS_MAX <= 64);
+pub use crate::slot_map::SLOTS_MAX;
 
 /// Ranked deputies of a cluster of level 1.
 pub const DEPUTIES: usize = 3;

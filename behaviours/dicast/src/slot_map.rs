@@ -1,5 +1,11 @@
 //! Sets and maps of slot numbers, which are below 64 and therefore fit a bitmap.
 
+/// Maximum number of members, reached only during a split: four times the minimum size.
+pub const SLOTS_MAX: usize = 64;
+
+// A bitmap has one bit per slot.
+const _: () = assert!(SLOTS_MAX <= 64);
+
 /// Unused entries that a map keeps after removals. Every node stores a roster, and a split or a
 /// wave of relocations would leave half of it empty.
 const SPARE_MAX: usize = 2;
