@@ -159,7 +159,7 @@ impl PeerVerifier {
         SignatureScheme::ED25519,
     ];
 
-    /// Checks the certificate's own signature, and that of the identity over its key.
+    /// Checks the certificate's own signature, and the identity's signature over its key.
     fn chain(first: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
         if !others.is_empty() {
             return Err(Error::General("more than one certificate".into()));

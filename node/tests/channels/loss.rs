@@ -102,7 +102,7 @@ struct Pair {
     sent: u64,
 }
 
-/// What became of the frames of one [`Pair::send`].
+/// Frame counts of one [`Pair::send`].
 #[derive(Clone, Copy, Debug)]
 struct Fate {
     late: u64,
@@ -255,7 +255,7 @@ async fn parallel_streams_cut_late_frames_to_a_quarter() {
 async fn copies_cut_late_frames_to_a_quarter() {
     let mut link = on_loopback(Over::Tcp);
     for rate in RATES {
-        // Either end may be the one that can dial.
+        // Copies must work whichever end has dialled.
         link.source_dials = !link.source_dials;
         assert!(compare(link, rate, &tcp_wire).await <= 0.25);
     }

@@ -257,7 +257,7 @@ impl Complete {
             .saturating_sub(self.last_digest.acked);
         let config = &ctx.config.complete;
         // Each digest costs a packet on every link up to the source. A relay passes on small steps,
-        // because its delay would add to that of every other level.
+        // because the delays of all levels would add up.
         let eighth = config.window_frames as u64 / 8;
         let small = config.digest_frames.min(eighth);
         let (received_step, acked_step) = if self.upstreams.iter().any(|up| up.is_limited) {

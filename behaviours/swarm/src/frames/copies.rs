@@ -35,7 +35,7 @@ const LEASE: Duration = Duration::from_secs(120);
 /// Maximum bytes that wait for a blocked spare, plus one batch. Overflow: frames are not copied.
 const QUEUED_MAX: usize = 16 << 10;
 
-/// Copies on their way from the handler of the active connection to that of the spare.
+/// Copies that the active connection has queued for the spare.
 #[derive(Debug)]
 pub struct CopyQueue {
     frames: Mutex<BytesMut>,
@@ -59,11 +59,11 @@ pub(super) struct Copies {
     request: Request,
     /// On a spare: the peer's copies, and the end of their lease.
     receiving: Option<(Stream, Reader, Delay)>,
-    /// On a spare: this node's copies, and those that are partly written.
+    /// On a spare: the substream, queue and write buffer of this node's copies.
     sending: Option<(Stream, Arc<CopyQueue>, BytesMut)>,
     /// On the active connection: the queue of the spare, for as long as the peer reads it.
     pub(super) queue: Weak<CopyQueue>,
-    /// Rate limit for this end's requests: half of what the peer accepts.
+    /// Rate limit for this end's requests: half of the peer's limit.
     requests: Opens,
     /// Rate limit for the peer's requests.
     pub(super) opens: Opens,
