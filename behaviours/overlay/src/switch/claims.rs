@@ -57,6 +57,7 @@ impl Switches {
     ) -> bool {
         let (now, from, serial) = (cx.local.now, contact.id, offer.serial);
         cx.tree.make_way(now, from, offer);
+        cx.tree.drop_for(cx.local, &contact, offer);
         let child = Child::new(now, contact, epoch, offer);
         let needs_claim = !((offer.leaf || offer.urgent) && offer.kind == OfferKind::Orphan);
         let Some(parent) = cx.tree.parent_id().filter(|_| needs_claim) else {

@@ -3,17 +3,19 @@
 //! **Eviction.** A member with more children than its capacity evicts the children that can feed
 //! the fewest others. An evicted child searches like an orphan, but keeps its parent until another
 //! has accepted it, so it misses no frame. Children that find no parent stay, up to
-//! [`Capacity::keep`].
+//! [`Capacity::keep`]. The only exception follows below.
 //!
 //! **Displacement.** Members without capacity could fill all slots and lock out useful relays. A
 //! full parent therefore accepts an orphan with much more capacity than one of its children. It
 //! evicts that child, which then finds a slot below the orphan. Each displacement moves capacity
-//! towards the root, so the process terminates.
+//! towards the root, so the process terminates. A new member overstates its capacity until it has
+//! learnt the rate, so weak members can fill the extra slot too. The parent then drops an evicted
+//! child at once, and refers it to the orphan.
 //!
 //! **Free slots.** Children report whether their branch has a free slot. A refusal names those
 //! branches first, so that a search finds even the last slot of a tree.
 
-use opus_core::NodeId;
+use opus_core::{Contact, NodeId};
 
 use super::{Child, TreeState, admission};
 use crate::{
@@ -129,7 +131,8 @@ impl TreeState {
             .children
             .values()
             .any(|child| child.slots.free_in_branch);
-        let has_slot = children <= cap || (is_stuck && children <= self.limits.cap_max.into());
+        let has_extra = children <= self.limits.cap_max.into() || self.droppable(offer).is_some();
+        let has_slot = children <= cap || (is_stuck && has_extra);
         let offered = offer.cap.unwrap_or(self.limits.cap_max);
         let is_weaker = |child: &Child| {
             !child.evicted
@@ -141,6 +144,26 @@ impl TreeState {
             && has_slot
             && children >= cap
             && self.live_children().any(|(_, child)| is_weaker(child))
+    }
+
+    /// Drops an evicted child if the extra slot is taken and `orphan` needs it.
+    pub(crate) fn drop_for(&mut self, local: &mut Local, orphan: &Contact, offer: &ParentOffer) {
+        let is_needed = self.children.len() > self.limits.cap_max.into()
+            && !self.children.contains_key(&orphan.id)
+            && !self.has_slot_for(offer, false);
+        if is_needed && let Some(id) = self.droppable(offer) {
+            self.children.remove(&id);
+            self.send_leave(local, id, LeaveReason::NoEdge, Some(orphan.clone()));
+        }
+    }
+
+    /// The evicted child with the smallest branch, if `offer` justifies dropping it. Its sender
+    /// must lack a parent and need no claim, which could fail. Shaped trees invite instead.
+    fn droppable(&self, offer: &ParentOffer) -> Option<NodeId> {
+        let is_certain = offer.leaf || self.parent.is_none();
+        let evicted = self.live_children().filter(|(_, child)| child.evicted);
+        let (id, _) = evicted.min_by_key(|(_, child)| child.sums.covered)?;
+        (is_certain && !offer.moving && !self.is_shaped()).then_some(id)
     }
 
     /// The children beyond the capacity, the most dispensable first.

@@ -140,7 +140,7 @@ impl TreeState {
         }
     }
 
-    fn has_slot_for(&self, offer: &ParentOffer, is_promised: bool) -> bool {
+    pub(super) fn has_slot_for(&self, offer: &ParentOffer, is_promised: bool) -> bool {
         let kind = offer.kind;
         if offer.lends && kind == OfferKind::Orphan {
             return self.has_slot_for_helper();

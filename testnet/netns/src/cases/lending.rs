@@ -43,13 +43,13 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     bed.ready().await?;
     let begun = Instant::now();
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
-    // If weak sinks fill all slots first, the source takes extra children (docs/overlay.md).
+    // If weak sinks join first, they move below the strong ones afterwards (docs/overlay.md).
     let at_first = children("p1").await?;
     bed.note(format!("the source starts with {at_first} children"));
-    while children("p1").await? > SOURCE_CHILDREN_MAX {
+    while let Some(host) = overloaded().await? {
         ensure!(
             begun.elapsed() < bed.scaled(limit),
-            "the source keeps more children than it can feed"
+            "{host} keeps more children than it can feed"
         );
         sleep(POLL_INTERVAL).await;
     }
@@ -57,6 +57,17 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     stream.send(12).await?;
     ensure_received(bed, &stream, 0.99).await?;
     Ok(took)
+}
+
+/// A node of `weak_relays` that has more children than it can feed.
+async fn overloaded() -> anyhow::Result<Option<String>> {
+    for host in hosts(1..=17) {
+        let children_max = if host == "p1" { SOURCE_CHILDREN_MAX } else { 0 };
+        if children(&host).await? > children_max {
+            return Ok(Some(host));
+        }
+    }
+    Ok(None)
 }
 
 /// A released source plans paths, and released sinks look for parents. Returns the time until all

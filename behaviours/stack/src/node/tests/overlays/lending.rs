@@ -178,6 +178,35 @@ fn weak_relays_feed_no_child_from_the_first_frame() {
     }
 }
 
+/// A new member overstates its capacity, so a weak one can take the root's extra slot.
+#[test]
+fn strong_members_displace_weak_ones_at_a_full_root() {
+    for seed in 1..=6 {
+        let mut limited = LimitedWorld::new(21, seed, |at| match at {
+            0 => limit(7 * RATE),
+            1..=16 => limit(RATE / 10),
+            _ => Lending::default(),
+        });
+        limited.world.start_source();
+        limited.idle(2);
+        for at in 1..21 {
+            limited.world.attach(at, Role::Sink);
+            limited.world.net.run_for(Duration::from_millis(100));
+            assert!(limited.children(0) <= 13, "12 slots and an extra one");
+            if at % 10 == 0 {
+                limited.report();
+            }
+        }
+        limited.idle(5);
+        let parents = limited.parents();
+        assert_eq!(parents.iter().flatten().count(), 20, "seed {seed}");
+        let peaks = limited.stream(3);
+        assert!(peaks[&0] <= 7 * RATE, "seed {seed}: {parents:?}");
+        assert!((1..=16).all(|at| peaks[&at] <= RATE / 10), "{peaks:?}");
+        limited.assert_all_delivered(20);
+    }
+}
+
 #[test]
 fn source_sends_one_copy_and_relays_keep_a_reserve() {
     let mut limited = LimitedWorld::new(21, 9, |at| match at {
