@@ -101,6 +101,12 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     cbor4ii::serde::to_vec(Vec::new(), value).expect("encoding into memory cannot fail")
 }
 
+/// Like [`encode`], but appends to `out`.
+pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) {
+    let encoded = cbor4ii::serde::to_vec(std::mem::take(out), value);
+    *out = encoded.expect("encoding into memory cannot fail");
+}
+
 /// Decodes exactly one value within `limits`. Errors: [`Malformed`]; nothing is kept.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limits: Limits) -> Result<T, Malformed> {
     scan(bytes, limits)?;

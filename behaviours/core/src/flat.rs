@@ -78,6 +78,18 @@ impl<K, V> FlatMap<K, V> {
         self.shrink();
     }
 
+    /// Removes and returns the entry with the smallest key.
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
+        let first = (!self.items.is_empty()).then(|| self.items.remove(0));
+        self.shrink();
+        first
+    }
+
+    /// Starts loading the entries; see [`crate::cache`].
+    pub fn prefetch(&self) {
+        crate::cache::prefetch(self.items.as_slice());
+    }
+
     /// Removes all entries.
     pub fn clear(&mut self) {
         self.items = Vec::new();
@@ -156,6 +168,15 @@ impl<K: Ord, V> FlatMap<K, V> {
     }
 }
 
+impl<K, V> IntoIterator for FlatMap<K, V> {
+    type Item = (K, V);
+    type IntoIter = std::vec::IntoIter<(K, V)>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.items.into_iter()
+    }
+}
+
 impl<'a, K, V> IntoIterator for &'a FlatMap<K, V> {
     type Item = (&'a K, &'a V);
     type IntoIter = Iter<'a, K, V>;
@@ -190,6 +211,7 @@ mod tests {
             }
             flat.retain(|key, _| key % 2 == 0);
             tree.retain(|key, _| key % 2 == 0);
+            prop_assert_eq!(flat.pop_first(), tree.pop_first());
             prop_assert!(flat.iter().eq(tree.iter()));
         }
     }

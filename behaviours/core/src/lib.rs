@@ -1,5 +1,6 @@
 //! Building blocks of all Opus protocols: the [`Machine`] trait, time, identities, timers, a
-//! bounded CBOR codec, bounded collections, token buckets, seeds, and units of sizes and rates.
+//! bounded CBOR codec, bounded collections, token buckets, seeds, cache hints, and units of sizes
+//! and rates.
 //!
 //! A protocol is a sans-I/O state machine. It takes inputs and the current time, and returns
 //! outputs and its next deadline. The same code therefore runs in the simulator, the lab and the
@@ -16,13 +17,16 @@
 
 pub mod bounded;
 pub mod bucket;
+pub mod cache;
 mod cluster;
 pub mod codec;
 pub mod contact;
 pub mod datagram;
 pub mod flat;
+mod hybrid;
 pub mod id;
 pub mod machine;
+mod output_queue;
 pub mod pack;
 pub mod seed;
 #[cfg(any(test, feature = "testing"))]
@@ -38,8 +42,10 @@ pub use crate::{
     codec::{Limits, Malformed, Wire},
     contact::{Contact, Hint},
     flat::FlatMap,
+    hybrid::HybridMap,
     id::{NodeId, OverlayId},
     machine::{Input, Lane, Machine, Offence, Output},
+    output_queue::OutputQueue,
     seed::{Draws, Rng, Seed},
     time::{Deadline, Time},
     timers::Timers,

@@ -58,7 +58,8 @@ pub struct Draws {
 }
 
 impl Draws {
-    fn draw<T>(&mut self, draw: impl FnOnce(&mut Rng) -> T) -> T {
+    /// Passes the full generator to `draw`, so that several numbers cost only one rebuild.
+    pub fn draw<T>(&mut self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         let mut rng = Rng::from_seed(self.seed);
         rng.set_stream(self.stream);
         rng.set_word_pos(self.words.into());

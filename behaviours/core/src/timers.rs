@@ -87,6 +87,17 @@ impl<K: Ord + Copy + Debug> Timers<K> {
         }
     }
 
+    /// The timer with the earliest deadline.
+    pub fn first(&self) -> Option<K> {
+        self.first.map(|(_, key)| key)
+    }
+
+    /// Starts loading the table; see [`crate::cache`].
+    pub fn prefetch(&self) {
+        self.at.prefetch();
+        self.queue.prefetch();
+    }
+
     /// The earliest deadline. `name` maps its key to the reason.
     pub fn next(&self, name: impl Fn(K) -> &'static str) -> Option<Deadline> {
         self.first.map(|(at, key)| Deadline {

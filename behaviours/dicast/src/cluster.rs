@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use opus_core::{ClusterRef, LEVELS_MAX};
+use opus_core::{ClusterRef, LEVELS_MAX, cache::prefetch};
 use opus_core::{
     Contact, Malformed, NodeId,
     pack::{Few, Pack, Reader, Writer},
@@ -155,6 +155,10 @@ impl Roster {
     pub fn size(&self) -> u32 {
         let add = |sum: u32, (_, entry): (u8, &MemberEntry)| sum.saturating_add(entry.size);
         self.iter().fold(0, add)
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch(self.entries.values());
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time};
+use opus_core::{ClusterRef, LEVELS_MAX, NodeId, Time, cache::prefetch};
 
 use crate::{
     aggregate::{Departure, Grants, KeyId, KeySpec, Occupant, Record, Slots, SnapshotLog, Term},
@@ -374,6 +374,12 @@ impl Collector {
         record.missing =
             departed.fold(record.missing, |sum, (nodes, _)| sum.saturating_add(*nodes));
         Some(record)
+    }
+
+    /// Starts loading the state that a report for `slot` needs.
+    pub(crate) fn prefetch_slot(&self, slot: u8) {
+        self.slots.prefetch_slot(slot);
+        self.occupants.get(slot).inspect(|it| prefetch(*it));
     }
 }
 

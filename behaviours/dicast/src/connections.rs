@@ -3,12 +3,9 @@
 //! A member keeps the connection to its agent open. Other connections are opened on demand and
 //! released a few seconds after their last message.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{Bucket, FlatMap, NodeId, Time};
+use opus_core::{Bucket, FlatMap, HybridMap, NodeId, OutputQueue, Time, cache::prefetch};
 
 use crate::wire::Message;
 
@@ -34,13 +31,13 @@ pub(crate) enum LinkAction {
 #[derive(Clone, Debug)]
 pub(crate) struct Connections {
     /// Connected peers and their rate limits.
-    connected: FlatMap<NodeId, Bucket>,
+    connected: HybridMap<NodeId, Bucket>,
     /// Rate and burst of each peer's token bucket.
     allowed: (u32, u32),
     wanted: FlatMap<NodeId, WantedConnection>,
     /// The few permanent connections: to this node's agents, and to the parent used for audits.
     kept: Vec<NodeId>,
-    actions: VecDeque<LinkAction>,
+    actions: OutputQueue<LinkAction>,
 }
 
 #[derive(Clone, Debug)]
@@ -55,11 +52,11 @@ impl Connections {
     /// per peer.
     pub(crate) fn new(allowed: (u32, u32)) -> Self {
         Self {
-            connected: FlatMap::new(),
+            connected: HybridMap::default(),
             allowed,
             wanted: FlatMap::new(),
             kept: Vec::new(),
-            actions: VecDeque::new(),
+            actions: OutputQueue::new(),
         }
     }
 
@@ -142,7 +139,7 @@ impl Connections {
 
     /// Iterates over all connected peers, including peers of other protocols.
     pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
-        self.connected.keys().copied()
+        self.connected.iter().map(|(peer, _)| *peer)
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
@@ -150,11 +147,7 @@ impl Connections {
     }
 
     pub(crate) fn poll(&mut self) -> Option<LinkAction> {
-        let action = self.actions.pop_front();
-        if action.is_none() {
-            self.actions = VecDeque::new();
-        }
-        action
+        self.actions.pop_front()
     }
 
     fn want(&mut self, now: Time, peer: NodeId) -> bool {
@@ -171,5 +164,11 @@ impl Connections {
         self.wanted.insert(peer, request);
         self.actions.push_back(LinkAction::Dial(peer));
         true
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.connected.prefetch();
+        self.wanted.prefetch();
+        prefetch(self.kept.as_slice());
     }
 }

@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use opus_core::{
-    ClusterRef, Contact, Draws, FlatMap, Lane, NodeId, Offence, Output, Rng, Time, Timers,
+    ClusterRef, Contact, Draws, FlatMap, Lane, NodeId, Offence, Output, OutputQueue, Rng, Time,
+    Timers,
 };
 use opus_model::OptionalPosition;
 use rand::RngExt;
@@ -36,7 +37,7 @@ pub(crate) struct Ctx {
     pub(crate) rng: Draws,
     pub(crate) timers: Timers<Timer>,
     /// The outputs of one input; the driver drains them before the next.
-    outputs: VecDeque<Output<Box<Message>, Event>>,
+    outputs: OutputQueue<Output<Box<Message>, Event>>,
     /// Messages to this node itself: an agent is an ordinary member of its level-1 cluster.
     loopback: VecDeque<Message>,
     pub(crate) links: Connections,
@@ -97,7 +98,7 @@ impl Ctx {
         Self {
             rng: rng.into(),
             timers: Timers::new(TIMERS_MAX),
-            outputs: VecDeque::new(),
+            outputs: OutputQueue::new(),
             loopback: VecDeque::new(),
             links: Connections::new((config.messages_per_s, config.messages_burst)),
             unresponsive: FlatMap::new(),
@@ -132,12 +133,7 @@ impl Ctx {
 
     /// Takes the next output.
     pub(crate) fn poll_output(&mut self) -> Option<Output<Box<Message>, Event>> {
-        let output = self.outputs.pop_front();
-        if output.is_none() {
-            // Most nodes send one or two messages per second, so release the capacity of a burst.
-            self.outputs = VecDeque::new();
-        }
-        output
+        self.outputs.pop_front()
     }
 
     /// Takes the next message that this node sent to itself.

@@ -166,6 +166,10 @@ impl Keys {
             }
         });
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.table.prefetch();
+    }
 }
 
 #[cfg(test)]

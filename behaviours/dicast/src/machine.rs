@@ -26,6 +26,7 @@ use crate::{
 
 mod dispatch;
 mod lifecycle;
+mod prefetch;
 mod replies;
 
 /// One node's part of the hierarchy. The crate documentation describes the protocol, and
@@ -89,6 +90,15 @@ impl Dicast {
     /// is not known yet or no node there has a value.
     pub fn view(&self, now: Time, key: KeyId, scope: Scope) -> Option<AggregateAnswer> {
         query::answer(&self.ctx, now, key, scope)
+    }
+
+    /// Starts loading the state that [`Self::view`] reads for an ancestor or the root. This is
+    /// depth 1 of [`opus_core::cache`].
+    pub fn prefetch_view(&self) {
+        self.ctx.keys.prefetch();
+        if let Some(leaf) = &self.ctx.tree.leaf {
+            leaf.uplink.inbox.prefetch();
+        }
     }
 
     /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].

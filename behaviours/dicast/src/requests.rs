@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use opus_core::{Contact, LEVELS_MAX, NodeId, Time};
+use opus_core::{Contact, FlatMap, LEVELS_MAX, NodeId, Time};
 use opus_model::OptionalPosition;
 
 use crate::{
@@ -27,7 +27,7 @@ const TRIES: u8 = 2;
 pub(crate) struct Requests {
     pings: BTreeMap<u64, PendingPing>,
     indirect_pings: BTreeMap<u64, PendingIndirectPing>,
-    measurements: BTreeMap<u64, Measurement>,
+    measurements: FlatMap<u64, Measurement>,
     /// The last number assigned. Numbers increase, so the smallest key is the oldest request.
     number: u64,
 }
@@ -115,7 +115,6 @@ impl Requests {
     pub(crate) fn release_memory(&mut self) {
         release_if_empty(&mut self.pings);
         release_if_empty(&mut self.indirect_pings);
-        release_if_empty(&mut self.measurements);
     }
 
     #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{BoundedQueue, ClusterRef, Contact, NodeId, Time};
+use opus_core::{BoundedQueue, ClusterRef, Contact, FlatMap, NodeId, Time};
 
 use self::{
     membership::{AgentSuspicion, Membership},
@@ -33,7 +33,7 @@ pub(crate) struct TreePosition {
     /// Agent roles, by level. Boxed, because a map allocates space for eleven values at once.
     pub(crate) roles: BTreeMap<u8, Box<AgentRole>>,
     /// Join searches, by the level of the wanted cluster.
-    pub(crate) searches: BTreeMap<u8, JoinSearch>,
+    pub(crate) searches: FlatMap<u8, JoinSearch>,
     /// Unconfirmed role transfers, by level.
     pub(crate) transfers: BTreeMap<u8, PendingTransfer>,
     /// Successors of the clusters that this node renamed, took over or gave up.
@@ -69,7 +69,7 @@ impl TreePosition {
         Self {
             leaf: None,
             roles: BTreeMap::new(),
-            searches: BTreeMap::new(),
+            searches: FlatMap::new(),
             transfers: BTreeMap::new(),
             forwardings: BoundedQueue::new(FORWARDINGS_MAX),
             evicted_by: None,
@@ -90,7 +90,6 @@ impl TreePosition {
 
     /// Frees empty maps and expired forwarding entries.
     pub(crate) fn release_memory(&mut self, now: Time) {
-        release_if_empty(&mut self.searches);
         release_if_empty(&mut self.transfers);
         release_if_empty(&mut self.roles);
         if self.forwardings.front().is_some_and(|it| it.until <= now) {

@@ -80,15 +80,12 @@ impl Coordinate {
     /// have length one, and is otherwise unused.
     #[must_use]
     pub fn fitted(&self, samples: &[(Self, f64)], direction: [f32; DIMENSIONS]) -> Self {
-        let is_valid = |(_, rtt_ms): &&(Self, f64)| rtt_ms.is_finite() && *rtt_ms > 0.0;
-        let all: Vec<(Self, f64)> = samples.iter().filter(is_valid).copied().collect();
-        let others = all.iter().filter(|(_, rtt_ms)| *rtt_ms >= NEAR_MS);
-        let others: Vec<(Self, f64)> = others.copied().collect();
-        let all = if others.len() >= UNKNOWNS {
-            others
-        } else {
-            all
-        };
+        let mut all = samples.to_vec();
+        all.retain(|(_, rtt_ms)| rtt_ms.is_finite() && *rtt_ms > 0.0);
+        let is_apart = |(_, rtt_ms): &(Self, f64)| *rtt_ms >= NEAR_MS;
+        if all.iter().filter(|it| is_apart(it)).count() >= UNKNOWNS {
+            all.retain(is_apart);
+        }
         // Prefer peers that have a position of their own.
         let rank = |(peer, rtt_ms): &(Self, f64)| (peer.error() >= ERROR_MAX, *rtt_ms);
         let nearer = |one: &&(Self, f64), other: &&(Self, f64)| {

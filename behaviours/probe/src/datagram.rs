@@ -25,6 +25,8 @@ const FAILURES_MAX: u8 = 4;
 pub(crate) struct DatagramSenders {
     /// At most `DatagramConfig::senders_max`. Overflow: the least recently seen is dropped.
     by_peer: FlatMap<NodeId, DatagramSender>,
+    /// No sender is idle before this time, so most sweeps need not read the table.
+    sweep_at: Time,
     /// Rate limit for replies to all senders together.
     replies: Bucket,
     /// Rate limit for coordinate updates from all senders together.
@@ -42,6 +44,7 @@ impl DatagramSenders {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             by_peer: FlatMap::new(),
+            sweep_at: Time::ZERO,
             replies: Bucket::new(config.datagram.replies_per_s, config.datagram.replies_burst),
             steps: Bucket::new(STEPS.0, STEPS.1),
         }
@@ -79,8 +82,17 @@ impl DatagramSenders {
 
     /// Drops idle senders.
     pub(crate) fn sweep(&mut self, now: Time) {
+        if now < self.sweep_at {
+            return;
+        }
         self.by_peer
             .retain(|_, known| now.since(known.seen_at) < SENDER_IDLE);
+        let oldest = self.by_peer.values().map(|known| known.seen_at).min();
+        self.sweep_at = oldest.unwrap_or(now) + SENDER_IDLE;
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.by_peer.prefetch();
     }
 }
 

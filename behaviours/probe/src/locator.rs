@@ -1,7 +1,7 @@
 //! This node's network coordinate, and when its movement is worth an event.
 
 use opus_core::{Draws, NodeId};
-use opus_model::coordinate::Coordinate;
+use opus_model::coordinate::{Coordinate, DIMENSIONS};
 use rand::RngExt;
 
 use self::anchors::Anchors;
@@ -32,7 +32,7 @@ impl Locator {
         peer: &Coordinate,
         rtt_us: u32,
     ) -> Option<Coordinate> {
-        let direction = std::array::from_fn(|_| rng.random_range(-1.0..1.0));
+        let direction = random_direction(rng);
         let sample_ms = f64::from(rtt_us) / 1e3;
         self.coordinate = self.coordinate.updated(peer, sample_ms, direction);
         self.take_movement(sample_ms)
@@ -48,7 +48,7 @@ impl Locator {
         rtt_us: u32,
     ) -> Option<Coordinate> {
         self.anchors.record(peer, coordinate, rtt_us);
-        let direction = std::array::from_fn(|_| rng.random_range(-1.0..1.0));
+        let direction = random_direction(rng);
         let samples = self.anchors.iter();
         let samples: Vec<(Coordinate, f64)> = samples
             .map(|(coordinate, rtt_us)| (*coordinate, f64::from(rtt_us) / 1e3))
@@ -74,6 +74,14 @@ impl Locator {
             self.coordinate
         })
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.anchors.prefetch();
+    }
+}
+
+fn random_direction(rng: &mut Draws) -> [f32; DIMENSIONS] {
+    rng.draw(|rng| std::array::from_fn(|_| rng.random_range(-1.0..1.0)))
 }
 
 /// Distance between two coordinates in milliseconds, including their heights.

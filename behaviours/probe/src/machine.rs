@@ -1,10 +1,10 @@
 //! The [`Probe`] machine, which dispatches inputs and timers to its parts.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use opus_core::{
-    Bucket, Deadline, Draws, FlatMap, Input, Lane, Machine, NodeId, Offence, Output, Rng, Time,
-    Timers,
+    Bucket, Deadline, Draws, FlatMap, Input, Lane, Machine, NodeId, Offence, Output, OutputQueue,
+    Rng, Time, Timers, cache::Upcoming,
 };
 use opus_model::coordinate::Coordinate;
 use rand::RngExt;
@@ -39,7 +39,7 @@ pub struct Probe {
     rng: Draws,
     timers: Timers<Timer>,
     /// Outputs of the current mutation; the driver drains them after each one.
-    outputs: VecDeque<Output<Message, Event>>,
+    outputs: OutputQueue<Output<Message, Event>>,
     locator: Locator,
     paths: PathTable,
     jobs: Jobs,
@@ -88,7 +88,7 @@ impl Probe {
         Self {
             rng: rng.into(),
             timers,
-            outputs: VecDeque::new(),
+            outputs: OutputQueue::new(),
             locator: Locator::default(),
             paths: PathTable::new(config.paths_max),
 
@@ -123,6 +123,22 @@ impl Probe {
         self.paths
             .iter()
             .filter_map(move |(peer, path)| Some((peer, stats(path)?)))
+    }
+
+    /// Starts loading the tables that an input will need. This is depth 1 of
+    /// [`opus_core::cache`].
+    pub fn prefetch_tables(&self, upcoming: &Upcoming<'_, Message>) {
+        match upcoming {
+            Upcoming::Message(Message::DatagramPing { .. }) => self.senders.prefetch(),
+            Upcoming::Message(_) => {
+                self.timers.prefetch();
+                self.jobs.prefetch();
+                self.paths.prefetch();
+                self.locator.prefetch();
+            }
+            Upcoming::Connection => self.connections.prefetch(),
+            Upcoming::Timeout | Upcoming::Command => {}
+        }
     }
 
     fn on_connected(&mut self, now: Time, peer: NodeId) {
@@ -433,11 +449,7 @@ impl Machine for Probe {
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
-        let output = self.outputs.pop_front();
-        if output.is_none() {
-            self.outputs = VecDeque::new();
-        }
-        output
+        self.outputs.pop_front()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Queued and running measurements, with their rate limit.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-use opus_core::{Bucket, NodeId, Time};
+use opus_core::{Bucket, FlatMap, NodeId, Time};
 
 use crate::{Config, Refusal};
 
@@ -46,7 +46,7 @@ pub(crate) struct Flight {
 #[derive(Clone, Debug)]
 pub(crate) struct Jobs {
     /// At most `MeasureConfig::jobs_max`. Overflow: the command is refused.
-    by_peer: BTreeMap<NodeId, Job>,
+    by_peer: FlatMap<NodeId, Job>,
     /// Peers of the queued measurements, oldest first.
     queue: VecDeque<NodeId>,
     budget: Bucket,
@@ -56,7 +56,7 @@ impl Jobs {
     /// Creates an empty set with a full token bucket.
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            by_peer: BTreeMap::new(),
+            by_peer: FlatMap::new(),
             queue: VecDeque::new(),
             budget: Bucket::new(config.measure.per_s, config.measure.burst),
         }
@@ -82,7 +82,7 @@ impl Jobs {
         }
         for &peer in targets {
             let queue = &mut self.queue;
-            let job = self.by_peer.entry(peer).or_insert_with(|| {
+            let job = self.by_peer.get_or_insert_with(peer, || {
                 queue.push_back(peer);
                 Job {
                     waiters: Vec::new(),
@@ -124,8 +124,8 @@ impl Jobs {
             "a queued measurement cannot finish"
         );
         if self.by_peer.is_empty() {
-            // Free the memory: the set is usually empty, and an emptied `BTreeMap` keeps a node.
-            (self.by_peer, self.queue) = (BTreeMap::new(), VecDeque::new());
+            // Free the queue's memory, because it is usually empty.
+            self.queue = VecDeque::new();
         }
         Some(job)
     }
@@ -134,5 +134,9 @@ impl Jobs {
     pub(crate) fn needs_connection(&self, peer: NodeId) -> bool {
         let job = self.by_peer.get(&peer);
         job.is_some_and(|job| matches!(job.phase, Phase::Dialling | Phase::Pinging(_)))
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.by_peer.prefetch();
     }
 }

@@ -1,6 +1,6 @@
 //! One measured path: a window of pings and its statistics.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{num::NonZeroU32, time::Duration};
 
 use opus_core::Time;
 use opus_model::coordinate::Coordinate;
@@ -25,9 +25,12 @@ pub(crate) enum Sample {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Path {
     /// At most [`WINDOW`] samples, oldest first. Overflow: the oldest is dropped.
-    window: VecDeque<Sample>,
-    smoothed_us: Option<u32>,
-    answered_at: Option<Time>,
+    window: Vec<Sample>,
+    /// `None` until the first counted reply. A round trip is at least 1 us.
+    smoothed_us: Option<NonZeroU32>,
+    /// Whether a ping was ever answered, and when. An `Option` would add 8 bytes to every path.
+    is_answered: bool,
+    answered_at: Time,
     /// When the peer was last found unreachable; cleared when it connects.
     pub(crate) unreachable_at: Option<Time>,
     /// Datagram pings are suspended until this time, because only a dial reached the peer.
@@ -42,29 +45,28 @@ impl Path {
     /// Records the outcome of one ping.
     pub(crate) fn record(&mut self, now: Time, sample: Sample) {
         if self.window.len() >= WINDOW {
-            self.window.pop_front();
+            self.window.remove(0);
         }
-        self.window.push_back(sample);
+        self.window.push(sample);
         self.touched_at = now;
         match sample {
             Sample::Lost => {}
-            Sample::Setup(_) => self.answered_at = Some(now),
+            Sample::Setup(_) => (self.is_answered, self.answered_at) = (true, now),
             Sample::Answered(rtt_us) => {
-                self.answered_at = Some(now);
-                self.smoothed_us = Some(smooth(self.smoothed_us, rtt_us));
+                (self.is_answered, self.answered_at) = (true, now);
+                let before = self.smoothed_us.map(NonZeroU32::get);
+                self.smoothed_us = NonZeroU32::new(smooth(before, rtt_us));
             }
         }
     }
 
     /// Whether the newest reply is at most `age_max` old.
     pub(crate) fn is_fresh(&self, now: Time, age_max: Duration) -> bool {
-        self.answered_at
-            .is_some_and(|answered| now.since(answered) <= age_max)
+        self.is_answered && now.since(self.answered_at) <= age_max
     }
 
     /// Current statistics; `None` if the window has no reply.
     pub(crate) fn stats(&self, now: Time) -> Option<PathStats> {
-        let answered_at = self.answered_at?;
         let mut round_trips = self.round_trips();
         round_trips.sort_unstable();
         let rtt_min_us = *round_trips.first()?;
@@ -74,11 +76,11 @@ impl Path {
         Some(PathStats {
             rtt_min_us,
             rtt_floor_us: rtt_min_us - (next_us - rtt_min_us).min(rtt_min_us / FLOOR_DIVISOR),
-            rtt_smoothed_us: self.smoothed_us.unwrap_or(rtt_min_us),
+            rtt_smoothed_us: self.smoothed_us.map_or(rtt_min_us, NonZeroU32::get),
             rtt_p95_us,
             sent: u32::try_from(self.window.len()).expect("a window is small"),
             lost: u32::try_from(lost).expect("a window is small"),
-            age: now.since(answered_at),
+            age: now.since(self.answered_at),
         })
     }
 

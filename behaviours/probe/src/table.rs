@@ -65,6 +65,10 @@ impl PathTable {
             self.paths.remove(&peer);
         }
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.paths.prefetch();
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! wraps each message in an envelope that names the machine. Each set of machines has its own
 //! envelope. Trace hashes and byte counts of the scenarios depend on these encodings.
 
-use opus_core::{Limits, Machine, Malformed, Wire};
+use opus_core::{Limits, Machine, Malformed, Wire, cache::prefetch};
 use opus_market::cell;
 use opus_site::{access, help};
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,14 @@ pub trait Envelope: Wire {
 
     /// Returns the wrapped message.
     fn open(self) -> Message;
+
+    /// Returns the probe or dicast message, for envelopes that use cache hints.
+    fn hierarchy(&self) -> Option<&DicastEnvelope> {
+        None
+    }
+
+    /// Starts loading the wrapped message, if it is boxed.
+    fn prefetch(&self) {}
 }
 
 /// A message of any machine, and the envelope of a node that runs all of them.
@@ -179,6 +187,16 @@ impl Wire for DicastEnvelope {
 impl Envelope for DicastEnvelope {
     const PROTOCOL: &'static str = "/opus/status/1";
 
+    fn hierarchy(&self) -> Option<&Self> {
+        Some(self)
+    }
+
+    fn prefetch(&self) {
+        if let Self::Dicast(message) = self {
+            prefetch(&**message);
+        }
+    }
+
     #[inline]
     fn wrap(message: Message) -> Option<Self> {
         match message {
@@ -230,6 +248,20 @@ impl Wire for MarketEnvelope {
 
 impl Envelope for MarketEnvelope {
     const PROTOCOL: &'static str = "/opus/trading/1";
+
+    fn hierarchy(&self) -> Option<&DicastEnvelope> {
+        match self {
+            Self::Hierarchy(envelope) => Some(envelope),
+            Self::Trader(_) => None,
+        }
+    }
+
+    fn prefetch(&self) {
+        match self {
+            Self::Hierarchy(envelope) => envelope.prefetch(),
+            Self::Trader(message) => prefetch(&**message),
+        }
+    }
 
     #[inline]
     fn wrap(message: Message) -> Option<Self> {

@@ -38,6 +38,7 @@ use crate::{
 mod machines;
 mod outbox;
 mod polling;
+mod prefetch;
 
 /// The machines of one node. Commands for an absent machine are dropped.
 ///

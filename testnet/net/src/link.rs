@@ -85,13 +85,13 @@ pub(crate) fn key(seed: Seed) -> u64 {
     u64::from_le_bytes(*bytes.first_chunk().expect("a seed has 32 bytes"))
 }
 
-/// The state of a used link. Draws are derived from the frame number, so it takes 40 bytes. A
+/// The state of a used link. Draws are derived from the frame number, so it takes 32 bytes. A
 /// generator per link would take 320.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkState {
     key: u64,
-    /// Frames sent so far.
-    frames: u64,
+    /// Frames sent so far. The draws repeat after 2^32 frames.
+    frames: u32,
     /// End of the current transmission in nanoseconds. Microseconds are too coarse for small
     /// frames.
     free_at_ns: u64,
@@ -171,8 +171,8 @@ impl LinkState {
     }
 
     fn next_draws(&mut self) -> Draws {
-        let draws = Draws::new(self.key, self.frames);
-        self.frames += 1;
+        let draws = Draws::new(self.key, self.frames.into());
+        self.frames = self.frames.wrapping_add(1);
         draws
     }
 

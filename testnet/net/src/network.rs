@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Seed, Time};
+use opus_core::{Seed, Time, cache::prefetch};
 use rustc_hash::FxHashMap;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Number of link states above which idle ones are dropped. It stays just below the load at which
-/// a hash table of 2^22 entries, or about 200 MiB, would double.
+/// a hash table of 2^22 entries, or about 170 MiB, would double.
 pub const LINKS_MAX: usize = 3_600_000;
 
 /// An emulated network that decides the fate of each frame.
@@ -136,6 +136,17 @@ impl Network {
             self.link(now, from, to)
                 .send_in_order(sent_at, bytes, delay, &conditions),
         )
+    }
+
+    /// Loads the state of these links, given as (from, to), into the processor's caches. The misses
+    /// of one call overlap, unlike those of the sends that follow.
+    pub fn prefetch(&self, links: impl Iterator<Item = (usize, usize)>) {
+        for (from, to) in links {
+            self.topology.prefetch(from, to);
+            if let Some(link) = self.links.get(&key(from, to)) {
+                prefetch(link);
+            }
+        }
     }
 
     /// Ends one cut, after which its held frames may be resent. Returns false if it is not active.

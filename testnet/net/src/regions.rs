@@ -11,7 +11,7 @@
 //! Limits: there is no routing and no shared link, and unlike the internet the delays never violate
 //! the triangle inequality.
 
-use opus_core::{Rng, Seed};
+use opus_core::{Rng, Seed, cache::prefetch};
 use rand::RngExt;
 use thiserror::Error;
 
@@ -165,6 +165,10 @@ impl Regions {
         }
         let (one, other) = (&self.nodes[u], &self.nodes[v]);
         (one.place.to_us(other.place) + one.access_us + other.access_us).max(1)
+    }
+
+    pub(crate) fn prefetch(&self, node: usize) {
+        prefetch(&self.nodes[node]);
     }
 
     /// Returns all nodes sorted by distance from a centre, then by index. Panics out of range.

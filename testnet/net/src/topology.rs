@@ -141,6 +141,14 @@ impl Topology {
         }
     }
 
+    /// Starts loading the positions of two nodes of a regions topology, the only large kind.
+    pub(crate) fn prefetch(&self, u: usize, v: usize) {
+        if let Delays::Regions(regions) = &self.delays {
+            regions.prefetch(u);
+            regions.prefetch(v);
+        }
+    }
+
     /// One-way delay, which is half the round trip. An odd microsecond goes to the direction
     /// towards the higher index, so both directions add up exactly. Panics out of range.
     pub fn one_way(&self, from: usize, to: usize) -> Duration {

@@ -25,6 +25,7 @@ mod drain;
 mod faults;
 mod nat_and_tampering;
 mod packets;
+mod prefetch;
 mod settings;
 mod stall;
 mod state;

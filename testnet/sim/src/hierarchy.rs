@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::{ClusterRef, NodeId};
+use opus_core::{ClusterRef, NodeId, Time};
 use opus_dicast::{Dicast, cluster::View, label::Label};
 use opus_stack::DicastNode;
 
 use crate::driver::Driver;
+
+/// Machines whose state is loaded into the caches together.
+const READ_GROUP: usize = 16;
 
 /// A snapshot of the agent roles of all running hosts.
 #[derive(Debug)]
@@ -64,9 +67,8 @@ impl<'a> Hierarchy<'a> {
     /// Takes a snapshot of all hosts of `driver`. Each host is read once, because a large network
     /// does not fit into the processor's caches.
     pub fn of(driver: &'a Driver<DicastNode>) -> Self {
-        let machines = driver.hosts().map(|(node, host)| (node, host.dicast()));
-        let machines: Vec<(usize, &Dicast)> = machines.collect();
-        let mut positions = driver.threads().map(&machines, |&(agent, dicast)| {
+        let nodes: Vec<usize> = driver.hosts().map(|(node, _)| node).collect();
+        let mut positions = read_machines(driver, &nodes, |agent, dicast, _| {
             let roles = dicast.agent_views().map(|view| AgentRole {
                 agent,
                 view,
@@ -276,6 +278,32 @@ impl<'a> Hierarchy<'a> {
         }
         census
     }
+}
+
+/// Applies `read` to each of `nodes` with its dicast machine and local time, on all threads.
+/// Panics if a node is not running.
+pub(crate) fn read_machines<'a, U: Send>(
+    driver: &'a Driver<DicastNode>,
+    nodes: &[usize],
+    read: impl Fn(usize, &'a Dicast, Time) -> U + Sync,
+) -> Vec<U> {
+    let machine = |&node: &usize| {
+        let host = driver.host(node).expect("the node is running");
+        (node, host.dicast(), driver.local_time(node))
+    };
+    let machines: Vec<_> = nodes.iter().map(machine).collect();
+    let groups: Vec<_> = machines.chunks(READ_GROUP).collect();
+    let read_group = |group: &&[(usize, &'a Dicast, Time)]| {
+        for (_, dicast, _) in *group {
+            dicast.prefetch_view();
+        }
+        let results = group
+            .iter()
+            .map(|&(node, dicast, now)| read(node, dicast, now));
+        results.collect::<Vec<U>>()
+    };
+    let results = driver.threads().map(&groups, read_group);
+    results.into_iter().flatten().collect()
 }
 
 fn id(node: usize) -> NodeId {

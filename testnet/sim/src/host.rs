@@ -3,15 +3,15 @@
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{Deadline, Input, Machine, Malformed, NodeId, Output, Time, codec};
+use opus_core::{
+    Deadline, Input, Machine, Malformed, NodeId, Output, Time, cache::Upcoming, codec,
+};
 use opus_dicast as dicast;
 use opus_probe as probe;
 use opus_stack::{
     DicastEnvelope, Envelope, MachineCommand, MarketEnvelope, Message, Node, NodeEvent,
     OverlayEnvelope,
 };
-
-use crate::prefetch::prefetch;
 
 /// A node without its network. The methods up to `poll_output` follow the contract of
 /// [`opus_core::Machine`]: *one mutation, then drain*.
@@ -61,8 +61,8 @@ pub trait Host: fmt::Debug {
         false
     }
 
-    /// Starts loading the state that the next input will need into the processor's caches.
-    fn prefetch(&self) {}
+    /// Starts loading the state that an input will need; see [`opus_core::cache`].
+    fn prefetch(&self, _depth: u8, _upcoming: &Upcoming<'_, Self::Message>) {}
 
     /// Encodes a message.
     fn encode(message: &Self::Message) -> Vec<u8>;
@@ -93,9 +93,9 @@ pub enum Tally {
 
 /// How the simulator encodes and counts the messages of a [`Node`].
 pub trait SimEnvelope: Envelope + Clone + fmt::Debug {
-    /// See [`Host::encode`].
-    fn encode(&self) -> Vec<u8> {
-        codec::encode(self)
+    /// See [`Host::encode_into`].
+    fn encode_into(&self, out: &mut Vec<u8>) {
+        codec::encode_into(self, out);
     }
 
     /// See [`Host::decode`].
@@ -105,9 +105,6 @@ pub trait SimEnvelope: Envelope + Clone + fmt::Debug {
 
     /// See [`Host::tally`].
     fn tally(&self) -> Tally;
-
-    /// See [`Host::prefetch`].
-    fn prefetch(_node: &Node<Self>) {}
 }
 
 impl SimEnvelope for Message {
@@ -134,10 +131,10 @@ impl SimEnvelope for OverlayEnvelope {
 
 impl SimEnvelope for DicastEnvelope {
     /// Omits the tag, as in the daemon, where the substream identifies the machine.
-    fn encode(&self) -> Vec<u8> {
+    fn encode_into(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Probe(message) => codec::encode(message),
-            Self::Dicast(message) => codec::encode(message.as_ref()),
+            Self::Probe(message) => codec::encode_into(message, out),
+            Self::Dicast(message) => codec::encode_into(message.as_ref(), out),
         }
     }
 
@@ -157,10 +154,6 @@ impl SimEnvelope for DicastEnvelope {
             Self::Dicast(_) => Tally::Other,
         }
     }
-
-    fn prefetch(node: &Node<Self>) {
-        prefetch(node.dicast());
-    }
 }
 
 impl SimEnvelope for MarketEnvelope {
@@ -169,11 +162,6 @@ impl SimEnvelope for MarketEnvelope {
             Self::Hierarchy(envelope) => envelope.tally(),
             Self::Trader(_) => Tally::Other,
         }
-    }
-
-    fn prefetch(node: &Node<Self>) {
-        prefetch(node.dicast());
-        prefetch(node.trader());
     }
 }
 
@@ -218,12 +206,18 @@ impl<E: SimEnvelope> Host for Node<E> {
         Self::only_measures(self, peer)
     }
 
-    fn prefetch(&self) {
-        E::prefetch(self);
+    fn prefetch(&self, depth: u8, upcoming: &Upcoming<'_, E>) {
+        Self::prefetch(self, depth, upcoming);
     }
 
     fn encode(message: &E) -> Vec<u8> {
-        SimEnvelope::encode(message)
+        let mut bytes = Vec::new();
+        message.encode_into(&mut bytes);
+        bytes
+    }
+
+    fn encode_into(message: &E, out: &mut Vec<u8>) {
+        message.encode_into(out);
     }
 
     fn decode(bytes: &[u8]) -> Result<E, Malformed> {

@@ -48,7 +48,6 @@ pub mod host;
 pub mod live;
 pub mod market;
 pub mod outcome;
-mod prefetch;
 mod programs;
 mod queue;
 mod relay;

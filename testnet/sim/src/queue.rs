@@ -87,12 +87,12 @@ impl<T> Queue<T> {
         self.pop_and_preview(until, |_| {})
     }
 
-    /// Like [`Self::pop`]. Also shows `preview` most entries shortly before they are first, at most
-    /// 64 microseconds early.
+    /// Like [`Self::pop`]. Also passes most entries to `preview`, in groups and with their times,
+    /// at most 64 microseconds before they are due.
     pub(crate) fn pop_and_preview(
         &mut self,
         until: Time,
-        preview: impl Fn(&T),
+        preview: impl Fn(&[(u64, T)]),
     ) -> Option<(Time, T)> {
         if self.ready.is_empty() {
             self.advance(until, preview)?;
@@ -106,7 +106,7 @@ impl<T> Queue<T> {
     }
 
     /// Moves the earliest entries to `ready`, unless they are later than `until`.
-    fn advance(&mut self, until: Time, preview: impl Fn(&T)) -> Option<()> {
+    fn advance(&mut self, until: Time, preview: impl Fn(&[(u64, T)])) -> Option<()> {
         loop {
             let level = self.used.iter().position(|&used| used != 0)?;
             let index = self.first_slot(level);
@@ -123,10 +123,10 @@ impl<T> Queue<T> {
                 let entries = entries.drain(..).rev();
                 self.ready.extend(entries.map(|(_, what)| what));
             } else {
+                if level == 1 {
+                    preview(&entries);
+                }
                 for (at, what) in entries.drain(..) {
-                    if level == 1 {
-                        preview(&what);
-                    }
                     self.place(at, what);
                 }
             }

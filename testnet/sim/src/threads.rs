@@ -17,8 +17,9 @@ use std::{
 /// which is as long as a task. Longer spinning would waste a busy machine's time.
 const SPINS: u32 = 4_000;
 
-/// Minimum items per thread in [`Threads::map`]. Fewer do not pay for starting a thread.
-const ITEMS_MIN: usize = 256;
+/// Minimum items per thread in [`Threads::map`]. An item takes several microseconds, so fewer do
+/// not pay for starting a thread.
+const ITEMS_MIN: usize = 32;
 
 /// Minimum nodes for a second thread. It slows down 300 dicast nodes, and speeds up 1,000.
 const NODES_MIN: usize = 500;

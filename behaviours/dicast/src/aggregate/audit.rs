@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Time, packed};
+use opus_core::{Time, cache::prefetch, packed};
 
 use super::{
     float::round32,
@@ -264,6 +264,10 @@ impl ValueHistory {
         let from = self.began.0.max(joined);
         let ours = self.between(key, from, spec)?;
         Some(AuditRow::of_node(key, ours, now.since(from)))
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch(self.rows.as_slice());
     }
 }
 

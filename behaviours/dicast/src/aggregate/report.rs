@@ -12,7 +12,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use opus_core::{
     FlatMap, Malformed, Time,
-    pack::{Few, Pack, Reader, Writer, to_bytes},
+    cache::prefetch,
+    pack::{Few, Pack, Reader, Writer},
 };
 
 use super::{
@@ -57,6 +58,9 @@ pub struct ValueReport {
     /// The last sets, newest first, numbered downward from `seq`.
     pub sets: Few<Few<ValueChange, KEYS_MAX>, SETS_MAX>,
 }
+
+/// Initial buffer size for measuring packed changes; most reports are smaller.
+const PACKED_BYTES: usize = 128;
 
 /// The origin of a reported value.
 #[derive(Clone, Copy, Debug)]
@@ -207,7 +211,10 @@ impl Reporter {
         } else {
             CHANGES_BYTES_MAX
         };
-        let mut bytes: usize = changes.iter().map(|change| to_bytes(change).len()).sum();
+        let mut packed = Writer::with_capacity(PACKED_BYTES);
+        for change in &changes {
+            change.pack(&mut packed);
+        }
         for item in items[at..].iter().chain(&items[..at]) {
             if !full && !self.is_due(now, item) {
                 continue;
@@ -215,8 +222,8 @@ impl Reporter {
             let Some(change) = item.change() else {
                 continue;
             };
-            bytes += to_bytes(&change).len();
-            if changes.len() == KEYS_MAX || bytes > limit && !changes.is_empty() {
+            change.pack(&mut packed);
+            if changes.len() == KEYS_MAX || packed.len() > limit && !changes.is_empty() {
                 self.resume = Some(item.key);
                 return (changes, true);
             }
@@ -239,21 +246,37 @@ impl Reporter {
     /// superseded changes.
     fn sets_to_send(&self, new: bool) -> Few<Few<ValueChange, KEYS_MAX>, SETS_MAX> {
         let mut sets: Vec<Few<ValueChange, KEYS_MAX>> = Vec::new();
-        let mut bytes = 0;
+        let mut packed = Writer::with_capacity(PACKED_BYTES);
         for (place, set) in self.recent.iter().enumerate() {
             let replaced = |change: &&ValueChange| {
                 let mut newer = sets.iter().flat_map(|set| &set.0);
                 newer.any(|other| other.key() == change.key())
             };
             let set: Vec<ValueChange> = set.iter().filter(|it| !replaced(it)).cloned().collect();
-            let changes = set.iter().map(|change| to_bytes(change).len());
-            bytes += changes.sum::<usize>();
-            if bytes > CHANGES_BYTES_MAX && !(new && place == 0) {
+            for change in &set {
+                change.pack(&mut packed);
+            }
+            if packed.len() > CHANGES_BYTES_MAX && !(new && place == 0) {
                 break;
             }
             sets.push(Few(set));
         }
         Few(sets)
+    }
+
+    /// Starts loading the filters and the list of recent sets.
+    pub(crate) fn prefetch(&self) {
+        self.filters.prefetch();
+        let (front, back) = self.recent.as_slices();
+        prefetch(front);
+        prefetch(back);
+    }
+
+    /// Starts loading the recent sets, one depth after [`Self::prefetch`].
+    pub(crate) fn prefetch_sets(&self) {
+        for set in &self.recent {
+            prefetch(&**set);
+        }
     }
 }
 

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use opus_core::{FlatMap, Time};
+use opus_core::{FlatMap, Time, cache::prefetch};
 
 use self::column::Column;
 pub use self::result::{Outcome, ReportResult};
@@ -490,6 +490,24 @@ impl Slots {
         for column in self.columns.values_mut() {
             column.remove(slot);
             column.awaited &= !(1 << slot);
+        }
+    }
+
+    /// Starts loading the fields that a report for `slot` needs.
+    pub(crate) fn prefetch_slot(&self, slot: u8) {
+        self.states
+            .get(usize::from(slot))
+            .inspect(|it| prefetch(*it));
+        self.columns.prefetch();
+    }
+
+    /// Starts loading the records of `slot`, one depth after [`Self::prefetch_slot`].
+    pub(crate) fn prefetch_records(&self, slot: u8) {
+        for column in self.columns.values() {
+            column
+                .held
+                .get(usize::from(slot))
+                .inspect(|it| prefetch(*it));
         }
     }
 }

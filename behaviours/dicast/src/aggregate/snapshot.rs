@@ -434,6 +434,10 @@ impl ReceivedValues {
             .into_iter()
             .flat_map(Column::slots)
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.values.columns.prefetch();
+    }
 }
 
 #[cfg(test)]

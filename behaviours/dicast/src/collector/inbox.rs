@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Time, cache::prefetch};
 
 use crate::aggregate::{KeyId, Origin, PushedRecord, SiblingRecords};
 
@@ -134,6 +134,11 @@ impl Inbox {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ReceivedRecord> {
         self.records.iter()
+    }
+
+    /// Starts loading the records, except those of siblings.
+    pub(crate) fn prefetch(&self) {
+        prefetch(self.records.as_slice());
     }
 }
 

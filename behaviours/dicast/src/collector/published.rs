@@ -110,6 +110,10 @@ impl Published {
             .values()
             .map(move |sent| (&sent.down, sent.age(now)))
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.table.prefetch();
+    }
 }
 
 /// A record published to the members.

@@ -219,8 +219,11 @@ impl TreeMerge {
 /// Points the search for a parent at an announced tree. Returns whether there is such a search.
 fn follow_hello(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, hello: &Hello) -> bool {
     let join_wait = ctx.config.membership.join_timeout;
-    let mut orphans = ctx.tree.searches.iter_mut();
-    let orphan = orphans.find(|(target, _)| **target > 1 && **target <= hello.height);
+    let orphan = ctx
+        .tree
+        .searches
+        .iter_mut()
+        .find(|(target, _)| **target > 1 && **target <= hello.height);
     let Some((&target, search)) = orphan else {
         return false;
     };

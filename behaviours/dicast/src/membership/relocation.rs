@@ -8,7 +8,7 @@
 //!
 //! Source: Opus 3.3, clusters of nodes that are near each other.
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{Contact, NodeId, Time, cache::prefetch};
 use opus_model::OptionalPosition;
 use rand::RngExt;
 
@@ -432,13 +432,13 @@ impl Relocation {
 
     /// Retransmits the leave message to the previous agent.
     pub(crate) fn repeat_leave(&mut self, ctx: &mut Ctx, now: Time) {
-        let Some(left) = &mut self.previous else {
+        let Some(left) = self.previous.as_mut().filter(|left| left.repeats > 0) else {
             return;
         };
         let (agent, leave) = (left.agent, left.leave);
         // The two clusters may have merged since.
         let back = ctx.tree.leaf.as_ref().is_some_and(|leaf| leaf.knows(agent));
-        if left.repeats > 0 && !back && ctx.links.is_connected(agent) {
+        if !back && ctx.links.is_connected(agent) {
             left.repeats -= 1;
             ctx.send(now, agent, Message::Leave(leave));
         }
@@ -460,6 +460,10 @@ impl Relocation {
             self.wanted = Some(colocate.agent.id);
             self.ask_to_move(ctx, now, &colocate.agent, (1, 1));
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.previous.as_deref().inspect(|left| prefetch(*left));
     }
 }
 

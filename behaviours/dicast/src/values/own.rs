@@ -51,4 +51,9 @@ impl OwnValues {
     pub(crate) const fn history(&self) -> &ValueHistory {
         &self.history
     }
+
+    pub(crate) fn prefetch(&self) {
+        self.samples.prefetch();
+        self.history.prefetch();
+    }
 }

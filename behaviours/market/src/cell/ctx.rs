@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{BoundedMap, Bucket, NodeId, Offence, Output, OverlayId, Time, Timers};
+use opus_core::{BoundedMap, Bucket, HybridMap, NodeId, Offence, Output, OverlayId, Time, Timers};
 
 use super::{
     clock::SharedClock,
@@ -53,8 +53,8 @@ pub(super) struct TraderCtx {
     pub(super) timers: Timers<Timer>,
     /// Drained after each input, so it holds the outputs of one input.
     pub(super) outputs: VecDeque<Output<Message, Event>>,
-    /// The rate limit of each connected peer.
-    peers: BoundedMap<NodeId, Bucket>,
+    /// The rate limit of each connected peer; at most `Config::peers_max`.
+    peers: HybridMap<NodeId, Bucket>,
     pub(super) position: HierarchyPosition,
     pub(super) apps: BoundedMap<OverlayId, AppTerms>,
     /// The ID and size of this node's cell. Like `price` and `gap`, it is computed by the agent and
@@ -73,7 +73,7 @@ impl TraderCtx {
             now: Time::ZERO,
             timers: Timers::new(TIMERS_MAX),
             outputs: VecDeque::new(),
-            peers: BoundedMap::new(config.peers_max),
+            peers: HybridMap::default(),
             position: HierarchyPosition::default(),
             apps: BoundedMap::new(config.apps_max),
             cell: None,
@@ -87,7 +87,10 @@ impl TraderCtx {
     /// Registers a connected peer. Returns `false` if the peer limit is reached.
     pub(super) fn add_peer(&mut self, peer: NodeId) -> bool {
         let limit = Bucket::new(self.config.messages_per_s, self.config.messages_burst);
-        self.is_connected(peer) || self.peers.insert(peer, limit).is_ok()
+        if !self.is_connected(peer) && self.peers.len() < self.config.peers_max {
+            self.peers.insert(peer, limit);
+        }
+        self.is_connected(peer)
     }
 
     pub(super) fn remove_peer(&mut self, peer: NodeId) {
@@ -169,5 +172,10 @@ impl TraderCtx {
     /// The number of the current epoch, counted from 1 as in the exchange.
     pub(super) fn epoch(&self) -> u64 {
         self.clock_ms() / self.epoch_ms() + 1
+    }
+
+    pub(super) fn prefetch(&self) {
+        self.timers.prefetch();
+        self.peers.prefetch();
     }
 }

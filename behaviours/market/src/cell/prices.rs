@@ -94,6 +94,7 @@ impl PriceList {
 
     /// Remembers the agents that the hub lists in `board`.
     pub(super) fn record_agents(&mut self, board: &Board) {
+        self.vouched.prefetch();
         for listed in &board.cells.0 {
             self.vouched.insert(listed.price.cell, listed.price.agent);
         }

@@ -233,6 +233,13 @@ impl Trader {
                 .push_back(Output::Send { to, message, lane });
         }
     }
+
+    /// Starts loading the tables that messages and timers need. This is depth 1 of
+    /// [`opus_core::cache`].
+    pub fn prefetch_tables(&self) {
+        self.ctx.prefetch();
+        self.exchange.prefetch();
+    }
 }
 
 impl Machine for Trader {

@@ -303,22 +303,18 @@ impl Surroundings<'_> {
         let listed = self.delays.iter();
         let listed = listed
             .filter_map(|&(cell, delay_us)| Some((cell, coarse(terms.delay_cost(delay_us)?))));
-        let mut costs: Costs = listed.collect();
-        costs.push((self.own, Money::ZERO));
+        let mut costs = Costs::with_capacity(self.delays.len() + 1);
+        costs.extend(listed);
+        insert_absent(&mut costs, self.own, Money::ZERO);
         for &cell in held {
             if cell != self.own && self.prices.get(cell).is_none() {
                 let known = before.binary_search_by_key(&cell, |&(cell, _)| cell);
                 let known = known.ok().map(|at| before[at].1);
-                costs.extend(
-                    known
-                        .or_else(|| terms.delay_cost(None))
-                        .map(|cost| (cell, cost)),
-                );
+                if let Some(cost) = known.or_else(|| terms.delay_cost(None)) {
+                    insert_absent(&mut costs, cell, cost);
+                }
             }
         }
-        // The input is nearly sorted: it consists of two ascending runs.
-        costs.sort_by_key(|&(cell, _)| cell);
-        costs.dedup_by_key(|&mut (cell, _)| cell);
         costs
     }
 
@@ -332,10 +328,17 @@ impl Surroundings<'_> {
     }
 }
 
+/// Inserts a cost in order, unless `cell` has one already.
+fn insert_absent(costs: &mut Costs, cell: Cell, cost: Money) {
+    if let Err(at) = costs.binary_search_by_key(&cell, |&(cell, _)| cell) {
+        costs.insert(at, (cell, cost));
+    }
+}
+
 /// Rounds down to three significant bits. Coordinates drift constantly, and each new cost would
 /// trigger new marginal values.
 fn coarse(cost: Money) -> Money {
     let bits = i64::BITS - cost.0.leading_zeros();
-    let step = 1_i64 << bits.saturating_sub(3);
-    Money(cost.0 / step * step)
+    let dropped = bits.saturating_sub(3);
+    Money(cost.0.max(0) >> dropped << dropped)
 }

@@ -189,6 +189,9 @@ impl Buyers {
         cell: Cell,
         views: &Views,
     ) -> impl Iterator<Item = (Bidder, HopPrices)> {
+        for buyer in self.by_bidder.values() {
+            buyer.holding.prefetch();
+        }
         let holders = self
             .by_bidder
             .iter()

@@ -274,6 +274,11 @@ impl Market {
     fn may_buy(&self) -> bool {
         self.ctx.local.leads && !self.paused && !self.recovery.is_learning()
     }
+
+    /// Starts loading the prices of all cells; see [`opus_core::cache`].
+    pub(crate) fn prefetch(&self) {
+        self.ctx.views.prefetch();
+    }
 }
 
 impl Machine for Market {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{NodeId, Time};
+use opus_core::{NodeId, Time, cache::prefetch};
 
 use crate::{
     Cell, Money,
@@ -133,6 +133,14 @@ impl Views {
         let count = usize::try_from(self.changes - before).ok()?;
         let first = self.changed.len().checked_sub(count)?;
         Some(self.changed.range(first..).copied())
+    }
+
+    /// Starts loading the lists that searches and scans read.
+    pub(crate) fn prefetch(&self) {
+        prefetch(self.cells.as_slice());
+        let (front, back) = self.changed.as_slices();
+        prefetch(front);
+        prefetch(back);
     }
 
     /// Records that the asks of the cell with index `at` may have changed.

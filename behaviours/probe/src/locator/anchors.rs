@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use opus_core::NodeId;
+use opus_core::{NodeId, cache::prefetch};
 use opus_model::coordinate::Coordinate;
 
 /// Maximum peers kept: enough for the descent of a three-level tree plus one round of exploration.
@@ -50,6 +50,12 @@ impl Anchors {
     /// All anchors, least recently measured first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Coordinate, u32)> {
         self.recent.iter().map(|(_, at, rtt_us)| (at, *rtt_us))
+    }
+
+    pub(crate) fn prefetch(&self) {
+        let (front, back) = self.recent.as_slices();
+        prefetch(front);
+        prefetch(back);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Per-second samples for plots.
 
+use std::collections::BTreeMap;
+
 /// The state at the end of one virtual second. Unmeasured values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct HistorySample {
@@ -45,6 +47,32 @@ pub(super) fn percentile<T: PartialOrd + Copy>(values: &mut [T], percent: usize)
     Some(*value)
 }
 
+/// Non-negative numbers, stored as counts. A large network yields millions, but few distinct ones.
+#[derive(Debug, Default)]
+pub(super) struct Histogram {
+    /// Keyed by bit pattern, which sorts like the value. Bounded by the samples of a run.
+    counts: BTreeMap<u64, usize>,
+}
+
+impl Histogram {
+    pub(super) fn add(&mut self, value: f64) {
+        // Negative numbers would sort last, so a defect raises the percentiles.
+        *self.counts.entry(value.to_bits()).or_default() += 1;
+    }
+
+    /// Returns the same value as [`percentile`].
+    pub(super) fn percentile(&self, percent: usize) -> Option<f64> {
+        let total: usize = self.counts.values().sum();
+        let at = (total * percent / 100).min(total.checked_sub(1)?);
+        let mut up_to = 0;
+        let (bits, _) = self.counts.iter().find(|(_, count)| {
+            up_to += **count;
+            up_to > at
+        })?;
+        Some(f64::from_bits(*bits))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,5 +82,19 @@ mod tests {
         let mut values: Vec<f64> = (0..100).rev().map(f64::from).collect();
         assert_eq!(median_and_p99(&mut values), Some((50.0, 99.0)));
         assert_eq!(median_and_p99(&mut []), None);
+    }
+
+    #[test]
+    fn histogram_has_the_same_percentiles() {
+        let mut histogram = Histogram::default();
+        assert_eq!(histogram.percentile(99), None);
+        let mut values: Vec<f64> = (0..150).map(|at| f64::from(at * at % 17) / 4.0).collect();
+        for &value in &values {
+            histogram.add(value);
+        }
+        for percent in 0..=100 {
+            let expected = percentile(&mut values, percent);
+            assert_eq!(histogram.percentile(percent), expected);
+        }
     }
 }

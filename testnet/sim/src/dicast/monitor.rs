@@ -20,14 +20,14 @@ use self::{
 };
 use super::{
     CrashRecovery, DicastOutcome, DicastScenario, HistorySample, MARKS, Weigh,
-    history::percentile,
+    history::{Histogram, percentile},
     leaf_delay::leaf_rtt_ratio,
     oracle::Participation,
     workload::{PAST_MAX, Workload},
 };
 use crate::{
     driver::{Driver, account::Snapshot},
-    hierarchy::{Census, Hierarchy},
+    hierarchy::{Census, Hierarchy, read_machines},
 };
 
 /// Second from which every aggregate is checked.
@@ -43,7 +43,7 @@ struct MarkDelays {
     /// Number of marks that each node has seen.
     seen: Vec<usize>,
     /// Propagation times in seconds.
-    waits: Vec<f64>,
+    waits: Histogram,
 }
 
 pub(super) struct Monitor {
@@ -56,8 +56,8 @@ pub(super) struct Monitor {
     cut: Option<Partition>,
     wrong_size_since: BTreeMap<u64, u64>,
     marks: [MarkDelays; 2],
-    half_widths: Vec<f64>,
-    errors: Vec<f64>,
+    half_widths: Histogram,
+    errors: Histogram,
     before: Option<Snapshot>,
     /// Traffic totals one second ago.
     latest: Option<Snapshot>,
@@ -91,8 +91,8 @@ impl Monitor {
             cut: None,
             wrong_size_since: BTreeMap::new(),
             marks: Default::default(),
-            half_widths: Vec::new(),
-            errors: Vec::new(),
+            half_widths: Histogram::default(),
+            errors: Histogram::default(),
             before: None,
             latest: None,
             crash: None,
@@ -116,32 +116,24 @@ impl Monitor {
     }
 
     pub(super) fn poll_marks(&mut self, driver: &Driver<DicastNode>, now: Time) {
-        let mut waiting = Vec::new();
-        for marks in &mut self.marks {
+        for (key, marks) in MARKS.into_iter().zip(&mut self.marks) {
             marks.seen.resize(self.parts.len(), 0);
-        }
-        for node in 0..self.parts.len() {
-            for (which, marks) in self.marks.iter().enumerate() {
-                if marks.seen[node] < marks.set.len()
-                    && let Some(host) = driver.host(node)
-                {
-                    waiting.push((node, which, host.dicast(), driver.local_time(node)));
+            let is_waiting = |&node: &usize| marks.seen[node] < marks.set.len();
+            let waiting = (0..self.parts.len()).filter(is_waiting);
+            let waiting: Vec<usize> = waiting.filter(|&node| driver.is_running(node)).collect();
+            let sums = read_machines(driver, &waiting, |_, dicast, now| {
+                match dicast.view(now, key, Scope::Root)?.value {
+                    Value::Number(sum) => Some(sum),
+                    Value::Top(_) | Value::Quantiles(_) => None,
                 }
-            }
-        }
-        let sums = driver.threads().map(&waiting, |&(_, which, dicast, now)| {
-            match dicast.view(now, MARKS[which], Scope::Root)?.value {
-                Value::Number(sum) => Some(sum),
-                Value::Top(_) | Value::Quantiles(_) => None,
-            }
-        });
-        for ((node, which, ..), sum) in waiting.into_iter().zip(sums) {
-            let marks = &mut self.marks[which];
-            let seen = &mut marks.seen[node];
-            while *seen < marks.set.len() && sum.is_some_and(|sum| sum + 0.5 >= (*seen + 1) as f64)
-            {
-                marks.waits.push(now.since(marks.set[*seen]).as_secs_f64());
-                *seen += 1;
+            });
+            for (node, sum) in waiting.into_iter().zip(sums) {
+                let seen = &mut marks.seen[node];
+                let includes = |seen: usize| sum.is_some_and(|sum| sum + 0.5 >= (seen + 1) as f64);
+                while *seen < marks.set.len() && includes(*seen) {
+                    marks.waits.add(now.since(marks.set[*seen]).as_secs_f64());
+                    *seen += 1;
+                }
             }
         }
     }
@@ -289,25 +281,23 @@ impl Monitor {
         let [eager, lazy] = std::mem::take(&mut self.marks);
         let mut out = self.out;
         // A mark that a node never saw counts as seen at the end of the marking window.
-        let unseen = |marks: MarkDelays| {
+        let p99_s = |marks: MarkDelays| {
             let mut waits = marks.waits;
             let end = scenario
                 .marks_s
                 .map_or(Time::ZERO, |(_, to)| Time::from_secs(to));
             for (node, _) in driver.hosts() {
                 let known = marks.seen.get(node).copied().unwrap_or(0);
-                waits.extend(
-                    marks.set[known..]
-                        .iter()
-                        .map(|at| end.since(*at).as_secs_f64()),
-                );
+                for at in &marks.set[known..] {
+                    waits.add(end.since(*at).as_secs_f64());
+                }
             }
-            waits
+            waits.percentile(99)
         };
-        out.staleness_eager_s_p99 = percentile(&mut unseen(eager), 99);
-        out.staleness_lazy_s_p99 = percentile(&mut unseen(lazy), 99);
-        out.half_width_over_eps_p99 = percentile(&mut self.half_widths, 99);
-        out.error_over_eps_p99 = percentile(&mut self.errors, 99);
+        out.staleness_eager_s_p99 = p99_s(eager);
+        out.staleness_lazy_s_p99 = p99_s(lazy);
+        out.half_width_over_eps_p99 = self.half_widths.percentile(99);
+        out.error_over_eps_p99 = self.errors.percentile(99);
         out.coverage_min = self.coverage.iter().copied().reduce(f64::min);
         let sum: f64 = self.coverage.iter().sum();
         out.coverage_mean = (!self.coverage.is_empty()).then(|| sum / self.coverage.len() as f64);

@@ -9,6 +9,9 @@
 //! recorded outputs instead of calling the host. Only this thread touches the network, the
 //! connections, the queue and the trace, so the choice of lent hosts cannot affect the run.
 //!
+//! A batch also loads the state of all its hosts into the caches before it runs them. A large
+//! network therefore uses batches even on one thread.
+//!
 //! Limits: the driver's thread also runs connection events, frames, decoded messages and a node's
 //! further events in the window. This bounds the gain from more than two or three threads.
 //!
@@ -29,7 +32,6 @@ use super::{
     state::Scheduled,
 };
 use crate::{
-    prefetch::prefetch,
     threads::{Pool, Threads},
     trace::TraceKind,
 };
@@ -43,6 +45,9 @@ const WINDOW_MAX: usize = 1_024;
 const BATCH_JOBS: (usize, usize) = (3, 32);
 /// Batches per window, so that all threads find one while the driver waits for the oldest.
 const BATCHES: usize = 12;
+/// Minimum nodes for batches on a single thread. Their cache hints pay off once the hosts exceed
+/// the processor's caches.
+const SINGLE_THREAD_NODES_MIN: usize = 2_000;
 /// Maximum worker threads. The driver's thread cannot supply more.
 const WORKERS_MAX: usize = 3;
 
@@ -64,7 +69,7 @@ pub(super) struct Lender<H: Host> {
 #[derive(Debug, Default)]
 pub(super) struct AheadWindow {
     /// Events from the queue in order, each with whether its host is lent.
-    taken: VecDeque<(Time, Scheduled, bool)>,
+    pub(super) taken: VecDeque<(Time, Scheduled, bool)>,
     /// Events that were scheduled for a time that the queue has passed, mostly short timers. The
     /// key is the time and a sequence number. They follow the events of `taken` with equal times.
     inserted: BTreeMap<(Time, u64), Scheduled>,
@@ -84,10 +89,25 @@ impl<H: Host> Driver<H> {
         H::Event: Send,
     {
         self.threads = threads;
+        let workers = (threads.get() - 1).min(WORKERS_MAX);
+        self.lender = None;
+        if workers > 0 || self.len() >= SINGLE_THREAD_NODES_MIN {
+            self.use_batches(workers);
+        }
+    }
+
+    /// Runs hosts in batches, on the driver's thread and on `workers` others.
+    pub(super) fn use_batches(&mut self, workers: usize)
+    where
+        H: Send + 'static,
+        H::Command: Send,
+        H::Message: Send,
+        H::Event: Send,
+    {
         let delay = self.network.topology().one_way_min();
         let lookahead = delay.min(self.options.silence);
-        let (workers, nodes) = ((threads.get() - 1).min(WORKERS_MAX), self.len());
-        self.lender = (workers > 0 && !lookahead.is_zero()).then(|| Lender {
+        let nodes = self.len();
+        self.lender = (!lookahead.is_zero()).then(|| Lender {
             pool: Pool::new(workers, |batch: &mut Box<Batch<H>>| batch.run()),
             lookahead,
             nodes,
@@ -159,6 +179,7 @@ impl<H: Host> Driver<H> {
                 continue;
             };
             self.now = at;
+            self.prefetch_window();
             for node in what.nodes() {
                 self.nodes[node].in_window -= 1;
             }
@@ -194,17 +215,6 @@ impl<H: Host> Driver<H> {
                 lender.push(job, ahead);
             }
         }
-    }
-
-    fn pop_and_prefetch(&mut self, until: Time) -> Option<(Time, Scheduled)> {
-        self.queue.pop_and_preview(until, |what| {
-            for node in what.nodes() {
-                prefetch(&self.nodes[node]);
-            }
-            if let Scheduled::Arrival { packet, .. } = *what {
-                prefetch(self.packets.get(packet));
-            }
-        })
     }
 
     /// Lends the host of an event, if the event is a timeout or a message that can run ahead.
@@ -304,7 +314,11 @@ impl<H: Host> Driver<H> {
 
     /// Returns the oldest lent host to `node` and applies its outputs.
     fn take_back(&mut self, lender: &mut Lender<H>, node: usize) {
+        let is_new = lender.reading.replies.is_empty();
         let batch = lender.oldest();
+        if is_new {
+            self.network.prefetch(batch.sends());
+        }
         let reply = batch.replies.pop_front().expect("a batch is never empty");
         let state = &mut self.nodes[node];
         assert!(state.lent, "hosts return in the order of lending");

@@ -2,10 +2,12 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use opus_core::{Input, NodeId, Output, Time};
+use opus_core::{Input, NodeId, Output, Time, cache::Upcoming};
 
 use super::{EventFilter, Host, drain::Fired, index_among};
-use crate::prefetch::prefetch;
+
+/// Number of hint depths; see [`opus_core::cache`].
+const DEPTHS: u8 = 5;
 
 /// One input for one host.
 pub(super) struct HostJob<H: Host> {
@@ -18,8 +20,22 @@ pub(super) struct HostJob<H: Host> {
     pub(super) keeps_event: EventFilter<H::Event>,
 }
 
+impl<H: Host> HostJob<H> {
+    const fn upcoming(&self) -> Upcoming<'_, H::Message> {
+        match &self.input {
+            None => Upcoming::Timeout,
+            Some(Input::Command(_)) => Upcoming::Command,
+            Some(Input::Received { message, .. }) => Upcoming::Message(message),
+            Some(Input::Connected(_) | Input::Disconnected(_) | Input::DialFailed(_)) => {
+                Upcoming::Connection
+            }
+        }
+    }
+}
+
 /// The result of a job.
 pub(super) struct Reply<H> {
+    pub(super) node: usize,
     pub(super) host: Box<H>,
     /// The timer that fired, if the job was a timeout and a timer was due.
     pub(super) fired: Option<Fired>,
@@ -72,23 +88,30 @@ impl<H: Host> Batch<H> {
         assert!(self.replies.is_empty() && self.outputs.is_empty());
         self.bytes.clear();
         let mut jobs = std::mem::take(&mut self.jobs);
-        for job in jobs.iter().take(2) {
-            prefetch(&*job.host);
+        for depth in 0..DEPTHS {
+            for job in &jobs {
+                job.host.prefetch(depth, &job.upcoming());
+            }
         }
-        let mut open = jobs.drain(..);
-        while let Some(job) = open.next() {
-            // A host must be in the caches before it can prefetch the state that it points to.
-            if let Some(later) = open.as_slice().get(1) {
-                prefetch(&*later.host);
-            }
-            if let Some(next) = open.as_slice().first() {
-                next.host.prefetch();
-            }
+        for job in jobs.drain(..) {
             let reply = self.run_job(job);
             self.replies.push_back(reply);
         }
-        drop(open);
         self.jobs = jobs;
+    }
+
+    /// Iterates over sender and receiver of the recorded messages.
+    pub(super) fn sends(&self) -> impl Iterator<Item = (usize, usize)> {
+        let replies = self.replies.iter();
+        let senders = replies.flat_map(|reply| std::iter::repeat_n(reply.node, reply.outputs));
+        senders
+            .zip(&self.outputs)
+            .filter_map(|(from, (output, _))| {
+                let Output::Send { to, .. } = output else {
+                    return None;
+                };
+                Some((from, index_among(*to, self.nodes)?))
+            })
     }
 
     fn run_job(&mut self, job: HostJob<H>) -> Reply<H> {
@@ -105,6 +128,7 @@ impl<H: Host> Batch<H> {
             .then(|| self.record(job.node, &mut host, job.keeps_event))
             .flatten();
         Reply {
+            node: job.node,
             rest: rest.unwrap_or_else(|| Rest::Arm(host.poll_timeout().map(|next| next.at))),
             host,
             fired,

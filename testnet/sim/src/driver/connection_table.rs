@@ -1,15 +1,18 @@
-//! A node's connection table, sorted by peer in contiguous memory. Most nodes have few connections,
-//! and each message needs two lookups.
+//! A node's connection table. Most nodes have few connections, and each message needs two lookups.
 
-use opus_core::Time;
+use opus_core::{HybridMap, Time};
+
+use super::state::Index;
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ConnectionEnd {
+    /// Both ends of a connection use the same number.
+    pub(super) number: u32,
     /// Whether frames are waiting for link capacity or for the end of a cut.
     pub(super) blocked: bool,
-    /// Time at which this end stopped needing the connection.
-    pub(super) idle_since: Option<Time>,
+    /// Time at which this end stopped needing the connection, or [`Time::MAX`] while it is needed.
+    pub(super) idle_since: Time,
     /// Whether the connection runs through a circuit relay, which carries no frames.
     pub(super) relayed: bool,
 }
@@ -17,69 +20,45 @@ pub(super) struct ConnectionEnd {
 /// The connections of one node. Bounded by the number of nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConnectionTable {
-    /// Peer and connection number, sorted by peer. Messages need only these, so the remaining state
-    /// is stored separately. Both ends of a connection use the same number.
-    ends: Vec<(u32, u32)>,
-    links: Vec<ConnectionEnd>,
+    ends: HybridMap<Index, ConnectionEnd>,
 }
 
 impl ConnectionTable {
     /// The number of the connection to `peer`.
     pub(super) fn connection(&self, peer: usize) -> Option<u32> {
-        Some(self.ends[self.find(peer).ok()?].1)
+        Some(self.get(peer)?.number)
     }
 
     pub(super) fn get(&self, peer: usize) -> Option<&ConnectionEnd> {
-        Some(&self.links[self.find(peer).ok()?])
+        self.ends.get(&Index::of(peer))
     }
 
     pub(super) fn get_mut(&mut self, peer: usize) -> Option<&mut ConnectionEnd> {
-        let at = self.find(peer).ok()?;
-        Some(&mut self.links[at])
+        self.ends.get_mut(&Index::of(peer))
     }
 
     /// Inserts a connection, replacing any earlier one to the same peer.
-    pub(super) fn insert(&mut self, peer: usize, connection: u32, link: ConnectionEnd) {
-        match self.find(peer) {
-            Ok(at) => {
-                self.ends[at].1 = connection;
-                self.links[at] = link;
-            }
-            Err(at) => {
-                let peer = u32::try_from(peer).expect("a topology is far below 2^32 nodes");
-                self.ends.insert(at, (peer, connection));
-                self.links.insert(at, link);
-            }
-        }
+    pub(super) fn insert(&mut self, peer: usize, link: ConnectionEnd) {
+        self.ends.insert(Index::of(peer), link);
     }
 
     pub(super) fn remove(&mut self, peer: usize) {
-        if let Ok(at) = self.find(peer) {
-            self.ends.remove(at);
-            self.links.remove(at);
-            // A joining node has many times as many connections as it keeps.
-            let kept = 2 * self.ends.len() + 4;
-            if self.ends.capacity() > 2 * kept {
-                self.ends.shrink_to(kept);
-                self.links.shrink_to(kept);
-            }
-        }
+        self.ends.remove(&Index::of(peer));
     }
 
     /// Returns peer, connection number and state, sorted by peer.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u32, &ConnectionEnd)> {
-        let ends = self.ends.iter().zip(&self.links);
-        ends.map(|(&(peer, connection), link)| (peer as usize, connection, link))
+        let ends = self.ends.iter();
+        ends.map(|(peer, link)| (peer.get(), link.number, link))
     }
 
     /// Returns the peers in ascending order.
     pub(super) fn peers(&self) -> impl Iterator<Item = usize> {
-        self.ends.iter().map(|&(peer, _)| peer as usize)
+        self.ends.iter().map(|(peer, _)| peer.get())
     }
 
-    fn find(&self, peer: usize) -> Result<usize, usize> {
-        self.ends
-            .binary_search_by(|end| (end.0 as usize).cmp(&peer))
+    pub(super) fn prefetch(&self) {
+        self.ends.prefetch();
     }
 }
 
@@ -92,11 +71,12 @@ mod tests {
         let mut links = ConnectionTable::default();
         for (connection, peer) in [(0, 9), (1, 2), (2, 5), (3, 2)] {
             let link = ConnectionEnd {
+                number: connection,
                 blocked: false,
-                idle_since: None,
+                idle_since: Time::MAX,
                 relayed: false,
             };
-            links.insert(peer, connection, link);
+            links.insert(peer, link);
         }
         let listed = |links: &ConnectionTable| {
             let listed = links.iter().map(|(peer, connection, _)| (peer, connection));

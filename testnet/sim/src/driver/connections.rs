@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Input, NodeId};
+use opus_core::{Input, NodeId, Time};
 use opus_net::Fate;
 
 use super::{
@@ -36,7 +36,7 @@ impl<H: Host> Driver<H> {
             Some(peer) => {
                 self.nodes[node].wanted.insert(peer);
                 if let Some(link) = self.nodes[node].links.get_mut(peer) {
-                    link.idle_since = None;
+                    link.idle_since = Time::MAX;
                 } else {
                     self.dial(node, peer);
                 }
@@ -62,7 +62,7 @@ impl<H: Host> Driver<H> {
         let links = &mut self.nodes[node].links;
         if let Some(connection) = links.connection(peer) {
             if let Some(link) = links.get_mut(peer) {
-                link.idle_since = Some(now);
+                link.idle_since = now;
             }
             let at = now + self.options.idle;
             self.schedule(
@@ -171,11 +171,12 @@ impl<H: Host> Driver<H> {
         }
         for (node, peer) in [(one, other), (other, one)] {
             let link = ConnectionEnd {
+                number: connection,
                 blocked: false,
-                idle_since: None,
+                idle_since: Time::MAX,
                 relayed,
             };
-            self.nodes[node].links.insert(peer, connection, link);
+            self.nodes[node].links.insert(peer, link);
         }
         for (node, peer) in [(one, other), (other, one)] {
             self.trace_event(node, TraceKind::Connected, Some(peer), &[]);
@@ -277,8 +278,10 @@ impl<H: Host> Driver<H> {
         let due = |node: usize, peer: usize| {
             let known = self.connection(node, peer) == Some(connection);
             let link = self.nodes[node].links.get(peer).filter(|_| known);
-            link.and_then(|link| link.idle_since)
-                .is_some_and(|since| self.now.since(since) >= self.options.idle)
+            let since = link
+                .map(|link| link.idle_since)
+                .filter(|&at| at <= self.now);
+            since.is_some_and(|since| self.now.since(since) >= self.options.idle)
         };
         if !(due(one, other) && due(other, one)) {
             return;

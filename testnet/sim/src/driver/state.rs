@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A node index stored in 32 bits, which keeps queue entries small.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Index(u32);
 
 impl Index {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Time, cache::prefetch};
 
 use super::{
     KeyId, Origin, PushedRecord, PushedValue, Up8, Up16, age_of, encoded_age, round16, round32,
@@ -233,6 +233,11 @@ impl SiblingRecords {
 
     fn down(&self, now: Time, sibling: &Sibling) -> PushedRecord {
         sibling.down(self.moments[usize::from(sibling.moment)].age(now))
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch(self.records.as_slice());
+        prefetch(self.moments.as_slice());
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of how a reporter sends, repeats, defers and withdraws changes.
 
+use opus_core::pack::to_bytes;
+
 use super::{super::key::Function, *};
 
 const TIME: Time = Time::ZERO;

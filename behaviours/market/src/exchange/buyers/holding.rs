@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use opus_core::FlatMap;
+use opus_core::{FlatMap, cache::prefetch};
 
 use crate::{
     Cell, Money,
@@ -133,6 +133,13 @@ impl Holding {
     pub(crate) fn known_cost(&self, cell: Cell) -> Option<Money> {
         let at = self.costs.binary_search_by_key(&cell, |&(cell, _)| cell);
         at.ok().map(|at| self.costs[at].1)
+    }
+
+    /// Starts loading the lists that release prices depend on.
+    pub(crate) fn prefetch(&self) {
+        self.held.prefetch();
+        prefetch(self.costs.as_slice());
+        self.table.marginals.first().inspect(|it| prefetch(*it));
     }
 
     /// The cheapest cells for this bidder.

@@ -17,6 +17,7 @@ use crate::{
         workload::RANGE,
     },
     driver::Driver,
+    hierarchy::read_machines,
 };
 
 /// Statistics of the load aggregates in one second.
@@ -71,8 +72,12 @@ impl Monitor {
             }
         }
         if steady {
-            self.half_widths.extend_from_slice(&seen.halves);
-            self.errors.extend_from_slice(&seen.errors);
+            for &half in &seen.halves {
+                self.half_widths.add(half);
+            }
+            for &error in &seen.errors {
+                self.errors.add(error);
+            }
             self.measure_shift(seen.shift, alive);
         }
         sample.age_s = median_and_p99(&mut seen.ages);
@@ -142,9 +147,8 @@ impl Monitor {
 fn answers(
     driver: &Driver<DicastNode>,
 ) -> Vec<(usize, Option<AggregateAnswer>, Option<AggregateAnswer>)> {
-    let machine = |(node, host)| (node, DicastNode::dicast(host), driver.local_time(node));
-    let machines: Vec<_> = driver.hosts().map(machine).collect();
-    driver.threads().map(&machines, |&(node, dicast, now)| {
+    let nodes: Vec<usize> = driver.hosts().map(|(node, _)| node).collect();
+    read_machines(driver, &nodes, |node, dicast, now| {
         let view = |key| dicast.view(now, key, Scope::Root);
         (node, view(LOAD), view(KeyId::MEMBERS))
     })

@@ -168,8 +168,11 @@ fn disturb(driver: &mut Driver<BusyHost>, rng: &mut Rng) {
 fn any_thread_count_gives_the_same_run_under_faults() {
     let first = opus_core::testing::test_seed(0);
     for seed in first..first + 12 {
-        let run = |threads| {
+        let run = |threads, always_batches| {
             let (mut driver, mut rng) = (busy_driver(seed, threads), Seed::new(seed).rng());
+            if always_batches {
+                driver.use_batches(threads - 1);
+            }
             for _ in 0..60 {
                 disturb(&mut driver, &mut rng);
             }
@@ -179,10 +182,12 @@ fn any_thread_count_gives_the_same_run_under_faults() {
             let totals = (driver.counts(), driver.traffic(), tallies);
             (trace, events, totals, driver.defects().to_vec())
         };
-        let one = run(1);
+        let one = run(1, false);
         assert!(one.1.len() > 10_000, "OPUS_SEED={seed}: {}", one.1.len());
         assert!(!one.1.iter().any(|it| matches!(it.1, Observed::Down(_))));
-        assert!(one == run(2) && one == run(4), "OPUS_SEED={seed}");
+        for (threads, always_batches) in [(1, true), (2, false), (4, false)] {
+            assert!(one == run(threads, always_batches), "OPUS_SEED={seed}");
+        }
     }
 }
 
