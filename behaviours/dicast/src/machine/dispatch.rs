@@ -27,6 +27,7 @@ impl Machine for Dicast {
     fn handle(&mut self, now: Time, input: Input<Command, Message>) {
         self.detect_stall(now);
         let keeps_position = keeps_position(&input);
+        let is_message = matches!(input, Input::Received { .. });
         match input {
             Input::Command(command) => self.on_command(now, command),
             Input::Connected(peer) => self.ctx.links.on_connected(now, peer),
@@ -41,6 +42,10 @@ impl Machine for Dicast {
             }
         }
         if keeps_position && !self.ctx.has_loopback() {
+            if is_message {
+                // A push can start a new term, which ends the connection for audits.
+                self.keep_connections(now);
+            }
             debug_assert!(
                 self.ctx.links.keeps(kept_peers(&self.ctx)),
                 "the input changed the position"
