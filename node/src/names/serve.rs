@@ -107,11 +107,24 @@ impl Limits {
     }
 }
 
+/// Binds UDP and TCP to the same port. With port 0, the system picks one that is free for UDP, so
+/// this tries others if TCP finds it in use.
+async fn bind_both(at: SocketAddr) -> io::Result<(ReplySocket, TcpListener)> {
+    const RETRIES: u8 = 16;
+    let mut retries = if at.port() == 0 { RETRIES } else { 0 };
+    loop {
+        let udp = ReplySocket::bind(at)?;
+        match TcpListener::bind(udp.local_addr()?).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries > 0 => retries -= 1,
+            tcp => return Ok((udp, tcp?)),
+        }
+    }
+}
+
 impl Server {
     pub(super) async fn bind(at: SocketAddr, rate: u32, names: Arc<Names>) -> io::Result<Self> {
-        let udp = ReplySocket::bind(at)?;
+        let (udp, tcp) = bind_both(at).await?;
         let address = udp.local_addr()?;
-        let tcp = TcpListener::bind(address).await?;
         let limits = Limits {
             rate,
             blocks: Mutex::default(),
