@@ -139,7 +139,7 @@ impl Network {
     }
 
     /// Loads the state of these links, given as (from, to), into the processor's caches. The misses
-    /// of one call overlap, unlike those of the sends that follow.
+    /// overlap here, whereas each send would wait for its own.
     pub fn prefetch(&self, links: impl Iterator<Item = (usize, usize)>) {
         for (from, to) in links {
             self.topology.prefetch(from, to);

@@ -136,7 +136,7 @@ impl Inbox {
         self.records.iter()
     }
 
-    /// Starts loading the records, except those of siblings.
+    /// Starts loading the records of this cluster and its ancestors.
     pub(crate) fn prefetch(&self) {
         prefetch(self.records.as_slice());
     }
