@@ -18,6 +18,9 @@ use crate::{
 /// Limit for the arrival of a packet. Only tests of lost packets wait for all of it.
 const ARRIVAL: Duration = Duration::from_millis(400);
 
+/// Limit for a router to forget the mappings of an address that it has lost.
+const UNMAPPING: Duration = Duration::from_secs(20);
+
 /// Delay of the slow line, in each direction.
 const DELAY: Duration = Duration::from_millis(50);
 
@@ -224,13 +227,17 @@ fn sizes(net: &Internet, server: &Peer, a: &Peer) -> anyhow::Result<()> {
 fn moves(net: &mut Internet, server: &Peer) -> anyhow::Result<()> {
     let before = Peer::new(net, "b1")?;
     net.renumber("b")?;
-    let from = before
-        .reaches(server, SMALL)
-        .context("a new address does not work")?;
-    ensure!(
-        from.ip() == net.address("b1", true)?,
-        "packets come from {from}"
-    );
+    let new = net.address("b1", true)?;
+    // The kernel removes the router's mappings for the old address in the background.
+    let deadline = Instant::now() + UNMAPPING;
+    let from = loop {
+        let from = before.reaches(server, SMALL);
+        if from.is_some_and(|from| from.ip() == new) || Instant::now() >= deadline {
+            break from.context("a new address does not work")?;
+        }
+        std::thread::sleep(UNMAPPING / 200);
+    };
+    ensure!(from.ip() == new, "packets come from {from}");
     ensure!(from.ip() != before.at.ip(), "the home keeps its address");
     drop(before);
     net.unplug("b1")?;
