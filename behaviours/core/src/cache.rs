@@ -7,6 +7,8 @@
 //!
 //! Hints change no state. A missing or wrong hint only costs time.
 
+use std::collections::VecDeque;
+
 /// Bytes per cache line on common processors.
 const LINE_BYTES: usize = 64;
 
@@ -39,4 +41,11 @@ pub fn prefetch<T: ?Sized>(value: &T) {
         let address = start.wrapping_sub(before).wrapping_add(line * LINE_BYTES);
         branches::prefetch_read_data::<u8, 0>(address);
     }
+}
+
+/// Starts loading the items of a queue.
+pub fn prefetch_queue<T>(queue: &VecDeque<T>) {
+    let (front, back) = queue.as_slices();
+    prefetch(front);
+    prefetch(back);
 }

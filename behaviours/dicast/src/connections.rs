@@ -94,7 +94,12 @@ impl Connections {
             return true;
         }
         let named = |kept: &NodeId| peers.clone().any(|peer| peer == *kept);
-        self.kept.iter().all(named) && peers.all(|peer| self.kept.contains(&peer))
+        self.kept.iter().all(named) && peers.all(|peer| self.is_kept(peer))
+    }
+
+    /// Whether the connection to `peer` is permanent.
+    pub(crate) fn is_kept(&self, peer: NodeId) -> bool {
+        self.kept.contains(&peer)
     }
 
     /// Sets the permanent connections.

@@ -92,15 +92,6 @@ impl Dicast {
         query::answer(&self.ctx, now, key, scope)
     }
 
-    /// Starts loading the state that [`Self::view`] reads for an ancestor or the root. This is
-    /// depth 1 of [`opus_core::cache`].
-    pub fn prefetch_view(&self) {
-        self.ctx.keys.prefetch();
-        if let Some(leaf) = &self.ctx.tree.leaf {
-            leaf.uplink.inbox.prefetch();
-        }
-    }
-
     /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
     pub fn siblings(&self, now: Time, key: KeyId) -> Vec<((u8, u8), AggregateAnswer)> {
         query::sibling_answers(&self.ctx, now, key)

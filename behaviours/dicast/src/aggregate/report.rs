@@ -12,7 +12,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use opus_core::{
     FlatMap, Malformed, Time,
-    cache::prefetch,
+    cache::{prefetch, prefetch_queue},
     pack::{Few, Pack, Reader, Writer},
 };
 
@@ -267,9 +267,7 @@ impl Reporter {
     /// Starts loading the filters and the list of recent sets.
     pub(crate) fn prefetch(&self) {
         self.filters.prefetch();
-        let (front, back) = self.recent.as_slices();
-        prefetch(front);
-        prefetch(back);
+        prefetch_queue(&self.recent);
     }
 
     /// Starts loading the recent sets, one depth after [`Self::prefetch`].

@@ -27,7 +27,6 @@ impl Machine for Dicast {
     fn handle(&mut self, now: Time, input: Input<Command, Message>) {
         self.detect_stall(now);
         let keeps_position = keeps_position(&input);
-        let is_message = matches!(input, Input::Received { .. });
         match input {
             Input::Command(command) => self.on_command(now, command),
             Input::Connected(peer) => self.ctx.links.on_connected(now, peer),
@@ -42,12 +41,8 @@ impl Machine for Dicast {
             }
         }
         if keeps_position && !self.ctx.has_loopback() {
-            if is_message {
-                // A push can start a new term, which ends the connection for audits.
-                self.keep_connections(now);
-            }
             debug_assert!(
-                self.ctx.links.keeps(kept_peers(&self.ctx)),
+                agents(&self.ctx).all(|agent| self.ctx.links.is_kept(agent)),
                 "the input changed the position"
             );
             self.ctx.flush_links();
@@ -278,7 +273,8 @@ impl Dicast {
 }
 
 /// Whether an input leaves this node's clusters, agents and root as they are. These are the most
-/// frequent inputs, and checking the position after each would cost several cache misses.
+/// frequent inputs, and checking the position after each would cost several cache misses. A
+/// connection for audits that one of them makes needless is kept until the next heartbeat.
 const fn keeps_position(input: &Input<Command, Message>) -> bool {
     matches!(
         input,
@@ -297,10 +293,13 @@ const fn keeps_position(input: &Input<Command, Message>) -> bool {
 
 /// Iterates over this node's agents and the parent used for audits.
 fn kept_peers(ctx: &Ctx) -> impl Iterator<Item = NodeId> + Clone {
+    agents(ctx).chain(checks::kept_connection(ctx))
+}
+
+/// Iterates over this node's agents, except for the node itself.
+fn agents(ctx: &Ctx) -> impl Iterator<Item = NodeId> + Clone {
     let me = ctx.id();
     let above = ctx.tree.roles.values().filter_map(|role| role.up.as_ref());
     let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
-    agents
-        .chain(checks::kept_connection(ctx))
-        .filter(move |agent| *agent != me)
+    agents.filter(move |agent| *agent != me)
 }

@@ -9,11 +9,9 @@ use crate::{
 };
 
 impl Dicast {
-    /// Starts loading the state that an input will need; see [`opus_core::cache`].
+    /// Starts loading the state that an input will need, from depth 1 of [`opus_core::cache`] on.
+    /// The owner of the machine loads depth 0.
     pub fn prefetch(&self, depth: u8, upcoming: &Upcoming<'_, Message>) {
-        if depth == 0 {
-            return prefetch(self);
-        }
         let ctx = &self.ctx;
         let timer = ctx.timers.first();
         match (depth, upcoming) {
@@ -44,6 +42,16 @@ impl Dicast {
             for role in ctx.tree.roles.values() {
                 prefetch_role(role, depth, upcoming, timer);
             }
+        }
+    }
+
+    /// Starts loading the state that [`Self::view`] reads for an ancestor or the root.
+    pub fn prefetch_view(&self) {
+        let ctx = &self.ctx;
+        prefetch(&ctx.tree.roles);
+        ctx.keys.prefetch();
+        if let Some(leaf) = &ctx.tree.leaf {
+            leaf.uplink.inbox.prefetch();
         }
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{NodeId, Time, cache::prefetch};
+use opus_core::{
+    NodeId, Time,
+    cache::{prefetch, prefetch_queue},
+};
 
 use crate::{
     Cell, Money,
@@ -138,9 +141,7 @@ impl Views {
     /// Starts loading the lists that searches and scans read.
     pub(crate) fn prefetch(&self) {
         prefetch(self.cells.as_slice());
-        let (front, back) = self.changed.as_slices();
-        prefetch(front);
-        prefetch(back);
+        prefetch_queue(&self.changed);
     }
 
     /// Records that the asks of the cell with index `at` may have changed.

@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use opus_core::{NodeId, cache::prefetch};
+use opus_core::{NodeId, cache::prefetch_queue};
 use opus_model::coordinate::Coordinate;
 
 /// Maximum peers kept: enough for the descent of a three-level tree plus one round of exploration.
@@ -53,9 +53,7 @@ impl Anchors {
     }
 
     pub(crate) fn prefetch(&self) {
-        let (front, back) = self.recent.as_slices();
-        prefetch(front);
-        prefetch(back);
+        prefetch_queue(&self.recent);
     }
 }
 

@@ -38,13 +38,15 @@ pub(super) fn median_and_p99(values: &mut [f64]) -> Option<(f64, f64)> {
 
 /// Returns the given percentile, or `None` for an empty slice.
 pub(super) fn percentile<T: PartialOrd + Copy>(values: &mut [T], percent: usize) -> Option<T> {
-    if values.is_empty() {
-        return None;
-    }
-    let at = (values.len() * percent / 100).min(values.len() - 1);
+    let at = rank(values.len(), percent)?;
     let order = |a: &T, b: &T| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal);
     let (_, value, _) = values.select_nth_unstable_by(at, order);
     Some(*value)
+}
+
+/// Returns the index of a percentile among `count` sorted values, or `None` if there are none.
+fn rank(count: usize, percent: usize) -> Option<usize> {
+    Some((count * percent / 100).min(count.checked_sub(1)?))
 }
 
 /// Non-negative numbers, stored as counts. A large network yields millions, but few distinct ones.
@@ -62,8 +64,7 @@ impl Histogram {
 
     /// Returns the same value as [`percentile`].
     pub(super) fn percentile(&self, percent: usize) -> Option<f64> {
-        let total: usize = self.counts.values().sum();
-        let at = (total * percent / 100).min(total.checked_sub(1)?);
+        let at = rank(self.counts.values().sum(), percent)?;
         let mut up_to = 0;
         let (bits, _) = self.counts.iter().find(|(_, count)| {
             up_to += **count;
