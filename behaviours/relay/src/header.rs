@@ -36,6 +36,8 @@ pub(crate) const DELAY_ACK: u8 = 1;
 pub(crate) const PARALLEL: u8 = 2;
 /// Hop flag in byte 17: a kept frame of a timed flow, sent on request. `left` gives its age.
 pub(crate) const KEPT: u8 = 4;
+/// Hop flag in byte 17: the frame repeats one that another connection carries.
+pub(crate) const COPY: u8 = 8;
 
 /// The copy was sent by the standby rule.
 pub const FLAG_STANDBY: u16 = 1;
@@ -220,6 +222,11 @@ pub(crate) fn delivery_flags(body: &[u8]) -> u8 {
 /// Whether `body` is a kept frame that was sent on request.
 pub(crate) fn is_kept(body: &[u8]) -> bool {
     body.get(13).is_some_and(|flags| flags & KEPT != 0)
+}
+
+/// Whether `body` repeats a frame that another connection carries.
+pub(crate) fn is_copy(body: &[u8]) -> bool {
+    body.get(13).is_some_and(|flags| flags & COPY != 0)
 }
 
 /// Whether the sender of `body` permits a delayed acknowledgement.

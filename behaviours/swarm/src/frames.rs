@@ -22,8 +22,8 @@
 //! Relayed connections do not carry frames, because a circuit relay closes them after a few MiB,
 //! possibly in the middle of a file.
 //!
-//! Over TCP, a lost packet stalls all flows to that peer. When the plane reports such stalls, the
-//! peer repeats its timed frames over a second connection, the *spare*.
+//! A lost packet stalls the frames behind it. When the plane reports such stalls, the peer repeats
+//! its timed frames over a second connection, the *spare*.
 //!
 //! Frames do not keep connections alive; machines do. Only copies keep their spare open.
 //! Limitation: frames in flight are lost when a channel breaks, and the plane must

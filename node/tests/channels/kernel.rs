@@ -20,7 +20,7 @@ use tokio::{
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::{
-    loss::{DELAY, DROP_RATE, Link, RATES, compare},
+    loss::{DELAY, DROP_RATE, Link, RATES, Remedies, compare},
     node::Over,
     wire::{Wire, socket_addr},
 };
@@ -57,7 +57,7 @@ async fn copies_cut_late_frames_over_kernel_tcp() {
     };
     let mut ratios = Vec::new();
     for rate in RATES {
-        ratios.push(compare(link, rate, &to).await);
+        ratios.push(compare(link, Remedies::All, rate, &to).await);
     }
     assert!(ratios.iter().all(|&ratio| ratio <= 0.25), "{ratios:?}");
 }

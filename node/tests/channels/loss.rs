@@ -1,5 +1,5 @@
-//! Measures how many timed frames a lost packet delays, with one substream and with the remedy of
-//! each transport: parallel streams over QUIC, and copies on a second connection over TCP.
+//! Measures how many timed frames a lost packet delays, with one substream and with the remedies:
+//! copies on a second connection, and parallel streams over QUIC.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use libp2p::Multiaddr;
+use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_core::NodeId;
 use opus_model::Class;
 use opus_node::data::Data;
@@ -48,11 +48,19 @@ pub(crate) struct Link {
     pub(crate) source_dials: bool,
 }
 
-/// A data plane that notes the punctual frames, and can restrict frames to one substream.
+/// The remedies that a link may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remedies {
+    None,
+    ParallelStreams,
+    All,
+}
+
+/// A data plane that notes the punctual frames, and can withhold remedies.
 struct Watched {
     data: Arc<Data>,
     clock: Clock,
-    is_restricted: bool,
+    remedies: Remedies,
     punctual: Mutex<BTreeSet<u64>>,
     /// Data frames that arrived, with all copies.
     arrived: AtomicU64,
@@ -83,11 +91,11 @@ impl Plane for Watched {
     }
 
     fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        !self.is_restricted && self.data.fill_stripes(peer, outs, budget)
+        self.remedies != Remedies::None && self.data.fill_stripes(peer, outs, budget)
     }
 
     fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
-        if !self.is_restricted {
+        if self.remedies == Remedies::All {
             self.data.copy(peer, batch, out);
         }
     }
@@ -112,11 +120,7 @@ struct Fate {
 }
 
 impl Pair {
-    async fn start(
-        link: Link,
-        is_restricted: bool,
-        wire: impl AsyncFn(&Multiaddr) -> Wire,
-    ) -> Self {
+    async fn start(link: Link, remedies: Remedies, wire: impl AsyncFn(&Multiaddr) -> Wire) -> Self {
         let Link {
             over, ip, clock, ..
         } = link;
@@ -126,7 +130,7 @@ impl Pair {
                 Arc::clone(plane.insert(Arc::new(Watched {
                     data,
                     clock,
-                    is_restricted,
+                    remedies,
                     punctual: Mutex::default(),
                     arrived: AtomicU64::default(),
                 })))
@@ -188,30 +192,29 @@ impl Pair {
     }
 }
 
-/// Returns the late or missed frames with the remedy, divided by those on one substream, whichever
+/// Returns the late or missed frames with `remedies`, divided by those on one substream, whichever
 /// ratio is worse.
 pub(crate) async fn compare(
     link: Link,
+    remedies: Remedies,
     rate: (u64, usize),
     wire: &impl AsyncFn(&Multiaddr) -> Wire,
 ) -> f64 {
     let mut fates = Vec::new();
-    for is_restricted in [true, false] {
-        let mut pair = Pair::start(link, is_restricted, wire).await;
+    for remedies in [Remedies::None, remedies] {
+        let mut pair = Pair::start(link, remedies, wire).await;
         // Warm up until all substreams are open.
         pair.send(500, rate).await;
         pair.wire.lossy.store(true, Relaxed);
-        if matches!(link.over, Over::Tcp) {
-            // Copies begin only after three stalls and a dial.
-            pair.send(1_500, rate).await;
-        }
+        // Copies begin only after three stalls and a dial.
+        pair.send(1_500, rate).await;
         fates.push(pair.send(FRAMES, rate).await);
     }
     let (one, remedy) = (fates[0], fates[1]);
     let percent = |count| count as f64 * 100.0 / FRAMES as f64;
     eprintln!(
-        "{:?}, {} frames/s of {} B: {:.1} % late on one substream, else {:.1} %; missed {:.1} and \
-         {:.1} %",
+        "{:?}, {} frames/s of {} B: {:.1} % late on one substream, {:.1} % with {remedies:?}; \
+         missed {:.1} and {:.1} %",
         link.over,
         1_000 / rate.0,
         rate.1,
@@ -220,9 +223,9 @@ pub(crate) async fn compare(
         percent(one.missed),
         percent(remedy.missed),
     );
-    // A loss delays the frames of the next 25 ms or so, which are fewer at the lowest rate.
-    let late_min = if rate == RATES[0] { 4.0 } else { 5.0 };
-    assert!(percent(one.late) > late_min, "losses must delay frames");
+    // A loss delays the frames of the next 25 ms or so, which makes 5 % at the lowest rate. The
+    // number of losses varies, because QUIC draws random numbers of its own.
+    assert!(percent(one.late) > 2.5, "losses must delay frames");
     (remedy.late as f64 / one.late as f64).max(remedy.missed as f64 / one.missed as f64)
 }
 
@@ -235,50 +238,60 @@ fn on_loopback(over: Over) -> Link {
     }
 }
 
-async fn tcp_wire(listener: &Multiaddr) -> Wire {
-    stream_wire::to(listener, DELAY, DROP_RATE, 1).await
-}
-
-#[tokio::test(start_paused = true)]
-async fn parallel_streams_cut_late_frames_to_a_quarter() {
-    let link = on_loopback(Over::Quic);
-    let wire = async |listener: &Multiaddr| Wire::to(listener, DELAY, DROP_RATE, 1).await;
-    for rate in RATES {
-        // QUIC draws random numbers of its own. The other rates come too close to a quarter for a
-        // check that never fails by chance, and the highest misses it (docs/performance.md).
-        let ratio_max = if rate == (4, 24) { 0.25 } else { 0.6 };
-        assert!(compare(link, rate, &wire).await <= ratio_max);
+/// A lossy wire for the transport of `listener`.
+async fn lossy_wire(listener: &Multiaddr) -> Wire {
+    if listener.iter().any(|part| part == Protocol::QuicV1) {
+        Wire::to(listener, DELAY, DROP_RATE, 1).await
+    } else {
+        stream_wire::to(listener, DELAY, DROP_RATE, 1).await
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn copies_cut_late_frames_to_a_quarter() {
-    let mut link = on_loopback(Over::Tcp);
+async fn cuts_late_frames_to_a_quarter(over: Over) {
+    let mut link = on_loopback(over);
     for rate in RATES {
         // Copies must work whichever end has dialled.
         link.source_dials = !link.source_dials;
-        assert!(compare(link, rate, &tcp_wire).await <= 0.25);
+        assert!(compare(link, Remedies::All, rate, &lossy_wire).await <= 0.25);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_frames_fall_to_a_quarter_over_quic() {
+    cuts_late_frames_to_a_quarter(Over::Quic).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_frames_fall_to_a_quarter_over_tcp() {
+    cuts_late_frames_to_a_quarter(Over::Tcp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn parallel_streams_alone_cut_late_frames() {
+    let link = on_loopback(Over::Quic);
+    assert!(compare(link, Remedies::ParallelStreams, RATES[1], &lossy_wire).await <= 0.25);
 }
 
 #[tokio::test(start_paused = true)]
 async fn copies_flow_only_while_packets_are_lost() {
-    let rate = RATES[0];
-    let mut pair = Pair::start(on_loopback(Over::Tcp), false, tcp_wire).await;
-    for _ in 0..2 {
-        assert_eq!(pair.send(1_000, rate).await.copies, 0);
-        pair.wire.lossy.store(true, Relaxed);
-        pair.send(1_500, rate).await;
-        pair.wire.lossy.store(false, Relaxed);
-        let lossless = pair.send(200, rate).await;
-        assert_eq!((lossless.copies, lossless.missed), (200, 0));
-        sleep(Duration::from_mins(2)).await;
+    let (rate, link) = (RATES[0], on_loopback(Over::Tcp));
+    for over in [Over::Tcp, Over::Quic] {
+        let mut pair = Pair::start(Link { over, ..link }, Remedies::All, lossy_wire).await;
+        for _ in 0..2 {
+            assert_eq!(pair.send(1_000, rate).await.copies, 0, "{over:?}");
+            pair.wire.lossy.store(true, Relaxed);
+            pair.send(1_500, rate).await;
+            pair.wire.lossy.store(false, Relaxed);
+            let lossless = pair.send(200, rate).await;
+            assert_eq!((lossless.copies, lossless.missed), (200, 0), "{over:?}");
+            sleep(Duration::from_mins(2)).await;
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn thick_flows_are_not_copied() {
-    let mut pair = Pair::start(on_loopback(Over::Tcp), false, tcp_wire).await;
+    let mut pair = Pair::start(on_loopback(Over::Tcp), Remedies::All, lossy_wire).await;
     pair.wire.lossy.store(true, Relaxed);
     let fate = pair.send(2_000, (4, 1_000)).await;
     assert!(fate.late > 0 && fate.copies == 0, "{fate:?}");

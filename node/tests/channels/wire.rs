@@ -1,10 +1,10 @@
 //! A line that delays and drops packets, and its implementation as a UDP proxy.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, btree_map::Entry},
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use opus_core::{Rng, Seed};
 use rand::RngExt;
 use tokio::{
     net::UdpSocket,
+    sync::mpsc,
     time::{Instant, sleep_until},
 };
 
@@ -29,19 +30,21 @@ pub(crate) struct Wire {
     pub(crate) lost: Arc<AtomicU64>,
 }
 
-struct Proxy {
-    /// The sockets that face the dialer and the listener.
-    ends: [UdpSocket; 2],
-    /// Addresses of the dialer and the listener, once known.
-    addresses: [Option<SocketAddr>; 2],
+/// Delays and drops the datagrams of all connections, in both directions.
+struct Line {
+    wire: Wire,
     delay: Duration,
     /// Probability that a datagram is dropped.
     drop_rate: f64,
-    rng: Rng,
-    /// Delayed datagrams: due time, destination and content.
-    in_flight: VecDeque<(Instant, usize, Vec<u8>)>,
-    lossy: Arc<AtomicBool>,
-    lost: Arc<AtomicU64>,
+    rng: Mutex<Rng>,
+    in_flight: mpsc::UnboundedSender<Datagram>,
+}
+
+struct Datagram {
+    due: Instant,
+    from: Arc<UdpSocket>,
+    to: SocketAddr,
+    bytes: Vec<u8>,
 }
 
 impl Wire {
@@ -53,82 +56,97 @@ impl Wire {
         drop_rate: f64,
         seed: u64,
     ) -> Self {
-        let ends = [bind().await, bind().await];
-        let front = ends[0].local_addr().unwrap();
-        let (lossy, lost) = (Arc::default(), Arc::default());
-        let proxy = Proxy {
-            ends,
-            addresses: [None, Some(socket_addr(listener))],
+        let front = bind().await;
+        let at = front.local_addr().unwrap();
+        let wire = Self {
+            address: Multiaddr::from(at.ip())
+                .with(Protocol::Udp(at.port()))
+                .with(Protocol::QuicV1),
+            lossy: Arc::default(),
+            lost: Arc::default(),
+        };
+        let (in_flight, datagrams) = mpsc::unbounded_channel();
+        let line = Arc::new(Line {
+            wire: wire.clone(),
             delay,
             drop_rate,
-            rng: Seed::new(seed).derive("wire", 0).rng(),
-            in_flight: VecDeque::new(),
-            lossy: Arc::clone(&lossy),
-            lost: Arc::clone(&lost),
-        };
-        tokio::spawn(proxy.run());
-        let address = Multiaddr::from(front.ip())
-            .with(Protocol::Udp(front.port()))
-            .with(Protocol::QuicV1);
-        Self {
-            address,
-            lossy,
-            lost,
-        }
+            rng: Mutex::new(Seed::new(seed).derive("wire", 0).rng()),
+            in_flight,
+        });
+        tokio::spawn(deliver(datagrams));
+        tokio::spawn(line.forward(front, socket_addr(listener)));
+        wire
     }
 }
 
-impl Proxy {
-    async fn run(mut self) {
-        let mut buffers = [[0; 2_048]; 2];
+impl Line {
+    /// Passes the datagrams of each dialer to `listener`, through a socket for that dialer.
+    async fn forward(self: Arc<Self>, front: Arc<UdpSocket>, listener: SocketAddr) {
+        let mut backs = BTreeMap::new();
         loop {
-            let [dialler, listener] = &mut buffers;
-            let next = self.in_flight.front().map(|(due, ..)| *due);
-            let due = async {
-                match next {
-                    Some(due) => sleep_until(due).await,
-                    None => std::future::pending().await,
+            let (bytes, dialer) = receive(&front).await;
+            let back = match backs.entry(dialer) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    let (line, back) = (Arc::clone(&self), bind().await);
+                    tokio::spawn(line.reply(Arc::clone(&back), Arc::clone(&front), dialer));
+                    new.insert(back)
                 }
             };
-            tokio::select! {
-                () = due => self.deliver().await,
-                got = self.ends[0].recv_from(dialler) => {
-                    let (length, from) = got.unwrap();
-                    // A single byte only tests the port, and comes from another socket.
-                    if length > 1 {
-                        self.addresses[0] = Some(from);
-                        self.take(1, &dialler[..length]);
-                    }
-                }
-                got = self.ends[1].recv_from(listener) => {
-                    if let (length @ 2.., _) = got.unwrap() {
-                        self.take(0, &listener[..length]);
-                    }
-                }
-            }
+            self.send(back, listener, bytes);
         }
     }
 
-    fn take(&mut self, to: usize, datagram: &[u8]) {
-        if self.lossy.load(Relaxed) && self.rng.random_bool(self.drop_rate) {
-            self.lost.fetch_add(1, Relaxed);
+    /// Passes the listener's datagrams to one dialer.
+    async fn reply(self: Arc<Self>, back: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr) {
+        loop {
+            let (bytes, _) = receive(&back).await;
+            self.send(&front, to, bytes);
+        }
+    }
+
+    fn send(&self, from: &Arc<UdpSocket>, to: SocketAddr, bytes: Vec<u8>) {
+        if self.wire.lossy.load(Relaxed) && self.rng.lock().unwrap().random_bool(self.drop_rate) {
+            self.wire.lost.fetch_add(1, Relaxed);
             return;
         }
-        let due = Instant::now() + self.delay;
-        self.in_flight.push_back((due, to, datagram.to_vec()));
+        let (due, from) = (Instant::now() + self.delay, Arc::clone(from));
+        self.in_flight
+            .send(Datagram {
+                due,
+                from,
+                to,
+                bytes,
+            })
+            .unwrap();
     }
+}
 
-    async fn deliver(&mut self) {
-        if let Some((_, to, datagram)) = self.in_flight.pop_front()
-            && let Some(address) = self.addresses[to]
-        {
-            self.ends[to].send_to(&datagram, address).await.unwrap();
+async fn deliver(mut datagrams: mpsc::UnboundedReceiver<Datagram>) {
+    while let Some(Datagram {
+        due,
+        from,
+        to,
+        bytes,
+    }) = datagrams.recv().await
+    {
+        sleep_until(due).await;
+        from.send_to(&bytes, to).await.unwrap();
+    }
+}
+
+async fn receive(socket: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+    let mut buffer = [0; 2_048];
+    loop {
+        // A single byte only tests the port, and comes from another socket.
+        if let (length @ 2.., from) = socket.recv_from(&mut buffer).await.unwrap() {
+            return (buffer[..length].to_vec(), from);
         }
     }
 }
 
-async fn bind() -> UdpSocket {
-    UdpSocket::bind("127.0.0.1:0").await.unwrap()
+async fn bind() -> Arc<UdpSocket> {
+    Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap())
 }
 
 pub(crate) fn socket_addr(address: &Multiaddr) -> SocketAddr {

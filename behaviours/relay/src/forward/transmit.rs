@@ -10,8 +10,9 @@
 //! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
 //! breaks, acknowledgement timeouts recover its frames.
 //!
-//! TCP has no independent streams. If the neighbour reports stalls there, the driver sends copies
-//! of the timed frames over a second connection. The duplicate window drops the later of each pair.
+//! TCP has no independent streams, and those of QUIC share one congestion window. If the neighbour
+//! reports stalls, the driver therefore sends copies of the timed frames over a second connection.
+//! The duplicate window drops the later of each pair.
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
@@ -22,8 +23,8 @@ use crate::{
     context::ControlHeader,
     flow::FlowRef,
     header::{
-        BODY_BYTES, DELAY_ACK, FLAG_COMPLETE, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL,
-        data_of, is_kept, is_parallel, rewrite, tag_and_seq,
+        BODY_BYTES, COPY, DELAY_ACK, FLAG_COMPLETE, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL,
+        data_of, is_copy, is_kept, rewrite, tag_and_seq,
     },
     peer::{PeerIndex, PendingControl},
 };
@@ -60,8 +61,9 @@ impl Forward {
         !state.timed.is_empty() || state.control.iter().any(PendingControl::is_reply)
     }
 
-    /// Appends copies of the timed frames in `written`, which [`Forward::poll_send`] has just
-    /// filled for `peer`. Frames beyond 128 kB/s for one neighbour are not copied.
+    /// Appends copies of the timed frames in `written`, which [`Forward::poll_send`] or
+    /// [`Forward::poll_parallel`] has just filled for `peer`. Frames beyond 128 kB/s for one
+    /// neighbour are not copied.
     pub fn copy_timed(&mut self, now: Time, peer: NodeId, mut written: &[u8], out: &mut BytesMut) {
         let Some(at) = self.peers.find(peer) else {
             return;
@@ -76,16 +78,16 @@ impl Forward {
                 let start = out.len();
                 out.extend_from_slice(frame);
                 // The copy is outside the hop sequence, like a frame on a parallel stream.
-                out[start + 17] |= PARALLEL;
+                out[start + 17] |= PARALLEL | COPY;
             }
         }
     }
 
-    /// Whether `body` is a live timed frame on the first substream. Planned frames have their own
+    /// Whether `body` is a live timed frame, and not a copy itself. Planned frames have their own
     /// redundancy, and trees with failover promise a number of copies.
     pub(super) fn may_copy(&self, header: &Header, body: &[u8]) -> bool {
         let is_timed = header.kind == FrameKind::Data && header.flags & FLAG_COMPLETE == 0;
-        if !is_timed || header.epoch != 0 || is_kept(body) || is_parallel(body) {
+        if !is_timed || header.epoch != 0 || is_kept(body) || is_copy(body) {
             return false;
         }
         let at = self.tags.get(&header.flow);

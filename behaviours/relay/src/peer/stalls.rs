@@ -16,7 +16,7 @@ pub(crate) const COPY_RATE_MAX: u32 = 128_000;
 
 /// Shortest queueing delay that counts as a stall. Shorter ones come from scheduling.
 const STALL_MIN: Duration = Duration::from_millis(10);
-/// On shorter links, TCP repairs a loss quickly, and delays come from busy processors.
+/// On shorter links, the transport repairs a loss quickly, and delays come from busy processors.
 const LINK_DELAY_MIN: Duration = Duration::from_millis(2);
 /// Stalls within one window that justify copies. At 20 frames/s and 1 % loss, they take 15 s.
 const STALLS_MIN: u32 = 3;

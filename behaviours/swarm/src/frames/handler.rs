@@ -311,7 +311,7 @@ impl<P: Plane> Handler<P> {
 
     /// Passes on the plane's reports of stalls, and writes and reads the copies of a spare.
     fn poll_copies(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
-        if self.port.wake.take_stalls() && self.stripes.is_none() && self.pacer.accepts_extras() {
+        if self.port.wake.take_stalls() && self.pacer.accepts_extras() {
             self.events.push_back(FromHandler::Stalled);
         }
         let Some(copies) = &mut self.copies else {
@@ -345,6 +345,11 @@ impl<P: Plane> Handler<P> {
                 Poll::Ready(budget) => stripes.fill(cx, &self.counters, |outs| {
                     let more = self.plane.fill_stripes(self.peer, outs, budget);
                     self.pacer.on_filled(outs.iter().map(BytesMut::len).sum());
+                    if let Some(copies) = &self.copies {
+                        for out in outs.iter().filter(|out| !out.is_empty()) {
+                            copies.copy(&*self.plane, self.peer, out);
+                        }
+                    }
                     more
                 }),
             }
@@ -439,11 +444,8 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
     type OutboundOpenInfo = Lane;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let extra = match self.stripes {
-            Some(_) => self.pacer.accepts_extras().then_some(Lane::Stripe),
-            None => Some(Lane::Copies),
-        };
-        SubstreamProtocol::new(Accept { extra }, ())
+        let stripes = self.stripes.is_some() && self.pacer.accepts_extras();
+        SubstreamProtocol::new(Accept { stripes }, ())
     }
 
     fn poll(

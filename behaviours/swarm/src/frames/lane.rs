@@ -3,7 +3,8 @@
 use std::{
     convert::Infallible,
     future::{Ready, ready},
-    iter::{Chain, Once, once},
+    iter::{Copied, Map},
+    slice,
 };
 
 use libp2p::{
@@ -27,8 +28,8 @@ pub enum Lane {
 /// The inbound upgrade, which reports the purpose of each substream.
 #[derive(Clone, Copy, Debug)]
 pub struct Accept {
-    /// The lane that is accepted in addition to the first.
-    pub(super) extra: Option<Lane>,
+    /// Whether stripes are accepted. The other lanes always are.
+    pub(super) stripes: bool,
 }
 
 impl Lane {
@@ -41,12 +42,23 @@ impl Lane {
     }
 }
 
+impl Accept {
+    fn lanes(self) -> Copied<slice::Iter<'static, Lane>> {
+        let lanes: &[Lane] = if self.stripes {
+            &[Lane::First, Lane::Copies, Lane::Stripe]
+        } else {
+            &[Lane::First, Lane::Copies]
+        };
+        lanes.iter().copied()
+    }
+}
+
 impl UpgradeInfo for Accept {
     type Info = StreamProtocol;
-    type InfoIter = Chain<Once<StreamProtocol>, std::option::IntoIter<StreamProtocol>>;
+    type InfoIter = Map<Copied<slice::Iter<'static, Lane>>, fn(Lane) -> StreamProtocol>;
 
     fn protocol_info(&self) -> Self::InfoIter {
-        once(Lane::First.protocol()).chain(self.extra.map(Lane::protocol))
+        self.lanes().map(Lane::protocol)
     }
 }
 
@@ -56,7 +68,7 @@ impl<C> InboundUpgrade<C> for Accept {
     type Future = Ready<Result<Self::Output, Self::Error>>;
 
     fn upgrade_inbound(self, stream: C, name: StreamProtocol) -> Self::Future {
-        let extra = self.extra.filter(|lane| lane.protocol() == name);
-        ready(Ok((extra.unwrap_or(Lane::First), stream)))
+        let lane = self.lanes().find(|lane| lane.protocol() == name);
+        ready(Ok((lane.unwrap_or(Lane::First), stream)))
     }
 }

@@ -40,8 +40,8 @@ pub trait Plane: Send + Sync + 'static {
     }
 
     /// Appends copies of the frames in `batch` that are worth sending twice. `batch` is the result
-    /// of a [`Plane::fill`]. Called only while the peer asks for copies; see
-    /// [`Wake::report_stalls`]. The receiving plane must drop duplicates.
+    /// of [`Plane::fill`], or one of [`Plane::fill_stripes`]. Called only while the peer asks for
+    /// copies; see [`Wake::report_stalls`]. The receiving plane must drop duplicates.
     fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
         let _ = (peer, batch, out);
     }

@@ -32,8 +32,8 @@ impl Wake {
         }
     }
 
-    /// Reports that lost packets stall the peer's timed frames. Over TCP, the channel then asks the
-    /// peer for copies on a second connection, until two minutes after the last report.
+    /// Reports that lost packets stall the peer's timed frames. The channel then asks the peer for
+    /// copies on a second connection, until two minutes after the last report.
     pub fn report_stalls(&self) {
         self.0.stalled.store(true, Release);
         self.nudge();
