@@ -125,7 +125,7 @@ impl Ports {
 }
 
 impl Pulse {
-    fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
             times: Mutex::new(PulseTimes {
                 last_read: now,
@@ -148,6 +148,11 @@ impl Pulse {
             }
             self.activate(&mut times, now);
         }
+    }
+
+    /// When bytes last arrived, or else when the connection opened.
+    pub(super) fn last_read(&self) -> Instant {
+        lock(&self.times).last_read
     }
 
     /// Records that payload was sent.

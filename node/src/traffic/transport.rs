@@ -54,12 +54,15 @@ pub(crate) fn metered(
 ) -> Boxed<(PeerId, StreamMuxerBox)> {
     let quic = QuicConnections::default();
     let wrapped = transport.and_then(move |(peer, inner), endpoint| async move {
-        quic.close_stale(peer).await;
+        // Protocols ignore a connection from a new port, so it need not wait.
+        if !opus_swarm::is_dial_back(&endpoint) {
+            quic.close_stale(peer).await;
+        }
         let route = traffic.route_of(endpoint.get_remote_address());
         traffic.meter().count_handshake(route, probes_mtu);
         let (pulse, death) = ports.watch(endpoint.get_remote_address()).unzip();
         let muxer = Muxer {
-            tester: pulse.is_some().then(|| quic.register(peer)),
+            tester: pulse.clone().map(|pulse| quic.register(peer, pulse)),
             pulse,
             death,
             inner,
@@ -221,7 +224,11 @@ impl StreamMuxer for Muxer {
             tester,
             ..
         } = &mut *self;
-        if death.take_if(|it| it.poll_unpin(cx).is_ready()).is_some()
+        let has_refused = death.take_if(|it| it.poll_unpin(cx).is_ready()).is_some();
+        if has_refused && let Some(tester) = tester {
+            tester.test_others();
+        }
+        if has_refused
             || tester
                 .as_mut()
                 .is_some_and(|it| it.poll_failure(cx, inner).is_ready())

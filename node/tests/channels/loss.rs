@@ -190,6 +190,16 @@ impl Pair {
             copies: (self.sink.arrived.load(Relaxed) - arrived).saturating_sub(frames),
         }
     }
+
+    /// Sends until copies arrive. That takes three stalls, a dial, and three more stalls.
+    async fn send_until_copied(&mut self, rate: (u64, usize)) {
+        for _ in 0..4 {
+            if self.send(1_500, rate).await.copies > 0 {
+                return;
+            }
+        }
+        panic!("no copies flow");
+    }
 }
 
 /// Returns the late or missed frames with `remedies`, divided by those on one substream, whichever
@@ -206,8 +216,12 @@ pub(crate) async fn compare(
         // Warm up until all substreams are open.
         pair.send(500, rate).await;
         pair.wire.lossy.store(true, Relaxed);
-        // Copies begin only after three stalls and a dial.
-        pair.send(1_500, rate).await;
+        if remedies == Remedies::All {
+            pair.send_until_copied(rate).await;
+        } else {
+            // Let the congestion window adapt to the losses.
+            pair.send(1_500, rate).await;
+        }
         fates.push(pair.send(FRAMES, rate).await);
     }
     let (one, remedy) = (fates[0], fates[1]);
@@ -280,7 +294,7 @@ async fn copies_flow_only_while_packets_are_lost() {
         for _ in 0..2 {
             assert_eq!(pair.send(1_000, rate).await.copies, 0, "{over:?}");
             pair.wire.lossy.store(true, Relaxed);
-            pair.send(1_500, rate).await;
+            pair.send_until_copied(rate).await;
             pair.wire.lossy.store(false, Relaxed);
             let lossless = pair.send(200, rate).await;
             assert_eq!((lossless.copies, lossless.missed), (200, 0), "{over:?}");

@@ -37,7 +37,7 @@ struct Line {
     /// Probability that a datagram is dropped.
     drop_rate: f64,
     rng: Mutex<Rng>,
-    in_flight: mpsc::UnboundedSender<Datagram>,
+    in_flight: mpsc::Sender<Datagram>,
 }
 
 struct Datagram {
@@ -65,7 +65,7 @@ impl Wire {
             lossy: Arc::default(),
             lost: Arc::default(),
         };
-        let (in_flight, datagrams) = mpsc::unbounded_channel();
+        let (in_flight, datagrams) = mpsc::channel(16_384);
         let line = Arc::new(Line {
             wire: wire.clone(),
             delay,
@@ -112,7 +112,7 @@ impl Line {
         }
         let (due, from) = (Instant::now() + self.delay, Arc::clone(from));
         self.in_flight
-            .send(Datagram {
+            .try_send(Datagram {
                 due,
                 from,
                 to,
@@ -122,7 +122,7 @@ impl Line {
     }
 }
 
-async fn deliver(mut datagrams: mpsc::UnboundedReceiver<Datagram>) {
+async fn deliver(mut datagrams: mpsc::Receiver<Datagram>) {
     while let Some(Datagram {
         due,
         from,

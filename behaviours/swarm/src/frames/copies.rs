@@ -1,9 +1,9 @@
 //! Copies: timed frames that are sent again over a *spare*, a second connection to the same peer.
 //!
 //! Over TCP, a lost packet stalls every substream of its connection. Spreading the frames over many
-//! connections helps little, because TCP notices a loss only when the next packet arrives. Over QUIC,
-//! losses shrink the congestion window that all stripes share. Two connections with the same frames
-//! rarely stall together.
+//! connections helps little, because TCP notices a loss only when the next packet arrives. Over
+//! QUIC, losses shrink the congestion window that all stripes share. Two connections with the same
+//! frames rarely stall together.
 //!
 //! The receiver opens a substream on the spare, and the sender writes its copies into it until the
 //! receiver closes it. Without a spare, the receiver opens and closes that substream on the active

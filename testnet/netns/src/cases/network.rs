@@ -235,6 +235,7 @@ fn moves(net: &mut Internet, server: &Peer) -> anyhow::Result<()> {
         if from.is_some_and(|from| from.ip() == new) || Instant::now() >= deadline {
             break from.context("a new address does not work")?;
         }
+        #[expect(clippy::disallowed_methods, reason = "the kernel sends no event")]
         std::thread::sleep(UNMAPPING / 200);
     };
     ensure!(from.ip() == new, "packets come from {from}");
