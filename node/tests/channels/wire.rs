@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    io,
     net::SocketAddr,
     sync::{
         Arc, Mutex,
@@ -83,8 +84,7 @@ impl Line {
     /// Passes the datagrams of each dialer to `listener`, through a socket for that dialer.
     async fn forward(self: Arc<Self>, front: Arc<UdpSocket>, listener: SocketAddr) {
         let mut backs = BTreeMap::new();
-        loop {
-            let (bytes, dialer) = receive(&front).await;
+        while let Ok((bytes, dialer)) = receive(&front).await {
             let back = match backs.entry(dialer) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
@@ -99,8 +99,7 @@ impl Line {
 
     /// Passes the listener's datagrams to one dialer.
     async fn reply(self: Arc<Self>, back: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr) {
-        loop {
-            let (bytes, _) = receive(&back).await;
+        while let Ok((bytes, _)) = receive(&back).await {
             self.send(&front, to, bytes);
         }
     }
@@ -135,12 +134,12 @@ async fn deliver(mut datagrams: mpsc::Receiver<Datagram>) {
     }
 }
 
-async fn receive(socket: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     let mut buffer = [0; 2_048];
     loop {
         // A single byte only tests the port, and comes from another socket.
-        if let (length @ 2.., from) = socket.recv_from(&mut buffer).await.unwrap() {
-            return (buffer[..length].to_vec(), from);
+        if let (length @ 2.., from) = socket.recv_from(&mut buffer).await? {
+            return Ok((buffer[..length].to_vec(), from));
         }
     }
 }
