@@ -237,9 +237,9 @@ pub(crate) async fn compare(
         percent(one.missed),
         percent(remedy.missed),
     );
-    // A loss delays the frames of the next 25 ms or so, which makes 5 % at the lowest rate. The
-    // number of losses varies, because QUIC draws random numbers of its own.
-    assert!(percent(one.late) > 2.5, "losses must delay frames");
+    // A loss delays the frames of the next 25 ms or so, which are fewer at the lowest rate.
+    let late_min = if rate == RATES[0] { 4.0 } else { 5.0 };
+    assert!(percent(one.late) > late_min, "losses must delay frames");
     (remedy.late as f64 / one.late as f64).max(remedy.missed as f64 / one.missed as f64)
 }
 
