@@ -49,6 +49,7 @@ mod usage;
 use std::process::ExitCode;
 
 use clap::Parser;
+use opus_config::settings::catch_hangups;
 use serde_json::json;
 use tracing::Level;
 
@@ -58,10 +59,7 @@ use self::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::{
-    daemon::{flush_log, write_stderr},
-    settings::catch_hangups,
-};
+use crate::daemon::{flush_log, write_stderr};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {

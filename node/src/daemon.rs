@@ -1,4 +1,4 @@
-//! The process `opus-node run`: files, socket, log, signals around one [`runtime`](crate::runtime).
+//! The process `opus-node run`: files, socket, log, signals around one [`runtime`](opus_runtime).
 //!
 //! Order of a start: log, signals, data directory and its lock, identity, boot count, network,
 //! specs, socket. The socket answers before the node has found a peer. The first SIGTERM or Ctrl-C
@@ -21,24 +21,21 @@ mod socket;
 
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
+use opus_config::{
+    Config, identity::Identity, settings::Settings, state::StateDir, wall_clock::since_1970,
+};
 use opus_ipc::serve::{self, About, Budget, Roles, Server};
+use opus_runtime::{
+    Handle,
+    limits::{Limiter, share_for_buffers},
+    permits::PermitStore,
+    service::{LogControl, NodeService, ProcessInfo},
+    specs::Specs,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{anchors::Anchors, error::system, files::Files};
-use crate::{
-    config::Config,
-    identity::Identity,
-    limits::{Limiter, share_for_buffers},
-    permits::PermitStore,
-    runner::Runner,
-    runtime::Handle,
-    service::{LogControl, NodeService, ProcessInfo},
-    settings::Settings,
-    specs::Specs,
-    state::StateDir,
-    systemd::Notifier,
-    wall_clock::since_1970,
-};
+use crate::{runner::Runner, systemd::Notifier};
 
 pub use self::{
     error::RunError,
@@ -77,9 +74,9 @@ pub(crate) async fn run(
     let server = ipc_server(&config, &service, about);
     let roles = Roles::of_this_machine().without(runner.barred().clone());
     let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
-    let mut node = crate::task::spawn(runtime.run());
+    let mut node = opus_transport::task::spawn(runtime.run());
     specs.restore(&handle).await;
-    let acceptor = crate::task::spawn(accept);
+    let acceptor = opus_transport::task::spawn(accept);
     let mut notifier = Notifier::start(service, handle.clone());
     greeting::print(&config, &identity, files.is_fresh, page.as_deref());
     let asked = tokio::select! {
@@ -136,7 +133,7 @@ fn facts(
         data_dir: Some(dir.path().to_owned()),
         limiter: Some(limiter.clone()),
         ledger: Some(files.ledger.clone()),
-        runner: Some(runner.clone()),
+        components: Some(runner.components().clone()),
         settings: Some(settings.clone()),
         state: Some(dir.clone()),
         specs: Some(specs.clone()),
@@ -144,6 +141,7 @@ fn facts(
         page: Arc::default(),
         warnings: files.cautions.clone(),
         log,
+        service_check: crate::systemd::memory_check,
     }
 }
 
@@ -174,8 +172,7 @@ fn about(config: &Config, identity: &Identity) -> About {
 async fn drain(handle: &Handle, server: &Server, anchors: &mut Anchors, limit: Duration) {
     let drain_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
     server.goaway("the node is draining", drain_ms);
-    if anchors.save(handle).await.is_err() || handle.ask(crate::runtime::Core::drain).await.is_err()
-    {
+    if anchors.save(handle).await.is_err() || handle.ask(opus_runtime::Core::drain).await.is_err() {
         return;
     }
     let left = async {

@@ -7,18 +7,17 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use opus_apps::AppRef;
+use opus_config::Gate;
+use opus_runtime::{
+    Subscription,
+    tunnel::{self, LimitWarning, Target, Tunnels},
+};
 use opus_site::Refusal;
+use opus_transport::traffic::{Admission, Counted, Payload, SendReason, metered_socket};
 use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{Instant, sleep},
-};
-
-use crate::{
-    config::Gate,
-    runtime::Subscription,
-    traffic::{Admission, Counted, Payload, SendReason, metered_socket},
-    tunnel::{self, LimitWarning, Target, Tunnels},
 };
 
 /// How long a client waits for the spec.
@@ -95,7 +94,7 @@ async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) -> ! {
         };
         let permit = tunnels.admit().await;
         let (app, tunnels) = (app.clone(), tunnels.clone());
-        crate::task::spawn(async move {
+        opus_transport::task::spawn(async move {
             if let Err(error) = serve(client, &app, &tunnels).await {
                 tracing::debug!(%app, %error, "failed to serve a gateway client");
             }

@@ -22,7 +22,7 @@ use data_encoding::BASE32_NOPAD;
 use libp2p::{Multiaddr, pnet::PreSharedKey};
 
 pub use self::{code::CodeError, proposal::Proposal};
-pub use crate::config::JOINED_FILE;
+pub use opus_config::JOINED_FILE;
 
 /// The file next to [`JOINED_FILE`] that holds the key of a private network.
 pub const KEY_FILE: &str = "joined.psk";
@@ -150,10 +150,7 @@ impl Access {
             .map_err(io::Error::other)?;
         // libp2p reveals the bytes only as the last line of a key file.
         let text = key.to_key_file();
-        let bytes = text
-            .lines()
-            .last()
-            .and_then(crate::config::programs::digest);
+        let bytes = text.lines().last().and_then(opus_config::programs::digest);
         bytes
             .map(Self::Key)
             .ok_or_else(|| io::ErrorKind::InvalidData.into())

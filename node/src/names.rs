@@ -22,12 +22,9 @@ use std::{
 
 use hickory_proto::rr::Name;
 use opus_apps::AppRef;
+use opus_config::DnsConfig;
 use opus_core::Time;
-
-use crate::{
-    config::DnsConfig,
-    runtime::{Handle, Subscription},
-};
+use opus_runtime::{Handle, Subscription};
 
 pub use self::serve::Server;
 

@@ -5,14 +5,15 @@ mod unit;
 
 use std::{fs, path::Path};
 
+use opus_config::{Config, RunPolicy};
+use opus_ipc::message::Check;
+use opus_runtime::service::checks::{bad, good};
+
 pub use self::{
     notify::Notifier,
     unit::{SYSUSERS, Unit, UnitError},
 };
-use crate::{
-    config::{Config, RunPolicy},
-    runner::MEMORY_PER_SLOT,
-};
+use crate::runner::MEMORY_PER_SLOT;
 
 /// Name of the unit.
 pub const UNIT: &str = "opus-node.service";
@@ -43,6 +44,25 @@ pub fn memory_bytes(config: &Config) -> u64 {
     };
     let components = slots * MEMORY_PER_SLOT;
     config.limits.memory_bytes.saturating_add(components)
+}
+
+/// The check of `doctor` that systemd allows the service as much memory as its settings do.
+pub(crate) fn memory_check(config: &Config) -> Option<Check> {
+    let ceiling = memory_ceiling()?;
+    let needed = memory_bytes(config);
+    if ceiling.bytes >= needed {
+        return Some(good("service"));
+    }
+    let cause = format!(
+        "systemd kills the node at {} MiB (MemoryMax), which is less than limits.memory and \
+         the slots of components allow",
+        ceiling.bytes >> 20
+    );
+    let fix = match ceiling.scope {
+        Scope::System => "sudo opus-node service install",
+        Scope::User => "opus-node service install --user",
+    };
+    Some(bad("service", cause, fix.to_owned()))
 }
 
 /// The ceiling of this process. `None`: it does not run in the node's unit, or that has none.

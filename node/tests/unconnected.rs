@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{Contact, Seed};
-use opus_node::{
-    net::{
-        Guard, NetOptions,
-        addr::{self, Policy},
-        datagrams::{DatagramTransport, Socket},
-        peers::MeshConfig,
-        transport,
-    },
-    runtime::{Handle, MachineConfigs, Parts, Runtime},
-};
 use opus_probe::Command;
+use opus_runtime::{Handle, MachineConfigs, Parts, Runtime};
+use opus_transport::net::{
+    Guard, NetOptions,
+    addr::{self, Policy},
+    datagrams::{DatagramTransport, Socket},
+    peers::MeshConfig,
+    transport,
+};
 
 /// A running node without a mesh, so that only the probe dials.
 struct Node {

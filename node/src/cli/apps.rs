@@ -9,10 +9,12 @@ use std::{
 
 use data_encoding::BASE32_NOPAD;
 use opus_apps::{AppRef, GrantClaim, PermitRole, SignedApp, SignedGrant, Spec, overlay_of};
+use opus_config::{identity::Identity, wall_clock::since_1970};
 use opus_ipc::{
     Raw,
     message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate},
 };
+use opus_runtime::service::clock;
 use serde_json::json;
 
 use super::{
@@ -27,7 +29,6 @@ use super::{
     output::{Output, table, warn},
     permit, show, tune,
 };
-use crate::{identity::Identity, service::clock, wall_clock::since_1970};
 
 /// Runs a subcommand of `app`.
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
@@ -124,7 +125,7 @@ fn sign(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let bytes = fs::read(file).map_err(|error| failed("read", file, &error))?;
-    let text = crate::config::text::decode(&bytes);
+    let text = opus_config::text::decode(&bytes);
     let refused = |error: opus_apps::SpecError| {
         Failure::new(Exit::Failed, format!("{}: {error}", file.display()))
     };

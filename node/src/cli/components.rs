@@ -8,11 +8,13 @@ use std::{
 use clap::Args;
 use data_encoding::HEXLOWER;
 use opus_apps::{Component, SignedApp, Spec};
+use opus_config::programs as approved;
 use opus_fetch::Digest;
 use opus_ipc::{
     client::Client,
     message::{AppLogs, AppProgram, LogItem},
 };
+use opus_runtime::programs;
 use serde_json::json;
 
 use super::{
@@ -22,11 +24,7 @@ use super::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::{
-    config::programs as approved,
-    programs,
-    runner::{self, confine, launch::Launch},
-};
+use crate::runner::{self, confine, launch::Launch};
 
 /// Options of `component`, which the node passes to a new component process.
 #[derive(Args, Clone, Debug)]

@@ -1,6 +1,7 @@
 //! `config`, `env` and `completions`.
 
 use clap::CommandFactory;
+use opus_config::{MergedConfig, keys::KEYS};
 use opus_ipc::{
     Code,
     client::CallError,
@@ -17,7 +18,6 @@ use super::{
     output::{Output, table},
     sources::{load_config, run_flags},
 };
-use crate::config::{MergedConfig, keys::KEYS};
 
 /// `config show` and `config check`.
 pub(super) fn config(

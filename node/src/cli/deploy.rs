@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use opus_apps::{AppRef, SignedApp, Spec};
+use opus_config::identity::Identity;
 use opus_core::codec;
 use opus_ipc::{
     client::Client,
@@ -13,7 +14,6 @@ use super::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::identity::Identity;
 
 /// Fetches the current spec of an application, and checks that `owner` owns it. `key` is the
 /// owner's key file, for the error message.

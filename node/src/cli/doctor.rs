@@ -5,11 +5,18 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use opus_config::{
+    Config, Sources,
+    identity::{self, Identity},
+    layers::Values,
+    preflight::{self, check},
+};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
     message::{Check, NodeConfigCheck, NodeDoctor},
 };
+use opus_runtime::service::clock;
 
 use super::{
     args::{Global, NodeArgs},
@@ -17,15 +24,6 @@ use super::{
     exit::{Exit, Failure},
     output::Output,
     sources::sources,
-};
-use crate::{
-    config::{
-        Config, Sources,
-        layers::Values,
-        preflight::{self, check},
-    },
-    identity::{self, Identity},
-    service::clock,
 };
 
 /// Prints one line for each check. Exits with 5 if a check fails, and with 3 if no node answers.

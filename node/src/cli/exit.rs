@@ -2,17 +2,14 @@
 
 use std::{fmt, io, process::ExitCode};
 
+use opus_config::{ConfigError, Origin, identity::IdentityError};
 use opus_ipc::{
     Code, Fault, Method,
     client::{CallError, ConnectError},
     wire::ReadError,
 };
 
-use crate::{
-    config::{ConfigError, Origin},
-    identity::IdentityError,
-    invite::{CodeError, StoreError},
-};
+use crate::invite::{CodeError, StoreError};
 
 /// The exit codes of docs/operations.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,7 +215,7 @@ mod tests {
 
     #[test]
     fn missing_key_suggests_creating_one() {
-        let missing = crate::identity::Identity::load("no/owner.key".as_ref()).unwrap_err();
+        let missing = opus_config::identity::Identity::load("no/owner.key".as_ref()).unwrap_err();
         let help = Failure::from(missing).help.unwrap();
         assert_eq!(help, "opus-node id new --out no/owner.key");
     }

@@ -10,6 +10,9 @@ use std::{
     time::Duration,
 };
 
+use opus_config::{
+    ConfigError, MergedConfig, Origin, layers::Values, settings::recorded_socket, socket_in,
+};
 use opus_ipc::{
     client::{self, Client, ConnectError},
     endpoint::SYSTEM_DIR,
@@ -20,10 +23,6 @@ use super::{
     args::{Global, NodeArgs},
     exit::Failure,
     sources::sources,
-};
-use crate::{
-    config::{self, ConfigError, MergedConfig, Origin, layers::Values, socket_in},
-    settings::recorded_socket,
 };
 
 /// Longest pause between dials, so that a live feed finds its restarted node soon.
@@ -102,7 +101,7 @@ pub(super) fn locate(global: &Global) -> Result<(MergedConfig, Option<ConfigErro
         (sources.files, sources.file) = (Vec::new(), None);
         sources.variables.clear();
     }
-    let (merged, errors) = config::load_leniently(&sources);
+    let (merged, errors) = opus_config::load_leniently(&sources);
     let has_socket = merged.layers.value("socket").is_some();
     let mut problem = None;
     for error in errors {

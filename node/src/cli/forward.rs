@@ -17,6 +17,7 @@ use opus_ipc::{
     client::Client,
     message::{NodeStatus, Proto},
 };
+use opus_runtime::tunnel::{ReplySocket, carry, listen, prepare, raise_file_limit};
 use serde_json::json;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -34,7 +35,6 @@ use super::{
         port::{PortMap, check_distinct},
     },
 };
-use crate::tunnel::{ReplySocket, carry, listen, prepare, raise_file_limit};
 
 /// Pause after a failed `accept`. The likely cause is a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

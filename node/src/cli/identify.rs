@@ -3,6 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE32_NOPAD;
+use opus_config::{
+    identity::{self, Identity},
+    layers::Values,
+};
 use opus_core::NodeId;
 use opus_ipc::message::NodeConfig;
 use serde_json::json;
@@ -14,10 +18,6 @@ use super::{
     exit::{Exit, Failure},
     output::Output,
     sources::load_config,
-};
-use crate::{
-    config::layers::Values,
-    identity::{self, Identity},
 };
 
 /// `id show` and `id new`.

@@ -7,10 +7,12 @@ use std::{
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_config::{Config, MergedConfig, Sources, keys::public_key, layers::Values};
 use opus_ipc::{
     client::Client,
     message::{ConfigView, NodeConfig, NodeStatus},
 };
+use opus_transport::net::addr::{Reach, peer_of, reach_of};
 use serde_json::json;
 
 use super::{
@@ -21,11 +23,7 @@ use super::{
     output::{Output, note, warn},
     run,
 };
-use crate::{
-    config::{self, Config, MergedConfig, Sources, keys::public_key, layers::Values},
-    invite::{ADDRESSES_MAX, Access, CodeError, Invite, Proposal, addresses},
-    net::addr::{Reach, peer_of, reach_of},
-};
+use crate::invite::{ADDRESSES_MAX, Access, CodeError, Invite, Proposal, addresses};
 
 /// A node's socket answers shortly before its listeners are up; `invite` waits this often.
 const LISTEN_ATTEMPTS: u32 = 30;
@@ -254,7 +252,7 @@ fn defaults(sources: Sources) -> MergedConfig {
     let mut sources = without_invitations(sources);
     sources.flags.retain(|key, _| *key == "profile");
     sources.variables.retain(|name, _| name == "OPUS_PROFILE");
-    let (lenient, _) = config::load_leniently(&sources);
+    let (lenient, _) = opus_config::load_leniently(&sources);
     sources.flags.insert("data_dir", "/dev/null".into());
     sources.strict = false;
     Config::load(&sources).map_or(lenient, |(_, merged)| merged)

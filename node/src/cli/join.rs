@@ -5,17 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use opus_config::{Sources, owner, state::StateDir};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{
     exit::{Exit, Failure},
     output::note,
 };
-use crate::{
-    config::{self, Sources, owner},
-    invite::{Invite, JOINED_FILE},
-    state::StateDir,
-};
+use crate::invite::{Invite, JOINED_FILE};
 
 /// The data directory and the socket of a node.
 struct NodePaths {
@@ -95,13 +92,13 @@ impl NodePaths {
         if let Some(invite) = invite {
             sources = without_invitations(sources);
             // Only the network's name affects the paths, and the owner's sources override it.
-            let (own, _) = config::load_leniently(&sources);
+            let (own, _) = opus_config::load_leniently(&sources);
             if own.layers.value("network").is_none() {
                 let network = invite.network.as_str();
                 sources.flags.insert("network", network.into());
             }
         }
-        let (merged, _) = config::load_leniently(&sources);
+        let (merged, _) = opus_config::load_leniently(&sources);
         let path = |key| {
             let text = merged.value(key).and_then(toml::Value::as_str);
             PathBuf::from(text.unwrap_or_default())

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use opus_config::{keys::NONE, owner, units};
 use opus_ipc::message::{ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -12,7 +13,6 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, table, warn},
 };
-use crate::config::{keys::NONE, owner, units};
 
 /// Options of `limit`.
 #[derive(Clone, Debug, clap::Args)]

@@ -2,6 +2,7 @@
 
 use libp2p::PeerId;
 use opus_apps::{PermitClaim, PermitRole};
+use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
 use serde_json::json;
 use time::{Date, Month, Time};
@@ -15,7 +16,6 @@ use super::{
     output::{Output, warn},
     owner::Owner,
 };
-use crate::wall_clock::since_1970;
 
 /// Smallest number that `--until` reads as Unix time (2001). Smaller ones may be years or dates.
 const UNIX_TIME_MIN: u64 = 1_000_000_000;

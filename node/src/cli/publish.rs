@@ -12,6 +12,7 @@ pub(super) mod sender;
 use std::{collections::BTreeSet, convert::Infallible, path::PathBuf, time::Duration};
 
 use clap::Args;
+use opus_config::units;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -22,6 +23,7 @@ use opus_ipc::{
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
 use opus_model::Class;
+use opus_runtime::SLOWED_EVENT;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -37,7 +39,6 @@ use super::{
     output::{Output, duration, print_error, warn},
     session::{SessionArgs, retry},
 };
-use crate::{config::units, runtime::SLOWED_EVENT};
 
 /// Timeout for the spec to reach the node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,17 +2,18 @@
 
 use std::{io, sync::Arc};
 
+use opus_config::{
+    LogFormat, Sources,
+    settings::{Settings, catch_hangups},
+};
+
 use super::{
     args::{Global, RunArgs},
     exit::{Exit, Failure},
     output::warn,
     sources::{run_flags, sources},
 };
-use crate::{
-    config::{self, LogFormat, Sources},
-    daemon,
-    settings::{Settings, catch_hangups},
-};
+use crate::daemon;
 
 /// Runs a node until a signal or a client stops it.
 pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
@@ -53,7 +54,7 @@ pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
         return false;
     }
     let line = words.join("=").to_lowercase();
-    let mut flags = config::layers::Values::new();
+    let mut flags = opus_config::layers::Values::new();
     if line.contains("--log-format=json") || line.contains("log.format=json") {
         flags.insert("log.format", "json".into());
     }
@@ -61,7 +62,7 @@ pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
 }
 
 fn adopt_log_format(sources: Sources) -> bool {
-    let (merged, _) = config::load_leniently(&sources.without_pipe());
+    let (merged, _) = opus_config::load_leniently(&sources.without_pipe());
     let is_json = merged.value("log.format").and_then(toml::Value::as_str) == Some("json");
     if is_json {
         daemon::set_log_format(LogFormat::Json);

@@ -11,6 +11,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use opus_config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources};
 use opus_ipc::{
     client::Client,
     endpoint::SYSTEM_DIR,
@@ -27,7 +28,6 @@ use super::{
     output::{Output, print_error},
 };
 use crate::{
-    config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources},
     invite::{Access, Invite},
     systemd::{self, Scope, Unit, UnitError},
 };

@@ -12,6 +12,7 @@ use std::{convert::Infallible, fmt::Write, path::PathBuf, pin::pin, time::Durati
 use clap::Args;
 use futures::future::join_all;
 use opus_apps::{Access, AppKind, AppRef, PermitRole, Spec};
+use opus_config::units;
 use opus_ipc::{
     client::{Attachment, CallError, Client},
     message::{As, AttachParams, Proto, ServedPort, check_url},
@@ -34,7 +35,6 @@ use super::{
     owner::{Owner, parse_permit},
     session::{self, Session, SessionArgs, is_transient, retry},
 };
-use crate::config::units;
 
 /// Maximum ports of one replica, as in `app.attach`.
 const PORTS_MAX: usize = 16;

@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::{
-    args::{Global, NodeArgs, RunArgs},
-    exit::Failure,
-};
-use crate::config::{
+use opus_config::{
     Config, MergedConfig, Sources,
     keys::{KEYS, Key, nearest},
     layers::Values,
+};
+
+use super::{
+    args::{Global, NodeArgs, RunArgs},
+    exit::Failure,
 };
 
 /// Loads the configuration that the options select.
@@ -84,8 +85,10 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
 
 #[cfg(test)]
 mod tests {
+    use opus_config::Origin;
+
     use super::*;
-    use crate::{cli::exit::Exit, config::Origin};
+    use crate::cli::exit::Exit;
 
     fn node(set: &[&str]) -> NodeArgs {
         NodeArgs {

@@ -5,9 +5,11 @@ use std::{
     time::Duration,
 };
 
+use opus_config::wall_clock::since_1970;
 use opus_ipc::message::{
     EventItem, NodeDrain, NodeEvents, NodePeers, NodeStatus, PeerLine, Status, Verdict, Via,
 };
+use opus_runtime::page::words::Unit;
 
 use super::{
     args::{DrainArgs, EventsArgs, Global, StatusArgs},
@@ -16,7 +18,6 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, duration, table},
 };
-use crate::{page::words::Unit, wall_clock::since_1970};
 
 mod activity;
 
@@ -187,8 +188,9 @@ fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use opus_runtime::page::sample::{self, NOW_S};
+
     use super::*;
-    use crate::page::sample::{self, NOW_S};
 
     fn shown(status: &Status) -> String {
         let mut text = Vec::new();

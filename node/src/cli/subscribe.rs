@@ -13,6 +13,7 @@ mod writer;
 use std::{ops::ControlFlow, path::PathBuf, pin::pin, time::Duration};
 
 use clap::Args;
+use opus_config::units;
 use opus_ipc::message::As;
 use serde_json::json;
 use tokio::{
@@ -34,7 +35,6 @@ use super::{
     publish::credentials::Credentials,
     session::SessionArgs,
 };
-use crate::config::units;
 
 /// After a signal, the pause in the stream that shows that no frame is left in the socket.
 const QUIET: Duration = Duration::from_millis(100);

@@ -1,6 +1,7 @@
 //! `app tune`: changes the knob of a running application by deploying a new version of its spec.
 
 use opus_apps::{AppKind, SpecError};
+use opus_config::identity::Identity;
 use opus_ipc::message::AppUpdate;
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::identity::Identity;
 
 /// Valid range of the knob.
 const KNOB: std::ops::RangeInclusive<f64> = 1.0..=16.0;

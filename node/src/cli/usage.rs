@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
+use opus_config::units;
 use opus_ipc::message::{NodeTraffic, NodeUsage, TrafficLine, UsageBy, UsageLine};
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     output::{Output, table},
     overlays::short,
 };
-use crate::config::units;
 
 /// Options of `usage`.
 #[derive(Args, Clone, Debug, Default)]

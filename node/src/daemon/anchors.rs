@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use libp2p::Multiaddr;
+use opus_config::state::{FileKind, Loaded, StateDir, StateError};
+use opus_runtime::{Handle, Stopped};
+use opus_transport::net::addr::{Reach, is_relayed, peer_of, reach_of};
 use tokio::time::sleep;
-
-use crate::{
-    net::addr::{Reach, is_relayed, peer_of, reach_of},
-    runtime::{Handle, Stopped},
-    state::{FileKind, Loaded, StateDir, StateError},
-};
 
 /// Maximum anchors stored. Overflow: connected peers with public addresses stay.
 const ANCHORS_MAX: usize = 32;

@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use opus_core::Time;
+use opus_runtime::{Handle, Level};
 use opus_swarm::Clock;
 use tokio::time::{MissedTickBehavior, interval};
-
-use crate::runtime::{Handle, Level};
 
 /// Time between two comparisons.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -64,13 +63,10 @@ mod tests {
         atomic::{AtomicU64, Ordering},
     };
 
+    use opus_config::{BaseDirectories, Config, Sources, identity::Identity, layers::Values};
     use tokio::time::{Instant, sleep};
 
     use super::*;
-    use crate::{
-        config::{BaseDirectories, Config, Sources, layers::Values},
-        identity::Identity,
-    };
 
     /// A node on loopback, in virtual time.
     fn node() -> Handle {
@@ -87,7 +83,7 @@ mod tests {
         let (config, _) = Config::load(&sources).unwrap();
         let identity = Identity::from_secret([7; 32]);
         let (runtime, handle) = super::super::parts::build(&config, &identity, 1, &[]).unwrap();
-        crate::task::spawn(runtime.run());
+        opus_transport::task::spawn(runtime.run());
         handle
     }
 
@@ -98,7 +94,7 @@ mod tests {
         let shown = Arc::clone(&offset_s);
         let read = move || started.elapsed() + Duration::from_secs(shown.load(Ordering::Relaxed));
         let following = handle.clone();
-        crate::task::spawn(async move { follow(&following, read).await });
+        opus_transport::task::spawn(async move { follow(&following, read).await });
         // 1970, corrected to 2027, an hour of suspend, and set back by a day.
         for offset in [0, 1_800_000_000, 1_800_003_600, 1_799_917_200] {
             offset_s.store(offset, Ordering::Relaxed);

@@ -1,12 +1,11 @@
 //! Errors that prevent or end a run of the node.
 
+use opus_config::{ConfigError, identity::IdentityError, state::StateError};
 use opus_ipc::bind::BindError;
+use opus_runtime::StartError;
+use opus_transport::net::transport;
 
 use super::listen::ListenError;
-use crate::{
-    config::ConfigError, identity::IdentityError, net::transport, runtime::StartError,
-    state::StateError,
-};
 
 /// Why the node failed to start or stopped.
 #[derive(Debug, thiserror::Error)]

@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
-use super::{RunError, anchors::Anchors, reach::PublicAddresses};
-use crate::{
-    config::Config,
+use opus_config::{
+    Config,
     identity::{self, Identity},
-    ledger::{self, Ledger},
-    programs::Programs,
-    runtime::{Handle, Level},
-    service::StartupWarning,
     settings::Settings,
     state::{StateDir, next_boot},
     wall_clock::since_1970,
 };
+use opus_runtime::{
+    Handle, Level,
+    ledger::{self, Ledger},
+    programs::Programs,
+    service::StartupWarning,
+};
+use tokio::task::spawn_blocking;
+
+use super::{RunError, anchors::Anchors, reach::PublicAddresses};
 
 /// Time between two measurements of the data directory.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,6 +3,11 @@
 use std::{net::SocketAddr, time::Duration};
 
 use futures::FutureExt;
+use opus_config::{Config, Gate, settings::Settings};
+use opus_runtime::{
+    Level,
+    tunnel::{self, Tunnels},
+};
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
@@ -10,12 +15,8 @@ use tokio::{
 
 use super::{ListenError, RunError};
 use crate::{
-    config::{Config, Gate},
     gateway,
     names::{self, Server},
-    runtime::Level,
-    settings::Settings,
-    tunnel::{self, Tunnels},
 };
 
 /// Time between two attempts to open a gateway.
@@ -130,7 +131,7 @@ impl Gateways {
         let listener = gateway::bind(gate)?;
         let address = listener.local_addr()?;
         let tunnels = self.tunnels.clone();
-        let task = crate::task::spawn(gateway::run(listener, gate.app.clone(), tunnels));
+        let task = opus_transport::task::spawn(gateway::run(listener, gate.app.clone(), tunnels));
         self.open.push((gate.clone(), address, task));
         Ok(())
     }

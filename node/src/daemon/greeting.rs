@@ -1,16 +1,14 @@
 //! The startup banner: identity, limits, and the forwarding that the node does for others.
 
+use opus_config::{
+    Config, ProfileLimits,
+    identity::{self, Identity},
+    units::{show_rate, show_size},
+};
 use opus_site::Carry;
 use serde_json::json;
 
 use super::log::write_stderr;
-use crate::{
-    config::{
-        Config, ProfileLimits,
-        units::{show_rate, show_size},
-    },
-    identity::{self, Identity},
-};
 
 /// Prints the banner on standard error.
 pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Option<&str>) {

@@ -13,12 +13,11 @@ use std::{
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_config::Config;
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketType, bind, listen, socket, sockopt},
 };
-
-use crate::config::Config;
 
 /// Connections that wait at a reserved port until libp2p listens there. They are reset.
 const BACKLOG: i32 = 1;

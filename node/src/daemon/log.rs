@@ -15,6 +15,8 @@ use std::{
     },
 };
 
+use opus_config::{Config, Log, LogFormat, filter};
+use opus_runtime::service::LogControl;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::{Level, Metadata};
@@ -27,10 +29,6 @@ use tracing_subscriber::{
 };
 
 use self::queue::{Queue, Urgency};
-use crate::{
-    config::{Config, Log, LogFormat, filter},
-    service::LogControl,
-};
 
 /// Warnings of libp2p about normal states: Kademlia warns when it knows no peers, which is so at
 /// each first start. A filter that names libp2p's targets replaces it.

@@ -12,7 +12,12 @@ use std::{
     time::Duration,
 };
 
+use opus_config::{Config, Metrics, wall_clock::since_1970};
 use opus_ipc::message::Fault;
+use opus_runtime::{
+    page::{self, metrics::Series},
+    service::NodeService,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -26,12 +31,6 @@ use self::{
     http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response},
 };
 use super::ListenError;
-use crate::{
-    config::{Config, Metrics},
-    page::{self, metrics::Series},
-    service::NodeService,
-    wall_clock::since_1970,
-};
 
 mod connections;
 mod http;
@@ -65,7 +64,7 @@ pub(super) async fn start(
     };
     let Some((listener, address)) = bound else {
         return Ok((
-            crate::task::spawn(std::future::ready(())).abort_handle(),
+            opus_transport::task::spawn(std::future::ready(())).abort_handle(),
             None,
         ));
     };
@@ -81,7 +80,7 @@ pub(super) async fn start(
         series: Mutex::default(),
     });
     Ok((
-        crate::task::spawn(server.accept(listener)).abort_handle(),
+        opus_transport::task::spawn(server.accept(listener)).abort_handle(),
         page,
     ))
 }

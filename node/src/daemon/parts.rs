@@ -3,27 +3,24 @@
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 use libp2p::{identity::Keypair, multiaddr::Protocol, pnet::PreSharedKey};
+use opus_config::{
+    Config, PrivateAddresses, Profile, identity::Identity, settings::Settings,
+    wall_clock::since_1970,
+};
 use opus_core::Seed;
 use opus_model::money::micro;
+use opus_runtime::{Handle, MachineConfigs, Parts, Runtime, limits};
+use opus_transport::net::{
+    Guard, NetOptions, PublicQuota,
+    addr::Policy,
+    datagrams::{DatagramTransport, Socket},
+    limits::{AddressLimits, Lists},
+    peers::MeshConfig,
+    transport,
+};
 use rand::{TryRng, rngs::SysRng};
 
 use super::{RunError, error::system, listen};
-use crate::{
-    config::{self, Config, PrivateAddresses, Profile},
-    identity::Identity,
-    limits,
-    net::{
-        Guard, NetOptions, PublicQuota,
-        addr::Policy,
-        datagrams::{DatagramTransport, Socket},
-        limits::{AddressLimits, Lists},
-        peers::MeshConfig,
-        transport,
-    },
-    runtime::{Handle, MachineConfigs, Parts, Runtime},
-    settings::Settings,
-    wall_clock::since_1970,
-};
 
 /// Neighbours that a node with a narrow uplink dials. Each new connection fills such an uplink for
 /// half a second; its cluster and its overlays give the node further neighbours.
@@ -153,10 +150,10 @@ fn net_options(config: &Config) -> NetOptions {
             ..AddressLimits::default()
         },
         kademlia: match config.net.kademlia {
-            config::Kademlia::Off => None,
-            config::Kademlia::Auto => Some(None),
-            config::Kademlia::Client => Some(Some(Mode::Client)),
-            config::Kademlia::Server => Some(Some(Mode::Server)),
+            opus_config::Kademlia::Off => None,
+            opus_config::Kademlia::Auto => Some(None),
+            opus_config::Kademlia::Client => Some(Some(Mode::Client)),
+            opus_config::Kademlia::Server => Some(Some(Mode::Server)),
         },
         mdns: config.net.mdns,
         upnp: config.net.nat.upnp,

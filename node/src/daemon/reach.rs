@@ -6,12 +6,9 @@
 use std::time::Duration;
 
 use libp2p::Multiaddr;
+use opus_config::state::{FileKind, Loaded, StateDir};
+use opus_runtime::Handle;
 use tokio::time::{MissedTickBehavior, interval};
-
-use crate::{
-    runtime::Handle,
-    state::{FileKind, Loaded, StateDir},
-};
 
 /// Maximum addresses stored. A node has two for each of its public IP addresses.
 const ADDRESSES_MAX: usize = 16;

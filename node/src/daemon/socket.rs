@@ -2,17 +2,15 @@
 
 use std::{path::Path, time::Duration};
 
+use opus_config::{BaseDirectories, Config};
 use opus_ipc::{
     bind::{self, Audience, Bound},
     serve::{Roles, Server},
 };
+use opus_runtime::{Handle, Level};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{RunError, error::system};
-use crate::{
-    config::{BaseDirectories, Config},
-    runtime::{Handle, Level},
-};
 
 /// Time between two checks of the socket's path.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_transport::net::addr::{Reach, ip_of, is_relayed, peer_of, reach_of};
 
 use super::ADDRESSES_MAX;
-use crate::net::addr::{Reach, ip_of, is_relayed, peer_of, reach_of};
 
 /// Chooses up to three addresses, the best first.
 ///

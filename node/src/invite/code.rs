@@ -18,16 +18,14 @@ use std::{net::IpAddr, str::FromStr};
 
 use data_encoding::BASE32_NOPAD;
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_config::{
+    keys::ValueKind,
+    text::{is_invisible, is_quote},
+};
 use opus_core::NodeId;
+use opus_transport::net::addr::{peer_of, without_peer};
 
 use super::{ADDRESSES_MAX, Access, Invite, Proposal};
-use crate::{
-    config::{
-        keys::ValueKind,
-        text::{is_invisible, is_quote},
-    },
-    net::addr::{peer_of, without_peer},
-};
 
 const PREFIX: &str = "opus1";
 const CHECKSUM_CONTEXT: &str = "opus invitation 1";

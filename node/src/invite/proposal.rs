@@ -2,13 +2,12 @@
 
 use std::{fmt, str::FromStr};
 
-use opus_site::Carry;
-
-use crate::config::{
+use opus_config::{
     MergedConfig,
     keys::{Key, NONE, ValueKind},
     units,
 };
+use opus_site::Carry;
 
 /// The keys that may be proposed. Codes hold their indices in four bits; new keys go at the end.
 const KEYS: [&str; 12] = [

@@ -1,13 +1,10 @@
 //! Codes, proposals and the choice of addresses.
 
 use libp2p::PeerId;
+use opus_config::{Config, Sources, identity::Identity};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    config::{Config, Sources},
-    identity::Identity,
-};
 
 fn peer(seed: u8) -> PeerId {
     Identity::from_secret([seed; 32]).peer()

@@ -10,9 +10,8 @@ use hickory_proto::rr::{
     },
 };
 use opus_core::NodeId;
+use opus_runtime::{ChosenReplica, ClientPlace, Subscription};
 use opus_site::routes::Port;
-
-use crate::runtime::{ChosenReplica, ClientPlace, Subscription};
 
 /// TTL of records, seconds. A client may keep using a failed replica for this long.
 const TTL_S: u32 = 3;

@@ -13,7 +13,15 @@ use hickory_proto::{
     rr::Name,
 };
 use opus_core::{Bucket, Time};
+use opus_runtime::{
+    Subscription,
+    tunnel::{Asker, LimitWarning, ReplySocket},
+};
 use opus_swarm::meter::{Priority, Transport};
+use opus_transport::{
+    net::addr::block_of,
+    traffic::{Traffic, metered_socket},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -27,12 +35,6 @@ use super::{
     Lookup, Names,
     answer::{self, QueryTarget},
     records::{self, Question},
-};
-use crate::{
-    net::addr::block_of,
-    runtime::Subscription,
-    traffic::{Traffic, metered_socket},
-    tunnel::{Asker, LimitWarning, ReplySocket},
 };
 
 /// Maximum length of a query, bytes.
@@ -131,13 +133,13 @@ impl Server {
         };
         let (cleaned, limits) = (Arc::clone(&names), Arc::new(limits));
         let tasks = vec![
-            crate::task::spawn(answer_datagrams(
+            opus_transport::task::spawn(answer_datagrams(
                 udp,
                 Arc::clone(&names),
                 Arc::clone(&limits),
             )),
-            crate::task::spawn(accept(tcp, names, limits)),
-            crate::task::spawn(evict(cleaned)),
+            opus_transport::task::spawn(accept(tcp, names, limits)),
+            opus_transport::task::spawn(evict(cleaned)),
         ];
         Ok(Self { address, tasks })
     }
@@ -195,7 +197,7 @@ async fn answer_datagrams(socket: ReplySocket, names: Arc<Names>, limits: Arc<Li
             continue;
         };
         let (socket, names) = (Arc::clone(&socket), Arc::clone(&names));
-        crate::task::spawn(async move {
+        opus_transport::task::spawn(async move {
             let answer = resolve(&names, &request, from).await;
             if let Some(bytes) = answer::datagram(&request, &answer) {
                 reply(&socket, &bytes, asker, names.handle.traffic()).await;
@@ -233,7 +235,7 @@ async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
             continue;
         };
         let (names, limits) = (Arc::clone(&names), Arc::clone(&limits));
-        crate::task::spawn(async move {
+        opus_transport::task::spawn(async move {
             // An error only means that the client disconnected.
             drop(serve_tcp(stream, from.ip().to_canonical(), &names, &limits).await);
             drop(permit);

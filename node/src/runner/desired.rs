@@ -2,13 +2,11 @@
 //! or an owner whose WebAssembly is trusted.
 
 use opus_apps::{AppKind, Component};
+use opus_config::{Apps, Program, RunPolicy};
 use opus_core::OverlayId;
+use opus_runtime::{Core, LeasePhase};
 
 use super::DISK_PER_SLOT;
-use crate::{
-    config::{Apps, Program, RunPolicy},
-    runtime::{Core, LeasePhase},
-};
 
 /// An application that has slots here and its own program.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,8 +103,9 @@ impl DesiredComponent {
 
 #[cfg(test)]
 mod tests {
+    use opus_config::Trusted;
+
     use super::*;
-    use crate::config::Trusted;
 
     fn program(digest: u8, owners: &[u8]) -> Program {
         Program {

@@ -10,10 +10,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use opus_config::state;
 use opus_core::OverlayId;
 use opus_ipc::endpoint::PATH_MAX;
-
-use crate::state;
 
 /// Maximum files and directories for each slot.
 pub(super) const ENTRIES_MAX: u64 = 1_024;

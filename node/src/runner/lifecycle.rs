@@ -8,8 +8,13 @@ use std::{
 use data_encoding::HEXLOWER;
 use futures::FutureExt;
 use opus_apps::AppKind;
+use opus_config::state::{self, Priority};
 use opus_fetch::Digest;
 use opus_ipc::serve::{About, Budget, Config, Peer, Server};
+use opus_runtime::{
+    components::{Backoff, Log},
+    service::NodeService,
+};
 use tokio::{
     net::UnixListener,
     process::{Child, Command},
@@ -23,15 +28,9 @@ use super::{
     desired::{DesiredComponent, Grant},
     directory::{self, ComponentDir, ENTRIES_MAX},
     group::Group,
-    health::Backoff,
-    logs::Log,
     ports, process,
     rate_limit::RateLimited,
     usage::{self, Excess},
-};
-use crate::{
-    service::NodeService,
-    state::{self, Priority},
 };
 
 /// Interval between two checks of a component's limits and health.
@@ -100,7 +99,7 @@ impl Lifecycle {
             let Err(Failed(why)) = outcome else {
                 continue;
             };
-            self.runner.fail(self.app.overlay, &why);
+            self.runner.components().fail(self.app.overlay, &why);
             if why == Excess::Files.cause() {
                 // Each attempt exceeds the owner's disk limit for a moment.
                 backoff.escalate();
@@ -118,7 +117,7 @@ impl Lifecycle {
                 _ = grants.wait_for(Option::is_none) => break,
             }
         }
-        self.runner.leave(self.app.overlay);
+        self.runner.components().leave(self.app.overlay);
     }
 
     /// Creates the component's directory and control group.
@@ -146,6 +145,7 @@ impl Lifecycle {
         let number = listener.local_addr()?.port();
         let is_behind_gateways = grant.loopback && !config.is_loopback_only();
         self.runner
+            .components()
             .set_port(self.app.overlay, number, is_behind_gateways);
         if is_behind_gateways {
             self.report("it listens on loopback because of a traffic limit; clients use gateways");
@@ -336,7 +336,9 @@ impl Lifecycle {
         let mut current = grant.clone();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.runner.begin(self.app.overlay, grant.wasm.is_some());
+        self.runner
+            .components()
+            .begin(self.app.overlay, grant.wasm.is_some());
         let exceeded = usage::exceeded(
             pid,
             workspace.directory.files(),
@@ -386,7 +388,11 @@ impl Lifecycle {
         }
         let programs = server.connections().into_iter().map(|(conn, _)| conn.id);
         let attached = self.service.is_attached(&programs.collect::<Vec<_>>());
-        match self.runner.check_health(self.app.overlay, attached) {
+        match self
+            .runner
+            .components()
+            .check_health(self.app.overlay, attached)
+        {
             Some(why) => Err(Failed(why.to_owned())),
             None => Ok(()),
         }
@@ -426,7 +432,7 @@ async fn accept(listener: UnixListener, server: Server, pid: Option<i32>, app: S
             ..Peer::component(app.clone())
         };
         let server = server.clone();
-        crate::task::spawn(async move { server.serve(stream, peer).await });
+        opus_transport::task::spawn(async move { server.serve(stream, peer).await });
     }
 }
 

@@ -11,8 +11,10 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use opus_apps::Component;
+use opus_config::{Apps, Config, MarketOffer, Program, RunPolicy, Trusted};
 use opus_core::OverlayId;
 use opus_ipc::serve::About;
+use opus_runtime::service::NodeService;
 use tokio::{
     process::Command,
     sync::{broadcast::error::RecvError, watch},
@@ -25,12 +27,7 @@ use super::{
     desired::{self, DesiredComponent, Grant},
     digest, directory, group,
     lifecycle::Lifecycle,
-    lock,
     process::Spawner,
-};
-use crate::{
-    config::{Apps, Config, MarketOffer, Program, RunPolicy, Trusted},
-    service::NodeService,
 };
 
 /// File name of the program that runs WebAssembly.
@@ -67,7 +64,7 @@ impl Runner {
     /// Removes the files that a killed node left, and runs the components that the owner approves.
     /// The task ends after [`Runner::stop`], when no component is left.
     pub fn start(&self, service: NodeService, about: About) -> JoinHandle<()> {
-        crate::task::spawn(Supervisor::new(self.clone(), service, about).run())
+        opus_transport::task::spawn(Supervisor::new(self.clone(), service, about).run())
     }
 }
 
@@ -145,7 +142,7 @@ impl Supervisor {
             RunPolicy::Approved => Some(self.prepare().await),
             RunPolicy::Relay | RunPolicy::Off => None,
         };
-        *lock(&self.runner.0.missing) = missing;
+        self.runner.components().set_missing(missing);
         if self.apps != config.apps {
             let apps = self.apps.clone();
             handle.order(move |core| core.set_program_policy(apps));
@@ -216,13 +213,13 @@ impl Supervisor {
         for (overlay, (grant, app)) in grants {
             let lifecycle = Lifecycle {
                 runner: self.runner.clone(),
-                log: self.runner.enter(overlay),
+                log: self.runner.components().enter(overlay),
                 app,
                 service: self.service.clone(),
                 about: self.about.clone(),
             };
             let (grant, granted) = watch::channel(Some(grant));
-            let lifecycle = crate::task::spawn(lifecycle.supervise(granted));
+            let lifecycle = opus_transport::task::spawn(lifecycle.supervise(granted));
             self.tenants.insert(overlay, Tenant { grant, lifecycle });
         }
     }

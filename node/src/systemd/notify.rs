@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use opus_ipc::message::{Status, Verdict};
+use opus_runtime::{Handle, service::NodeService};
 use sd_notify::NotifyState;
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{MissedTickBehavior, interval, timeout},
 };
-
-use crate::{runtime::Handle, service::NodeService};
 
 /// Time between two checks of the verdict.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);

@@ -9,9 +9,9 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use opus_core::NodeId;
 use opus_model::Class;
-use opus_node::data::Data;
 use opus_relay::Forward;
 use opus_swarm::frames::{Plane, Wake};
+use opus_transport::data::Data;
 
 use crate::{
     node::{Edges, Node, Over, Start},

@@ -15,11 +15,11 @@ use bytes::{Bytes, BytesMut};
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_core::NodeId;
 use opus_model::Class;
-use opus_node::data::Data;
 use opus_swarm::{
     Clock,
     frames::{Plane, Wake},
 };
+use opus_transport::data::Data;
 use tokio::time::{interval, sleep};
 
 use crate::{

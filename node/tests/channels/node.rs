@@ -15,14 +15,14 @@ use libp2p::{
 };
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
-use opus_node::{
-    data::{Data, SendBatch},
-    net::{Guard, addr::Policy, transport},
-};
 use opus_relay::{Command, Config, Forward};
 use opus_swarm::{
     Clock,
     frames::{Behaviour, Plane},
+};
+use opus_transport::{
+    data::{Data, SendBatch},
+    net::{Guard, addr::Policy, transport},
 };
 use tokio::sync::Notify;
 
@@ -83,7 +83,7 @@ impl Node {
         let data = Arc::new(Data::new(
             core,
             start.clock,
-            opus_node::traffic::Traffic::default(),
+            opus_transport::traffic::Traffic::default(),
         ));
         let guard = Guard::new(Policy::Any, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard).unwrap();

@@ -13,7 +13,7 @@ use libp2p::{
     },
     identity, tcp,
 };
-use opus_node::net::transport::secure;
+use opus_transport::net::transport::secure;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -242,7 +242,7 @@ async fn protocol_violations_do_not_affect_honest_peers() {
     pair.transfer().await;
     let before = pair.target.rss();
     let address: Multiaddr = pair.target.address("/tcp/").await.parse().unwrap();
-    let address = opus_node::net::addr::without_peer(address);
+    let address = opus_transport::net::addr::without_peer(address);
     let mut number = 0;
     for attack in Attack::ALL {
         // The attackers of one round keep their streams open until all protocols are covered.

@@ -3,6 +3,7 @@
 use std::fs;
 
 use opus_apps::{AppRef, overlay_of};
+use opus_config::{identity::Identity, state::StateDir};
 use opus_core::OverlayId;
 use opus_ipc::message::{AppList, NodeUsage, UsageBy};
 use opus_market::{
@@ -10,7 +11,7 @@ use opus_market::{
     exchange::wire::Slots,
     ledger::{LeaseUsage, Signer},
 };
-use opus_node::{identity::Identity, ledger::Ledger, state::StateDir};
+use opus_runtime::ledger::Ledger;
 use rustix::process::Signal;
 
 use super::bench::{Bench, Node, TCP, ask, code, errors};

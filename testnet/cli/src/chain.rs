@@ -17,12 +17,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{NodeId, OverlayId, Seed};
 use opus_model::Class;
-use opus_node::{
+use opus_relay::Command;
+use opus_runtime::{Handle, MachineConfigs, Parts, Runtime};
+use opus_transport::{
     data::SendBatch,
     net::{Guard, NetOptions, addr::Policy, transport},
-    runtime::{Handle, MachineConfigs, Parts, Runtime},
 };
-use opus_relay::Command;
 use rustix::time::{ClockId, clock_gettime};
 
 const OVERLAY: OverlayId = OverlayId(7);

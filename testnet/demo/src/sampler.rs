@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_core::OverlayId;
 use opus_model::money::value;
-use opus_node::runtime::Handle;
+use opus_runtime::Handle;
 use tokio::{
     sync::Mutex,
     task::JoinHandle,

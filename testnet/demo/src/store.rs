@@ -16,7 +16,7 @@ use opus_apps::AppRef;
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::{client::Client, message::Role, serve::Peer};
 use opus_lab::Door;
-use opus_node::runtime::{Handle, Subscription};
+use opus_runtime::{Handle, Subscription};
 use opus_samples::kv::serve::{self, Options};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use opus_core::Seed;
 use opus_net::{Conditions, Topology, TransitStub, transit_stub::Parameters};
-use opus_node::{net::peers::MeshConfig, runtime::MachineConfigs};
+use opus_runtime::MachineConfigs;
+use opus_transport::net::peers::MeshConfig;
 
 /// Settings of a lab.
 #[derive(Clone, Debug)]

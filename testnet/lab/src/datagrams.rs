@@ -12,7 +12,7 @@ use std::{
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_core::Time;
 use opus_net::Fate;
-use opus_node::net::{addr::datagram_address_of, datagrams::DatagramTransport};
+use opus_transport::net::{addr::datagram_address_of, datagrams::DatagramTransport};
 use tokio::sync::mpsc;
 
 use crate::Wires;

@@ -12,11 +12,11 @@ use libp2p::{Multiaddr, core::transport::MemoryTransport, identity::Keypair, mul
 use opus_core::{NodeId, Seed};
 use opus_ipc::serve::{About, Peer, Roles, Server};
 use opus_net::Network;
-use opus_node::{
-    net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport},
-    runtime::{Handle, Parts, Runtime},
+use opus_runtime::{
+    Handle, Parts, Runtime,
     service::{NodeService, ProcessInfo},
 };
+use opus_transport::net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport};
 use rand::seq::index;
 use tokio::{io::DuplexStream, task::JoinHandle, time::Instant};
 

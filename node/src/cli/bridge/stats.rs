@@ -3,6 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use opus_apps::Spec;
+use opus_config::units;
 use opus_core::codec;
 use opus_ipc::{
     client::Client,
@@ -16,7 +17,7 @@ use super::{
     pump::{Carried, STREAM_FLOW},
     socket::Socket,
 };
-use crate::{cli::session::Session, config::units};
+use crate::cli::session::Session;
 
 /// Time between two events.
 const INTERVAL: Duration = Duration::from_secs(10);

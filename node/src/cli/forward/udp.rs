@@ -7,6 +7,7 @@ use opus_ipc::{
     message::Proto,
     tunnel::{DATAGRAM_MAX, Tunnel},
 };
+use opus_runtime::tunnel::{Asker, ReplySocket};
 use tokio::{
     io::AsyncWriteExt,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -14,7 +15,6 @@ use tokio::{
 };
 
 use super::opener::Opener;
-use crate::tunnel::{Asker, ReplySocket};
 
 /// Clients of one port. A further one ends the tunnel of the longest silent client.
 const CLIENTS_MAX: usize = 1_024;

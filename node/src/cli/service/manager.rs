@@ -8,9 +8,10 @@ use std::{
     process::{Command, Stdio},
 };
 
+use opus_config::BaseDirectories;
+
 use crate::{
     cli::exit::{Exit, Failure},
-    config::BaseDirectories,
     systemd::{SYSUSERS, Scope, UNIT, Unit},
 };
 

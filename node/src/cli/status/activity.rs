@@ -6,9 +6,9 @@ use std::{
 };
 
 use opus_ipc::message::{AppTraffic, Status};
+use opus_runtime::page::words::{self, Budget, Outlook, Unit};
 
 use super::{printable, table};
-use crate::page::words::{self, Budget, Outlook, Unit};
 
 /// Maximum applications in the table. Overflow: a line counts the others.
 const ROWS_MAX: usize = 20;

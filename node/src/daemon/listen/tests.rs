@@ -2,11 +2,12 @@
 
 use std::net::{TcpListener, UdpSocket};
 
+use opus_config::{BaseDirectories, Sources};
+
 use super::*;
-use crate::config::{BaseDirectories, Sources};
 
 fn config(listen: &[String], psk: bool) -> Config {
-    let mut flags = crate::config::layers::Values::new();
+    let mut flags = opus_config::layers::Values::new();
     if !listen.is_empty() {
         flags.insert("listen", listen.to_vec().into());
     }

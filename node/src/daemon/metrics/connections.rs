@@ -68,7 +68,7 @@ impl Connections {
         }
         let busy = Busy::default();
         self.0.push(Connection {
-            task: crate::task::spawn(task(busy.clone())),
+            task: opus_transport::task::spawn(task(busy.clone())),
             opened: Instant::now(),
             is_denied,
             busy,

@@ -6,8 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use httparse::{EMPTY_HEADER, Header, Request, Status};
-
-use crate::page::{self, metrics::Format};
+use opus_runtime::page::{self, metrics::Format};
 
 /// Longest head of a request. Browsers add the cookies of all other programs on localhost.
 pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;

@@ -11,15 +11,15 @@ use opus_lab::{EmulatedTransport, OnLinks, Wires};
 use opus_market::{cell as trader, cell::Trader};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Topology};
-use opus_node::{
-    data::Data,
-    net::{Behaviour, Guard, Machines, NetOptions, addr::Policy, peers::MeshConfig, transport},
-};
 use opus_overlay::Overlay;
 use opus_probe::{Command, Probe};
 use opus_relay::Forward;
 use opus_site::Site;
 use opus_swarm::Clock;
+use opus_transport::{
+    data::Data,
+    net::{Behaviour, Guard, Machines, NetOptions, addr::Policy, peers::MeshConfig, transport},
+};
 
 /// In-process ports far from those of labs.
 const PORT_BASE: u64 = 1 << 60;
@@ -49,7 +49,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
         data: Arc::new(Data::new(
             Forward::new(opus_relay::Config::default(), id),
             clock,
-            opus_node::traffic::Traffic::default(),
+            opus_transport::traffic::Traffic::default(),
         )),
     };
     let options = NetOptions {

@@ -9,7 +9,7 @@ use opus_dicast::{
 };
 use opus_ipc::message::{DicastView, KeyName, Scope as Part};
 use opus_lab::{Lab, LabConfig};
-use opus_node::runtime::Core;
+use opus_runtime::Core;
 
 use crate::common::{client, seed};
 

@@ -16,7 +16,7 @@ use opus_ipc::{
     message::{Code, Fault, Frame, FramesRecv, FramesSend, Sent},
     serve::{About, Conn, Peer, Reply, Request, Server, Service, Sink},
 };
-use opus_node::data::{Data, Deliveries, SendBatch};
+use opus_transport::data::{Data, Deliveries, SendBatch};
 use tokio::{
     net::UnixStream,
     sync::{Mutex, mpsc},

@@ -10,11 +10,9 @@ use anyhow::{Context, ensure};
 use libp2p::{Multiaddr, identity::Keypair};
 use opus_core::{NodeId, OverlayId, Seed};
 use opus_model::Class;
-use opus_node::{
-    net::{Guard, NetOptions, addr::Policy, transport},
-    runtime::{Handle, MachineConfigs, Parts, Runtime},
-};
 use opus_relay::Command;
+use opus_runtime::{Handle, MachineConfigs, Parts, Runtime};
+use opus_transport::net::{Guard, NetOptions, addr::Policy, transport};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},

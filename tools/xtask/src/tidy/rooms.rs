@@ -1,7 +1,8 @@
 //! Checks crate dependencies against the direction table of docs/architecture.md.
 //!
 //! `model` and `core` <- the protocols <- `site`; `core` <- `swarm` -> libp2p; all of them <-
-//! `node`; `core`, `site`, `net` <- `sim`; `node` as a library and `net` <- `lab`.
+//! `node`; `core`, `site`, `net` <- `sim`; `config` <- `transport` <- `runtime` <- `node`;
+//! `runtime` and `net` <- `lab`.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ const PURE: Rule = Rule {
 
 const LIBP2P: Rule = Rule {
     name: "libp2p",
-    why: "only swarm, node, lab and the testnet command line use libp2p, so that the other crates \
-         build quickly",
+    why: "only swarm, the node's crates, lab and the testnet command line use libp2p, so that the \
+          other crates build quickly",
     fix: "go through opus-ipc (applications) or through a Machine (protocols)",
 };
 
@@ -45,8 +46,8 @@ pub(super) struct Room {
     /// Directory, relative to the root.
     pub(super) dir: &'static str,
     kind: Kind,
-    /// The workspace crates that it may depend on.
-    may: &'static [&'static str],
+    /// The workspace crates that it may depend on, without `opus-` and separated by spaces.
+    may: &'static str,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,14 +64,14 @@ impl Room {
     pub(super) fn is_pure(&self) -> bool {
         self.kind == Kind::Pure
     }
+
+    fn may_use(&self, name: &str) -> bool {
+        let short = name.strip_prefix("opus-");
+        self.may.split(' ').any(|it| Some(it) == short)
+    }
 }
 
-const fn room(
-    name: &'static str,
-    dir: &'static str,
-    kind: Kind,
-    may: &'static [&'static str],
-) -> Room {
+const fn room(name: &'static str, dir: &'static str, kind: Kind, may: &'static str) -> Room {
     Room {
         name,
         dir,
@@ -80,275 +81,55 @@ const fn room(
 }
 
 /// The direction table.
-pub(super) const ROOMS: [Room; 30] = [
-    room("opus-core", "behaviours/core", Kind::Pure, &[]),
-    room("opus-model", "behaviours/model", Kind::Pure, &["opus-core"]),
-    room(
-        "opus-probe",
-        "behaviours/probe",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room(
-        "opus-dicast",
-        "behaviours/dicast",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room("opus-fetch", "behaviours/fetch", Kind::Pure, &["opus-core"]),
-    room(
-        "opus-overlay",
-        "behaviours/overlay",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room(
-        "opus-market",
-        "behaviours/market",
-        Kind::Pure,
-        &["opus-apps", "opus-core", "opus-model"],
-    ),
-    room(
-        "opus-relay",
-        "behaviours/relay",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room(
-        "opus-apps",
-        "behaviours/apps",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room(
-        "opus-site",
-        "behaviours/site",
-        Kind::Pure,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-model",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-        ],
-    ),
-    room(
-        "opus-stack",
-        "behaviours/stack",
-        Kind::Pure,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-market",
-            "opus-model",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-            "opus-site",
-        ],
-    ),
-    room(
-        "opus-swarm",
-        "behaviours/swarm",
-        Kind::Network,
-        &["opus-core"],
-    ),
-    room("opus-ipc", "node/ipc", Kind::Plain, &["opus-core"]),
-    room("opus-keys", "node/keys", Kind::Plain, &[]),
-    room(
-        "opus-apphost",
-        "node/apphost",
-        Kind::Plain,
-        &["opus-apps", "opus-core", "opus-ipc"],
-    ),
-    room(
-        "opus-node",
-        "node",
-        Kind::Network,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-fetch",
-            "opus-ipc",
-            "opus-keys",
-            "opus-market",
-            "opus-model",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-            "opus-samples",
-            "opus-site",
-            "opus-stack",
-            "opus-swarm",
-        ],
-    ),
-    room(
-        "opus-net",
-        "testnet/net",
-        Kind::Pure,
-        &["opus-core", "opus-model"],
-    ),
-    room(
-        "opus-optimum",
-        "testnet/optimum",
-        Kind::Pure,
-        &["opus-model"],
-    ),
-    room(
-        "opus-sim",
-        "testnet/sim",
-        Kind::Pure,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-market",
-            "opus-model",
-            "opus-net",
-            "opus-optimum",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-            "opus-site",
-            "opus-stack",
-        ],
-    ),
-    room(
-        "opus-lab",
-        "testnet/lab",
-        Kind::Network,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-fetch",
-            "opus-ipc",
-            "opus-market",
-            "opus-model",
-            "opus-net",
-            "opus-node",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-            "opus-samples",
-            "opus-site",
-            "opus-swarm",
-        ],
-    ),
-    room(
-        "opus-report",
-        "testnet/report",
-        Kind::Network,
-        &["opus-lab", "opus-model"],
-    ),
-    room(
-        "opus-demo",
-        "testnet/demo",
-        Kind::Network,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-ipc",
-            "opus-lab",
-            "opus-model",
-            "opus-net",
-            "opus-node",
-            "opus-report",
-            "opus-samples",
-        ],
-    ),
-    room("opus-netns", "testnet/netns", Kind::Plain, &["opus-ipc"]),
-    room(
-        "opus-testnet",
-        "testnet/cli",
-        Kind::Network,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-demo",
-            "opus-dicast",
-            "opus-ipc",
-            "opus-lab",
-            "opus-market",
-            "opus-model",
-            "opus-net",
-            "opus-netns",
-            "opus-node",
-            "opus-optimum",
-            "opus-relay",
-            "opus-report",
-            "opus-samples",
-            "opus-sim",
-            "opus-site",
-            "opus-stack",
-            "opus-swarm",
-        ],
-    ),
-    room(
-        "opus-fuzz-targets",
-        "testnet/fuzz/targets",
-        Kind::Plain,
-        &[
-            "opus-apps",
-            "opus-core",
-            "opus-dicast",
-            "opus-ipc",
-            "opus-model",
-            "opus-overlay",
-            "opus-probe",
-            "opus-relay",
-            "opus-site",
-            "opus-stack",
-        ],
-    ),
-    room(
-        "opus-samples",
-        "tools/samples",
-        Kind::Plain,
-        &["opus-apps", "opus-core", "opus-ipc"],
-    ),
-    room(
-        "opus-live",
-        "tools/live",
-        Kind::Plain,
-        &["opus-apps", "opus-core", "opus-ipc", "opus-keys"],
-    ),
-    room(
-        "opus-plan",
-        "tools/plan",
-        Kind::Plain,
-        &[
-            "opus-core",
-            "opus-market",
-            "opus-model",
-            "opus-net",
-            "opus-optimum",
-            "opus-sim",
-        ],
-    ),
-    room(
-        "opus-bench",
-        "tools/bench",
-        Kind::Plain,
-        &[
-            "opus-core",
-            "opus-dicast",
-            "opus-ipc",
-            "opus-model",
-            "opus-net",
-            "opus-node",
-            "opus-probe",
-            "opus-relay",
-            "opus-sim",
-            "opus-stack",
-            "opus-swarm",
-        ],
-    ),
-    room("xtask", "tools/xtask", Kind::Plain, &[]),
+#[rustfmt::skip]
+pub(super) const ROOMS: &[Room] = &[
+    room("opus-core", "behaviours/core", Kind::Pure, ""),
+    room("opus-model", "behaviours/model", Kind::Pure, "core"),
+    room("opus-probe", "behaviours/probe", Kind::Pure, "core model"),
+    room("opus-dicast", "behaviours/dicast", Kind::Pure, "core model"),
+    room("opus-fetch", "behaviours/fetch", Kind::Pure, "core"),
+    room("opus-overlay", "behaviours/overlay", Kind::Pure, "core model"),
+    room("opus-market", "behaviours/market", Kind::Pure, "apps core model"),
+    room("opus-relay", "behaviours/relay", Kind::Pure, "core model"),
+    room("opus-apps", "behaviours/apps", Kind::Pure, "core model"),
+    room("opus-site", "behaviours/site", Kind::Pure, "apps core dicast model overlay probe relay"),
+    room("opus-stack", "behaviours/stack", Kind::Pure,
+        "apps core dicast market model overlay probe relay site"),
+    room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
+    room("opus-ipc", "node/ipc", Kind::Plain, "core"),
+    room("opus-keys", "node/keys", Kind::Plain, ""),
+    room("opus-apphost", "node/apphost", Kind::Plain, "apps core ipc"),
+    room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm"),
+    room("opus-transport", "node/transport", Kind::Network,
+        "config core dicast fetch ipc market model overlay probe relay site swarm"),
+    room("opus-runtime", "node/runtime", Kind::Network,
+        "apps config core dicast fetch ipc market model overlay probe relay site stack swarm \
+         transport"),
+    room("opus-node", "node", Kind::Network,
+        "apps config core fetch ipc keys market model probe relay runtime samples site swarm \
+         transport"),
+    room("opus-net", "testnet/net", Kind::Pure, "core model"),
+    room("opus-optimum", "testnet/optimum", Kind::Pure, "model"),
+    room("opus-sim", "testnet/sim", Kind::Pure,
+        "apps core dicast market model net optimum overlay probe relay site stack"),
+    room("opus-lab", "testnet/lab", Kind::Network,
+        "apps core dicast fetch ipc market model net overlay probe relay runtime samples site \
+         swarm transport"),
+    room("opus-report", "testnet/report", Kind::Network, "lab model"),
+    room("opus-demo", "testnet/demo", Kind::Network,
+        "apps core ipc lab model net report runtime samples"),
+    room("opus-netns", "testnet/netns", Kind::Plain, "ipc"),
+    room("opus-testnet", "testnet/cli", Kind::Network,
+        "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
+         samples sim site stack swarm transport"),
+    room("opus-fuzz-targets", "testnet/fuzz/targets", Kind::Plain,
+        "apps core dicast ipc model overlay probe relay site stack"),
+    room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc"),
+    room("opus-live", "tools/live", Kind::Plain, "apps core ipc keys"),
+    room("opus-plan", "tools/plan", Kind::Plain, "core market model net optimum sim"),
+    room("opus-bench", "tools/bench", Kind::Plain,
+        "core dicast ipc model net probe relay runtime sim stack swarm transport"),
+    room("xtask", "tools/xtask", Kind::Plain, ""),
 ];
 
 /// External crates that a pure crate may depend on. All are pure themselves.
@@ -403,7 +184,7 @@ fn check_member(member: &Member) -> Vec<Finding> {
         found(&UNKNOWN, format!("{} belongs in {}", member.name, room.dir));
     }
     for on in &member.normal {
-        if is_ours(on) && !room.may.contains(&on.as_str()) {
+        if is_ours(on) && !room.may_use(on) {
             found(&DIRECTION, format!("{} depends on {on}", member.name));
         }
         if room.is_pure() && !is_ours(on) && !PURE_EXTERNAL.contains(&on.as_str()) {
@@ -412,7 +193,7 @@ fn check_member(member: &Member) -> Vec<Finding> {
     }
     for on in &member.dev {
         // A crate may depend on itself to enable its own features.
-        if is_ours(on) && on != room.name && !room.may.contains(&on.as_str()) {
+        if is_ours(on) && on != room.name && !room.may_use(on) {
             found(
                 &DIRECTION,
                 format!("the tests of {} depend on {on}", member.name),

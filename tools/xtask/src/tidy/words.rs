@@ -37,8 +37,8 @@ const EXEMPT: [&str; 4] = [
 /// Pairs of a file prefix and a path root that those files may contain.
 const ALLOWED_PATHS: [(&str, &str); 2] = [
     // The tests resolve settings to fictional paths and never open them.
-    ("node/src/config", "/home/"),
-    ("node/src/config", "/tmp/"),
+    ("node/config/src/config", "/home/"),
+    ("node/config/src/config", "/tmp/"),
 ];
 
 /// Checks all text files.
@@ -137,11 +137,11 @@ mod tests {
     #[test]
     fn an_allowance_is_for_one_directory_and_one_root() {
         assert_eq!(
-            broken("node/src/config/tests.rs", "\"/home/a/.config\""),
+            broken("node/config/src/config/tests.rs", "\"/home/a/.config\""),
             [""; 0]
         );
         assert_eq!(
-            broken("node/src/config/tests.rs", "\"/root/.config\""),
+            broken("node/config/src/config/tests.rs", "\"/root/.config\""),
             ["machine-path"]
         );
         assert_eq!(

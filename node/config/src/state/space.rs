@@ -1,0 +1,363 @@
+//! The account of disk space, which keeps the data directory within `limits.disk`.
+//!
+//! A writer requests [`Reservation`] before it writes. If the request does not fit, the account
+//! deletes expendable files. The file `reserve` holds space for essential writes, and shrinks when
+//! one of them hits the limit or a full disk.
+//!
+//! A file counts with its length or its allocated blocks, whichever is larger.
+//!
+//! The reserve and each of the ledger's two files may take an eighth of the limit, specs a sixth,
+//! and components half. Fetched programs get the rest. The account never deletes files of other
+//! programs; if they exceed the limit, essential writes still succeed and `doctor` reports it.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use super::layout::{COMPONENTS_DIR, CORRUPT_DIR, PROGRAMS_DIR};
+
+/// Allocation unit of common file systems.
+pub(super) const BLOCK_BYTES: u64 = 4 << 10;
+
+/// Name of the reserve in the data directory.
+const RESERVE_FILE: &str = "reserve";
+
+/// Largest reserve. 1 MiB holds about 2,000 specs of typical size.
+const RESERVE_BYTES_MAX: u64 = 1 << 20;
+
+/// Part of the reserve that specs leave for the boot count, the traffic count and the settings.
+const RESERVE_BYTES_VITAL: u64 = 8 * BLOCK_BYTES;
+
+/// The ledger's old epochs. The current file carries their sums.
+const OLD_EPOCHS_FILE: &str = "ledger.previous";
+
+/// Entries that one scan counts. Overflow: further entries are not counted.
+const ENTRIES_MAX: usize = 200_000;
+
+/// The space that a write may use when the disk or the limit is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// Uses free space only.
+    Ordinary,
+    /// Also uses the reserve, except for its last part.
+    Reserved,
+    /// Uses the whole reserve. Proceeds even if other programs' files exceed the limit.
+    Vital,
+}
+
+/// The account of one data directory.
+#[derive(Debug)]
+pub(super) struct Space {
+    root: PathBuf,
+    limit_bytes: AtomicU64,
+    /// Result of the last scan.
+    used_bytes: AtomicU64,
+    /// Held during scans, so that no finished write is missed.
+    account: Mutex<Account>,
+}
+
+/// Permission to write. Drop it after the write.
+#[derive(Debug)]
+pub(crate) struct Reservation<'a> {
+    space: &'a Space,
+    bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    /// Upper bound of all files except those of components, bytes.
+    node_bytes: u64,
+    /// Files of components at the last scan, bytes.
+    component_bytes: u64,
+    /// Space promised to components, bytes.
+    claimed_bytes: u64,
+    /// Writes in progress, bytes.
+    pending_bytes: u64,
+    /// File names of the stored programs that are running.
+    running: BTreeSet<String>,
+}
+
+impl Space {
+    /// An account without a limit and without a reserve.
+    pub(super) fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            limit_bytes: AtomicU64::new(u64::MAX),
+            used_bytes: AtomicU64::new(0),
+            account: Mutex::default(),
+        }
+    }
+
+    pub(super) fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the limit, deletes expendable files above it, and restores the reserve.
+    pub(super) fn enforce(&self, limit_bytes: u64) {
+        let mut account = self.account();
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+        let target = (limit_bytes / 8).min(RESERVE_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES;
+        self.shrink_reserve(u64::MAX, target);
+        self.scan(&mut account);
+        // An outdated claim is no reason to delete files: the runner renews it within a second.
+        let claimed = account.claimed_bytes.min(limit_bytes / 2);
+        account.claimed_bytes = claimed;
+        if account.committed() > limit_bytes {
+            // A running program has a separate copy, so delete the stored one as a last resort.
+            let mut files = self.expendable(&account.running);
+            let programs = self.root.join(PROGRAMS_DIR);
+            let running = account.running.iter().map(|name| programs.join(name));
+            files.extend(running.filter_map(|path| Some((size(&path.metadata().ok()?), path))));
+            self.delete(&mut account, files, 0);
+        }
+        let room = limit_bytes.saturating_sub(account.committed());
+        if self.grow_reserve(target, room) {
+            self.scan(&mut account);
+        }
+    }
+
+    /// Grants room for a write of `bytes`.
+    ///
+    /// Errors: [`io::ErrorKind::QuotaExceeded`]. Nothing was deleted.
+    pub(super) fn request(&self, bytes: u64, priority: Priority) -> io::Result<Reservation<'_>> {
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
+        let mut account = self.account();
+        if self.excess(&account, bytes) > 0 {
+            self.scan(&mut account);
+            self.make_room(&mut account, bytes, priority)?;
+        }
+        account.pending_bytes += bytes;
+        Ok(Reservation { space: self, bytes })
+    }
+
+    /// Promises components up to `wanted` bytes in total, and returns the promised bytes. They get
+    /// at most half of the limit. `running`: file names of stored programs that are running.
+    pub(super) fn claim(&self, requested: u64, running: BTreeSet<String>) -> u64 {
+        let mut account = self.account();
+        account.running = running;
+        let limit = self.limit_bytes();
+        let requested = requested.min(limit / 2);
+        account.claimed_bytes = requested;
+        if self.excess(&account, 0) > 0 {
+            self.scan(&mut account);
+            let files = self.expendable(&account.running);
+            self.delete(&mut account, files, 0);
+            let taken = account.node_bytes + account.pending_bytes;
+            account.claimed_bytes = requested.min(limit.saturating_sub(taken));
+        }
+        account.claimed_bytes
+    }
+
+    /// Returns up to `bytes` of the reserve to a full disk. `false`: `priority` has none left.
+    pub(super) fn release(&self, bytes: u64, priority: Priority) -> bool {
+        let _account = self.account();
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
+        self.shrink_reserve(bytes, priority.reserve_floor()) > 0
+    }
+
+    fn make_room(&self, account: &mut Account, bytes: u64, priority: Priority) -> io::Result<()> {
+        let files = self.expendable(&account.running);
+        let floor = priority.reserve_floor();
+        let freeable = files.iter().map(|(bytes, _)| bytes).sum::<u64>()
+            + self.reserve_bytes().saturating_sub(floor);
+        if self.excess(account, bytes) > freeable && priority != Priority::Vital {
+            let limit = self.limit_bytes();
+            let why = format!("the data directory would exceed limits.disk ({limit} bytes)");
+            return Err(io::Error::new(io::ErrorKind::QuotaExceeded, why));
+        }
+        self.delete(account, files, bytes);
+        let excess = self.excess(account, bytes);
+        // Beyond that, the reserve cannot restore the limit, and is still needed for a full disk.
+        if excess <= self.reserve_bytes() {
+            let released = self.shrink_reserve(excess.next_multiple_of(BLOCK_BYTES), floor);
+            account.node_bytes = account.node_bytes.saturating_sub(released);
+        }
+        Ok(())
+    }
+
+    /// Expendable files with their sizes, least valuable first.
+    fn expendable(&self, running: &BTreeSet<String>) -> Vec<(u64, PathBuf)> {
+        let oldest_first = |dir: &str| {
+            let entries = fs::read_dir(self.root.join(dir)).into_iter().flatten();
+            let mut files: Vec<_> = entries
+                .flatten()
+                .filter(|entry| !running.contains(&*entry.file_name().to_string_lossy()))
+                .filter_map(|entry| Some((entry.metadata().ok()?, entry.path())))
+                .filter(|(metadata, _)| metadata.is_file())
+                .collect();
+            files.sort_by_key(|(metadata, _)| metadata.modified().ok());
+            files
+        };
+        let epochs = self.root.join(OLD_EPOCHS_FILE);
+        let mut files = oldest_first(CORRUPT_DIR);
+        files.extend(epochs.metadata().ok().map(|metadata| (metadata, epochs)));
+        files.extend(oldest_first(PROGRAMS_DIR));
+        let sized = files.into_iter();
+        sized.map(|(found, path)| (size(&found), path)).collect()
+    }
+
+    /// Deletes `files` in order until `bytes` more fit.
+    fn delete(&self, account: &mut Account, files: Vec<(u64, PathBuf)>, bytes: u64) {
+        for (file_bytes, path) in files {
+            if self.excess(account, bytes) == 0 {
+                break;
+            }
+            if fs::remove_file(&path).is_ok() {
+                tracing::info!(file = %path.display(), "deleted a file to stay within limits.disk");
+                account.node_bytes = account.node_bytes.saturating_sub(file_bytes);
+                self.publish(account);
+            }
+        }
+    }
+
+    /// Bytes above the limit after a write of `bytes`.
+    fn excess(&self, account: &Account, bytes: u64) -> u64 {
+        let total = account.committed().saturating_add(bytes);
+        total.saturating_sub(self.limit_bytes())
+    }
+
+    fn scan(&self, account: &mut Account) {
+        (account.node_bytes, account.component_bytes) = measure(&self.root);
+        self.publish(account);
+    }
+
+    fn publish(&self, account: &Account) {
+        let used = account.node_bytes.saturating_add(account.component_bytes);
+        self.used_bytes.store(used, Ordering::Relaxed);
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        let reserve = self.root.join(RESERVE_FILE).metadata();
+        reserve.map_or(0, |metadata| metadata.len())
+    }
+
+    /// Shortens the reserve by up to `bytes`, but not below `floor`. Returns the released bytes.
+    fn shrink_reserve(&self, bytes: u64, floor: u64) -> u64 {
+        let before = self.reserve_bytes();
+        let after = before.saturating_sub(bytes).max(floor);
+        if after >= before {
+            return 0;
+        }
+        let path = self.root.join(RESERVE_FILE);
+        let file = OpenOptions::new().write(true).open(path);
+        // Some file systems reuse blocks only after the change is on disk.
+        let shrunk = file.and_then(|file| file.set_len(after).and_then(|()| file.sync_all()));
+        shrunk.map_or(0, |()| before - after)
+    }
+
+    /// Extends the reserve towards `target`, by at most `room`. It takes at most a quarter of the
+    /// disk's free space. Returns whether it tried.
+    fn grow_reserve(&self, target: u64, room: u64) -> bool {
+        let before = self.reserve_bytes();
+        if before >= target {
+            return false;
+        }
+        let free = free_bytes(&self.root).unwrap_or(u64::MAX);
+        let goal = target.min(free.saturating_add(before) / 4);
+        let growth = goal.saturating_sub(before).min(room) / BLOCK_BYTES * BLOCK_BYTES;
+        if growth == 0 {
+            return false;
+        }
+        let mut options = OpenOptions::new();
+        options.append(true).create(true).mode(0o600);
+        let grown = options
+            .open(self.root.join(RESERVE_FILE))
+            .and_then(|mut file| file.write_all(&incompressible(before, growth)));
+        if let Err(error) = grown {
+            tracing::debug!(%error, "failed to extend the reserve");
+        }
+        true
+    }
+
+    fn account(&self) -> MutexGuard<'_, Account> {
+        self.account.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut account = self.space.account();
+        account.pending_bytes -= self.bytes;
+        account.node_bytes = account.node_bytes.saturating_add(self.bytes);
+    }
+}
+
+impl Priority {
+    /// Bytes of the reserve that a write of this priority must leave.
+    const fn reserve_floor(self) -> u64 {
+        match self {
+            Self::Ordinary => u64::MAX,
+            Self::Reserved => RESERVE_BYTES_VITAL,
+            Self::Vital => 0,
+        }
+    }
+}
+
+impl Account {
+    fn committed(&self) -> u64 {
+        let components = self.component_bytes.max(self.claimed_bytes);
+        let node = self.node_bytes.saturating_add(self.pending_bytes);
+        node.saturating_add(components)
+    }
+}
+
+/// Bytes that this process may still write to the file system of `path`, if that reports them.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    let is_root = rustix::process::geteuid().is_root();
+    let blocks = if is_root { disk.f_bfree } else { disk.f_bavail };
+    (disk.f_blocks > 0).then(|| blocks.saturating_mul(disk.f_frsize))
+}
+
+/// Bytes that a file or directory counts for.
+pub fn size(metadata: &fs::Metadata) -> u64 {
+    metadata.len().max(metadata.blocks().saturating_mul(512))
+}
+
+/// Bytes below `root`: of the node, and in the components' own directories. Follows no links.
+fn measure(root: &Path) -> (u64, u64) {
+    let components = root.join(COMPONENTS_DIR);
+    let mut bytes = [root.metadata().map_or(0, |metadata| size(&metadata)), 0];
+    let mut unseen = vec![(root.to_owned(), false)];
+    let mut entries_left = ENTRIES_MAX;
+    while let Some((dir, of_component)) = unseen.pop() {
+        let is_component_dir = dir.parent() == Some(&components);
+        let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+        for entry in entries.take(entries_left) {
+            entries_left -= 1;
+            let Ok(metadata) = entry.metadata() else {
+                continue;
+            };
+            let sum = &mut bytes[usize::from(of_component)];
+            *sum = sum.saturating_add(size(&metadata));
+            if metadata.is_dir() {
+                unseen.push((entry.path(), of_component || is_component_dir));
+            }
+        }
+    }
+    bytes.into()
+}
+
+/// Content for the reserve. Zeros would occupy no space on a file system that compresses.
+fn incompressible(offset: u64, bytes: u64) -> Vec<u8> {
+    let mut content = vec![0; usize::try_from(bytes).expect("at most the size of the reserve")];
+    let mut stream = blake3::Hasher::new().finalize_xof();
+    stream.set_position(offset);
+    stream.fill(&mut content);
+    content
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,437 @@
+//! The addresses of this node: which are reachable, which it advertises, and the roles that follow.
+//!
+//! An address is confirmed once `AutoNAT` servers have reached the node there ([`Reachability`]). A
+//! node with a confirmed address relays circuits and is a Kademlia server. It advertises confirmed
+//! addresses first, then circuits. It advertises private addresses only in a network without public
+//! ones, because all homes use the same ranges.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
+
+use libp2p::{
+    Multiaddr, PeerId, autonat, core::transport::ListenerId, kad, multiaddr::Protocol, relay,
+};
+use opus_core::{NodeId, Rng, Time};
+use opus_dicast::Command;
+use opus_transport::net::{
+    addr::{self, Policy, Reach, block_of, ip_of, is_global, is_relayed, own_subnets, reach_of},
+    datagrams::Datagrams,
+};
+
+pub use self::reachability::Reachability;
+use self::{circuits::Circuits, reachability::PeerBlocks};
+use super::{ctx::RuntimeCtx, event_log::Level};
+
+mod circuits;
+mod reachability;
+mod topology;
+
+/// Interval between updates of the addresses and reservations.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between liveness checks of all connections.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
+
+/// The reachability of this node, and the addresses that it advertises.
+#[derive(Debug)]
+pub(super) struct Addresses {
+    reach: Reachability,
+    circuits: Circuits,
+    /// When all connections were last checked.
+    checked_at: Option<Time>,
+    /// Whether the owner's policy and limits allow new circuits for others.
+    relays_circuits: bool,
+    /// The reachability last reported to dicast.
+    reported_reachable: bool,
+}
+
+impl Addresses {
+    pub(super) fn new(rng: Rng) -> Self {
+        Self {
+            reach: Reachability::default(),
+            circuits: Circuits::new(rng),
+            checked_at: None,
+            relays_circuits: true,
+            reported_reachable: true,
+        }
+    }
+
+    /// Applies changes of this node's reachability.
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
+        self.forget_lost_addresses(ctx);
+        self.apply_reachability(ctx);
+        self.poll_circuits(ctx);
+        let now = ctx.now();
+        ctx.behaviour().links.twins.tick(now);
+    }
+
+    pub(super) fn on_autonat(&mut self, ctx: &mut RuntimeCtx, event: autonat::v1::Event) {
+        use autonat::v1::{Event, InboundProbeEvent, OutboundProbeError, OutboundProbeEvent};
+        match event {
+            Event::OutboundProbe(OutboundProbeEvent::Request { peer, .. }) => {
+                ctx.behaviour().links.peers.expect_dial_back(peer);
+            }
+            Event::OutboundProbe(OutboundProbeEvent::Response { peer, address, .. }) => {
+                self.on_dialled_back(ctx, peer, Some(address));
+            }
+            Event::OutboundProbe(OutboundProbeEvent::Error {
+                peer: Some(peer),
+                // Other errors do not depend on this node's reachability.
+                error: OutboundProbeError::Response(autonat::v1::ResponseError::DialError),
+                ..
+            }) => self.on_dialled_back(ctx, peer, None),
+            Event::InboundProbe(
+                InboundProbeEvent::Request { .. }
+                | InboundProbeEvent::Response { .. }
+                | InboundProbeEvent::Error { .. },
+            )
+            | Event::OutboundProbe(OutboundProbeEvent::Error { .. })
+            | Event::StatusChanged { .. } => {}
+        }
+    }
+
+    fn on_dialled_back(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        server: PeerId,
+        reached: Option<Multiaddr>,
+    ) {
+        let Some(ip) = ctx.peers.public_ip(&server) else {
+            return;
+        };
+        let observed = ctx.peers.observed();
+        tracing::debug!(
+            %server, ?reached, ?observed, "reachability test finished"
+        );
+        if let Some(at) = &reached
+            && !ip_of(at).is_some_and(|ip| is_own(ip, &observed))
+        {
+            return;
+        }
+        let most = observed.iter().max_by_key(|(_, peers)| **peers);
+        let own_block = most.map(|(ip, _)| block_of(*ip));
+        let others = ctx.peers.autonat_blocks();
+        let others = others.iter().filter(|block| Some(**block) != own_block);
+        let blocks = PeerBlocks {
+            own_block,
+            other_blocks: others.count(),
+        };
+        let now = ctx.now();
+        let reached = reached.map(addr::without_peer);
+        self.reach
+            .record(now, server, block_of(ip), reached, blocks);
+        self.apply_reachability(ctx);
+    }
+
+    pub(super) fn on_listening(&mut self, ctx: &mut RuntimeCtx, address: &Multiaddr, up: bool) {
+        let what = if up {
+            "listening on"
+        } else {
+            "no longer listening on"
+        };
+        let level = if is_relayed(address) {
+            Level::Debug
+        } else {
+            Level::Info
+        };
+        ctx.log.record(level, "reach", format!("{what} {address}"));
+        if !is_relayed(address) {
+            // The network interface or the provider's address has changed. Connections over the old
+            // one are dead, and dials that failed there may succeed now.
+            self.check_connections(ctx);
+            let peers = &mut ctx.behaviour().links.peers;
+            peers.book.reset_backoffs();
+            peers.maintain_now();
+            let has = |ip: &IpAddr| ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
+            if let Some(lost) = ip_of(address).filter(|ip| !up && !has(ip)) {
+                self.reach.forget(lost);
+                self.apply_reachability(ctx);
+            }
+        }
+        refresh_policy(ctx);
+        self.refresh_hint(ctx);
+    }
+
+    /// Checks the connection to an unresponsive peer. If the peer is the agent of this node's
+    /// cluster, checks all connections, because they may be dead too.
+    pub(super) fn on_unresponsive(&mut self, ctx: &mut RuntimeCtx, peer: NodeId) {
+        let is_our_agent = ctx
+            .dicast()
+            .leaf()
+            .is_some_and(|(view, _)| view.agent.id == peer);
+        if is_our_agent {
+            self.check_connections(ctx);
+        } else {
+            let peer = opus_swarm::peer_id(&peer);
+            ctx.behaviour().links.peers.check(peer);
+        }
+    }
+
+    /// A relay accepted or renewed a reservation.
+    pub(super) fn on_reservation(&mut self, ctx: &RuntimeCtx, relay: &PeerId) {
+        self.circuits.on_renewed(ctx, relay);
+    }
+
+    /// Replaces the reservation of a closed listener, if it had one.
+    pub(super) fn on_reservation_ended(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        listener: ListenerId,
+        was_held: bool,
+    ) {
+        if self.circuits.on_listener_closed(ctx, listener, was_held) {
+            self.poll_circuits(ctx);
+        }
+    }
+
+    /// Allows or forbids new circuits for other nodes.
+    pub(super) fn allow_circuits(&mut self, ctx: &mut RuntimeCtx, allowed: bool) {
+        if std::mem::replace(&mut self.relays_circuits, allowed) != allowed {
+            self.update_server_roles(ctx);
+        }
+    }
+
+    /// Tracks whether any peer has a public address. If one has, private addresses in hints
+    /// probably belong to other networks.
+    pub(super) fn refresh_seclusion(&mut self, ctx: &mut RuntimeCtx) {
+        let has_changed = ctx.peers.update_seclusion();
+        let is_secluded = ctx.peers.is_secluded();
+        ctx.book_mut().set_secluded(is_secluded);
+        if has_changed {
+            self.refresh_hint(ctx);
+        }
+    }
+
+    /// Reports the advertised addresses to the machines.
+    pub(super) fn refresh_hint(&mut self, ctx: &mut RuntimeCtx) {
+        let addresses = self.advertised_addresses(ctx);
+        self.reach.is_relayed = !self.circuits.addresses(ctx).is_empty();
+        let provider = ctx.prices.in_force.provider.as_deref();
+        let hints = opus_probe::Command::Hints(topology::hints(&addresses, provider));
+        ctx.behaviour().opus.probe.command(hints);
+        let port = ctx.datagrams.as_ref().map(Datagrams::port);
+        let hint = addr::hint_of(&addresses, port);
+        if hint == ctx.hint {
+            return;
+        }
+        ctx.hint.clone_from(&hint);
+        ctx.dicast_command(Command::Hint(hint.clone()));
+        ctx.site_command(opus_site::Command::Hint(hint));
+    }
+
+    /// Reports to dicast whether other nodes can dial this one; dicast prefers such nodes as
+    /// agents.
+    ///
+    /// Without `AutoNAT` the node counts as reachable. With a narrow uplink it counts as
+    /// unreachable, because the connections of a cluster's members would fill that uplink.
+    pub(super) fn report_reachability(&mut self, ctx: &mut RuntimeCtx) {
+        let is_proven = self.reach.is_public(ctx.now()) == Some(true);
+        let is_narrow = ctx.guard.traffic().is_narrow();
+        let reachable = (is_proven || !ctx.options.autonat_client) && !is_narrow;
+        if std::mem::replace(&mut self.reported_reachable, reachable) != reachable {
+            ctx.dicast_command(Command::Reachable(reachable));
+        }
+    }
+
+    pub(super) fn restore_reach(&mut self, ctx: &mut RuntimeCtx, addresses: Vec<Multiaddr>) {
+        let now = ctx.now();
+        self.reach.restore(now, addresses);
+        self.poll(ctx);
+    }
+
+    pub(super) fn reach(&self, ctx: &RuntimeCtx) -> &'static str {
+        self.reach.summary(ctx.clock.now())
+    }
+
+    pub(super) fn addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
+        let me = Protocol::P2p(ctx.peer_id());
+        let proven = self.proven_addresses(ctx).unwrap_or_default().into_iter();
+        let mut addresses: Vec<_> = proven
+            .map(|address| addr::without_peer(address).with(me.clone()))
+            .collect();
+        for address in listening(ctx) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+
+    pub(super) fn proven_addresses(&self, ctx: &RuntimeCtx) -> Option<Vec<Multiaddr>> {
+        let is_public = self.reach.is_public(ctx.clock.now())?;
+        let external = ctx.swarm.external_addresses();
+        let proven = external.filter(|at| is_public && !is_relayed(at));
+        let mut proven: Vec<Multiaddr> = proven.cloned().collect();
+        proven.sort_unstable();
+        Some(proven)
+    }
+
+    /// The relays at which this node holds or has requested a reservation.
+    pub(super) fn reserved_relays(&self) -> Vec<PeerId> {
+        self.circuits.relays()
+    }
+
+    /// Discards the test results for IP addresses that no peer observes any more.
+    fn forget_lost_addresses(&mut self, ctx: &RuntimeCtx) {
+        let observed = ctx.peers.observed();
+        let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
+        for ip in reached.iter().filter(|ip| !observed.contains_key(ip)) {
+            let listens = ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
+            if !listens && observed.keys().any(|other| other.is_ipv4() == ip.is_ipv4()) {
+                self.reach.forget(*ip);
+            }
+        }
+    }
+
+    /// Applies the test results to the confirmed addresses and the server roles.
+    fn apply_reachability(&mut self, ctx: &mut RuntimeCtx) {
+        if !ctx.options.autonat_client {
+            return;
+        }
+        let is_public = self.reach.is_public(ctx.clock.now()) == Some(true);
+        let wanted = if is_public {
+            self.public_addresses(ctx)
+        } else {
+            BTreeSet::new()
+        };
+        let direct = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
+        let before: BTreeSet<Multiaddr> = direct.cloned().collect();
+        for address in before.difference(&wanted) {
+            ctx.swarm.remove_external_address(address);
+        }
+        for address in wanted.difference(&before) {
+            ctx.swarm.add_external_address(address.clone());
+        }
+        if wanted != before {
+            self.update_server_roles(ctx);
+            self.refresh_hint(ctx);
+        }
+        self.report_reachability(ctx);
+    }
+
+    /// The public addresses: each listener's port, at each IP address that a server has reached.
+    fn public_addresses(&self, ctx: &RuntimeCtx) -> BTreeSet<Multiaddr> {
+        let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
+        let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+        let listeners: Vec<&Multiaddr> = listeners
+            .filter(|at| reach_of(at) != Some(Reach::Loopback))
+            .collect();
+        let at = |ip: IpAddr, listener: &Multiaddr| {
+            let fits = ip_of(listener).is_some_and(|own| own.is_ipv4() == ip.is_ipv4());
+            fits.then(|| listener.replace(0, |_| Some(Protocol::from(ip))))
+                .flatten()
+        };
+        let public = reached.into_iter().flat_map(|ip| {
+            let addresses = listeners
+                .iter()
+                .filter_map(move |listener| at(ip, listener));
+            addresses.collect::<Vec<_>>()
+        });
+        public.collect()
+    }
+
+    /// Enables or disables the circuit relay and the Kademlia server mode.
+    fn update_server_roles(&mut self, ctx: &mut RuntimeCtx) {
+        if !ctx.options.autonat_client {
+            return;
+        }
+        let is_public = self.reach.is_public(ctx.clock.now()) == Some(true);
+        let relays = is_public && self.relays_circuits;
+        let decides = ctx.options.kademlia == Some(None);
+        let reach = &mut ctx.swarm.behaviour_mut().reach;
+        if let Some(relay) = reach.relay_server.as_mut() {
+            relay.set_status(Some(if relays {
+                relay::Status::Enable
+            } else {
+                relay::Status::Disable
+            }));
+        }
+        if let Some(kad) = reach.kad.as_mut().filter(|_| decides) {
+            kad.set_mode(Some(if is_public {
+                kad::Mode::Server
+            } else {
+                kad::Mode::Client
+            }));
+        }
+    }
+
+    fn check_connections(&mut self, ctx: &mut RuntimeCtx) {
+        let now = ctx.now();
+        if self
+            .checked_at
+            .is_none_or(|at| now - at >= CHECK_INTERVAL_MIN)
+        {
+            self.checked_at = Some(now);
+            ctx.behaviour().links.peers.check_all();
+        }
+    }
+
+    /// The addresses to advertise, best first. Listen addresses are the last resort, and private
+    /// ones are included only if all nodes share a network.
+    fn advertised_addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
+        let external = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
+        let mut addresses: Vec<Multiaddr> = external.cloned().collect();
+        addresses.sort_by_key(|at| (ip_of(at).map(|ip| ip.is_ipv6()), at.clone()));
+        addresses.extend(self.circuits.addresses(ctx));
+        if addresses.is_empty() {
+            let public_only = ctx.guard.policy() != Policy::Any && !ctx.peers.is_secluded();
+            let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+            let advertised = listeners.filter(|at| !public_only || is_global(at));
+            addresses.extend(advertised.cloned());
+            addresses.sort_by_key(|address| match reach_of(address) {
+                Some(Reach::Global) => 0,
+                Some(Reach::Private) => 1,
+                Some(Reach::Loopback | Reach::Memory) => 2,
+                None => 3,
+            });
+        }
+        addresses
+    }
+
+    fn poll_circuits(&mut self, ctx: &mut RuntimeCtx) {
+        if !ctx.options.relay_client || ctx.draining {
+            return;
+        }
+        let now = ctx.now();
+        if self.circuits.expire(ctx, now) {
+            self.refresh_hint(ctx);
+        }
+        let is_public = self.reach.is_public(now);
+        self.circuits.reserve(ctx, now, is_public);
+    }
+}
+
+pub(super) fn listening(ctx: &RuntimeCtx) -> Vec<Multiaddr> {
+    let me = ctx.peer_id();
+    let full = |address: &Multiaddr| addr::without_peer(address.clone()).with(Protocol::P2p(me));
+    ctx.swarm.listeners().map(full).collect()
+}
+
+/// Updates the dial policy. A node that listens only on loopback dials only loopback, and a home
+/// node also dials its own subnets. A configured policy is not changed.
+fn refresh_policy(ctx: &mut RuntimeCtx) {
+    let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
+    let listening: Vec<&Multiaddr> = listeners.collect();
+    let loopback = |address: &&Multiaddr| reach_of(address) == Some(Reach::Loopback);
+    let policy = match ctx.guard.policy() {
+        Policy::Any => return,
+        _ if !listening.is_empty() && listening.iter().all(loopback) => Policy::LoopbackOnly,
+        _ if ctx.options.home => Policy::GlobalAndOwn(own_subnets()),
+        Policy::LoopbackOnly | Policy::GlobalAndOwn(_) | Policy::GlobalOnly => Policy::GlobalOnly,
+    };
+    ctx.guard.set_policy(policy.clone());
+    ctx.book_mut().set_policy(policy);
+}
+
+/// Whether `ip` belongs to this node. Two peers must observe it, or one if there is only one
+/// observer for that address family. The check is needed because a server can claim any address.
+fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
+    let family = observed
+        .iter()
+        .filter(|(other, _)| other.is_ipv4() == ip.is_ipv4());
+    let observers: usize = family.map(|(_, peers)| *peers).sum();
+    let peers = observed.get(&ip).copied().unwrap_or(0);
+    peers > 0 && peers >= observers.min(2)
+}

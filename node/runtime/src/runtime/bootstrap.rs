@@ -1,0 +1,150 @@
+//! Explains failed dials to bootstrap addresses, for `status` and `doctor`.
+
+use std::error::Error;
+
+use libp2p::{Multiaddr, PeerId, swarm::DialError};
+use opus_transport::net::addr::without_peer;
+
+/// The newest failure of a dial to a configured bootstrap address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum BootstrapFailure {
+    /// No connection was established.
+    Unreachable {
+        address: Multiaddr,
+        /// The innermost error.
+        why: String,
+    },
+    /// Another node answered.
+    Identity {
+        address: Multiaddr,
+        obtained: PeerId,
+    },
+    /// The node belongs to another network.
+    Network { address: Multiaddr, theirs: String },
+}
+
+impl BootstrapFailure {
+    /// Classifies a dial error; `None` if the remote side did not cause it.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all other errors are decisions of this node"
+    )]
+    pub(super) fn of(error: &DialError) -> Option<Self> {
+        match error {
+            DialError::WrongPeerId { obtained, address } => Some(Self::Identity {
+                address: address.clone(),
+                obtained: *obtained,
+            }),
+            DialError::Transport(errors) => {
+                let (address, error) = errors.last()?;
+                Some(Self::Unreachable {
+                    address: address.clone(),
+                    why: innermost(error),
+                })
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) const fn address(&self) -> &Multiaddr {
+        match self {
+            Self::Unreachable { address, .. }
+            | Self::Identity { address, .. }
+            | Self::Network { address, .. } => address,
+        }
+    }
+
+    pub(super) fn explain(&self, network: &str, me: PeerId) -> (String, String) {
+        let at = without_peer(self.address().clone());
+        match self {
+            Self::Unreachable { why, .. } => (
+                format!("no peer is connected; the bootstrap node at {at} does not answer ({why})"),
+                "check that it runs, that its port is open, and that both nodes have the same \
+                 `psk_file` or none; or add another bootstrap address"
+                    .to_owned(),
+            ),
+            Self::Identity { obtained, .. } if *obtained == me => (
+                format!(
+                    "no peer is connected; the bootstrap address {at} leads to this node itself, \
+                     or to a node with a copy of its identity"
+                ),
+                "use an address at which other machines reach the bootstrap node: its first in \
+                 `opus-node status --json`"
+                    .to_owned(),
+            ),
+            Self::Identity { obtained, .. } => (
+                format!(
+                    "no peer is connected; the node at {at} has another identity than the \
+                     bootstrap address names"
+                ),
+                format!("if you trust that node: --bootstrap {at}/p2p/{obtained}"),
+            ),
+            Self::Network { theirs, .. } => (
+                format!(
+                    "no peer is connected; the bootstrap node at {at} belongs to the network \
+                     {theirs:?}, and this node to {network:?}"
+                ),
+                format!("to join that network: opus-node run --network {theirs}"),
+            ),
+        }
+    }
+}
+
+/// The message of the root cause of `error`.
+pub(super) fn innermost(error: &dyn Error) -> String {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    innermost
+        .to_string()
+        .lines()
+        .last()
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use libp2p::core::transport::TransportError;
+
+    use super::*;
+
+    #[test]
+    fn each_failure_has_its_own_cause() {
+        let address: Multiaddr = "/ip4/192.0.2.1/tcp/4801".parse().unwrap();
+        let refused = io::Error::other(io::Error::from(io::ErrorKind::ConnectionRefused));
+        let refused = vec![(address.clone(), TransportError::Other(refused))];
+        let errors = [
+            DialError::Transport(refused),
+            DialError::WrongPeerId {
+                obtained: PeerId::random(),
+                address: address.clone(),
+            },
+        ];
+        let me = PeerId::random();
+        let explain = |failure: &BootstrapFailure| failure.explain("lab", me).0;
+        let [closed, identity] =
+            errors.map(|error| explain(&BootstrapFailure::of(&error).unwrap()));
+        assert!(
+            closed.contains("does not answer (connection refused)"),
+            "{closed}"
+        );
+        assert!(identity.contains("another identity"), "{identity}");
+        let theirs = "main".to_owned();
+        let own = BootstrapFailure::Identity {
+            address: address.clone(),
+            obtained: me,
+        };
+        assert!(explain(&own).contains("leads to this node itself"));
+        let cause = explain(&BootstrapFailure::Network { address, theirs });
+        assert!(
+            cause.contains("network \"main\", and this node to \"lab\""),
+            "{cause}"
+        );
+        assert_eq!(BootstrapFailure::of(&DialError::Aborted), None);
+    }
+}

@@ -1,0 +1,149 @@
+//! Connectivity problems of the node and their duration. `status` reports them as degraded.
+
+use std::time::Duration;
+
+use libp2p::{Multiaddr, swarm::DialError};
+use opus_core::Time;
+use opus_dicast::{Scope, aggregate::KeyId};
+use opus_transport::net::{addr::without_peer, twins};
+
+use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
+
+/// Shorter problems are part of a normal start or recovery.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The network may be partitioned if at least one in this many nodes is missing.
+const MISSING_DIVISOR: u64 = 20;
+
+/// The current problems, each with its start time.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    /// Whether a peer has been connected since the start.
+    joined: bool,
+    /// Why the last dial of a bootstrap address failed.
+    bootstrap_failure: Option<BootstrapFailure>,
+    /// When a neighbour last proved that this identity runs twice.
+    twin: Option<Time>,
+    outside: Option<Time>,
+    alone: Option<Time>,
+    missing: Option<(Time, u64, u64)>,
+}
+
+/// A connectivity problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HealthProblem {
+    /// The node has peers, but is not a member of a cluster.
+    Outside,
+    /// The node has no peers, or is the only node in its hierarchy.
+    Alone,
+    /// Known nodes are missing: their number, and the total.
+    Missing(u64, u64),
+}
+
+impl Health {
+    /// Updates the problems. Call it about once a second.
+    pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
+        let now = ctx.now();
+        let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
+        let (count, missing) = members.map_or((0, 0), |it| (it.count, it.missing_max));
+        let outside = !ctx.is_in_cluster();
+        let alone = ctx.peers.is_empty() || count <= 1;
+        self.joined |= !ctx.peers.is_empty();
+        let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
+        self.outside = since(self.outside, outside);
+        self.alone = since(self.alone, alone);
+        let before = self.missing.map(|(at, ..)| at);
+        let all = count + missing;
+        let is_split = missing > 0 && missing * MISSING_DIVISOR >= all;
+        self.missing = since(before, is_split).map(|at| (at, missing, all));
+    }
+
+    pub(super) fn on_twins(&mut self, ctx: &RuntimeCtx, event: twins::Event) {
+        match event {
+            twins::Event::Own => {
+                let is_known = self.twin(ctx).is_some();
+                self.twin = Some(ctx.now());
+                if let Some((cause, fix)) = self.twin(ctx).filter(|_| !is_known) {
+                    ctx.log
+                        .record(Level::Warn, "life", format!("{cause}; {fix}"));
+                }
+            }
+            twins::Event::Peer(peer) => {
+                let msg = format!("the identity of peer {peer} runs twice");
+                ctx.log.record(Level::Info, "peer", msg);
+            }
+        }
+    }
+
+    /// Records a failed dial, if it went to a bootstrap address.
+    pub(super) fn on_dial_failed(&mut self, ctx: &RuntimeCtx, error: &DialError) {
+        let failure =
+            BootstrapFailure::of(error).filter(|failure| is_bootstrap(ctx, failure.address()));
+        if failure.is_some() {
+            self.bootstrap_failure = failure;
+        }
+    }
+
+    /// Records that the peer at `address` belongs to another network, if it is a bootstrap node.
+    /// `theirs` is its protocol version.
+    pub(super) fn on_other_network(
+        &mut self,
+        ctx: &RuntimeCtx,
+        address: Option<Multiaddr>,
+        theirs: &str,
+    ) {
+        let Some(address) = address.filter(|address| is_bootstrap(ctx, address)) else {
+            return;
+        };
+        let name = theirs.strip_prefix("/opus/").unwrap_or(theirs);
+        let theirs = name.strip_suffix("/1").unwrap_or(name).to_owned();
+        self.bootstrap_failure = Some(BootstrapFailure::Network { address, theirs });
+    }
+
+    /// Forgets the last failure, because the bootstrap addresses have changed.
+    pub(super) fn forget_bootstrap_failure(&mut self) {
+        self.bootstrap_failure = None;
+    }
+
+    pub(super) fn twin(&self, ctx: &RuntimeCtx) -> Option<(&'static str, &'static str)> {
+        let is_recent = ctx.now() - self.twin? < 2 * twins::REPEAT;
+        is_recent.then_some((
+            "this identity runs twice: another node has a copy of identity.key",
+            "on the copy, stop the node, delete identity.key from its data directory, and start it",
+        ))
+    }
+
+    pub(super) fn problem(&self, ctx: &RuntimeCtx) -> Option<HealthProblem> {
+        let now = ctx.now();
+        if !self.joined && self.bootstrap_failure.is_some() {
+            return Some(HealthProblem::Alone);
+        }
+        let lasts = |since: Option<Time>| since.is_some_and(|at| now - at >= GRACE_PERIOD);
+        if lasts(self.alone) {
+            Some(HealthProblem::Alone)
+        } else if lasts(self.outside) {
+            Some(HealthProblem::Outside)
+        } else {
+            let (since, missing, all) = self.missing?;
+            lasts(Some(since)).then_some(HealthProblem::Missing(missing, all))
+        }
+    }
+
+    pub(super) fn explain_isolation(&self, ctx: &RuntimeCtx) -> (String, String) {
+        if !ctx.peers.is_empty() {
+            let cause = "peers are connected, but this node has not joined their tree yet";
+            let fix = "wait a minute; if the problem persists, restart the node";
+            return (cause.to_owned(), fix.to_owned());
+        }
+        let Some(failure) = &self.bootstrap_failure else {
+            let cause = "no peer is connected; the bootstrap addresses were not dialled yet";
+            return (cause.to_owned(), "wait a few seconds".to_owned());
+        };
+        failure.explain(&ctx.options.network, ctx.peer_id())
+    }
+}
+
+fn is_bootstrap(ctx: &RuntimeCtx, address: &Multiaddr) -> bool {
+    let address = without_peer(address.clone());
+    let mut written = ctx.options.bootstrap.iter().cloned();
+    written.any(|written| without_peer(written) == address)
+}

@@ -1,0 +1,288 @@
+//! Read access to the node, for the service and the daemon.
+
+use std::time::Duration;
+
+use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
+use opus_apps::{AppRef, Permit, Spec};
+use opus_core::{Machine, NodeId, OverlayId, Time};
+use opus_dicast::Dicast;
+use opus_fetch::Fetch;
+use opus_market::{
+    cell::{AppTerms, Trader},
+    lease::Lease,
+};
+use opus_model::grant::Cut;
+use opus_overlay::Overlay;
+use opus_probe::Probe;
+use opus_relay::{FlowId, FlowStats};
+use opus_site::{Site, keys::Programs};
+use opus_swarm::Stats;
+use opus_transport::{data::Data, net::limits::Denied};
+use tokio::sync::broadcast;
+
+use super::Core;
+use crate::runtime::{
+    addresses,
+    availability::AvailabilityWindows,
+    directory::DirectoryCounts,
+    health::HealthProblem,
+    leases::LeaseUpdate,
+    peers::{ConnectedPeer, PeerRow},
+    prices::PriceSettings,
+};
+
+impl Core {
+    /// Time since the node was built.
+    pub fn now(&self) -> Time {
+        self.ctx.now()
+    }
+
+    /// Seconds since the Unix epoch, by the system clock.
+    pub fn now_s(&self) -> u64 {
+        self.ctx.now_s()
+    }
+
+    /// The libp2p id of this node.
+    pub fn peer_id(&self) -> PeerId {
+        self.ctx.peer_id()
+    }
+
+    /// The site manager.
+    pub fn site(&self) -> &Site {
+        self.ctx.site()
+    }
+
+    /// The overlay machine.
+    pub fn overlay(&self) -> &Overlay {
+        self.ctx.overlay()
+    }
+
+    /// The probe.
+    pub fn probe(&self) -> &Probe {
+        self.ctx.probe()
+    }
+
+    /// The dicast machine.
+    pub fn dicast(&self) -> &Dicast {
+        self.ctx.dicast()
+    }
+
+    /// The trader.
+    pub fn trader(&self) -> &Trader {
+        self.ctx.trader()
+    }
+
+    /// The name of an application, or its overlay id if the spec is unknown.
+    pub fn name_of(&self, app: OverlayId) -> String {
+        self.ctx.name_of(app)
+    }
+
+    /// The reachability: `yes`, `no`, `relayed` or `unknown`.
+    pub fn reach(&self) -> &'static str {
+        self.addresses.reach(&self.ctx)
+    }
+
+    /// The addresses of this node, each ending in `/p2p/ID`: the proven ones, then the listeners.
+    pub fn addresses(&self) -> Vec<Multiaddr> {
+        self.addresses.addresses(&self.ctx)
+    }
+
+    /// The addresses proven reachable, to store for the next start; `None` while reachability is
+    /// unknown.
+    pub fn proven_addresses(&self) -> Option<Vec<Multiaddr>> {
+        self.addresses.proven_addresses(&self.ctx)
+    }
+
+    /// The listen addresses, each ending in `/p2p/ID`.
+    pub fn listening(&self) -> Vec<Multiaddr> {
+        addresses::listening(&self.ctx)
+    }
+
+    /// Cause and remedy, while neighbours report another process with this node's identity.
+    pub fn duplicate_identity(&self) -> Option<(&'static str, &'static str)> {
+        self.health.twin(&self.ctx)
+    }
+
+    /// The connectivity problem that has lasted long enough to report. A bootstrap address that
+    /// fails at the start is reported immediately, because it is probably wrong.
+    pub fn health_problem(&self) -> Option<HealthProblem> {
+        self.health.problem(&self.ctx)
+    }
+
+    /// Cause and remedy of a node without peers.
+    pub fn explain_isolation(&self) -> (String, String) {
+        self.health.explain_isolation(&self.ctx)
+    }
+
+    /// Whether the monthly limit has ended the attachments of `app`. A new attachment would only
+    /// make its parent send another window.
+    pub fn is_cut_off(&self, app: &AppRef) -> bool {
+        self.limits.is_cut_off(&self.ctx, app)
+    }
+
+    /// The counters of the directory.
+    pub fn directory_counts(&self) -> DirectoryCounts {
+        self.directory.directory_counts()
+    }
+
+    /// The keys that local programs have defined or set.
+    pub fn program_keys(&self) -> &Programs {
+        self.keys.program_keys()
+    }
+
+    /// The market terms of an application, and the claims of its spec that exceed its grant.
+    pub fn terms_of(&self, app: OverlayId, spec: &Spec) -> (AppTerms, Vec<Cut>) {
+        self.market.terms_of(&self.ctx, app, spec)
+    }
+
+    /// Whether `permit` currently gives this node its role in `app`.
+    pub fn is_valid_permit(&self, app: &AppRef, permit: &Permit) -> bool {
+        let (network, role) = (&self.ctx.options.network, permit.claim().role);
+        self.site().app(app).is_ok_and(|row| {
+            let verified = permit.verify(row.app, network, self.ctx.me, role, self.now_s());
+            verified.is_ok()
+        })
+    }
+
+    /// The availability of a flow with the counters `stats`; `None` at its source.
+    pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<AvailabilityWindows> {
+        self.histories.availability(&self.ctx, flow, stats)
+    }
+
+    /// This node.
+    pub fn me(&self) -> NodeId {
+        self.ctx.me
+    }
+
+    /// The data plane.
+    pub fn data(&self) -> &Data {
+        &self.ctx.data
+    }
+
+    /// The message counters of each Opus protocol since the start, by protocol name. Frames are not
+    /// included, because the data plane counts them per flow.
+    pub fn protocols(&self) -> [(&'static str, Stats); 6] {
+        let behaviour = self.ctx.swarm.behaviour();
+        [
+            (Probe::PROTOCOL, behaviour.opus.probe.stats()),
+            (Dicast::PROTOCOL, behaviour.opus.dicast.stats()),
+            (Overlay::PROTOCOL, behaviour.opus.overlay.stats()),
+            (Site::PROTOCOL, behaviour.opus.site.stats()),
+            (Trader::PROTOCOL, behaviour.opus.trader.stats()),
+            (Fetch::PROTOCOL, behaviour.opus.fetch.stats()),
+        ]
+    }
+
+    /// Milliseconds since the node was built.
+    pub fn uptime_ms(&self) -> u64 {
+        self.ctx.clock.now().as_micros() / 1_000
+    }
+
+    /// Whether the node is shutting down.
+    pub fn is_draining(&self) -> bool {
+        self.ctx.draining
+    }
+
+    /// Whether draining has finished: the node has left all overlays and its cluster, and has sent
+    /// all messages.
+    pub fn has_left(&self) -> bool {
+        let behaviour = self.ctx.swarm.behaviour();
+        let unsent = behaviour.opus.site.unsent()
+            + behaviour.opus.overlay.unsent()
+            + behaviour.opus.dicast.unsent();
+        unsent == 0 && self.ctx.overlay().overlays().next().is_none() && !self.ctx.is_in_cluster()
+    }
+
+    /// Whether the operator has configured bootstrap addresses.
+    pub fn has_bootstrap(&self) -> bool {
+        !self.ctx.options.bootstrap.is_empty()
+    }
+
+    /// The prices of this node's links.
+    pub fn prices(&self) -> &PriceSettings {
+        &self.ctx.prices
+    }
+
+    /// The leases of this node's slots.
+    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
+        self.market.leases().all()
+    }
+
+    /// The number of this node's slots that an application holds.
+    pub fn slots_of(&self, app: OverlayId) -> u32 {
+        self.market.leases().slots_of(app)
+    }
+
+    /// The active and the draining slots of an application on this node.
+    pub fn leases_of(&self, app: OverlayId) -> Vec<LeaseUpdate> {
+        self.market.leases().of_app(self.ctx.now(), app)
+    }
+
+    /// Subscribes to the lease changes of all applications.
+    pub fn watch_leases(&self) -> broadcast::Receiver<LeaseUpdate> {
+        self.market.leases().subscribe()
+    }
+
+    /// Addresses of connected peers to try at the next start, public nodes first. Each ends in
+    /// `/p2p/ID`.
+    pub fn anchors(&self) -> Vec<Multiaddr> {
+        let book = self.ctx.book();
+        let known = |peer: &PeerId| book.addresses(peer).into_iter().next();
+        let full = |peer: &PeerId| Some(known(peer)?.with(Protocol::P2p(*peer)));
+        let (relays, others): (Vec<_>, Vec<_>) =
+            self.ctx.peers.iter().partition(|(_, link)| link.is_relay);
+        let peers = relays.into_iter().chain(others);
+        peers.filter_map(|(peer, _)| full(peer)).collect()
+    }
+
+    /// Connections that the limits per address block denied.
+    pub fn connections_denied(&self) -> u64 {
+        self.ctx.swarm.behaviour().links.addresses.denied()
+    }
+
+    /// The limit per address or block that was reached within `age_max`, if one was.
+    pub fn limit_reached(&self, age_max: Duration) -> Option<Denied> {
+        let limits = &self.ctx.swarm.behaviour().links.addresses;
+        limits.limit_reached(age_max)
+    }
+
+    /// Number of connected peers.
+    pub fn peer_count(&self) -> usize {
+        self.ctx.peers.iter().len()
+    }
+
+    /// Number of peers that are connected through a circuit relay only.
+    pub fn relayed_peer_count(&self) -> usize {
+        let links = self.ctx.peers.iter().map(|(_, link)| link);
+        links.filter(|link| link.direct().next().is_none()).count()
+    }
+
+    /// Connected peers, ascending by id.
+    pub fn peer_rows(&self) -> Vec<PeerRow> {
+        self.ctx
+            .peers
+            .iter()
+            .map(|(peer, link)| self.peer_row(*peer, link))
+            .collect()
+    }
+
+    fn peer_row(&self, peer: PeerId, link: &ConnectedPeer) -> PeerRow {
+        let now = self.ctx.clock.now();
+        let path = opus_swarm::node_id(&peer).and_then(|id: NodeId| self.ctx.probe().path(now, id));
+        let ping_ms = link.ping.map(|rtt| rtt.as_secs_f64() * 1_000.0);
+        let probed_ms = path.map(|path| f64::from(path.rtt_smoothed_us) / 1_000.0);
+        let sent = path.filter(|path| path.sent > 0);
+        // The direct connection is in use if there is one.
+        let newest = link.direct().last();
+        let newest = newest.or_else(|| link.connections.values().next_back());
+        let address = newest.map_or_else(Multiaddr::empty, |end| end.address.clone());
+        PeerRow {
+            peer,
+            relayed: link.direct().next().is_none(),
+            address,
+            rtt_ms: probed_ms.or(ping_ms),
+            loss: sent.map(|path| f64::from(path.lost) / f64::from(path.sent)),
+            version: link.version.clone(),
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! Dispatch of the events of the swarm and of the libp2p protocols.
+
+use libp2p::{
+    Multiaddr, PeerId, StreamProtocol, autonat,
+    core::ConnectedPoint,
+    identify,
+    kad::{self, QueryId, QueryResult},
+    mdns, ping, relay,
+    swarm::{ConnectionId, SwarmEvent},
+    upnp,
+};
+use opus_dicast::Command;
+use opus_swarm::frames;
+use opus_transport::net::{
+    BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
+    addr::{self, ip_of, is_global, is_relayed},
+    book::AddressSource,
+};
+
+use super::Core;
+use crate::runtime::{
+    ctx::COMMAND_ID, event_log::Level, hierarchy::supports_dicast, peers::PeerConnection,
+};
+
+/// Maximum number of addresses taken from one identify message.
+const IDENTIFY_ADDRESSES_MAX: usize = 8;
+/// The protocol that identifies a peer as a circuit relay.
+const RELAY_PROTOCOL: StreamProtocol = relay::HOP_PROTOCOL_NAME;
+/// Maximum number of peers added to Kademlia's routing table.
+const KAD_PEERS_MAX: usize = 256;
+
+impl Core {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "libp2p's enum is non-exhaustive, and the other events need no handling"
+    )]
+    pub(in crate::runtime) fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
+        match event {
+            SwarmEvent::Behaviour(event) => self.on_behaviour_event(event),
+            SwarmEvent::ConnectionEstablished {
+                peer_id,
+                connection_id,
+                endpoint,
+                ..
+            } => {
+                self.on_connected(peer_id, connection_id, &endpoint);
+            }
+            SwarmEvent::ConnectionClosed {
+                peer_id,
+                connection_id,
+                ..
+            } => {
+                self.ctx.peers.remove(&peer_id, connection_id);
+                self.addresses.refresh_seclusion(&mut self.ctx);
+            }
+            SwarmEvent::ListenerClosed {
+                listener_id,
+                addresses,
+                ..
+            } => {
+                for address in &addresses {
+                    self.addresses.on_listening(&mut self.ctx, address, false);
+                }
+                self.addresses.on_reservation_ended(
+                    &mut self.ctx,
+                    listener_id,
+                    !addresses.is_empty(),
+                );
+            }
+            SwarmEvent::NewListenAddr { address, .. } => {
+                self.addresses.on_listening(&mut self.ctx, &address, true);
+            }
+            SwarmEvent::ExpiredListenAddr { address, .. } => {
+                self.addresses.on_listening(&mut self.ctx, &address, false);
+            }
+            SwarmEvent::ExternalAddrConfirmed { address } => {
+                self.log_external_address("reachable at", &address);
+                self.addresses.refresh_hint(&mut self.ctx);
+            }
+            SwarmEvent::ExternalAddrExpired { address } => {
+                self.log_external_address("no longer reachable at", &address);
+                self.addresses.refresh_hint(&mut self.ctx);
+            }
+            SwarmEvent::ListenerError { error, .. } => {
+                self.ctx
+                    .log
+                    .record(Level::Warn, "reach", format!("a listener failed: {error}"));
+            }
+            SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
+                tracing::debug!(?peer_id, %error, "dial failed");
+                self.health.on_dial_failed(&self.ctx, &error);
+            }
+            SwarmEvent::IncomingConnectionError {
+                error,
+                send_back_addr,
+                ..
+            } => {
+                tracing::debug!(%send_back_addr, %error, "incoming connection failed");
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs a change of an external address. Circuits use the debug level, because reservations
+    /// have their own messages.
+    fn log_external_address(&mut self, what: &str, address: &Multiaddr) {
+        let level = if is_relayed(address) {
+            Level::Debug
+        } else {
+            Level::Info
+        };
+        let msg = format!("{what} {address}");
+        self.ctx.log.record(level, "reach", msg);
+    }
+
+    fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
+        let traffic = self.ctx.guard.traffic();
+        let end = PeerConnection {
+            address: end.get_remote_address().clone(),
+            // A circuit that the peer opened has the remote address `/p2p/ID`.
+            is_relayed: end.is_relayed(),
+            is_dialled: end.is_dialer(),
+            route: (!end.is_relayed()).then(|| traffic.route_of(end.get_remote_address())),
+            observed: None,
+        };
+        self.ctx.peers.insert(peer, connection, end);
+        self.addresses.refresh_seclusion(&mut self.ctx);
+    }
+
+    fn on_behaviour_event(&mut self, event: BehaviourEvent) {
+        match event {
+            BehaviourEvent::Control(event) => self.on_control_event(event),
+            BehaviourEvent::Frames(frames::Event::Violated { peer, what }) => {
+                self.ctx
+                    .log_abuse(&peer, &format!("frames:{}", what.replace(' ', "-")), 0);
+            }
+        }
+    }
+
+    fn on_control_event(&mut self, event: ControlEvent) {
+        match event {
+            ControlEvent::Links(event) => self.on_links_event(event),
+            ControlEvent::Reach(event) => self.on_reach_event(event),
+            ControlEvent::Opus(event) => match event {
+                OpusEvent::Probe(event) => self.on_probe_event(event),
+                OpusEvent::Dicast(event) => self.on_dicast_event(event),
+                OpusEvent::Overlay(event) => self.on_overlay_event(event),
+                OpusEvent::Site(event) => self.on_site_event(event),
+                OpusEvent::Help(event) => self.on_help_event(event),
+                OpusEvent::Access(event) => self.on_access_event(event),
+                OpusEvent::Trader(event) => self.market.on_trader_event(&mut self.ctx, event),
+                OpusEvent::Fetch(event) => self.on_fetch_event(event),
+                OpusEvent::Tunnels(never)
+                | OpusEvent::Tunnels2(never)
+                | OpusEvent::Direct(never) => match never {},
+            },
+        }
+    }
+
+    fn on_links_event(&mut self, event: LinksEvent) {
+        match event {
+            LinksEvent::Identify(event) => self.on_identify(event),
+            LinksEvent::Ping(event) => self.on_ping(&event),
+            LinksEvent::Twins(event) => self.health.on_twins(&self.ctx, event),
+            LinksEvent::Limits(event) | LinksEvent::Addresses(event) | LinksEvent::Peers(event) => {
+                match event {}
+            }
+        }
+    }
+
+    fn on_ping(&mut self, event: &ping::Event) {
+        match &event.result {
+            Ok(rtt) => {
+                if let Some(link) = self.ctx.peers.get_mut(&event.peer) {
+                    link.ping = Some(*rtt);
+                }
+            }
+            Err(ping::Failure::Unsupported) => {}
+            // libp2p reports the second failure in a row. Closing the connection lets its users
+            // retry.
+            Err(ping::Failure::Timeout | ping::Failure::Other { .. }) => {
+                self.ctx.swarm.close_connection(event.connection);
+            }
+        }
+    }
+
+    fn on_reach_event(&mut self, event: ReachEvent) {
+        match event {
+            ReachEvent::Kad(event) => self.on_kademlia(event),
+            ReachEvent::Mdns(mdns::Event::Discovered(found)) => {
+                for (peer, address) in found {
+                    self.ctx.learn(peer, &address, AddressSource::Local);
+                }
+                self.ctx.behaviour().links.peers.maintain_now();
+            }
+            ReachEvent::Autonat(event) => self.addresses.on_autonat(&mut self.ctx, event),
+            ReachEvent::Upnp(event) => {
+                if let upnp::Event::NewExternalAddr { external_addr, .. } = &event
+                    && !self.ctx.options.autonat_client
+                {
+                    // Without AutoNAT, the address is taken as confirmed.
+                    self.ctx.swarm.add_external_address(external_addr.clone());
+                }
+                self.ctx
+                    .log
+                    .record(Level::Debug, "reach", format!("UPnP: {event:?}"));
+            }
+            ReachEvent::Dcutr(event) => {
+                let outcome = event
+                    .result
+                    .map_or_else(|e| e.to_string(), |_| "direct".to_owned());
+                let peer = event.remote_peer_id;
+                self.ctx.log.record(
+                    Level::Info,
+                    "reach",
+                    format!("hole punch to {peer}: {outcome}"),
+                );
+            }
+            ReachEvent::RelayClient(relay::client::Event::ReservationReqAccepted {
+                relay_peer_id,
+                renewal,
+                ..
+            }) => {
+                self.addresses.on_reservation(&self.ctx, &relay_peer_id);
+                if !renewal {
+                    let msg = format!("reachable through relay {relay_peer_id}");
+                    self.ctx.log.record(Level::Info, "reach", msg);
+                }
+            }
+            ReachEvent::Mdns(mdns::Event::Expired(_))
+            | ReachEvent::AutonatV2(_)
+            | ReachEvent::RelayClient(_)
+            | ReachEvent::RelayServer(_) => {}
+        }
+    }
+
+    fn on_identify(&mut self, event: identify::Event) {
+        let identify::Event::Received {
+            connection_id,
+            peer_id,
+            info,
+        } = event
+        else {
+            return;
+        };
+        if info.protocol_version != self.ctx.options.protocol_version() {
+            let theirs: String = info.protocol_version.chars().take(64).collect();
+            let link = self.ctx.peers.get(&peer_id);
+            let end = link.and_then(|link| link.connections.values().next());
+            let address = end.map(|end| end.address.clone());
+            self.health.on_other_network(&self.ctx, address, &theirs);
+            self.ctx.log.record(
+                Level::Debug,
+                "peer",
+                format!("{peer_id} belongs to another network ({theirs:?}); disconnected"),
+            );
+            let now = self.ctx.now();
+            self.ctx.book_mut().back_off_fully(now, &peer_id);
+            if self.ctx.swarm.disconnect_peer_id(peer_id).is_err() {
+                tracing::debug!(%peer_id, "already disconnected");
+            }
+            return;
+        }
+        let mut source = AddressSource::Remote;
+        if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
+            link.version = info.agent_version.chars().take(64).collect();
+            link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
+            link.is_autonat_server = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
+            if let Some(end) = link.connections.get_mut(&connection_id) {
+                let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
+                end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
+                if !end.is_relayed && !is_global(&end.address) {
+                    source = AddressSource::Local;
+                }
+            }
+        }
+        let supports_kad = self.ctx.behaviour().reach.kad.as_ref().is_some_and(|kad| {
+            info.protocols
+                .iter()
+                .any(|name| kad.protocol_names().contains(name))
+        });
+        for address in info.listen_addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
+            if self.ctx.learn(peer_id, address, source) && supports_kad {
+                self.add_to_kademlia(peer_id, address);
+            }
+        }
+        self.helpers.on_identified(peer_id, &info.protocols);
+        let is_supported = supports_dicast(&info.protocols);
+        let link = self.ctx.peers.get_mut(&peer_id).filter(|_| is_supported);
+        // Identify repeats its messages, so report the peer only once.
+        if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
+            self.hierarchy.on_neighbour(&mut self.ctx, &peer_id);
+        }
+    }
+
+    fn add_to_kademlia(&mut self, peer: PeerId, address: &Multiaddr) {
+        let Some(kad) = self.ctx.swarm.behaviour_mut().reach.kad.as_mut() else {
+            return;
+        };
+        let known: usize = kad.kbuckets().map(|bucket| bucket.num_entries()).sum();
+        if known < KAD_PEERS_MAX {
+            kad.add_address(&peer, addr::without_peer(address.clone()));
+        }
+    }
+
+    fn on_kademlia(&mut self, event: kad::Event) {
+        if let kad::Event::InboundRequest { request } = event {
+            self.directory.on_record_offered(&mut self.ctx, request);
+        } else if let kad::Event::OutboundQueryProgressed {
+            id, result, step, ..
+        } = event
+        {
+            if let QueryResult::GetClosestPeers(Ok(found)) = result {
+                self.on_peers_found(found.peers);
+            } else {
+                self.on_lookup(id, result, step.last);
+            }
+        }
+    }
+
+    fn on_peers_found(&mut self, found: Vec<kad::PeerInfo>) {
+        for peer in found {
+            for address in peer.addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
+                self.ctx.learn(peer.peer_id, address, AddressSource::Remote);
+            }
+        }
+    }
+
+    /// Routes one step of a Kademlia lookup to the part that started it.
+    fn on_lookup(&mut self, query: QueryId, result: QueryResult, last: bool) {
+        if !self.directory.has_lookup(query) {
+            self.endpoints
+                .on_search_step(&mut self.ctx, &self.routes, query, &result, last);
+        } else if let Some((name, contacts)) =
+            self.directory
+                .on_lookup_step(&mut self.ctx, query, result, last)
+            && !self.downloads.on_holders(&mut self.ctx, name, &contacts)
+        {
+            self.ctx.dicast_command(Command::Found {
+                id: COMMAND_ID,
+                name: Some(name),
+                contacts,
+            });
+        }
+    }
+}

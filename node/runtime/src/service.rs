@@ -1,0 +1,276 @@
+//! The `opus-ipc/1` service of a running node (docs/ipc.md).
+//!
+//! The dispatcher of `opus-ipc` decodes, limits and authorises requests. Each method here becomes a
+//! request to the event loop or the data plane. Attachments and key values belong to their
+//! connection and end with it. To avoid a confused deputy, no method takes a path, command, URL or
+//! address that the node would open.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use opus_ipc::{
+    message::{Code, Empty, Fault, Role, Status},
+    method::ADDED_FEATURES,
+    serve::{Conn, Extended, Notice, Request, Service},
+};
+use tokio::sync::watch;
+
+pub use self::ctx::{LogControl, ProcessInfo, StartupWarning};
+use self::{
+    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, request_counts::RequestCounts,
+    slow_clients::SlowClients,
+};
+use crate::{direct::Direct, page::metrics::Series, runtime::Handle, tunnel::Tunnels};
+
+mod apps;
+mod attach;
+mod attachments;
+pub mod checks;
+pub mod clock;
+mod config;
+mod ctx;
+mod dicast;
+mod doctor;
+mod faults;
+mod frames;
+mod keys;
+mod leases;
+mod logs;
+mod market;
+mod members;
+mod metrics;
+mod names;
+mod node;
+mod outbox;
+mod overlays;
+mod plan;
+mod prices;
+mod request_counts;
+pub(crate) mod routes;
+mod slow_clients;
+mod status;
+mod usage;
+
+/// The service of one node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct NodeService(Arc<ServiceState>);
+
+#[derive(Debug)]
+struct ServiceState {
+    ctx: Arc<ServiceCtx>,
+    attachments: Arc<Attachments>,
+    served: Mutex<RequestCounts>,
+    disk: DiskProbe,
+    /// The time limit for draining, once a client has asked the node to stop.
+    stop: watch::Sender<Option<Duration>>,
+}
+
+impl NodeService {
+    /// Creates the service of the node behind `handle`.
+    pub fn new(handle: Handle, process: ProcessInfo) -> Self {
+        if let Some(settings) = &process.settings {
+            opus_transport::task::spawn(prices::follow(handle.clone(), settings.watch()));
+        }
+        Self(Arc::new(ServiceState {
+            ctx: Arc::new(ServiceCtx {
+                tunnels: Tunnels::new(handle.clone()),
+                direct: Arc::new(Direct::start(handle.clone())),
+                handle,
+                process,
+                slow_clients: SlowClients::default(),
+            }),
+            attachments: Arc::default(),
+            served: Mutex::default(),
+            disk: DiskProbe::default(),
+            stop: watch::channel(None).0,
+        }))
+    }
+
+    /// Whether one of these connections has an attachment that has not ended.
+    pub fn is_attached(&self, conns: &[u64]) -> bool {
+        self.0.attachments.any_active(conns)
+    }
+
+    /// The tunnels that all entry points of the node share.
+    pub fn tunnels(&self) -> Tunnels {
+        self.0.ctx.tunnels.clone()
+    }
+
+    /// The status, as an admin sees it. Errors: the node is stopping.
+    pub async fn status(&self) -> Result<Status, Fault> {
+        status::status(&self.0.ctx, &self.0.disk, Role::Admin).await
+    }
+
+    /// The metrics of this node as `OpenMetrics` text. `series` holds the counters per application
+    /// between calls. Errors: the node is stopping.
+    pub async fn metrics(&self, series: &mut Series) -> Result<String, Fault> {
+        metrics::render(&self.0.ctx, &self.0.disk, &self.0.served, series).await
+    }
+
+    /// Records the URL of the page, for `status`.
+    pub fn set_page(&self, url: String) {
+        self.0.ctx.process.page.get_or_init(|| url);
+    }
+
+    /// Whether the current `metrics_allow` admits `client`. An empty list admits loopback and
+    /// `own`, the address of this machine that the client connected to.
+    pub fn may_scrape(&self, client: IpAddr, own: IpAddr) -> bool {
+        metrics::may_scrape(&self.0.ctx, client, own)
+    }
+
+    /// Yields the time limit for draining, once a client has asked the node to stop.
+    pub fn stop_requested(&self) -> watch::Receiver<Option<Duration>> {
+        self.0.stop.subscribe()
+    }
+}
+
+impl Service for NodeService {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`dispatch` matches all requests; only the ordered ones are listed here"
+    )]
+    fn call(&self, conn: &Arc<Conn>, request: Request) {
+        let ServiceState {
+            ctx, attachments, ..
+        } = &*self.0;
+        // Requests that must keep their order are queued here. All others run as tasks.
+        match request {
+            Request::FramesFlush(params, reply) => frames::flush(attachments, conn, params, reply),
+            Request::DicastDefine(params, reply) => keys::define(ctx, params, reply),
+            Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),
+            Request::DicastUnset(params, reply) => keys::unset(ctx, conn, params, reply),
+            Request::MarketWant(params, reply) => market::want(ctx, conn, params, reply),
+            request => {
+                let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
+                opus_transport::task::spawn(async move { dispatch(&state, &conn, request).await });
+            }
+        }
+    }
+
+    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
+        if let Extended::FramesSend(params, reply) = request {
+            return frames::send(&self.0.attachments, conn, params, reply);
+        }
+        let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
+        opus_transport::task::spawn(async move { dispatch_extended(&state, &conn, request).await });
+    }
+
+    fn added_features(&self) -> &'static [&'static str] {
+        &ADDED_FEATURES
+    }
+
+    fn closed(&self, conn: &Arc<Conn>) {
+        self.0
+            .attachments
+            .remove_all_of(&self.0.ctx.handle, conn.id);
+        let conn = conn.id;
+        self.0.ctx.handle.order(move |core| core.end_program(conn));
+    }
+
+    fn notice(&self, notice: Notice) {
+        match notice {
+            Notice::SlowConsumer(_) | Notice::Evicted(_) => {
+                self.0.ctx.report_slow_client(notice.to_string());
+            }
+            Notice::Refused { .. } => self.0.ctx.warn(&notice.to_string()),
+        }
+    }
+}
+
+/// Dispatches a request that may run concurrently with others of its connection.
+#[rustfmt::skip]
+async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
+    let ServiceState { ctx, attachments: atts, disk, stop, .. } = state;
+    match request {
+        Request::NodeStatus(_, reply) => reply.end(status::status(ctx, disk, conn.peer.role).await),
+        Request::NodePeers(_, reply) => reply.end(node::peers(ctx).await),
+        Request::NodeEvents(params, sink) => node::events(ctx, &params, sink).await,
+        Request::NodeDoctor(_, reply) => {
+            reply.end(doctor::run(ctx, disk).await.map_err(Fault::from));
+        }
+        Request::NodeDrain(params, reply) => {
+            let limit = params.ms.map_or(Duration::MAX, Duration::from_millis);
+            stop.send_replace(Some(limit));
+            reply.ok(&Empty {});
+        }
+        Request::NodeLogSet(params, reply) => reply.end(node::set_log_filter(ctx, &params)),
+        Request::NodeTraffic(params, reply) => reply.end(status::traffic(ctx, params).await),
+        Request::NodeUsage(params, reply) => reply.end(usage::usage(ctx, params).await),
+        Request::NodeConfig(_, reply) => reply.end(config::show(ctx, conn.peer.role).await),
+        Request::NodeConfigCheck(_, reply) => reply.end(config::check(ctx).await),
+        Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
+        Request::NodeLimitSet(params, reply) => reply.end(config::set_limits(ctx, params).await),
+        Request::AppDeploy(params, reply) => {
+            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppUpdate(params, reply) => {
+            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppRetire(params, reply) => {
+            reply.end(apps::retire(ctx, params.signed, params.dry_run == Some(true)).await);
+        }
+        Request::AppProgram(params, reply) => reply.end(apps::program(ctx, params.program).await),
+        Request::AppList(params, reply) => reply.end(apps::list(ctx, params).await),
+        Request::AppShow(params, reply) => reply.end(apps::show(ctx, &params.app).await),
+        Request::AppDetach(params, reply) => reply.end(attach::detach(ctx, atts, conn, params.att)),
+        Request::FramesRecv(params, sink) => frames::recv(ctx, atts, conn, &params, sink).await,
+        Request::LeaseWatch(params, sink) => leases::watch(ctx, atts, conn, params.att, sink).await,
+        Request::OverlayList(_, reply) => reply.end(overlays::list(ctx).await),
+        Request::OverlayShow(params, reply) => reply.end(overlays::show(ctx, &params.app).await),
+        Request::OverlayPrices(_, reply) => reply.end(prices::show(ctx).await),
+        Request::OverlayPriceSet(params, reply) => reply.end(prices::set(ctx, params).await),
+        Request::DicastShow(_, reply) => reply.end(dicast::show(ctx).await),
+        Request::DicastView(params, reply) => reply.end(dicast::view(ctx, params).await),
+        Request::MarketShow(_, reply) => reply.end(market::show(ctx).await),
+        Request::MarketWatch(_, sink) => market::watch(ctx, sink).await,
+        Request::AppWhy(params, reply) => reply.end(market::why(ctx, params).await),
+        Request::AppLogs(params, sink) => logs::stream(ctx, &params, sink).await,
+        Request::RouteResolve(_, reply) => reply.err(out_of_order()),
+        Request::RouteWatch(_, sink) => sink.err(out_of_order()),
+        Request::AppAttach(_, reply) => reply.err(out_of_order()),
+        Request::MembershipWatch(_, sink) => sink.err(out_of_order()),
+        Request::FramesSend(_, reply) => reply.err(out_of_order()),
+        Request::DicastDefine(_, reply) => reply.err(out_of_order()),
+        Request::AppReport(_, reply)
+        | Request::FramesFlush(_, reply)
+        | Request::DicastSet(_, reply)
+        | Request::DicastUnset(_, reply)
+        | Request::MarketWant(_, reply) => {
+            reply.err(out_of_order());
+        }
+    }
+}
+
+/// Like [`dispatch`], for the methods that features have added or extended.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "`Extended` is non-exhaustive"
+)]
+async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Extended) {
+    let (ctx, atts) = (&state.ctx, &state.attachments);
+    match request {
+        Extended::AppAttach(params, reply) => attach::attach(ctx, atts, conn, params, reply).await,
+        Extended::MembershipWatch(params, sink) => {
+            members::watch(ctx, atts, conn, params.att, sink).await;
+        }
+        Extended::NameList(_, reply) => reply.end(names::list(ctx).await),
+        Extended::NameSet(params, reply) => reply.end(names::set(ctx, params).await),
+        Extended::NameForget(params, reply) => reply.end(names::forget(ctx, params).await),
+        Extended::AppReport(params, reply) => {
+            reply.end(routes::report_with(ctx, atts, &state.served, conn, params).await);
+        }
+        Extended::TunnelOpen(params, reply) => routes::open_tunnel(ctx, conn, params, reply).await,
+        Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
+        Extended::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
+        Extended::RouteList(params, reply) => reply.end(routes::list(ctx, params).await),
+        request => request.refuse(out_of_order()),
+    }
+}
+
+/// The fault for a request that reached the wrong dispatcher, which is a bug.
+fn out_of_order() -> Fault {
+    Fault::new(Code::Internal, "the request reached the wrong handler")
+}

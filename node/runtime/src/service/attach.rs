@@ -1,0 +1,228 @@
+//! `app.attach` and `app.detach`: local programs join and leave applications.
+
+use std::{sync::Arc, time::Duration};
+
+use opus_apps::{AppRef, Permit};
+use opus_ipc::{
+    message::{self, As, AttachParams, Attached, Code, Empty, Fault, Lease, LeaseKind},
+    serve::{Conn, Reply},
+};
+use opus_site::{AttachOptions, Role};
+
+use super::{
+    attachments::{Attachment, Attachments},
+    ctx::ServiceCtx,
+    faults::{month_used_up, parse_app, refused},
+    leases,
+    outbox::{Outbox, ProgramSender},
+    routes,
+};
+use crate::runtime::{self, Core};
+
+/// Prefix of the reason with which a sink that does not read is detached.
+const SLOW_PREFIX: &str = "slow_consumer";
+
+pub(super) async fn attach(
+    ctx: &Arc<ServiceCtx>,
+    attachments: &Arc<Attachments>,
+    conn: &Arc<Conn>,
+    params: AttachParams,
+    reply: Reply<Attached>,
+) {
+    let attached = match request(ctx, conn, &params, &reply).await {
+        Ok(Some(attached)) => attached,
+        Ok(None) => return,
+        Err(fault) => return reply.err(fault),
+    };
+    match set_up(ctx, attachments, conn, params, attached).await {
+        Ok(attached) if reply.is_over() => {
+            // The client is gone, and `closed` may have run before the attachment was registered.
+            attachments.remove(&ctx.handle, attached.att);
+        }
+        result => reply.end(result),
+    }
+}
+
+/// Asks the site manager for an attachment. A standby may wait for any time. `None`: the client
+/// has stopped waiting, and the request is withdrawn.
+async fn request(
+    ctx: &ServiceCtx,
+    conn: &Arc<Conn>,
+    params: &AttachParams,
+    reply: &Reply<Attached>,
+) -> Result<Option<runtime::Attached>, Fault> {
+    in_scope(conn, &params.app)?;
+    let app: AppRef = parse_app(&params.app)?;
+    check_params(conn, params)?;
+    let (role, mut options) = (role_of(params.role), options_of(params));
+    // Components run as the node's user, but act for an application's owner.
+    let is_user = conn.peer.role != message::Role::Component;
+    let stored = is_user.then(|| ctx.process.permits.of_user(conn.peer.uid));
+    let requested = ctx.handle.ask(move |core| {
+        let overlay = core.site().app(&app).ok().map(|row| row.app.overlay);
+        let stored = stored.iter().flatten();
+        let stored = stored.filter(|permit| Some(permit.overlay()) == overlay);
+        options.permits.extend(stored.map(Permit::encode));
+        (!core.is_cut_off(&app)).then(|| core.attach(app, role, options))
+    });
+    let (att, answer) = requested.await?.ok_or_else(month_used_up)?;
+    let attached = tokio::select! {
+        answer = answer => answer.map_err(|_| runtime::Stopped)?,
+        () = reply.over() => {
+            ctx.handle.order(move |core| core.detach(att));
+            return Ok(None);
+        }
+    };
+    let attached = attached.map_err(|refusal| with_node_id(ctx, refused(refusal)))?;
+    let given = params.permit.as_deref().filter(|_| is_user);
+    if let Some(Ok(permit)) = given.map(Permit::decode) {
+        let app = attached.app.clone();
+        let valid = move |core: &mut Core| core.is_valid_permit(&app, &permit).then_some(permit);
+        if let Some(permit) = ctx.handle.ask(valid).await? {
+            ctx.process.permits.keep(conn.peer.uid, permit).await;
+        }
+    }
+    Ok(Some(attached))
+}
+
+/// Completes the command in a denial with this node's peer id, which `site` cannot format.
+fn with_node_id(ctx: &ServiceCtx, mut fault: Fault) -> Fault {
+    let node = format!("--node {}", opus_swarm::peer_id(&ctx.handle.me()));
+    fault.msg = fault.msg.replace("--node PEER", &node);
+    fault
+}
+
+/// Rejects parameters that do not fit the program or its role.
+fn check_params(conn: &Conn, params: &AttachParams) -> Result<(), Fault> {
+    if params.lease.is_some() && conn.peer.role != message::Role::Component {
+        let msg = "only a component that the node started has a lease; attach without one";
+        return Err(Fault::new(Code::Denied, msg));
+    }
+    if params.role != As::Replica && !params.ports.is_empty() {
+        let msg = "only a replica of a service names ports; attach as replica";
+        return Err(Fault::new(Code::BadRequest, msg));
+    }
+    Ok(())
+}
+
+fn options_of(params: &AttachParams) -> AttachOptions {
+    AttachOptions {
+        resume: params.resume.map(|resume| (resume.src, resume.seq)),
+        positions: params.positions.iter().map(|it| (it.src, it.seq)).collect(),
+        last: u32::try_from(params.last.unwrap_or(0)).unwrap_or(u32::MAX),
+        name: params.name.clone(),
+        standby: params.standby,
+        permits: params.permit.iter().cloned().collect(),
+        since: Duration::from_millis(params.since_ms.unwrap_or(0)),
+    }
+}
+
+/// Gives a confirmed attachment its lease and its ports, and registers it.
+async fn set_up(
+    ctx: &Arc<ServiceCtx>,
+    attachments: &Arc<Attachments>,
+    conn: &Arc<Conn>,
+    params: AttachParams,
+    attached: runtime::Attached,
+) -> Result<Attached, Fault> {
+    let role = role_of(params.role);
+    let lease = match &params.lease {
+        Some(named) => leases::lease_of(ctx, attached.overlay, named).await,
+        None => Ok(Lease::edge(attached.overlay.0.to_be_bytes().to_vec())),
+    };
+    let (overlay, att) = (attached.overlay, attached.att);
+    if conn.peer.role == message::Role::Component {
+        ctx.handle.order(move |core| core.mark_component(att));
+    }
+    let lease = match lease {
+        Ok(lease) => lease,
+        Err(fault) => {
+            ctx.handle.order(move |core| core.detach(att));
+            return Err(fault);
+        }
+    };
+    if params.role == As::Replica {
+        let is_leased = lease.kind == LeaseKind::Market;
+        routes::serve(ctx, conn, overlay, att, &params, is_leased).await;
+    }
+    Ok(register(ctx, attachments, conn, role, attached, lease).await?)
+}
+
+async fn register(
+    ctx: &Arc<ServiceCtx>,
+    attachments: &Arc<Attachments>,
+    conn: &Arc<Conn>,
+    role: Role,
+    attached: runtime::Attached,
+    lease: Lease,
+) -> Result<Attached, runtime::Stopped> {
+    let node = ctx.handle.ask(|core| core.peer_id().to_string()).await?;
+    let att = u64::from(attached.att);
+    let (data, spec) = (ctx.handle.data(), &attached.spec);
+    let sender = ProgramSender::new(data, &ctx.direct, attached.overlay, attached.id, spec);
+    let outbox = (role != Role::Sink).then(|| Outbox::open(sender));
+    let attachment = Attachment::new(conn.id, attached.overlay, role, outbox);
+    // Register it before starting the watcher, which may find that it has already ended.
+    attachments.insert(att, attachment);
+    let (weak_ctx, weak_attachments) = (Arc::downgrade(ctx), Arc::downgrade(attachments));
+    let program = Arc::clone(conn);
+    let watcher = opus_transport::task::spawn(async move {
+        let ended = attached.ended.await;
+        let (Ok(why), Some(ctx), Some(attachments)) =
+            (ended, weak_ctx.upgrade(), weak_attachments.upgrade())
+        else {
+            return;
+        };
+        if why.starts_with(SLOW_PREFIX) {
+            ctx.report_slow_client(format!("{} stream=frames.recv: {why}", describe(&program)));
+        }
+        attachments.mark_ended(att, why);
+    });
+    attachments.set_watcher(att, watcher);
+    Ok(Attached {
+        att,
+        app: attached.app.to_string(),
+        node,
+        id: attached.id,
+        lease,
+    })
+}
+
+pub(super) fn detach(
+    ctx: &ServiceCtx,
+    attachments: &Attachments,
+    conn: &Arc<Conn>,
+    att: u64,
+) -> Result<Empty, Fault> {
+    attachments.owned(conn, att, |_| ())?;
+    attachments.remove(&ctx.handle, att);
+    Ok(Empty {})
+}
+
+/// Identifies a program in the log.
+fn describe(conn: &Conn) -> String {
+    let pid = conn
+        .peer
+        .pid
+        .map_or_else(|| "-".to_owned(), |pid| pid.to_string());
+    format!("app={:?} pid={pid}", conn.app)
+}
+
+/// Rejects a component that names another application than its own.
+fn in_scope(conn: &Arc<Conn>, app: &str) -> Result<(), Fault> {
+    match &conn.peer.scope {
+        Some(scope) if scope != app => Err(Fault::new(
+            Code::Denied,
+            format!("this component belongs to {scope} only"),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+const fn role_of(role: As) -> Role {
+    match role {
+        As::Source => Role::Source,
+        As::Sink => Role::Sink,
+        As::Peer | As::Replica => Role::Peer,
+    }
+}

@@ -1,0 +1,193 @@
+//! Tunnels carry a client's connection to a replica, over the connection between their nodes.
+//!
+//! The traffic is therefore encrypted, and the remote node is authenticated. A replica is reachable
+//! wherever its node is, including behind NAT, and may listen on loopback only. A replica at the
+//! client's own node is connected directly.
+//!
+//! The client's node opens one substream to the replica's node and multiplexes all clients over it,
+//! because a connection allows only a few substreams. `frame.rs` has the format of version 2, and
+//! `legacy.rs` that of version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
+//! channels of a tunnel, or connections of `tunnel.open`. Half-closes and resets pass through.
+//!
+//! # Security
+//!
+//! Tunnels reach only the ports that a replica has registered. For programs that the node started,
+//! they reach only the ports that the node opened for them.
+//!
+//! The program sees the node as its client. The node connects from its own address if the program
+//! listens there, and otherwise from loopback, which some programs trust unconditionally.
+//!
+//! # Limitations
+//!
+//! Clients share the connection with all other traffic between the nodes, so over TCP a lost packet
+//! delays both. Datagrams are retransmitted like any other bytes.
+
+mod blocks;
+mod budget;
+mod channels;
+mod clients;
+mod connect;
+mod datagrams;
+mod dial;
+mod end;
+mod frame;
+mod legacy;
+mod muxer;
+mod pipe;
+mod probe;
+mod program;
+mod protocol;
+mod proxy;
+mod reply_socket;
+mod serve;
+mod socket;
+mod verify;
+mod window;
+
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+};
+
+use opus_core::NodeId;
+use opus_ipc::tunnel::Tunnel;
+use opus_site::routes::Replica;
+use tokio::net::TcpStream;
+
+use self::{
+    clients::Clients, connect::SilentNodes, datagrams::Datagrams, dial::Outbound, end::End,
+    proxy::proxy, socket::MeteredClient,
+};
+pub use self::{
+    clients::{ClientPermit, LimitWarning, raise_file_limit},
+    probe::probe,
+    protocol::{Target, Unreached},
+    reply_socket::{Asker, ReplySocket},
+    serve::serve,
+    socket::{listen, prepare},
+    verify::verify,
+};
+use crate::runtime::{Handle, Subscription};
+
+/// A node's access to replicas. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Tunnels {
+    handle: Handle,
+    shared: Arc<TunnelState>,
+}
+
+/// The state that all clients of a node share.
+#[derive(Debug, Default)]
+struct TunnelState {
+    clients: Arc<Clients>,
+    outbound: Outbound,
+    silent: SilentNodes,
+    remote_limit: LimitWarning,
+    bad_name: LimitWarning,
+}
+
+/// A connection to a replica. Dropping it sends a reset.
+pub struct Reached {
+    /// The replica's node.
+    pub(crate) node: NodeId,
+    end: Box<dyn End>,
+}
+
+impl std::fmt::Debug for Reached {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reached")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Tunnels {
+    /// Creates the tunnels of a node. All its entry points must share them.
+    pub(crate) fn new(handle: Handle) -> Self {
+        let shared = Arc::default();
+        Self { handle, shared }
+    }
+
+    /// Waits until the limits admit another client.
+    pub async fn admit(&self) -> ClientPermit {
+        self.clients().admit(&self.handle).await
+    }
+
+    /// Connects to a replica of `service`, trying all of them for some seconds.
+    pub async fn connect(
+        &self,
+        service: &Subscription,
+        target: Target,
+    ) -> Result<Reached, Unreached> {
+        let reach = |replica| async move { self.reach(&replica, target).await };
+        let (me, silent) = (self.handle.me(), &self.shared.silent);
+        let (node, end) = connect::connect(service, me, silent, reach).await?;
+        Ok(Reached { node, end })
+    }
+
+    /// Carries a gateway's client until both directions have ended. Errors: either end was cut.
+    pub async fn carry_client(
+        &self,
+        mut client: MeteredClient,
+        mut replica: Reached,
+    ) -> io::Result<()> {
+        proxy(&mut client, &mut *replica.end, self.clients()).await
+    }
+
+    /// Like [`Self::carry_client`], for a connection of `tunnel.open`.
+    pub(crate) async fn carry_program(
+        &self,
+        client: Tunnel,
+        is_udp: bool,
+        mut replica: Reached,
+    ) -> io::Result<()> {
+        let mut client = if is_udp {
+            Box::new(Datagrams::of_tunnel(client))
+        } else {
+            blocks::end_of(client)
+        };
+        proxy(&mut *client, &mut *replica.end, self.clients()).await
+    }
+
+    /// Logs why a gateway's name leads to no service, at most once a minute.
+    pub fn warn_of_name(&self, message: impl FnOnce() -> String) {
+        self.shared.bad_name.log(&self.handle, message);
+    }
+
+    pub const fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    pub fn clients(&self) -> &Arc<Clients> {
+        &self.shared.clients
+    }
+
+    /// Connects to the replicas at one node. Has no timeout.
+    async fn reach(&self, replica: &Replica, target: Target) -> Result<Box<dyn End>, Unreached> {
+        let (handle, node) = (&self.handle, replica.contact.id);
+        if node == handle.me() {
+            return program::reach(handle, target).await;
+        }
+        let (outbound, budget) = (&self.shared.outbound, &self.clients().budget);
+        let reached = outbound.reach(handle, budget, replica, target).await;
+        if matches!(reached, Err(Unreached::Full)) {
+            self.shared.remote_limit.log(handle, || {
+                format!(
+                    "the clients of the replica at {} have reached its limit; raise \
+                     limits.clients there, or add a replica",
+                    opus_swarm::peer_id(&node)
+                )
+            });
+        }
+        reached
+    }
+}
+
+/// Carries a TCP client through a connection of `tunnel.open`, in the process that opened it.
+///
+/// Errors: either end was cut, and the other has been reset.
+pub async fn carry(mut client: TcpStream, tunnel: Tunnel) -> io::Result<()> {
+    static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
+    prepare(&client)?;
+    proxy(&mut client, &mut *blocks::end_of(tunnel), &CLIENTS).await
+}

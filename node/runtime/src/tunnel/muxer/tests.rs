@@ -1,0 +1,162 @@
+//! Two muxers over an in-memory connection.
+
+use opus_core::{OverlayId, Seed};
+use opus_transport::task::spawn;
+use rand::RngExt;
+use tokio::{
+    io::{AsyncWriteExt, duplex},
+    sync::mpsc,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::compat::TokioAsyncReadCompatExt;
+
+use super::*;
+use crate::tunnel::window::WINDOW_MIN;
+
+const TARGET: Target = Target::first_of(OverlayId(7));
+const MINUTE: Duration = Duration::from_secs(60);
+
+struct Pair {
+    dialler: Muxer,
+    accepted: mpsc::Receiver<Channel>,
+    listener: JoinHandle<()>,
+    budget: Budget,
+}
+
+impl Pair {
+    fn new() -> Self {
+        // An odd size splits headers.
+        let ((near, far), budget) = (duplex(10_007), Budget::default());
+        let (opened, accepted) = mpsc::channel(64);
+        let accept = move |channel: Channel, _| {
+            channel.reply(Ok(()));
+            opened.try_send(channel).unwrap();
+        };
+        let dialler = Muxer::new(budget.clone());
+        spawn(dialler.clone().run(near.compat(), None));
+        let listener = Muxer::new(budget.clone()).run(far.compat(), Some(Box::new(accept)));
+        Self {
+            dialler,
+            accepted,
+            listener: spawn(listener),
+            budget,
+        }
+    }
+
+    async fn open(&mut self) -> (Channel, Channel) {
+        let near = self.dialler.open(TARGET).await.unwrap();
+        (near, self.accepted.recv().await.unwrap())
+    }
+}
+
+async fn write(channel: &mut Channel, mut bytes: &[u8]) {
+    while !bytes.is_empty() {
+        let count = poll_fn(|cx| channel.poll_write(cx, Chunk::Memory(bytes))).await;
+        bytes = &bytes[count.unwrap()..];
+    }
+}
+
+async fn finish(channel: &mut Channel) {
+    poll_fn(|cx| channel.poll_finish(cx)).await.unwrap();
+}
+
+/// Reads `count` bytes, or up to a clean end.
+async fn read(channel: &mut Channel, count: usize) -> io::Result<Vec<u8>> {
+    let (mut all, mut part) = (Vec::new(), vec![0; 50_000]);
+    while all.len() < count {
+        match poll_fn(|cx| channel.poll_read(cx, Space::Memory(&mut part))).await? {
+            0 => break,
+            read => all.extend(&part[..read]),
+        }
+    }
+    Ok(all)
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_channel_does_not_delay_bulk_transfers() {
+    let mut pair = Pair::new();
+    let (mut stalled, _unread) = pair.open().await;
+    let blocked = timeout(MINUTE, write(&mut stalled, &vec![0; WINDOW_MIN + 1])).await;
+    assert!(blocked.is_err());
+    let mut transfers = Vec::new();
+    for index in 0..12 {
+        let (mut near, mut far) = pair.open().await;
+        let bytes: Vec<u8> = (index..=250).cycle().take(700_000).collect();
+        transfers.push(spawn(async move {
+            let send = async {
+                write(&mut near, &bytes).await;
+                finish(&mut near).await;
+            };
+            let ((), received) = tokio::join!(send, read(&mut far, usize::MAX));
+            assert!(received.unwrap() == bytes);
+        }));
+    }
+    for transfer in transfers {
+        timeout(TICK / 2, transfer).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_finished_channel_ends_cleanly() {
+    let mut pair = Pair::new();
+    let (mut near, mut far) = pair.open().await;
+    finish(&mut near).await;
+    write(&mut far, b"half of it").await;
+    drop(far);
+    assert!(read(&mut near, usize::MAX).await.is_err());
+
+    let ((mut whole, mut finished), (mut near, _far)) = (pair.open().await, pair.open().await);
+    write(&mut finished, b"all of it").await;
+    finish(&mut finished).await;
+    sleep(TICK).await;
+    pair.listener.abort();
+    assert!(read(&mut near, usize::MAX).await.is_err());
+    assert_eq!(read(&mut whole, usize::MAX).await.unwrap(), b"all of it");
+    assert!(pair.dialler.open(TARGET).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_channel_returns_its_window_and_continues() {
+    let mut pair = Pair::new();
+    let whole = pair.budget.loan().share();
+    let (mut near, mut far) = pair.open().await;
+    let bytes = vec![1; 1 << 20];
+    for _ in 0..2 {
+        let ((), received) = tokio::join!(write(&mut near, &bytes), read(&mut far, bytes.len()));
+        assert!(received.unwrap() == bytes);
+        assert!(pair.budget.loan().share() < whole);
+        sleep(MINUTE).await;
+        assert_eq!(pair.budget.loan().share(), whole);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_frames_close_the_tunnel() {
+    let mut rng = Seed::new(1).rng();
+    for _ in 0..200 {
+        let (mut near, far) = duplex(1 << 20);
+        let mut held = Vec::new();
+        let accept = Box::new(move |channel, _| held.push(channel));
+        let listener = spawn(Muxer::new(Budget::default()).run(far.compat(), Some(accept)));
+        let mut bytes = Frame::Open(TARGET).encode(1).to_vec();
+        for _ in 0..8 {
+            let mut header = Frame::Credit(rng.random_range(0..3 * WINDOW_MIN)).encode(1);
+            header[0] = rng.random_range(1..=8);
+            bytes.extend(header);
+        }
+        // No frame is of kind 0, and no window holds this much.
+        bytes.resize(4 * WINDOW_MIN, 0);
+        near.write_all(&bytes).await.unwrap();
+        timeout(MINUTE, listener).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_reads_no_replies_is_disconnected() {
+    let (mut near, far) = duplex(1 << 16);
+    let refuse = Box::new(|channel: Channel, _| channel.reply(Err(Unreached::Full)));
+    spawn(Muxer::new(Budget::default()).run(far.compat(), Some(refuse)));
+    let opens = Frame::Open(TARGET).encode(1).repeat(1 << 19);
+    assert!(near.write_all(&opens).await.is_err());
+}

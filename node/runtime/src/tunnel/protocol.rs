@@ -1,0 +1,37 @@
+//! The names, requests and replies that both ends of a tunnel share.
+
+use opus_core::OverlayId;
+
+/// The port of a service that a client requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub(crate) service: OverlayId,
+    /// The port as clients know it. `None`: the replica's first one of this protocol.
+    pub(crate) port: Option<u16>,
+    pub(crate) is_udp: bool,
+}
+
+impl Target {
+    /// The first TCP port of a service.
+    pub const fn first_of(service: OverlayId) -> Self {
+        Self {
+            service,
+            port: None,
+            is_udp: false,
+        }
+    }
+}
+
+/// The reason why a client did not reach a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unreached {
+    /// The node is unreachable, or has no replica that is ready and accepts connections.
+    #[error("no replica accepts clients")]
+    Unavailable,
+    /// The node has replicas, but none with the port.
+    #[error("no replica has this port")]
+    NoPort,
+    /// The node has reached its limit on clients.
+    #[error("the replica's node has reached its limit on clients")]
+    Full,
+}

@@ -1,0 +1,523 @@
+//! The node's composed behaviour. The order is limits, libp2p's protocols, Opus protocols, frames.
+
+use std::{
+    num::{NonZeroU32, NonZeroUsize},
+    ops::{Deref, DerefMut},
+    time::Duration,
+};
+
+use libp2p::{
+    Multiaddr, PeerId, StreamProtocol, autonat, connection_limits, dcutr, identify, identity, kad,
+    mdns, ping, relay,
+    swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
+    upnp,
+};
+use opus_core::Seed;
+use opus_dicast::Dicast;
+use opus_fetch::Fetch;
+use opus_market::cell::Trader;
+use opus_overlay::Overlay;
+use opus_probe::Probe;
+use opus_site::{Site, access::Exchange, help::Help};
+use opus_swarm::{Clock, Quiet, frames, streams};
+
+use super::{
+    addr::peer_of,
+    book::{AddressBook, AddressSource},
+    claims::Claims,
+    limits,
+    peers::{self, MeshConfig},
+    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
+    transport::Guard,
+    twins,
+};
+use crate::data::Data;
+
+/// Interval of libp2p's pings, which supply RTTs for `peers` and detect dead unused connections.
+/// The machines detect failures within seconds themselves. More frequent pings made up over half of
+/// the idle traffic.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// All protocols of a node: the control plane and frames.
+#[derive(NetworkBehaviour)]
+pub struct Behaviour {
+    control: Quiet<Control>,
+    frames: frames::Behaviour<Data>,
+}
+
+/// An optional libp2p protocol. When disabled, it takes no memory in a connection.
+type Optional<B> = Toggle<Quiet<B>>;
+
+/// All protocols except frames. Field order is poll order, so limits deny a connection first.
+///
+/// The fields are grouped, because the types of each field spell out those of all earlier fields.
+/// With all nineteen in one struct, the compiler generated 134 MB of type names.
+#[derive(NetworkBehaviour)]
+pub struct Control {
+    /// Connection management.
+    pub links: Links,
+    /// libp2p's protocols that find peers and make nodes behind NATs reachable.
+    pub reach: Reach,
+    /// The Opus machines.
+    pub opus: Opus,
+}
+
+/// Limits, neighbours, and the protocols of every connection.
+#[derive(NetworkBehaviour)]
+pub struct Links {
+    limits: connection_limits::Behaviour,
+    /// Limits per address block, and the operator's lists.
+    pub addresses: limits::Behaviour,
+    /// Address book and mesh.
+    pub peers: peers::Behaviour,
+    identify: identify::Behaviour,
+    ping: ping::Behaviour,
+    /// Detects identities that run twice.
+    pub twins: twins::Behaviour,
+}
+
+impl Links {
+    /// Applies the connection limits, lists and bootstrap addresses of `options` from now on.
+    pub fn reconfigure(&mut self, options: &NetOptions) {
+        *self.limits.limits_mut() = connection_limits_of(options);
+        self.addresses
+            .reconfigure(options.address_limits, options.lists.clone());
+        self.peers.set_bootstrap(&options.bootstrap);
+    }
+}
+
+/// Discovery and NAT traversal, each enabled by configuration.
+#[derive(NetworkBehaviour)]
+pub struct Reach {
+    /// Peer discovery; hints only.
+    pub kad: Optional<kad::Behaviour<kad::store::MemoryStore>>,
+    mdns: Toggle<mdns::tokio::Behaviour>,
+    /// Tests whether this node can be dialled, and dials others for their tests. Version 1, because
+    /// the client of version 2 tests each address once and never again.
+    autonat: Optional<Claims<autonat::v1::Behaviour>>,
+    /// Serves earlier releases, whose clients support only version 2.
+    autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
+    relay_client: Optional<relay::client::Behaviour>,
+    /// Enabled while this node is verified as public.
+    pub relay_server: Optional<relay::Behaviour>,
+    dcutr: Optional<dcutr::Behaviour>,
+    upnp: Toggle<Claims<upnp::tokio::Behaviour>>,
+}
+
+/// The machines, each with a protocol of its own.
+#[derive(NetworkBehaviour)]
+pub struct Opus {
+    /// Path measurements.
+    pub probe: opus_swarm::Behaviour<Probe>,
+    /// Cluster membership and aggregates.
+    pub dicast: opus_swarm::Behaviour<Dicast>,
+    /// Overlay edges.
+    pub overlay: opus_swarm::Behaviour<Overlay>,
+    /// The site manager.
+    pub site: opus_swarm::Behaviour<Site>,
+    /// Frame relaying between nodes behind NATs.
+    pub help: opus_swarm::Behaviour<Help>,
+    /// Requests for missing permits.
+    pub access: opus_swarm::Behaviour<Exchange>,
+    /// Slot allocation.
+    pub trader: opus_swarm::Behaviour<Trader>,
+    /// Transfer of application programs.
+    pub fetch: opus_swarm::Behaviour<Fetch>,
+    /// Tunnels from clients to service replicas.
+    pub tunnels: streams::Behaviour,
+    /// Tunnels of version 2.
+    pub tunnels_2: streams::Behaviour,
+    /// Messages to one member of a group.
+    pub direct: streams::Behaviour,
+}
+
+/// Limits on the services of a verified public node to nodes behind NATs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicQuota {
+    /// Reservations: one idle connection each.
+    pub reservations: usize,
+    /// Maximum concurrent circuits, each limited by [`CIRCUIT_BYTES_MAX`] and [`CIRCUIT_TIME_MAX`].
+    pub circuits: usize,
+    /// Dial-backs per second for the reachability tests of other nodes.
+    pub dial_backs_per_s: usize,
+}
+
+impl PublicQuota {
+    /// The quota of a home node.
+    pub const HOME: Self = Self {
+        reservations: 32,
+        circuits: 16,
+        dial_backs_per_s: 1,
+    };
+    /// The quota of a server.
+    pub const SERVER: Self = Self {
+        reservations: 256,
+        circuits: 128,
+        dial_backs_per_s: 5,
+    };
+}
+
+/// Maximum bytes per circuit. Enough for control messages; frames do not use circuits.
+pub const CIRCUIT_BYTES_MAX: u64 = 4 << 20;
+/// Maximum lifetime of a circuit.
+pub const CIRCUIT_TIME_MAX: Duration = Duration::from_secs(1_800);
+
+/// Which of libp2p's protocols run, and the limits.
+#[derive(Clone, Debug)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an independent configuration switch"
+)]
+pub struct NetOptions {
+    /// Nodes of another network are disconnected.
+    pub network: String,
+    /// The node's site, if any.
+    pub site: Option<String>,
+    /// Listen addresses.
+    pub listen: Vec<Multiaddr>,
+    /// Bootstrap addresses from the configuration.
+    pub bootstrap: Vec<Multiaddr>,
+    /// Peers from the previous run, each ending in `/p2p/ID`. Subject to the address policy.
+    pub known: Vec<Multiaddr>,
+    /// Size of the neighbour mesh.
+    pub mesh: MeshConfig,
+    /// Maximum established connections.
+    pub connections_max: u32,
+    /// Limits per address block.
+    pub address_limits: limits::AddressLimits,
+    /// Kademlia: off, or on with this mode (`None`: client until reachable).
+    pub kademlia: Option<Option<kad::Mode>>,
+    /// Find neighbours in the local network.
+    pub mdns: bool,
+    /// Ask the router for a port.
+    pub upnp: bool,
+    /// Ask others whether this node is reachable.
+    pub autonat_client: bool,
+    /// Test the reachability of other nodes on request.
+    pub autonat_server: bool,
+    /// Be reachable through others' circuit relays, for hole punching.
+    pub relay_client: bool,
+    /// Act as a circuit relay while this node is verified as public.
+    pub relay_server: bool,
+    /// Limits on these services to other nodes.
+    pub lending: PublicQuota,
+    /// Whether the node is behind a home router, and may dial private addresses in its own subnets.
+    pub home: bool,
+    /// Advertise only confirmed addresses to peers.
+    pub hide_listen_addresses: bool,
+    /// The operator's lists.
+    pub lists: limits::Lists,
+    /// Timeout for unused connections.
+    pub idle_timeout: Duration,
+    /// Interval between identify requests.
+    pub identify_interval: Duration,
+}
+
+impl NetOptions {
+    /// Enables only ping, identify and the Opus protocols. For labs, tests and private networks.
+    pub fn isolated() -> Self {
+        Self {
+            network: "main".to_owned(),
+            site: None,
+            listen: Vec::new(),
+            bootstrap: Vec::new(),
+            known: Vec::new(),
+            mesh: MeshConfig::default(),
+            connections_max: 50,
+            address_limits: limits::AddressLimits::default(),
+            kademlia: None,
+            mdns: false,
+            upnp: false,
+            autonat_client: false,
+            autonat_server: false,
+            relay_client: false,
+            relay_server: false,
+            lending: PublicQuota::HOME,
+            home: false,
+            hide_listen_addresses: false,
+            lists: limits::Lists::default(),
+            idle_timeout: Duration::from_secs(60),
+            identify_interval: Duration::from_secs(300),
+        }
+    }
+
+    /// The protocol version sent in identify. Peers with a different one are disconnected.
+    pub fn protocol_version(&self) -> String {
+        format!("/opus/{}/1", self.network)
+    }
+}
+
+impl std::fmt::Debug for Behaviour {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Behaviour")
+            .field("control", &self.control)
+            .field("frames", &self.frames)
+            .finish()
+    }
+}
+
+/// Implements `Debug` without fields, because libp2p's behaviours do not implement it.
+macro_rules! opaque {
+    ($($name:ident)*) => {$(
+        impl std::fmt::Debug for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($name)).finish_non_exhaustive()
+            }
+        }
+    )*};
+}
+
+opaque!(Control Links Reach Opus);
+
+impl Deref for Behaviour {
+    type Target = Control;
+
+    fn deref(&self) -> &Control {
+        &self.control
+    }
+}
+
+impl DerefMut for Behaviour {
+    fn deref_mut(&mut self) -> &mut Control {
+        &mut self.control
+    }
+}
+
+/// The machines and the data plane.
+#[derive(Debug)]
+pub struct Machines {
+    /// Path measurements.
+    pub probe: Probe,
+    /// The hierarchy.
+    pub dicast: Dicast,
+    /// Overlay edges.
+    pub overlay: Overlay,
+    /// The site manager.
+    pub site: Site,
+    /// Slot allocation.
+    pub trader: Trader,
+    /// Transfer of application programs.
+    pub fetch: Fetch,
+    /// The data plane.
+    pub data: std::sync::Arc<Data>,
+}
+
+/// Capacity of the Kademlia store. It holds records of sites, program providers and replicas
+/// ([`super::endpoint`]). The record of dicast's root always fits.
+pub const KAD_RECORDS_MAX: usize = 256;
+/// Four contacts with their address hints.
+const KAD_RECORD_BYTES_MAX: usize = 1_024;
+/// Lifetime of a record: three times the republishing interval.
+pub const KAD_RECORD_TTL: Duration = Duration::from_secs(900);
+/// Interval between mDNS queries, which bounds the time to discover a new node.
+const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Behaviour {
+    /// Composes the behaviour of the node with identity `keypair`.
+    pub fn new(
+        keypair: &identity::Keypair,
+        options: &NetOptions,
+        guard: &Guard,
+        machines: Machines,
+        relay_client: Option<relay::client::Behaviour>,
+        clock: Clock,
+        seed: &Seed,
+    ) -> Self {
+        let me = keypair.public().to_peer_id();
+        let rng = |purpose| seed.derive(purpose, 0).rng();
+        let book = address_book(me, options, guard, clock);
+        let local = opus_swarm::node_id(&me).unwrap_or(opus_core::NodeId([0; 32]));
+        let swarm = opus_swarm::Config::new(local);
+        let links = Links {
+            limits: connection_limits::Behaviour::new(connection_limits_of(options)),
+            addresses: limits::Behaviour::new(options.address_limits, options.lists.clone(), clock),
+            peers: peers::Behaviour::new(
+                book,
+                &options.bootstrap,
+                options.mesh,
+                clock,
+                rng("mesh"),
+            ),
+            identify: identify::Behaviour::new(identify_of(keypair, options)),
+            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL)),
+            twins: twins::Behaviour::new(
+                keypair.clone(),
+                rand::Rng::next_u64(&mut rng("instance")),
+            ),
+        };
+        let reach = Reach {
+            kad: options
+                .kademlia
+                .map(|mode| Quiet::new(kademlia(me, &options.network, mode)))
+                .into(),
+            mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
+            autonat: (options.autonat_client || options.autonat_server)
+                .then(|| autonat::v1::Behaviour::new(me, autonat_of(options)))
+                .map(Claims)
+                .map(Quiet::new)
+                .into(),
+            autonat_v2: options
+                .autonat_server
+                .then(|| autonat::v2::server::Behaviour::new(rng("autonat-server")))
+                .map(Quiet::new)
+                .into(),
+            dcutr: relay_client
+                .is_some()
+                .then(|| Quiet::new(dcutr::Behaviour::new(me)))
+                .into(),
+            relay_client: relay_client.map(Quiet::new).into(),
+            relay_server: options
+                .relay_server
+                .then(|| Quiet::new(circuit_relay(me, options.lending)))
+                .into(),
+            upnp: options
+                .upnp
+                .then(|| Claims(upnp::tokio::Behaviour::default()))
+                .into(),
+        };
+        let opus = Opus {
+            probe: opus_swarm::Behaviour::new(machines.probe, clock, swarm.direct_only()),
+            dicast: opus_swarm::Behaviour::new(machines.dicast, clock, swarm),
+            overlay: opus_swarm::Behaviour::new(machines.overlay, clock, swarm.direct_only()),
+            site: opus_swarm::Behaviour::new(machines.site, clock, swarm),
+            help: opus_swarm::Behaviour::new(Help::new(local, rng("help")), clock, swarm),
+            access: opus_swarm::Behaviour::new(Exchange::default(), clock, swarm),
+            trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
+            fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
+            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local),
+            tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local),
+            direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
+        };
+        let control = Control { links, reach, opus };
+        Self {
+            control: Quiet::new(control),
+            frames: frames::Behaviour::new(machines.data, local),
+        }
+    }
+}
+
+/// An address book with the peers of the last run.
+fn address_book(me: PeerId, options: &NetOptions, guard: &Guard, clock: Clock) -> AddressBook {
+    let mut book = AddressBook::new(me, guard.policy());
+    for address in &options.known {
+        if let Some(peer) = peer_of(address) {
+            book.learn(clock.now(), peer, address.clone(), AddressSource::Remote);
+        }
+    }
+    book
+}
+
+fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLimits {
+    connection_limits::ConnectionLimits::default()
+        .with_max_pending_incoming(Some(256))
+        .with_max_pending_outgoing(Some(64))
+        .with_max_established(Some(options.connections_max))
+        // A circuit, the direct connection that replaces it, a dial from either end at the same
+        // moment, and a dial-back.
+        .with_max_established_per_peer(Some(4))
+}
+
+/// The first test runs soon after the first connection. Two servers must agree, and each is
+/// throttled after a reply. libp2p doubles the refresh interval of public nodes, so a change is
+/// noticed within four minutes. A test costs the server and a public node 17 kB each, because QUIC
+/// pads its handshake.
+fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
+    autonat::v1::Config {
+        timeout: Duration::from_secs(30),
+        boot_delay: Duration::from_secs(4),
+        retry_interval: Duration::from_secs(10),
+        refresh_interval: Duration::from_secs(75),
+        throttle_server_period: Duration::from_secs(30),
+        use_connected: options.autonat_client,
+        confidence_max: 2,
+        throttle_clients_global_max: if options.autonat_server {
+            options.lending.dial_backs_per_s
+        } else {
+            0
+        },
+        throttle_clients_peer_max: 1,
+        ..autonat::v1::Config::default()
+    }
+}
+
+/// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow
+/// many nodes behind one address to restart together.
+fn circuit_relay(me: PeerId, lending: PublicQuota) -> relay::Behaviour {
+    const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
+    const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
+    let config = relay::Config {
+        max_reservations: lending.reservations,
+        max_reservations_per_peer: 2,
+        reservation_rate_limiters: Vec::new(),
+        max_circuits: lending.circuits,
+        max_circuits_per_peer: (lending.circuits / 4).max(4),
+        max_circuit_duration: CIRCUIT_TIME_MAX,
+        max_circuit_bytes: CIRCUIT_BYTES_MAX,
+        circuit_src_rate_limiters: Vec::new(),
+        ..relay::Config::default()
+    };
+    let config = config
+        .reservation_rate_per_peer(BURST, Duration::from_secs(10))
+        .reservation_rate_per_ip(BURST_IP, Duration::from_secs(1))
+        .circuit_src_per_peer(BURST, Duration::from_secs(10))
+        .circuit_src_per_ip(BURST_IP, Duration::from_secs(1));
+    let mut relay = relay::Behaviour::new(me, config);
+    relay.set_status(Some(relay::Status::Disable));
+    relay
+}
+
+fn identify_of(keypair: &identity::Keypair, options: &NetOptions) -> identify::Config {
+    identify::Config::new(options.protocol_version(), keypair.public())
+        .with_agent_version(format!("opus-node/{}", env!("CARGO_PKG_VERSION")))
+        .with_interval(options.identify_interval)
+        .with_push_listen_addr_updates(true)
+        // The address book keeps addresses, filtered; identify's own cache would bypass it.
+        .with_cache_size(0)
+        .with_hide_listen_addrs(options.hide_listen_addresses)
+}
+
+fn kademlia(
+    me: PeerId,
+    network: &str,
+    mode: Option<kad::Mode>,
+) -> kad::Behaviour<kad::store::MemoryStore> {
+    let name = StreamProtocol::try_from_owned(format!("/opus/{network}/kad/1"))
+        .unwrap_or(StreamProtocol::new("/opus/kad/1"));
+    let mut config = kad::Config::new(name);
+    config
+        .set_kbucket_inserts(kad::BucketInserts::Manual)
+        .set_record_filtering(kad::StoreInserts::FilterBoth)
+        .set_record_ttl(Some(KAD_RECORD_TTL))
+        // dicast republishes its own records, and knows when they are outdated.
+        .set_replication_interval(None)
+        .set_publication_interval(None)
+        .set_caching(kad::Caching::Disabled)
+        .disjoint_query_paths(true)
+        // The mesh queries when it needs neighbours. A bootstrap every five minutes would fully
+        // connect small networks for a minute each time.
+        .set_periodic_bootstrap_interval(None)
+        .set_replication_factor(NonZeroUsize::new(8).expect("8 is not 0"));
+    let store = kad::store::MemoryStoreConfig {
+        max_records: KAD_RECORDS_MAX,
+        max_value_bytes: KAD_RECORD_BYTES_MAX,
+        max_provided_keys: 0,
+        ..Default::default()
+    };
+    let store = kad::store::MemoryStore::with_config(me, store);
+    let mut behaviour = kad::Behaviour::with_config(me, store, config);
+    // In automatic mode, the first relay reservation would make this node a server.
+    behaviour.set_mode(Some(mode.unwrap_or(kad::Mode::Client)));
+    behaviour
+}
+
+fn local_discovery(me: PeerId) -> Option<mdns::tokio::Behaviour> {
+    let config = mdns::Config {
+        query_interval: MDNS_QUERY_INTERVAL,
+        ..mdns::Config::default()
+    };
+    mdns::tokio::Behaviour::new(config, me)
+        .inspect_err(
+            |error| tracing::warn!(%error, "failed to start mDNS; local discovery is disabled"),
+        )
+        .ok()
+}

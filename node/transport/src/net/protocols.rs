@@ -1,0 +1,10 @@
+//! Names of the libp2p protocols whose streams the layers above this one handle.
+
+/// Version 1 of tunnels to replicas, the only one of `a2768d6`.
+pub const TUNNEL_PROTOCOL: &str = "/opus/tunnel/1";
+
+/// Version 2 of tunnels to replicas, which nodes try first.
+pub const TUNNEL_PROTOCOL_2: &str = "/opus/tunnel/2";
+
+/// Messages to one member of a group.
+pub const DIRECT_PROTOCOL: &str = "/opus/direct/1";
