@@ -14,4 +14,5 @@ mod node;
 mod stream_wire;
 mod stuck;
 mod time;
+mod unconnected;
 mod wire;

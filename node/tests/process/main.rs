@@ -6,6 +6,7 @@
 #![cfg(test)]
 
 mod bench;
+mod cli;
 mod clients;
 mod complete;
 mod components;
@@ -29,6 +30,7 @@ mod overlays;
 mod page;
 mod permits;
 mod prices;
+mod released;
 mod releases;
 mod restart;
 mod services;
@@ -36,6 +38,7 @@ mod settings;
 mod share;
 mod start;
 mod state;
+mod streams;
 mod system;
 mod tutorial;
 mod usage;

@@ -1,0 +1,22 @@
+//! Forwarding cores in a network with virtual time.
+
+#![cfg(test)]
+
+mod catch_up;
+mod complete;
+mod congestion;
+mod disorder;
+mod failover;
+mod groups;
+mod holds;
+mod hostile;
+mod kept;
+mod multicast;
+mod net;
+mod parallel;
+mod plan_and_tree;
+mod planned;
+mod policy;
+mod schedules;
+mod senders;
+mod timed;

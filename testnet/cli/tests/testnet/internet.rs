@@ -1,0 +1,154 @@
+//! Runs the quick cases of `opus-testnet internet`, one at a time.
+
+#![cfg(target_os = "linux")]
+
+use std::{
+    fs,
+    process::Command,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+/// Poll interval for the process list.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Held by the running case, because cases measure time and share the processors.
+static PROCESSORS: Mutex<()> = Mutex::new(());
+
+fn passes(case: &str) {
+    let _running = PROCESSORS.lock().unwrap_or_else(PoisonError::into_inner);
+    let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
+        .args(["internet", case])
+        .output()
+        .unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}{errors}");
+    println!("{report}");
+}
+
+#[test]
+fn routers_lines_and_faults_match_their_names() {
+    passes("network");
+}
+
+#[test]
+fn lines_delay_packets() {
+    passes("delay");
+}
+
+#[test]
+fn homes_connect_directly_through_common_routers() {
+    passes("direct");
+}
+
+#[test]
+fn homes_exchange_files_through_routers_with_random_ports() {
+    passes("random-ports");
+}
+
+#[test]
+fn status_reports_whether_strangers_can_dial() {
+    passes("reach");
+}
+
+#[test]
+fn gateways_reach_a_replica_at_home() {
+    passes("gateway");
+}
+
+#[test]
+fn nodes_recover_from_a_new_address() {
+    passes("new-address");
+}
+
+#[test]
+fn released_and_new_nodes_form_one_network() {
+    passes("released");
+}
+
+#[test]
+fn sinks_receive_the_stream_although_most_relays_are_weak() {
+    passes("weak-relays");
+}
+
+#[test]
+fn children_miss_no_frame_when_their_parent_stops_carrying() {
+    passes("carry-changed");
+}
+
+#[test]
+fn upload_limit_holds_over_tcp() {
+    passes("up-tcp");
+}
+
+#[test]
+fn upload_limit_holds_over_quic() {
+    passes("up-quic");
+}
+
+#[test]
+fn download_limit_holds_over_quic() {
+    passes("down-quic");
+}
+
+#[test]
+fn month_is_never_exceeded_and_survives_a_crash() {
+    passes("month");
+}
+
+#[test]
+fn receiver_stays_within_its_month() {
+    passes("month-receiver");
+}
+
+#[test]
+fn status_tells_own_bytes_from_carried_ones() {
+    passes("accounts");
+}
+
+/// Processes that have `text` in their command line.
+fn processes(text: &str) -> usize {
+    let processes = fs::read_dir("/proc").unwrap();
+    let lines = processes.filter_map(|process| fs::read(process.ok()?.path().join("cmdline")).ok());
+    lines
+        .filter(|line| String::from_utf8_lossy(line).contains(text))
+        .count()
+}
+
+#[tokio::test]
+async fn killed_command_leaves_no_process() {
+    let logs = TempDir::new().unwrap();
+    let mark = logs.path().to_str().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
+        .args(["internet", "reach", "--logs", mark])
+        .spawn()
+        .unwrap();
+    // Wait for three processes: the command, `unshare`, and the case that owns the namespaces.
+    while processes(mark) < 3 {
+        if let Some(skipped) = command.try_wait().unwrap() {
+            assert!(skipped.success());
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    command.kill().unwrap();
+    command.wait().unwrap();
+    while processes(mark) > 0 {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[test]
+fn rejects_unknown_case() {
+    let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
+        .args(["internet", "no-such-case"])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("no-such-case"), "{errors}");
+}

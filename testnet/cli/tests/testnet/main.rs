@@ -1,0 +1,8 @@
+//! The program `opus-testnet`, as a user runs it.
+
+#![cfg(test)]
+
+mod figures;
+mod internet;
+mod lab_overlay;
+mod run;

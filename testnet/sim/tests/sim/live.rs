@@ -1,0 +1,59 @@
+//! Checks the live-stream scenarios' own model and figures, at small sizes.
+
+use opus_sim::live::{LiveOutcome, Scenario, run};
+
+const RELAYS: &str = include_str!("../../../scenarios/live-relays.toml");
+
+/// Twelve relays and 20 measured seconds, after `change`.
+fn small(change: impl FnOnce(&mut Scenario)) -> LiveOutcome {
+    let mut scenario = Scenario::from_toml(RELAYS).expect("the scenario is valid");
+    let world = &mut scenario.world;
+    (world.relays, world.joined_s) = (12, 5);
+    (world.measured_s, world.duration_s) = (40, 60);
+    change(&mut scenario);
+    run(&scenario, 1).expect("the scenario is valid")
+}
+
+#[test]
+fn same_seed_gives_same_run() {
+    let churn = |scenario: &mut Scenario| scenario.world.deaths_per_min = 0.5;
+    let outcome = small(churn);
+    assert_eq!(outcome.deaths, 2);
+    assert_eq!(outcome, small(churn));
+}
+
+#[test]
+fn segment_takes_its_time_on_the_line() {
+    let outcome = small(|it| (it.world.relays, it.world.source_up_mbit) = (1, 10.0));
+    assert_eq!((outcome.pairs, outcome.late_pairs.len()), (10, 0));
+    // 6 Mbit and their headers take 0.65 s, plus the delay of the network.
+    assert!(
+        (650..1_200).contains(&outcome.delay_ms["p50"]),
+        "{outcome:#?}"
+    );
+    assert!((1.0..1.1).contains(&outcome.source_copies), "{outcome:#?}");
+}
+
+#[test]
+fn narrow_line_fails_delivery_and_offered_load() {
+    let outcome = small(|it| (it.world.source_up_mbit, it.world.limits_known) = (2.0, false));
+    assert_eq!(outcome.expect_failed, ["in_time_min", "limit_offered_max"]);
+    assert_eq!(outcome.late_pairs.values().sum::<usize>(), outcome.pairs);
+}
+
+#[test]
+fn sender_copies_rules_out_plans() {
+    let outcome = small(|it| {
+        it.spec["kind"] = "multicast".into();
+        it.spec["sla"]["reliability"] = 0.999.into();
+    });
+    assert!((1.0..1.1).contains(&outcome.source_copies), "{outcome:#?}");
+}
+
+#[test]
+fn rejects_values_out_of_range() {
+    let mut scenario = Scenario::from_toml(RELAYS).expect("the scenario is valid");
+    scenario.world.segment_s = 0;
+    let error = run(&scenario, 1).expect_err("a segment has a duration");
+    assert!(error.to_string().starts_with("world.segment_s"), "{error}");
+}

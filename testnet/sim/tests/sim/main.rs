@@ -1,0 +1,12 @@
+//! The protocols and the scenario files in the simulator.
+
+#![cfg(test)]
+
+mod adversity;
+mod dicast;
+mod exchange;
+mod hierarchy;
+mod live;
+mod market;
+mod relay;
+mod scenarios;
