@@ -108,6 +108,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-node", "node", Kind::Network,
         "apps config core fetch ipc keys market model probe relay runtime samples site swarm \
          transport"),
+    room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
+    room("opus-harness", "testnet/harness", Kind::Plain, "ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
     room("opus-optimum", "testnet/optimum", Kind::Pure, "model"),
     room("opus-sim", "testnet/sim", Kind::Pure,

@@ -1,0 +1,1 @@
+//! Drawn workloads and faults, and the checker of their history.
