@@ -1,1 +1,29 @@
 //! Drawn workloads and faults, and the checker of their history.
+//!
+//! The simulator, the lab and the network namespaces share this crate, so that all three test the
+//! same promises. A driver draws a [`Plan`] from a seed, starts its nodes and programs, injects the
+//! faults and writes down what it observes as [`Record`]s. A calm without faults follows.
+//! [`check_safety`] judges the whole history, and [`check_recovery`] its end. After a failure,
+//! [`shrink`] finds the faults that matter.
+//!
+//! This crate runs nothing and knows no protocol. A seed fixes the plan, but only the simulator
+//! also repeats the run exactly.
+//!
+//! Weakness: the checker notices missing frames only when a later one arrives. A flow that stops
+//! is found by [`check_recovery`].
+
+#![forbid(unsafe_code)]
+
+mod check;
+mod fault;
+mod history;
+mod plan;
+mod shrink;
+
+pub use crate::{
+    check::{Breach, check_recovery, check_safety},
+    fault::{Disturbance, Fault, FaultKind, Shutdown},
+    history::{DEADLINE, FrameId, History, KEEP, Record},
+    plan::{App, FaultEdge, NodePlan, Plan, PlanBounds, StreamPlan},
+    shrink::shrink,
+};

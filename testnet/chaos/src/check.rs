@@ -1,0 +1,361 @@
+//! Judges a history by the promises of the documentation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::Range,
+    time::Duration,
+};
+
+use opus_core::Time;
+
+use crate::{
+    history::{DEADLINE, FrameId, History, KEEP, Record},
+    plan::{App, Plan, StreamPlan},
+};
+
+/// A broken promise. Drivers add their own, such as `panic`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Breach {
+    /// Short name of the promise. Shrinking preserves it.
+    pub promise: &'static str,
+    /// Time of the observation.
+    pub at: Time,
+    /// The node at which it was observed.
+    pub node: usize,
+    /// What was observed.
+    pub evidence: String,
+}
+
+impl Breach {
+    /// Creates a breach from its fields.
+    pub const fn new(promise: &'static str, at: Time, node: usize, evidence: String) -> Self {
+        Self {
+            promise,
+            at,
+            node,
+            evidence,
+        }
+    }
+}
+
+impl fmt::Display for Breach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {:?}, ", self.promise, self.at)?;
+        write!(f, "node {}: {}", self.node, self.evidence)
+    }
+}
+
+/// Checks the promises that hold during faults too, and returns the breaches in order of time.
+///
+/// `slack` is the longest time between an event and its record.
+///
+/// | promise | breach |
+/// |---|---|
+/// | `corrupt` | a payload that no sender of the application sent |
+/// | `duplicate`, `reordered` | a repeated or overtaken frame that its sender did not resend |
+/// | `silent-gap` | frames of the complete class are missing, and no gap was reported |
+/// | `lost-within-keep` | a reported gap, although the sender's node still kept the frames |
+/// | `late` | a timed frame arrived after its deadline |
+/// | `spec-regressed` | a node went back to an older version of a spec |
+pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Breach> {
+    let facts = Facts::of(history);
+    let mut breaches = Vec::new();
+    let mut versions = BTreeMap::new();
+    for (at, record) in history {
+        if let Record::Version { app, node, version } = *record
+            && let Some(before) = versions.insert((app, node), version)
+            && version < before
+        {
+            let evidence = format!("{app:?} went from version {before} to {version}");
+            breaches.push(Breach::new("spec-regressed", *at, node, evidence));
+        }
+        if let Record::Received { app, node, frame } = *record
+            && !frame.is_some_and(|it| it.app == app && facts.sent.contains_key(&it))
+        {
+            let evidence = format!("{app:?} delivered {frame:?}");
+            breaches.push(Breach::new("corrupt", *at, node, evidence));
+        }
+    }
+    for receiver in &facts.receivers {
+        for stream in plan.streams.iter().filter(|it| it.app == receiver.app) {
+            for &sender in &stream.senders {
+                let flow = Flow {
+                    facts: &facts,
+                    stream,
+                    receiver,
+                    sender,
+                    slack,
+                };
+                flow.check(&mut breaches);
+            }
+        }
+    }
+    breaches.sort_by_key(|breach| breach.at);
+    breaches
+}
+
+/// Returns what did not work from `since` until the end of the history. The network has recovered
+/// once this is empty for a window of several seconds in the calm.
+///
+/// | promise | breach |
+/// |---|---|
+/// | `count` | a live node did not report the number of live nodes |
+/// | `spec-spread` | a live node lacks the newest version that another one has |
+/// | `flows` | a receiver got at most half of the frames that a sender sent in the window |
+/// | `served` | a client was not served, or made no request |
+pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach> {
+    let mut live: BTreeSet<usize> = (0..plan.nodes.len()).collect();
+    for (_, record) in history {
+        if let Record::Down(node) = *record {
+            live.remove(&node);
+        } else if let Record::Up(node) = *record {
+            live.insert(node);
+        }
+    }
+    let window = Window::of(&history[history.partition_point(|(at, _)| *at < since)..]);
+    let mut breaches = Vec::new();
+    let mut report = |promise, node, text| breaches.push(Breach::new(promise, since, node, text));
+    for &node in &live {
+        let counts = window.counts.get(&node).cloned().unwrap_or_default();
+        if counts != [live.len()].into() {
+            report("count", node, format!("{counts:?} of {} nodes", live.len()));
+        }
+        for app in App::ALL {
+            let version = |node: &usize| window.versions.get(&(app, *node)).copied().unwrap_or(0);
+            let newest = live.iter().map(version).max().unwrap_or(0).max(1);
+            if version(&node) < newest {
+                report("spec-spread", node, format!("lacks {app:?} {newest}"));
+            }
+        }
+    }
+    for stream in &plan.streams {
+        let app = stream.app;
+        for &sender in &stream.senders {
+            let mut sent = window.sent.clone();
+            sent.retain(|frame| frame.app == app && frame.sender == sender);
+            for &node in &stream.receivers {
+                let has = |frame: &&FrameId| window.received.contains(&(node, **frame));
+                let (got, due) = (sent.iter().filter(has).count(), sent.len());
+                if 2 * got <= due {
+                    let evidence = format!("{got} of {due} new frames of {app:?} from {sender}");
+                    report("flows", node, evidence);
+                }
+            }
+        }
+    }
+    for &node in &plan.clients {
+        let results = window.requests.get(&node).cloned().unwrap_or_default();
+        if results != [true].into() {
+            report("served", node, format!("requests served: {results:?}"));
+        }
+    }
+    breaches
+}
+
+/// A whole history, indexed for the checks of frames.
+#[derive(Default)]
+struct Facts {
+    /// The times at which each frame was sent.
+    sent: BTreeMap<FrameId, Vec<Time>>,
+    receivers: Vec<ReceiverLog>,
+    outages: Vec<Outage>,
+}
+
+/// The records of one receiving program.
+struct ReceiverLog {
+    app: App,
+    node: usize,
+    attached: Time,
+    frames: Vec<(Time, FrameId)>,
+    /// Reported gaps, with their sender if it is known.
+    gaps: Vec<(Time, Option<usize>)>,
+}
+
+/// A period in which a node did not run.
+struct Outage {
+    node: usize,
+    during: Range<Time>,
+    is_restart: bool,
+}
+
+impl Facts {
+    fn of(history: &History) -> Self {
+        let mut facts = Self::default();
+        for &(at, ref record) in history {
+            match *record {
+                Record::Sent(frame) => facts.sent.entry(frame).or_default().push(at),
+                Record::Attached { app, node } => facts.receivers.push(ReceiverLog {
+                    app,
+                    node,
+                    attached: at,
+                    frames: Vec::new(),
+                    gaps: Vec::new(),
+                }),
+                Record::Received { app, node, frame } => {
+                    let frames = &mut facts.receiver(app, node).frames;
+                    frames.extend(frame.map(|frame| (at, frame)));
+                }
+                Record::Gap { app, node, sender } => {
+                    facts.receiver(app, node).gaps.push((at, sender));
+                }
+                Record::Down(node) | Record::Paused(node) => facts.outages.push(Outage {
+                    node,
+                    during: at..Time::MAX,
+                    is_restart: matches!(record, Record::Down(_)),
+                }),
+                Record::Up(node) => {
+                    for outage in facts.outages.iter_mut().filter(|it| it.node == node) {
+                        outage.during.end = outage.during.end.min(at);
+                    }
+                }
+                Record::Request { .. } | Record::Version { .. } | Record::Count { .. } => {}
+            }
+        }
+        facts
+    }
+
+    fn receiver(&mut self, app: App, node: usize) -> &mut ReceiverLog {
+        let mut receivers = self.receivers.iter_mut();
+        let newest = receivers.rfind(|it| it.app == app && it.node == node);
+        newest.expect("the driver records `Attached` first")
+    }
+}
+
+/// The frames of one sender at one receiver.
+struct Flow<'a> {
+    facts: &'a Facts,
+    stream: &'a StreamPlan,
+    receiver: &'a ReceiverLog,
+    sender: usize,
+    slack: Duration,
+}
+
+impl Flow<'_> {
+    fn check(&self, breaches: &mut Vec<Breach>) {
+        let mut arrivals = self.receiver.frames.clone();
+        arrivals.retain(|(_, it)| it.sender == self.sender && !self.sent(it.number).is_empty());
+        let all: BTreeSet<u64> = arrivals.iter().map(|(_, frame)| frame.number).collect();
+        let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
+        // The frame after the highest one so far, and the time since which it is awaited.
+        let (mut next, mut awaited) = (0, self.receiver.attached);
+        for (at, FrameId { app, number, .. }) in arrivals {
+            let mut report = |promise, what: String| {
+                let evidence = format!("{app:?} from {}: {what}", self.sender);
+                breaches.push(Breach::new(promise, at, self.receiver.node, evidence));
+            };
+            let sent = self.sent(number);
+            let count = copies.entry(number).or_default();
+            *count += 1;
+            if *count > sent.len() {
+                report("duplicate", format!("frame {number}"));
+            } else if number < next && sent.len() == 1 {
+                report("reordered", format!("frame {number} after {}", next - 1));
+            }
+            if self.stream.is_complete {
+                let mut missing =
+                    (next..number).filter(|it| !all.contains(it) && self.is_owed(*it));
+                if let Some(first) = missing.next()
+                    && let last = missing.next_back().unwrap_or(first)
+                    && let Some(promise) = self.judge_gap(first, last, awaited..at)
+                {
+                    let sent = self.sent(first)[0];
+                    report(promise, format!("frames {first} to {last}, from {sent:?}"));
+                }
+            } else if self.is_late(sent, at) {
+                report("late", format!("frame {number} of {sent:?}"));
+            }
+            if number >= next {
+                (next, awaited) = (number + 1, at);
+            }
+        }
+    }
+
+    /// The promise that missing frames break, if any. The receiver waited for them in `awaited`.
+    fn judge_gap(&self, first: u64, last: u64, awaited: Range<Time>) -> Option<&'static str> {
+        let is_reported = self.receiver.gaps.iter().any(|&(at, sender)| {
+            let is_meanwhile = awaited.start <= at + self.slack && at <= awaited.end + self.slack;
+            is_meanwhile && sender.is_none_or(|it| it == self.sender)
+        });
+        if !is_reported {
+            return Some("silent-gap");
+        }
+        // Kept frames are in memory, so a restart of their sender's node may lose them.
+        let mut outages = self.outages(self.sender, self.sent(first)[0]..awaited.end);
+        let is_kept = awaited.end + self.slack < self.sent(last)[0] + KEEP;
+        (is_kept && !outages.any(|it| it.is_restart)).then_some("lost-within-keep")
+    }
+
+    /// A frame may wait in the socket between a program and a node that does not run.
+    fn is_late(&self, sent: &[Time], at: Time) -> bool {
+        let has_waited = |node| self.outages(node, sent[0]..at).next().is_some();
+        let is_late = sent.iter().all(|&it| at > it + DEADLINE + self.slack);
+        is_late && !has_waited(self.sender) && !has_waited(self.receiver.node)
+    }
+
+    fn is_owed(&self, number: u64) -> bool {
+        let sent = self.sent(number).first();
+        sent.is_some_and(|&at| at > self.receiver.attached + self.slack)
+    }
+
+    fn sent(&self, number: u64) -> &[Time] {
+        let frame = FrameId {
+            app: self.stream.app,
+            sender: self.sender,
+            number,
+        };
+        self.facts.sent.get(&frame).map_or(&[], Vec::as_slice)
+    }
+
+    fn outages(&self, node: usize, period: Range<Time>) -> impl Iterator<Item = &Outage> {
+        self.facts.outages.iter().filter(move |it| {
+            let has_begun = it.during.start <= period.end;
+            it.node == node && has_begun && period.start <= it.during.end + self.slack
+        })
+    }
+}
+
+/// The end of a history, indexed for the checks of recovery.
+#[derive(Default)]
+struct Window {
+    sent: BTreeSet<FrameId>,
+    /// Frames with the node that received them.
+    received: BTreeSet<(usize, FrameId)>,
+    /// The different results at each client.
+    requests: BTreeMap<usize, BTreeSet<bool>>,
+    /// The different counts at each node.
+    counts: BTreeMap<usize, BTreeSet<usize>>,
+    versions: BTreeMap<(App, usize), u64>,
+}
+
+impl Window {
+    fn of(history: &History) -> Self {
+        let mut window = Self::default();
+        for (_, record) in history {
+            match *record {
+                Record::Sent(frame) => window.sent.extend([frame]),
+                Record::Received { node, frame, .. } => {
+                    window.received.extend(frame.map(|frame| (node, frame)));
+                }
+                Record::Request { node, is_served } => {
+                    window.requests.entry(node).or_default().insert(is_served);
+                }
+                Record::Count { node, count } => {
+                    window.counts.entry(node).or_default().insert(count);
+                }
+                Record::Version { app, node, version } => {
+                    window.versions.insert((app, node), version);
+                }
+                Record::Attached { .. }
+                | Record::Gap { .. }
+                | Record::Down(_)
+                | Record::Paused(_)
+                | Record::Up(_) => {}
+            }
+        }
+        window
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,164 @@
+//! Each promise fails for a history that breaks it, and for no other.
+
+use super::*;
+use crate::plan::PlanBounds;
+
+const SENDER: usize = 0;
+const RECEIVER: usize = 1;
+
+/// Four nodes, with one stream from [`SENDER`] to [`RECEIVER`], which also has the only client.
+fn plan(app: App) -> Plan {
+    let bounds = PlanBounds {
+        nodes: 4..=4,
+        faulty: Duration::ZERO,
+        kinds: Vec::new(),
+    };
+    let stream = StreamPlan {
+        app,
+        is_complete: app == App::Complete,
+        senders: vec![SENDER],
+        receivers: vec![RECEIVER],
+    };
+    Plan {
+        streams: vec![stream],
+        clients: vec![RECEIVER],
+        ..Plan::draw(1, &bounds)
+    }
+}
+
+/// Builds a history from records such as `7:got=2`: the second, the kind and a number.
+fn history(app: App, text: &str) -> Vec<(Time, Record)> {
+    let (node, sender) = (RECEIVER, SENDER);
+    let mut history = vec![(Time::ZERO, Record::Attached { app, node })];
+    for entry in text.split_whitespace() {
+        let parts: Vec<&str> = entry.split([':', '=']).collect();
+        let index: usize = parts[2].parse().unwrap();
+        let number = index as u64;
+        let id = FrameId {
+            app,
+            sender,
+            number,
+        };
+        let (frame, version) = (FrameId::parse(id.payload().as_bytes()), number);
+        let record = match parts[1] {
+            "sent" => Record::Sent(id),
+            "got" => Record::Received { app, node, frame },
+            "gap" => Record::Gap {
+                app,
+                node,
+                sender: Some(index),
+            },
+            "version" => Record::Version { app, node, version },
+            "down" => Record::Down(index),
+            "paused" => Record::Paused(index),
+            _ => Record::Up(index),
+        };
+        history.push((Time::from_secs(parts[0].parse().unwrap()), record));
+    }
+    history
+}
+
+fn promises(breaches: &[Breach]) -> String {
+    let names: BTreeSet<_> = breaches.iter().map(|breach| breach.promise).collect();
+    Vec::from_iter(names).join(" ")
+}
+
+#[test]
+fn judges_each_history_by_the_promise_that_it_breaks() {
+    let cases = [
+        (App::Complete, "4:got=0 4:got=1 4:got=2", ""),
+        (App::Complete, "4:got=3", "corrupt"),
+        (App::Complete, "4:got=0 4:got=0", "duplicate"),
+        (App::Complete, "4:got=0 5:sent=0 5:got=0", ""),
+        (App::Complete, "4:got=1 4:got=0", "reordered"),
+        (App::Complete, "4:got=1", "silent-gap"),
+        (App::Complete, "4:got=0 70:gap=3 70:got=2", "silent-gap"),
+        (App::Complete, "4:gap=0 5:got=0 70:got=2", "silent-gap"),
+        (App::Complete, "4:got=0 70:gap=0 70:got=2", ""),
+        (App::Complete, "4:got=0 9:gap=0 9:got=2", "lost-within-keep"),
+        (
+            App::Complete,
+            "4:paused=0 5:up=0 9:gap=0 9:got=2",
+            "lost-within-keep",
+        ),
+        (App::Complete, "4:down=0 5:up=0 9:gap=0 9:got=2", ""),
+        (App::Complete, "4:version=2 5:version=1", "spec-regressed"),
+        (App::Timed, "4:got=2", ""),
+        (App::Timed, "5:got=2", "late"),
+        (App::Timed, "3:paused=1 5:up=1 5:got=2", ""),
+    ];
+    for (app, text, expected) in cases {
+        let history = history(app, &format!("1:sent=0 2:sent=1 3:sent=2 {text}"));
+        let breaches = check_safety(&plan(app), &history, Duration::ZERO);
+        assert_eq!(promises(&breaches), expected, "{text}");
+    }
+}
+
+#[test]
+fn recovery_needs_every_kind_of_record() {
+    let mut healthy = history(App::Timed, "0:down=3 5:sent=0 5:got=0");
+    let (now, version) = (Time::from_secs(5), 2);
+    for node in 0..3 {
+        healthy.push((now, Record::Count { node, count: 3 }));
+        healthy.push((
+            now,
+            Record::Request {
+                node,
+                is_served: true,
+            },
+        ));
+        healthy.extend(App::ALL.map(|app| (now, Record::Version { app, node, version })));
+    }
+    let check = |history: &History| promises(&check_recovery(&plan(App::Timed), history, now));
+    assert_eq!(check(&healthy), "");
+    assert_eq!(check(&healthy[..2]), "count flows served spec-spread");
+
+    let (app, node) = (App::Timed, RECEIVER);
+    for (record, expected) in [
+        (Record::Count { node, count: 4 }, "count"),
+        (
+            Record::Request {
+                node,
+                is_served: false,
+            },
+            "served",
+        ),
+        (
+            Record::Version {
+                app,
+                node,
+                version: 3,
+            },
+            "spec-spread",
+        ),
+        (
+            Record::Sent(FrameId {
+                app,
+                sender: SENDER,
+                number: 1,
+            }),
+            "flows",
+        ),
+    ] {
+        assert_eq!(check(&[&healthy[..], &[(now, record)]].concat()), expected);
+    }
+}
+
+#[test]
+fn rejects_a_changed_payload() {
+    let (app, sender) = (App::Group, 7);
+    let payload = FrameId {
+        app,
+        sender,
+        number: 9,
+    }
+    .payload();
+    assert_eq!(
+        FrameId::parse(payload.replace(" 9 ", " 8 ").as_bytes()),
+        None
+    );
+    assert_eq!(
+        FrameId::parse(&payload.as_bytes()[..payload.len() - 1]),
+        None
+    );
+}
