@@ -31,6 +31,7 @@
 //! | [`plans`] | redundant paths for timed overlays whose tree misses too many frames |
 //! | [`routes`] | discovery and load balancing of the replicas of services |
 //! | `policy`, `uplink` | the owner's limits, and the number of children that they allow |
+//! | [`lending`] | the inputs that follow from these limits, for the site manager and the market |
 //! | [`help`] | public nodes that forward between members behind routers |
 //! | [`cell`] | introductions between nearby members of an overlay |
 //! | `measurements` | requests to the probe, and liveness checks of suspected peers |
@@ -63,6 +64,7 @@ mod config;
 mod ctx;
 pub mod help;
 pub mod keys;
+pub mod lending;
 mod machine;
 mod measurements;
 mod membership;
@@ -78,13 +80,13 @@ mod wire;
 
 pub use crate::{
     apps::{DirectoryCommand, LocalDirectory},
-    command::{AttachOptions, CellEvent, Command, Event, Refusal},
+    command::{AttachOptions, CellEvent, Command, Ending, Event, Refusal},
     config::{CellConfig, Config, JoinConfig, MemberConfig, PeerConfig},
     machine::Site,
     policy::{Carry, Lending, Participation, Restraint},
     root::KnobChoice,
     uplink::{Shortage, Traffic},
-    view::{AppRow, AppState, AttachmentRow, MemberList, MemberView, SenderView},
+    view::{AppRow, AppState, AttachmentRow, MemberList, MemberView, Obstacle, SenderView},
     wire::{
         Census, DigestEntry, Edition, FormerSource, JoinRefusal, MemberRow, MemberState, Message,
         NAME_BYTES_MAX, Program, Programs, Rank, Role, RootAnnouncement, SenderRow, Uplink,

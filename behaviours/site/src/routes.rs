@@ -11,6 +11,9 @@
 //! its demand in the market from this estimate ([`crate::Event::Replicas`]). The estimate falls
 //! only while no replica is overloaded, because overloaded replicas serve less than clients want.
 //!
+//! The two ends are parts outside the site manager, which the driver feeds: [`Subscriptions`] and
+//! [`Failover`] at a client's node, and [`HostedReplicas`] at a replica's node.
+//!
 //! Replicas may state a capacity and a URL (`offer.rs`). The root then sends each subscriber a
 //! weighted sample (`sample.rs`). Any node can also read the whole table (`pages.rs`).
 //!
@@ -26,17 +29,26 @@
 
 pub(crate) use self::router::{Router, Services};
 pub use self::{
+    clients::{Subscriptions, latency_ms},
+    exposure::{Accepted, Exposure, NodeAddresses, ProbeAddress, unique},
+    failover::{Failover, SilentNodes},
+    hosted::{HostedChoice, HostedReplicas, NewReplica, ReplicaReport},
     listing::{ListedPort, Listing, Port},
     offer::{Offer, Offers, split},
     replica::{PORTS_MAX, REPLICAS_MAX, Replica, Serving, draw, weigh},
+    target::{Target, Unreached},
     vicinity::{affinity, locate},
     wire::{Cursor, Page, RouteMessage},
 };
 
 mod balance;
-pub mod demand;
+mod clients;
+mod demand;
 mod dial_back;
 mod estimate;
+mod exposure;
+mod failover;
+mod hosted;
 mod listing;
 mod offer;
 mod pages;
@@ -46,7 +58,9 @@ mod route;
 mod router;
 mod sample;
 mod subscribe;
+mod target;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod vicinity;
 mod wire;

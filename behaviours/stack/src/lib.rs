@@ -4,7 +4,8 @@
 //! into commands for the others. The daemon delivers these commands to its libp2p behaviours.
 //! [`Node`] delivers them in place, for the simulator and for tests.
 //!
-//! This crate makes no protocol decisions and has no clock or I/O.
+//! Both run one [`wiring::Wiring`], which polls the machines, starts dicast, and holds the node's
+//! ends of service routing and of lending. This crate has no clock or I/O.
 
 #![forbid(unsafe_code)]
 
@@ -14,6 +15,8 @@ pub mod wiring;
 
 pub use crate::{
     envelope::{DicastEnvelope, Envelope, MarketEnvelope, Message, OverlayEnvelope},
-    node::{Config, DicastNode, MarketNode, Node, NodeEvent, OverlayConfig, OverlayNode},
+    node::{
+        Config, DicastNode, MarketNode, Node, NodeEvent, OverlayConfig, OverlayNode, Surroundings,
+    },
     wiring::MachineCommand,
 };

@@ -25,20 +25,21 @@ use opus_probe::Probe;
 use opus_relay::{Delivery, Forward, FrameResult, SendError, SentBatch};
 use opus_site::Site;
 
+pub use self::wired::Surroundings;
 use self::{
     machines::{ConnectionChange, Machines, MarketMachines, OverlayMachines, earlier},
     outbox::{MachineSet, Outbox},
-    polling::Polling,
+    wired::WiringState,
 };
 use crate::{
     envelope::{DicastEnvelope, Envelope, MarketEnvelope, Message, OverlayEnvelope},
-    wiring::{self, MachineCommand, SiteOutput},
+    wiring::{self, MachineCommand, SiteOutput, WiredNode, Wiring},
 };
 
 mod machines;
 mod outbox;
-mod polling;
 mod prefetch;
+mod wired;
 
 /// The machines of one node. Commands for an absent machine are dropped.
 ///
@@ -47,7 +48,8 @@ mod prefetch;
 #[derive(Debug)]
 pub struct Node<E = Message> {
     machines: Machines,
-    polling: Option<Box<Polling>>,
+    /// Only a node with all machines has it.
+    wiring: Option<Box<WiringState>>,
     outbox: Outbox<E, NodeEvent>,
 }
 
@@ -67,6 +69,8 @@ pub struct Config {
     pub dicast: opus_dicast::Config,
     /// The market.
     pub trader: cell::Config,
+    /// The node's bootstrap peers and its reachability.
+    pub surroundings: Surroundings,
 }
 
 /// The configuration of an [`OverlayNode`].
@@ -111,8 +115,33 @@ impl Node {
             .and_trader(config.trader, me.id, seed, boots)
             .and_dicast(config.dicast, me, seed, boots);
         node.machines.overlays = Some(Box::new(overlays));
-        node.polling = Some(Box::new(Polling::new()));
+        let rng = seed.derive("tree", boots).rng();
+        node.wiring = Some(Box::new(WiringState::new(config.surroundings, rng)));
         node
+    }
+
+    /// Runs `act` on the wiring, as the daemon does for its programs, clients and settings.
+    pub fn wired<T>(
+        &mut self,
+        now: Time,
+        act: impl FnOnce(&mut Wiring, &mut dyn WiredNode) -> T,
+    ) -> T {
+        let state = self.wiring.as_mut().expect("the node has all machines");
+        let result = state.with(now, &mut self.machines, act);
+        self.pump(now);
+        result
+    }
+
+    /// The wiring.
+    pub fn wiring(&self) -> &Wiring {
+        let state = self.wiring.as_ref().expect("the node has all machines");
+        &state.wiring
+    }
+
+    /// The node's bootstrap peers and its reachability. Changes apply at the next poll.
+    pub fn surroundings(&mut self) -> &mut Surroundings {
+        let state = self.wiring.as_mut().expect("the node has all machines");
+        &mut state.surroundings
     }
 }
 
@@ -176,10 +205,12 @@ impl<E: Envelope> Node<E> {
                 machines.notify(now, MachineSet::OVER_CIRCUITS, peer, change);
                 let failed = self.outbox.wanted(peer).without(MachineSet::OVER_CIRCUITS);
                 machines.notify(now, failed, peer, ConnectionChange::DialFailed);
+                self.on_connection(now, peer, true);
             }
             Some(overlays) => {
                 if overlays.circuits.remove(&peer) {
                     machines.notify(now, MachineSet::OVER_CIRCUITS, peer, change);
+                    self.on_connection(now, peer, false);
                 }
             }
         }
@@ -197,7 +228,11 @@ impl<E: Envelope> Node<E> {
         let Some(overlays) = &mut self.machines.overlays else {
             return false;
         };
+        let before = out.len();
         let more = overlays.relay.poll_send(now, peer, out, budget);
+        if let Some(state) = &mut self.wiring {
+            state.uploaded += (out.len() - before) as u64;
+        }
         self.pump(now);
         more
     }
@@ -232,6 +267,20 @@ impl<E: Envelope> Node<E> {
         sent
     }
 
+    /// See [`Forward::set_predecessor`].
+    pub fn set_predecessor(
+        &mut self,
+        now: Time,
+        overlay: OverlayId,
+        source: NodeId,
+        predecessor: opus_relay::Predecessor,
+    ) {
+        if let Some(overlays) = &mut self.machines.overlays {
+            let relay = &mut overlays.relay;
+            relay.set_predecessor(now, overlay, source, predecessor);
+        }
+    }
+
     /// The probe.
     pub const fn probe(&self) -> &Probe {
         &self.machines.probe
@@ -250,17 +299,17 @@ impl<E: Envelope> Node<E> {
 
     /// The site manager. Panics if it is absent.
     pub fn site(&self) -> &Site {
-        &self.overlays().site
+        &self.machines.overlays().site
     }
 
     /// The overlay machine. Panics if it is absent.
     pub fn overlay(&self) -> &Overlay {
-        &self.overlays().overlay
+        &self.machines.overlays().overlay
     }
 
     /// The forwarding core. Panics if it is absent.
     pub fn relay(&self) -> &Forward {
-        &self.overlays().relay
+        &self.machines.overlays().relay
     }
 
     /// Whether the probe is the only machine that wants `peer` connected.
@@ -276,7 +325,7 @@ impl<E: Envelope> Node<E> {
                 market: None,
                 overlays: None,
             },
-            polling: None,
+            wiring: None,
             outbox: Outbox::new(),
         }
     }
@@ -299,16 +348,15 @@ impl<E: Envelope> Node<E> {
         self
     }
 
-    fn overlays(&self) -> &OverlayMachines {
-        let overlays = self.machines.overlays.as_ref();
-        overlays.expect("the node runs the overlay machines")
+    fn on_connection(&mut self, now: Time, peer: NodeId, is_up: bool) {
+        if let Some(state) = &mut self.wiring {
+            state.on_connection(now, &mut self.machines, peer, is_up);
+        }
     }
 
     fn fire_timers(&mut self, now: Time) {
-        if let Some(polling) = &mut self.polling {
-            for command in polling.handle_timeout(now, &self.machines) {
-                self.machines.command(now, command);
-            }
+        if let Some(state) = &mut self.wiring {
+            state.handle_timeout(now, &mut self.machines);
         }
         self.machines.handle_timeout(now);
         self.pump(now);
@@ -326,7 +374,9 @@ impl<E: Envelope> Node<E> {
             || self.step_relay(now)
         {}
         // The trader comes last, because its events concern no other machine.
-        self.machines.update_position(now, cell_changed);
+        if self.wiring.is_none() {
+            self.machines.update_position(now, cell_changed);
+        }
         while let Some(output) = self.machines.trader().and_then(Trader::poll_output) {
             let tag = |message| Message::Trader(Box::new(message));
             if let Some(event) = self.outbox.forward(MachineSet::TRADER, output, tag) {
@@ -349,7 +399,14 @@ impl<E: Envelope> Node<E> {
                 let command = MachineCommand::Site(job.answer());
                 self.machines.command(now, command);
             }
-            Some(SiteOutput::Local(event)) => self.outbox.emit(NodeEvent::Site(event)),
+            Some(SiteOutput::Local(event)) => {
+                if let Some(state) = &mut self.wiring {
+                    state.with(now, &mut self.machines, |it, node| {
+                        it.on_site_event(node, &event)
+                    });
+                }
+                self.outbox.emit(NodeEvent::Site(event));
+            }
             None => {}
         }
         true
@@ -384,9 +441,10 @@ impl<E: Envelope> Node<E> {
             self.machines.command(now, command);
             return true;
         }
-        let polling = self.polling.as_mut();
-        if let Some(command) = polling.and_then(|polling| polling.on_dicast_event(&event)) {
-            self.machines.command(now, command);
+        if let Some(state) = &mut self.wiring {
+            state.with(now, &mut self.machines, |it, node| {
+                it.on_dicast_event(node, &event)
+            });
         }
         *cell_changed |= matches!(
             event,
@@ -469,19 +527,28 @@ impl<E: Envelope> Machine for Node<E> {
     fn handle(&mut self, now: Time, input: Input<MachineCommand, E>) {
         let machines = &mut self.machines;
         match input {
-            Input::Command(command) => machines.command(now, command),
+            Input::Command(command) => {
+                if let Some(state) = &mut self.wiring
+                    && let MachineCommand::Site(opus_site::Command::Detach { att }) = command
+                {
+                    state.wiring.replicas.remove(att);
+                }
+                machines.command(now, command);
+            }
             Input::Connected(peer) => {
                 if let Some(overlays) = &mut machines.overlays {
                     overlays.circuits.remove(&peer);
                     overlays.relay.link_up(now, peer);
                 }
                 machines.notify(now, MachineSet::ALL, peer, ConnectionChange::Connected);
+                self.on_connection(now, peer, true);
             }
             Input::Disconnected(peer) => {
                 if let Some(overlays) = &mut machines.overlays {
                     overlays.relay.link_down(now, peer);
                 }
                 machines.notify(now, MachineSet::ALL, peer, ConnectionChange::Disconnected);
+                self.on_connection(now, peer, false);
             }
             Input::DialFailed(peer) => {
                 let wanted = self.outbox.wanted(peer);
@@ -504,8 +571,11 @@ impl<E: Envelope> Machine for Node<E> {
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
-        let polling = self.polling.as_ref().map(|polling| polling.deadline());
-        earlier(self.machines.poll_timeout(), polling)
+        let poll = self.wiring.as_ref().map(|state| Deadline {
+            at: state.due,
+            reason: "wiring poll",
+        });
+        earlier(self.machines.poll_timeout(), poll)
     }
 
     fn poll_output(&mut self) -> Option<Output<E, NodeEvent>> {

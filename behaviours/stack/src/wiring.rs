@@ -11,18 +11,22 @@
 //! | dicast | cell membership | site manager |
 //! | dicast, probe | hierarchy position | trader |
 //!
-//! The caller delivers the commands in the order returned. It also chooses when to poll for
-//! changes that no event reports.
+//! The functions map single events, and the caller delivers their commands in order. [`Wiring`]
+//! has the rest: all that needs state or a poll.
 
-use opus_dicast::Dicast;
-use opus_market::cell::Trader;
-use opus_relay::FlowStats;
-use opus_site::{Site, access, cell::CellWatcher, help, summary::Publisher};
+use opus_site::{access, help};
 
-pub use self::market::{AppTracker, Grants, PositionTracker};
+pub(crate) use self::market::PositionTracker;
+pub use self::{
+    hierarchy::{COMMAND_ID, KnownPeers},
+    market::Grants,
+    state::{MachineRefs, POLL_INTERVAL, WiredNode, Wiring},
+};
 
+mod hierarchy;
 mod market;
 mod measure;
+mod state;
 
 /// A command, addressed to one machine of a node.
 #[derive(Clone, Debug)]
@@ -117,43 +121,4 @@ pub fn from_site(event: opus_site::Event) -> SiteOutput {
         | Event::Contact(_)
         | Event::Log { .. } => return SiteOutput::Local(event),
     })
-}
-
-/// Connects dicast and the site manager: cell membership in one direction, the site summary in
-/// the other.
-#[derive(Debug, Default)]
-pub struct SiteTracker {
-    cell: CellWatcher,
-    publisher: Publisher,
-}
-
-impl SiteTracker {
-    /// The site manager's command for a dicast event that changes the cell.
-    pub fn on_dicast_event(&mut self, event: &opus_dicast::Event) -> Option<MachineCommand> {
-        let change = self.cell.on_event(event)?;
-        Some(MachineCommand::Site(opus_site::Command::Cell(change)))
-    }
-
-    /// The site manager's command for a change of the cell's agent that no event reported.
-    pub fn poll_cell(&mut self, dicast: &Dicast) -> Option<MachineCommand> {
-        let change = self.cell.poll(dicast)?;
-        Some(MachineCommand::Site(opus_site::Command::Cell(change)))
-    }
-
-    /// The dicast commands that publish the changed values of the site summary.
-    ///
-    /// `flows`: the relay's counters. Call this at the summary interval, while the node is a
-    /// member of a cluster.
-    pub fn poll_summary<'a>(
-        &mut self,
-        site: &Site,
-        flows: impl IntoIterator<Item = &'a FlowStats>,
-        trader: &Trader,
-        dicast: &Dicast,
-    ) -> Vec<MachineCommand> {
-        let mut summary = site.summary(flows);
-        summary.market = market::trade_summary(trader);
-        let commands = self.publisher.update(summary, dicast);
-        commands.into_iter().map(MachineCommand::Dicast).collect()
-    }
 }

@@ -17,7 +17,7 @@ use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_relay::Forward;
 use opus_site::{Command, Site};
-use opus_stack::wiring::AppTracker;
+use opus_stack::wiring;
 use opus_swarm::Clock;
 use opus_transport::{
     data::Data,
@@ -39,16 +39,14 @@ pub use self::{
     health::HealthProblem,
     keys::KeyReply,
     leases::{LeaseEndReason, LeasePhase, LeaseUpdate},
-    limits::{MONTH_USED_UP, Permits, SLOWED_EVENT},
+    limits::{Permits, SLOWED_EVENT},
     peers::PeerRow,
     prices::PriceSettings,
-    replicas::ReplicaReport,
     routes::{ChosenReplica, ClientPlace, NodeRoutes, ReplicaSet, Subscription, TablePage},
     state::Core,
 };
 use self::{
-    ctx::RuntimeCtx, handle::LoopRequest, keys::Keys, limits::LimitState, market::Market,
-    peers::PeerTable,
+    ctx::RuntimeCtx, handle::LoopRequest, keys::Keys, limits::LimitState, peers::PeerTable,
 };
 
 mod addresses;
@@ -75,6 +73,8 @@ mod records;
 pub mod replicas;
 mod routes;
 mod state;
+mod trace;
+mod wired;
 
 /// Maximum number of queued requests of the service. Overflow: the caller waits.
 const REQUESTS_MAX: usize = 256;
@@ -186,7 +186,8 @@ impl Runtime {
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let epoch = parts.machines.probe.epoch;
         parts.machines.site.access = opus_site::access::Config { secret, epoch };
-        let market = open_market(&mut parts.machines, network, secret);
+        configure_trader(&mut parts.machines, network, secret);
+        let authority = parts.machines.authority;
         let prices = std::mem::take(&mut parts.machines.prices);
         let machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
         let data = Arc::clone(&machines.data);
@@ -219,6 +220,8 @@ impl Runtime {
             log,
             options: parts.options,
             prices,
+            authority,
+            programs: None,
             swarm,
             data,
             guard: parts.guard,
@@ -229,7 +232,7 @@ impl Runtime {
             ids: 0,
             plans: plans_in,
         };
-        let core = Box::new(Core::new(ctx, limited, keys, market, &seed, &secret));
+        let core = Box::new(Core::new(ctx, limited, keys, &seed, &secret));
         let runtime = Self {
             core,
             requests,
@@ -251,11 +254,9 @@ impl Runtime {
         let mut timers = std::pin::pin!(data.run());
         let mut mesh = tokio::time::interval(SEEK_INTERVAL);
         let mut addresses = tokio::time::interval(addresses::POLL_INTERVAL);
-        let mut join = std::pin::pin!(tokio::time::sleep(core.join_delay()));
-        let mut is_waiting = true;
-        let mut publish = tokio::time::interval(opus_site::summary::PUBLISH_INTERVAL);
+        let mut keys = tokio::time::interval(opus_site::summary::PUBLISH_INTERVAL);
         let mut flows = tokio::time::interval(availability::SAMPLE_INTERVAL);
-        let mut trades = tokio::time::interval(AppTracker::INTERVAL);
+        let mut polls = tokio::time::interval(wiring::POLL_INTERVAL);
         loop {
             tokio::select! {
                 event = core.swarm().select_next_some() => core.on_swarm_event(event),
@@ -269,12 +270,8 @@ impl Runtime {
                 _ = mesh.tick() => core.fill_mesh(),
                 _ = addresses.tick() => core.tick_network(),
                 _ = flows.tick() => core.tick_flows(),
-                _ = trades.tick() => core.tick_market(),
-                _ = publish.tick() => core.tick_hierarchy(),
-                () = &mut join, if is_waiting => {
-                    is_waiting = false;
-                    core.join_hierarchy();
-                }
+                _ = polls.tick() => core.tick_wiring(),
+                _ = keys.tick() => core.tick_keys(),
                 () = &mut timers => return,
             }
         }
@@ -294,13 +291,12 @@ fn open_datagrams(
 }
 
 /// Completes the trader's configuration with the network name, the clock and the secret.
-fn open_market(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) -> Market {
+fn configure_trader(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) {
     let epoch = machines.probe.epoch;
     let trader = &mut machines.trader;
     network.clone_into(&mut trader.network);
     trader.clock_ms = u64::try_from(epoch.as_millis()).unwrap_or(u64::MAX);
     trader.secret = Some(secret);
-    Market::new(machines.authority)
 }
 
 /// The seed of an ed25519 key.
@@ -347,6 +343,7 @@ fn start_swarm(
     peer: PeerId,
     options: &NetOptions,
 ) -> Result<(Swarm<Behaviour>, LimitState), StartError> {
+    let transport = opus_transport::net::contain::contained(transport);
     let mut swarm = Swarm::new(transport, behaviour, peer, swarm_config(options));
     let mut listeners = Vec::new();
     for address in &options.listen {

@@ -31,12 +31,13 @@ mod datagrams;
 mod dial;
 mod end;
 mod frame;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
 mod legacy;
 mod muxer;
 mod pipe;
 mod probe;
 mod program;
-mod protocol;
 mod proxy;
 mod reply_socket;
 mod serve;
@@ -46,22 +47,22 @@ mod window;
 
 use std::{
     io,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, Mutex},
 };
 
 use opus_core::NodeId;
 use opus_ipc::tunnel::Tunnel;
-use opus_site::routes::Replica;
+use opus_site::routes::{Replica, SilentNodes};
+pub use opus_site::routes::{Target, Unreached};
 use tokio::net::TcpStream;
 
 use self::{
-    clients::Clients, connect::SilentNodes, datagrams::Datagrams, dial::Outbound, end::End,
-    proxy::proxy, socket::MeteredClient,
+    clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
+    socket::MeteredClient,
 };
 pub use self::{
     clients::{ClientPermit, LimitWarning, raise_file_limit},
     probe::probe,
-    protocol::{Target, Unreached},
     reply_socket::{Asker, ReplySocket},
     serve::serve,
     socket::{listen, prepare},
@@ -81,7 +82,7 @@ pub struct Tunnels {
 struct TunnelState {
     clients: Arc<Clients>,
     outbound: Outbound,
-    silent: SilentNodes,
+    silent: Mutex<SilentNodes>,
     remote_limit: LimitWarning,
     bad_name: LimitWarning,
 }
@@ -120,8 +121,8 @@ impl Tunnels {
         target: Target,
     ) -> Result<Reached, Unreached> {
         let reach = |replica| async move { self.reach(&replica, target).await };
-        let (me, silent) = (self.handle.me(), &self.shared.silent);
-        let (node, end) = connect::connect(service, me, silent, reach).await?;
+        let silent = &self.shared.silent;
+        let (node, end) = connect::connect(&self.handle, service, silent, reach).await?;
         Ok(Reached { node, end })
     }
 

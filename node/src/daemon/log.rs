@@ -196,10 +196,47 @@ fn has_colours() -> bool {
 /// A filter that names only targets still passes the warnings and errors of all others.
 fn parse(text: &str) -> Result<EnvFilter, String> {
     let text = filter::with_default_level(&filter::normalize(text)?, "warn");
-    let parsed = EnvFilter::try_new(&text).map_err(|error| error.to_string())?;
+    let parsed = EnvFilter::try_new(filter::with_node_parts(&text));
+    let parsed = parsed.map_err(|error| error.to_string())?;
     if text.contains("libp2p") {
         return Ok(parsed);
     }
     let quiet = QUIET.parse().map_err(|error| format!("{QUIET}: {error}"))?;
     Ok(parsed.add_directive(quiet))
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::enabled;
+
+    use super::*;
+
+    #[test]
+    fn node_target_covers_all_crates_of_the_daemon() {
+        for (filter, expected) in [
+            ("info", [false; 5]),
+            ("opus_node=debug", [true, true, true, true, false]),
+            ("opus_node::net=trace", [false, false, true, false, false]),
+            (
+                "opus_runtime=warn,opus_node",
+                [true, true, true, false, false],
+            ),
+            (
+                "opus_runtime,opus_overlay=debug",
+                [false, false, false, true, true],
+            ),
+            ("debug,opus_node=info", [false, false, false, false, true]),
+        ] {
+            let log = tracing_subscriber::registry().with(parse(filter).unwrap());
+            let _guard = tracing::subscriber::set_default(log);
+            let passes = [
+                enabled!(target: "opus_node::daemon", Level::DEBUG),
+                enabled!(target: "opus_config::settings", Level::DEBUG),
+                enabled!(target: "opus_transport::net::peers", Level::DEBUG),
+                enabled!(target: "opus_runtime::tunnel", Level::DEBUG),
+                enabled!(target: "opus_overlay", Level::DEBUG),
+            ];
+            assert_eq!(passes, expected, "{filter}");
+        }
+    }
 }

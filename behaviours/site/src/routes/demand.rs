@@ -16,7 +16,7 @@ const SLOTS_NEGLIGIBLE: f64 = 1e-3;
 
 /// The slots that local clients need for each service, as last reported to the market.
 #[derive(Debug, Default)]
-pub struct ClientDemand {
+pub(super) struct ClientDemand {
     /// Bounded by the services that the node subscribes to.
     reported: BTreeMap<OverlayId, f64>,
 }
@@ -27,7 +27,7 @@ impl ClientDemand {
     ///
     /// `spec` looks up the spec of a service. A service has no demand if its spec is unknown, or if
     /// it has no program that could run in a slot.
-    pub fn update<'a>(
+    pub(super) fn update<'a>(
         &mut self,
         mut needs: BTreeMap<OverlayId, f64>,
         spec: impl Fn(OverlayId) -> Option<&'a Spec>,
@@ -48,7 +48,7 @@ impl ClientDemand {
     }
 
     /// The demand to report for a service, in slots.
-    pub fn slots(&self, app: OverlayId) -> f64 {
+    pub(super) fn slots(&self, app: OverlayId) -> f64 {
         self.reported.get(&app).copied().unwrap_or_default()
     }
 }
@@ -57,7 +57,7 @@ impl ClientDemand {
 ///
 /// A flash crowd takes effect immediately. Otherwise the slots that it needs could be sold while
 /// the mean is still rising.
-pub fn rate_after(rate: f32, lookups: f32) -> f32 {
+pub(super) fn rate_after(rate: f32, lookups: f32) -> f32 {
     let noise = CROWD_DEVIATIONS * (rate + 1.0).sqrt();
     if lookups > rate + noise {
         lookups

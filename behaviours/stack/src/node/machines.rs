@@ -248,6 +248,11 @@ impl Machines {
         }
     }
 
+    pub(super) fn overlays(&self) -> &OverlayMachines {
+        let overlays = self.overlays.as_ref();
+        overlays.expect("the node runs the overlay machines")
+    }
+
     pub(super) fn trader(&mut self) -> Option<&mut Trader> {
         self.market.as_mut().map(|market| &mut market.trader)
     }

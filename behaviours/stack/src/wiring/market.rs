@@ -1,6 +1,6 @@
 //! Inputs of the trader that come from other machines, and its part of the site summary.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use opus_apps::Spec;
 use opus_core::{NodeId, OverlayId};
@@ -21,13 +21,17 @@ use super::MachineCommand;
 
 /// Keeps the trader informed of the node's position in the hierarchy.
 #[derive(Debug, Default)]
-pub struct PositionTracker {
+pub(crate) struct PositionTracker {
     reported: HierarchyPosition,
 }
 
 impl PositionTracker {
     /// The trader's command, if the position has changed since the last one.
-    pub fn poll(&mut self, dicast: &Dicast, coordinate: &Coordinate) -> Option<MachineCommand> {
+    pub(crate) fn poll(
+        &mut self,
+        dicast: &Dicast,
+        coordinate: &Coordinate,
+    ) -> Option<MachineCommand> {
         let position = position(dicast, coordinate);
         if !self.reported.has_changed(&position) {
             return None;
@@ -67,18 +71,15 @@ impl Grants<'_> {
 
 /// Keeps the trader and the site manager informed of the terms of all known applications.
 #[derive(Debug, Default)]
-pub struct AppTracker {
+pub(super) struct AppTracker {
     /// The spec version last reported, and whether its grant had expired. Bounded by the site
     /// manager's directory.
     reported: BTreeMap<OverlayId, (u64, bool)>,
 }
 
 impl AppTracker {
-    /// Interval between two calls of [`Self::poll`].
-    pub const INTERVAL: Duration = Duration::from_secs(1);
-
     /// The commands for applications that were added, changed or removed since the last call.
-    pub fn poll(&mut self, site: &Site, grants: &Grants<'_>) -> Vec<MachineCommand> {
+    pub(super) fn poll(&mut self, site: &Site, grants: &Grants<'_>) -> Vec<MachineCommand> {
         let version = |spec: &Spec| (spec.version, grants.has_expired(spec));
         let active = site.apps().filter(|row| !row.app.spec.retired);
         let versions: BTreeMap<_, _> = active
@@ -153,6 +154,12 @@ fn members(view: &View) -> Vec<NodeId> {
     members.sort_unstable();
     members.dedup();
     members
+}
+
+/// The slots that an application holds at this node, without those under notice.
+pub(super) fn slots_of(trader: &Trader, app: OverlayId) -> u32 {
+    let tenants = trader.tenants().filter(|(bidder, _)| bidder.app == app);
+    tenants.map(|(_, slots)| slots).sum()
 }
 
 /// The market figures of this site; `None` if it offers no slots or its cell has no price yet.

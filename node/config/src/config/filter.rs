@@ -16,6 +16,9 @@ const TARGETS: [&str; 8] = [
     "netlink",
 ];
 
+/// The crates besides `opus_node` that make up the daemon.
+const NODE_PARTS: [&str; 3] = ["opus_config", "opus_transport", "opus_runtime"];
+
 /// Checks a filter, and returns it in lower case and without spaces.
 ///
 /// Errors: a sentence with the cause.
@@ -62,6 +65,16 @@ pub fn with_default_level(filter: &str, level: &str) -> String {
     } else {
         format!("{level},{filter}")
     }
+}
+
+/// The filter, with each directive for `opus_node` or its modules also applied to the other crates
+/// of the daemon. A directive that names one of these crates comes later, and so prevails.
+pub fn with_node_parts(filter: &str) -> String {
+    let of_node = filter
+        .split(',')
+        .filter_map(|it| it.strip_prefix("opus_node"));
+    let copies = of_node.flat_map(|rest| NODE_PARTS.map(|part| format!("{part}{rest},")));
+    copies.collect::<String>() + filter
 }
 
 fn is_level(directive: &str) -> bool {

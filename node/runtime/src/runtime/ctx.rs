@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use libp2p::{Multiaddr, PeerId, Swarm};
+use opus_config::Apps;
 use opus_core::{Contact, Hint, NodeId, OverlayId, Time};
 use opus_dicast::{Command, Dicast};
 use opus_market::cell::Trader;
@@ -10,6 +11,7 @@ use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_site::{Site, plans::Job};
 use opus_stack::MachineCommand;
+pub(super) use opus_stack::wiring::COMMAND_ID;
 use opus_swarm::{Clock, Event as SwarmOutput};
 use opus_transport::{
     data::Data,
@@ -28,10 +30,6 @@ use super::{
     prices::PriceSettings,
 };
 
-/// The id of all dicast commands except measurements and key changes. No caller waits for
-/// their refusal.
-pub(super) const COMMAND_ID: u64 = 0;
-
 /// The shared part of the event loop's state.
 pub(super) struct RuntimeCtx {
     pub(super) me: NodeId,
@@ -41,6 +39,10 @@ pub(super) struct RuntimeCtx {
     pub(super) log: EventLog,
     pub(super) options: NetOptions,
     pub(super) prices: PriceSettings,
+    /// Public key that signs valid grants.
+    pub(super) authority: Option<[u8; 32]>,
+    /// The programs that the operator allows. With `None`, slots are open to any application.
+    pub(super) programs: Option<Apps>,
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) data: Arc<Data>,
     pub(super) guard: Guard,

@@ -1,19 +1,18 @@
 //! Service discovery through Kademlia, where each replica publishes its endpoint.
 //!
-//! Normally the root of a service announces its replicas ([`opus_site::routes`]). Kademlia is the
-//! fallback if the root is unreachable, or if this node lacks the spec because it is in transit or
-//! the table is full. Records can be false or stale. So clients are sent to such a replica only for
-//! a short time after its program has accepted a connection ([`crate::tunnel`]).
+//! [`opus_site::routes`] decides when to publish and to search, and how long a replica is used
+//! after its program has accepted a connection ([`crate::tunnel`]).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
 use libp2p::{
     PeerId,
     kad::{GetRecordOk, QueryId, QueryResult, Record, RecordKey},
 };
-use opus_core::{Contact, NodeId, OverlayId, Time};
+use opus_core::{Contact, NodeId, OverlayId};
 use opus_site::routes::{Port, Replica, Serving};
+use opus_stack::wiring::Wiring;
 use opus_transport::net::endpoint::{self, Endpoint, LIFE_S, Signed};
 use tokio::sync::mpsc;
 
@@ -23,10 +22,6 @@ use super::{
     routes::{Routes, Subscription},
 };
 
-/// Interval at which a replica republishes its endpoint: three times per record lifetime.
-const REPUBLISH_INTERVAL: Duration = Duration::from_secs(300);
-/// The first interval is shorter, because a new node knows few Kademlia servers.
-const REPUBLISH_FIRST: Duration = Duration::from_secs(10);
 /// A search ends after this many endpoints.
 const CANDIDATES_MAX: usize = 8;
 /// Maximum number of endpoints waiting to be tried. Overflow: a later search finds them again.
@@ -61,8 +56,6 @@ pub(super) fn replica_of(endpoint: Endpoint) -> Replica {
 #[derive(Debug)]
 pub(super) struct Endpoints {
     signer: SigningKey,
-    /// For each local replica, the time of its next publication and the interval after that.
-    due: BTreeMap<OverlayId, (Time, Duration)>,
     /// Searches in progress; at most one per subscribed service.
     searches: Vec<EndpointSearch>,
     candidates: mpsc::Sender<EndpointCandidate>,
@@ -74,7 +67,6 @@ impl Endpoints {
         let (candidates, receiver) = mpsc::channel(QUEUE_MAX);
         Self {
             signer: SigningKey::from_bytes(secret),
-            due: BTreeMap::new(),
             searches: Vec::new(),
             candidates,
             receiver: Some(receiver),
@@ -86,34 +78,22 @@ impl Endpoints {
     }
 
     /// Publishes the endpoints that are due, and searches for services without announced replicas.
-    pub(super) fn poll(
-        &mut self,
-        ctx: &mut RuntimeCtx,
-        serving: BTreeMap<OverlayId, Vec<Port>>,
-        routes: &mut Routes,
-    ) {
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx, wiring: &mut Wiring) {
         if ctx.swarm.behaviour().reach.kad.as_ref().is_none() {
             return;
         }
         let now = ctx.now();
-        self.due.retain(|app, _| serving.contains_key(app));
-        for (app, ports) in serving {
-            let (at, wait) = self.due.entry(app).or_insert((now, REPUBLISH_FIRST));
-            if *at <= now {
-                (*at, *wait) = (now + *wait, (*wait * 3).min(REPUBLISH_INTERVAL));
-                self.write_endpoint(ctx, app, ports);
-            }
+        for (service, ports) in wiring.replicas.poll_records(now) {
+            self.write_endpoint(ctx, service, ports);
         }
         let searches = &self.searches;
         let is_searching = |service| searches.iter().any(|search| search.service == service);
-        for service in routes.poll_fallbacks(ctx, now, is_searching) {
+        for service in wiring
+            .subscriptions
+            .poll_fallback(now, ctx.site(), is_searching)
+        {
             self.start_search(ctx, service);
         }
-    }
-
-    /// Makes all endpoints due for publication, because the records expire by the system clock.
-    pub(super) fn renew(&mut self) {
-        self.due.clear();
     }
 
     /// Handles one step of a Kademlia lookup, if it is a search for endpoints.

@@ -4,22 +4,16 @@
 use std::collections::BTreeSet;
 
 use libp2p::{PeerId, StreamProtocol, relay};
-use opus_core::{Contact, Machine};
-use opus_site::help::{self, Help, Reachability};
+use opus_core::Machine;
+use opus_site::{help::Help, lending::Connectivity};
 
 use super::ctx::RuntimeCtx;
 
-/// Maximum number of overlays that a public home node helps.
-const OVERLAYS_HOME: usize = 4;
-/// Maximum number of overlays that a node of another profile helps.
-const OVERLAYS_SERVER: usize = 16;
-
-/// Peers that can help, and the last input of the machine.
+/// Peers that can help.
 #[derive(Debug, Default)]
 pub(super) struct Helpers {
     /// Peers that support the protocol and are proven public. Bounded by the connections.
     public: BTreeSet<PeerId>,
-    reported: (Reachability, Vec<Contact>),
 }
 
 impl Helpers {
@@ -34,30 +28,22 @@ impl Helpers {
         }
     }
 
-    /// Reports changes to the machine. Called every second. `relays`, at which this node has
-    /// reservations, are listed first.
-    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx, public: bool, relays: &[PeerId]) {
-        let overlays_max = match (ctx.options.relay_server, ctx.options.home) {
-            (false, _) => 0,
-            (true, true) => OVERLAYS_HOME,
-            (true, false) => OVERLAYS_SERVER,
-        };
-        let reach = Reachability {
-            public,
-            overlays_max,
-        };
-        let links = &ctx.peers;
-        self.public.retain(|peer| links.has(peer));
-        let mut peers: Vec<PeerId> = self.public.iter().copied().collect();
+    /// The inputs of the wiring. `relays`, at which this node has reservations, are listed first.
+    pub(super) fn connectivity(
+        &mut self,
+        ctx: &RuntimeCtx,
+        is_public: bool,
+        relays: &[PeerId],
+    ) -> Connectivity {
+        self.public.retain(|peer| ctx.peers.has(peer));
+        let mut peers: Vec<&PeerId> = self.public.iter().collect();
         peers.sort_by_key(|peer| !relays.contains(peer));
-        let contacts = peers.iter().filter_map(|peer| ctx.contact_of(peer));
-        let now = (reach, contacts.collect::<Vec<_>>());
-        if self.reported == now {
-            return;
+        Connectivity {
+            is_public,
+            is_tested: ctx.options.autonat_client,
+            relays: ctx.options.relay_server,
+            is_home: ctx.options.home,
+            helpers: peers.iter().filter_map(|it| ctx.contact_of(it)).collect(),
         }
-        self.reported = now.clone();
-        let help = &mut ctx.behaviour().opus.help;
-        help.command(help::Command::Reach(now.0));
-        help.command(help::Command::Helpers(now.1));
     }
 }

@@ -21,10 +21,6 @@ use super::{ctx::RuntimeCtx, event_log::Level};
 /// Kind of the event that reports, once a second, that a limit slows down local programs. Its
 /// message is the limit's key.
 pub const SLOWED_EVENT: &str = "slowed";
-/// The reason given to a program that can no longer receive.
-pub const MONTH_USED_UP: &str = "limits.month of this node is used up";
-/// Period over which the use of the upload limit is reported to the machines.
-const UP_PERIOD: Duration = Duration::from_millis(1_500);
 /// Local programs count as slowed down from this many waits per second. A wait lasts up to 30 ms,
 /// so a single large frame causes fewer.
 const SLOWED_WAITS_MIN: u64 = 10;
@@ -128,21 +124,20 @@ impl LimitState {
         }
     }
 
-    pub(super) fn with_upload(&self, ctx: &RuntimeCtx, lending: Lending) -> Lending {
+    /// Adds the upload limit, and the peers that are exempt from it.
+    pub(super) fn with_upload(ctx: &RuntimeCtx, lending: Lending) -> Lending {
         let meter = ctx.guard.traffic().meter();
         let Some(limit) = meter.rate(Direction::Up) else {
             return lending;
         };
         let routes = ctx.peers.routes();
         let exempt = routes.filter(|(_, route)| !limit.applies(route.zone));
-        let latest = (ctx.now(), meter.totals());
         Lending {
             up_limit: Some(limit.bytes_per_s),
             up_is_default: limit.exempts_local,
             exempt: exempt
                 .filter_map(|(peer, _)| opus_swarm::node_id(peer))
                 .collect(),
-            up_used: self.activity.rate(latest, UP_PERIOD, |it| it.up),
             ..lending
         }
     }

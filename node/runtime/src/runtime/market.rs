@@ -1,20 +1,15 @@
 //! The inputs and events of the node's trader.
 //!
-//! The trader makes the decisions. This part supplies it with the hierarchy position, the terms of
-//! applications and the local demand. It records the resulting leases and charges.
+//! The trader makes the decisions. This part supplies it with the demand that local programs
+//! declare. It records the resulting leases and charges.
 
 use std::collections::BTreeMap;
 
-use opus_apps::Spec;
-use opus_config::Apps;
 use opus_core::OverlayId;
 use opus_market::{
-    cell::{AppFilter, AppTerms, Command, Event, Offers},
+    cell::{Command, Event, Offers},
     ledger::LeaseUsage,
 };
-use opus_model::grant::Cut;
-use opus_site::routes::demand::ClientDemand;
-use opus_stack::wiring::{AppTracker, Grants, PositionTracker};
 use opus_swarm::Event as SwarmOutput;
 use tokio::sync::oneshot;
 
@@ -25,8 +20,6 @@ use super::{
 };
 use crate::ledger::Ledger;
 
-mod choice;
-
 /// Maximum number of demands declared by local programs. Overflow: rejected.
 const DEMANDS_MAX: usize = 1_024;
 /// Maximum number of requests that wait for the cell's agent. Overflow: the oldest is dropped.
@@ -35,76 +28,17 @@ const REQUESTS_MAX: usize = 64;
 /// The node's side of its market membership.
 #[derive(Debug, Default)]
 pub(super) struct Market {
-    /// Public key that signs valid grants.
-    authority: Option<[u8; 32]>,
-    position: PositionTracker,
-    apps: AppTracker,
-    /// The programs that the operator allows. With `None`, slots are open to any application.
-    programs: Option<Apps>,
-    choice: AppFilter,
     /// `None` if the node is embedded in another program.
     ledger: Option<Ledger>,
     /// Demand in slots, by application and by the connection that declared it.
     demands: BTreeMap<(OverlayId, u64), f64>,
-    clients: ClientDemand,
     leases: Leases,
-    draining: bool,
     requests: BTreeMap<u64, oneshot::Sender<Option<Box<Offers>>>>,
 }
 
 impl Market {
-    /// `authority`: the public key that signs valid grants.
-    pub(super) fn new(authority: Option<[u8; 32]>) -> Self {
-        Self {
-            authority,
-            ..Self::default()
-        }
-    }
-
     pub(super) const fn leases(&self) -> &Leases {
         &self.leases
-    }
-
-    pub(super) fn terms_of(
-        &self,
-        ctx: &RuntimeCtx,
-        app: OverlayId,
-        spec: &Spec,
-    ) -> (AppTerms, Vec<Cut>) {
-        let grants = Grants {
-            authority: self.authority,
-            network: &ctx.options.network,
-            now_s: ctx.now_s(),
-        };
-        grants.terms(app, spec)
-    }
-
-    /// Reports a changed hierarchy position to the trader.
-    pub(super) fn poll_position(&mut self, ctx: &mut RuntimeCtx) {
-        let opus = &ctx.swarm.behaviour().opus;
-        let coordinate = opus.probe.machine().coordinate();
-        if let Some(command) = self.position.poll(opus.dicast.machine(), &coordinate) {
-            ctx.command(command);
-        }
-    }
-
-    /// Reports changes of the hierarchy position and of the applications to the trader.
-    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
-        self.poll_position(ctx);
-        let grants = Grants {
-            authority: self.authority,
-            network: &ctx.options.network,
-            now_s: ctx.now_s(),
-        };
-        let site = ctx.swarm.behaviour().opus.site.machine();
-        let commands = self.apps.poll(site, &grants);
-        if commands.is_empty() {
-            return;
-        }
-        self.update_choice(ctx);
-        for command in commands {
-            ctx.command(command);
-        }
     }
 
     pub(super) fn set_demand(
@@ -137,19 +71,6 @@ impl Market {
         }
     }
 
-    /// Takes the slots that local clients need for each service, and reports changes to the trader.
-    pub(super) fn set_client_needs(
-        &mut self,
-        ctx: &mut RuntimeCtx,
-        needs: BTreeMap<OverlayId, f64>,
-    ) {
-        let site = ctx.site();
-        for app in self.clients.update(needs, |app| site.spec(app)) {
-            let slots = self.clients.slots(app);
-            ctx.trader_command(Command::Demand { app, slots });
-        }
-    }
-
     pub(super) fn ask_offers(
         &mut self,
         ctx: &mut RuntimeCtx,
@@ -165,15 +86,11 @@ impl Market {
         answer
     }
 
-    pub(super) fn drain(&mut self, ctx: &mut RuntimeCtx) {
-        self.draining = true;
-        ctx.trader_command(Command::Drain);
-    }
-
     pub(super) fn on_trader_event(&mut self, ctx: &mut RuntimeCtx, event: SwarmOutput<Event>) {
         let Some(event) = ctx.unwrap_adapted("trader", event) else {
             return;
         };
+        tracing::debug!(target: "opus_market", ?event, "trader event");
         match event {
             Event::Leased(signed) => {
                 let lease = *signed.lease();
@@ -194,7 +111,7 @@ impl Market {
                 let ms = after.as_millis();
                 let msg = format!("lease {lease}: {app} loses {slots} slots in {ms} ms");
                 ctx.log.record(Level::Info, "lease", msg);
-                let why = match (self.draining, lapsed) {
+                let why = match (ctx.draining, lapsed) {
                     (true, _) => LeaseEndReason::Drained,
                     (false, true) => LeaseEndReason::Lapsed,
                     (false, false) => LeaseEndReason::Sold,

@@ -1,58 +1,44 @@
-//! The service replicas that run on this node: their ports, their load and their slots.
+//! The service replicas that run on this node: their clients, their sockets and their tunnels.
 //!
-//! The root of a service sees all replicas at one node as a single entry. The node itself gives
-//! each client to the least busy of them.
+//! [`opus_site::routes::HostedReplicas`] decides what is announced, and which replica gets a client.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, Weak},
 };
 
 use futures::channel::oneshot;
 use libp2p::Stream;
-use opus_core::{Contact, OverlayId, Time};
+use opus_core::{Contact, OverlayId};
 use opus_site::{
     Command,
-    routes::{Offers, Port, Serving, split},
+    routes::{Accepted, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached},
 };
+use opus_stack::wiring::{WiredNode, Wiring};
 use opus_swarm::streams::Inbound;
 
-pub use self::{
-    addresses::ProbeAddress,
-    local::{Accepted, Exposure, NewReplica, ReplicaClient, ReplicaReport, SharedReplica},
-};
-use self::{
-    addresses::{NodeAddresses, listens_at},
-    local::LocalReplica,
-};
-use super::{ctx::RuntimeCtx, leases::Leases};
-use crate::tunnel::{Target, Unreached};
+pub use self::shared::{ReplicaClient, SharedReplica};
+use super::ctx::RuntimeCtx;
 
-pub(super) mod addresses;
-mod local;
-mod turns;
+mod shared;
 
-/// The replicas on this node.
+/// The shared ends of the replicas on this node.
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     /// By attachment. Bounded by the site manager's limit on attachments.
-    serving: BTreeMap<u32, LocalReplica>,
-    /// Replicas that have detached and still have clients, each with its program's connection.
-    detached: Vec<(u64, Weak<SharedReplica>)>,
-    /// The services whose replicas take new clients, with the ports for their Kademlia records.
-    announced: BTreeMap<OverlayId, Vec<Port>>,
+    serving: BTreeMap<u32, Arc<SharedReplica>>,
+    /// Replicas that have detached and still have clients.
+    detached: Vec<Weak<SharedReplica>>,
     /// Listen addresses of this node's gateways.
     gateways: Vec<SocketAddr>,
-    /// Number of times that a replica was chosen.
-    turns: u64,
 }
 
 /// Operations on the local replicas, with the parts of the event loop that they need.
 pub struct ReplicaControl<'a> {
     replicas: &'a mut Replicas,
     ctx: &'a mut RuntimeCtx,
-    leases: &'a Leases,
+    wiring: &'a mut Wiring,
 }
 
 /// The replica that a client should try next.
@@ -80,88 +66,13 @@ impl Replicas {
     pub(super) const fn control<'a>(
         &'a mut self,
         ctx: &'a mut RuntimeCtx,
-        leases: &'a Leases,
+        wiring: &'a mut Wiring,
     ) -> ReplicaControl<'a> {
         ReplicaControl {
             replicas: self,
             ctx,
-            leases,
+            wiring,
         }
-    }
-
-    /// Removes a replica that has detached. Its clients stay until its program is gone.
-    pub(super) fn remove(&mut self, att: u32) {
-        self.detached.retain(|(_, it)| it.strong_count() > 0);
-        if let Some(local) = self.serving.remove(&att) {
-            local.shared.set_ready(false);
-            let replica = Arc::downgrade(&local.shared);
-            self.detached.push((local.spec.conn, replica));
-        }
-    }
-
-    /// Stores a report. Returns `false` if the attachment is not a replica of this service.
-    pub(super) fn set_report(
-        &mut self,
-        overlay: OverlayId,
-        att: u32,
-        report: ReplicaReport,
-    ) -> bool {
-        let local = self.serving.get_mut(&att);
-        let local = local.filter(|local| local.spec.overlay == overlay);
-        local.map(|local| local.report = Some(report)).is_some()
-    }
-
-    /// Reports the replicas that take new clients to the site manager.
-    pub(super) fn announce(&mut self, ctx: &mut RuntimeCtx, leases: &Leases) {
-        if self.serving.is_empty() && self.announced.is_empty() {
-            return;
-        }
-        let (now, node, active) = (ctx.now(), NodeAddresses::of(ctx), self.active(leases));
-        for &overlay in self.announced.keys().filter(|it| !active.contains_key(it)) {
-            let serving = None;
-            ctx.site_command(Command::Serving { overlay, serving });
-        }
-        for (&overlay, replicas) in &active {
-            let reports = || replicas.iter().filter_map(|local| local.report(now));
-            let rates = reports().map(|report| report.served as f32 / report.period.as_secs_f32());
-            let is_leased = replicas.iter().any(|local| local.spec.leased);
-            // A single replica needs no level, and each change of a listing is pushed.
-            let level = |local: &LocalReplica| local.load_level(now) * u8::from(replicas.len() > 1);
-            let levels: Vec<_> = replicas.iter().map(|it| (*it, level(it))).collect();
-            let serving = Some(Serving {
-                ports: node.ports(replicas),
-                listing: node.listing(&levels),
-                slots: if is_leased {
-                    leases.slots_of(overlay)
-                } else {
-                    0
-                },
-                load: mean_load(replicas, now),
-                offers: Offers::new(replicas.iter().map(|it| (it.index, it.spec.offer.clone()))),
-                served: rates.reduce(|sum, rate| sum + rate),
-            });
-            ctx.site_command(Command::Serving { overlay, serving });
-        }
-        let ports = active.iter().map(|(&app, it)| (app, node.ports(it)));
-        self.announced = ports.collect();
-    }
-
-    pub(super) fn announced(&self) -> BTreeMap<OverlayId, Vec<Port>> {
-        self.announced.clone()
-    }
-
-    /// The replicas to announce. One that is losing its last slot keeps running without clients.
-    fn active(&self, leases: &Leases) -> BTreeMap<OverlayId, Vec<&LocalReplica>> {
-        let mut active: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for local in self.serving.values() {
-            let spec = &local.spec;
-            let has_slots = !spec.leased || leases.slots_of(spec.overlay) > 0;
-            let is_untested = matches!(spec.exposure, Exposure::Tested(None));
-            if has_slots && !is_untested && local.shared.is_ready() {
-                active.entry(spec.overlay).or_default().push(local);
-            }
-        }
-        active
     }
 
     /// Whether a gateway listens at a TCP address. Connecting there would create a loop.
@@ -171,34 +82,30 @@ impl Replicas {
 }
 
 impl ReplicaControl<'_> {
-    /// Adds a replica.
-    pub fn insert(&mut self, replica: NewReplica) {
-        let others = self.replicas.serving.values();
-        let siblings = others.filter(|it| it.spec.overlay == replica.overlay);
-        let used: BTreeSet<u8> = siblings.map(|it| it.index).collect();
-        let index = (0..u8::MAX).find(|it| !used.contains(it)).unwrap_or(0);
-        let (att, local) = (replica.att, LocalReplica::new(replica, index));
-        self.replicas.serving.insert(att, local);
-        self.announce();
+    /// Adds a replica of the program with the connection `conn`.
+    pub fn insert(&mut self, conn: u64, replica: NewReplica) {
+        let shared = Arc::new(SharedReplica::new(replica.att, conn));
+        self.replicas.serving.insert(replica.att, shared);
+        self.wiring.replicas.insert(replica);
+        self.wiring.announce(self.ctx);
     }
 
     /// Sets whether a replica takes new clients, unless `is_ready` is `None`. Returns the number of
     /// its clients, or `None` if the attachment is not a replica.
     pub fn set_ready(&mut self, att: u32, is_ready: Option<bool>) -> Option<usize> {
-        let replica = Arc::clone(&self.replicas.serving.get(&att)?.shared);
+        let replica = self.replicas.serving.get(&att)?;
         if let Some(is_ready) = is_ready.filter(|&it| it != replica.is_ready()) {
             replica.set_ready(is_ready);
-            self.announce();
+            self.wiring.replicas.set_ready(att, is_ready);
+            self.wiring.announce(self.ctx);
         }
         Some(replica.clients())
     }
 
     /// Stores the result of testing the addresses of a replica.
     pub fn set_accepted(&mut self, att: u32, accepted: Accepted) {
-        if let Some(local) = self.replicas.serving.get_mut(&att) {
-            local.spec.exposure = Exposure::Tested(Some(accepted));
-            self.announce();
-        }
+        self.wiring.replicas.set_accepted(att, accepted);
+        self.wiring.announce(self.ctx);
     }
 
     /// Sets the addresses of the gateways, which never count as addresses of a replica.
@@ -206,28 +113,33 @@ impl ReplicaControl<'_> {
         self.replicas.gateways = gateways;
     }
 
-    /// Ends a replica whose attachment the node has ended, and resets its clients.
-    pub fn end(&mut self, att: u32) {
-        if let Some(local) = self.replicas.serving.remove(&att) {
-            local.shared.died.cancel();
-            self.announce();
+    /// Removes a replica that has detached. Its clients stay until its program is gone.
+    pub(super) fn detach(&mut self, att: u32) {
+        self.wiring.replicas.remove(att);
+        self.replicas.detached.retain(|it| it.strong_count() > 0);
+        if let Some(replica) = self.replicas.serving.remove(&att) {
+            replica.set_ready(false);
+            self.replicas.detached.push(Arc::downgrade(&replica));
+        }
+    }
+
+    /// Resets the clients of a replica that the wiring has removed, because its attachment ended.
+    pub(super) fn end(&mut self, att: u32) {
+        if let Some(replica) = self.replicas.serving.remove(&att) {
+            replica.died.cancel();
         }
     }
 
     /// Resets the clients of the replicas of a closed connection.
-    pub fn end_program(&mut self, conn: u64) {
-        let Replicas {
-            serving, detached, ..
-        } = &mut *self.replicas;
-        for local in serving.values().filter(|local| local.spec.conn == conn) {
-            local.shared.died.cancel();
-        }
-        serving.retain(|_, local| local.spec.conn != conn);
-        let ended = detached.extract_if(.., |(of, _)| *of == conn);
-        for replica in ended.filter_map(|(_, replica)| replica.upgrade()) {
+    pub(super) fn end_program(&mut self, conn: u64) {
+        let detached = self.replicas.detached.iter().filter_map(Weak::upgrade);
+        let all = self.replicas.serving.values().cloned().chain(detached);
+        for replica in all.filter(|it| it.conn == conn) {
             replica.died.cancel();
+            self.wiring.replicas.remove(replica.att);
         }
-        self.announce();
+        self.replicas.serving.retain(|_, it| it.conn != conn);
+        self.wiring.announce(self.ctx);
     }
 
     /// Counts a client for the least busy ready replica that is not among `tried`.
@@ -236,29 +148,17 @@ impl ReplicaControl<'_> {
         target: Target,
         tried: &[u32],
     ) -> Result<ReplicaChoice, Unreached> {
-        let (now, replicas) = (self.ctx.now(), &mut *self.replicas);
-        let all = replicas.serving.values_mut();
-        let mut fitting: Vec<_> = all.filter(|it| it.spec.overlay == target.service).collect();
-        let has_replicas = !fitting.is_empty();
-        fitting.retain(|local| local.port_for(target).is_some());
-        if has_replicas && fitting.is_empty() {
-            return Err(Unreached::NoPort);
-        }
-        fitting.retain(|local| local.shared.is_ready() && !tried.contains(&local.spec.att));
-        let is_last = fitting.len() == 1;
-        let contenders: Vec<_> = fitting.iter().map(|local| local.contender(now)).collect();
-        let (index, turn) = turns::next(&contenders).ok_or(Unreached::Unavailable)?;
-        let local = fitting.swap_remove(index);
-        let port = local.port_for(target).ok_or(Unreached::NoPort)?;
-        replicas.turns += 1;
-        (local.chosen_at, local.turn) = (replicas.turns, turn);
-        let mut ips = NodeAddresses::of(self.ctx).own();
-        ips.sort_by_key(|&ip| local.accepted().is_none_or(|it| !it.contains(&(port, ip))));
-        let client = ReplicaClient::of(&local.shared);
+        let (serving, hosted) = (&self.replicas.serving, &mut self.wiring.replicas);
+        let clients = |att| serving.get(&att).map_or(0, |it| it.clients());
+        let HostedChoice { att, port, is_last } =
+            hosted.choose(RuntimeCtx::now(self.ctx), target, tried, clients)?;
+        let accepted = hosted.get(att).and_then(NewReplica::accepted);
+        let mut ips = self.ctx.addresses().own();
+        ips.sort_by_key(|&ip| accepted.is_none_or(|it| !it.contains(&(port, ip))));
         let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, port.port));
-        let addresses = addresses.filter(|&at| !replicas.is_gateway(port, at));
+        let addresses = addresses.filter(|&at| !self.replicas.is_gateway(port, at));
         Ok(ReplicaChoice {
-            client,
+            client: ReplicaClient::of(serving.get(&att).ok_or(Unreached::Unavailable)?),
             addresses: addresses.collect(),
             is_last,
         })
@@ -266,11 +166,8 @@ impl ReplicaControl<'_> {
 
     /// The addresses to test for a replica, or `None` if it has ended.
     pub(crate) fn probe_addresses(&self, att: u32) -> Option<Vec<ProbeAddress>> {
-        let (local, node) = (
-            self.replicas.serving.get(&att)?,
-            NodeAddresses::of(self.ctx),
-        );
-        let ports = local.spec.ports.iter();
+        let node = self.ctx.addresses();
+        let ports = self.wiring.replicas.get(att)?.ports.iter();
         let all = ports.flat_map(|&(port, _)| node.to_probe(port));
         let is_gateway = |at: &ProbeAddress| {
             self.replicas
@@ -281,16 +178,16 @@ impl ReplicaControl<'_> {
 
     /// The ports of ready replicas that refuse connections at addresses of this node.
     pub(crate) fn refusing_ports(&self) -> Vec<RefusingPort> {
-        let ips = NodeAddresses::of(self.ctx).for_clients();
+        let ips = self.ctx.addresses().for_clients();
         let mut refusing = Vec::new();
-        for local in self.replicas.serving.values() {
-            let Some(accepted) = local.accepted().filter(|_| local.shared.is_ready()) else {
+        for replica in self.wiring.replicas.ready() {
+            let Some(accepted) = replica.accepted() else {
                 continue;
             };
-            for &(port, _) in &local.spec.ports {
+            for &(port, _) in &replica.ports {
                 let closed = ips.iter().filter(|&&ip| !accepted.contains(&(port, ip)));
                 refusing.push(RefusingPort {
-                    app: self.ctx.name_of(local.spec.overlay),
+                    app: self.ctx.name_of(replica.overlay),
                     port,
                     addresses: closed.map(|&ip| SocketAddr::new(ip, port.port)).collect(),
                     is_reachable: accepted.iter().any(|(it, _)| *it == port),
@@ -329,10 +226,6 @@ impl ReplicaControl<'_> {
             opus.tunnels_2.open(to.id)
         }
     }
-
-    fn announce(&mut self) {
-        self.replicas.announce(self.ctx, self.leases);
-    }
 }
 
 impl std::fmt::Debug for ReplicaControl<'_> {
@@ -341,12 +234,22 @@ impl std::fmt::Debug for ReplicaControl<'_> {
     }
 }
 
-/// The mean of the loads that `replicas` report, weighted by their capacities.
-fn mean_load(replicas: &[&LocalReplica], now: Time) -> Option<f32> {
-    let reported = |it: &&LocalReplica| Some((it.spec.offer.capacity, it.report(now)?.load?));
-    let (capacities, loads): (Vec<_>, Vec<_>) = replicas.iter().filter_map(reported).unzip();
-    let parts = split(&capacities).into_iter().zip(loads);
-    parts
-        .map(|(share, load)| share * load)
-        .reduce(|sum, part| sum + part)
+/// Whether a listener bound to `gateway` accepts connections to `address`.
+fn listens_at(gateway: SocketAddr, address: SocketAddr) -> bool {
+    gateway.port() == address.port()
+        && (gateway.ip().is_unspecified() || gateway.ip() == address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gateway_matches_its_address_or_any_if_unspecified() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        assert!(listens_at(at("0.0.0.0:80"), at("127.0.0.1:80")));
+        assert!(listens_at(at("127.0.0.1:80"), at("127.0.0.1:80")));
+        assert!(!listens_at(at("10.0.0.1:80"), at("127.0.0.1:80")));
+        assert!(!listens_at(at("0.0.0.0:80"), at("127.0.0.1:81")));
+    }
 }

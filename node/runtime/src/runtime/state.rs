@@ -3,14 +3,18 @@
 //! Each part owns its fields and receives the shared [`RuntimeCtx`]. [`Core`] dispatches events to
 //! the parts, and implements the operations that involve several of them.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use libp2p::Swarm;
 use opus_core::Seed;
-use opus_transport::{data::Data, net::Behaviour};
+use opus_stack::wiring::Wiring;
+use opus_transport::{
+    data::Data,
+    net::{Behaviour, record},
+};
 
 use super::{
-    addresses::Addresses,
+    addresses::{Addresses, Reachability},
     attachments::{self, Attachments},
     availability::FlowHistories,
     ctx::RuntimeCtx,
@@ -19,7 +23,6 @@ use super::{
     endpoints::Endpoints,
     health::Health,
     helpers::Helpers,
-    hierarchy::{self, Hierarchy},
     keys::Keys,
     limits::LimitState,
     market::Market,
@@ -35,11 +38,11 @@ mod swarm_events;
 /// The state of the event loop. Requests of the service receive it by mutable reference.
 pub struct Core {
     ctx: RuntimeCtx,
+    wiring: Wiring,
     addresses: Addresses,
     helpers: Helpers,
     health: Health,
     limits: LimitState,
-    hierarchy: Hierarchy,
     directory: Directory,
     keys: Keys,
     market: Market,
@@ -57,21 +60,22 @@ impl Core {
         ctx: RuntimeCtx,
         limits: LimitState,
         keys: Keys,
-        market: Market,
         seed: &Seed,
         secret: &[u8; 32],
     ) -> Self {
         let rng = |purpose| seed.derive(purpose, 0).rng();
+        let site = ctx.options.site.as_ref();
+        let label = site.map(|site| record::label_of(&ctx.options.network, site));
         Self {
             ctx,
+            wiring: Wiring::new(label, rng("tree")),
             addresses: Addresses::new(rng("circuits")),
             helpers: Helpers::default(),
             health: Health::default(),
             limits,
-            hierarchy: Hierarchy::new(rng("tree")),
             directory: Directory::default(),
             keys,
-            market,
+            market: Market::default(),
             routes: Routes::new(rng("routes")),
             replicas: Replicas::default(),
             endpoints: Endpoints::new(secret),
@@ -102,37 +106,21 @@ impl Core {
         attachments::prune_members(&self.ctx);
     }
 
-    /// Updates the inputs of the trader, the helper protocol and the services.
-    pub(super) fn tick_market(&mut self) {
-        self.market.poll(&mut self.ctx);
-        let (is_public, relays) = (
-            self.addresses.reach(&self.ctx) == "yes",
-            self.addresses.reserved_relays(),
-        );
-        self.helpers.poll(&mut self.ctx, is_public, &relays);
-        let needs = self.routes.poll(&mut self.ctx);
-        self.market.set_client_needs(&mut self.ctx, needs);
-        self.replicas.announce(&mut self.ctx, self.market.leases());
-        let serving = self.replicas.announced();
-        self.endpoints
-            .poll(&mut self.ctx, serving, &mut self.routes);
+    /// Polls the wiring, between reading the clients' counters and passing on its results.
+    pub(super) fn tick_wiring(&mut self) {
+        let is_public = self.addresses.reach(&self.ctx) == Reachability::Yes;
+        let relays = self.addresses.reserved_relays();
+        let connectivity = self.helpers.connectivity(&self.ctx, is_public, &relays);
+        self.routes.collect_lookups(&mut self.wiring.subscriptions);
+        self.wiring.poll(&mut self.ctx, &connectivity);
+        self.endpoints.poll(&mut self.ctx, &mut self.wiring);
+        self.routes
+            .sync(&mut self.ctx, &mut self.wiring.subscriptions);
     }
 
-    /// Publishes the site summary, and polls dicast for changes that no event reports.
-    pub(super) fn tick_hierarchy(&mut self) {
-        self.hierarchy.publish_summary(&mut self.ctx);
-        self.hierarchy.poll_cell(&mut self.ctx);
+    /// Withdraws the values of local programs whose keys have changed.
+    pub(super) fn tick_keys(&mut self) {
         self.keys.poll(&mut self.ctx);
-    }
-
-    /// How long to wait for a neighbour before [`Self::join_hierarchy`].
-    pub(super) fn join_delay(&self) -> Duration {
-        hierarchy::join_delay(&self.ctx)
-    }
-
-    /// Starts dicast, unless a neighbour has already triggered that.
-    pub(super) fn join_hierarchy(&mut self) {
-        self.hierarchy.start(&mut self.ctx);
     }
 
     /// Searches Kademlia for nearby peers if the mesh has too few neighbours.

@@ -9,11 +9,12 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use opus_site::routes::{Target, Unreached};
+
 use super::{
     budget::Budget,
     end::cut,
     frame::{Frame, HEADER},
-    protocol::{Target, Unreached},
     window::{WINDOW_MIN, Window},
 };
 

@@ -8,7 +8,7 @@ use std::{
 
 use libp2p::Stream;
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_site::routes::Replica;
+use opus_site::routes::{Replica, Target, Unreached};
 use opus_transport::traffic::{Counted, Payload, SendReason};
 use tokio::{
     sync::watch,
@@ -20,7 +20,6 @@ use super::{
     end::End,
     legacy::{LegacyStream, LegacyTunnel},
     muxer::Muxer,
-    protocol::{Target, Unreached},
 };
 use crate::runtime::Handle;
 

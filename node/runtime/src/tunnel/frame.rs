@@ -15,8 +15,7 @@
 //! | 8 | release | unused credit that the sender gives back |
 
 use opus_core::OverlayId;
-
-use super::protocol::{Target, Unreached};
+use opus_site::routes::{Target, Unreached};
 
 /// Size of a frame without its body, bytes.
 pub(super) const HEADER: usize = 16;

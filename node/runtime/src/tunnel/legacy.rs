@@ -15,6 +15,7 @@ use std::{
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use opus_core::OverlayId;
+use opus_site::routes::Unreached;
 use opus_transport::traffic::Counted;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -22,10 +23,7 @@ use tokio::{
 };
 use yamux::{Config, Connection, Mode, Stream};
 
-use super::{
-    end::{Chunk, End, Space, cut},
-    protocol::Unreached,
-};
+use super::end::{Chunk, End, Space, cut};
 
 /// Reply: the program accepted the connection.
 pub(super) const ACCEPTED: u8 = 1;

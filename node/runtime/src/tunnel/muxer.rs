@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::{AsyncRead, AsyncWrite};
+use opus_site::routes::{Target, Unreached};
 use opus_transport::traffic::{Payload, Traffic};
 use tokio::{task::coop, time::interval};
 
@@ -18,7 +19,6 @@ use super::{
     channels::Channels,
     end::{Chunk, End, Space},
     frame::{Frame, HEADER},
-    protocol::{Target, Unreached},
 };
 
 /// Interval of the housekeeping. It also polls the substream, because closing a connection locally

@@ -10,17 +10,14 @@ use std::{
 };
 
 use futures::future::join_all;
-use opus_site::routes::Port;
+use opus_site::routes::{Accepted, Port, ProbeAddress};
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
 
 use super::socket::is_listening;
-use crate::runtime::{
-    Handle,
-    replicas::{Accepted, ProbeAddress},
-};
+use crate::runtime::Handle;
 
 /// Interval between two rounds of tests.
 const INTERVAL: Duration = Duration::from_secs(2);

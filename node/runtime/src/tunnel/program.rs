@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
+use opus_site::routes::{Target, Unreached};
 use tokio::{
     net::{TcpStream, UdpSocket},
     time::{Instant, Sleep, sleep, timeout},
@@ -22,7 +23,6 @@ use super::{
     datagrams::Datagrams,
     end::{Chunk, End, Space, cut},
     probe::UdpPorts,
-    protocol::{Target, Unreached},
     socket::{is_listening, prepare},
 };
 use crate::runtime::{

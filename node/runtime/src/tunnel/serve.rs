@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt, stream::select};
 use libp2p::Stream;
 use opus_core::{NodeId, OverlayId};
+use opus_site::routes::{Target, Unreached};
 use opus_transport::traffic::{Counted, Payload, SendReason};
 use tokio::{task::AbortHandle, time::timeout};
 
@@ -13,7 +14,6 @@ use super::{
     legacy::{self, ACCEPTED, LegacyStream, REFUSED},
     muxer::{Channel, Muxer},
     program,
-    protocol::{Target, Unreached},
     proxy::proxy,
 };
 

@@ -3,13 +3,13 @@
 //! Frames wait in the node's own queues until the uplink is ready, and neighbours take turns. The
 //! driver receives a batch when its last byte has left.
 
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Malformed, NodeId, Output, Time};
 use opus_relay::{HEADER_BYTES, Purpose};
-use opus_site::{Command, Lending, Traffic};
-use opus_stack::{MachineCommand, NodeEvent, OverlayEnvelope, OverlayNode};
+use opus_site::{Lending, Traffic, lending::Lender};
+use opus_stack::{MachineCommand, NodeEvent, OverlayEnvelope, OverlayNode, wiring::POLL_INTERVAL};
 
 use super::uplink::{PACKET_BYTES, Uplink, acknowledgement_bytes, wire_bytes};
 use crate::host::{Host, Tally};
@@ -18,10 +18,6 @@ use crate::host::{Host, Tally};
 const BATCH_BYTES: usize = 48 << 10;
 /// Upload for the handshake of a connection over QUIC.
 const HANDSHAKE_BYTES: usize = 2_500;
-/// Interval at which the node learns its limit and traffic.
-const REPORT: Duration = Duration::from_secs(1);
-/// Report intervals that the reported upload covers.
-const USED_REPORTS: usize = 2;
 /// Report intervals over which the daemon keeps its limit.
 const LIMIT_REPORTS: usize = 10;
 
@@ -48,8 +44,7 @@ struct ByteTotals {
 pub(super) struct LimitedNode {
     pub(super) node: OverlayNode,
     pub(super) uplink: Uplink,
-    /// Whether the node is told its limit.
-    knows_limit: bool,
+    lender: Lender,
     /// Time of the latest input.
     now: Time,
     /// Neighbours with queued frames, in the order of their turns.
@@ -74,7 +69,7 @@ impl LimitedNode {
         let mut limited = Self {
             node,
             uplink: Uplink::new(limit),
-            knows_limit,
+            lender: Lender::default(),
             now,
             waiting: VecDeque::new(),
             leaving: Vec::new(),
@@ -85,6 +80,10 @@ impl LimitedNode {
             peaks: Peaks::default(),
             frame_bytes: 0,
         };
+        limited.lender.set_policy(Lending {
+            up_limit: knows_limit.then_some(limit.into()),
+            ..Lending::default()
+        });
         limited.report();
         limited
     }
@@ -151,7 +150,7 @@ impl LimitedNode {
 
     /// Samples the load, and tells the node its limit and traffic.
     fn report(&mut self) {
-        self.report_at = self.now + REPORT;
+        self.report_at = self.now + POLL_INTERVAL;
         let limit = f64::from(self.uplink.limit);
         let (sent, queued) = (self.uplink.sent, self.queued_bytes());
         let offered = sent + queued + self.dropped_bytes();
@@ -165,15 +164,11 @@ impl LimitedNode {
         peaks.offered = (peaks.offered).max(share(offered.saturating_sub(first.offered)));
         peaks.backlog_s = peaks.backlog_s.max(queued as f64 / limit);
 
-        let recent = self.samples[self.samples.len().saturating_sub(USED_REPORTS + 1)];
-        let lending = Box::new(Lending {
-            up_limit: self.knows_limit.then_some(self.uplink.limit.into()),
-            up_used: (sent - recent.sent) / USED_REPORTS as u64,
-            ..Lending::default()
-        });
         let traffic = Traffic::of(self.node.relay());
-        let lend = MachineCommand::Site(Command::Lend { lending, traffic });
-        self.node.handle(self.now, Input::Command(lend));
+        if let Some(lend) = self.lender.report(self.now, sent, traffic) {
+            let lend = MachineCommand::Site(lend);
+            self.node.handle(self.now, Input::Command(lend));
+        }
     }
 
     fn queued_bytes(&self) -> u64 {

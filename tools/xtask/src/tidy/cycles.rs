@@ -1,14 +1,22 @@
-//! Finds circular imports between the files of a protocol.
+//! Finds circular imports between the files of a protocol, or of a library of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Rule, lex, structure::protocol_dir, tree::Tree};
+use super::{Finding, Rule, lex, structure::source_dir, tree::Tree};
 
 const CYCLE: Rule = Rule {
     name: "import-cycle",
     why: "files that import each other can only be understood together",
     fix: "let the part return a value that the machine dispatches, or move the shared type down",
 };
+
+/// The directories whose crates are checked.
+const CHECKED: [&str; 4] = [
+    "behaviours/",
+    "node/config/",
+    "node/transport/",
+    "node/runtime/",
+];
 
 /// Length limit for a chain of re-exports. It ends the search in a tree that does not compile.
 const REEXPORTS_MAX: usize = 8;
@@ -30,7 +38,8 @@ struct Module<'a> {
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut crates: BTreeMap<&str, Modules<'_>> = BTreeMap::new();
     for (file, text) in tree.sources() {
-        let Some(dir) = protocol_dir(file) else {
+        let is_checked = CHECKED.iter().any(|dir| file.starts_with(dir));
+        let Some(dir) = source_dir(file).filter(|_| is_checked) else {
             continue;
         };
         let parts = file[dir.len() + 1..].trim_end_matches(".rs").split('/');
@@ -70,7 +79,8 @@ impl<'a> Modules<'a> {
         reachable.iter().filter_map(cycle_of).collect()
     }
 
-    /// The other files whose items the module at `from` uses. A re-export is not a use.
+    /// The other files whose items the module at `from` uses. A re-export is not a use, and
+    /// neither is the scope of a visibility.
     fn imports(&self, from: &ModulePath) -> BTreeSet<&'a str> {
         let module = &self.0[from];
         let lines: Vec<&str> = module.text.lines().collect();
@@ -84,7 +94,8 @@ impl<'a> Modules<'a> {
             if path.imported {
                 !is_reexport(path)
             } else {
-                is_qualified
+                let scope = format!("pub(in {})", path.parts.join("::"));
+                is_qualified && !lines[path.line - 1].contains(&scope)
             }
         });
         uses.filter_map(|path| self.definition(from, &path.parts, REEXPORTS_MAX))
@@ -148,7 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn ignores_reexports_tests_and_other_crates() {
+    fn ignores_reexports_scopes_tests_and_other_crates() {
+        assert!(
+            cycles(
+                "use self::part::Part;",
+                "pub(in crate::machine) struct Part;"
+            )
+            .is_empty()
+        );
         assert!(cycles("pub use self::part::Part;", "use super::Machine;").is_empty());
         let part = "use std::machine;\n#[cfg(test)]\nmod tests {\n    use crate::Machine;\n}\n";
         assert!(cycles("use self::part::Part;", part).is_empty());

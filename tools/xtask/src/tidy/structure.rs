@@ -53,7 +53,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         for name in text.lines().filter_map(declared_type) {
             declared.entry(name).or_default().push(file);
         }
-        if let Some(dir) = protocol_dir(file) {
+        if let Some(dir) = source_dir(file).filter(|dir| dir.starts_with("behaviours/")) {
             findings.extend(check_fields(file, text));
             for name in text.lines().filter_map(implemented_type) {
                 implemented.entry((dir, name)).or_default().insert(file);
@@ -75,10 +75,10 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The source directory of the crate that contains `file`, if that crate is below `behaviours`.
-pub(super) fn protocol_dir(file: &str) -> Option<&str> {
+/// The source directory of the crate that contains `file`.
+pub(super) fn source_dir(file: &str) -> Option<&str> {
     let end = file.find("/src/")? + "/src".len();
-    file.starts_with("behaviours/").then(|| &file[..end])
+    Some(&file[..end])
 }
 
 /// Structs that serde reads are exempt, because a file or wire format dictates their fields.

@@ -2,16 +2,14 @@
 
 use std::net::IpAddr;
 
+use libp2p::Multiaddr;
 use opus_core::Contact;
 use opus_model::Position;
-use opus_site::routes::{ListedPort, Listing, Replica, locate};
-use opus_transport::net::addr::{addresses_of, ip_of};
+use opus_site::routes::{ListedPort, Listing, Replica, locate, unique};
+use opus_transport::net::addr::{Reach, addresses_of, ip_of, is_relayed, reach_of};
 
 use super::node_routes::NodeRoutes;
-use crate::runtime::{
-    ctx::RuntimeCtx,
-    replicas::addresses::{ips_of, is_private, unique},
-};
+use crate::runtime::ctx::RuntimeCtx;
 
 /// How this node's clients reach the replicas at one node.
 pub(super) fn for_clients(ctx: &RuntimeCtx, replica: &Replica) -> NodeRoutes {
@@ -90,6 +88,20 @@ fn reachable_ips(ctx: &RuntimeCtx, node: &Contact) -> Vec<IpAddr> {
     let known = ctx.book().addresses(&opus_swarm::peer_id(&node.id));
     let near = known.iter().filter(|at| policy.is_local(at));
     unique([ips_of(&advertised), ips_of(near)].concat())
+}
+
+/// The IP addresses among `addresses` that a client can use, without duplicates.
+pub(in crate::runtime) fn ips_of<'a>(
+    addresses: impl IntoIterator<Item = &'a Multiaddr>,
+) -> Vec<IpAddr> {
+    let direct = addresses.into_iter().filter(|at| !is_relayed(at));
+    // A link-local address is useless without its interface.
+    let is_usable = |ip: &IpAddr| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    unique(direct.filter_map(ip_of).filter(is_usable))
+}
+
+pub(in crate::runtime) fn is_private(ip: IpAddr) -> bool {
+    reach_of(&ip.into()) == Some(Reach::Private)
 }
 
 #[cfg(test)]

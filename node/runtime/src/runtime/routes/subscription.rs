@@ -10,9 +10,11 @@ use std::{
 };
 
 use opus_apps::AppRef;
-use opus_core::{NodeId, OverlayId, Rng};
+use opus_core::{NodeId, OverlayId, Rng, Time};
 use opus_model::Position;
-use opus_site::routes::{ListedPort, Port, Replica, affinity, draw, locate, weigh};
+use opus_site::routes::{
+    Failover, ListedPort, Port, Replica, SilentNodes, Unreached, affinity, draw, locate, weigh,
+};
 use tokio::{sync::watch, time::timeout};
 
 use super::node_routes::NodeRoutes;
@@ -80,7 +82,7 @@ impl Subscription {
         self.draw(&found, n, client.unwrap_or_default())
     }
 
-    pub(super) fn latency_ms(&self) -> u32 {
+    fn latency_ms(&self) -> u32 {
         self.latency_ms.load(Ordering::Relaxed)
     }
 
@@ -142,15 +144,16 @@ impl Subscription {
         chosen.collect()
     }
 
-    /// Returns the entries of all nodes, drawn by weight. Those beyond the latency bound come last.
-    pub fn failover_order(&self) -> Vec<Replica> {
-        let ReplicaSet {
-            replicas, weights, ..
-        } = self.found.borrow().clone();
+    /// Runs [`Failover::poll`] on the current replicas.
+    pub(crate) fn next_attempt(
+        &self,
+        now: Time,
+        failover: &mut Failover,
+        silent: &SilentNodes,
+    ) -> Result<Option<Replica>, Unreached> {
+        let found = self.found.borrow().clone();
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut order = draw(&weights, weights.len(), &mut rng);
-        order.extend((0..weights.len()).filter(|&node| weights[node] <= 0.0));
-        order.iter().map(|&node| replicas[node].clone()).collect()
+        failover.poll(now, &found.replicas, &found.weights, silent, &mut rng)
     }
 }
 

@@ -12,8 +12,8 @@ use opus_fetch::Digest;
 use opus_market::{Money, cell as trader, cell::Offers};
 use opus_model::{Position, money::micro};
 use opus_site::{
-    AttachOptions, Carry, Command, DirectoryCommand, Lending, Refusal, Restraint, Role, Traffic,
-    access, keys::Program,
+    AttachOptions, Carry, Command, DirectoryCommand, Ending, Refusal, Restraint, Role, access,
+    keys::Program, routes::ReplicaReport,
 };
 use opus_swarm::streams::Inbound;
 use opus_transport::{
@@ -27,11 +27,11 @@ use crate::{
     ledger::{Ended, Ledger},
     runtime::{
         attachments::{AttachReply, DeployReply},
-        endpoints::EndpointCandidate,
+        endpoints::{EndpointCandidate, replica_of},
         event_log::Level,
         keys::KeyReply,
-        limits::{MONTH_USED_UP, Permits},
-        replicas::{ReplicaControl, ReplicaReport},
+        limits::{LimitState, Permits},
+        replicas::ReplicaControl,
         routes::{Subscription, TablePage, locate_client},
     },
 };
@@ -101,7 +101,8 @@ impl Core {
 
     /// Sets the programs that can run in this node's slots.
     pub fn set_program_policy(&mut self, programs: Apps) {
-        self.market.set_program_policy(&mut self.ctx, programs);
+        self.ctx.programs = Some(programs);
+        self.wiring.update_filter(&mut self.ctx);
     }
 
     /// Subscribes to the replicas of a service for local clients.
@@ -109,7 +110,9 @@ impl Core {
     /// Errors: the application is unknown, or is not a service.
     pub fn subscribe(&mut self, app: &AppRef) -> Result<Arc<Subscription>, Refusal> {
         self.use_name(app);
-        self.routes.subscribe(&mut self.ctx, app)
+        let has_kademlia = self.ctx.behaviour().reach.kad.is_enabled();
+        let (app, service) = self.wiring.subscribe(&mut self.ctx, app, has_kademlia)?;
+        Ok(self.routes.share(&self.ctx, app, service))
     }
 
     /// Requests the page of a subscribed service's replicas that follows the node `after`. The
@@ -130,8 +133,12 @@ impl Core {
     /// Records that the program at an endpoint accepts connections. Ignored if the root has
     /// announced replicas in the meantime.
     pub fn on_endpoint_reached(&mut self, service: OverlayId, endpoint: Endpoint) {
-        self.routes
-            .on_endpoint_reached(&mut self.ctx, service, endpoint);
+        let (ctx, subscriptions) = (&mut self.ctx, &mut self.wiring.subscriptions);
+        let replica = replica_of(endpoint);
+        if let Some(request) = subscriptions.on_reached(ctx.now(), ctx.site(), service, replica) {
+            ctx.site_command(request);
+        }
+        self.routes.sync(ctx, subscriptions);
     }
 
     /// Takes the receiver of endpoints to try; `None` after the first call.
@@ -172,7 +179,7 @@ impl Core {
 
     /// Applies `permits`. Call it about once a second, and after each change.
     pub fn apply_limits(&mut self, permits: Permits) {
-        let lending = self.limits.with_upload(&self.ctx, permits.lending);
+        let lending = LimitState::with_upload(&self.ctx, permits.lending);
         let is_open = lending.carry == Carry::All;
         let continues = is_open && lending.restraint < Restraint::Shed;
         let accepts = is_open && lending.restraint == Restraint::None;
@@ -197,8 +204,7 @@ impl Core {
         } else {
             self.limits.resume_listening(&mut self.ctx);
         }
-        self.addresses.report_reachability(&mut self.ctx);
-        self.lend(lending);
+        self.wiring.lend(&mut self.ctx, lending);
     }
 
     /// Ends the attachments that receive over a connection that counts towards the monthly limit.
@@ -218,20 +224,11 @@ impl Core {
                 .edges(row.overlay)
                 .and_then(|(parent, _)| parent);
             if row.role != Role::Source && parent.is_some_and(|it| metered.contains(&it)) {
-                self.attachments
-                    .report_end(row.att, MONTH_USED_UP.to_owned());
+                self.attachments.report_end(row.att, Ending::MonthUsedUp);
                 self.detach(row.att);
                 self.limits.cut_off(row.overlay);
             }
         }
-    }
-
-    /// Reports the policy and the spare capacity. Call it about once a second.
-    pub fn lend(&mut self, lending: Lending) {
-        let (lending, traffic) = (Box::new(lending), self.ctx.data.inspect(Traffic::of));
-        let command = Command::Lend { lending, traffic };
-        self.ctx.site_command(command);
-        self.market.update_choice(&mut self.ctx);
     }
 
     /// Applies the connection limits, lists and bootstrap addresses of `options`, and closes the
@@ -265,9 +262,7 @@ impl Core {
             self.ctx
                 .log
                 .record(Level::Info, "life", "draining: leaving every overlay");
-            self.ctx.site_command(Command::Drain);
-            self.market.drain(&mut self.ctx);
-            self.hierarchy.leave(&mut self.ctx);
+            self.wiring.drain(&mut self.ctx);
         }
     }
 
@@ -282,7 +277,7 @@ impl Core {
         self.ctx.trader_command(trader::Command::Clock(ms));
         let clock = access::Input::Clock(epoch);
         self.ctx.site_command(Command::Access(clock));
-        self.endpoints.renew();
+        self.wiring.replicas.renew_records();
     }
 
     /// Applies the prices of a reloaded configuration. If they have changed, they replace those of
@@ -304,7 +299,7 @@ impl Core {
     /// Ends an attachment.
     pub fn detach(&mut self, att: u32) {
         self.attachments.forget(att);
-        self.replicas.remove(att);
+        self.replicas().detach(att);
         self.ctx.data.close_queue(att);
         self.ctx.site_command(Command::Detach { att });
     }
@@ -348,17 +343,12 @@ impl Core {
 
     /// Records an attached program's report of its work.
     pub fn report(&mut self, overlay: OverlayId, att: u32, report: ReplicaReport) {
-        let counts = [report.served, report.in_time];
-        self.ctx
-            .trader_command(trader::Command::Served(overlay, counts));
-        if self.replicas.set_report(overlay, att, report) {
-            self.replicas.announce(&mut self.ctx, self.market.leases());
-        }
+        self.wiring.report(&mut self.ctx, overlay, att, report);
     }
 
     /// Operations on the service replicas that run at this node.
     pub fn replicas(&mut self) -> ReplicaControl<'_> {
-        self.replicas.control(&mut self.ctx, self.market.leases())
+        self.replicas.control(&mut self.ctx, &mut self.wiring)
     }
 
     /// Takes the receiver of inbound substreams for direct messages; `None` after the first call.

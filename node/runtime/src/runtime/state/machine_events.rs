@@ -1,5 +1,6 @@
 //! Dispatch of the machines' events, to other machines through [`wiring`] and to the parts.
 
+use libp2p::PeerId;
 use opus_core::Contact;
 use opus_dicast::Event as DicastEvent;
 use opus_fetch::Event as FetchEvent;
@@ -12,7 +13,12 @@ use opus_transport::{
 };
 
 use super::Core;
-use crate::runtime::{attachments, downloads, event_log::Level, hierarchy};
+use crate::runtime::{
+    attachments, downloads,
+    event_log::Level,
+    hierarchy,
+    trace::{self, Name},
+};
 
 impl Core {
     pub(super) fn on_probe_event(&mut self, event: SwarmOutput<opus_probe::Event>) {
@@ -23,6 +29,7 @@ impl Core {
         let Some(event) = self.ctx.unwrap_adapted("probe", event) else {
             return;
         };
+        tracing::debug!(target: "opus_probe", ?event, "probe event");
         for command in wiring::from_probe(event) {
             self.ctx.command(command);
         }
@@ -30,22 +37,26 @@ impl Core {
 
     pub(super) fn on_overlay_event(&mut self, event: SwarmOutput<opus_overlay::Event>) {
         if let Some(event) = self.ctx.unwrap_adapted("overlay", event) {
+            tracing::debug!(target: "opus_overlay", ?event, "overlay event");
             self.ctx.command(wiring::from_overlay(event));
         }
     }
 
     pub(in crate::runtime) fn on_relay_event(&mut self, event: opus_relay::Event) {
+        tracing::debug!(target: "opus_relay", ?event, "relay event");
         self.ctx.command(wiring::from_relay(event));
     }
 
     pub(super) fn on_help_event(&mut self, event: SwarmOutput<help::Event>) {
         if let Some(event) = self.ctx.unwrap_adapted("help", event) {
+            tracing::debug!(target: "opus_site::help", event = ?Name(&event), "help event");
             self.ctx.command(wiring::from_help(event));
         }
     }
 
     pub(super) fn on_access_event(&mut self, event: SwarmOutput<access::Event>) {
         if let Some(event) = self.ctx.unwrap_adapted("permit", event) {
+            tracing::debug!(target: "opus_site::access", event = ?Name(&event), "permit event");
             self.ctx.command(wiring::from_access(event));
         }
     }
@@ -54,10 +65,12 @@ impl Core {
         let Some(event) = self.ctx.unwrap_adapted("site", event) else {
             return;
         };
+        trace::site_event(&event);
         let event = match wiring::from_site(event) {
             SiteOutput::Command(command) => return self.ctx.command(command),
             SiteOutput::Local(event) => event,
         };
+        self.wiring.on_site_event(&mut self.ctx, &event);
         match event {
             // The wiring has turned these into commands.
             SiteEvent::Probe(_)
@@ -67,13 +80,9 @@ impl Core {
             | SiteEvent::Access(_) => {}
             SiteEvent::Plan(job) => self.ctx.plan(job),
             SiteEvent::Contact(contact) => self.ctx.prepare_dial(&contact),
-            SiteEvent::Replicas {
-                overlay,
-                replicas,
-                need,
-            } => self
+            SiteEvent::Replicas { .. } => self
                 .routes
-                .on_replicas(&mut self.ctx, overlay, replicas, need),
+                .sync(&mut self.ctx, &mut self.wiring.subscriptions),
             SiteEvent::ReplicaPage {
                 overlay,
                 replicas,
@@ -123,10 +132,8 @@ impl Core {
         let Some(event) = self.ctx.unwrap_adapted("dicast", event) else {
             return;
         };
-        if let Some(command) = self.hierarchy.cell_command(&event) {
-            self.ctx.command(command);
-            self.market.poll_position(&mut self.ctx);
-        }
+        tracing::debug!(target: "opus_dicast", ?event, "dicast event");
+        self.wiring.on_dicast_event(&mut self.ctx, &event);
         let measurement = wiring::from_dicast(&event);
         match event {
             DicastEvent::Measure { targets, .. } => {
@@ -135,7 +142,8 @@ impl Core {
                 }
             }
             DicastEvent::Address(contact) => self.ctx.prepare_dial(&contact),
-            DicastEvent::WantSeeds => self.hierarchy.offer_seeds(&mut self.ctx),
+            // The wiring has replied.
+            DicastEvent::WantSeeds => {}
             DicastEvent::Unresponsive(peer) => self.addresses.on_unresponsive(&mut self.ctx, peer),
             DicastEvent::Want(name) => self.directory.look_up(&mut self.ctx, name),
             DicastEvent::Publish { name, contacts } => {
@@ -175,10 +183,18 @@ impl Core {
         }
     }
 
+    /// Handles a connected peer that turns out to support dicast.
+    pub(super) fn on_neighbour(&mut self, peer: &PeerId) {
+        if let Some(contact) = self.ctx.contact_of(peer) {
+            self.wiring.on_neighbour(&mut self.ctx, contact);
+        }
+    }
+
     pub(super) fn on_fetch_event(&mut self, event: SwarmOutput<FetchEvent>) {
         let Some(event) = self.ctx.unwrap_adapted("fetch", event) else {
             return;
         };
+        tracing::debug!(target: "opus_fetch", event = ?Name(&event), "fetch event");
         match event {
             FetchEvent::Got(digest, bytes) => self.downloads.finish(digest, Some(&bytes)),
             FetchEvent::Missing(digest) => self.downloads.finish(digest, None),

@@ -16,6 +16,7 @@ use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_relay::{FlowId, FlowStats};
 use opus_site::{Site, keys::Programs};
+use opus_stack::wiring::WiredNode;
 use opus_swarm::Stats;
 use opus_transport::{data::Data, net::limits::Denied};
 use tokio::sync::broadcast;
@@ -77,8 +78,8 @@ impl Core {
         self.ctx.name_of(app)
     }
 
-    /// The reachability: `yes`, `no`, `relayed` or `unknown`.
-    pub fn reach(&self) -> &'static str {
+    /// Whether other nodes can dial this one.
+    pub fn reach(&self) -> addresses::Reachability {
         self.addresses.reach(&self.ctx)
     }
 
@@ -109,6 +110,11 @@ impl Core {
         self.health.problem(&self.ctx)
     }
 
+    /// The overlays in which local programs have lacked a path to the root for too long.
+    pub fn unjoined(&self) -> Vec<OverlayId> {
+        self.health.unjoined(self.now())
+    }
+
     /// Cause and remedy of a node without peers.
     pub fn explain_isolation(&self) -> (String, String) {
         self.health.explain_isolation(&self.ctx)
@@ -132,7 +138,7 @@ impl Core {
 
     /// The market terms of an application, and the claims of its spec that exceed its grant.
     pub fn terms_of(&self, app: OverlayId, spec: &Spec) -> (AppTerms, Vec<Cut>) {
-        self.market.terms_of(&self.ctx, app, spec)
+        self.ctx.grants().terms(app, spec)
     }
 
     /// Whether `permit` currently gives this node its role in `app`.

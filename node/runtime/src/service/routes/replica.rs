@@ -12,13 +12,9 @@ use opus_ipc::{
     },
     serve::Conn,
 };
-use opus_site::routes::{Offer, Port};
+use opus_site::routes::{Exposure, NewReplica, Offer, Port, ReplicaReport};
 
 use crate::{
-    runtime::{
-        ReplicaReport,
-        replicas::{Exposure, NewReplica},
-    },
     service::{attachments::Attachments, ctx::ServiceCtx, request_counts::RequestCounts},
     tunnel::probe,
 };
@@ -58,13 +54,15 @@ pub(in crate::service) async fn serve(
     let replica = NewReplica {
         overlay,
         att,
-        conn: conn.id,
         ports,
         exposure,
         leased,
         offer: offer_of(conn, params),
     };
-    let inserted = ctx.handle.ask(move |core| core.replicas().insert(replica));
+    let conn = conn.id;
+    let inserted = ctx
+        .handle
+        .ask(move |core| core.replicas().insert(conn, replica));
     if inserted.await.is_ok() && is_tested {
         opus_transport::task::spawn(probe(ctx.handle.clone(), att));
     }

@@ -3,7 +3,7 @@
 //! Each client advances its replica's virtual time by the inverse of the capacity, and the replica
 //! with the earliest time is next. Source: Goyal, Vin and Cheng 1996, start-time fair queueing.
 
-use opus_site::routes::split;
+use super::offer::split;
 
 /// Virtual time for a client of the largest replica, and the maximum for any other.
 const STRIDE_MIN: f32 = 256.0;

@@ -1,14 +1,16 @@
-//! The names, requests and replies that both ends of a tunnel share.
+//! A client's request for a replica, and the reasons why it can fail.
 
 use opus_core::OverlayId;
 
 /// The port of a service that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
-    pub(crate) service: OverlayId,
+    /// The service.
+    pub service: OverlayId,
     /// The port as clients know it. `None`: the replica's first one of this protocol.
-    pub(crate) port: Option<u16>,
-    pub(crate) is_udp: bool,
+    pub port: Option<u16>,
+    /// Whether the port is UDP rather than TCP.
+    pub is_udp: bool,
 }
 
 impl Target {

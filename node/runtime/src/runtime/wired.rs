@@ -1,0 +1,91 @@
+//! The daemon as the wiring of [`opus_stack`] sees it.
+
+use libp2p::PeerId;
+use opus_apps::Component;
+use opus_core::{OverlayId, Time};
+use opus_relay::{FlowId, FlowStats, Forward};
+use opus_site::{Traffic, routes::NodeAddresses};
+use opus_stack::{
+    MachineCommand,
+    wiring::{Grants, KnownPeers, MachineRefs, WiredNode},
+};
+use opus_transport::net::addr::{addresses_of, peer_of};
+
+use super::{
+    ctx::RuntimeCtx,
+    event_log::Level,
+    routes::{ips_of, is_private},
+};
+
+impl WiredNode for RuntimeCtx {
+    fn now(&self) -> Time {
+        self.clock.now()
+    }
+
+    fn machines(&self) -> MachineRefs<'_> {
+        MachineRefs {
+            probe: self.probe(),
+            dicast: self.dicast(),
+            trader: self.trader(),
+            site: self.site(),
+        }
+    }
+
+    fn command(&mut self, command: MachineCommand) {
+        Self::command(self, command);
+    }
+
+    fn flows(&self) -> Vec<(FlowId, FlowStats)> {
+        self.data.inspect(Forward::flows)
+    }
+
+    fn traffic(&self) -> (Traffic, u64) {
+        let uploaded = self.guard.traffic().meter().totals().up;
+        (self.data.inspect(Traffic::of), uploaded)
+    }
+
+    fn grants(&self) -> Grants<'_> {
+        Grants {
+            authority: self.authority,
+            network: &self.options.network,
+            now_s: self.now_s(),
+        }
+    }
+
+    fn known_peers(&self) -> KnownPeers {
+        let contact = |peer: PeerId| self.contact_of(&peer).filter(|it| it.id != self.me);
+        let bootstrap = self.options.bootstrap.iter().filter_map(peer_of);
+        KnownPeers {
+            neighbours: self.peers.dicast_peers().filter_map(contact).collect(),
+            bootstrap: bootstrap.filter_map(contact).collect(),
+            has_anchors: !self.options.known.is_empty(),
+        }
+    }
+
+    fn addresses(&self) -> NodeAddresses {
+        let listening = ips_of(self.swarm.listeners());
+        NodeAddresses {
+            advertised: ips_of(&addresses_of(&self.hint)),
+            private: listening
+                .iter()
+                .copied()
+                .filter(|ip| is_private(*ip))
+                .collect(),
+            listening,
+        }
+    }
+
+    fn only(&self) -> &[OverlayId] {
+        self.programs.as_ref().map_or(&[], |it| &it.only)
+    }
+
+    fn runs(&self, owner: &[u8; 32], components: &[Component]) -> bool {
+        (self.programs.as_ref()).is_none_or(|it| it.runs(owner, components))
+    }
+
+    fn warn_unrunnable(&self, app: OverlayId) {
+        let name = self.name_of(app);
+        let msg = format!("apps.only names {name}, but none of its programs can run here");
+        self.log.record(Level::Warn, "market", msg);
+    }
+}
