@@ -204,6 +204,18 @@ pub struct Delivery {
     pub data: Bytes,
 }
 
+/// The state of a local sink in a complete flow, while no delivery can report it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Notice {
+    /// Attachment id of the sink.
+    pub att: u32,
+    /// The flow.
+    pub flow: FlowId,
+    /// Whether frames after the last delivery are lost, which the next one will report again.
+    /// Otherwise the sink has resumed from a position, and no frame was sent after that.
+    pub has_gap: bool,
+}
+
 /// A notification for the local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {

@@ -7,12 +7,14 @@
 //! the tree, so that all nodes can evict stable frames.
 //!
 //! This file receives and forwards frames. `sinks` delivers them, `repair` exchanges control
-//! frames with neighbours, `holds` handles lost children, and `source` applies back-pressure.
+//! frames with neighbours, `holds` handles lost children, `notices` detects what a sink has
+//! missed, and `source` applies back-pressure.
 
 mod activity;
 mod cursor;
 mod downstream;
 mod holds;
+mod notices;
 mod opening;
 mod repair;
 mod retention;
@@ -38,7 +40,8 @@ use crate::{
     flow::FlowName,
     header::{BODY_BYTES, Header, Hop, rewrite},
     peer::PeerIndex,
-    segments::{Segments, incarnation},
+    predecessor::Statement,
+    segments::{Segments, incarnation, incarnation_start},
     sink::LocalSink,
     stats::{FlowProgress, FlowStats},
 };
@@ -150,6 +153,8 @@ pub(crate) struct Complete {
     /// Earliest start that any parent has promised while the flow has no position. A later parent
     /// must honour it.
     promised: Option<u64>,
+    /// The statement of the latest incarnation that has made one.
+    statement: Option<Statement>,
     gap: GapState,
     pub(crate) role: Role,
     window: SourceWindow,
@@ -170,6 +175,7 @@ impl Complete {
             upstreams: Vec::new(),
             last_digest: LastDigest::default(),
             promised: None,
+            statement: None,
             gap: GapState::default(),
             role: Role::Relay,
             window: SourceWindow::default(),
@@ -371,6 +377,8 @@ impl Complete {
     /// the ring starts no later, or if the frames are known to be gone or would not fit.
     fn rewind(&mut self, ctx: &mut Ctx<'_>, seq: u64) -> bool {
         let slots = slots_max(&self.ring, ctx);
+        // A receiver from before a restart of the source needs all frames since then.
+        let seq = seq.max(self.ring.first().map_or(0, incarnation_start));
         let is_rewound = self.ring.first().is_some_and(|first| seq < first)
             && seq >= self.rewind_min
             && matches!(self.role, Role::Relay | Role::Former)

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Offence, Time, Timers};
 
 use crate::{
-    command::{Delivery, Event},
+    command::{Delivery, Event, Notice},
     config::Config,
     flow::FlowRef,
     header::{FrameKind, Header, is_authentic, low, resealed},
@@ -59,6 +59,8 @@ pub(crate) struct Outputs {
     pub(crate) events: VecDeque<Event>,
     /// Bounded by each sink's `unconsumed_frames`.
     pub(crate) deliveries: VecDeque<Delivery>,
+    /// Bounded like `events`.
+    pub(crate) notices: VecDeque<Notice>,
     /// The neighbour whose link was last found to stall.
     pub(crate) stalled: Option<NodeId>,
 }
@@ -69,6 +71,13 @@ impl Outputs {
             self.events.pop_front();
         }
         self.events.push_back(event);
+    }
+
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        if self.notices.len() >= EVENTS_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back(notice);
     }
 }
 

@@ -19,6 +19,7 @@
 
 use crate::{
     header::{u32_at, u64_at},
+    predecessor::Statement,
     segments::Segments,
 };
 
@@ -167,6 +168,8 @@ pub(crate) struct Top {
     pub(crate) heard: Option<u64>,
     /// Ranges that the sender can serve.
     pub(crate) segments: Segments,
+    /// Travels in the header, because released nodes reject a longer payload.
+    pub(crate) statement: Option<Statement>,
 }
 
 impl Top {
@@ -217,6 +220,7 @@ impl Top {
             start: (start > 0).then_some(start),
             heard: Some(u64_at(bytes, 16)).filter(|&heard| heard > 0),
             segments,
+            statement: None,
         })
     }
 }
@@ -284,7 +288,7 @@ mod tests {
             stable: 4,
             start: Some(5),
             heard: Some(6),
-            segments: Segments::default(),
+            ..Top::default()
         };
         top.segments.push(3, 9);
         top.segments.push(20, 20);

@@ -11,7 +11,7 @@ use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
 use self::early::EarlyFrames;
 use crate::{
-    command::{Command, Delivery, Event, FrameResult},
+    command::{Command, Delivery, Event, FrameResult, Notice},
     config::Config,
     context::{Ctx, Outputs, Timer},
     flow::{FlowId, FlowRef},
@@ -19,6 +19,7 @@ use crate::{
     header::{BODY_BYTES, FrameKind, Header, is_parallel},
     overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
+    predecessor::Statement,
     sink::start::Starts,
     source::{SendError, SendOptions, SentBatch},
     stats::FlowStats,
@@ -52,6 +53,8 @@ pub struct Forward {
     /// Positions of the sinks of closed overlays, in case these are reopened.
     parked: BTreeMap<u32, Starts>,
     used_sequences: UsedSequences,
+    /// By overlay and local program.
+    statements: BTreeMap<(OverlayId, NodeId), Statement>,
     out: Outputs,
     timers: Timers<Timer>,
     ticking: bool,
@@ -74,6 +77,7 @@ impl Forward {
             sinks: BTreeMap::new(),
             parked: BTreeMap::new(),
             used_sequences: UsedSequences::default(),
+            statements: BTreeMap::new(),
             out: Outputs::default(),
             timers: Timers::new(2 + config.overlays_max + 5 * flows),
             ticking: false,
@@ -374,6 +378,11 @@ impl Forward {
     /// The next frame for a local sink.
     pub fn poll_deliver(&mut self) -> Option<Delivery> {
         self.out.deliveries.pop_front()
+    }
+
+    /// The next notice for a local sink. It follows all pending deliveries.
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.out.notices.pop_front()
     }
 
     /// The next pending event.

@@ -7,7 +7,7 @@
 //! Every frame has a full header, so it can be decoded without earlier frames. A compressed header
 //! would still need about 28 bytes, and would save only about 3 % of the traffic at 1 KiB.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
@@ -21,6 +21,9 @@ pub const HEADER_BYTES: usize = 64;
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
 /// Maximum value of the length field.
 pub const FRAME_MAX: usize = BODY_BYTES + Config::PAYLOAD_MAX;
+
+/// Position of the authentication tag in a header without its length field.
+pub(crate) const TAG_FIELD: Range<usize> = 44..60;
 
 /// The version in byte 20.
 const VERSION: u8 = 1;
@@ -55,6 +58,8 @@ pub(crate) const FLAG_DUPLICATE: u16 = 32;
 pub(crate) const FLAG_MORE: u16 = 64;
 /// The frame continues the message of the previous one.
 pub(crate) const FLAG_CONTINUED: u16 = 128;
+/// The tag field of a top holds the statement of a restarted source.
+pub(crate) const FLAG_PREDECESSOR: u16 = 256;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;
@@ -263,7 +268,7 @@ fn absorb(mut mac: Aegis256Mac<16>, body: &[u8]) -> Aegis256Mac<16> {
 
 /// Verifies the tag of `body` in constant time. `body` must hold a whole header.
 pub(crate) fn is_authentic(key: &[u8; 32], body: &[u8]) -> bool {
-    let tag = body[44..60].first_chunk();
+    let tag = body[TAG_FIELD].first_chunk();
     tag.is_some_and(|tag| frame_mac(key, body).verify(tag).is_ok())
 }
 
@@ -273,7 +278,7 @@ pub(crate) fn sealed(key: &[u8; 32], header: &Header, payload: &[u8]) -> Bytes {
     body.extend_from_slice(&header.write(payload.len())[4..]);
     body.extend_from_slice(payload);
     let tag = frame_mac(key, &body).finalize();
-    body[44..60].copy_from_slice(&tag);
+    body[TAG_FIELD].copy_from_slice(&tag);
     Bytes::from(body)
 }
 
@@ -298,7 +303,7 @@ impl Sealer {
         body.extend_from_slice(&header.write(payload.len())[4..]);
         body.extend_from_slice(payload);
         let tag = absorb(self.keyed.clone(), body).finalize();
-        body[44..60].copy_from_slice(&tag);
+        body[TAG_FIELD].copy_from_slice(&tag);
         body.split().freeze()
     }
 }
@@ -307,7 +312,7 @@ impl Sealer {
 pub(crate) fn resealed(from: &[u8; 32], to: &[u8; 32], body: &[u8]) -> Option<Bytes> {
     is_authentic(from, body).then(|| {
         let mut copy = body.to_vec();
-        copy[44..60].copy_from_slice(&frame_mac(to, body).finalize());
+        copy[TAG_FIELD].copy_from_slice(&frame_mac(to, body).finalize());
         Bytes::from(copy)
     })
 }

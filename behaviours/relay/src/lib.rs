@@ -3,7 +3,8 @@
 //! Each node has one [`Forward`]. Frames bypass the swarm's task, so it is not an
 //! [`opus_core::Machine`], but it is driven in the same way. The driver passes in an input and the
 //! time (`command`, `link_up`, `link_down`, `on_frame`, `send`, `handle_timeout`). It then drains
-//! the outputs (`poll_wake` and `poll_send`, `poll_deliver`, `poll_event`, `poll_timeout`).
+//! the outputs (`poll_wake` and `poll_send`, `poll_deliver`, `poll_notice`, `poll_event`,
+//! `poll_timeout`).
 //!
 //! # Flows
 //!
@@ -56,6 +57,9 @@
 //! [`Policy`] runs out of patience. An attaching child reports the next frame that it needs. If the
 //! local ring starts later, the node rewinds it and fetches the frames from upstream. Unrecoverable
 //! frames are skipped with [`Event::Lost`], so a flow never stalls forever.
+//!
+//! A restarted source states where its previous incarnation ended ([`Predecessor`]), and a sink
+//! that lacks frames up to there sees a gap. If no frame follows a gap, a [`Notice`] reports it.
 //!
 //! With many senders, each flow takes the tree as undirected and points it at its sender.
 //!
@@ -114,6 +118,7 @@ mod install;
 mod overlay;
 mod peer;
 mod policy;
+mod predecessor;
 mod queue;
 mod replay;
 mod route;
@@ -126,7 +131,7 @@ mod timed;
 mod used_sequences;
 
 pub use crate::{
-    command::{Command, Delivery, Event, FrameResult},
+    command::{Command, Delivery, Event, FrameResult, Notice},
     config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},
     dedup::{Dedup, DedupResult},
     flow::{FlowId, program_id},
@@ -137,6 +142,7 @@ pub use crate::{
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
     policy::{Behind, Policy},
+    predecessor::Predecessor,
     sink::start::SinkStart,
     source::{SendError, SendOptions, SentBatch},
     split::{PlanParams, split_plan},

@@ -176,7 +176,7 @@ impl OpenOverlay {
             let mut flow = self.make_flow(ctx, at, stream.source, stream.retired.is_some());
             let stream = self.streams[at.stream as usize].as_mut()?;
             if let Some(local) = &stream.local {
-                flow.begin(ctx, local.first[at.flow as usize]);
+                flow.begin(ctx, local, at.flow as usize);
             }
             for sink in &mut self.sinks {
                 flow.add_sink(ctx, sink);

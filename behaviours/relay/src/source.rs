@@ -7,6 +7,7 @@ use crate::{
     config::Config,
     flow::FlowName,
     header::{FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MORE, FrameKind, Header},
+    predecessor::Statement,
 };
 
 /// The frames that [`crate::Forward::send`] accepted.
@@ -54,6 +55,8 @@ pub struct SendOptions {
 pub(crate) struct LocalSource {
     /// First sequence number of each flow.
     pub(crate) first: [u64; Config::FLOWS as usize],
+    /// Where flow 0 ended before the node restarted.
+    pub(crate) statement: Option<Statement>,
     /// For each flow, whether its next frame continues a message.
     pub(crate) continues: [bool; Config::FLOWS as usize],
 }

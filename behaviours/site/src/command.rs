@@ -190,8 +190,8 @@ pub enum Event {
     Ended {
         /// Attachment id.
         att: u32,
-        /// The reason, for display.
-        why: String,
+        /// The reason.
+        why: Ending,
     },
     /// A member changed state in an overlay that this node roots.
     Member {
@@ -304,6 +304,32 @@ pub enum CellEvent {
     Alone,
 }
 
+/// The reason why the node ended an attachment. The messages are shown to users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Ending {
+    /// The owner has retired the application.
+    #[error("the application is retired")]
+    Retired,
+    /// The program has no valid permit any more.
+    #[error("{0}")]
+    Denied(String),
+    /// A sink has stopped reading.
+    #[error("slow_consumer: took no frame for too long")]
+    Slow,
+    /// The node may receive no more traffic in this month.
+    #[error("limits.month of this node is used up")]
+    MonthUsedUp,
+    /// The program has detached.
+    #[error("detached")]
+    Detached,
+    /// The sender list has no space for the program.
+    #[error("the application has {SENDERS_MAX} other senders")]
+    Senders,
+    /// Another cause, after which a new attachment may succeed.
+    #[error("{0}")]
+    Other(&'static str),
+}
+
 /// The reason why a command was refused. The messages are shown to users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -336,7 +362,7 @@ pub enum Refusal {
     Retired(String),
     /// The attachment ended before it was confirmed.
     #[error("the attachment ended before it began: {0}")]
-    Ended(String),
+    Ended(Ending),
     /// This node is about to stop.
     #[error("this node is draining; attach to another one")]
     Draining,

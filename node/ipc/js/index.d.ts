@@ -142,7 +142,7 @@ export interface Frame {
   source: Buffer;
   /** The sender's sequence number; a bigint from 2^53. A message above 64 KiB uses several. */
   seq: number | bigint;
-  /** Messages of this sender were lost before this one. */
+  /** Messages of this sender were lost before this one. Without a next one, `data` is empty. */
   gap: boolean;
   /** It was sent to this member only. */
   toMe: boolean;
@@ -170,6 +170,8 @@ export class Refused extends OpusError {
   msg: string;
   help?: string;
   retryMs?: number;
+  /** Narrows `unavailable`: the application is `retired`, or the attachment has `ended`. */
+  cause?: string;
 }
 
 /** No node is running, or it did not come back within `patience`. */

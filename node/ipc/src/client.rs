@@ -4,16 +4,24 @@
 //! backoff for up to [`Config::patience`]. A call in flight fails with [`CallError::Lost`] and is
 //! never retried, because the node may have executed it. An [`Attachment`] reattaches
 //! automatically, and its [`Frames`] resume after the last received frame (feature `resume`).
+//!
+//! A [`Sender`] and a [`Receiver`] go further: across restarts of either node, each message of a
+//! complete application arrives, or the receiver reports a gap.
 
 mod added;
 mod attachment;
+mod batch;
 mod connection;
 mod dial;
 mod items;
 mod receive;
 mod received;
+mod receiver;
+mod retry;
 mod sealed;
 mod send;
+mod sender;
+mod tracker;
 
 use std::{
     path::PathBuf,
@@ -32,10 +40,15 @@ use tokio::{
 pub use self::dial::{DiallingSocket, Paths};
 pub use self::{
     attachment::Attachment,
+    batch::Batch,
     dial::{Dial, Dialling, Io, Local},
     items::Items,
     receive::{Frames, Messages},
+    receiver::Receiver,
+    retry::retry,
     send::SendOptions,
+    sender::{Sender, Totals},
+    tracker::{Arrival, Counts, Warning},
 };
 use self::{
     connection::{Connection, Opened, PendingCall},
@@ -44,7 +57,7 @@ use self::{
 use crate::{
     body::{Body, Raw},
     message::{
-        Fault, Hello, Welcome,
+        Cause, Code, Fault, Hello, Welcome,
         frame::{Named, common, params as encoded},
     },
     method::{Call, Method, Watch},
@@ -127,6 +140,15 @@ impl CallError {
             Self::Connect(_) | Self::Malformed(_) => None,
         }
     }
+
+    /// Whether the error may be due to a restart of the node, or to a spec that is on its way.
+    pub fn is_transient(&self) -> bool {
+        let Self::Fault(fault) = self else {
+            return matches!(self, Self::Lost(_));
+        };
+        matches!(fault.code, Code::Unavailable | Code::NotFound | Code::Busy)
+            && fault.cause() != Some(Cause::Retired)
+    }
 }
 
 /// A connection to a node. Clones share it, and dropping the last clone closes it.
@@ -194,6 +216,12 @@ impl Client {
     /// Returns the node's WELCOME from the most recent connection.
     pub fn welcome(&self) -> Welcome {
         lock(&self.inner.latest).welcome.clone()
+    }
+
+    /// Whether the node announced `feature` on the most recent connection.
+    pub fn has_feature(&self, feature: &str) -> bool {
+        let latest = lock(&self.inner.latest);
+        latest.welcome.features.iter().any(|name| name == feature)
     }
 
     /// Sets how long calls wait for a restarting node, for this client and its clones. The first

@@ -8,6 +8,7 @@ pub mod app;
 pub mod attach;
 pub mod config;
 pub mod dicast;
+mod fault;
 pub mod frame;
 pub mod frames;
 pub mod lease;
@@ -30,7 +31,7 @@ pub use self::{
         LeaseKind, MemberItem, MemberState, MembershipWatch, PlanSink, PlanView, Port, ProgramKept,
         Proto, Quote, Resume, Value,
     },
-    attach::{AttachParams, ServedPort},
+    attach::{After, AttachParams, ServedPort},
     config::{
         ConfigView, LimitsSet, NodeConfig, NodeConfigCheck, NodeLimitSet, NodeReload, Reloaded,
         Setting,
@@ -39,7 +40,9 @@ pub use self::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,
         KeyLine, KeyName, PartLine, QuantileLine, Scope, SeatLine, TopLine, Tree, View,
     },
-    frame::{Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome},
+    frame::{
+        Cause, Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome,
+    },
     frames::{Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
     lease::{LeaseItem, LeaseState, LeaseWatch},
     logs::{AppLogs, LogItem, LogLine},

@@ -7,12 +7,12 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
     time::Duration,
 };
 
 use opus_ipc::{
-    message::{Code, Empty, Fault, Role, Status},
+    message::{Code, Empty, Fault, Role, Status, attach::GAPS_FEATURE},
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
 };
@@ -20,8 +20,8 @@ use tokio::sync::watch;
 
 pub use self::ctx::{LogControl, ProcessInfo, StartupWarning};
 use self::{
-    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, request_counts::RequestCounts,
-    slow_clients::SlowClients,
+    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds,
+    request_counts::RequestCounts, slow_clients::SlowClients,
 };
 use crate::{direct::Direct, page::metrics::Series, runtime::Handle, tunnel::Tunnels};
 
@@ -35,6 +35,7 @@ mod ctx;
 mod dicast;
 mod doctor;
 mod faults;
+mod flow_ends;
 mod frames;
 mod keys;
 mod leases;
@@ -78,6 +79,11 @@ impl NodeService {
             ctx: Arc::new(ServiceCtx {
                 tunnels: Tunnels::new(handle.clone()),
                 direct: Arc::new(Direct::start(handle.clone())),
+                flow_ends: process
+                    .state
+                    .as_ref()
+                    .map(FlowEnds::open)
+                    .unwrap_or_default(),
                 handle,
                 process,
                 slow_clients: SlowClients::default(),
@@ -159,7 +165,9 @@ impl Service for NodeService {
     }
 
     fn added_features(&self) -> &'static [&'static str] {
-        &ADDED_FEATURES
+        static ALL: LazyLock<Vec<&str>> =
+            LazyLock::new(|| [&ADDED_FEATURES[..], &[GAPS_FEATURE]].concat());
+        &ALL
     }
 
     fn closed(&self, conn: &Arc<Conn>) {

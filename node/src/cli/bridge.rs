@@ -17,7 +17,7 @@ use std::{future::pending, time::Duration};
 
 use opus_apps::{AppKind, Spec};
 use opus_ipc::{
-    client::Client,
+    client::{Client, Receiver, Sender},
     message::{As, AttachParams},
 };
 use opus_model::Class;
@@ -37,9 +37,7 @@ use super::{
     connect::{lease, spec_of},
     exit::{Exit, Failure},
     output::warn,
-    publish::sender::Sender,
     session::{self, Session},
-    subscribe::receiver::Receiver,
 };
 
 /// After a signal, the time for queued data to leave, in each direction.
@@ -90,7 +88,7 @@ impl Ends {
         if !is_in || args.both {
             // On a shared connection, a stale id of the sender could name this attachment.
             let (client, params) = (session.connect().await?, params(&app, As::Sink));
-            let sink = Receiver::attach(client, params, received_flow, session.patience()).await?;
+            let sink = Receiver::attach(client, params, received_flow).await?;
             sink.app().clone_into(&mut app);
             receiver = Some(sink);
         }
@@ -100,7 +98,7 @@ impl Ends {
         if is_in || args.both {
             let source =
                 Sender::attach(client.clone(), params(&app, As::Source), sent_flow).await?;
-            app.clone_from(&source.attached.app);
+            app.clone_from(&source.attached().app);
             sender = Some(source);
         }
         Ok(Self {
@@ -135,12 +133,10 @@ impl Ends {
                 stop.await;
                 return Ok(());
             };
-            let patience = session.patience();
             Uplink {
                 sender,
                 queue,
                 age_max,
-                patience,
             }
             .run(stop, &uploaded)
             .await

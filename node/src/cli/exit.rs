@@ -4,8 +4,9 @@ use std::{fmt, io, process::ExitCode};
 
 use opus_config::{ConfigError, Origin, identity::IdentityError};
 use opus_ipc::{
-    Code, Fault, Method,
+    Code, Fault,
     client::{CallError, ConnectError},
+    message::Cause,
     wire::ReadError,
 };
 
@@ -111,9 +112,9 @@ impl From<Fault> for Failure {
             | Code::Internal => Exit::Failed,
         };
         // After an upgrade, the running node is older than this command.
-        let is_named = |method: &Method| fault.msg.contains(&format!("{:?}", method.name()));
-        let is_older = fault.code == Code::Unsupported && Method::ALL.iter().any(is_named);
-        let upgrade = is_older.then(|| "restart the node; it runs an older version".to_owned());
+        let upgrade = (fault.cause() == Some(Cause::UnknownMethod)).then(|| {
+            "opus-node call ipc.schema; restart the node if it runs an older version".to_owned()
+        });
         Self {
             exit,
             message: fault.to_string(),

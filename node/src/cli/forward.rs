@@ -14,7 +14,7 @@ use std::{
 
 use clap::Args;
 use opus_ipc::{
-    client::Client,
+    client::{Client, retry},
     message::{NodeStatus, Proto},
 };
 use opus_runtime::tunnel::{ReplySocket, carry, listen, prepare, raise_file_limit};
@@ -29,7 +29,7 @@ use super::{
     args::Global,
     exit::{Exit, Failure},
     output::note,
-    session::{self, SessionArgs, retry},
+    session::{self, SessionArgs},
     share::{
         lookup::{find_service, has_replica, require_feature, retirement},
         port::{PortMap, check_distinct},
@@ -166,7 +166,7 @@ async fn watch_node(client: &Client, patience: Duration) -> Result<(), Failure> 
     loop {
         client.lost().await;
         note("the connection to the node was lost; waiting for it");
-        let answered = retry(patience, async || client.call(&NodeStatus {}).await);
+        let answered = retry(patience, || client.call(&NodeStatus {}));
         let Ok(status) = timeout(patience.saturating_add(LAST_ATTEMPT), answered).await else {
             let message = format!("the node did not come back within {patience:?}");
             return Err(Failure::new(Exit::NoNode, message).help("opus-node run"));

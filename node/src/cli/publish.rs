@@ -4,10 +4,9 @@
 //! that frame has left before the input ends, an empty frame marks the end instead. In a complete
 //! application, every joined sink has all frames when the command exits.
 
-pub(super) mod batch;
+mod batch;
 pub(super) mod credentials;
 mod input;
-pub(super) mod sender;
 
 use std::{collections::BTreeSet, convert::Infallible, path::PathBuf, time::Duration};
 
@@ -15,7 +14,7 @@ use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
-    client::{CallError, Client},
+    client::{CallError, Client, Sender, Totals, retry},
     message::{
         As, AttachParams, Attached, EventItem, EventLine, MemberEvent, MemberState, MembersParams,
         NodeEvents,
@@ -30,14 +29,13 @@ use tokio::time::{Instant, timeout};
 use self::{
     credentials::Credentials,
     input::{Input, Source},
-    sender::{Sender, Totals},
 };
 use super::{
     args::Global,
-    connect::{connect_with_retry, has_feature, has_many_senders, spec_of},
+    connect::{connect_with_retry, has_many_senders, spec_of},
     exit::{Exit, Failure},
     output::{Output, duration, print_error, warn},
-    session::{SessionArgs, retry},
+    session::SessionArgs,
 };
 
 /// Timeout for the spec to reach the node.
@@ -84,7 +82,7 @@ pub(super) async fn publish(
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Source).await?;
     params.standby = args.standby;
-    let has_more = has_feature(&client, "more");
+    let has_more = client.has_feature("more");
     let line_bytes_max = if has_more { MESSAGE_MAX } else { PAYLOAD_MAX };
     let read = || Input::read(source, args.lines.then_some(line_bytes_max));
     let (sender, mut input) = if args.standby {
@@ -102,7 +100,7 @@ pub(super) async fn publish(
     if let Some(mut sender) = sender {
         // Nothing slows down a timed source, and batches of short lines would overflow the queues
         // on their way. One call for each line paces them.
-        let spec = spec_of(&client, &sender.attached.app).await;
+        let spec = spec_of(&client, &sender.attached().app).await;
         input.is_paced = args.lines && spec.is_none_or(|spec| spec.class() != Class::Complete);
         summary.sinks = wait_for_sinks(&client, &mut sender, args).await?;
         let started = Instant::now();
@@ -111,7 +109,8 @@ pub(super) async fn publish(
             never = report_limits(&client, &mut summary.limited_by) => match never {},
         }
         summary.ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        (summary.app, summary.totals) = (sender.attached.app.clone(), sender.totals);
+        summary.app.clone_from(&sender.attached().app);
+        summary.totals = sender.totals();
         sender.detach().await;
     }
     summary.skipped = input.skipped;
@@ -130,8 +129,8 @@ async fn stand_by(
     input: &mut Input,
     args: &PublishArgs,
 ) -> Result<Option<Sender>, Failure> {
-    let attach = retry(args.session.duration(), async || {
-        Sender::attach(client.clone(), params.clone(), 0).await
+    let attach = retry(args.session.duration(), || {
+        Sender::attach(client.clone(), params.clone(), 0)
     });
     let mut has_discarded = false;
     tokio::select! {
@@ -150,7 +149,6 @@ async fn send_all(
     input: &mut Input,
     args: &PublishArgs,
 ) -> Result<(), Failure> {
-    let patience = args.session.duration();
     let mut is_read = false;
     while !is_read || !sender.is_settled() {
         let has_room = !is_read && sender.has_room();
@@ -159,16 +157,16 @@ async fn send_all(
             step = sender.progress() => step,
             batch = input.next(), if has_room => {
                 let batch = batch?;
-                is_read = batch.last;
+                is_read = batch.is_last();
                 sender.send(batch).await
             }
         };
         while let Err(error) = step {
-            match sender.reattach(error, patience).await {
+            match sender.reattach(error).await {
                 Err(CallError::Fault(fault)) if fault.code == Code::Busy && args.standby => {
                     let mut has_discarded = false;
                     tokio::select! {
-                        attached = sender.stand_by(patience) => attached?,
+                        attached = sender.stand_by() => attached?,
                         ended = input.discard(&mut has_discarded) => return ended,
                     }
                     if has_discarded {
@@ -186,7 +184,7 @@ async fn send_all(
 /// Continues on a new attachment.
 async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Result<(), CallError> {
     let mut count = 0;
-    let rejoined = count_sinks(client, &sender.attached, args.sinks, &mut count);
+    let rejoined = count_sinks(client, sender.attached(), args.sinks, &mut count);
     timeout(REJOIN_TIMEOUT, rejoined).await.unwrap_or(Ok(()))?;
     let resent = sender.resend().await?;
     if resent > 0 {
@@ -228,8 +226,9 @@ async fn wait_for_sinks(
 ) -> Result<u64, Failure> {
     let mut count = 0;
     let joined = async {
-        while let Err(error) = count_sinks(client, &sender.attached, args.sinks, &mut count).await {
-            sender.reattach(error, args.session.duration()).await?;
+        while let Err(error) = count_sinks(client, sender.attached(), args.sinks, &mut count).await
+        {
+            sender.reattach(error).await?;
         }
         Ok::<(), CallError>(())
     };

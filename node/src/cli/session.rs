@@ -15,15 +15,12 @@ use std::{
 };
 
 use clap::Args;
-use opus_ipc::{
-    Code,
-    client::{CallError, Client},
-};
+use opus_ipc::client::Client;
 use serde_json::{Value, json};
 use tokio::{
     sync::{mpsc, watch},
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::timeout,
 };
 
 use super::{
@@ -38,12 +35,6 @@ const EVENTS_MAX: usize = 256;
 
 /// Time for standard output to take the last events.
 const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Delay between attempts while the node restarts.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// An attempt that fails later than this was waiting at a running node.
-const PENDING_MIN: Duration = Duration::from_secs(30);
 
 /// Options of all sessions.
 #[derive(Args, Clone, Debug)]
@@ -155,43 +146,6 @@ impl Session {
     }
 }
 
-/// Repeats `attempt` while its error [is transient](is_transient), for up to `patience` from the
-/// first failure. An attempt that was pending for long, as that of a standby is, shows that the
-/// node was back, so the time starts again.
-///
-/// Errors: the last one of `attempt`.
-pub(super) async fn retry<T>(
-    patience: Duration,
-    mut attempt: impl AsyncFnMut() -> Result<T, CallError>,
-) -> Result<T, CallError> {
-    let mut failing_since = None;
-    loop {
-        let started = Instant::now();
-        let error = match attempt().await {
-            Err(error) if is_transient(&error) => error,
-            done => return done,
-        };
-        let is_unknown = error.fault().is_some_and(|it| it.code == Code::NotFound);
-        if started.elapsed() > PENDING_MIN && !is_unknown {
-            failing_since = None;
-        }
-        if failing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
-            return Err(error);
-        }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
-/// Whether the error may be due to a restart of the node.
-pub(super) fn is_transient(error: &CallError) -> bool {
-    let CallError::Fault(fault) = error else {
-        return matches!(error, CallError::Lost(_));
-    };
-    // Retirement has no code of its own.
-    let is_retired = fault.msg.contains(" is retired");
-    matches!(fault.code, Code::Unavailable | Code::NotFound | Code::Busy) && !is_retired
-}
-
 fn event_line(name: &str, mut fields: Value) -> String {
     if !fields.is_object() {
         fields = json!({});
@@ -203,37 +157,5 @@ fn event_line(name: &str, mut fields: Value) -> String {
 fn write_lines(mut queue: mpsc::Receiver<Option<String>>, mut to: File) {
     while let Some(Some(line)) = queue.blocking_recv() {
         drop(to.write_all(line.as_bytes()));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use opus_ipc::Fault;
-
-    use super::*;
-
-    async fn attempts_until_failure(code: Code, msg: &str) -> u32 {
-        let mut attempts = 0;
-        let attempt = async || {
-            attempts += 1;
-            Err::<(), _>(Fault::new(code, msg).into())
-        };
-        retry(RETRY_DELAY * 5, attempt).await.unwrap_err();
-        attempts
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn retries_transient_errors_until_patience_ends() {
-        assert_eq!(
-            attempts_until_failure(Code::Unavailable, "draining").await,
-            6
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn gives_up_at_once_when_denied_or_retired() {
-        assert_eq!(attempts_until_failure(Code::Denied, "no permit").await, 1);
-        let retired = opus_site::Refusal::Retired("web".to_owned()).to_string();
-        assert_eq!(attempts_until_failure(Code::Unavailable, &retired).await, 1);
     }
 }

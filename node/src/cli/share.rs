@@ -14,7 +14,7 @@ use futures::future::join_all;
 use opus_apps::{Access, AppKind, AppRef, PermitRole, Spec};
 use opus_config::units;
 use opus_ipc::{
-    client::{Attachment, CallError, Client},
+    client::{Attachment, CallError, Client, retry},
     message::{As, AttachParams, Proto, ServedPort, check_url},
 };
 use serde_json::json;
@@ -33,7 +33,7 @@ use super::{
     exit::{Exit, Failure},
     output::note,
     owner::{Owner, parse_permit},
-    session::{self, Session, SessionArgs, is_transient, retry},
+    session::{self, Session, SessionArgs},
 };
 
 /// Maximum ports of one replica, as in `app.attach`.
@@ -203,12 +203,12 @@ impl Replica<'_> {
         params.permit.clone_from(&self.service.permit);
         (params.capacity, params.url) = (self.args.capacity, self.args.url.clone());
         loop {
-            let attach = async || self.client.attach_with(params.clone()).await;
+            let attach = || self.client.attach_with(params.clone());
             self.attachment = Some(retry(self.session.patience(), attach).await?);
             let ended = self.follow(&mut health).await;
             let attachment = self.attachment.take();
             match (ended, attachment) {
-                (Err(error), _) if !is_transient(&error) => return Err(error.into()),
+                (Err(error), _) if !error.is_transient() => return Err(error.into()),
                 (Err(CallError::Lost(_)), _) | (_, None) => {
                     note("the connection to the node was lost; waiting for it");
                 }

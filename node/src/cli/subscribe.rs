@@ -3,29 +3,27 @@
 //!
 //! The command exits after `--count` frames, or at a frame marked as the last if the application
 //! has a single source and `--follow` is absent. After a restart of the node, it attaches again and
-//! resumes after the last frame. Missing frames are reported as a gap, which is a failure when
-//! writing to a file. However the command ends, it first writes all frames that it has received.
+//! resumes after the last frame. Missing frames are reported as a gap, which is a failure in a
+//! complete application or when writing to a file. However the command ends, it first writes all
+//! frames that it has received.
 
-pub(super) mod receiver;
-pub(super) mod tracker;
 mod writer;
 
-use std::{ops::ControlFlow, path::PathBuf, pin::pin, time::Duration};
+use std::{convert::Infallible, path::PathBuf, pin::pin, time::Duration};
 
 use clap::Args;
 use opus_config::units;
-use opus_ipc::message::As;
+use opus_ipc::{
+    client::{CallError, Client, Counts, Receiver},
+    message::{As, NodeStatus},
+};
 use serde_json::json;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
-use self::{
-    receiver::Receiver,
-    tracker::{Counts, Received},
-    writer::Writer,
-};
+use self::writer::Writer;
 use super::{
     args::Global,
     connect::connect_with_retry,
@@ -41,6 +39,9 @@ const QUIET: Duration = Duration::from_millis(100);
 
 /// After a signal, the longest time for taking the frames that the node counts as delivered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time without frames after which the node is asked whether it has joined its overlays.
+const SILENCE: Duration = Duration::from_secs(5);
 
 /// Options of `subscribe`.
 #[derive(Args, Clone, Debug)]
@@ -83,36 +84,43 @@ pub(super) fn subscribe(
     run_to_end(async {
         let mut signals = Signals::fatal()?;
         let writer = Writer::start(args.out.as_deref(), args.append, args.lines)?;
-        let mut receiver = tokio::select! {
-            receiver = attach(global, args) => receiver?,
+        let (client, mut receiver) = tokio::select! {
+            attached = attach(global, args) => attached?,
             signal = signals.next() => return exit_after(signal, args),
         };
         let started = Instant::now();
-        let stopped_by = receive(&mut receiver, &writer, &mut signals, args).await;
+        let stopped_by = receive(&client, &mut receiver, &writer, &mut signals, args).await;
         let is_stopping = matches!(stopped_by, Ok(Some(_)));
         writer.finish(is_stopping, &mut signals).await?;
         let stopped_by = stopped_by?;
+        // After `--count` frames, the rest of the stream does not matter.
+        if args.count != Some(receiver.counts().frames)
+            && let Some(warning) = receiver.finish()
+        {
+            print_error(&warning.to_string());
+        }
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         print_summary(receiver.app(), receiver.counts(), ms, args, output)?;
-        if args.out.is_some() && is_damaged(receiver.counts(), args) {
+        if is_damaged(&receiver, args) {
             return Ok(Exit::Failed);
         }
         stopped_by.map_or(Ok(Exit::Done), |signal| exit_after(signal, args))
     })
 }
 
-async fn attach(global: &Global, args: &SubscribeArgs) -> Result<Receiver, Failure> {
-    let patience = args.session.duration();
-    let client = connect_with_retry(global, patience).await?;
+async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiver), Failure> {
+    let client = connect_with_retry(global, args.session.duration()).await?;
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Sink).await?;
     params.last = args.last.filter(|&last| last > 0);
-    Ok(Receiver::attach(client, params, args.flow, patience).await?)
+    let receiver = Receiver::attach(client.clone(), params, args.flow).await?;
+    Ok((client, receiver))
 }
 
 /// Passes messages to `writer` until the stream ends or the writer fails. Returns the signal that
 /// stopped it earlier, if any.
 async fn receive(
+    client: &Client,
     receiver: &mut Receiver,
     writer: &Writer,
     signals: &mut Signals,
@@ -122,32 +130,14 @@ async fn receive(
         return Ok(None);
     }
     let (activity, mut activities) = watch::channel(());
-    let mut receiving = pin!(receiver.run(async |received: Received, counts: &Counts| {
-        for warning in &received.warnings {
-            print_error(warning);
-        }
-        if received.message.is_some() || received.is_end {
-            writer.write(received.message).await;
-        }
-        activity.send_replace(());
-        let is_counted = args.count.is_some_and(|count| counts.frames >= count);
-        if is_counted || counts.ended && !args.follow {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    }));
+    let mut receiving = pin!(write_all(receiver, writer, &activity, args));
     let signal = tokio::select! {
         done = &mut receiving => return done.map(|()| None).map_err(Failure::from),
         () = writer.failed() => return Ok(None),
+        never = explain_silence(client, activity.subscribe()) => match never {},
         signal = signals.next() => signal,
     };
-    let quiet = async {
-        while tokio::time::timeout(QUIET, activities.changed())
-            .await
-            .is_ok()
-        {}
-    };
+    let quiet = async { while timeout(QUIET, activities.changed()).await.is_ok() {} };
     tokio::select! {
         biased;
         _ = &mut receiving => {}
@@ -155,6 +145,53 @@ async fn receive(
         () = sleep(DRAIN_TIMEOUT) => {}
     }
     Ok(Some(signal))
+}
+
+/// Returns at the end of the stream, or after `--count` frames.
+async fn write_all(
+    receiver: &mut Receiver,
+    writer: &Writer,
+    activity: &watch::Sender<()>,
+    args: &SubscribeArgs,
+) -> Result<(), CallError> {
+    loop {
+        let arrival = receiver.next().await?;
+        for warning in &arrival.warnings {
+            print_error(&warning.to_string());
+        }
+        if arrival.message.is_some() || arrival.is_end {
+            writer.write(arrival.message.map(|it| it.data)).await;
+        }
+        activity.send_replace(());
+        let counts = receiver.counts();
+        let is_counted = args.count.is_some_and(|count| counts.frames >= count);
+        if is_counted || counts.ended && !args.follow {
+            return Ok(());
+        }
+    }
+}
+
+/// While nothing arrives, reports once if the node cannot join an overlay.
+#[expect(clippy::infinite_loop, reason = "the result type says so")]
+async fn explain_silence(client: &Client, mut activities: watch::Receiver<()>) -> Infallible {
+    let mut is_reported = false;
+    loop {
+        sleep(SILENCE).await;
+        if activities.borrow_and_update().has_changed() {
+            is_reported = false;
+            continue;
+        }
+        let status = client.call(&NodeStatus {}).await;
+        let mut checks = status.into_iter().filter_map(|it| it.checks).flatten();
+        let failed = checks.find(|check| check.name == "overlays" && !check.ok);
+        let was_reported = std::mem::replace(&mut is_reported, failed.is_some());
+        if let Some(check) = failed.filter(|_| !was_reported) {
+            let cause = check.cause.unwrap_or_default();
+            let mut failure = Failure::new(Exit::Unhealthy, format!("nothing arrives: {cause}"));
+            failure.help = check.fix;
+            print_error(&failure.to_string());
+        }
+    }
 }
 
 /// A stop request is the regular end of `--follow`. Otherwise the stream is incomplete.
@@ -166,9 +203,13 @@ fn exit_after(signal: Signal, args: &SubscribeArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Whether the output may lack data, or contain data twice. With `--follow`, a new source is
-/// expected, and only a byte stream suffers from repeated frames.
-fn is_damaged(counts: &Counts, args: &SubscribeArgs) -> bool {
+/// Whether promised data is missing, or a file may lack data or contain it twice. With `--follow`,
+/// a new source is expected, and only a byte stream suffers from repeated frames.
+fn is_damaged(receiver: &Receiver, args: &SubscribeArgs) -> bool {
+    let counts = receiver.counts();
+    if args.out.is_none() {
+        return counts.gaps > 0 && receiver.is_complete();
+    }
     let is_repeated = if args.follow {
         counts.duplicates > 0 && !args.lines
     } else {

@@ -64,7 +64,13 @@ struct Workspace {
 }
 
 /// Why a process exited or must be killed.
-struct Failed(String);
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error("{}", .0.cause())]
+    Excess(Excess),
+    #[error("{0}")]
+    Other(String),
+}
 
 impl Workspace {
     /// Whether `grant` requires the port of a service at another address.
@@ -75,7 +81,7 @@ impl Workspace {
 
 impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
-        Self(error.to_string())
+        Self::Other(error.to_string())
     }
 }
 
@@ -96,11 +102,12 @@ impl Lifecycle {
                     .create_workspace(&grant)
                     .map(|made| workspace = Some(made)),
             };
-            let Err(Failed(why)) = outcome else {
+            let Err(failed) = outcome else {
                 continue;
             };
+            let why = failed.to_string();
             self.runner.components().fail(self.app.overlay, &why);
-            if why == Excess::Files.cause() {
+            if matches!(failed, Failed::Excess(Excess::Files)) {
                 // Each attempt exceeds the owner's disk limit for a moment.
                 backoff.escalate();
             }
@@ -225,7 +232,7 @@ impl Lifecycle {
         let last = grants.borrow().clone();
         if outcome.is_err() && !self.fits(last.as_ref().unwrap_or(grant), directory).await {
             directory.clear()?;
-            return Err(Failed(Excess::Files.cause().to_owned()));
+            return Err(Failed::Excess(Excess::Files));
         }
         outcome
     }
@@ -236,7 +243,7 @@ impl Lifecycle {
         digest: [u8; 32],
         directory: &ComponentDir,
     ) -> Result<(), Failed> {
-        let stopping = |_| Failed("the node is stopping".to_owned());
+        let stopping = |_| Failed::Other("the node is stopping".to_owned());
         let asked = self
             .runner
             .0
@@ -246,7 +253,7 @@ impl Lifecycle {
         let Some(program) = answer.await.ok().flatten() else {
             let digest = HEXLOWER.encode(&digest);
             let why = format!("cannot fetch its program {digest} from any node");
-            return Err(Failed(why));
+            return Err(Failed::Other(why));
         };
         let (dir, path) = (self.runner.0.dir.clone(), directory.program());
         let write = move || {
@@ -256,7 +263,7 @@ impl Lifecycle {
         };
         let written = tokio::task::spawn_blocking(write).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| Failed(format!("cannot store its program: {error}")))
+        written.map_err(|error| Failed::Other(format!("cannot store its program: {error}")))
     }
 
     /// Copies the process's output to the log.
@@ -348,8 +355,8 @@ impl Lifecycle {
         let mut exceeded = std::pin::pin!(exceeded);
         loop {
             tokio::select! {
-                excess = &mut exceeded => return Err(Failed(excess.cause().to_owned())),
-                status = child.wait() => return Err(Failed(ended(status?))),
+                excess = &mut exceeded => return Err(Failed::Excess(excess)),
+                status = child.wait() => return Err(Failed::Other(ended(status?))),
                 changed = grants.changed() => {
                     let now = grants.borrow_and_update().clone();
                     let Some(now) = now.filter(|now| now.runs_the_same(grant)) else {
@@ -384,7 +391,9 @@ impl Lifecycle {
         }
         let threads = pid.and_then(confine::threads).unwrap_or(0);
         if threads > THREADS_PER_SLOT * u64::from(slots.max(1)) + 1 {
-            return Err(Failed(format!("it has too many threads ({threads})")));
+            return Err(Failed::Other(format!(
+                "it has too many threads ({threads})"
+            )));
         }
         let programs = server.connections().into_iter().map(|(conn, _)| conn.id);
         let attached = self.service.is_attached(&programs.collect::<Vec<_>>());
@@ -393,7 +402,7 @@ impl Lifecycle {
             .components()
             .check_health(self.app.overlay, attached)
         {
-            Some(why) => Err(Failed(why.to_owned())),
+            Some(why) => Err(Failed::Other(why.to_owned())),
             None => Ok(()),
         }
     }

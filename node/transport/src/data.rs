@@ -198,6 +198,11 @@ impl Data {
                 inner.forward.command(self.clock.now(), taken);
             }
         }
+        while let Some(notice) = inner.forward.poll_notice() {
+            if let Some(queue) = inner.sinks.get_mut(&notice.att) {
+                queue.notify(notice);
+            }
+        }
         while let Some(peer) = inner.forward.poll_wake() {
             if let Some(wake) = inner.wakes.get(&peer) {
                 wake.wake();

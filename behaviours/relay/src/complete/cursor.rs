@@ -4,6 +4,7 @@ use super::seek::Seek;
 
 /// Read position of a local sink.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(super) struct Cursor {
     pub(super) att: u32,
     /// Next sequence number to deliver, or to request while the flow has no position.
@@ -16,6 +17,12 @@ pub(super) struct Cursor {
     pub(super) live: u64,
     /// Whether the next delivery follows a gap.
     pub(super) has_gap: bool,
+    /// Ticks for which frames have seemed lost.
+    pub(super) lost_ticks: u32,
+    /// Whether a notice has reported a gap since the last delivery.
+    pub(super) is_notified: bool,
+    /// Whether the sink has resumed from a position, and has had no delivery or confirmation since.
+    pub(super) is_returning: bool,
     /// Whether the sink has exhausted the policy's patience, so that nobody waits for it.
     pub(super) is_left_behind: bool,
     /// The search for its first frame. Nothing is delivered or acknowledged until it ends.

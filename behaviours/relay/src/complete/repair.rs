@@ -12,7 +12,7 @@ use crate::{
     command::FrameResult,
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
-    header::{FLAG_ACK_NOW, FLAG_COMPLETE, FrameKind, Header},
+    header::{FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_PREDECESSOR, FrameKind, Header, TAG_FIELD},
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
 };
@@ -83,6 +83,11 @@ impl Complete {
         let promised = self.promised.into_iter().chain(top.start).min();
         if self.ring.position().is_none() && self.promised != promised {
             self.promised = promised;
+            self.queue_tops(ctx);
+        }
+        let known = self.statement.map_or(0, |it| it.incarnation);
+        if top.statement.is_some_and(|it| it.incarnation > known) && self.role != Role::Source {
+            self.statement = top.statement;
             self.queue_tops(ctx);
         }
         if header.flags & FLAG_ACK_NOW != 0 {
@@ -213,13 +218,19 @@ impl Complete {
                 .or(self.promised),
             heard: link.position,
             segments: self.ring.segments().starting_at(link.window.floor),
+            statement: self.statement,
         };
-        let control = ControlHeader {
+        let mut control = ControlHeader {
             kind: FrameKind::Top,
             flags: FLAG_COMPLETE | if needs_digest { FLAG_ACK_NOW } else { 0 },
             seq: self.ring.position().unwrap_or(0),
         };
+        control.flags |= top.statement.map_or(0, |_| FLAG_PREDECESSOR);
+        let body = out.len() + 4;
         ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
+        if let Some(statement) = top.statement {
+            out[body..][TAG_FIELD].copy_from_slice(&statement.encode(ctx.now));
+        }
     }
 
     fn state(&self) -> LastDigest {
@@ -322,6 +333,7 @@ impl Complete {
     /// whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
         let mut busy = self.tick_gap(ctx, sinks);
+        busy |= self.tick_notices(ctx);
         let held = self.links.len();
         self.expire_holds(ctx);
         let mut changed = self.links.len() != held;

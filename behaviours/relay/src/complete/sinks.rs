@@ -11,7 +11,7 @@ use crate::{
     context::Ctx,
     header::{BODY_BYTES, DELIVERY_GAP, FRAME_MAX, delivery_flags},
     replay::flags_without_end,
-    segments::incarnation,
+    segments::{incarnation, incarnation_start},
     sink::{LocalSink, start::FlowStart},
 };
 
@@ -24,7 +24,10 @@ impl Complete {
         };
         match sink.enter(&self.name) {
             FlowStart::Next => cursor.next = self.ring.head(),
-            FlowStart::After(seq) => cursor.next = Some(self.resume_after(ctx, seq)),
+            FlowStart::After(seq) => {
+                cursor.next = Some(self.resume_after(ctx, seq));
+                cursor.is_returning = true;
+            }
             FlowStart::Since { since, last } => {
                 // Only the current source has the overlay's latest messages.
                 let last = if self.role == Role::Former { 0 } else { last };
@@ -120,11 +123,12 @@ impl Complete {
             is_cut,
             ..
         } = found;
+        let is_late = self.misses_predecessor(ctx, &self.cursors[index], start);
         let cursor = &mut self.cursors[index];
         cursor.seek = None;
         cursor.next = Some(start);
         cursor.live = live;
-        cursor.has_gap = is_cut && ctx.policy.is_chosen;
+        cursor.has_gap = is_late || (is_cut && ctx.policy.is_chosen);
         ctx.arm_tick();
         true
     }
@@ -159,9 +163,11 @@ impl Complete {
     /// Returns the first frame from `next` on that the ring may hold, and reports any gap.
     fn skip_evicted(&mut self, ctx: &mut Ctx<'_>, index: usize, next: u64) -> u64 {
         let seq = self.ring.available_from(next);
-        if seq != next && incarnation(seq) == incarnation(next) {
-            self.stats.lost += seq - next;
-            self.stats.offered += seq - next;
+        if self.misses(&self.cursors[index], next, seq) {
+            // Losses in an earlier incarnation have no known number.
+            let lost = seq - next.max(incarnation_start(seq));
+            self.stats.lost += lost;
+            self.stats.offered += lost;
             self.cursors[index].has_gap = true;
             let overlay = self.name.id.overlay;
             ctx.out.emit(Event::Lost { overlay, seq });
@@ -212,6 +218,8 @@ impl Complete {
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
             cursor.handed = seq;
+            cursor.is_notified = false;
+            cursor.is_returning = false;
         }
         true
     }

@@ -11,13 +11,15 @@ use crate::{
     flow::FlowId,
     header::{BODY_BYTES, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
     policy::Behind,
+    predecessor::Statement,
     sink::LocalSink,
     source::{Batch, SendError, SentBatch, data_header, ms_since},
 };
 
 impl Complete {
     /// Attaches the local source. It starts at `seq_first`, or continues after the ring's frames.
-    pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64) {
+    pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64, stated: Option<Statement>) {
+        self.statement = stated.and_then(|it| it.by(seq_first)).or(self.statement);
         if std::mem::replace(&mut self.role, Role::Source) != Role::Source {
             self.window = SourceWindow {
                 opening: Opening::new(ctx),
@@ -33,6 +35,7 @@ impl Complete {
             Some(_) => {}
         }
         self.queue_tops(ctx);
+        ctx.arm_tick();
     }
 
     /// Accepts as many frames of `batch` as the window allows.

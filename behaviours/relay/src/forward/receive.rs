@@ -13,6 +13,7 @@ use crate::{
     header::{BODY_BYTES, FrameKind, Header, LEFT_UNIT_US, low, u64_at},
     overlay::failover::wire::EdgeMessage,
     peer::{PeerIndex, stalls::FrameTiming},
+    predecessor::Statement,
 };
 
 impl Forward {
@@ -76,10 +77,11 @@ impl Forward {
         header: &Header,
         frame: &Bytes,
     ) -> FrameResult {
-        let Some(top) = Top::decode(&frame[BODY_BYTES..]) else {
+        let Some(mut top) = Top::decode(&frame[BODY_BYTES..]) else {
             let from = self.peers.get(peer).id;
             return self.offence(from, Offence::Malformed);
         };
+        top.statement = Statement::read(now, header, frame);
         let verdict = self.with_slot(now, at.overlay, |overlay, ctx| {
             overlay.on_top(ctx, at, peer, header, &top)
         });

@@ -14,11 +14,15 @@ use crate::{
     install::{Install, InstallError},
     overlay::{OpenOverlay, flows::SourceFlows},
     policy::Policy,
+    predecessor::{Predecessor, Statement},
     sink::{LocalSink, start::Starts},
+    source::LocalSource,
 };
 
 /// Maximum sinks whose positions outlast their overlay. Overflow: the oldest is forgotten.
 const PARKED_MAX: usize = 256;
+/// Maximum local programs with a predecessor. Overflow: the lowest id is forgotten.
+const STATEMENTS_MAX: usize = 4_096;
 
 impl Forward {
     pub(super) fn open(&mut self, now: Time, id: OverlayId, class: Class, key: [u8; 32]) {
@@ -126,9 +130,30 @@ impl Forward {
             };
             *first = self.used_sequences.first(id, *first);
         }
+        let local = LocalSource {
+            first,
+            statement: self.statements.get(&(overlay, source)).copied(),
+            continues: Default::default(),
+        };
         self.with(now, overlay, |overlay, ctx| {
-            overlay.begin(ctx, source, first);
+            overlay.begin(ctx, source, local);
         });
+    }
+
+    /// Sets where flow 0 of the local program `source` ended before this node restarted. Call it
+    /// before the program attaches. It matters only in the complete class.
+    pub fn set_predecessor(
+        &mut self,
+        now: Time,
+        overlay: OverlayId,
+        source: NodeId,
+        predecessor: Predecessor,
+    ) {
+        let statement = Statement::new(now, predecessor);
+        self.statements.insert((overlay, source), statement);
+        if self.statements.len() > STATEMENTS_MAX {
+            self.statements.pop_first();
+        }
     }
 
     pub(super) fn end(&mut self, now: Time, id: OverlayId, source: NodeId) {

@@ -18,11 +18,13 @@ pub(crate) enum Flow {
 }
 
 impl Flow {
-    /// Attaches a local source.
-    pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64) {
+    /// Attaches the `local` source to its flow with this `number`.
+    pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>, local: &LocalSource, number: usize) {
+        let seq_first = local.first[number];
+        let statement = local.statement.filter(|_| number == 0);
         match self {
             Self::Timed(flow) => flow.begin(seq_first),
-            Self::Complete(flow) => flow.begin(ctx, seq_first),
+            Self::Complete(flow) => flow.begin(ctx, seq_first, statement),
         }
     }
 
@@ -77,19 +79,18 @@ impl SourceFlows {
         }
     }
 
-    /// Attaches the local program. Each flow starts at its entry in `first`, or continues.
-    pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>, first: [u64; Config::FLOWS as usize]) {
-        let continues = self.local.as_ref().map(|local| local.continues);
-        self.local = Some(LocalSource {
-            first,
-            continues: continues.unwrap_or_default(),
-        });
-        self.is_own = true;
-        for (flow, seq_first) in self.flows.iter_mut().zip(first) {
+    /// Attaches the local program. Each flow starts at its first number, or continues.
+    pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>, mut local: LocalSource) {
+        if let Some(attached) = &self.local {
+            local.continues = attached.continues;
+        }
+        for (number, flow) in self.flows.iter_mut().enumerate() {
             if let Some(flow) = flow {
-                flow.begin(ctx, seq_first);
+                flow.begin(ctx, &local, number);
             }
         }
+        self.local = Some(local);
+        self.is_own = true;
     }
 
     /// Its flows, each with its next unused sequence number.

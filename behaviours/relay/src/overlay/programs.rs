@@ -11,22 +11,17 @@ use crate::{
     context::Ctx,
     flow::{FlowId, FlowRef},
     sink::LocalSink,
-    source::{Batch, SendError, SendOptions, SentBatch},
+    source::{Batch, LocalSource, SendError, SendOptions, SentBatch},
 };
 
 impl OpenOverlay {
     /// Attaches a local program, which must already be the current source or a listed sender.
-    pub(crate) fn begin(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        source: NodeId,
-        first: [u64; Config::FLOWS as usize],
-    ) {
+    pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, source: NodeId, local: LocalSource) {
         if let Some(slot) = self.slot_of(source)
             && let Some(stream) = &mut self.streams[slot]
         {
             let is_new = stream.local.is_none();
-            stream.begin(ctx, first);
+            stream.begin(ctx, local);
             if is_new && Self::is_mesh_slot(slot) && self.class == Class::Complete {
                 // The other members learn the way to this sender before its first frame.
                 self.orient_all(ctx);

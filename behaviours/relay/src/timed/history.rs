@@ -32,6 +32,7 @@ pub(super) const END: Top = Top {
     start: None,
     heard: Some(1),
     segments: Segments::EMPTY,
+    statement: None,
 };
 
 /// The kept frames of one flow, and who waits for them.

@@ -17,6 +17,7 @@ mod parallel;
 mod plan_and_tree;
 mod planned;
 mod policy;
+mod restarts;
 mod schedules;
 mod senders;
 mod timed;

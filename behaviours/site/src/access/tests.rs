@@ -18,7 +18,7 @@ use opus_core::{
 use self::node::{TestMessage, TestNode};
 use super::{Command as Outgoing, Exchange, Message};
 use crate::{
-    AttachOptions, Command, Event, Refusal, Role, RootAnnouncement,
+    AttachOptions, Command, Ending, Event, Refusal, Role, RootAnnouncement,
     wire::{self, EPOCH_MAX},
 };
 
@@ -141,7 +141,7 @@ impl World {
         })
     }
 
-    fn ended(&self, at: u8) -> Vec<(u32, String)> {
+    fn ended(&self, at: u8) -> Vec<(u32, Ending)> {
         self.events(at, |event| match event {
             Event::Ended { att, why } => Some((*att, why.clone())),
             _ => None,
@@ -196,7 +196,7 @@ fn attachment_and_root_end_a_minute_after_expiry() {
     world.net.run_for(2 * SECOND);
     assert_eq!(
         world.ended(0),
-        [(1, "denied: the permit has expired".into())]
+        [(1, Ending::Denied("the permit has expired".into()))]
     );
     assert_eq!(world.roots(), [None; 4]);
 }
@@ -231,7 +231,7 @@ fn higher_serial_revokes_the_root_and_admits_a_successor() {
         serial: 2,
         ..Access::OWNER_ONLY
     }));
-    assert!(world.ended(1)[0].1.contains("revoked"));
+    assert!(world.ended(1)[0].1.to_string().contains("revoked"));
     world.announce(2, revoked);
     assert_eq!(world.roots(), [None; 4]);
     world.attach(0, 1, Role::Source, &[permit(0, PermitRole::Send, 2, None)]);

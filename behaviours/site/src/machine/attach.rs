@@ -10,7 +10,7 @@ use crate::{
         Attachment,
         sync::{self, SpecChange},
     },
-    command::{AttachOptions, Event, Refusal},
+    command::{AttachOptions, Ending, Event, Refusal},
     help::{self, HelpRequest},
     membership::{Membership, Phase, census},
     policy::Restraint,
@@ -195,9 +195,8 @@ impl Site {
     }
 
     /// Ends an attachment without its program's request.
-    pub(super) fn end_attachment(&mut self, now: Time, att: u32, why: &str) {
+    pub(super) fn end_attachment(&mut self, now: Time, att: u32, why: Ending) {
         if self.ctx.attachments.get(att).is_some() {
-            let why = why.to_owned();
             self.ctx.emit(Event::Ended { att, why });
             self.on_detach(now, att);
         }
@@ -209,7 +208,7 @@ impl Site {
         now: Time,
         overlay: OverlayId,
         role: Option<Role>,
-        why: &str,
+        why: &Ending,
     ) {
         let mut ended: Vec<u32> = self
             .ctx
@@ -222,7 +221,7 @@ impl Site {
         let programs = self.memberships.get(overlay).map(|it| &it.programs);
         ended.sort_by_key(|att| programs.is_none_or(|it| !it.standbys.contains(att)));
         for att in ended {
-            self.end_attachment(now, att, why);
+            self.end_attachment(now, att, why.clone());
         }
     }
 
@@ -231,7 +230,7 @@ impl Site {
         self.ctx.draining = true;
         self.plans().end_assignments();
         for overlay in self.memberships.overlays() {
-            self.abandon(now, overlay, "this node is draining");
+            self.abandon(now, overlay, &Ending::Other("this node is draining"));
         }
     }
 
@@ -239,7 +238,7 @@ impl Site {
         let overlay = change.overlay;
         self.ctx.access.on_spec(&self.ctx.directory, overlay);
         if change.retired {
-            self.abandon(now, overlay, "the application is retired");
+            self.abandon(now, overlay, &Ending::Retired);
             return;
         }
         if let Some(knob_milli) = change.knob_milli {
@@ -264,7 +263,8 @@ impl Site {
                 .programs
                 .select(|it| !is_rooted || it.program.index != 0);
             for att in surplus {
-                self.end_attachment(now, att, "the application allows only one source");
+                let why = Ending::Other("the application allows only one source");
+                self.end_attachment(now, att, why);
             }
         } else if is_rooted
             && ctx
@@ -279,7 +279,7 @@ impl Site {
     }
 
     /// Ends all roles of this node in an overlay.
-    fn abandon(&mut self, now: Time, overlay: OverlayId, why: &str) {
+    fn abandon(&mut self, now: Time, overlay: OverlayId, why: &Ending) {
         self.end_attachments(now, overlay, None, why);
         self.withdraw(now, overlay);
         self.if_member(overlay, |it, _| it.programs.keeps_frames = false);

@@ -8,7 +8,7 @@ use opus_probe::{Frames, outage::Acks};
 
 use super::{Site, watch};
 use crate::{
-    command::CellEvent,
+    command::{CellEvent, Ending},
     help,
     membership::{Edges, Membership},
     policy::Lending,
@@ -217,8 +217,8 @@ impl Site {
             .find(|it| it.joined_with(id))
             .map(|it| it.overlay);
         if let (opus_overlay::Refusal::TooMany, Some(overlay)) = (reason, joining) {
-            let why = "this node has reached its limit of overlays";
-            self.end_attachments(now, overlay, None, why);
+            let why = Ending::Other("this node has reached its limit of overlays");
+            self.end_attachments(now, overlay, None, &why);
             self.stop_helping(now, overlay);
         } else {
             let msg = format!("the overlay machine refused: {reason}");
@@ -239,7 +239,7 @@ impl Site {
                     .get(*att)
                     .is_some_and(|it| it.role != Role::Source)
                 {
-                    self.end_attachment(now, *att, "slow_consumer: took no frame for too long");
+                    self.end_attachment(now, *att, Ending::Slow);
                 }
             }
             opus_relay::Event::SlowBranch { overlay, child } => {

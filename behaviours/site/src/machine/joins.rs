@@ -6,7 +6,7 @@ use opus_overlay::Rate;
 
 use super::{Site, senders};
 use crate::{
-    command::Event,
+    command::{Ending, Event},
     membership::{JoinRequest, Phase, Welcome, census},
     timer::Timer,
     wire::{JoinRefusal, Message, Role, RootAnnouncement},
@@ -214,13 +214,13 @@ pub(super) fn on_join_refused(
             }
         }
         JoinRefusal::Full => {
-            let why = "the root has reached its member limit";
+            let why = Ending::Other("the root has reached its member limit");
             let role = (!site.ctx.directory.has_many_senders(overlay)).then_some(Role::Sink);
-            site.end_attachments(now, overlay, role, why);
+            site.end_attachments(now, overlay, role, &why);
         }
         JoinRefusal::Taken => {
-            let why = "this unicast application has a sink already";
-            site.end_attachments(now, overlay, Some(Role::Sink), why);
+            let why = Ending::Other("this unicast application has a sink already");
+            site.end_attachments(now, overlay, Some(Role::Sink), &why);
         }
     }
 }

@@ -5,7 +5,7 @@ use opus_core::{OverlayId, Time};
 use super::Site;
 use crate::{
     access::{Effect, RootReview},
-    command::Event,
+    command::{Ending, Event},
     membership::{Membership, census},
 };
 
@@ -27,7 +27,7 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
     let programs = site.memberships.get(overlay).map(|it| &it.programs);
     lapsed.sort_by_key(|(att, _)| programs.is_none_or(|it| !it.standbys.contains(att)));
     for (att, why) in lapsed {
-        site.end_attachment(now, att, &why);
+        site.end_attachment(now, att, Ending::Denied(why));
     }
     let is_rooted = site.memberships.rooted(overlay).is_some();
     match site

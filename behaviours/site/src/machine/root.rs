@@ -19,7 +19,7 @@ use opus_core::{Contact, Hint, NodeId, OverlayId, Time};
 use super::{SWEEP_INTERVAL, Site, senders, watch};
 use crate::{
     apps::sync,
-    command::{Event, Refusal},
+    command::{Ending, Event, Refusal},
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
     timer::Timer,
@@ -447,7 +447,8 @@ impl Site {
                 // The node gives up its role first, so that no local standby source takes over.
                 membership.phase = Phase::Waiting;
                 for att in sources {
-                    self.end_attachment(now, att, "another node has a source with a higher epoch");
+                    let why = Ending::Other("another node has a source with a higher epoch");
+                    self.end_attachment(now, att, why);
                 }
                 if self.memberships.get(overlay).is_some() {
                     self.step_down(now, overlay);

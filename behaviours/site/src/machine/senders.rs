@@ -11,10 +11,9 @@ use opus_model::Class;
 
 use super::Site;
 use crate::{
-    command::{Event, Refusal},
+    command::{Ending, Event, Refusal},
     membership::{Phase, Stage, census},
     timer::Timer,
-    wire::SENDERS_MAX,
 };
 
 /// Time after which a sender is confirmed without the root's answer. The root may have crashed, and
@@ -97,8 +96,7 @@ pub(super) fn answer(site: &mut Site, now: Time, overlay: OverlayId, refused: &[
             let reason = Refusal::Senders(attachment.app.to_string());
             site.refuse_attachment(now, att, reason);
         } else {
-            let why = format!("the application has {SENDERS_MAX} other senders");
-            site.end_attachment(now, att, &why);
+            site.end_attachment(now, att, Ending::Senders);
         }
     }
 }

@@ -22,17 +22,19 @@ const FEATURES = {
 // Credit is granted in steps of at least this many frames, unless none is left.
 const CREDIT_STEP = 64;
 const DETACH_MS = 2000;
+// Time for a restarted node to reach the senders. After that, their last messages may be missing.
+const CONFIRM_MS = 30_000;
 
 /** Whether a restarting node gives this error until it has caught up. */
 function isTransient(error) {
   const isRefusal = ["not_found", "unavailable", "busy"].includes(error.code);
-  return error instanceof NodeGone || (isRefusal && !error.message.includes("is retired"));
+  return error instanceof NodeGone || (isRefusal && error.cause !== "retired");
 }
 
 /** An attachment on one connection. */
 class Session {
-  constructor(connection, att, changed, resumedAt) {
-    Object.assign(this, { connection, wire: connection.wire, att, changed, resumedAt });
+  constructor(connection, att, id, changed, resumedAt) {
+    Object.assign(this, { connection, wire: connection.wire, att, id, changed, resumedAt });
   }
 
   call(method, params) {
@@ -206,7 +208,8 @@ class Attachment {
       const { att, app, id } = await connection.call("app.attach", this.#request(connection.wire));
       if (!this.#session) this.#readSpec((await connection.call("app.show", { app })).spec);
       [this.app, this.#params.app, this.id] = [app, app, Buffer.from(id)];
-      return new Session(connection, att, this.#changed, this.#session && performance.now());
+      const resumedAt = this.#session && performance.now();
+      return new Session(connection, att, this.id, this.#changed, resumedAt);
     } catch (error) {
       connection.close();
       throw error;
@@ -225,6 +228,8 @@ class Attachment {
       // Where senders without a position resume.
       params.since_ms = Math.round(performance.now() - this.#attachedAt);
     }
+    if (["sink", "peer"].includes(params.as)) params.notices = true;
+    params.after = this.#outbox.after();
     const positions = this.#inbox.rewind();
     if (positions.length === 0) return params;
     const resume = params.as === "sink" ? positions.at(-1) : undefined;
@@ -234,7 +239,7 @@ class Attachment {
   #readSpec({ kind, sla, delivery }) {
     const isComplete = sla?.reliability >= 1 && kind !== "service";
     const hasMany = ["multi-sender", "service"].includes(kind) && (!isComplete || delivery);
-    this.#outbox.isComplete = isComplete;
+    this.#outbox.isComplete = this.#inbox.isComplete = isComplete;
     this.#inbox.stopsAtEnd = this.#options.follow === false && !hasMany;
   }
 
@@ -267,6 +272,7 @@ class Attachment {
       for await (const _ of session.stream("lease.watch"));
       return;
     }
+    if (session.wire.has("gaps")) this.#inbox.expectConfirmations();
     let credit = Math.max(1, this.#inbox.room());
     const params = { att: session.att, flow: 0, credit };
     const { number, result } = session.connection.start("frames.recv", params, (item) => {
@@ -281,7 +287,11 @@ class Attachment {
       credit += more;
       session.wire.write(Kind.CREDIT, number, more);
     };
-    await result;
+    const timer = setTimeout(() => {
+      this.#inbox.reportUnconfirmed();
+      this.#changed.notify();
+    }, CONFIRM_MS).unref();
+    await result.finally(() => clearTimeout(timer));
   }
 
   /** Tries until it succeeds or is refused for good. Operations fail after `patience`. */

@@ -1,7 +1,7 @@
 // Turns received frames into messages: joins parts, drops replays and marks gaps. No I/O.
 "use strict";
 
-const [GAP, LAST, DIRECT, DUPLICATE, MORE] = [2, 4, 8, 16, 32];
+const [GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE] = [2, 4, 8, 16, 32, 64];
 const MESSAGE_BYTES_MAX = 1 << 20;
 // Credit stops at either limit, until the program reads.
 const [QUEUE_MAX, QUEUE_BYTES_MAX] = [256, 4 << 20];
@@ -11,9 +11,12 @@ const POSITIONS_MAX = 64;
 // The bits of a sequence number above these count the restarts of the sender's node.
 const BOOT_BITS = 40n;
 
+const keyOf = (source, toMe) => `${source.toString("hex")} ${toMe}`;
+
 /** Messages that the program has not read yet, and the position in each sequence. */
 class Inbox {
   messages = [];
+  isComplete = false;
   stopsAtEnd = false;
   ended = false;
   #bytes = 0;
@@ -29,7 +32,14 @@ class Inbox {
   push([source, seq, flags, data]) {
     if (this.ended) return;
     const [toMe, at] = [Boolean(flags & DIRECT), BigInt(seq)];
+    if (flags & NOTICE) {
+      const known = this.#tracks.get(keyOf(source, false));
+      if (known) known.isUnconfirmed = false;
+      if (flags & GAP) this.#pushGap(known ?? { src: Buffer.from(source), seq: 0n });
+      return;
+    }
     const track = this.#track(source, toMe, at);
+    track.isUnconfirmed = false;
     const isSameRun = !toMe && at >> BOOT_BITS === track.seq >> BOOT_BITS;
     if (isSameRun && at <= track.seq) return;
     // Kept frames come without the end marks between them.
@@ -50,7 +60,25 @@ class Inbox {
       [track.gap, track.count] = [false, (track.count ?? 0) + 1];
     }
     [track.parts, track.size] = [[], 0];
+    if (track.gap && track.ended && this.isComplete && !toMe) {
+      track.gap = false;
+      this.#pushGap(track);
+    }
     this.ended = track.ended && this.stopsAtEnd;
+  }
+
+  /** After an absence, each unended stream needs a frame or a notice. */
+  expectConfirmations() {
+    for (const track of this.#tracks.values()) {
+      track.isUnconfirmed = this.isComplete && !track.toMe && !track.ended;
+    }
+  }
+
+  reportUnconfirmed() {
+    for (const track of this.#tracks.values()) {
+      if (track.isUnconfirmed) this.#pushGap(track);
+      track.isUnconfirmed = false;
+    }
   }
 
   pop() {
@@ -72,8 +100,15 @@ class Inbox {
     return tracks.slice(-POSITIONS_MAX).map(({ src, seq }) => ({ src, seq }));
   }
 
+  /** Reports a gap that no message follows. */
+  #pushGap({ src: source, seq: at }) {
+    const seq = Number.isSafeInteger(Number(at)) ? Number(at) : at;
+    const data = Buffer.alloc(0);
+    this.messages.push({ data, source, seq, gap: true, toMe: false, duplicate: false });
+  }
+
   #track(source, toMe, at) {
-    const key = `${source.toString("hex")} ${toMe}`;
+    const key = keyOf(source, toMe);
     let track = this.#tracks.get(key);
     track ??= { src: Buffer.from(source), toMe, seq: at - 1n, gap: false, parts: [], size: 0 };
     this.#tracks.delete(key);

@@ -12,6 +12,15 @@ const [KEPT_MAX, KEPT_BYTES_MAX] = [16_384, 16 << 20];
 // Pause between flushes. It is longer for older nodes, where a flush holds up later frames.
 const [FLUSH_MS, FLUSH_OLD_MS] = [20, 500];
 
+/**
+ * Whether a send or flush failed because its attachment has ended. A released node that shuts down
+ * denies both. If a permit has ended, attaching fails too.
+ */
+function hasEnded(error, to) {
+  if (!(error instanceof Refused)) return false;
+  return Boolean(error.cause) || (!to && ["unavailable", "denied"].includes(error.code));
+}
+
 /** Messages on their way. It outlives sessions; `sendAll` and `confirmAll` serve one each. */
 class Outbox {
   isComplete = true;
@@ -22,6 +31,8 @@ class Outbox {
   #waiting = [];
   #kept = [];
   #keptBytes = 0;
+  /** The last frame that will not be sent again: its `src`, `seq`, and time `at`. */
+  #settled;
 
   constructor(patience, changed) {
     [this.#patienceMs, this.#changed] = [patience * 1000, changed];
@@ -50,6 +61,13 @@ class Outbox {
     [this.#waiting, this.#kept, this.#keptBytes] = [this.#kept.concat(this.#waiting), [], 0];
   }
 
+  /** Returns the frame after which `rewind` continues. A receiver without it has a gap. */
+  after() {
+    if (!this.#settled || !this.isComplete) return undefined;
+    const { src, seq, at } = this.#settled;
+    return { src, seq, age_ms: Math.round(performance.now() - at) };
+  }
+
   /** Fails and drops the messages whose `send` is still waiting. */
   fail(error) {
     for (const { caller } of this.#waiting) caller?.reject(error);
@@ -70,8 +88,13 @@ class Outbox {
       await session.until(() => this.#kept.length > 0);
       await session.until(() => this.#kept[0].number <= this.#wanted || this.#fill() > 0.5, pause);
       const count = this.#kept.length;
-      await session.call("frames.flush");
-      for (const { data } of this.#kept.splice(0, count)) this.#keptBytes -= data.length;
+      await session.call("frames.flush").catch((error) => {
+        throw hasEnded(error) ? new Interrupted(error.msg) : error;
+      });
+      for (const { data, sent } of this.#kept.splice(0, count)) {
+        this.#keptBytes -= data.length;
+        this.#settled = sent ?? this.#settled;
+      }
       this.#changed.notify();
     }
   }
@@ -99,9 +122,13 @@ class Outbox {
     for (const message of batch) message.again = true;
     try {
       for (; at + step < data.length; at += step) {
-        await this.#send(session, { data: data.subarray(at, at + step), to, again, more: true });
+        await this.#send(session, { data: [data.subarray(at, at + step)], to, again, more: true });
       }
-      await this.#send(session, { data: batch.map((it) => it.data.subarray(at)), to, again, last });
+      const rest = batch.map((it) => it.data.subarray(at));
+      let seq = (await this.#send(session, { data: rest, to, again, last })) - BigInt(batch.length);
+      for (const message of to ? [] : batch) {
+        message.sent = { src: session.id, seq: seq++, at: performance.now() };
+      }
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       refusal = error;
@@ -115,13 +142,17 @@ class Outbox {
     for (const message of this.#waiting.splice(0, batch.length)) this.#finish(message, refusal);
   }
 
+  /** Returns the sequence number after the last frame, once the node has accepted all. */
   async #send(session, params) {
     for (const began = performance.now(); ; ) {
       try {
-        return await session.call("frames.send", params);
+        const { seq, n } = await session.call("frames.send", params);
+        const before = BigInt(seq) - 1n;
+        if (!params.to) this.#settled ??= { src: session.id, seq: before, at: performance.now() };
+        params.data = params.data.slice(n);
+        if (params.data.length === 0) return BigInt(seq) + BigInt(n);
       } catch (error) {
-        const isOurs = !params.to || error.message.includes("attachment ended");
-        if (error.code === "unavailable" && isOurs) throw new Interrupted(error.msg);
+        if (hasEnded(error, params.to)) throw new Interrupted(error.msg);
         const isBusy = error.code === "busy" && performance.now() - began < this.#patienceMs;
         // Until the member list is back, a restarted node may miss a recipient.
         const isEarly = performance.now() - session.resumedAt < LOOKUP_MS;

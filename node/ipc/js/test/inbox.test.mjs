@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Inbox } from "opus-ipc/lib/inbox.js";
 
 const [A, B, BOOT] = [Buffer.alloc(32, "a"), Buffer.alloc(32, "b"), 2 ** 40];
-const [GAP, LAST, DIRECT, MORE] = [2, 4, 8, 32];
+const [GAP, LAST, DIRECT, MORE, NOTICE] = [2, 4, 8, 32, 64];
 
 /** Returns the texts of the resulting messages, with `!` before each gap. */
 function push(inbox, ...items) {
@@ -41,4 +41,19 @@ test("end marker and restart are neither message nor gap", () => {
 test("an oversized message becomes a gap", () => {
   const parts = Array.from({ length: 39 }, (_, n) => [A, n + 1, MORE, Buffer.alloc(65536)]);
   assert.deepEqual(push(new Inbox(), ...parts, [A, 40, 0, ""], [A, 41, 0, "x"]), ["!x"]);
+});
+
+test("a gap without a next message is an empty frame", () => {
+  const inbox = Object.assign(new Inbox(), { isComplete: true });
+  const items = [[A, 1, 0, "x"], [A, 0, NOTICE | GAP, ""], [B, 5, GAP | LAST, ""]];
+  assert.deepEqual(push(inbox, ...items), ["x", "!", "!"]);
+});
+
+test("an unconfirmed stream is a gap", () => {
+  const inbox = Object.assign(new Inbox(), { isComplete: true });
+  push(inbox, [A, 1, 0, "a"], [B, 1, 0, "b"], [Buffer.alloc(32, "c"), 1, LAST, ""]);
+  inbox.expectConfirmations();
+  push(inbox, [A, 0, NOTICE, ""]);
+  inbox.reportUnconfirmed();
+  assert.deepEqual(inbox.messages.map((it) => [it.source, it.gap]), [[B, true]]);
 });

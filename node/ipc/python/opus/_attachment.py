@@ -34,6 +34,8 @@ TRANSIENT = ("not_found", "unavailable", "busy")
 ABORT_S = 2
 # Credit is granted in steps of at least this many frames, unless none is left.
 CREDIT_STEP = 64
+# Time for a restarted node to reach the senders. After that, their last messages may be missing.
+CONFIRM_S = 30
 
 
 class Attachment:
@@ -97,6 +99,8 @@ class Attachment:
             if self._task and self._outbox.is_complete and params["as"] in ("sink", "peer"):
                 # Where senders without a position resume.
                 params["since_ms"] = round((time.monotonic() - self._attached_at) * 1000)
+            params.update(notices=params["as"] in ("sink", "peer") or None)
+            params.update(after=self._outbox.after())
             reply = await connection.call("app.attach", params)
             if not self._task:
                 self._read_spec((await connection.call("app.show", {"app": reply["app"]}))["spec"])
@@ -105,13 +109,13 @@ class Attachment:
             raise
         self.app = self._params["app"] = reply["app"]
         self.id = reply["id"]
-        return Session(connection, reply["att"], time.monotonic() if self._task else None)
+        return Session(connection, reply["att"], self.id, time.monotonic() if self._task else None)
 
     def _read_spec(self, spec: dict[str, Any]) -> None:
         is_complete = spec.get("sla", {}).get("reliability", 0) >= 1 and spec["kind"] != "service"
         is_group = spec["kind"] in ("multi-sender", "service")
         has_many = is_group and (not is_complete or "delivery" in spec)
-        self._outbox.is_complete = is_complete
+        self._outbox.is_complete = self._inbox.is_complete = is_complete
         self._inbox.stops_at_end = not self._follow and not has_many
 
     async def _run(self, session: Session) -> None:
@@ -162,7 +166,7 @@ class Attachment:
             except NodeGone as error:
                 cause = NodeGone(f"{error} (waited {self._patience:g} s)")
             except Refused as error:
-                if error.code not in TRANSIENT or "is retired" in error.msg:
+                if error.code not in TRANSIENT or error.cause == "retired":
                     raise
                 cause = error
             if time.monotonic() >= deadline:
@@ -340,10 +344,20 @@ class Receiver(Attachment):
             grant()
             self._changed.notify()
 
+        def on_timeout() -> None:
+            self._inbox.report_unconfirmed()
+            self._changed.notify()
+
+        if session.connection.wire.has("gaps"):
+            self._inbox.expect_confirmations()
         params = {"att": session.att, "flow": 0, "credit": credit}
         number, end = session.connection.start("frames.recv", params, on_item)
         self._grant = grant
-        await end
+        timer = asyncio.get_running_loop().call_later(CONFIRM_S, on_timeout)
+        try:
+            await end
+        finally:
+            timer.cancel()
 
 
 class Publisher(Sender):

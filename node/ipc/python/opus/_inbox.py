@@ -8,7 +8,7 @@ from typing import Any
 
 from ._types import Frame
 
-GAP, LAST, DIRECT, DUPLICATE, MORE = 2, 4, 8, 16, 32
+GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE = 2, 4, 8, 16, 32, 64
 MESSAGE_BYTES_MAX = 1 << 20
 # Credit stops at either limit, until the program reads.
 QUEUE_MAX, QUEUE_BYTES_MAX = 256, 4 << 20
@@ -39,16 +39,25 @@ class Inbox:
     def __init__(self, last: int = 0) -> None:
         self._last = last
         self.messages: deque[Frame] = deque()
+        self.is_complete = False
         self.stops_at_end = False
         self.ended = False
         self._bytes = 0
         self._tracks: dict[tuple[bytes, bool], _Track] = {}
+        # Senders that may have sent more while this receiver was away.
+        self._unconfirmed: set[bytes] = set()
 
     def push(self, source: bytes, seq: int, flags: int, data: bytes) -> None:
         """Takes an item of `frames.recv`."""
         if self.ended:
             return
         is_direct = bool(flags & DIRECT)
+        if not is_direct:
+            self._unconfirmed.discard(source)
+        if flags & NOTICE:
+            if flags & GAP:
+                self._push_gap(source)
+            return
         track = self._tracks.pop((source, is_direct), None) or _Track(seq - 1)
         self._tracks[source, is_direct] = track
         if len(self._tracks) > TRACKS_MAX:
@@ -78,7 +87,25 @@ class Inbox:
             self.messages.append(Frame(data, source, seq, track.gap, is_direct, is_duplicate))
             self._bytes += len(data)
             track.gap, track.count = False, track.count + 1
+        if track.gap and track.ended and self.is_complete and not is_direct:
+            track.gap = False
+            self._push_gap(source)
         self.ended = track.ended and self.stops_at_end
+
+    def expect_confirmations(self) -> None:
+        """After an absence, each unended stream needs a frame or a notice."""
+        if self.is_complete:
+            tracks = self._tracks.items()
+            self._unconfirmed = {src for (src, direct), it in tracks if not (direct or it.ended)}
+
+    def report_unconfirmed(self) -> None:
+        while self._unconfirmed:
+            self._push_gap(self._unconfirmed.pop())
+
+    def _push_gap(self, source: bytes) -> None:
+        """Reports a gap that no message follows."""
+        track = self._tracks.get((source, False))
+        self.messages.append(Frame(b"", source, track.seq if track else 0, gap=True))
 
     def pop(self) -> Frame:
         self._bytes -= len(self.messages[0].data)

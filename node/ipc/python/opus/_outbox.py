@@ -29,6 +29,7 @@ class Session:
 
     connection: Connection
     att: int
+    id: bytes
     # Time of a reattachment. Until the member list is back, the node may miss a recipient.
     resumed_at: float | None
 
@@ -45,6 +46,16 @@ class _Message:
     accepted: asyncio.Future[None]
     # A node has been given it, so receivers may get it twice.
     again: bool = False
+    # Sender's id, sequence number and time of its last frame, unless it is direct.
+    sent: tuple[bytes, int, float] | None = None
+
+
+def _has_ended(error: Refused, to: bytes | None) -> bool:
+    """Whether a send or flush failed because its attachment has ended.
+
+    A released node that shuts down denies both. If a permit has ended, attaching fails too.
+    """
+    return error.cause is not None or (not to and error.code in ("unavailable", "denied"))
 
 
 class Outbox:
@@ -58,6 +69,8 @@ class Outbox:
         self._kept: deque[_Message] = deque()
         self._kept_bytes = 0
         self._wanted = 0
+        # The last frame that will not be sent again.
+        self._settled: tuple[bytes, int, float] | None = None
 
     def push(self, data: bytes, to: bytes | None, last: bool = False) -> asyncio.Future[None]:
         """Queues a message. The result completes when the node has accepted it."""
@@ -83,6 +96,13 @@ class Outbox:
         self._kept.clear()
         self._kept_bytes = 0
 
+    def after(self) -> dict[str, Any] | None:
+        """Returns the frame after which `rewind` continues. A receiver without it has a gap."""
+        if not (self._settled and self.is_complete):
+            return None
+        src, seq, sent_at = self._settled
+        return {"src": src, "seq": seq, "age_ms": round((time.monotonic() - sent_at) * 1000)}
+
     def fail(self, error: Exception) -> None:
         """Fails and drops the messages whose `send` is still waiting."""
         failed = {message for message in self._waiting if not message.accepted.done()}
@@ -107,9 +127,14 @@ class Outbox:
                 lambda: self._kept[0].number <= self._wanted or self._fill() > 0.5, pause
             )
             count = len(self._kept)
-            await session.call("frames.flush")
+            try:
+                await session.call("frames.flush")
+            except Refused as error:
+                raise Interrupted(error.msg) if _has_ended(error, None) else error from None
             for _ in range(count):
-                self._kept_bytes -= len(self._kept.popleft().data)
+                message = self._kept.popleft()
+                self._kept_bytes -= len(message.data)
+                self._settled = message.sent or self._settled
             self._changed.notify()
 
     def _fill(self) -> float:
@@ -141,25 +166,32 @@ class Outbox:
         for index, data in enumerate(calls):
             more = index + 1 < len(calls)
             try:
-                await self._send(session, data=data, more=more or None, **params)
+                end = await self._send(session, data=data, more=more or None, **params)
             except Refused as refused:
                 error = refused
                 if index > 0 and refused.code != "not_found":
                     # The next message must not continue this one.
                     session.connection.close(Interrupted(f"a message was cut: {refused}"))
                 break
+            if not first.to:
+                for seq, message in enumerate(batch, end - len(batch)):
+                    message.sent = session.id, seq, time.monotonic()
         for message in batch:
             self._finish(message, error)
 
-    async def _send(self, session: Session, **params: Any) -> None:
+    async def _send(self, session: Session, **params: Any) -> int:
+        """Returns the sequence number after the last frame, once the node has accepted all."""
         began = time.monotonic()
         while True:
             try:
-                await session.call("frames.send", **params)
-                return
+                reply = await session.call("frames.send", **params)
+                if not (self._settled or params["to"]):
+                    self._settled = session.id, reply["seq"] - 1, time.monotonic()
+                params["data"] = params["data"][reply["n"] :]
+                if not params["data"]:
+                    return int(reply["seq"] + reply["n"])
             except Refused as error:
-                is_ours = not params["to"] or "attachment ended" in error.msg
-                if error.code == "unavailable" and is_ours:
+                if _has_ended(error, params["to"]):
                     raise Interrupted(error.msg) from None
                 now, resumed_at = time.monotonic(), session.resumed_at
                 is_busy = error.code == "busy" and now - began < self._patience

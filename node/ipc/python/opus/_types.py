@@ -12,6 +12,9 @@ class Error(Exception):
 class Refused(Error):
     """A request was refused. `code` is an error code of opus-ipc, such as `not_found`."""
 
+    cause: str | None = None
+    """Narrows `unavailable`: the application is `retired`, or the attachment has `ended`."""
+
     def __init__(self, code: str, msg: str, help: str | None = None, retry_ms: int | None = None):
         super().__init__(code, msg, help, retry_ms)
         self.code, self.msg, self.help, self.retry_ms = code, msg, help, retry_ms
@@ -42,7 +45,7 @@ class Frame:
     seq: int
     """The sender's sequence number. A message above 64 KiB uses several; this is its last."""
     gap: bool = False
-    """Messages of this sender were lost before this one."""
+    """Messages of this sender were lost before this one. Without a next one, `data` is empty."""
     to_me: bool = False
     """It was sent to this member only."""
     duplicate: bool = False

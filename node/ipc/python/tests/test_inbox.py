@@ -2,7 +2,7 @@
 
 import unittest
 
-from opus._inbox import DIRECT, GAP, LAST, MORE, Inbox
+from opus._inbox import DIRECT, GAP, LAST, MORE, NOTICE, Inbox
 
 A, B, BOOT = b"a" * 32, b"b" * 32, 1 << 40
 
@@ -37,3 +37,18 @@ class InboxTest(unittest.TestCase):
     def test_oversized_message_becomes_a_gap(self):
         parts = [(A, seq, MORE, bytes(65536)) for seq in range(1, 40)]
         self.assertEqual(push(Inbox(), *parts, (A, 40, 0, b""), (A, 41, 0, b"x")), [(b"x", True)])
+
+    def test_gap_without_a_next_message_is_an_empty_frame(self):
+        inbox = Inbox()
+        inbox.is_complete = True
+        got = push(inbox, (A, 1, 0, b"x"), (A, 0, NOTICE | GAP, b""), (B, 5, GAP | LAST, b""))
+        self.assertEqual(got, [(b"x", False), (b"", True), (b"", True)])
+
+    def test_unconfirmed_stream_is_a_gap(self):
+        inbox = Inbox()
+        inbox.is_complete = True
+        push(inbox, (A, 1, 0, b"a"), (B, 1, 0, b"b"), (b"c" * 32, 1, LAST, b""))
+        inbox.expect_confirmations()
+        push(inbox, (A, 0, NOTICE, b""))
+        inbox.report_unconfirmed()
+        self.assertEqual([(it.source, it.gap) for it in inbox.messages], [(B, True)])

@@ -93,6 +93,9 @@ impl Frames<'_> {
 
     /// Decrypts and records a frame. Returns `None` if it is repeated or not authentic.
     fn admit(&self, mut frame: Frame) -> Option<Frame> {
+        if frame.flags & Frame::NOTICE != 0 {
+            return Some(frame);
+        }
         let mut received = self.attachment.received();
         if received.has_seen(self.flow, &frame) {
             return None;
@@ -155,6 +158,9 @@ struct Unfinished {
 impl Parts {
     /// Adds a frame, and returns the message that it completes.
     fn push(&mut self, mut frame: Frame) -> Option<Frame> {
+        if frame.flags & Frame::NOTICE != 0 {
+            return Some(frame);
+        }
         let key = (frame.src, frame.flags & Frame::DIRECT);
         let has_more = frame.flags & Frame::MORE != 0;
         let mut earlier = self.unfinished.remove(&key);

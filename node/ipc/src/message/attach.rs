@@ -1,6 +1,6 @@
 //! `app.attach` with the parameters of all features.
 
-use opus_core::Malformed;
+use opus_core::{Malformed, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -17,6 +17,9 @@ pub const PERMIT_MAX: usize = 1_024;
 
 /// Maximum number of resume positions: one for each sender of an application.
 pub const POSITIONS_MAX: usize = 64;
+
+/// The feature of [`AttachParams::notices`] and [`AttachParams::after`]. Other nodes ignore both.
+pub const GAPS_FEATURE: &str = "gaps";
 
 /// `app.attach`: an [`AppAttach`] with the parameters of later features.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,24 @@ pub struct AttachParams {
     /// components.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// Feature `gaps`: the receiver also gets items with [`Frame::NOTICE`](super::Frame::NOTICE).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub notices: bool,
+    /// Feature `gaps`: a returning sender resends all its frames of flow 0 after this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<After>,
+}
+
+/// The last frame that a sender will not resend. Receivers that lack it see a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct After {
+    /// The id under which it was sent.
+    pub src: NodeId,
+    /// Its sequence number. If all frames are resent, the number before that of the first.
+    pub seq: u64,
+    /// Time since it was sent, ms.
+    pub age_ms: u64,
 }
 
 impl AttachParams {
@@ -85,6 +106,8 @@ impl AttachParams {
             permit: None,
             capacity: None,
             url: None,
+            notices: false,
+            after: None,
         }
     }
 

@@ -180,7 +180,7 @@ pub struct Frame {
 impl Frame {
     /// The frame was retransmitted after a loss.
     pub const REPAIRED: u32 = 1;
-    /// Earlier frames were dropped because this client read too slowly.
+    /// This client lacks earlier frames.
     pub const LOST: u32 = 2;
     /// Feature `last`: this is the source's final frame.
     pub const LAST: u32 = 4;
@@ -190,6 +190,10 @@ impl Frame {
     pub const DUPLICATE: u32 = 16;
     /// Feature `more`: the message continues in the sender's next frame.
     pub const MORE: u32 = 32;
+    /// Feature `gaps`: the item is no frame, and has neither `seq` nor `data`. With
+    /// [`Frame::LOST`], frames of `src` after the latest one are lost. Otherwise the receiver has
+    /// resumed, and has all of them.
+    pub const NOTICE: u32 = 64;
 }
 
 bodies!(Sent, FramesRecv => recv, FramesFlush => flush);

@@ -17,6 +17,10 @@ use crate::{
 /// One call that needs more than a [`Request`] can hold.
 #[derive(Debug)]
 #[non_exhaustive]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would change the public API"
+)]
 pub enum Extended {
     /// `app.attach`
     AppAttach(AttachParams, Reply<Attached>),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_apps::{AppRef, Spec};
 use opus_core::{NodeId, OverlayId};
-use opus_site::{AttachOptions, Command, Refusal, Role};
+use opus_site::{AttachOptions, Command, Ending, Refusal, Role};
 use opus_transport::data::Echo;
 use tokio::sync::oneshot;
 
@@ -31,7 +31,7 @@ pub struct Attached {
     /// The current spec.
     pub spec: Box<Spec>,
     /// Receives the reason if the node ends the attachment.
-    pub ended: oneshot::Receiver<String>,
+    pub ended: oneshot::Receiver<Ending>,
 }
 
 /// The requests of local programs that the site manager has not answered, and their attachments.
@@ -40,7 +40,7 @@ pub(super) struct Attachments {
     deploys: BTreeMap<u64, oneshot::Sender<DeployReply>>,
     attaches: BTreeMap<u32, PendingAttach>,
     /// For each active attachment, the channel that reports why it ended.
-    ended: BTreeMap<u32, oneshot::Sender<String>>,
+    ended: BTreeMap<u32, oneshot::Sender<Ending>>,
 }
 
 /// A request to attach.
@@ -175,7 +175,7 @@ impl Attachments {
 
     /// Reports the end of an attachment. Call it before closing the frame queue, because the reader
     /// asks for the reason when the queue ends.
-    pub(super) fn on_ended(&mut self, att: u32, why: String) {
+    pub(super) fn on_ended(&mut self, att: u32, why: Ending) {
         if let Some(PendingAttach { reply, .. }) = self.attaches.remove(&att) {
             // It ended before the reply: a source whose claim was still open.
             drop(reply.send(Err(Refusal::Ended(why.clone()))));
@@ -184,7 +184,7 @@ impl Attachments {
     }
 
     /// Sends the reason for the end of an active attachment to its program.
-    pub(super) fn report_end(&mut self, att: u32, why: String) {
+    pub(super) fn report_end(&mut self, att: u32, why: Ending) {
         if let Some(ended) = self.ended.remove(&att) {
             // The program may be gone.
             drop(ended.send(why));

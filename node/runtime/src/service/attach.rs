@@ -7,7 +7,7 @@ use opus_ipc::{
     message::{self, As, AttachParams, Attached, Code, Empty, Fault, Lease, LeaseKind},
     serve::{Conn, Reply},
 };
-use opus_site::{AttachOptions, Role};
+use opus_site::{AttachOptions, Ending, Role};
 
 use super::{
     attachments::{Attachment, Attachments},
@@ -18,9 +18,6 @@ use super::{
     routes,
 };
 use crate::runtime::{self, Core};
-
-/// Prefix of the reason with which a sink that does not read is detached.
-const SLOW_PREFIX: &str = "slow_consumer";
 
 pub(super) async fn attach(
     ctx: &Arc<ServiceCtx>,
@@ -58,8 +55,15 @@ async fn request(
     // Components run as the node's user, but act for an application's owner.
     let is_user = conn.peer.role != message::Role::Component;
     let stored = is_user.then(|| ctx.process.permits.of_user(conn.peer.uid));
+    let (flow_ends, after) = (ctx.flow_ends.clone(), params.after);
+    let data = Arc::clone(ctx.handle.data());
     let requested = ctx.handle.ask(move |core| {
         let overlay = core.site().app(&app).ok().map(|row| row.app.overlay);
+        if let Some(overlay) = overlay.filter(|_| role != Role::Sink) {
+            for (source, predecessor) in flow_ends.predecessors(overlay, after) {
+                data.set_predecessor(overlay, source, predecessor);
+            }
+        }
         let stored = stored.iter().flatten();
         let stored = stored.filter(|permit| Some(permit.overlay()) == overlay);
         options.permits.extend(stored.map(Permit::encode));
@@ -125,7 +129,6 @@ async fn set_up(
     params: AttachParams,
     attached: runtime::Attached,
 ) -> Result<Attached, Fault> {
-    let role = role_of(params.role);
     let lease = match &params.lease {
         Some(named) => leases::lease_of(ctx, attached.overlay, named).await,
         None => Ok(Lease::edge(attached.overlay.0.to_be_bytes().to_vec())),
@@ -145,23 +148,24 @@ async fn set_up(
         let is_leased = lease.kind == LeaseKind::Market;
         routes::serve(ctx, conn, overlay, att, &params, is_leased).await;
     }
-    Ok(register(ctx, attachments, conn, role, attached, lease).await?)
+    Ok(register(ctx, attachments, conn, &params, attached, lease).await?)
 }
 
 async fn register(
     ctx: &Arc<ServiceCtx>,
     attachments: &Arc<Attachments>,
     conn: &Arc<Conn>,
-    role: Role,
+    params: &AttachParams,
     attached: runtime::Attached,
     lease: Lease,
 ) -> Result<Attached, runtime::Stopped> {
     let node = ctx.handle.ask(|core| core.peer_id().to_string()).await?;
     let att = u64::from(attached.att);
-    let (data, spec) = (ctx.handle.data(), &attached.spec);
-    let sender = ProgramSender::new(data, &ctx.direct, attached.overlay, attached.id, spec);
-    let outbox = (role != Role::Sink).then(|| Outbox::open(sender));
-    let attachment = Attachment::new(conn.id, attached.overlay, role, outbox);
+    let role = role_of(params.role);
+    let sender = || ProgramSender::new(ctx, attached.overlay, attached.id, &attached.spec);
+    let outbox = (role != Role::Sink).then(|| Outbox::open(sender()));
+    let mut attachment = Attachment::new(conn.id, attached.overlay, role, outbox);
+    attachment.wants_notices = params.notices;
     // Register it before starting the watcher, which may find that it has already ended.
     attachments.insert(att, attachment);
     let (weak_ctx, weak_attachments) = (Arc::downgrade(ctx), Arc::downgrade(attachments));
@@ -173,7 +177,7 @@ async fn register(
         else {
             return;
         };
-        if why.starts_with(SLOW_PREFIX) {
+        if why == Ending::Slow {
             ctx.report_slow_client(format!("{} stream=frames.recv: {why}", describe(&program)));
         }
         attachments.mark_ended(att, why);

@@ -11,7 +11,7 @@ use opus_ipc::{
     message::{Code, Fault},
     serve::{Conn, Over, Sink},
 };
-use opus_site::Role;
+use opus_site::{Ending, Role};
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{faults::ended_because, outbox::Outbox};
@@ -24,9 +24,11 @@ pub(super) struct Attachment {
     pub(super) overlay: OverlayId,
     pub(super) role: Role,
     /// The reason, once the node has ended it.
-    ended: Option<String>,
+    ended: Option<Ending>,
     /// The send queue, unless it is a sink.
     pub(super) outbox: Option<Outbox>,
+    /// Whether its program has asked for notices.
+    pub(super) wants_notices: bool,
     /// Held by the one stream that receives its frames.
     pub(super) reader: Arc<tokio::sync::Mutex<()>>,
     /// Dropped when the attachment ends for any reason.
@@ -42,6 +44,7 @@ impl Attachment {
             role,
             ended: None,
             outbox,
+            wants_notices: false,
             reader: Arc::default(),
             alive: Some(watch::channel(()).0),
             watcher: None,
@@ -75,10 +78,10 @@ impl Attachments {
 
     /// Records that the node has ended an attachment. It stays in the table, so that later calls
     /// can report the reason.
-    pub(super) fn mark_ended(&self, att: u64, why: String) {
+    pub(super) fn mark_ended(&self, att: u64, why: Ending) {
         if let Some(attachment) = self.lock().get_mut(&att) {
             if let Some(outbox) = attachment.outbox.take() {
-                outbox.close(&why);
+                outbox.close(why.clone());
             }
             attachment.ended = Some(why);
             attachment.alive = None;

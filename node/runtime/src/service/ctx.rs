@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, sync::Arc};
 use opus_config::Config;
 use opus_ipc::message::Check;
 
-use super::slow_clients::SlowClients;
+use super::{flow_ends::FlowEnds, slow_clients::SlowClients};
 use crate::{
     components::Components,
     direct::Direct,
@@ -22,6 +22,7 @@ pub(super) struct ServiceCtx {
     pub(super) handle: Handle,
     pub(super) process: ProcessInfo,
     pub(super) direct: Arc<Direct>,
+    pub(super) flow_ends: FlowEnds,
     pub(super) tunnels: Tunnels,
     pub(super) slow_clients: SlowClients,
 }

@@ -1,13 +1,14 @@
 //! IPC faults that several methods return.
 
 use opus_apps::AppRef;
-use opus_ipc::message::{Code, Fault};
-use opus_site::Refusal;
+use opus_ipc::message::{Cause, Code, Fault};
+use opus_site::{Ending, Refusal};
 
-use crate::runtime::{self, Stopped};
+use crate::runtime::Stopped;
 
 /// Wait before a client asks again for a spec that has not arrived yet.
 const SPEC_RETRY_MS: u64 = 500;
+
 pub(super) fn parse_app(text: &str) -> Result<AppRef, Fault> {
     text.parse()
         .map_err(|error| Fault::new(Code::BadRequest, format!("{text:?}: {error}")))
@@ -15,18 +16,20 @@ pub(super) fn parse_app(text: &str) -> Result<AppRef, Fault> {
 
 /// The fault for calls on an attachment that has ended. Clients retry on `unavailable`, which is
 /// useless once the monthly limit is reached or a permit has lapsed.
-pub(super) fn ended_because(why: &str) -> Fault {
-    if why == runtime::MONTH_USED_UP {
-        return month_used_up();
+pub(super) fn ended_because(why: &Ending) -> Fault {
+    let msg = format!("the attachment ended: {why}");
+    match why {
+        Ending::MonthUsedUp => month_used_up(),
+        Ending::Denied(_) => Fault::new(Code::Denied, msg),
+        Ending::Retired => Fault::new(Code::Unavailable, msg).because(Cause::Retired),
+        Ending::Slow | Ending::Detached | Ending::Senders | Ending::Other(_) => {
+            Fault::new(Code::Unavailable, msg).because(Cause::Ended)
+        }
     }
-    if let Some(why) = why.strip_prefix("denied: ") {
-        return Fault::new(Code::Denied, format!("the attachment ended: {why}"));
-    }
-    Fault::new(Code::Unavailable, format!("the attachment ended: {why}"))
 }
 
 pub(super) fn month_used_up() -> Fault {
-    Fault::new(Code::Quota, runtime::MONTH_USED_UP).help("opus-node limit --month SIZE")
+    Fault::new(Code::Quota, Ending::MonthUsedUp.to_string()).help("opus-node limit --month SIZE")
 }
 
 /// Converts a refusal of the site manager to a fault.
@@ -38,9 +41,10 @@ pub(super) fn refused(refusal: Refusal) -> Fault {
         Refusal::NotFound(_) => Fault::new(Code::NotFound, msg)
             .help("opus-node app list")
             .retry_ms(SPEC_RETRY_MS),
-        Refusal::Retired(_) | Refusal::Ended(_) | Refusal::Draining => {
-            Fault::new(Code::Unavailable, msg)
+        Refusal::Retired(_) | Refusal::Ended(Ending::Retired) => {
+            Fault::new(Code::Unavailable, msg).because(Cause::Retired)
         }
+        Refusal::Ended(_) | Refusal::Draining => Fault::new(Code::Unavailable, msg),
         Refusal::Ambiguous(apps) => {
             let name = apps.first().and_then(|app| app.split('.').next());
             let name = name.unwrap_or("NAME");

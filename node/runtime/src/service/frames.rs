@@ -11,7 +11,7 @@ use opus_ipc::{
 };
 use opus_relay::Delivery;
 use opus_site::Role;
-use opus_transport::data::flags::HIDDEN;
+use opus_transport::data::flags::{HIDDEN, NOTICE};
 use tokio::time::timeout;
 
 use super::{attachments::Attachments, ctx::ServiceCtx, outbox::Job};
@@ -77,10 +77,15 @@ pub(super) async fn recv(
         Role::Sink | Role::Peer => {
             let att = u32::try_from(params.att).ok()?;
             let alive = attachment.alive.as_ref()?.subscribe();
-            Some((data.deliveries(att)?, alive))
+            let omitted = if attachment.wants_notices {
+                HIDDEN
+            } else {
+                HIDDEN | NOTICE
+            };
+            Some((data.deliveries(att)?, alive, omitted))
         }
     });
-    let (deliveries, mut alive) = match queue {
+    let (deliveries, mut alive, omitted) = match queue {
         Err(fault) => return sink.err(fault),
         Ok(None) => {
             return sink.err(Fault::new(Code::Denied, "a source receives no frames"));
@@ -109,7 +114,7 @@ pub(super) async fn recv(
                 None => sink.end(Code::Unavailable, "detached"),
             };
         };
-        if let Err(unsent) = deliver(&sink, &batch, params.flow).await {
+        if let Err(unsent) = deliver(&sink, &batch, params.flow, omitted).await {
             // A lost client gets the whole batch again through a new attachment. A client that
             // cancelled the stream can open another on this one.
             if sink.is_lost() {
@@ -130,9 +135,10 @@ async fn deliver(
     sink: &Sink<Frame>,
     deliveries: &[Delivery],
     flow: Option<u8>,
+    omitted_flags: u8,
 ) -> Result<(), usize> {
     let is_wanted = |delivery: &Delivery| {
-        flow.is_none_or(|flow| flow == delivery.flow.flow) && delivery.flags & HIDDEN == 0
+        flow.is_none_or(|flow| flow == delivery.flow.flow) && delivery.flags & omitted_flags == 0
     };
     // Most batches pass the filter and fit at once.
     let sent = sink.try_send_many(deliveries.iter().take_while(|it| is_wanted(it)).map(frame));

@@ -12,6 +12,7 @@ use opus_ipc::{
     message::{Code, Empty, Fault, FramesFlush, SendParams, Sent},
     serve::Reply,
 };
+use opus_site::Ending;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::parts::OpenMessages;
@@ -36,7 +37,7 @@ pub(super) struct Outbox {
     group: mpsc::Sender<OutboxStep>,
     direct: mpsc::Sender<OutboxStep>,
     /// Set or dropped when the attachment has ended.
-    ended: watch::Sender<Option<String>>,
+    ended: watch::Sender<Option<Ending>>,
 }
 
 /// An entry of a queue.
@@ -50,11 +51,11 @@ enum OutboxStep {
 }
 
 /// Yields the reason why the attachment ended.
-type EndSignal = watch::Receiver<Option<String>>;
+type EndSignal = watch::Receiver<Option<Ending>>;
 
 impl Outbox {
     pub(super) fn open(sender: ProgramSender) -> Self {
-        let (ended, end) = watch::channel(None::<String>);
+        let (ended, end) = watch::channel(None);
         let sender = Arc::new(sender);
         let [group, direct] = [(); 2].map(|()| {
             let (steps, queue) = mpsc::channel(OUTBOX_MAX);
@@ -69,8 +70,8 @@ impl Outbox {
     }
 
     /// Fails all queued calls with the reason why the attachment ended.
-    pub(super) fn close(self, why: &str) {
-        self.ended.send_replace(Some(why.to_owned()));
+    pub(super) fn close(self, why: Ending) {
+        self.ended.send_replace(Some(why));
     }
 
     pub(super) fn push(&self, job: Job) {
@@ -152,7 +153,7 @@ async fn ended(end: &mut EndSignal) -> Fault {
         .await
         .ok()
         .and_then(|why| why.clone());
-    ended_because(why.as_deref().unwrap_or("detached"))
+    ended_because(&why.unwrap_or(Ending::Detached))
 }
 
 fn queue_full() -> Fault {

@@ -1,21 +1,14 @@
 //! The two directions of a bridge: from its socket to the application, and back.
 
-use std::{cell::Cell, ops::ControlFlow, pin::pin, time::Duration};
+use std::{cell::Cell, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use opus_ipc::client::CallError;
+use opus_ipc::client::{Batch, CallError, Receiver, Sender};
 use tokio::time::Instant;
 
 use super::{queue::Consumer, socket::Socket};
-use crate::cli::{
-    output::warn,
-    publish::{batch::Batch, sender::Sender},
-    subscribe::{
-        receiver::Receiver,
-        tracker::{Counts, Received},
-    },
-};
+use crate::cli::output::warn;
 
 /// The flow from `--in` to `--out`, which `subscribe` receives by default.
 pub(super) const STREAM_FLOW: u8 = 0;
@@ -35,7 +28,6 @@ pub(super) struct Uplink {
     pub(super) queue: Consumer,
     /// Age beyond which data that waited for a restarting node is dropped; `None` keeps all.
     pub(super) age_max: Option<Duration>,
-    pub(super) patience: Duration,
 }
 
 impl Uplink {
@@ -63,10 +55,11 @@ impl Uplink {
                 }
             };
             while let Err(error) = outcome {
-                self.sender.reattach(error, self.patience).await?;
+                self.sender.reattach(error).await?;
                 outcome = self.resume().await;
             }
-            carried.set((self.sender.totals.frames, self.sender.totals.bytes));
+            let totals = self.sender.totals();
+            carried.set((totals.frames, totals.bytes));
         }
         self.sender.detach().await;
         Ok(())
@@ -105,7 +98,9 @@ pub(super) async fn deliver(
     carried: &Carried,
 ) -> Result<(), CallError> {
     let (mut missing, mut next_warning) = (0, Instant::now());
-    let take = async |received: Received, counts: &Counts| {
+    loop {
+        let arrival = receiver.next().await?;
+        let counts = receiver.counts();
         // Programs that use datagrams expect losses, but those that use TCP do not.
         if counts.missing > missing
             && matches!(socket, Socket::Tcp(_))
@@ -117,11 +112,9 @@ pub(super) async fn deliver(
                  --reliability 1 drops no late data"
             ));
         }
-        if let Some(message) = received.message {
-            socket.deliver(&message).await;
+        if let Some(message) = arrival.message {
+            socket.deliver(&message.data).await;
         }
         carried.set((counts.frames, counts.bytes));
-        ControlFlow::Continue(())
-    };
-    receiver.run(take).await
+    }
 }

@@ -1,77 +1,8 @@
-//! Cuts messages, lines and bytes into batches, each of which fits one `frames.send`.
+//! Cuts a byte stream into lines, and packs these into batches.
 
 use std::mem;
 
-use bytes::Bytes;
-use opus_ipc::wire::{BATCH_MAX, PAYLOAD_MAX};
-
-/// Payload size of a byte stream, bytes. It is below `limits.payload`.
-const PAYLOAD: usize = 48 << 10;
-
-/// Payload bytes per batch. With headers, they fit an IPC frame of 1 MiB.
-pub(in crate::cli) const BATCH_BYTES_MAX: usize = 16 * PAYLOAD;
-
-/// The frames of one call.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::cli) struct Batch {
-    pub(super) frames: Vec<Bytes>,
-    /// Sum of the payload sizes.
-    pub(super) bytes: usize,
-    /// Whether the batch is one frame whose message continues in the next batch.
-    pub(super) more: bool,
-    /// Whether its last frame ends the stream. If that frame is empty, it only marks the end.
-    pub(super) last: bool,
-}
-
-impl Batch {
-    /// A batch that only marks the end of the stream.
-    pub(in crate::cli) fn end() -> Self {
-        Self {
-            frames: vec![Bytes::new()],
-            last: true,
-            ..Self::default()
-        }
-    }
-
-    /// Cuts up to [`BATCH_BYTES_MAX`] of a byte stream into frames. `last` ends the stream.
-    pub(super) fn of_bytes(bytes: &[u8], last: bool) -> Self {
-        if bytes.is_empty() && last {
-            return Self::end();
-        }
-        Self {
-            frames: bytes.chunks(PAYLOAD).map(Bytes::copy_from_slice).collect(),
-            bytes: bytes.len(),
-            more: false,
-            last,
-        }
-    }
-
-    /// Whether another frame of any size fits.
-    pub(in crate::cli) fn has_room(&self) -> bool {
-        self.frames.len() < BATCH_MAX && self.bytes <= BATCH_BYTES_MAX && !self.more
-    }
-
-    /// Appends a frame of at most [`PAYLOAD_MAX`] bytes.
-    pub(in crate::cli) fn push(&mut self, frame: Bytes) {
-        self.bytes += frame.len();
-        self.frames.push(frame);
-    }
-
-    /// Removes the first frame as a batch of its own. `None`: it is the only one.
-    pub(super) fn split_first(&mut self) -> Option<Self> {
-        let frame = (self.frames.len() > 1).then(|| self.frames.remove(0))?;
-        self.bytes -= frame.len();
-        let mut first = Self::default();
-        first.push(frame);
-        Some(first)
-    }
-
-    /// Number of messages that end in this batch. The end marker is no message.
-    pub(super) fn messages(&self) -> u64 {
-        let is_marked = self.last && self.frames.last().is_some_and(Bytes::is_empty);
-        (self.frames.len() - usize::from(self.more || is_marked)) as u64
-    }
-}
+use opus_ipc::client::Batch;
 
 /// Splits a byte stream at newlines, and skips lines that are too long.
 #[derive(Debug)]
@@ -142,26 +73,13 @@ impl LineSplitter {
         if mem::take(&mut self.is_skipping) {
             return;
         }
-        let mut rest = Bytes::from(mem::take(&mut self.line));
-        while rest.len() > PAYLOAD_MAX {
-            let mut part = Batch::default();
-            part.push(rest.split_to(PAYLOAD_MAX));
-            part.more = true;
-            chunk.batches.push(part);
-        }
-        if let Some(batch) = chunk.batches.last_mut().filter(|batch| batch.has_room()) {
-            batch.push(rest);
-        } else {
-            let mut batch = Batch::default();
-            batch.push(rest);
-            chunk.batches.push(batch);
-        }
+        Batch::append(&mut chunk.batches, mem::take(&mut self.line).into());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use opus_ipc::wire::{FRAME_MAX, MESSAGE_MAX};
+    use opus_ipc::wire::{BATCH_MAX, FRAME_MAX, MESSAGE_MAX, PAYLOAD_MAX};
     use proptest::prelude::*;
 
     use super::*;
@@ -174,12 +92,12 @@ mod tests {
         for (piece, last) in pieces.chain([(&[][..], true)]) {
             let chunk = splitter.split(piece, last);
             skipped.extend(chunk.skipped);
-            for batch in chunk.batches.iter().filter(|batch| !batch.last) {
-                assert!(batch.frames.len() <= BATCH_MAX && batch.bytes < FRAME_MAX - 4_096);
-                for frame in &batch.frames {
+            for batch in chunk.batches.iter().filter(|batch| !batch.is_last()) {
+                assert!(batch.frames().len() <= BATCH_MAX && batch.bytes() < FRAME_MAX - 4_096);
+                for frame in batch.frames() {
                     assert!(frame.len() <= PAYLOAD_MAX);
                     message.extend_from_slice(frame);
-                    if !batch.more {
+                    if !batch.has_more() {
                         messages.push(mem::take(&mut message));
                     }
                 }
@@ -204,12 +122,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn end_marker_is_no_message() {
-        assert_eq!(Batch::of_bytes(b"", true).messages(), 0);
-        assert_eq!(Batch::of_bytes(&vec![0; PAYLOAD + 1], true).messages(), 2);
-    }
-
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(8))]
 
@@ -224,7 +136,7 @@ mod tests {
             let lengths = lengths.into_iter().chain(vec![1; short_lines]);
             let lines: Vec<Vec<u8>> = lengths.map(|length| vec![b'x'; length]).collect();
             let input = [lines.join(&b'\n'), vec![b'\n']].concat();
-            prop_assert!(split(&input, BATCH_BYTES_MAX, MESSAGE_MAX) == (lines, Vec::new()));
+            prop_assert!(split(&input, Batch::BYTES_MAX, MESSAGE_MAX) == (lines, Vec::new()));
         }
     }
 }

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use opus_ipc::client::Batch;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
@@ -21,7 +22,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::batch::{BATCH_BYTES_MAX, Batch, Chunk, LineSplitter};
+use super::batch::{Chunk, LineSplitter};
 use crate::cli::{
     exit::{Exit, Failure},
     output::print_error,
@@ -77,13 +78,13 @@ impl Source {
         let mut splitter = line_bytes_max.map(LineSplitter::new);
         let linger = splitter.as_ref().map_or(LINGER, |_| Duration::ZERO);
         // The extra byte shows whether a full batch is the last one.
-        let (mut buffer, mut filled) = (vec![0; BATCH_BYTES_MAX + 1], 0);
+        let (mut buffer, mut filled) = (vec![0; Batch::BYTES_MAX + 1], 0);
         loop {
             let is_end = match self.fill(&mut buffer, &mut filled, linger) {
                 Ok(is_end) => is_end,
                 Err(error) => return drop(to.blocking_send(Err(error))),
             };
-            let taken = filled.min(BATCH_BYTES_MAX);
+            let taken = filled.min(Batch::BYTES_MAX);
             let chunk = match &mut splitter {
                 Some(splitter) => splitter.split(&buffer[..taken], is_end),
                 None => Chunk {
@@ -210,7 +211,7 @@ impl Input {
     }
 
     fn has_ended(&self) -> bool {
-        let is_read = self.batches.back().is_some_and(|batch| batch.last);
+        let is_read = self.batches.back().is_some_and(Batch::is_last);
         is_read || self.chunks.is_closed() && self.chunks.is_empty()
     }
 
@@ -228,7 +229,7 @@ impl Input {
             ));
             self.skipped += 1;
         }
-        let size = |batch: &Batch| batch.bytes + size_of_val(&batch.frames[..]);
+        let size = |batch: &Batch| batch.bytes() + size_of_val(batch.frames());
         let bytes = chunk.batches.iter().map(size).sum();
         self.batches.extend(chunk.batches);
         Ok(bytes)
@@ -253,8 +254,8 @@ mod tests {
         let (mut shapes, mut read) = (Vec::new(), Vec::new());
         while shapes.last().is_none_or(|&(_, last): &(usize, bool)| !last) {
             let batch = input.next().await.unwrap();
-            shapes.push((batch.frames.len(), batch.last));
-            read.extend(batch.frames.concat());
+            shapes.push((batch.frames().len(), batch.is_last()));
+            read.extend(batch.frames().concat());
         }
         assert!(read == bytes);
         shapes
@@ -263,9 +264,9 @@ mod tests {
     #[tokio::test]
     async fn last_frame_of_a_file_marks_the_end() {
         assert_eq!(batches_of_file(0).await, [(1, true)]);
-        let full = batches_of_file(2 * BATCH_BYTES_MAX).await;
+        let full = batches_of_file(2 * Batch::BYTES_MAX).await;
         assert_eq!(full, [(16, false), (16, true)]);
-        let one_more = batches_of_file(BATCH_BYTES_MAX + 1).await;
+        let one_more = batches_of_file(Batch::BYTES_MAX + 1).await;
         assert_eq!(one_more, [(16, false), (1, true)]);
     }
 

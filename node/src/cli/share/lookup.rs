@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_apps::{AppKind, AppRef, Permit, Spec, overlay_of};
 use opus_core::codec;
 use opus_ipc::{
-    client::Client,
+    client::{Client, retry},
     message::{AppList, AppShow, RouteResolve},
 };
 
@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use crate::cli::{
     deploy::unreadable,
     exit::{Exit, Failure},
-    session::retry,
 };
 
 /// Longest wait for the spec of a service that was just deployed through another node.
@@ -85,7 +84,7 @@ pub(in crate::cli) async fn find_service(client: &Client, app: &str) -> Result<S
     let show = AppShow {
         app: app.to_owned(),
     };
-    let view = match retry(SPEC_TIMEOUT, async || client.call(&show).await).await {
+    let view = match retry(SPEC_TIMEOUT, || client.call(&show)).await {
         Ok(view) => view,
         // A node without room for the spec can still find replicas by the full name.
         Err(_) if app.contains('.') && has_replica(client, app).await => return Ok(show.app),

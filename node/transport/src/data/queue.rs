@@ -7,10 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use opus_core::{NodeId, OverlayId};
-use opus_relay::{Delivery, FlowId};
+use opus_relay::{Delivery, FlowId, Notice};
 use tokio::sync::Notify;
 
-use super::flags::{CONTINUED, DIRECT, DUPLICATE, HIDDEN, LAST, LOST, MORE};
+use super::flags::{CONTINUED, DIRECT, DUPLICATE, HIDDEN, LAST, LOST, MORE, NOTICE};
 
 /// Maximum bytes of queued direct frames. Overflow: their sender's node keeps them.
 const DIRECT_BYTES_MAX: usize = 4 << 20;
@@ -164,6 +164,22 @@ impl SinkQueue {
         self.unacknowledged += 1;
         self.push(delivery);
         true
+    }
+
+    /// Queues a notice. The core sends at most two after each delivery of a flow.
+    pub(super) fn notify(&mut self, Notice { att, flow, has_gap }: Notice) {
+        let is_own = self.recipient == Recipient::Peer(flow.overlay, flow.source);
+        self.push(Delivery {
+            att,
+            flow,
+            seq: 0,
+            flags: if has_gap && !is_own {
+                NOTICE | LOST
+            } else {
+                NOTICE
+            },
+            data: Bytes::new(),
+        });
     }
 
     /// Records that a reader has consumed deliveries of the core.

@@ -145,8 +145,10 @@ impl Deref for Batch {
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        // The core knows nothing of direct frames.
-        let relayed = self.iter().filter(|it| it.flags & flags::DIRECT == 0);
+        // The core counts neither direct frames nor notices.
+        let relayed = self
+            .iter()
+            .filter(|it| it.flags & (flags::DIRECT | flags::NOTICE) == 0);
         let (mut frames, mut bytes) = (0, 0);
         for delivery in relayed {
             frames += 1;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_core::OverlayId;
-use opus_relay::{FlowId, SendError as Refused, SendOptions};
+use opus_core::{NodeId, OverlayId};
+use opus_relay::{FlowId, Predecessor, SendError as Refused, SendOptions};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Data, flags};
@@ -192,6 +192,11 @@ impl Data {
         };
         self.drain_outputs(&mut inner);
         result
+    }
+
+    /// See [`opus_relay::Forward::set_predecessor`].
+    pub fn set_predecessor(&self, overlay: OverlayId, source: NodeId, predecessor: Predecessor) {
+        self.mutate(|forward, now| forward.set_predecessor(now, overlay, source, predecessor));
     }
 
     /// Overlays with a local source.

@@ -87,8 +87,8 @@ impl Holder {
         let claim = self.claims.iter().find(|it| it.role.includes(role));
         let error = claim.and_then(|it| it.check_current(app.spec.serial(), now_s).err());
         Some(match error {
-            Some(error) => format!("denied: {error}"),
-            None => format!("denied: the application now requires a permit to {role}"),
+            Some(error) => error.to_string(),
+            None => format!("the application now requires a permit to {role}"),
         })
     }
 }

@@ -4,14 +4,18 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Code, Fault, SendParams, Sent};
+use opus_ipc::message::{Cause, Code, Fault, SendParams, Sent};
+use opus_model::Class;
 use opus_relay::FlowId;
 use opus_site::Role;
 use opus_transport::data::{Data, GroupMembers, LISTING_TIMEOUT, SendBatch, SendError, Taken};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::parts::OpenMessages;
-use crate::direct::{Channel, Direct, DirectError, FlushMarks};
+use crate::{
+    direct::{Channel, Direct, DirectError, FlushMarks},
+    service::{ctx::ServiceCtx, flow_ends::Recorder},
+};
 
 /// Wait for an unknown recipient. Its id can reach a program before the list reaches the node.
 const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,6 +27,8 @@ const DIRECT_RETRY_MS: u64 = 1_000;
 pub(in crate::service) struct ProgramSender {
     data: Arc<Data>,
     direct: Arc<Direct>,
+    /// Present in a complete application.
+    recorder: Option<Arc<Recorder>>,
     overlay: OverlayId,
     id: NodeId,
     has_many_senders: bool,
@@ -32,8 +38,7 @@ pub(in crate::service) struct ProgramSender {
 
 impl ProgramSender {
     pub(in crate::service) fn new(
-        data: &Arc<Data>,
-        direct: &Arc<Direct>,
+        ctx: &ServiceCtx,
         overlay: OverlayId,
         id: NodeId,
         spec: &Spec,
@@ -41,8 +46,10 @@ impl ProgramSender {
         let delivery = spec.delivery;
         let delivery = delivery.unwrap_or_else(|| Delivery::default_for(spec.class()));
         Self {
-            data: Arc::clone(data),
-            direct: Arc::clone(direct),
+            data: Arc::clone(ctx.handle.data()),
+            direct: Arc::clone(&ctx.direct),
+            recorder: (spec.class() == Class::Complete)
+                .then(|| Arc::new(ctx.flow_ends.recorder(overlay, id))),
             overlay,
             id,
             has_many_senders: spec.has_many_senders(),
@@ -73,6 +80,16 @@ impl ProgramSender {
             sent.map_err(send_fault)?
         };
         messages.record(params, taken.n);
+        if let Some(recorder) = &self.recorder
+            && flow == 0
+            && params.to.is_none()
+            && taken.n > 0
+        {
+            let is_end = batch.last && taken.n == params.data.len();
+            recorder
+                .on_sent(taken.seq + taken.n as u64 - 1, is_end)
+                .await;
+        }
         Ok(Sent {
             seq: taken.seq,
             n: taken.n as u64,
@@ -170,7 +187,10 @@ impl ProgramSender {
 
 fn send_fault(error: SendError) -> Fault {
     match error {
-        SendError::NotSource => Fault::new(Code::Denied, error.to_string()),
+        // The data plane drops a source just before the end of its attachment is reported.
+        SendError::NotSource => {
+            Fault::new(Code::Unavailable, error.to_string()).because(Cause::Ended)
+        }
         SendError::Unlisted => Fault::new(Code::Busy, error.to_string()).retry_ms(10_000),
         SendError::TooLarge => Fault::new(Code::TooLarge, error.to_string()),
     }

@@ -1,10 +1,11 @@
 //! Follows the sequence of each source: finds gaps and restarts, and joins long messages.
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, fmt, mem};
 
 use bytes::Bytes;
 use opus_core::NodeId;
-use opus_ipc::{
+
+use crate::{
     message::{Frame, Resume},
     wire::MESSAGE_MAX,
 };
@@ -18,31 +19,75 @@ const BOOT_BITS: u32 = 40;
 
 /// Counters of received and missing frames. A long message counts as one frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::cli) struct Counts {
-    pub(in crate::cli) frames: u64,
-    pub(in crate::cli) bytes: u64,
-    pub(super) gaps: u64,
+#[non_exhaustive]
+pub struct Counts {
+    /// Messages.
+    pub frames: u64,
+    /// Their payload bytes.
+    pub bytes: u64,
+    /// Places at which frames are missing.
+    pub gaps: u64,
     /// Missing frames; 1 for a gap of unknown length.
-    pub(in crate::cli) missing: u64,
+    pub missing: u64,
     /// How often a source continued with a new sequence, without having ended its old one.
-    pub(super) restarts: u64,
+    pub restarts: u64,
     /// Frames that their source marked as possible duplicates.
-    pub(super) duplicates: u64,
-    pub(super) first: Option<u64>,
-    pub(super) latest: Option<u64>,
+    pub duplicates: u64,
+    /// Sequence number of the first message.
+    pub first: Option<u64>,
+    /// Sequence number of the latest message.
+    pub latest: Option<u64>,
     /// Whether the latest frame ended the stream of the only source.
-    pub(super) ended: bool,
+    pub ended: bool,
 }
 
-/// What one frame has brought.
+/// What one frame or notice has brought.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::cli) struct Received {
-    /// The message that the frame completes.
-    pub(in crate::cli) message: Option<Bytes>,
+#[non_exhaustive]
+pub struct Arrival {
+    /// The message that the frame completes, with that frame's source, number and flags.
+    pub message: Option<Frame>,
     /// Whether the frame is the last one of its source.
-    pub(super) is_end: bool,
-    /// Reports of gaps and restarts.
-    pub(super) warnings: Vec<String>,
+    pub is_end: bool,
+    /// Gaps and restarts before the message.
+    pub warnings: Vec<Warning>,
+}
+
+/// A break in the sequence of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Warning {
+    /// The source continues with a new sequence at this number. That alone is no gap.
+    Restarted(u64),
+    /// Frames are missing.
+    Gap {
+        /// Their number, if it is known.
+        frames: Option<u64>,
+        /// The frame that follows them, if one has arrived.
+        before: Option<u64>,
+    },
+    /// The message that ends at this number was over 1 MiB, and counts as a gap.
+    Oversized(u64),
+    /// The receiver was away, and has not reached a source since. Its last frames may be missing.
+    Unconfirmed,
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Restarted(seq) => write!(f, "the source restarted at {seq}"),
+            Self::Gap { frames, before } => match (frames, before) {
+                (Some(frames), Some(seq)) => write!(f, "gap: {frames} frames before {seq}"),
+                (None, Some(seq)) => write!(f, "gap: frames are missing before {seq}"),
+                (_, None) => f.write_str("gap: frames are missing after the latest one"),
+            },
+            Self::Oversized(seq) => write!(f, "gap: a message over 1 MiB before {seq}"),
+            Self::Unconfirmed => f.write_str(
+                "possible gap: a source has been unreachable since this node restarted, and had \
+                 not ended its stream",
+            ),
+        }
+    }
 }
 
 /// The state of all sources of one flow.
@@ -56,6 +101,16 @@ pub(super) struct Tracker {
     sources: BTreeMap<NodeId, SourceState>,
     /// Number of frames taken, which orders the sources by their latest frame.
     clock: u64,
+    /// What may follow the latest frame of a source. Bounded like `sources`.
+    tails: BTreeMap<NodeId, Tail>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tail {
+    /// Frames may have been sent while the receiver was away.
+    Unconfirmed,
+    /// A notice has reported a gap, which is counted.
+    Lost,
 }
 
 #[derive(Debug, Default)]
@@ -84,11 +139,14 @@ impl Tracker {
     }
 
     /// Takes the next frame. Frames that were taken before, and direct messages, yield nothing.
-    pub(super) fn take(&mut self, frame: Frame) -> Received {
+    pub(super) fn take(&mut self, frame: Frame) -> Arrival {
+        if frame.flags & Frame::NOTICE != 0 {
+            return self.take_notice(&frame);
+        }
         let known = self.sources.get(&frame.src);
         let is_old = known.is_some_and(|it| boot(it.seq) == boot(frame.seq) && frame.seq <= it.seq);
         if is_old || frame.flags & Frame::DIRECT != 0 {
-            return Received::default();
+            return Arrival::default();
         }
         let mut warnings = self.check_sequence(&frame);
         let is_end = frame.flags & Frame::LAST != 0;
@@ -101,7 +159,8 @@ impl Tracker {
         let has_more = frame.flags & Frame::MORE != 0;
         let message = source.join(frame.data, has_more);
         if message.is_none() && !has_more {
-            warnings.push(self.count_gap(1, "a message over 1 MiB", frame.seq));
+            self.count_gap(1);
+            warnings.push(Warning::Oversized(frame.seq));
         }
         source.messages += u64::from(message.is_some());
         self.remember(frame.src, source);
@@ -114,11 +173,34 @@ impl Tracker {
             self.counts.bytes += message.len() as u64;
             self.counts.duplicates += u64::from(frame.flags & Frame::DUPLICATE != 0);
         }
-        Received {
-            message,
+        Arrival {
+            message: message.map(|data| Frame { data, ..frame }),
             is_end,
             warnings,
         }
+    }
+
+    /// Records that the receiver was away, so that unended streams need a frame or a notice.
+    pub(super) fn on_return(&mut self) {
+        let unended = self.sources.iter().filter(|(_, source)| !source.has_ended);
+        for (&id, _) in unended {
+            self.tails.entry(id).or_insert(Tail::Unconfirmed);
+        }
+        self.trim_tails();
+    }
+
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        self.tails.values().any(|&tail| tail == Tail::Unconfirmed)
+    }
+
+    /// Counts the unconfirmed streams as one gap.
+    pub(super) fn finish(&mut self) -> Option<Warning> {
+        let is_open = self.has_unconfirmed();
+        self.tails.clear();
+        is_open.then(|| {
+            self.count_gap(1);
+            Warning::Unconfirmed
+        })
     }
 
     /// The latest frame of each source, the most recent first.
@@ -132,8 +214,23 @@ impl Tracker {
         sources.into_iter().map(position).collect()
     }
 
+    fn take_notice(&mut self, notice: &Frame) -> Arrival {
+        let mut arrival = Arrival::default();
+        if notice.flags & Frame::LOST == 0 {
+            self.tails.remove(&notice.src);
+        } else if self.tails.insert(notice.src, Tail::Lost) != Some(Tail::Lost) {
+            self.trim_tails();
+            self.count_gap(1);
+            arrival.warnings.push(Warning::Gap {
+                frames: None,
+                before: None,
+            });
+        }
+        arrival
+    }
+
     /// Counts a gap or a restart before `frame`, and returns the warnings.
-    fn check_sequence(&mut self, frame: &Frame) -> Vec<String> {
+    fn check_sequence(&mut self, frame: &Frame) -> Vec<Warning> {
         let mut warnings = Vec::new();
         let own = self.sources.get(&frame.src);
         let previous = if self.has_many {
@@ -150,21 +247,33 @@ impl Tracker {
                 }
             } else {
                 self.counts.restarts += 1;
-                warnings.push(format!("the source restarted at {}", frame.seq));
+                warnings.push(Warning::Restarted(frame.seq));
             }
         }
-        if skipped > 0 {
-            warnings.push(self.count_gap(skipped, &format!("{skipped} frames"), frame.seq));
-        } else if frame.flags & Frame::LOST != 0 {
-            warnings.push(self.count_gap(1, "frames are missing", frame.seq));
+        let tail = self.tails.remove(&frame.src);
+        if skipped > 0 || frame.flags & Frame::LOST != 0 {
+            if tail == Some(Tail::Lost) {
+                self.counts.missing = self.counts.missing.saturating_add(skipped.max(1) - 1);
+            } else {
+                self.count_gap(skipped.max(1));
+            }
+            warnings.push(Warning::Gap {
+                frames: (skipped > 0).then_some(skipped),
+                before: Some(frame.seq),
+            });
         }
         warnings
     }
 
-    fn count_gap(&mut self, missing: u64, what: &str, seq: u64) -> String {
+    fn count_gap(&mut self, missing: u64) {
         self.counts.gaps += 1;
         self.counts.missing = self.counts.missing.saturating_add(missing);
-        format!("gap: {what} before {seq}")
+    }
+
+    fn trim_tails(&mut self) {
+        while self.tails.len() > SOURCES_MAX {
+            self.tails.pop_first();
+        }
     }
 
     fn remember(&mut self, id: NodeId, source: SourceState) {

@@ -12,7 +12,8 @@ fn frame(src: u8, seq: u64, flags: u32) -> Frame {
 }
 
 fn warnings(tracker: &mut Tracker, src: u8, seq: u64, flags: u32) -> Vec<String> {
-    tracker.take(frame(src, seq, flags)).warnings
+    let warnings = tracker.take(frame(src, seq, flags)).warnings;
+    warnings.iter().map(Warning::to_string).collect()
 }
 
 #[test]
@@ -22,7 +23,7 @@ fn consecutive_frames_have_no_gaps() {
         assert_eq!(warnings(&mut tracker, 1, seq, 0), [""; 0]);
     }
     assert!(!tracker.counts.ended);
-    assert_eq!(tracker.take(frame(1, 8, 0)), Received::default());
+    assert_eq!(tracker.take(frame(1, 8, 0)), Arrival::default());
     tracker.take(frame(1, 9, Frame::LAST | Frame::REPAIRED));
     let counts = tracker.counts;
     assert!(counts.ended);
@@ -82,12 +83,12 @@ fn tracks_multiple_sources_independently() {
         assert_eq!(warnings(&mut tracker, src, seq, Frame::MORE), [""; 0]);
     }
     let whole = tracker.take(frame(1, 3, Frame::LAST)).message;
-    assert_eq!(whole.unwrap(), [1; 12][..]);
+    assert_eq!(whole.unwrap().data, [1; 12][..]);
     assert!(!tracker.counts.ended);
     let after_gap = tracker.take(frame(2, 5, 0));
-    assert_eq!(after_gap.warnings, ["gap: 2 frames before 5"]);
+    assert_eq!(after_gap.warnings[0].to_string(), "gap: 2 frames before 5");
     assert_eq!(
-        after_gap.message.unwrap(),
+        after_gap.message.unwrap().data,
         [2; 4][..],
         "without the cut message"
     );
@@ -122,4 +123,32 @@ fn omitted_end_marks_between_kept_messages_are_no_gaps() {
         assert_eq!(warnings(&mut tracker, 1, seq, 0), [""; 0]);
     }
     assert_eq!(warnings(&mut tracker, 1, 7, 0).len(), 1);
+}
+
+#[test]
+fn gap_of_a_notice_counts_once() {
+    let mut tracker = Tracker::new(false);
+    tracker.take(frame(1, 5, 0));
+    let lost = Frame::NOTICE | Frame::LOST;
+    assert_eq!(warnings(&mut tracker, 1, 0, lost).len(), 1);
+    tracker.on_return();
+    assert_eq!(warnings(&mut tracker, 1, 0, lost).len(), 0);
+    assert_eq!(warnings(&mut tracker, 1, 9, Frame::LOST).len(), 1);
+    assert_eq!((tracker.counts.gaps, tracker.counts.missing), (1, 3));
+}
+
+#[test]
+fn unended_stream_needs_confirmation_after_an_absence() {
+    let mut tracker = Tracker::new(true);
+    for (src, flags) in [(1, Frame::LAST), (2, 0), (3, 0)] {
+        tracker.take(frame(src, 5, flags));
+    }
+    tracker.on_return();
+    tracker.take(frame(2, 6, 0));
+    assert!(tracker.has_unconfirmed());
+    tracker.take(frame(3, 0, Frame::NOTICE));
+    assert_eq!(tracker.finish(), None);
+    tracker.on_return();
+    assert_eq!(tracker.finish(), Some(Warning::Unconfirmed));
+    assert_eq!(tracker.counts.gaps, 1);
 }
