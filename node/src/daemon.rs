@@ -37,6 +37,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::{anchors::Anchors, error::system, files::Files};
 use crate::{runner::Runner, systemd::Notifier};
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::metrics::fuzz_request;
 pub use self::{
     error::RunError,
     listen::ListenError,
@@ -50,6 +52,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, RunError> {
     // First: a client that finds the socket may send a signal.
     let mut signals = Signals::new()?;
+    opus_transport::task::PanicWatch::start().include_threads();
     let hangups = settings
         .reload_on_hangup()
         .map_err(system("listen to signals"))?;
@@ -109,11 +112,20 @@ pub(crate) async fn run(
     }
     scraped.abort();
     hangups.abort();
-    node.abort();
     acceptor.abort();
     // The task removes the socket when it ends.
     drop(acceptor.await);
-    Ok(ExitCode::SUCCESS)
+    stop_loop(node).await
+}
+
+/// Ends the event loop. Errors: it had panicked, during the drain or as the cause of it.
+async fn stop_loop(node: tokio::task::JoinHandle<()>) -> Result<ExitCode, RunError> {
+    node.abort();
+    // A loop that hangs must not delay the exit.
+    match tokio::time::timeout(Duration::from_millis(100), node).await {
+        Ok(Err(error)) if error.is_panic() => Err(RunError::Ended(error.to_string())),
+        Ok(_) | Err(_) => Ok(ExitCode::SUCCESS),
+    }
 }
 
 fn facts(
@@ -215,5 +227,19 @@ impl Signals {
             _ = self.term.recv() => {}
             _ = self.interrupt.recv() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn run_fails_only_if_its_loop_has_panicked() {
+        let panicked = tokio::spawn(async { panic!("planted") });
+        let running = tokio::spawn(std::future::pending());
+        tokio::task::yield_now().await;
+        assert!(matches!(stop_loop(panicked).await, Err(RunError::Ended(_))));
+        assert!(stop_loop(running).await.is_ok());
     }
 }

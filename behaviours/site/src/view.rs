@@ -45,6 +45,21 @@ pub enum AppState {
     Draining,
 }
 
+/// Why a node has no path to the announced root of an overlay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// There is no connection to this root.
+    RootUnreachable(NodeId),
+    /// This root is connected, but has not admitted the node.
+    NotAdmitted(NodeId),
+    /// The limits of the members leave no free child slot.
+    NoChildSlot,
+    /// The root is connected, but no member is reachable directly and accepts a child.
+    NoParent,
+    /// The node has a parent, but this ancestor has none.
+    CutOff(NodeId),
+}
+
 /// One member of an overlay that this node roots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {

@@ -17,11 +17,10 @@ use libp2p::{
     Multiaddr, PeerId,
     core::{Endpoint, transport::PortUse},
     swarm::{
-        ConnectionDenied, ConnectionId, DialError, FromSwarm, NetworkBehaviour, THandler,
-        THandlerInEvent, THandlerOutEvent, ToSwarm,
+        ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
+        THandlerOutEvent, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished, DialFailure},
         derive_prelude::Either,
-        dial_opts::{DialOpts, PeerCondition},
         dummy,
     },
 };
@@ -29,7 +28,7 @@ use opus_core::{Input, Lane, Machine, NodeId, Offence, Output, Time, Wire, codec
 
 use self::peers::{DialOutcome, Peers};
 use crate::{
-    Clock, FromHandler, Handler, Stats,
+    Clock, Dials, FromHandler, Handler, Stats,
     connections::{Rank, is_circuit, is_dial_back},
     counters::{Counters, add},
     identity::{node_id, peer_id},
@@ -128,6 +127,7 @@ pub struct Behaviour<M: Machine> {
     clock: Clock,
     machine: M,
     peers: Peers,
+    dials: Dials,
     scores: Scores,
     counters: Arc<Counters>,
     /// Pending inputs in arrival order. Drained before any other work.
@@ -158,6 +158,7 @@ impl<M: Machine + 'static> Behaviour<M> {
         };
         let mut behaviour = Self {
             peers: Peers::new(lanes, config.wanted_peers_max),
+            dials: Dials::default(),
             scores: Scores::new(config.fade),
             config,
             clock,
@@ -293,11 +294,7 @@ impl<M: Machine + 'static> Behaviour<M> {
             DialOutcome::Connected => self.inputs.push_back(Input::Connected(peer)),
             DialOutcome::Refused => self.inputs.push_back(Input::DialFailed(peer)),
             DialOutcome::Wait => {}
-            DialOutcome::Dial => self.actions.push_back(ToSwarm::Dial {
-                opts: DialOpts::peer_id(peer_id(&peer))
-                    .condition(PeerCondition::DisconnectedAndNotDialing)
-                    .build(),
-            }),
+            DialOutcome::Dial => self.dials.request(peer_id(&peer)),
         }
     }
 
@@ -345,8 +342,11 @@ impl<M: Machine + 'static> Behaviour<M> {
         {
             return Err(ConnectionDenied::new(Banned));
         }
+        if port == PortUse::New {
+            return Ok(Either::Right(dummy::ConnectionHandler));
+        }
         let mailbox = self.peers.prepare(node, id);
-        if port == PortUse::New || (self.config.direct_only && is_circuit(over)) {
+        if self.config.direct_only && is_circuit(over) {
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
         Ok(Either::Left(Handler::new(
@@ -359,13 +359,10 @@ impl<M: Machine + 'static> Behaviour<M> {
     }
 
     fn on_established(&mut self, event: ConnectionEstablished<'_>) {
-        let Some(peer) = node_id(&event.peer_id) else {
+        self.dials.on_ended(event.connection_id);
+        let Some(peer) = node_id(&event.peer_id).filter(|_| !is_dial_back(event.endpoint)) else {
             return;
         };
-        if is_dial_back(event.endpoint) {
-            self.peers.established_unusable(peer, event.connection_id);
-            return;
-        }
         if self.config.direct_only && event.endpoint.is_relayed() {
             self.peers.established_unusable(peer, event.connection_id);
             // A direct connection may follow, from this dial or a punched hole.
@@ -381,7 +378,7 @@ impl<M: Machine + 'static> Behaviour<M> {
     }
 
     fn on_closed(&mut self, event: ConnectionClosed<'_>) {
-        let Some(peer) = node_id(&event.peer_id) else {
+        let Some(peer) = node_id(&event.peer_id).filter(|_| !is_dial_back(event.endpoint)) else {
             return;
         };
         if self.peers.closed(peer, event.connection_id) {
@@ -390,8 +387,7 @@ impl<M: Machine + 'static> Behaviour<M> {
     }
 
     fn on_dial_failure(&mut self, event: DialFailure<'_>) {
-        // Another dial is in progress or has just succeeded; its outcome applies here too.
-        if matches!(event.error, DialError::DialPeerConditionFalse(_)) {
+        if !self.dials.on_ended(event.connection_id) {
             return;
         }
         let Some(peer) = event.peer_id.as_ref().and_then(node_id) else {
@@ -462,6 +458,17 @@ impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
         self.handler(id, peer, local, PortUse::Reuse)
     }
 
+    fn handle_pending_outbound_connection(
+        &mut self,
+        id: ConnectionId,
+        peer: Option<PeerId>,
+        addresses: &[Multiaddr],
+        _: Endpoint,
+    ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+        self.dials.on_started(id, peer, addresses);
+        Ok(Vec::new())
+    }
+
     fn handle_established_outbound_connection(
         &mut self,
         id: ConnectionId,
@@ -524,6 +531,11 @@ impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
         loop {
             if let Some(action) = self.actions.pop_front() {
                 return Poll::Ready(action);
+            }
+            // After the events, which may supply the addresses.
+            let is_wanted = |id: &_| node_id(id).is_some_and(|it| self.peers.is_dialling(it));
+            if let Some(opts) = self.dials.poll(is_wanted) {
+                return Poll::Ready(ToSwarm::Dial { opts });
             }
             if !self.inputs.is_empty() {
                 self.run();

@@ -57,8 +57,8 @@ use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
     multiaddr::Protocol,
     swarm::{
-        ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler,
-        THandlerInEvent, THandlerOutEvent, ToSwarm,
+        CloseConnection, ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour,
+        NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished},
         derive_prelude::Either,
         dummy,
@@ -173,10 +173,19 @@ impl<P: Plane> Behaviour<P> {
 
     fn on_established(&mut self, event: ConnectionEstablished<'_>) {
         let prepared = self.prepared.take();
+        let was_spare = self.spare_dials.remove(&event.connection_id);
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
         let Some((_, port)) = prepared.filter(|(id, _)| *id == event.connection_id) else {
+            // The spare's channel has closed. A denial would be quicker, but `AutoNAT` would keep
+            // the connection in its tables.
+            if was_spare {
+                self.actions.push_back(ToSwarm::CloseConnection {
+                    peer_id: event.peer_id,
+                    connection: CloseConnection::One(event.connection_id),
+                });
+            }
             return;
         };
         if is_dial_back(event.endpoint) {
@@ -291,10 +300,8 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         _role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        if self.spare_dials.remove(&id) {
-            let spare = node_id(&peer).and_then(|node| self.dialled_spare(node, id));
-            spare.ok_or_else(|| ConnectionDenied::new("the spare's channel has closed"))?;
-        } else if port == PortUse::New {
+        let spare = node_id(&peer).and_then(|node| self.dialled_spare(node, id));
+        if spare.is_none() && port == PortUse::New {
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
         Ok(self.handler(id, peer, address, address))

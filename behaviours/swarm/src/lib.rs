@@ -30,6 +30,7 @@ mod behaviour;
 mod clock;
 mod connections;
 mod counters;
+mod dials;
 pub mod frames;
 mod handler;
 mod identity;
@@ -48,7 +49,8 @@ pub use crate::{
     clock::Clock,
     connections::is_dial_back,
     counters::Stats,
+    dials::Dials,
     handler::{FromHandler, Handler},
     identity::{node_id, peer_id},
-    quiet::{Quiet, QuietHandler},
+    quiet::{Panicked, Quiet, QuietHandler},
 };

@@ -1,4 +1,5 @@
-//! A behaviour wrapper that boxes connection handlers and polls them only when needed.
+//! A behaviour wrapper that boxes connection handlers, polls them only when needed, and closes the
+//! connection of one that panics.
 //!
 //! libp2p polls all protocols of a connection on any activity. Polling a dozen idle ones took a
 //! fifth of the CPU time of a relay of small frames. A wrapped handler is polled only after its own
@@ -6,9 +7,13 @@
 //!
 //! libp2p also moves a handler through several futures, and the final one keeps space for each
 //! copy. Unboxed, the node's 9 kB handler would take 33 kB per connection.
+//!
+//! A panic must not end the connection's task, because only that task can report the connection as
+//! closed.
 
 use std::{
     ops::{Deref, DerefMut},
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::AcqRel, Ordering::Release},
@@ -21,23 +26,42 @@ use libp2p::{
     Multiaddr, PeerId,
     core::{Endpoint, transport::PortUse},
     swarm::{
-        ConnectionDenied, ConnectionHandler, ConnectionHandlerEvent, ConnectionId, FromSwarm,
-        NetworkBehaviour, SubstreamProtocol, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
-        handler::ConnectionEvent,
+        CloseConnection, ConnectionDenied, ConnectionHandler, ConnectionHandlerEvent, ConnectionId,
+        FromSwarm, NetworkBehaviour, SubstreamProtocol, THandler, THandlerInEvent,
+        THandlerOutEvent, ToSwarm, handler::ConnectionEvent,
     },
 };
 
 /// Behaves like `B`, but its idle handlers are not polled.
 #[derive(Debug)]
-pub struct Quiet<B>(B);
+pub struct Quiet<B> {
+    inner: B,
+    /// See [`Quiet::busy`].
+    is_busy: bool,
+    /// Connections to close. Drained by each poll of the swarm.
+    panicked: Vec<(PeerId, ConnectionId)>,
+}
+
+/// A handler has panicked, and will not be called again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Panicked;
 
 /// A boxed handler that is polled only after a wake-up or an event.
 #[derive(Debug)]
 pub struct QuietHandler<H> {
     inner: Box<H>,
     flag: Arc<WakeFlag>,
-    /// Sets the flag.
-    waker: Waker,
+    /// Sets the flag. `None`: the handler is polled with its connection.
+    waker: Option<Waker>,
+    condition: Condition,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Sound,
+    Panicked,
+    /// The behaviour knows of the panic.
+    Reported,
 }
 
 /// Records a handler's wake-ups and forwards them to the task.
@@ -61,29 +85,54 @@ impl Wake for WakeFlag {
 }
 
 impl<H> QuietHandler<H> {
-    fn new(inner: H) -> Self {
+    fn new(inner: H, is_busy: bool) -> Self {
         let flag = Arc::new(WakeFlag {
             is_set: AtomicBool::new(true),
             task: AtomicWaker::new(),
         });
         Self {
             inner: Box::new(inner),
-            waker: Waker::from(Arc::clone(&flag)),
+            waker: (!is_busy).then(|| Waker::from(Arc::clone(&flag))),
             flag,
+            condition: Condition::Sound,
         }
     }
 
-    /// Returns the handler and schedules a poll, because an event may produce output.
-    fn notified(&mut self) -> &mut H {
+    /// Passes an event and schedules a poll, because the event may produce output.
+    fn notify(&mut self, pass: impl FnOnce(&mut H)) {
         self.flag.is_set.store(true, Release);
-        &mut self.inner
+        self.condition.guard(|| pass(&mut self.inner));
+    }
+}
+
+impl Condition {
+    /// Calls a sound handler. Returns `None` if it panics, or has done so before.
+    fn guard<T>(&mut self, call: impl FnOnce() -> T) -> Option<T> {
+        if *self != Self::Sound {
+            return None;
+        }
+        let outcome = catch_unwind(AssertUnwindSafe(call));
+        outcome.inspect_err(|_| *self = Self::Panicked).ok()
     }
 }
 
 impl<B> Quiet<B> {
     /// Wraps `behaviour`.
     pub fn new(behaviour: B) -> Self {
-        Self(behaviour)
+        Self {
+            inner: behaviour,
+            is_busy: false,
+            panicked: Vec::new(),
+        }
+    }
+
+    /// Wraps a behaviour that causes most activity itself. Its handlers are always polled, which
+    /// spares them the detour of each wake-up.
+    pub fn busy(behaviour: B) -> Self {
+        Self {
+            is_busy: true,
+            ..Self::new(behaviour)
+        }
     }
 }
 
@@ -91,13 +140,13 @@ impl<B> Deref for Quiet<B> {
     type Target = B;
 
     fn deref(&self) -> &B {
-        &self.0
+        &self.inner
     }
 }
 
 impl<B> DerefMut for Quiet<B> {
     fn deref_mut(&mut self) -> &mut B {
-        &mut self.0
+        &mut self.inner
     }
 }
 
@@ -111,7 +160,8 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        self.0.handle_pending_inbound_connection(id, local, remote)
+        self.inner
+            .handle_pending_inbound_connection(id, local, remote)
     }
 
     fn handle_established_inbound_connection(
@@ -121,9 +171,9 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let inner = &mut self.0;
+        let inner = &mut self.inner;
         let handler = inner.handle_established_inbound_connection(id, peer, local, remote)?;
-        Ok(QuietHandler::new(handler))
+        Ok(QuietHandler::new(handler, self.is_busy))
     }
 
     fn handle_pending_outbound_connection(
@@ -133,7 +183,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         addresses: &[Multiaddr],
         role: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
-        let inner = &mut self.0;
+        let inner = &mut self.inner;
         inner.handle_pending_outbound_connection(id, peer, addresses, role)
     }
 
@@ -145,14 +195,14 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let inner = &mut self.0;
+        let inner = &mut self.inner;
         let handler =
             inner.handle_established_outbound_connection(id, peer, address, role, port)?;
-        Ok(QuietHandler::new(handler))
+        Ok(QuietHandler::new(handler, self.is_busy))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
-        self.0.on_swarm_event(event);
+        self.inner.on_swarm_event(event);
     }
 
     fn on_connection_handler_event(
@@ -161,20 +211,29 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         id: ConnectionId,
         event: THandlerOutEvent<Self>,
     ) {
-        self.0.on_connection_handler_event(peer, id, event);
+        match event {
+            Ok(event) => self.inner.on_connection_handler_event(peer, id, event),
+            Err(Panicked) => self.panicked.push((peer, id)),
+        }
     }
 
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        self.0.poll(cx)
+        let Some((peer_id, id)) = self.panicked.pop() else {
+            return self.inner.poll(cx);
+        };
+        Poll::Ready(ToSwarm::CloseConnection {
+            peer_id,
+            connection: CloseConnection::One(id),
+        })
     }
 }
 
 impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
     type FromBehaviour = H::FromBehaviour;
-    type ToBehaviour = H::ToBehaviour;
+    type ToBehaviour = Result<H::ToBehaviour, Panicked>;
     type InboundProtocol = H::InboundProtocol;
     type OutboundProtocol = H::OutboundProtocol;
     type InboundOpenInfo = H::InboundOpenInfo;
@@ -191,27 +250,37 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<H::OutboundProtocol, H::OutboundOpenInfo, H::ToBehaviour>>
+    ) -> Poll<ConnectionHandlerEvent<H::OutboundProtocol, H::OutboundOpenInfo, Self::ToBehaviour>>
     {
-        // Register before checking the flag, so that no wake-up is lost.
-        self.flag.task.register(cx.waker());
-        if !self.flag.is_set.swap(false, AcqRel) {
-            return Poll::Pending;
+        if self.waker.is_some() {
+            // Register before checking the flag, so that no wake-up is lost.
+            self.flag.task.register(cx.waker());
+            if !self.flag.is_set.swap(false, AcqRel) {
+                return Poll::Pending;
+            }
         }
-        let step = self.inner.poll(&mut Context::from_waker(&self.waker));
-        if step.is_ready() {
-            // The handler may have more events.
-            self.flag.is_set.store(true, Release);
+        let mut cx = Context::from_waker(self.waker.as_ref().unwrap_or(cx.waker()));
+        match self.condition.guard(|| self.inner.poll(&mut cx)) {
+            Some(Poll::Ready(event)) => {
+                // The handler may have more events.
+                self.flag.is_set.store(true, Release);
+                Poll::Ready(event.map_custom(Ok))
+            }
+            None if self.condition == Condition::Panicked => {
+                self.condition = Condition::Reported;
+                Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Err(Panicked)))
+            }
+            Some(Poll::Pending) | None => Poll::Pending,
         }
-        step
     }
 
-    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<H::ToBehaviour>> {
-        self.inner.poll_close(cx)
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Self::ToBehaviour>> {
+        let step = self.condition.guard(|| self.inner.poll_close(cx));
+        step.unwrap_or(Poll::Ready(None)).map(|event| event.map(Ok))
     }
 
     fn on_behaviour_event(&mut self, event: H::FromBehaviour) {
-        self.notified().on_behaviour_event(event);
+        self.notify(|handler| handler.on_behaviour_event(event));
     }
 
     fn on_connection_event(
@@ -223,7 +292,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
             H::OutboundOpenInfo,
         >,
     ) {
-        self.notified().on_connection_event(event);
+        self.notify(|handler| handler.on_connection_event(event));
     }
 }
 
@@ -293,14 +362,14 @@ mod tests {
             let ConnectionHandlerEvent::NotifyBehaviour(event) = event else {
                 panic!("unexpected substream request");
             };
-            events.push(event);
+            events.push(event.unwrap());
         }
         (events, handler.inner.polls)
     }
 
     #[test]
     fn polls_initially_and_after_events_or_wakes() {
-        let (mut handler, task) = (QuietHandler::new(Echo::default()), Arc::default());
+        let (mut handler, task) = (QuietHandler::new(Echo::default(), false), Arc::default());
         assert_eq!(run(&mut handler, &task), (vec![], 1));
         assert_eq!(run(&mut handler, &task), (vec![], 1), "nothing happened");
         handler.on_behaviour_event(7);
@@ -317,7 +386,7 @@ mod tests {
     #[test]
     fn wake_reaches_the_task_that_polled_last() {
         let (mut handler, tasks) = (
-            QuietHandler::new(Echo::default()),
+            QuietHandler::new(Echo::default(), false),
             [Arc::default(), Arc::<Task>::default()],
         );
         run(&mut handler, &tasks[0]);

@@ -32,7 +32,6 @@ use libp2p::{
         THandlerInEvent, THandlerOutEvent, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished},
         derive_prelude::Either,
-        dial_opts::{DialOpts, PeerCondition},
         dummy,
     },
 };
@@ -40,6 +39,7 @@ use opus_core::NodeId;
 
 pub use self::handler::Handler;
 use crate::{
+    Dials,
     connections::{Connections, Rank, is_dial_back},
     identity::{node_id, peer_id},
 };
@@ -74,7 +74,8 @@ pub struct Behaviour {
     /// limits.
     peers: BTreeMap<NodeId, Connections<bool>>,
     waiting: Vec<PendingOpen>,
-    /// Pending requests to the swarm: one per call of `open`, and one per request that had to wait.
+    dials: Dials,
+    /// Pending requests to the swarm: at most one per call of `open`.
     actions: VecDeque<ToSwarm<Infallible, THandlerInEvent<Self>>>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opened: Option<Inbound>,
@@ -98,6 +99,7 @@ impl Behaviour {
             local,
             peers: BTreeMap::new(),
             waiting: Vec::new(),
+            dials: Dials::default(),
             actions: VecDeque::new(),
             inbound,
             opened: Some(opened),
@@ -132,10 +134,8 @@ impl Behaviour {
                 opening,
                 direct_wait: Some(Delay::new(DIRECT_WAIT)),
             });
-            let opts = DialOpts::peer_id(peer_id(&peer));
             // Dial even if a circuit exists, since a direct address may be known.
-            let opts = opts.condition(PeerCondition::NotDialing).build();
-            self.actions.push_back(ToSwarm::Dial { opts });
+            self.dials.request(peer_id(&peer));
         }
         opened
     }
@@ -167,6 +167,7 @@ impl Behaviour {
     }
 
     fn on_established(&mut self, event: ConnectionEstablished<'_>) {
+        self.dials.on_ended(event.connection_id);
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
@@ -232,6 +233,17 @@ impl NetworkBehaviour for Behaviour {
         Ok(self.handler(peer))
     }
 
+    fn handle_pending_outbound_connection(
+        &mut self,
+        id: ConnectionId,
+        peer: Option<PeerId>,
+        addresses: &[Multiaddr],
+        _: Endpoint,
+    ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+        self.dials.on_started(id, peer, addresses);
+        Ok(Vec::new())
+    }
+
     fn handle_established_outbound_connection(
         &mut self,
         _: ConnectionId,
@@ -251,6 +263,7 @@ impl NetworkBehaviour for Behaviour {
         match event {
             FromSwarm::ConnectionEstablished(event) => self.on_established(event),
             FromSwarm::ConnectionClosed(event) => self.on_closed(event),
+            FromSwarm::DialFailure(event) => drop(self.dials.on_ended(event.connection_id)),
             _ => {}
         }
     }
@@ -268,6 +281,10 @@ impl NetworkBehaviour for Behaviour {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
         self.take_circuits(cx);
+        let is_wanted = |id: &_| self.waiting.iter().any(|it| Some(it.peer) == node_id(id));
+        if let Some(opts) = self.dials.poll(is_wanted) {
+            return Poll::Ready(ToSwarm::Dial { opts });
+        }
         self.actions.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 }

@@ -4,6 +4,7 @@
 
 mod channels;
 mod circuits;
+mod dials;
 mod hostile;
 mod lab;
 mod messages;

@@ -14,14 +14,12 @@ const ANCHORS_MAX: usize = 32;
 /// Maximum unconnected anchors kept from earlier runs. They help when all newer peers have left.
 const EARLIER_MAX: usize = 8;
 
-/// Time between two checks for a first peer.
-const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks for a change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time from the first peer to the first save. Identify has reported addresses by then.
-const FIRST_SAVE_DELAY: Duration = Duration::from_secs(10);
-
-/// Save interval, so that a power cut loses little.
-const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a write doubles up to this. A young node thus saves each change at once, and
+/// changing peers do not wear out a flash disk.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// One address a line, each ending in `/p2p/ID`.
 const KIND: FileKind = FileKind {
@@ -50,24 +48,29 @@ impl Anchors {
         &self.saved
     }
 
-    /// Saves the anchors soon after the first peer connects, then regularly. Never ends.
+    /// Saves the anchors when they change. Never ends.
     pub(super) async fn keep(&mut self, handle: &Handle) {
-        while handle.ask(|core| core.peer_count()).await == Ok(0) {
-            sleep(PEER_CHECK_INTERVAL).await;
-        }
-        sleep(FIRST_SAVE_DELAY).await;
-        while self.save(handle).await.is_ok() {
-            sleep(SAVE_INTERVAL).await;
+        let mut pause = Duration::ZERO;
+        while let Ok(has_changed) = self.save(handle).await {
+            if has_changed {
+                sleep(pause).await;
+                pause = (2 * pause).clamp(CHECK_INTERVAL / 4, PAUSE_MAX);
+            }
+            sleep(CHECK_INTERVAL).await;
         }
         std::future::pending::<()>().await;
     }
 
-    /// Saves the connected peers, unless the file already has them. Errors: the node has stopped.
-    pub(super) async fn save(&mut self, handle: &Handle) -> Result<(), Stopped> {
+    /// Saves the connected peers. Returns `false` if there are none, or the file already has them.
+    /// Errors: the node has stopped.
+    pub(super) async fn save(&mut self, handle: &Handle) -> Result<bool, Stopped> {
         let connected = handle.ask(|core| core.anchors()).await?;
+        if connected.is_empty() {
+            return Ok(false);
+        }
         let anchors = merge(connected, &self.saved);
         if anchors == self.saved {
-            return Ok(());
+            return Ok(false);
         }
         let (dir, saving) = (self.dir.clone(), anchors.clone());
         let saved = tokio::task::spawn_blocking(move || save(&dir, &saving)).await;
@@ -75,7 +78,7 @@ impl Anchors {
             Ok(()) => self.saved = anchors,
             Err(error) => tracing::warn!(%error, "failed to save the peers for the next start"),
         }
-        Ok(())
+        Ok(true)
     }
 }
 

@@ -29,6 +29,7 @@ use std::{
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
+use opus_site::lending::NARROW_BYTES_PER_S;
 use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
 use tokio::sync::watch;
 
@@ -45,9 +46,6 @@ pub use self::{
     transport::metered,
 };
 use crate::net::addr::ip_of;
-
-/// Upload limit that makes an uplink narrow ([`Traffic::is_narrow`]): 1 Mbit/s.
-const NARROW_BYTES_PER_S: u64 = 125_000;
 
 /// The meter and the accounts of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@ use crate::{
     root::KnobChoice,
     summary::Summary,
     uplink::Shortage,
-    view::{AppRow, AppState, AttachmentRow, MemberList, MemberView},
+    view::{AppRow, AppState, AttachmentRow, MemberList, MemberView, Obstacle},
 };
 
 impl Site {
@@ -122,6 +122,25 @@ impl Site {
             Some(membership) if !membership.is_helper() => membership_state(membership),
             Some(_) | None => AppState::Unattached,
         }
+    }
+
+    /// Returns why the local programs of `overlay` have no path to its root. `None` if they have
+    /// one, or if no root is announced.
+    pub fn obstacle(&self, overlay: OverlayId) -> Option<Obstacle> {
+        let membership = self.memberships.get(overlay).filter(|it| !it.is_helper())?;
+        let (root, is_admitted) = match &membership.phase {
+            Phase::Joining { root, .. } => (root.id, false),
+            Phase::Member { root, .. } => (root.id, true),
+            Phase::Waiting | Phase::Rooted { .. } => return None,
+        };
+        Some(match membership.edges().path.last() {
+            Some(&top) if top == root => return None,
+            Some(&top) if is_admitted => Obstacle::CutOff(top),
+            _ if is_admitted && membership.share.reports.is_stranded() => Obstacle::NoChildSlot,
+            _ if !self.ctx.is_connected(root) => Obstacle::RootUnreachable(root),
+            _ if is_admitted => Obstacle::NoParent,
+            _ => Obstacle::NotAdmitted(root),
+        })
     }
 
     /// Returns this node's parent and children in `overlay`.

@@ -35,7 +35,7 @@ pub(super) struct Peers {
 struct PeerConnections {
     /// Connections that support this protocol. If empty, the peer counts as disconnected.
     usable: Connections<()>,
-    /// Number of established connections, including unusable ones.
+    /// Number of established connections, including unusable ones, but without dial-backs.
     established: usize,
     mailbox: Arc<Mailbox>,
 }
@@ -214,6 +214,11 @@ impl Peers {
         if let Some(peer) = self.connected.get(&node) {
             peer.mailbox.set_wanted(false);
         }
+    }
+
+    /// Whether the machine waits for the outcome of a dial.
+    pub(super) fn is_dialling(&self, node: NodeId) -> bool {
+        self.interests.get(&node) == Some(&Interest::Dialling)
     }
 
     /// Records a failed dial. Returns whether the machine was waiting for it.

@@ -32,13 +32,13 @@ use super::{
     plane::TestPlane,
     toy::{self, Toy},
 };
-use crate::{Behaviour, Clock, Config, Event, Stats, frames, node_id, peer_id};
+use crate::{Behaviour, Clock, Config, Event, Quiet, Stats, frames, node_id, peer_id};
 
 /// The behaviour of a test node.
 #[derive(NetworkBehaviour)]
 pub(super) struct Whole {
     pub(super) book: Book,
-    pub(super) toy: Behaviour<Toy>,
+    pub(super) toy: Quiet<Behaviour<Toy>>,
     pub(super) frames: frames::Behaviour<TestPlane>,
 }
 
@@ -211,7 +211,11 @@ impl Node {
         let plane = Arc::new(TestPlane::new(changed.clone()));
         let behaviour = Whole {
             book: Book::default(),
-            toy: Behaviour::new(Toy::default(), Clock::new(), Config::new(id)),
+            toy: Quiet::new(Behaviour::new(
+                Toy::default(),
+                Clock::new(),
+                Config::new(id),
+            )),
             frames: frames::Behaviour::new(Arc::clone(&plane), id),
         };
         let events = Arc::new(Mutex::new(Vec::new()));

@@ -7,7 +7,7 @@ use opus_core::{Lane, Offence, codec};
 use super::{
     hostile::{Accepts, FRAMES, Hostile, NEITHER, TOY},
     lab::{IDLE, Node, Over},
-    toy::{Command, Event, INVALID, message},
+    toy::{Command, Event, FATAL, INVALID, message},
 };
 use crate::Event as SwarmOutput;
 
@@ -89,6 +89,16 @@ async fn reports_disconnection_at_both_ends_and_reconnects() {
     send_numbers(&a, &b, 2..3).await;
     b.until_event(Event::Received(a.id(), 2)).await;
     assert_eq!(b.received_numbers(), [0, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_a_handler_closes_its_connection() {
+    let (a, b) = Node::connected_pair(Over::Memory).await;
+    send_numbers(&b, &a, FATAL..INVALID).await;
+    tokio::time::sleep(IDLE / 10).await;
+    assert_eq!(a.count(&Event::Disconnected(b.id())), 1);
+    assert_eq!(a.swarm.connections().await, 0);
+    assert!(!a.plane.is_up(b.id()));
 }
 
 #[tokio::test(start_paused = true)]

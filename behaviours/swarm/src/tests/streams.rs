@@ -113,6 +113,21 @@ async fn open_uses_a_connection_from_the_peer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn open_dials_during_a_dial_back() {
+    let (changed, _) = watch::channel(0);
+    let (a, _) = node(0, "/test/1", &changed).await;
+    let (b, _opened) = node(1, "/test/1", &changed).await;
+    introduce(&a, &b).await;
+    let (id, dial_back) = (b.id, super::dials::dial_back(b.id, b.address.clone()));
+    let opened = a.with(move |swarm| {
+        swarm.dial(dial_back).unwrap();
+        swarm.behaviour_mut().streams.open(id)
+    });
+    let opened = tokio::time::timeout(IDLE, opened.await).await;
+    assert!(opened.unwrap().is_ok());
+}
+
+#[tokio::test(start_paused = true)]
 async fn inbound_substreams_are_rate_limited() {
     let (changed, _) = watch::channel(0);
     let (a, _) = node(0, "/test/1", &changed).await;

@@ -30,11 +30,14 @@ pub(super) struct Message {
 
 /// A message whose check fails.
 pub(super) const INVALID: u64 = u64::MAX;
+/// A message whose check panics, in the handler of its receiver.
+pub(super) const FATAL: u64 = u64::MAX - 1;
 
 impl Wire for Message {
     const LIMITS: Limits = Limits::STRICT;
 
     fn check(&mut self) -> Result<(), Malformed> {
+        assert_ne!(self.number, FATAL, "planted");
         if self.number == INVALID {
             return Err(Malformed::Invalid("number"));
         }

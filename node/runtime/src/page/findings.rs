@@ -65,6 +65,8 @@ fn title(name: &str) -> &str {
         "peers" => "connections to other nodes",
         "tree" => "membership in the network",
         "reach" => "connections from other nodes",
+        "overlays" => "membership in applications",
+        "panics" => "internal errors",
         "clients" => "programs on this computer",
         "time" => "clock",
         "ledger" => "record of earnings",

@@ -1,6 +1,6 @@
 //! The addresses of this node: which are reachable, which it advertises, and the roles that follow.
 //!
-//! An address is confirmed once `AutoNAT` servers have reached the node there ([`Reachability`]). A
+//! An address is confirmed once `AutoNAT` servers have reached the node there ([`DialBacks`]). A
 //! node with a confirmed address relays circuits and is a Kademlia server. It advertises confirmed
 //! addresses first, then circuits. It advertises private addresses only in a network without public
 //! ones, because all homes use the same ranges.
@@ -22,7 +22,10 @@ use opus_transport::net::{
 };
 
 pub use self::reachability::Reachability;
-use self::{circuits::Circuits, reachability::PeerBlocks};
+use self::{
+    circuits::Circuits,
+    reachability::{DialBacks, PeerBlocks},
+};
 use super::{ctx::RuntimeCtx, event_log::Level};
 
 mod circuits;
@@ -37,24 +40,21 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The reachability of this node, and the addresses that it advertises.
 #[derive(Debug)]
 pub(super) struct Addresses {
-    reach: Reachability,
+    reach: DialBacks,
     circuits: Circuits,
     /// When all connections were last checked.
     checked_at: Option<Time>,
     /// Whether the owner's policy and limits allow new circuits for others.
     relays_circuits: bool,
-    /// The reachability last reported to dicast.
-    reported_reachable: bool,
 }
 
 impl Addresses {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
-            reach: Reachability::default(),
+            reach: DialBacks::default(),
             circuits: Circuits::new(rng),
             checked_at: None,
             relays_circuits: true,
-            reported_reachable: true,
         }
     }
 
@@ -221,27 +221,13 @@ impl Addresses {
         ctx.site_command(opus_site::Command::Hint(hint));
     }
 
-    /// Reports to dicast whether other nodes can dial this one; dicast prefers such nodes as
-    /// agents.
-    ///
-    /// Without `AutoNAT` the node counts as reachable. With a narrow uplink it counts as
-    /// unreachable, because the connections of a cluster's members would fill that uplink.
-    pub(super) fn report_reachability(&mut self, ctx: &mut RuntimeCtx) {
-        let is_proven = self.reach.is_public(ctx.now()) == Some(true);
-        let is_narrow = ctx.guard.traffic().is_narrow();
-        let reachable = (is_proven || !ctx.options.autonat_client) && !is_narrow;
-        if std::mem::replace(&mut self.reported_reachable, reachable) != reachable {
-            ctx.dicast_command(Command::Reachable(reachable));
-        }
-    }
-
     pub(super) fn restore_reach(&mut self, ctx: &mut RuntimeCtx, addresses: Vec<Multiaddr>) {
         let now = ctx.now();
         self.reach.restore(now, addresses);
         self.poll(ctx);
     }
 
-    pub(super) fn reach(&self, ctx: &RuntimeCtx) -> &'static str {
+    pub(super) fn reach(&self, ctx: &RuntimeCtx) -> Reachability {
         self.reach.summary(ctx.clock.now())
     }
 
@@ -308,7 +294,6 @@ impl Addresses {
             self.update_server_roles(ctx);
             self.refresh_hint(ctx);
         }
-        self.report_reachability(ctx);
     }
 
     /// The public addresses: each listener's port, at each IP address that a server has reached.

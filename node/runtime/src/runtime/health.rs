@@ -1,11 +1,14 @@
-//! Connectivity problems of the node and their duration. `status` reports them as degraded.
+//! Problems of the running node and their duration. `status` reports them as degraded.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use libp2p::{Multiaddr, swarm::DialError};
-use opus_core::Time;
+use opus_core::{OverlayId, Time};
 use opus_dicast::{Scope, aggregate::KeyId};
-use opus_transport::net::{addr::without_peer, twins};
+use opus_transport::{
+    net::{addr::without_peer, twins},
+    task::PanicWatch,
+};
 
 use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
 
@@ -13,6 +16,10 @@ use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The network may be partitioned if at least one in this many nodes is missing.
 const MISSING_DIVISOR: u64 = 20;
+/// How long dicast counts a lost node as missing.
+const MISSING_FOR: Duration = Duration::from_secs(600);
+/// A join, or the search for another parent, takes a few seconds.
+const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The current problems, each with its start time.
 #[derive(Debug, Default)]
@@ -26,6 +33,21 @@ pub(super) struct Health {
     outside: Option<Time>,
     alone: Option<Time>,
     missing: Option<(Time, u64, u64)>,
+    peak: PeakSize,
+    /// Overlays in which local programs have no path to the root. Bounded by the attachments.
+    unjoined: BTreeMap<OverlayId, Time>,
+    /// Number of panics that were logged.
+    panics_logged: u64,
+}
+
+/// The largest recent size of the network.
+///
+/// dicast reports an upper bound of the missing nodes, which includes those that have returned,
+/// once for each loss. Only the nodes that the network lacks to its former size are really missing.
+#[derive(Debug, Default)]
+struct PeakSize {
+    nodes: u64,
+    at: Time,
 }
 
 /// A connectivity problem.
@@ -44,7 +66,10 @@ impl Health {
     pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.now();
         let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
-        let (count, missing) = members.map_or((0, 0), |it| (it.count, it.missing_max));
+        let (count, missing) = members.map_or((0, 0), |it| {
+            let lack = self.peak.lack(now, it.count, it.double_max);
+            (it.count, lack.min(it.missing_max))
+        });
         let outside = !ctx.is_in_cluster();
         let alone = ctx.peers.is_empty() || count <= 1;
         self.joined |= !ctx.peers.is_empty();
@@ -55,6 +80,25 @@ impl Health {
         let all = count + missing;
         let is_split = missing > 0 && missing * MISSING_DIVISOR >= all;
         self.missing = since(before, is_split).map(|at| (at, missing, all));
+        let attached = ctx.site().attachments().into_iter().map(|row| row.overlay);
+        self.unjoined = attached
+            .filter(|&overlay| ctx.site().obstacle(overlay).is_some())
+            .map(|overlay| (overlay, *self.unjoined.get(&overlay).unwrap_or(&now)))
+            .collect();
+        if let Some(panics) = PanicWatch::start()
+            .panics()
+            .filter(|it| it.count > self.panics_logged)
+        {
+            self.panics_logged = panics.count;
+            ctx.log.record(Level::Warn, "life", panics.to_string());
+        }
+    }
+
+    /// The overlays in which local programs have been without a path to the root for too long.
+    pub(super) fn unjoined(&self, now: Time) -> Vec<OverlayId> {
+        let all = self.unjoined.iter();
+        let lasting = all.filter(|(_, since)| now - **since >= JOIN_GRACE_PERIOD);
+        lasting.map(|(overlay, _)| *overlay).collect()
     }
 
     pub(super) fn on_twins(&mut self, ctx: &RuntimeCtx, event: twins::Event) {
@@ -142,8 +186,42 @@ impl Health {
     }
 }
 
+impl PeakSize {
+    /// Records a `count` with up to `double` duplicates. Returns by how much it is below the peak.
+    fn lack(&mut self, now: Time, count: u64, double: u64) -> u64 {
+        let nodes = count.saturating_sub(double);
+        if nodes >= self.nodes || now - self.at >= MISSING_FOR {
+            *self = Self { nodes, at: now };
+        }
+        self.nodes.saturating_sub(count)
+    }
+}
+
 fn is_bootstrap(ctx: &RuntimeCtx, address: &Multiaddr) -> bool {
     let address = without_peer(address.clone());
     let mut written = ctx.options.bootstrap.iter().cloned();
     written.any(|written| without_peer(written) == address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_missing_only_until_they_return_or_expire() {
+        let mut peak = PeakSize::default();
+        // Second, count, possible duplicates, and the expected lack.
+        for (second, count, double, lack) in [
+            (0, 12, 0, 0),
+            (10, 7, 0, 5),
+            (20, 17, 5, 0),
+            (30, 12, 0, 0),
+            (40, 9, 0, 3),
+            (629, 9, 0, 3),
+            (630, 9, 0, 0),
+        ] {
+            let now = Time::from_secs(second);
+            assert_eq!(peak.lack(now, count, double), lack, "at {second} s");
+        }
+    }
 }

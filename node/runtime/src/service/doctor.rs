@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use opus_ipc::message::Check;
+use opus_transport::task::PanicWatch;
 
 pub(super) use self::files::DiskProbe;
 use super::{
@@ -12,11 +13,12 @@ use super::{
 };
 use crate::{
     limits::Limiter,
-    runtime::{Core, HealthProblem, Stopped},
+    runtime::{Core, HealthProblem, Reachability, Stopped},
 };
 
 mod capacity;
 mod files;
+mod overlays;
 mod replicas;
 
 /// How long `doctor` reports a connection limit after it was reached.
@@ -40,7 +42,17 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
             .iter()
             .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
     );
+    // Last, because it fails until a restart and would hide later problems.
+    checks.push(panics_check());
     Ok(checks)
+}
+
+fn panics_check() -> Check {
+    let Some(panics) = PanicWatch::start().panics() else {
+        return good("panics");
+    };
+    let fix = "restart the node, and report this defect of Opus with the log";
+    bad("panics", panics.to_string(), fix.to_owned())
 }
 
 fn network_checks(core: &mut Core) -> Vec<Check> {
@@ -75,7 +87,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         ),
         Some(HealthProblem::Alone) | None => good("tree"),
     };
-    let reach = if core.reach() == "no" {
+    let reach = if core.reach() == Reachability::No {
         bad(
             "reach",
             "other nodes cannot connect to this one, directly or through a relay".to_owned(),
@@ -96,6 +108,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         peers,
         tree,
         reach,
+        overlays::check(core),
         limits,
     ];
     checks.extend(capacity::check(core));

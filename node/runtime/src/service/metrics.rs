@@ -8,6 +8,7 @@ use std::{
 
 use opus_config::settings::Settings;
 use opus_ipc::message::{Fault, MeshSums, OverlayLine, Role};
+use opus_transport::task::PanicWatch;
 
 use super::{ctx::ServiceCtx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
 use crate::{
@@ -129,6 +130,9 @@ pub(super) async fn render(
     let names = move |core: &mut Core| apps.iter().map(|&app| core.name_of(app)).collect();
     let names: Vec<_> = ctx.handle.ask(names).await?;
     served.write(&names, &mut text);
+    let panics = PanicWatch::start().panics().map_or(0, |it| it.count);
+    text.push_str("# TYPE opus_panics counter\n# HELP opus_panics Panics of tasks: defects.\n");
+    put(&mut text, format_args!("opus_panics_total {panics}"));
     text.push_str("# EOF\n");
     Ok(text)
 }

@@ -52,7 +52,7 @@ pub(super) async fn status(
             socket: process.socket.display().to_string(),
             pid: std::process::id(),
             uptime_ms: core.uptime_ms(),
-            reach: core.reach().to_owned(),
+            reach: core.reach().to_string(),
             draining: core.is_draining(),
             nodes: dicast::nodes(core),
             peers_relayed: Some(core.relayed_peer_count() as u64),

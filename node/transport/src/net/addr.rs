@@ -41,6 +41,12 @@ pub fn addresses_of(hint: &Hint) -> Vec<Multiaddr> {
     read(hint).0
 }
 
+/// Whether an address begins with a name that DNS resolves.
+pub(super) fn is_name(address: &Multiaddr) -> bool {
+    let first = address.iter().next();
+    first.is_some_and(|first| matches!(first.tag(), "dns" | "dns4" | "dns6" | "dnsaddr"))
+}
+
 /// The datagram addresses in a hint: each of its IP addresses with its datagram port.
 pub fn datagram_addresses_of(hint: &Hint) -> Vec<SocketAddr> {
     let (addresses, port) = read(hint);

@@ -1,4 +1,4 @@
-//! The node's composed behaviour. The order is limits, libp2p's protocols, Opus protocols, frames.
+//! The node's composed behaviour. The order is limits, Opus protocols, NAT traversal, frames.
 
 use std::{
     num::{NonZeroU32, NonZeroUsize},
@@ -24,7 +24,7 @@ use opus_swarm::{Clock, Quiet, frames, streams};
 use super::{
     addr::peer_of,
     book::{AddressBook, AddressSource},
-    claims::Claims,
+    filtered::Filtered,
     limits,
     peers::{self, MeshConfig},
     protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
@@ -42,7 +42,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(NetworkBehaviour)]
 pub struct Behaviour {
     control: Quiet<Control>,
-    frames: frames::Behaviour<Data>,
+    frames: Quiet<frames::Behaviour<Data>>,
 }
 
 /// An optional libp2p protocol. When disabled, it takes no memory in a connection.
@@ -56,10 +56,11 @@ type Optional<B> = Toggle<Quiet<B>>;
 pub struct Control {
     /// Connection management.
     pub links: Links,
-    /// libp2p's protocols that find peers and make nodes behind NATs reachable.
-    pub reach: Reach,
     /// The Opus machines.
     pub opus: Opus,
+    /// libp2p's protocols that find peers and make nodes behind NATs reachable. No later behaviour
+    /// may deny a connection: `AutoNAT` would keep it, and fail an assertion when the peer leaves.
+    pub reach: Reach,
 }
 
 /// Limits, neighbours, and the protocols of every connection.
@@ -94,14 +95,14 @@ pub struct Reach {
     mdns: Toggle<mdns::tokio::Behaviour>,
     /// Tests whether this node can be dialled, and dials others for their tests. Version 1, because
     /// the client of version 2 tests each address once and never again.
-    autonat: Optional<Claims<autonat::v1::Behaviour>>,
+    autonat: Optional<Filtered<autonat::v1::Behaviour>>,
     /// Serves earlier releases, whose clients support only version 2.
     autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
     relay_client: Optional<relay::client::Behaviour>,
     /// Enabled while this node is verified as public.
-    pub relay_server: Optional<relay::Behaviour>,
+    pub relay_server: Optional<Filtered<relay::Behaviour>>,
     dcutr: Optional<dcutr::Behaviour>,
-    upnp: Toggle<Claims<upnp::tokio::Behaviour>>,
+    upnp: Toggle<Filtered<upnp::tokio::Behaviour>>,
 }
 
 /// The machines, each with a protocol of its own.
@@ -353,7 +354,7 @@ impl Behaviour {
             mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
             autonat: (options.autonat_client || options.autonat_server)
                 .then(|| autonat::v1::Behaviour::new(me, autonat_of(options)))
-                .map(Claims)
+                .map(Filtered::discovery)
                 .map(Quiet::new)
                 .into(),
             autonat_v2: options
@@ -372,7 +373,7 @@ impl Behaviour {
                 .into(),
             upnp: options
                 .upnp
-                .then(|| Claims(upnp::tokio::Behaviour::default()))
+                .then(|| Filtered::discovery(upnp::tokio::Behaviour::default()))
                 .into(),
         };
         let opus = Opus {
@@ -388,10 +389,10 @@ impl Behaviour {
             tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
         };
-        let control = Control { links, reach, opus };
+        let control = Control { links, opus, reach };
         Self {
             control: Quiet::new(control),
-            frames: frames::Behaviour::new(machines.data, local),
+            frames: Quiet::busy(frames::Behaviour::new(machines.data, local)),
         }
     }
 }
@@ -442,7 +443,7 @@ fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
 
 /// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow
 /// many nodes behind one address to restart together.
-fn circuit_relay(me: PeerId, lending: PublicQuota) -> relay::Behaviour {
+fn circuit_relay(me: PeerId, lending: PublicQuota) -> Filtered<relay::Behaviour> {
     const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
     const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
     let config = relay::Config {
@@ -463,7 +464,7 @@ fn circuit_relay(me: PeerId, lending: PublicQuota) -> relay::Behaviour {
         .circuit_src_per_ip(BURST_IP, Duration::from_secs(1));
     let mut relay = relay::Behaviour::new(me, config);
     relay.set_status(Some(relay::Status::Disable));
-    relay
+    Filtered::direct_only(relay)
 }
 
 fn identify_of(keypair: &identity::Keypair, options: &NetOptions) -> identify::Config {

@@ -30,10 +30,7 @@ use opus_config::Rule;
 use opus_core::Time;
 use opus_swarm::Clock;
 
-use super::{
-    addr::{block_of, ip_of, is_relayed},
-    transport::is_name,
-};
+use super::addr::{block_of, ip_of, is_name, is_relayed};
 
 /// The limits; defaults as in docs/operations.md.
 #[derive(Clone, Copy, Debug)]

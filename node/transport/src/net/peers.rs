@@ -11,7 +11,7 @@
 //! block new dials to the peer.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     convert::Infallible,
     task::{Context, Poll},
     time::Duration,
@@ -23,13 +23,12 @@ use libp2p::{
     Multiaddr, PeerId,
     core::{ConnectedPoint, Endpoint, transport::PortUse},
     swarm::{
-        CloseConnection, ConnectionDenied, ConnectionId, DialError, FromSwarm, NetworkBehaviour,
-        NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
-        dial_opts::{DialOpts, PeerCondition},
+        CloseConnection, ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour,
+        NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm, dial_opts::DialOpts,
     },
 };
 use opus_core::{Rng, Time};
-use opus_swarm::Clock;
+use opus_swarm::{Clock, Dials};
 use rand::seq::IteratorRandom;
 
 use super::{
@@ -106,7 +105,9 @@ pub struct Behaviour {
     clock: Clock,
     rng: Rng,
     links: BTreeMap<PeerId, NeighbourState>,
-    dialling: BTreeMap<PeerId, ConnectionId>,
+    /// Peers that the mesh waits for.
+    dialling: BTreeSet<PeerId>,
+    dials: Dials,
     /// Servers that are testing this node's reachability, with the start time. Usually one or two.
     testers: BTreeMap<PeerId, Time>,
     anonymous: Vec<AnonymousBootstrap>,
@@ -129,7 +130,8 @@ impl Behaviour {
             clock,
             rng,
             links: BTreeMap::new(),
-            dialling: BTreeMap::new(),
+            dialling: BTreeSet::new(),
+            dials: Dials::default(),
             testers: BTreeMap::new(),
             anonymous: Vec::new(),
             actions: VecDeque::new(),
@@ -216,8 +218,7 @@ impl Behaviour {
             return;
         }
         let free = |peer: &PeerId| {
-            !self.links.get(peer).is_some_and(|link| link.wanted)
-                && !self.dialling.contains_key(peer)
+            !self.links.get(peer).is_some_and(|link| link.wanted) && !self.dialling.contains(peer)
         };
         let candidates = self.book.dialable(now).filter(|(peer, _)| free(peer));
         let (configured, learned): (Vec<_>, Vec<_>) =
@@ -242,10 +243,8 @@ impl Behaviour {
             keep(&mut self.actions, peer, link);
             return;
         }
-        let opts = DialOpts::peer_id(peer).condition(PeerCondition::DisconnectedAndNotDialing);
-        let opts = opts.build();
-        self.dialling.insert(peer, opts.connection_id());
-        self.actions.push_back(ToSwarm::Dial { opts });
+        self.dialling.insert(peer);
+        self.dials.request(peer);
     }
 
     fn dial_anonymous(&mut self, now: Time) {
@@ -265,12 +264,13 @@ impl Behaviour {
     }
 
     fn on_established(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
+        self.dials.on_ended(connection);
         // A dial-back carries no Opus traffic, and the peer closes it soon.
         if opus_swarm::is_dial_back(end) {
             return;
         }
         let now = self.clock.now();
-        let mut wanted = self.dialling.remove(&peer).is_some();
+        let mut wanted = self.dialling.remove(&peer);
         for entry in &mut self.anonymous {
             if entry.dialling == Some(connection) {
                 entry.dialling = None;
@@ -306,12 +306,7 @@ impl Behaviour {
         }
     }
 
-    fn on_dial_failed(
-        &mut self,
-        peer: Option<PeerId>,
-        connection: ConnectionId,
-        error: &DialError,
-    ) {
+    fn on_dial_failed(&mut self, peer: Option<PeerId>, connection: ConnectionId) {
         let now = self.clock.now();
         for entry in self
             .anonymous
@@ -323,14 +318,13 @@ impl Behaviour {
             entry.failures = entry.failures.saturating_add(1);
             entry.retry_at = now + wait;
         }
-        let Some(peer) = peer else { return };
-        if self.dialling.get(&peer) == Some(&connection) {
-            self.dialling.remove(&peer);
-        }
-        // A skipped duplicate dial is no evidence against the peer, nor is a failed second one.
-        let is_skipped = matches!(error, DialError::DialPeerConditionFalse(_));
+        let Some(peer) = peer.filter(|_| self.dials.on_ended(connection)) else {
+            return;
+        };
+        self.dialling.remove(&peer);
+        // A failed second dial is no evidence against the peer.
         let is_direct = |link: &NeighbourState| link.connections.iter().any(|(rank, _)| !rank.0);
-        if !is_skipped && !self.links.get(&peer).is_some_and(is_direct) {
+        if !self.links.get(&peer).is_some_and(is_direct) {
             self.book.failed(now, &peer);
         }
     }
@@ -401,11 +395,12 @@ impl NetworkBehaviour for Behaviour {
 
     fn handle_pending_outbound_connection(
         &mut self,
-        _: ConnectionId,
+        id: ConnectionId,
         peer: Option<PeerId>,
-        _: &[Multiaddr],
+        addresses: &[Multiaddr],
         _: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+        self.dials.on_started(id, peer, addresses);
         Ok(peer
             .map(|peer| self.book.addresses(&peer))
             .unwrap_or_default())
@@ -433,7 +428,7 @@ impl NetworkBehaviour for Behaviour {
             }
             FromSwarm::ConnectionClosed(down) => self.on_closed(down.peer_id, down.connection_id),
             FromSwarm::DialFailure(failed) => {
-                self.on_dial_failed(failed.peer_id, failed.connection_id, failed.error);
+                self.on_dial_failed(failed.peer_id, failed.connection_id);
             }
             _ => {}
         }
@@ -456,6 +451,9 @@ impl NetworkBehaviour for Behaviour {
         loop {
             if let Some(action) = self.actions.pop_front() {
                 return Poll::Ready(action);
+            }
+            if let Some(opts) = self.dials.poll(|peer| self.dialling.contains(peer)) {
+                return Poll::Ready(ToSwarm::Dial { opts });
             }
             match self.check_timer.poll_unpin(cx) {
                 Poll::Pending => return Poll::Pending,

@@ -184,12 +184,6 @@ fn dialled_for(configured: &[Multiaddr]) -> Vec<Multiaddr> {
     configured.iter().map(direct).map(without_peer).collect()
 }
 
-/// Whether an address begins with a name that DNS resolves.
-pub(super) fn is_name(address: &Multiaddr) -> bool {
-    let first = address.iter().next();
-    first.is_some_and(|first| matches!(first.tag(), "dns" | "dns4" | "dns6" | "dnsaddr"))
-}
-
 /// Why an address is not dialled.
 #[derive(Debug, thiserror::Error)]
 enum Refused {

@@ -10,6 +10,7 @@
 //! run.
 
 mod handler;
+mod token;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,23 +25,17 @@ use libp2p::{
     identity::Keypair,
     swarm::{ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, ToSwarm},
 };
-use opus_config::wall_clock::since_1970;
 use opus_core::Time;
 
-use self::handler::{Exchanged, Handler};
+use self::{
+    handler::{Exchanged, Handler},
+    token::{Instance, NO_TOKEN, Token},
+};
 
 /// A second connection that lasts this long is examined. Most end sooner, or replace a dead one.
 const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// Interval at which known twins are examined and notified again.
 pub const REPEAT: Duration = Duration::from_secs(30);
-/// Domain separation for token signatures.
-const DOMAIN: &[u8] = b"opus instance token 1";
-
-/// Instance number (8 bytes), milliseconds since 1970 (8 bytes, big endian), signature (64 bytes).
-type Token = [u8; 80];
-
-/// Sent by a neighbour that only asks for a token.
-const NO_TOKEN: Token = [0; 80];
 
 /// A detected duplicate identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,15 +53,6 @@ pub struct Behaviour {
     /// Bounded by the swarm's connection limits.
     peers: BTreeMap<PeerId, Peer>,
     actions: VecDeque<ToSwarm<Event, Token>>,
-}
-
-/// This process, as one holder of the identity.
-#[derive(Debug)]
-struct Instance {
-    keypair: Keypair,
-    number: [u8; 8],
-    /// Start of the process, milliseconds since 1970.
-    started_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -94,13 +80,8 @@ enum Exam {
 impl Behaviour {
     /// For the process with the random instance `number`.
     pub fn new(keypair: Keypair, number: u64) -> Self {
-        let instance = Instance {
-            keypair,
-            number: number.to_be_bytes(),
-            started_ms: now_ms(),
-        };
         Self {
-            instance: Arc::new(instance),
+            instance: Arc::new(Instance::new(keypair, number)),
             peers: BTreeMap::new(),
             actions: VecDeque::new(),
         }
@@ -146,30 +127,6 @@ impl Behaviour {
             ]);
         }
     }
-}
-
-impl Instance {
-    fn token(&self, now_ms: u64) -> Token {
-        let mut token = NO_TOKEN;
-        token[..8].copy_from_slice(&self.number);
-        token[8..16].copy_from_slice(&now_ms.to_be_bytes());
-        let signature = self.keypair.sign(&[DOMAIN, &token[..16]].concat());
-        token[16..]
-            .copy_from_slice(&signature.expect("a node's key is ed25519, which always signs"));
-        token
-    }
-
-    /// Whether `token` proves that another process has this identity at the same time.
-    fn is_twin(&self, token: &Token) -> bool {
-        let (claim, signature) = token.split_at(16);
-        claim[..8] != self.number
-            && claim[8..] > self.started_ms.to_be_bytes()[..]
-            && (self.keypair.public()).verify(&[DOMAIN, claim].concat(), signature)
-    }
-}
-
-fn now_ms() -> u64 {
-    u64::try_from(since_1970().as_millis()).unwrap_or(u64::MAX)
 }
 
 const fn send(peer_id: PeerId, connection: ConnectionId, token: Token) -> ToSwarm<Event, Token> {
@@ -240,31 +197,5 @@ impl NetworkBehaviour for Behaviour {
     fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Event, Token>> {
         // The loop polls the swarm after each tick, and the swarm polls after each callback.
         self.actions.pop_front().map_or(Poll::Pending, Poll::Ready)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn instance(keypair: &Keypair, number: u8, started_ms: u64) -> Instance {
-        Instance {
-            keypair: keypair.clone(),
-            number: [number; 8],
-            started_ms,
-        }
-    }
-
-    #[test]
-    fn only_a_concurrent_token_of_the_own_key_proves_a_twin() {
-        let (key, other_key) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
-        let (me, other) = (instance(&key, 1, 5_000), instance(&key, 2, 1_000));
-        assert!(me.is_twin(&other.token(6_000)));
-        assert!(!me.is_twin(&other.token(4_999)), "from an earlier run");
-        assert!(!me.is_twin(&me.token(6_000)), "reflected");
-        assert!(!me.is_twin(&instance(&other_key, 2, 0).token(6_000)));
-        let mut postdated = other.token(4_999);
-        postdated[8] = 1;
-        assert!(!me.is_twin(&postdated) && !me.is_twin(&NO_TOKEN));
     }
 }

@@ -127,10 +127,18 @@ impl Tester {
             let Poll::Ready(Some(request)) = self.requests.poll_recv(cx) else {
                 return Poll::Pending;
             };
-            // A connection without a free substream counts as alive.
-            if let Poll::Ready(Ok(stream)) = muxer.poll_outbound_unpin(cx) {
-                self.request = Some(request);
-                self.test = Some(is_alive(greet(stream), Arc::clone(&self.pulse)).boxed());
+            match muxer.poll_outbound_unpin(cx) {
+                Poll::Ready(Ok(stream)) => {
+                    self.request = Some(request);
+                    self.test = Some(is_alive(greet(stream), Arc::clone(&self.pulse)).boxed());
+                }
+                // libp2p's QUIC muxer panics if it is asked for a substream after an error.
+                Poll::Ready(Err(_)) => {
+                    self.request = Some(request);
+                    return Poll::Ready(());
+                }
+                // A connection without a free substream counts as alive.
+                Poll::Pending => {}
             }
         }
     }
@@ -163,6 +171,7 @@ async fn is_alive(reaction: impl Future<Output = ()>, pulse: Arc<Pulse>) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::contain::tests::Faulty;
 
     fn pulse() -> Arc<Pulse> {
         Arc::new(Pulse::new(Instant::now()))
@@ -180,6 +189,17 @@ mod tests {
             }
             assert_eq!(test.await.unwrap(), expected, "{reads} reads");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn error_of_the_muxer_fails_the_test() {
+        let (connections, peer) = (QuicConnections::default(), PeerId::random());
+        let mut tester = connections.register(peer, pulse());
+        sleep(AGE_MIN).await;
+        tester.test_others();
+        let mut muxer = StreamMuxerBox::new(Faulty(|| std::io::ErrorKind::TimedOut.into()));
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        assert!(tester.poll_failure(&mut cx, &mut muxer).is_ready());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     net::IpAddr,
     time::Duration,
 };
@@ -20,6 +21,30 @@ const RESULT_AGE_MAX: Duration = Duration::from_secs(600);
 /// keep its roles across a restart.
 const RESTORED_FOR: Duration = Duration::from_secs(300);
 
+/// Whether other nodes can dial this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reachability {
+    /// Directly.
+    Yes,
+    /// Through a circuit relay.
+    Relayed,
+    /// Neither directly nor through a relay.
+    No,
+    /// Too few peers have tested it.
+    Unknown,
+}
+
+impl fmt::Display for Reachability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Yes => "yes",
+            Self::Relayed => "relayed",
+            Self::No => "no",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
 #[derive(Clone, Debug)]
 struct DialBack {
     at: Time,
@@ -31,16 +56,16 @@ struct DialBack {
 
 /// The address blocks of this node and its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PeerBlocks {
+pub(super) struct PeerBlocks {
     /// Address block of this node, as others observe it.
-    pub own_block: Option<IpAddr>,
+    pub(super) own_block: Option<IpAddr>,
     /// Number of other blocks with connected servers.
-    pub other_blocks: usize,
+    pub(super) other_blocks: usize,
 }
 
 /// The test results, and the reachability that follows from them.
 #[derive(Debug, Default)]
-pub struct Reachability {
+pub(super) struct DialBacks {
     /// The latest result of each server.
     results: BTreeMap<PeerId, DialBack>,
     /// The last agreed result, and its expiry.
@@ -48,13 +73,13 @@ pub struct Reachability {
     /// Addresses proven in the previous run. Cleared when new tests agree.
     restored: Vec<Multiaddr>,
     /// Whether this node is reachable through a relay.
-    pub is_relayed: bool,
+    pub(super) is_relayed: bool,
 }
 
-impl Reachability {
+impl DialBacks {
     /// Records one test. A server in address block `block` dialled this node, and `reached` is the
     /// address that worked, if any.
-    pub fn record(
+    pub(super) fn record(
         &mut self,
         now: Time,
         server: PeerId,
@@ -96,7 +121,7 @@ impl Reachability {
     }
 
     /// Restores the addresses that the previous run proved a few minutes ago.
-    pub fn restore(&mut self, now: Time, addresses: Vec<Multiaddr>) {
+    pub(super) fn restore(&mut self, now: Time, addresses: Vec<Multiaddr>) {
         if self.is_public.is_none() && !addresses.is_empty() {
             self.is_public = Some((true, now + RESTORED_FOR));
             self.restored = addresses;
@@ -104,7 +129,7 @@ impl Reachability {
     }
 
     /// Discards the results for an IP address that this node has lost.
-    pub fn forget(&mut self, lost: IpAddr) {
+    pub(super) fn forget(&mut self, lost: IpAddr) {
         let is_lost = |address: &Multiaddr| ip_of(address) == Some(lost);
         let before = self.results.len() + self.restored.len();
         self.results
@@ -117,32 +142,32 @@ impl Reachability {
     }
 
     /// The addresses at which servers reached this node.
-    pub fn reached_at(&self) -> impl Iterator<Item = &Multiaddr> {
+    pub(super) fn reached_at(&self) -> impl Iterator<Item = &Multiaddr> {
         let results = self.results.values();
         let reached = results.filter_map(|result| result.reached.as_ref());
         reached.chain(&self.restored)
     }
 
     /// Whether other nodes can dial this one; `None` if unknown.
-    pub fn is_public(&self, now: Time) -> Option<bool> {
+    pub(super) fn is_public(&self, now: Time) -> Option<bool> {
         let (is_public, until) = self.is_public?;
         (now < until).then_some(is_public)
     }
 
-    /// `yes`, `no`, `relayed` or `unknown`.
-    pub fn summary(&self, now: Time) -> &'static str {
+    /// The reachability that follows from the tests and the relays.
+    pub(super) fn summary(&self, now: Time) -> Reachability {
         match self.is_public(now) {
-            Some(true) => "yes",
-            _ if self.is_relayed => "relayed",
-            Some(false) => "no",
-            None => "unknown",
+            Some(true) => Reachability::Yes,
+            _ if self.is_relayed => Reachability::Relayed,
+            Some(false) => Reachability::No,
+            None => Reachability::Unknown,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Reachability::*, *};
 
     const HERE: &str = "/ip4/203.0.113.9/tcp/4801";
 
@@ -151,7 +176,7 @@ mod tests {
     }
 
     /// Records a test by a new server in the block `third`.
-    fn test(reach: &mut Reachability, second: u64, third: u8, ok: bool) {
+    fn test(reach: &mut DialBacks, second: u64, third: u8, ok: bool) {
         let peers = PeerBlocks {
             own_block: Some(block(0)),
             other_blocks: 3,
@@ -163,14 +188,14 @@ mod tests {
 
     #[test]
     fn servers_in_two_other_blocks_have_to_agree() {
-        let mut reach = Reachability::default();
+        let mut reach = DialBacks::default();
         test(&mut reach, 0, 0, true);
         test(&mut reach, 1, 1, true);
         test(&mut reach, 2, 1, true);
-        assert_eq!(reach.summary(Time::from_secs(2)), "unknown");
+        assert_eq!(reach.summary(Time::from_secs(2)), Unknown);
         test(&mut reach, 3, 2, true);
-        assert_eq!(reach.summary(Time::from_secs(3)), "yes");
-        assert_eq!(reach.summary(Time::from_secs(604)), "unknown");
+        assert_eq!(reach.summary(Time::from_secs(3)), Yes);
+        assert_eq!(reach.summary(Time::from_secs(604)), Unknown);
     }
 
     #[test]
@@ -179,45 +204,45 @@ mod tests {
             own_block: Some(block(0)),
             other_blocks: 1,
         };
-        let mut reach = Reachability::default();
+        let mut reach = DialBacks::default();
         reach.record(Time::ZERO, PeerId::random(), block(1), None, peers);
-        assert_eq!(reach.summary(Time::ZERO), "no");
+        assert_eq!(reach.summary(Time::ZERO), No);
         reach.is_relayed = true;
-        assert_eq!(reach.summary(Time::ZERO), "relayed");
+        assert_eq!(reach.summary(Time::ZERO), Relayed);
     }
 
     #[test]
     fn changing_the_result_takes_two_new_tests() {
-        let mut reach = Reachability::default();
+        let mut reach = DialBacks::default();
         test(&mut reach, 0, 1, true);
         test(&mut reach, 1, 2, true);
         test(&mut reach, 60, 3, false);
-        assert_eq!(reach.summary(Time::from_secs(60)), "yes");
+        assert_eq!(reach.summary(Time::from_secs(60)), Yes);
         test(&mut reach, 120, 1, false);
-        assert_eq!(reach.summary(Time::from_secs(120)), "no");
+        assert_eq!(reach.summary(Time::from_secs(120)), No);
     }
 
     #[test]
     fn losing_an_address_discards_its_results() {
-        let mut reach = Reachability::default();
+        let mut reach = DialBacks::default();
         test(&mut reach, 0, 1, true);
         test(&mut reach, 1, 2, true);
         reach.forget("203.0.113.10".parse().unwrap());
         assert_eq!(reach.reached_at().count(), 2);
         reach.forget("203.0.113.9".parse().unwrap());
-        assert_eq!(reach.summary(Time::from_secs(1)), "unknown");
+        assert_eq!(reach.summary(Time::from_secs(1)), Unknown);
         assert_eq!(reach.reached_at().count(), 0);
     }
 
     #[test]
     fn restored_result_expires_after_five_minutes() {
-        let mut reach = Reachability::default();
+        let mut reach = DialBacks::default();
         reach.restore(Time::ZERO, vec![HERE.parse().unwrap()]);
-        assert_eq!(reach.summary(Time::from_secs(299)), "yes");
-        assert_eq!(reach.summary(Time::from_secs(300)), "unknown");
+        assert_eq!(reach.summary(Time::from_secs(299)), Yes);
+        assert_eq!(reach.summary(Time::from_secs(300)), Unknown);
         test(&mut reach, 10, 1, false);
         test(&mut reach, 11, 2, false);
-        assert_eq!(reach.summary(Time::from_secs(11)), "no");
+        assert_eq!(reach.summary(Time::from_secs(11)), No);
         assert_eq!(reach.reached_at().count(), 0);
     }
 }

@@ -289,7 +289,7 @@ impl Core {
         let link = self.ctx.peers.get_mut(&peer_id).filter(|_| is_supported);
         // Identify repeats its messages, so report the peer only once.
         if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
-            self.hierarchy.on_neighbour(&mut self.ctx, &peer_id);
+            self.on_neighbour(&peer_id);
         }
     }
 

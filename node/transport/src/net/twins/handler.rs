@@ -24,7 +24,7 @@ use libp2p::{
 use opus_core::Bucket;
 use opus_swarm::Clock;
 
-use super::{Instance, NO_TOKEN, Token, now_ms};
+use super::token::{Instance, NO_TOKEN, Token, now_ms};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/opus/instance/1");
 /// Longest time for an exchange.
