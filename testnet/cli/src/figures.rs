@@ -8,14 +8,15 @@ mod consistency;
 mod fig2;
 mod fig3;
 mod fig5;
-mod plot;
 mod protocol;
 mod series;
 mod worlds;
 
-use std::process::ExitCode;
+use std::{io::Write, path::Path, process::ExitCode};
 
 use clap::{Args, Subcommand};
+
+use crate::run::write_file;
 
 /// Options of `figures`.
 #[derive(Args, Debug)]
@@ -44,4 +45,18 @@ pub(crate) fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Which::Consistency(args) => consistency::run(args),
         Which::Fig5(args) => fig5::run(args),
     }
+}
+
+/// Writes a figure's files into `folder`, and prints its table.
+fn publish(folder: &Path, files: &[(&str, String)], table: &str) -> anyhow::Result<ExitCode> {
+    for (file, text) in files {
+        write_file(&folder.join(file), text.as_bytes())?;
+    }
+    // The files are the result, so ignore a closed standard output.
+    let folder = folder.display();
+    drop(writeln!(
+        std::io::stdout(),
+        "{table}wrote the plots and tables to {folder}"
+    ));
+    Ok(ExitCode::SUCCESS)
 }

@@ -3,30 +3,31 @@
 //! The exit code is 0 if all expectations hold for every seed, and 1 otherwise. Results are written
 //! in both cases. It is 2 if the scenario, a file or a flag is invalid.
 
-mod data;
 mod hierarchy;
+mod overlay;
 mod report;
-mod trials;
-mod write;
+mod sweep;
 
 use std::{
+    io::Write,
     num::NonZeroUsize,
-    path::PathBuf,
+    ops::Range,
+    path::{Path, PathBuf},
     process::ExitCode,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
 };
 
-use anyhow::bail;
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use opus_sim::{
-    ConsistencyScenario, Delays, DicastScenario, Outcome, RelayScenario, RunOptions, Scenario,
-    Threads, market,
+    ConsistencyScenario, DicastScenario, RelayScenario, Scenario, ScenarioFile, ScenarioKind,
+    Threads, live, market, whole,
 };
 
-pub(crate) use self::{data::folder as data_folder, write::complain};
+use self::report::{Present, RunReport};
+pub(crate) use self::{overlay::data_folder, sweep::in_parallel};
+
+/// Maximum number of seeds of `--seeds`. All their results are kept in memory.
+const SEEDS_MAX: u64 = 1_000_000;
 
 /// Exit code for an invalid flag, file or scenario.
 pub(crate) const USAGE: u8 = 2;
@@ -39,6 +40,9 @@ pub(crate) struct RunArgs {
     /// Run only this seed instead of the scenario's seeds
     #[arg(long, env = "OPUS_SEED")]
     seed: Option<u64>,
+    /// Run these seeds instead: FROM..TO excludes TO, and FROM..=TO includes it
+    #[arg(long, value_name = "FROM..TO", value_parser = seed_range)]
+    seeds: Option<Range<u64>>,
     /// Override the number of nodes
     #[arg(long)]
     nodes: Option<usize>,
@@ -85,135 +89,149 @@ impl RunArgs {
         Threads::new(self.threads.or_else(cores).map_or(1, NonZeroUsize::get))
     }
 
-    /// Rejects flags that do not apply to scenarios of this kind.
-    fn refuse_knobs(&self, kind: &str) -> anyhow::Result<()> {
+    /// The given flags that change the scenario's settings, with their values.
+    fn overrides(&self) -> Vec<(&'static str, String)> {
+        let sizes: Vec<String> = self.sizes.iter().map(ToString::to_string).collect();
+        let matrix = self.matrix.as_deref();
         let flags = [
-            ("--alpha", self.alpha.is_some()),
-            ("--k", self.k.is_some()),
-            ("--matrix", self.matrix.is_some()),
-            ("--dump-matrix", self.dump_matrix.is_some()),
-            ("--encode", self.encode),
+            ("--nodes", self.nodes.map(|nodes| nodes.to_string())),
+            ("--sizes", (!sizes.is_empty()).then(|| sizes.join(","))),
+            ("--alpha", self.alpha.map(|alpha| alpha.to_string())),
+            ("--k", self.k.map(|k| k.to_string())),
+            ("--matrix", matrix.map(|file| file.display().to_string())),
         ];
-        if let Some((flag, _)) = flags.iter().find(|(_, given)| *given) {
-            bail!("{flag} does not apply to scenarios of {kind}");
-        }
-        Ok(())
+        let flags = flags.into_iter();
+        flags
+            .filter_map(|(flag, value)| Some((flag, value?)))
+            .collect()
+    }
+
+    /// The command that repeats the run of one seed.
+    fn replay(&self, seed: u64) -> String {
+        let mut words = vec![format!(
+            "opus-testnet run {} --seed {seed}",
+            self.file.display()
+        )];
+        words.extend(self.ci.then(|| "--ci".to_owned()));
+        words.extend(
+            self.overrides()
+                .iter()
+                .map(|(flag, value)| format!("{flag} {value}")),
+        );
+        words.join(" ")
     }
 }
 
-/// A scenario with the flags applied, and its source of delays.
-#[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) scenario: Scenario,
-    pub(crate) delays: Delays,
+fn seed_range(text: &str) -> Result<Range<u64>, String> {
+    let parse = || {
+        let (from, to) = text.split_once("..")?;
+        let end = match to.strip_prefix('=') {
+            Some(last) => last.parse::<u64>().ok()?.checked_add(1)?,
+            None => to.parse().ok()?,
+        };
+        Some(from.parse().ok()?..end)
+    };
+    let range = parse().filter(|it: &Range<u64>| !it.is_empty() && it.end - it.start <= SEEDS_MAX);
+    range.ok_or_else(|| format!("must be a range of 1 to {SEEDS_MAX} seeds, such as 0..100"))
 }
 
-/// The results of all seeds.
-#[derive(Debug)]
-pub(crate) struct Results {
-    pub(crate) outcomes: Vec<Outcome>,
-    /// The trace of the first seed, if requested.
-    pub(crate) trace: Option<Vec<u8>>,
+impl Present for RelayScenario {}
+impl Present for ConsistencyScenario {}
+impl Present for live::Scenario {}
+impl Present for market::Scenario {}
+
+impl Present for whole::Scenario {
+    const FLAGS: &[&str] = &["--encode"];
+    const LONG_FIELDS: &[&str] = &["failures"];
 }
 
 /// Runs the scenario. Fails if a result cannot be written.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    if let Ok(text) = std::fs::read_to_string(&args.file) {
-        if DicastScenario::matches_kind(&text) {
-            return hierarchy::run(args, &text);
-        }
-        if !args.sizes.is_empty() {
-            complain("opus-testnet run: --sizes applies only to scenarios of the hierarchy");
-            return Ok(ExitCode::from(USAGE));
-        }
-        if RelayScenario::matches_kind(&text) {
-            return trials::run::<RelayScenario>(args, &text);
-        }
-        if ConsistencyScenario::matches_kind(&text) {
-            return trials::run::<ConsistencyScenario>(args, &text);
-        }
-        if opus_sim::live::Scenario::matches_kind(&text) {
-            return trials::run::<opus_sim::live::Scenario>(args, &text);
-        }
-        if market::Scenario::matches_kind(&text) {
-            return trials::run::<market::Scenario>(args, &text);
-        }
-    }
-    let results = data::plan(args).and_then(|plan| {
-        let results = sweep(&plan, args)?;
-        Ok((plan, results))
-    });
-    let (plan, results) = match results {
-        Ok(done) => done,
+    let report = match run_file(args) {
+        Ok(report) => report,
         Err(error) => {
             complain(&format!("opus-testnet run: {error:#}"));
             return Ok(ExitCode::from(USAGE));
         }
     };
-    write::all(args, &plan, &results)?;
-    let holds = results
-        .outcomes
-        .iter()
-        .all(|outcome| outcome.expect_failed.is_empty());
-    Ok(if holds {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
-}
-
-/// Runs the seeds in parallel. Returns the error of the first seed that cannot run.
-fn sweep(plan: &Plan, args: &RunArgs) -> anyhow::Result<Results> {
-    let seeds = &plan.scenario.seeds;
-    let next = AtomicUsize::new(0);
-    let done = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..args.threads().get().min(seeds.len()) {
-            scope.spawn(|| {
-                while let Some((at, &seed)) = take(&next, seeds) {
-                    let record = args.out.is_some() && at == 0;
-                    let result = one(
-                        plan,
-                        seed,
-                        RunOptions {
-                            encode: args.encode,
-                            record,
-                        },
-                    );
-                    done.lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .push((at, result));
-                }
-            });
-        }
-    });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-    done.sort_by_key(|&(at, _)| at);
-    let mut results = Results {
-        outcomes: Vec::new(),
-        trace: None,
-    };
-    for (_, result) in done {
-        let (outcome, trace) = result?;
-        results.outcomes.push(outcome);
-        results.trace = results.trace.or(trace);
+    for (file, bytes) in &report.files {
+        write_file(file, bytes)?;
     }
-    Ok(results)
+    let (text, notices) = if args.json.as_deref() == Some(Path::new("-")) {
+        (report.json, [report.known, report.violations].concat())
+    } else {
+        (
+            [vec![report.summary], report.known].concat().join("\n"),
+            report.violations,
+        )
+    };
+    writeln!(std::io::stdout(), "{text}").context("cannot write to standard output")?;
+    for notice in &notices {
+        complain(notice);
+    }
+    Ok(ExitCode::from(u8::from(!report.holds)))
 }
 
-fn take<'a>(next: &AtomicUsize, seeds: &'a [u64]) -> Option<(usize, &'a u64)> {
-    let at = next.fetch_add(1, Ordering::Relaxed);
-    seeds.get(at).map(|seed| (at, seed))
+fn run_file(args: &RunArgs) -> anyhow::Result<RunReport> {
+    let text = read(&args.file)?;
+    let invalid = || format!("invalid scenario in {}", args.file.display());
+    match opus_sim::kind_of(&text).with_context(invalid)?.as_str() {
+        Scenario::KIND => run_kind::<Scenario>(args, &text),
+        DicastScenario::KIND => run_kind::<DicastScenario>(args, &text),
+        RelayScenario::KIND => run_kind::<RelayScenario>(args, &text),
+        ConsistencyScenario::KIND => run_kind::<ConsistencyScenario>(args, &text),
+        live::Scenario::KIND => run_kind::<live::Scenario>(args, &text),
+        market::Scenario::KIND => run_kind::<market::Scenario>(args, &text),
+        whole::Scenario::KIND => run_kind::<whole::Scenario>(args, &text),
+        other => bail!("{}: unknown kind {other:?}; see docs/testing.md", invalid()),
+    }
 }
 
-fn one(plan: &Plan, seed: u64, manner: RunOptions) -> anyhow::Result<(Outcome, Option<Vec<u8>>)> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the wall time is part of the result"
-    )]
-    let began = std::time::Instant::now();
-    let (mut outcome, trace) = opus_sim::run(&plan.scenario, &plan.delays, seed, manner)?;
-    outcome.wall_s = Some(began.elapsed().as_secs_f64());
-    outcome.peak_rss_bytes = data::peak_rss_bytes();
-    Ok((outcome, trace))
+fn run_kind<K: Present>(args: &RunArgs, text: &str) -> anyhow::Result<RunReport> {
+    let mut file = ScenarioFile::<K>::from_toml(text)
+        .with_context(|| format!("invalid scenario in {}", args.file.display()))?;
+    let given = args.overrides().into_iter().map(|(flag, _)| flag);
+    let given = given.chain(args.dump_matrix.as_ref().map(|_| "--dump-matrix"));
+    for flag in given.chain(args.encode.then_some("--encode")) {
+        let applies = flag == "--nodes" || K::FLAGS.contains(&flag);
+        ensure!(applies, "{flag} does not apply to {} scenarios", K::KIND);
+    }
+    if args.ci {
+        let changes = file.shrink()?.join("; ");
+        if !changes.is_empty() {
+            complain(&format!("{}: reduced for CI: {changes}", file.name));
+        }
+    }
+    file.settings.apply(args)?;
+    if let Some(nodes) = args.nodes {
+        file.resize(nodes)?;
+    }
+    file.settings.check()?;
+    if !args.overrides().is_empty() {
+        // The listed values were measured with other settings.
+        file.known.clear();
+    }
+    if let Some(seeds) = args.seeds.clone() {
+        file.seeds = seeds.collect();
+    } else if let Some(seed) = args.seed {
+        file.seeds = vec![seed];
+    }
+    RunReport::new(args, &file, &sweep::run(args, &file)?)
+}
+
+fn read(file: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+}
+
+/// Writes a file, and creates its directory if it is missing.
+pub(crate) fn write_file(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let written = created.and_then(|()| std::fs::write(file, bytes));
+    written.with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Prints a line to standard error.
+pub(crate) fn complain(text: &str) {
+    // If standard error is closed, the exit code still reports the failure.
+    drop(writeln!(std::io::stderr(), "{text}"));
 }

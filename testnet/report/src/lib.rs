@@ -4,3 +4,4 @@
 pub mod chart;
 pub mod console;
 pub mod picture;
+pub mod plot;

@@ -17,40 +17,27 @@ use opus_model::availability::{
 use serde::Serialize;
 
 use self::replicas::{Requests, measure};
-pub use self::scenario::{ConsistencyScenario, ConsistencyScenarioError, ConsistencyWorld, Expect};
+pub use self::scenario::{ConsistencyScenario, ConsistencyWorld};
 
 /// Base delay between cells of the same region and of different regions, in milliseconds.
 const NEAR_MS: f64 = 12.0;
 const FAR_MS: f64 = 90.0;
 
-/// The result of one run. The JSON keys are stable. The caller fills in `wall_s` and
-/// `peak_rss_bytes`.
+/// The measurements of one run. The JSON keys are stable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ConsistencyOutcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Cells that may have a replica.
     pub nodes: usize,
     /// Virtual seconds.
     pub virtual_s: u64,
     /// Number of requests. Every replica set receives each of them.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of all rows.
     pub trace_hash: String,
     /// Largest difference between predicted and measured availability.
     pub off: f64,
     /// One row per consistency level and replica count, plus one per chosen set.
     pub rows: Vec<ConsistencyRow>,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<String>,
 }
 
 /// Availability of one replica set.
@@ -68,13 +55,8 @@ pub struct ConsistencyRow {
     pub measured: f64,
 }
 
-/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
-pub fn run_consistency(
-    scenario: &ConsistencyScenario,
-    seed: u64,
-) -> Result<ConsistencyOutcome, ConsistencyScenarioError> {
-    scenario.check()?;
-    let world = &scenario.world;
+/// Runs a valid scenario with one seed.
+fn run(world: &ConsistencyWorld, seed: u64) -> ConsistencyOutcome {
     let sites = sites(world);
     let mut sets = Vec::new();
     for &consistency in &world.levels {
@@ -115,10 +97,7 @@ pub fn run_consistency(
         }
     });
     let rows: Vec<ConsistencyRow> = rows.collect();
-    let mut outcome = ConsistencyOutcome {
-        schema: 1,
-        scenario: scenario.name.clone(),
-        seed,
+    ConsistencyOutcome {
         nodes: world.cells,
         virtual_s: measured.virtual_s,
         events: u64::from(world.requests),
@@ -128,10 +107,7 @@ pub fn run_consistency(
             .fold(0.0, f64::max),
         trace_hash: hash(&rows),
         rows,
-        ..ConsistencyOutcome::default()
-    };
-    outcome.expect_failed = scenario.expect.failed(&outcome, world.replica_cost);
-    Ok(outcome)
+    }
 }
 
 fn need(world: &ConsistencyWorld, consistency: Consistency) -> Need {

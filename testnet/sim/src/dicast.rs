@@ -8,8 +8,8 @@
 //! all other nodes.
 
 mod directory;
-mod expect;
 mod faults;
+mod figures;
 mod history;
 mod leaf_delay;
 mod misreport;
@@ -36,18 +36,17 @@ use self::{
     workload::Workload,
 };
 pub use self::{
-    expect::DicastExpect,
+    figures::bytes_over_first,
     history::HistorySample,
     outcome::{CrashRecovery, DicastOutcome, PartitionRecovery},
     scenario::{
-        ChurnSettings, Crash, Cut, CutKind, DicastScenario, DicastScenarioError,
-        MisreportingAgents, Pauses, Sites,
+        ChurnSettings, Crash, Cut, CutKind, DicastScenario, MisreportingAgents, Pauses, Sites,
     },
 };
 use crate::{
     driver::{Driver, DriverOptions, Transport, id_of},
     hierarchy::Hierarchy,
-    threads::Threads,
+    kind::{RunOptions, ScenarioError},
 };
 
 /// Key of the mean load.
@@ -60,32 +59,16 @@ const FIRST_EXTRA_KEY: u16 = 4;
 /// Interval at which nodes are polled for marks.
 const MARK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the number of bytes freed while the given closure runs.
-pub type Weigh<'a> = &'a dyn Fn(&mut dyn FnMut()) -> u64;
-
-/// Runs a scenario with one seed. A caller that counts allocations passes `weigh` to measure the
-/// memory of each node's machines. Errors: the scenario is invalid.
-pub fn run_dicast(
+/// Runs a valid scenario with one seed.
+fn run(
     scenario: &DicastScenario,
     seed: u64,
-    weigh: Option<Weigh<'_>>,
-) -> Result<DicastOutcome, DicastScenarioError> {
-    run_dicast_on(scenario, seed, weigh, Threads::ONE)
-}
-
-/// Like [`run_dicast`], on several threads. The outcome is the same for any number of threads.
-pub fn run_dicast_on(
-    scenario: &DicastScenario,
-    seed: u64,
-    weigh: Option<Weigh<'_>>,
-    threads: Threads,
-) -> Result<DicastOutcome, DicastScenarioError> {
-    scenario.check()?;
-    let named = seed;
+    run_options: RunOptions<'_>,
+) -> Result<DicastOutcome, ScenarioError> {
     let seed = Seed::new(seed);
     let regions = RegionParameters::default();
     let regions = Regions::new(&regions, scenario.nodes, seed.derive("regions", 0))
-        .map_err(|error| DicastScenarioError::new("nodes", error.to_string()))?;
+        .map_err(|error| ScenarioError::new("nodes", error))?;
     let conditions = Conditions {
         jitter: scenario.jitter,
         loss: Loss::Bernoulli {
@@ -96,7 +79,7 @@ pub fn run_dicast_on(
         ..Conditions::default()
     };
     let network = Network::new(Topology::from(regions.clone()), conditions, seed)
-        .map_err(|error| DicastScenarioError::new("loss", error.to_string()))?;
+        .map_err(|error| ScenarioError::new("loss", error))?;
     let options = DriverOptions {
         transport: Transport::Datagrams,
         recent: 0,
@@ -107,7 +90,7 @@ pub fn run_dicast_on(
         ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
-    driver.use_threads(threads.for_nodes(scenario.nodes));
+    driver.use_threads(run_options.threads.for_nodes(scenario.nodes));
     driver.filter_events(needs_reaction);
     let adversity = Faults::new(scenario, &driver, seed)?;
     let labels = scenario.sites.as_ref().map_or_else(
@@ -133,7 +116,7 @@ pub fn run_dicast_on(
         agenda: BTreeMap::new(),
     };
     run.run_to_end();
-    Ok(run.monitor.outcome(scenario, named, run.driver, weigh))
+    Ok(run.monitor.outcome(scenario, run.driver, run_options.weigh))
 }
 
 /// Whether [`DicastRun::second`] may react to an event. The others are most events of a formation.

@@ -1,297 +1,198 @@
-//! Expectations of an overlay scenario and their evaluation.
+//! The tables `[expect]` and `[known]`: bounds on the figures of a run, and their known misses.
+
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::{Outcome, OverlayFigures};
+use crate::kind::{ScenarioError, ensure};
 
-/// Bounds on the results. Absent bounds are not checked. Every scenario also expects that no
-/// invariant is violated.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Expect {
-    /// Maximum number of members over the delay bound at the end.
-    pub violators_end: Option<usize>,
-    /// Maximum number of members without a path to the root at the end.
-    pub unattached_end: Option<usize>,
-    /// Maximum final cost relative to the centralised LAST over the same members.
-    pub cost_over_last_max: Option<f64>,
-    /// Maximum cost relative to the centralised LAST just before a price change.
-    pub price_before_over_last_max: Option<f64>,
-    /// Maximum cost relative to the centralised LAST 25 ticks after a price change.
-    pub price_after_over_last_max: Option<f64>,
-    /// Maximum final cost relative to the centralised greedy spanner over the same members.
-    pub cost_over_greedy_max: Option<f64>,
-    /// Minimum fraction of pairs whose spanner path is within k times their delay plus 5 ms.
-    pub pairs_within: Option<f64>,
-    /// Maximum true relative delay penalty (RDP) of any member at the end.
-    pub rdp_max: Option<f64>,
-    /// Maximum mean RDP at the end.
-    pub rdp_mean_max: Option<f64>,
-    /// Latest time by which all members are first attached to the tree.
-    pub attached_s_max: Option<f64>,
-    /// Minimum fraction of due frames delivered, over all surviving sinks.
-    pub delivered: Option<f64>,
-    /// Minimum fraction of due frames delivered to each sink.
-    pub delivered_each: Option<f64>,
-    /// Maximum number of frames delivered twice.
-    pub duplicates: Option<u64>,
-    /// Maximum number of gaps reported to sinks in the complete class.
-    pub gaps_told: Option<u64>,
-    /// Maximum seconds from a fault until all live members are attached again.
-    pub repair_s_max: Option<f64>,
-    /// Maximum seconds in which a live sink received nothing while the source was sending.
-    pub stall_s_max: Option<f64>,
-    /// Maximum mean number of delay measurements per node.
-    pub probes_mean_max: Option<f64>,
-    /// Maximum mean number of measurements that repeat one made within ten minutes.
-    pub probes_again_max: Option<f64>,
-    /// Maximum mean bytes per node sent for delay measurements.
-    pub probe_bytes_mean_max: Option<f64>,
-    /// Maximum mean overlay messages per node and second.
-    pub overlay_messages_per_s_max: Option<f64>,
-    /// Maximum ratio of frame bytes sent to frame bytes delivered.
-    pub frame_overhead_max: Option<f64>,
-    /// Maximum seconds from a knob change until all members are within the new bound.
-    pub turn_s_max: Option<f64>,
-    /// Maximum mean parent switches per node and knob change.
-    pub turn_moves_max: Option<f64>,
-    /// Maximum mean delay measurements per node and knob change.
-    pub turn_probes_max: Option<f64>,
-    /// Maximum ratio of cost to optimum, as reported by the root.
-    pub times_told_max: Option<f64>,
-    /// Maximum mean control bytes per node and second.
-    pub control_bytes_per_s_max: Option<f64>,
+/// The limits of `[expect]` by key, normally `NAME_min` or `NAME_max`. The keys of nested tables
+/// are joined with dots.
+pub type Expect = BTreeMap<String, f64>;
+
+/// The inclusive range in which a figure must lie.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Bound {
+    /// The name under which a failure is reported.
+    pub name: String,
+    /// Name of the figure.
+    pub figure: String,
+    /// Lower limit, or negative infinity.
+    pub min: f64,
+    /// Upper limit, or infinity.
+    pub max: f64,
 }
 
-/// Name, optional upper bound and optional measured value.
-type Bound = (&'static str, Option<f64>, Option<f64>);
+/// An entry of `[known]`: an aim that one seed misses. In that run, it replaces the entry of
+/// `[expect]` with the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KnownMiss {
+    /// The seed.
+    pub seed: u64,
+    /// Whether the miss shows with the `[ci]` settings or without them. Absent if it shows in both.
+    pub ci: Option<bool>,
+    /// The limit that the figure should keep.
+    pub aim: f64,
+    /// The measured value, rounded away from the aim.
+    pub value: f64,
+}
+
+/// The result of comparing figures with their bounds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Judgement {
+    /// Names of the failed expectations.
+    pub expect_failed: Vec<String>,
+    /// The failed expectations with their bounds and values.
+    pub failed: Vec<Failed>,
+    /// The known misses that recurred, by key, with the values of this run.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub known: BTreeMap<String, KnownMiss>,
+}
 
 /// A failed expectation.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Failed {
-    /// Its key.
-    pub name: &'static str,
+    /// Its name.
+    pub name: String,
     /// The bound.
     pub expected: String,
     /// The measured value.
     pub got: String,
 }
 
-impl Expect {
-    /// Returns the failed expectations in file order, with `invariants` first. If several
-    /// applications miss a bound, only the first is reported.
-    pub fn failed(&self, outcome: &Outcome) -> Vec<Failed> {
-        let mut failed = Vec::new();
-        if outcome.broken_total > 0 {
-            let got = format!("{} broken", outcome.broken_total);
-            failed.push(Failed {
-                name: "invariants",
-                expected: "0 broken".to_owned(),
-                got,
-            });
+impl Bound {
+    /// Reads `NAME_min` or `NAME_max` as a bound on the figure `NAME`, reported under the key.
+    pub fn parse(key: &str, limit: f64) -> Option<Self> {
+        match key.rsplit_once('_')? {
+            (figure, "min") => Some(Self::at_least(key, figure, limit)),
+            (figure, "max") => Some(Self::at_most(key, figure, limit)),
+            _ => None,
         }
-        for figures in std::iter::once(&outcome.figures).chain(&outcome.others) {
-            for of_one in self.failed_of(figures) {
-                if failed.iter().all(|known| known.name != of_one.name) {
-                    failed.push(of_one);
-                }
-            }
-        }
-        failed
     }
 
-    /// Returns the failed expectations of one application.
-    fn failed_of(&self, figures: &OverlayFigures) -> Vec<Failed> {
-        let mut failed = Vec::new();
-        for (name, bound, value) in self.bounds(figures) {
-            let Some(bound) = bound else { continue };
-            if value.is_none_or(|value| value.is_nan() || value > bound) {
-                failed.push(Failed::new(name, "at most", bound, value));
-            }
-        }
-        let lower = [
-            ("delivered", self.delivered, figures.delivered),
-            (
-                "delivered_each",
-                self.delivered_each,
-                figures.delivered_least,
-            ),
-            ("pairs_within", self.pairs_within, figures.pairs_within),
-        ];
-        for (name, bound, value) in lower {
-            let Some(min) = bound else { continue };
-            if value.is_none_or(|share| share.is_nan() || share < min) {
-                failed.push(Failed::new(name, "at least", min, value));
-            }
-        }
-        failed
+    pub(crate) fn at_least(name: &str, figure: &str, min: f64) -> Self {
+        Self::between(name, figure, min, f64::INFINITY)
     }
 
-    /// Returns all upper bounds with their measured values.
-    fn bounds(&self, figures: &OverlayFigures) -> impl Iterator<Item = Bound> {
-        let turns = [
-            ("turn_s_max", self.turn_s_max, figures.turn_s),
-            ("turn_moves_max", self.turn_moves_max, figures.turn_moves),
-            ("turn_probes_max", self.turn_probes_max, figures.turn_probes),
-            ("times_told_max", self.times_told_max, figures.times_told),
-            (
-                "price_before_over_last_max",
-                self.price_before_over_last_max,
-                figures.price_before_over_last,
-            ),
-            (
-                "price_after_over_last_max",
-                self.price_after_over_last_max,
-                figures.price_after_over_last,
-            ),
-        ];
-        self.upper_bounds(figures).into_iter().chain(turns)
+    pub(crate) fn at_most(name: &str, figure: &str, max: f64) -> Self {
+        Self::between(name, figure, f64::NEG_INFINITY, max)
     }
 
-    fn upper_bounds(&self, figures: &OverlayFigures) -> [Bound; 17] {
-        let count = |value: usize| value as f64;
-        [
-            (
-                "violators_end",
-                self.violators_end.map(count),
-                Some(count(figures.violators_end)),
-            ),
-            (
-                "unattached_end",
-                self.unattached_end.map(count),
-                Some(count(figures.unattached_end)),
-            ),
-            (
-                "cost_over_last_max",
-                self.cost_over_last_max,
-                figures.cost_over_last,
-            ),
-            (
-                "cost_over_greedy_max",
-                self.cost_over_greedy_max,
-                figures.cost_over_greedy,
-            ),
-            ("rdp_max", self.rdp_max, Some(figures.rdp_max)),
-            ("rdp_mean_max", self.rdp_mean_max, Some(figures.rdp_mean)),
-            ("attached_s_max", self.attached_s_max, figures.attached_s),
-            (
-                "duplicates",
-                self.duplicates.map(|n| n as f64),
-                Some(figures.duplicates as f64),
-            ),
-            (
-                "gaps_told",
-                self.gaps_told.map(|n| n as f64),
-                Some(figures.gaps_told as f64),
-            ),
-            ("repair_s_max", self.repair_s_max, figures.repair_s),
-            ("stall_s_max", self.stall_s_max, figures.stall_s),
-            (
-                "probes_mean_max",
-                self.probes_mean_max,
-                Some(figures.probes_mean),
-            ),
-            (
-                "probes_again_max",
-                self.probes_again_max,
-                Some(figures.probes_again),
-            ),
-            (
-                "probe_bytes_mean_max",
-                self.probe_bytes_mean_max,
-                Some(figures.probe_bytes_mean),
-            ),
-            (
-                "overlay_messages_per_s_max",
-                self.overlay_messages_per_s_max,
-                Some(figures.overlay_messages_per_s),
-            ),
-            (
-                "frame_overhead_max",
-                self.frame_overhead_max,
-                figures.frame_overhead,
-            ),
-            (
-                "control_bytes_per_s_max",
-                self.control_bytes_per_s_max,
-                Some(figures.control_bytes_per_s),
-            ),
-        ]
-    }
-}
-
-impl Failed {
-    fn new(name: &'static str, which: &str, bound: f64, got: Option<f64>) -> Self {
-        let got = got.map_or_else(|| "none".to_owned(), |value| format!("{value:.6}"));
+    pub(crate) fn between(name: &str, figure: &str, min: f64, max: f64) -> Self {
         Self {
-            name,
-            expected: format!("{which} {bound}"),
-            got,
+            name: name.to_owned(),
+            figure: figure.to_owned(),
+            min,
+            max,
+        }
+    }
+
+    /// The same range for another name and figure.
+    pub(crate) fn renamed(&self, name: &str, figure: &str) -> Self {
+        Self::between(name, figure, self.min, self.max)
+    }
+
+    /// Distance of `value` beyond the range. Not positive inside it, and infinite for NaN.
+    pub(crate) fn excess(&self, value: f64) -> f64 {
+        if value.is_nan() || self.min.is_nan() || self.max.is_nan() {
+            return f64::INFINITY;
+        }
+        (self.min - value).max(value - self.max)
+    }
+
+    /// The value with the highest excess. NaN if the figure is unmeasured.
+    pub(crate) fn worst(&self, values: &[f64]) -> f64 {
+        let by_excess = |a: &f64, b: &f64| self.excess(*a).total_cmp(&self.excess(*b));
+        values.iter().copied().max_by(by_excess).unwrap_or(f64::NAN)
+    }
+}
+
+impl fmt::Display for Bound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.min.is_finite(), self.max.is_finite()) {
+            (true, true) => write!(f, "{:.5} to {:.5}", self.min, self.max),
+            (true, false) => write!(f, "at least {}", self.min),
+            (false, _) => write!(f, "at most {}", self.max),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn names(expect: &Expect, outcome: &Outcome) -> Vec<&'static str> {
-        expect
-            .failed(outcome)
-            .into_iter()
-            .map(|failed| failed.name)
-            .collect()
+impl Judgement {
+    /// Fails `bound` unless all `values` keep it.
+    pub(crate) fn check(&mut self, bound: &Bound, values: &[f64]) {
+        let value = bound.worst(values);
+        if bound.excess(value) > 0.0 {
+            self.fail(&bound.name, bound.to_string(), value);
+        }
     }
 
-    #[test]
-    fn bound_is_inclusive_and_failure_is_named() {
-        let mut outcome = Outcome::default();
-        outcome.figures.violators_end = 2;
-        outcome.figures.delivered = Some(0.999);
-        let expect = Expect {
-            violators_end: Some(1),
-            unattached_end: Some(0),
-            delivered: Some(1.0),
-            ..Expect::default()
-        };
-        assert_eq!(names(&expect, &outcome), ["violators_end", "delivered"]);
-        outcome.figures.violators_end = 1;
-        outcome.figures.delivered = Some(1.0);
-        assert!(names(&expect, &outcome).is_empty());
+    /// Fails `aim` unless `values` still miss it, by no more than listed.
+    pub(crate) fn check_known(&mut self, key: &str, miss: KnownMiss, aim: &Bound, values: &[f64]) {
+        let value = aim.worst(values);
+        if aim.excess(value) <= 0.0 {
+            let expected = format!("a miss of {aim}; remove it from [known]");
+            self.fail(&aim.name, expected, value);
+        } else if aim.excess(value) > aim.excess(miss.value) {
+            let expected = format!("no worse than the known {} (aim: {aim})", miss.value);
+            self.fail(&aim.name, expected, value);
+        } else {
+            self.known
+                .insert(key.to_owned(), KnownMiss { value, ..miss });
+        }
     }
 
-    #[test]
-    fn unmeasured_value_fails_its_bound() {
-        let expect = Expect {
-            repair_s_max: Some(9.0),
-            ..Expect::default()
-        };
-        assert_eq!(names(&expect, &Outcome::default()), ["repair_s_max"]);
+    fn fail(&mut self, name: &str, expected: String, value: f64) {
+        if self.expect_failed.iter().all(|failed| failed != name) {
+            self.expect_failed.push(name.to_owned());
+        }
+        self.failed.push(Failed {
+            name: name.to_owned(),
+            expected,
+            got: if value.is_nan() {
+                "none".to_owned()
+            } else {
+                format!("{value:.6}")
+            },
+        });
     }
+}
 
-    #[test]
-    fn every_application_has_to_keep_the_bounds() {
-        let late = OverlayFigures {
-            violators_end: 1,
-            ..OverlayFigures::default()
-        };
-        let outcome = Outcome {
-            others: vec![OverlayFigures::default(), late, late],
-            ..Outcome::default()
-        };
-        let expect = Expect {
-            violators_end: Some(0),
-            ..Expect::default()
-        };
-        assert_eq!(names(&expect, &outcome), ["violators_end"]);
-    }
+/// Returns the figure that is the field `name` of `outcome`, unless there is no such number.
+pub(crate) fn field(outcome: &impl Serialize, name: &str) -> Option<Vec<f64>> {
+    let fields = serde_json::to_value(outcome).ok()?;
+    let value = fields.get(name)?;
+    (value.is_number() || value.is_null()).then(|| vec![value.as_f64().unwrap_or(f64::NAN)])
+}
 
-    #[test]
-    fn a_broken_invariant_fails_every_scenario() {
-        let outcome = Outcome {
-            broken_total: 1,
-            ..Outcome::default()
-        };
-        assert_eq!(names(&Expect::default(), &outcome), ["invariants"]);
+/// Adds the numbers in `value` to `expect`. An array adds `[INDEX]` to the key of a number, and the
+/// value of `target` to that of a table. Errors: another type of value.
+pub(crate) fn flatten(
+    key: &str,
+    value: &toml::Value,
+    expect: &mut Expect,
+) -> Result<(), ScenarioError> {
+    if let Some(table) = value.as_table() {
+        for (name, value) in table.iter().filter(|(name, _)| *name != "target") {
+            flatten(&format!("{key}.{name}"), value, expect)?;
+        }
+    } else if let Some(items) = value.as_array() {
+        for (index, item) in items.iter().enumerate() {
+            match item.get("target").and_then(number) {
+                Some(target) => flatten(&format!("{key}.{target}"), item, expect)?,
+                None => flatten(&format!("{key}[{index}]"), item, expect)?,
+            }
+        }
+    } else {
+        let limit = number(value);
+        ensure(limit.is_some(), key, "must be a number")?;
+        let earlier = limit.and_then(|limit| expect.insert(key.to_owned(), limit));
+        ensure(earlier.is_none(), key, "must be given only once")?;
     }
+    Ok(())
+}
+
+fn number(value: &toml::Value) -> Option<f64> {
+    let integer = value.as_integer().map(|integer| integer as f64);
+    integer.or_else(|| value.as_float())
 }

@@ -6,19 +6,15 @@ use std::{
 };
 
 use opus_core::{Contact, Seed, Time};
-use opus_model::{Matrix, MatrixError};
-use opus_net::{
-    BadConditions, BadMembers, BadParameters, FaultError, Network, Parameters, Topology,
-    TransitStub,
-};
+use opus_model::Matrix;
+use opus_net::{BadMembers, Network, Parameters, Topology, TransitStub};
 use opus_stack::{OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
-use thiserror::Error;
 
 mod application;
 mod faults;
 mod knob;
-mod measure;
+pub(crate) mod measure;
 mod nat;
 mod prices;
 
@@ -28,6 +24,7 @@ use crate::{
     driver::{Driver, DriverOptions, Transport, id_of},
     failure::Failure,
     host::Host,
+    kind::{RunOptions, ScenarioError},
     outcome::Outcome,
     programs::{RETRY, Retry},
     scenario::{self, Scenario},
@@ -44,51 +41,15 @@ const WATCH: Duration = Duration::from_millis(100);
 const BROKEN_MAX: usize = 16;
 
 /// The source of a scenario's topology.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub enum Delays {
     /// A generated transit-stub topology.
+    #[default]
     Generated,
     /// All pairs.
     Matrix(Matrix),
     /// Routers and links.
     Graph(opus_model::Graph),
-}
-
-/// Run options that do not affect the result.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RunOptions {
-    /// Whether receivers decode every message from its bytes.
-    pub encode: bool,
-    /// Whether the whole trace is recorded.
-    pub record: bool,
-}
-
-/// The run could not be set up or continued.
-#[derive(Debug, Error)]
-pub enum ExperimentError {
-    /// Invalid topology parameters.
-    #[error("topology: {0}")]
-    Parameters(#[from] BadParameters),
-    /// Invalid number of members.
-    #[error("nodes: {0}")]
-    Members(#[from] BadMembers),
-    /// Invalid delay matrix.
-    #[error("topology: {0}")]
-    Matrix(#[from] MatrixError),
-    /// Invalid link conditions.
-    #[error("conditions: {0}")]
-    Conditions(#[from] BadConditions),
-    /// Invalid fault.
-    #[error("faults: {0}")]
-    Fault(#[from] FaultError),
-    /// A value is out of range.
-    #[error("{field} {problem}")]
-    Field {
-        /// Name of the field.
-        field: &'static str,
-        /// Description of the problem.
-        problem: String,
-    },
 }
 
 /// A scheduled action. The first field of the application actions is the application index.
@@ -114,7 +75,8 @@ enum Action {
 
 /// A run in progress.
 #[derive(Debug)]
-pub struct Experiment<'a> {
+struct Experiment<'a> {
+    name: &'a str,
     scenario: &'a Scenario,
     seed: Seed,
     seed_number: u64,
@@ -132,71 +94,60 @@ pub struct Experiment<'a> {
     watching: bool,
 }
 
-/// Builds the topology of a scenario for one seed. Errors: [`ExperimentError`].
-pub fn topology(
-    scenario: &Scenario,
-    delays: &Delays,
-    seed: u64,
-) -> Result<Topology, ExperimentError> {
+/// Builds the topology of a scenario for one seed. Errors: it has no place for so many nodes.
+pub fn topology(scenario: &Scenario, seed: u64) -> Result<Topology, ScenarioError> {
     let seed = Seed::new(seed);
-    Ok(match delays {
+    let nodes = scenario.nodes.unwrap_or(2);
+    let topology = match &scenario.delays {
         Delays::Generated => {
-            let nodes = scenario.nodes.unwrap_or(2);
             let parameters = Parameters::for_members(nodes);
-            let network = TransitStub::new(&parameters, seed.derive("topology", 0))?;
-            Topology::of_transit_stub(network, nodes, seed.derive("members", 0))?
+            let network = TransitStub::new(&parameters, seed.derive("topology", 0))
+                .map_err(|error| ScenarioError::new("topology", error))?;
+            Topology::of_transit_stub(network, nodes, seed.derive("members", 0))
         }
         Delays::Matrix(matrix) => {
-            let rows: Vec<usize> = (0..scenario.nodes.unwrap_or(matrix.len())).collect();
-            if rows.len() > matrix.len() {
-                let places = matrix.len();
-                return Err(BadMembers::Number {
-                    asked: rows.len(),
-                    places,
-                }
-                .into());
+            let places = matrix.len();
+            let asked = scenario.nodes.unwrap_or(places);
+            if asked > places {
+                let error = BadMembers::Number { asked, places };
+                return Err(ScenarioError::new("nodes", error));
             }
-            Topology::from(matrix.restricted_to(&rows)?)
+            let rows = matrix.restricted_to(&(0..asked).collect::<Vec<_>>());
+            let rows = rows.map_err(|error| ScenarioError::new("topology", error))?;
+            Ok(Topology::from(rows))
         }
-        Delays::Graph(graph) => {
-            let nodes = scenario.nodes.unwrap_or(2);
-            Topology::of_graph(graph, nodes, seed.derive("members", 0))?
-        }
-    })
+        Delays::Graph(graph) => Topology::of_graph(graph, nodes, seed.derive("members", 0)),
+    };
+    topology.map_err(|error| ScenarioError::new("nodes", error))
 }
 
-/// Runs a scenario with one seed. Errors: [`ExperimentError`]. Failed expectations are reported in
-/// the outcome, not as errors.
-pub fn run(
+/// Runs a valid scenario with one seed. Errors: its topology or a fault does not fit its nodes.
+pub(crate) fn run(
     scenario: &Scenario,
-    delays: &Delays,
     seed: u64,
-    run_options: RunOptions,
-) -> Result<(Outcome, Option<Vec<u8>>), ExperimentError> {
-    let mut experiment = Experiment::new(scenario, delays, seed, run_options)?;
+    options: RunOptions<'_>,
+) -> Result<Outcome, ScenarioError> {
+    let mut experiment = Experiment::new(scenario, seed, options)?;
     experiment.finish()?;
-    let recorded = experiment.driver.trace.recorded().map(<[u8]>::to_vec);
-    Ok((experiment.into_outcome(), recorded))
+    Ok(experiment.into_outcome())
 }
 
 impl<'a> Experiment<'a> {
     /// Starts all nodes and schedules the scenario's actions.
-    pub fn new(
+    fn new(
         scenario: &'a Scenario,
-        delays: &Delays,
         seed_number: u64,
-        run_options: RunOptions,
-    ) -> Result<Self, ExperimentError> {
-        if let Err((field, problem)) = scenario.check() {
-            return Err(ExperimentError::Field { field, problem });
-        }
+        run_options: RunOptions<'a>,
+    ) -> Result<Self, ScenarioError> {
         let seed = Seed::new(seed_number);
-        let topology = topology(scenario, delays, seed_number)?;
+        let topology = topology(scenario, seed_number)?;
         let nodes = topology.len();
         let apps = (0..scenario.apps)
             .map(|number| Application::new(scenario, number, &topology, &seed))
-            .collect::<Result<_, _>>()?;
-        let network = Network::new(topology, scenario.conditions, seed)?;
+            .collect::<Result<_, _>>()
+            .map_err(|error| ScenarioError::new("topology", error))?;
+        let network = Network::new(topology, scenario.conditions, seed)
+            .map_err(|error| ScenarioError::new("conditions", error))?;
         let options = DriverOptions {
             transport: match scenario.transport {
                 scenario::Transport::Streams => Transport::Streams,
@@ -208,6 +159,7 @@ impl<'a> Experiment<'a> {
             ..DriverOptions::default()
         };
         let mut experiment = Self {
+            name: run_options.name,
             scenario,
             seed,
             seed_number,
@@ -286,7 +238,7 @@ impl<'a> Experiment<'a> {
     }
 
     /// Runs to the end of the scenario. Errors: an invalid fault.
-    pub fn finish(&mut self) -> Result<(), ExperimentError> {
+    fn finish(&mut self) -> Result<(), ScenarioError> {
         let end = Time::from_secs(u64::from(self.scenario.duration_s));
         while let Some((&(when, _), _)) = self.agenda.first_key_value() {
             if when > end {
@@ -333,7 +285,7 @@ impl<'a> Experiment<'a> {
         self.agenda.insert((when, self.sequence), due);
     }
 
-    fn on_due(&mut self, due: Action) -> Result<(), ExperimentError> {
+    fn on_due(&mut self, due: Action) -> Result<(), ScenarioError> {
         match due {
             Action::Deploy(app) => self.apps[app].programs.deploy(&mut self.driver),
             Action::AttachSource(app) => self.apps[app].programs.attach_source(&mut self.driver),
@@ -428,9 +380,9 @@ impl<'a> Experiment<'a> {
                 Ok(message) => format!("{message:?}"),
                 Err(error) => error.to_string(),
             };
-            let (name, seed) = (&self.scenario.name, self.seed_number);
+            let (name, seed) = (self.name, self.seed_number);
             self.broken.push(Failure {
-                test: name.clone(),
+                test: name.to_owned(),
                 seed,
                 at: self.driver.now(),
                 node: broken.node,
@@ -446,24 +398,15 @@ impl<'a> Experiment<'a> {
     }
 
     /// The outcome of a finished run.
-    pub fn into_outcome(self) -> Outcome {
+    fn into_outcome(self) -> Outcome {
         let mut outcomes = self.apps.iter().map(|app| app.outcome(&self.driver));
         let mut outcome = outcomes.next().unwrap_or_default();
         outcome.others = outcomes.map(|other| other.figures).collect();
-        outcome.schema = 1;
-        outcome.scenario.clone_from(&self.scenario.name);
-        outcome.seed = self.seed_number;
         outcome.virtual_s = self.scenario.duration_s;
         outcome.broken = self.broken;
         outcome.broken_total = self.broken_total;
-        outcome.failed = self.scenario.expect.failed(&outcome);
-        outcome.expect_failed = outcome.failed.iter().map(|failed| failed.name).collect();
+        outcome.trace = self.driver.trace.recorded().map(<[u8]>::to_vec);
         outcome
-    }
-
-    /// The underlying driver.
-    pub const fn driver(&self) -> &Driver<OverlayNode> {
-        &self.driver
     }
 }
 

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{ClusterRef, NodeId, Time};
 use opus_dicast::{Dicast, cluster::View, label::Label};
-use opus_stack::DicastNode;
+use opus_stack::Node;
 
-use crate::driver::Driver;
+use crate::{driver::Driver, host::SimEnvelope};
 
 /// Machines whose state is loaded into the caches together.
 const READ_GROUP: usize = 16;
@@ -66,7 +66,7 @@ pub struct Census {
 impl<'a> Hierarchy<'a> {
     /// Takes a snapshot of all hosts of `driver`. Each host is read once, because a large network
     /// does not fit into the processor's caches.
-    pub fn of(driver: &'a Driver<DicastNode>) -> Self {
+    pub fn of(driver: &'a Driver<Node<impl SimEnvelope>>) -> Self {
         let nodes: Vec<usize> = driver.hosts().map(|(node, _)| node).collect();
         let mut positions = read_machines(driver, &nodes, |agent, dicast, _| {
             let roles = dicast.agent_views().map(|view| AgentRole {
@@ -184,7 +184,7 @@ impl<'a> Hierarchy<'a> {
     /// a parent as long as they fit under one.
     pub fn misplaced(
         &self,
-        driver: &Driver<DicastNode>,
+        driver: &Driver<Node<impl SimEnvelope>>,
         labels: &[Option<Label>],
         size_min: usize,
     ) -> BTreeSet<Label> {
@@ -221,7 +221,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node considers itself a member of a cluster whose agent does not list it.
-    pub fn is_evicted(&self, driver: &Driver<DicastNode>, node: usize) -> bool {
+    pub fn is_evicted(&self, driver: &Driver<Node<impl SimEnvelope>>, node: usize) -> bool {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
             let role = self.roles.get(&view.cluster);
@@ -257,7 +257,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Computes the summary counts. `size_min` is d.
-    pub fn census(&self, driver: &Driver<DicastNode>, size_min: usize) -> Census {
+    pub fn census(&self, driver: &Driver<Node<impl SimEnvelope>>, size_min: usize) -> Census {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;
@@ -283,7 +283,7 @@ impl<'a> Hierarchy<'a> {
 /// Applies `read` to each of `nodes` with its dicast machine and local time, on all threads.
 /// Panics if a node is not running.
 pub(crate) fn read_machines<'a, U: Send>(
-    driver: &'a Driver<DicastNode>,
+    driver: &'a Driver<Node<impl SimEnvelope>>,
     nodes: &[usize],
     read: impl Fn(usize, &'a Dicast, Time) -> U + Sync,
 ) -> Vec<U> {

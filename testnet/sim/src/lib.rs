@@ -11,10 +11,10 @@
 //! 10,000 nodes at two messages per second takes about one CPU second per virtual minute. The
 //! driver adds about 5 kB per node (`examples/load.rs`, `docs/performance.md`).
 //!
-//! An [`Experiment`] runs a [`Scenario`] with one seed. It drives programs that attach, publish and
-//! receive, injects the scheduled faults, checks invariants every virtual second ([`checks`]) and
-//! returns an [`Outcome`]. The other kinds of scenario start at [`run_dicast`], [`run_relay`],
-//! [`run_consistency`], [`live::run`] and [`market::run`].
+//! A [`ScenarioFile`] states a claim, the settings of a [`ScenarioKind`] and bounds on the results.
+//! The kind of an overlay, [`Scenario`], drives programs that attach, publish and receive, injects
+//! the scheduled faults and checks invariants every virtual second ([`checks`]). Other kinds are
+//! [`DicastScenario`], [`RelayScenario`], [`ConsistencyScenario`], [`live`] and [`market`].
 //!
 //! The same scenario and seed give the same [`trace`] on any machine, because all randomness comes
 //! from sub-seeds derived by purpose and index. The number of [`Threads`] does not change it.
@@ -41,10 +41,12 @@ mod consistency;
 mod dicast;
 pub mod driver;
 pub mod expect;
-pub mod experiment;
+mod experiment;
 pub mod failure;
+mod file;
 mod hierarchy;
 pub mod host;
+mod kind;
 pub mod live;
 pub mod market;
 pub mod outcome;
@@ -57,29 +59,27 @@ pub mod spanner;
 mod threads;
 pub mod trace;
 pub mod tree;
+pub mod whole;
 
 pub use crate::{
     ci::CiOverrides,
-    consistency::{
-        ConsistencyOutcome, ConsistencyRow, ConsistencyScenario, ConsistencyScenarioError,
-        ConsistencyWorld, Expect as ConsistencyExpect, run_consistency,
-    },
+    consistency::{ConsistencyOutcome, ConsistencyRow, ConsistencyScenario, ConsistencyWorld},
     dicast::{
-        ChurnSettings, Crash, CrashRecovery, Cut, CutKind, DicastExpect, DicastOutcome,
-        DicastScenario, DicastScenarioError, HistorySample, MisreportingAgents, PartitionRecovery,
-        Pauses, Sites, Weigh, run_dicast, run_dicast_on,
+        ChurnSettings, Crash, CrashRecovery, Cut, CutKind, DicastOutcome, DicastScenario,
+        HistorySample, MisreportingAgents, PartitionRecovery, Pauses, Sites, bytes_over_first,
     },
     driver::{Driver, DriverOptions, Transport},
-    expect::Expect,
-    experiment::{Delays, Experiment, ExperimentError, RunOptions, run, topology},
+    expect::{Bound, Expect, Judgement},
+    experiment::{Delays, topology},
     failure::Failure,
+    file::{RunCost, ScenarioFile, ScenarioRun, kind_of},
     hierarchy::{Census, Hierarchy},
+    kind::{RunOptions, ScenarioError, ScenarioKind, Weigh},
     outcome::{Outcome, Spread, spreads},
     relay::{
         Copies, CopyCounts, CutRow, Drift, DriftRow, Failover, Figure5, Figure5Row, FlowRow, Flows,
-        Many, RelayExpect, RelayOutcome, RelayScenario, RelayScenarioError, RelayTrial, RowExpect,
-        SharedRisk, SharedRow, SinkRow, TargetExpect, TargetRow, run_relay,
+        Many, RelayOutcome, RelayScenario, RelayTrial, SharedRisk, SharedRow, SinkRow, TargetRow,
     },
-    scenario::{Scenario, ScenarioError},
+    scenario::Scenario,
     threads::Threads,
 };

@@ -18,6 +18,5 @@ mod uplink;
 pub use self::{
     lateness::LateBranch,
     outcome::LiveOutcome,
-    run::run,
-    scenario::{Expect, Scenario, ScenarioError, SourceLoss, World},
+    scenario::{Scenario, SourceLoss, World},
 };

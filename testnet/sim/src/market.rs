@@ -15,9 +15,9 @@ mod day;
 mod deployment;
 mod drift;
 pub mod exchange;
-mod expect;
 mod feed;
 mod figure3;
+mod figures;
 mod ledgers;
 mod misreport;
 mod nodes;
@@ -39,32 +39,21 @@ pub use self::{
     crash::Crash,
     day::{Crisis, Day},
     drift::Drift,
-    expect::Expect,
     figure3::{CLIMBERS, Climber, Figure3},
     misreport::Misreport,
     nodes::Nodes,
     outcome::{Outcome, PartitionSide, PolicyResult},
     partition::Partition,
-    scenario::{MarketTrial, NetworkSettings, Scenario, ScenarioError},
+    scenario::{MarketTrial, NetworkSettings, Scenario},
     shock::Shock,
     world::MarketWorld,
 };
 use crate::threads::Threads;
 
-/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
-pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, ScenarioError> {
-    run_on(scenario, seed, Threads::ONE)
-}
-
-/// Like [`run`], on several threads if the trial runs complete nodes. The outcome is the same for
-/// any number of threads.
-pub fn run_on(scenario: &Scenario, seed: u64, threads: Threads) -> Result<Outcome, ScenarioError> {
-    scenario.check()?;
+/// Runs a valid scenario with one seed. Only trials with complete nodes use several threads.
+fn run(scenario: &Scenario, seed: u64, threads: Threads) -> Outcome {
     let conditions = scenario.weather.of_seed(seed);
     let mut outcome = Outcome {
-        schema: 1,
-        scenario: scenario.name.clone(),
-        seed,
         staleness: conditions.staleness,
         ..Outcome::default()
     };
@@ -83,8 +72,7 @@ pub fn run_on(scenario: &Scenario, seed: u64, threads: Threads) -> Result<Outcom
         (_, None) => unreachable!("validation requires a world for this trial"),
     };
     totals.write_to(scenario, &mut outcome);
-    outcome.expect_failed = scenario.expect.failed(&outcome);
-    Ok(outcome)
+    outcome
 }
 
 /// Totals over all phases of a run.

@@ -2,18 +2,11 @@
 
 use serde::Serialize;
 
-use crate::{expect::Failed, failure::Failure};
+use crate::{expect::field, failure::Failure};
 
-/// The result of one scenario with one seed. The JSON keys are stable. The caller fills in `wall_s`
-/// and `peak_rss_bytes`, which are the only fields that may differ between equal runs.
+/// The measurements of one run. The JSON keys are stable.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Outcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Nodes.
     pub nodes: usize,
     /// Virtual seconds.
@@ -22,10 +15,6 @@ pub struct Outcome {
     pub loss: f64,
     /// Inputs and timeouts handled.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of all events, as 64 hexadecimal digits.
     pub trace_hash: String,
     /// Kind of overlay.
@@ -61,14 +50,13 @@ pub struct Outcome {
     /// Figures of the remaining applications. All other fields describe the first application.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OverlayFigures>,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<&'static str>,
-    /// The failed expectations with their bounds and values.
-    pub failed: Vec<Failed>,
     /// The first invariant violations, each with the node's recent events.
     pub broken: Vec<Failure>,
     /// Total number of invariant violations.
     pub broken_total: u64,
+    /// The whole trace, if it was recorded.
+    #[serde(skip)]
+    pub trace: Option<Vec<u8>>,
 }
 
 /// The true state of the overlay at one time.
@@ -204,100 +192,44 @@ pub struct OverlayFigures {
     pub frame_overhead: Option<f64>,
 }
 
-impl OverlayFigures {
-    /// Name and value of each figure that exists, for medians and tables.
-    pub fn values(&self) -> Vec<(&'static str, f64)> {
-        let count = |value: u64| Some(value as f64);
-        [
-            ("violators_end", count(self.violators_end as u64)),
-            ("unattached_end", count(self.unattached_end as u64)),
-            ("cost_over_last", self.cost_over_last),
-            ("price_before_over_last", self.price_before_over_last),
-            ("price_after_over_last", self.price_after_over_last),
-            ("cost_over_greedy", self.cost_over_greedy),
-            ("pairs_within", self.pairs_within),
-            ("max_stretch", self.max_stretch),
-            ("max_degree", self.max_degree.map(|degree| degree as f64)),
-            ("rdp_max", Some(self.rdp_max)),
-            ("rdp_mean", Some(self.rdp_mean)),
-            ("times", self.times),
-            ("times_told", self.times_told),
-            ("attached_s", self.attached_s),
-            ("turn_s", self.turn_s),
-            ("turn_moves", self.turn_moves),
-            ("turn_probes", self.turn_probes),
-            ("frames_sent", count(self.frames_sent)),
-            ("frames_blocked", count(self.frames_blocked)),
-            ("delivered", self.delivered),
-            ("delivered_least", self.delivered_least),
-            ("duplicates", count(self.duplicates)),
-            ("gaps_told", count(self.gaps_told)),
-            ("repair_s", self.repair_s),
-            ("stall_s", self.stall_s),
-            ("probes_mean", Some(self.probes_mean)),
-            ("probes_again", Some(self.probes_again)),
-            ("probe_bytes_mean", Some(self.probe_bytes_mean)),
-            ("dials_mean", Some(self.dials_mean)),
-            ("overlay_messages_per_s", Some(self.overlay_messages_per_s)),
-            ("control_bytes_per_s", Some(self.control_bytes_per_s)),
-            ("frame_overhead", self.frame_overhead),
-            ("connections_mean", Some(self.connections_mean)),
-            ("connections_max", count(self.connections_max as u64)),
-        ]
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect()
-    }
-}
+/// The figures for which a lower value is worse.
+const HIGHER_IS_BETTER: [&str; 6] = [
+    "delivered",
+    "delivered_least",
+    "frames_delivered",
+    "frames_due",
+    "frames_sent",
+    "pairs_within",
+];
 
 /// The median and worst value of a figure over several seeds.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Spread {
     /// Name of the figure.
-    pub name: &'static str,
+    pub name: String,
     /// The median. For an even count, the lower of the two middle values.
     pub median: f64,
-    /// The minimum for `delivered`, `delivered_least`, `frames_sent` and `pairs_within`, and the
-    /// maximum for all other figures.
+    /// The minimum for delivery, counts of frames and `pairs_within`, and otherwise the maximum.
     pub worst: f64,
 }
 
 /// Median and worst of each figure that every outcome has.
-pub fn spreads(outcomes: &[Outcome]) -> Vec<Spread> {
-    let all: Vec<Vec<(&str, f64)>> = outcomes
-        .iter()
-        .map(|outcome| outcome.figures.values())
-        .collect();
-    let Some(first) = outcomes.first() else {
-        return Vec::new();
-    };
-    let spread = |(name, _): (&'static str, f64)| {
-        let mut values = Vec::with_capacity(all.len());
-        for row in &all {
-            values.push(row.iter().find(|(other, _)| *other == name)?.1);
-        }
+pub fn spreads(outcomes: &[&Outcome]) -> Vec<Spread> {
+    let spread = |name: &String| {
+        let values = outcomes.iter().filter_map(|it| field(&it.figures, name));
+        let mut values: Vec<f64> = values.flatten().collect();
         values.sort_by(f64::total_cmp);
-        let lower_is_worse = matches!(
-            name,
-            "delivered" | "delivered_least" | "frames_sent" | "pairs_within"
-        );
-        let worst = if lower_is_worse {
-            values.first()
-        } else {
-            values.last()
-        };
-        Some(Spread {
-            name,
+        let (min, max) = (*values.first()?, *values.last()?);
+        let higher_is_better = HIGHER_IS_BETTER.contains(&name.as_str());
+        (!max.is_nan()).then(|| Spread {
+            name: name.clone(),
             median: values[(values.len() - 1) / 2],
-            worst: *worst?,
+            worst: if higher_is_better { min } else { max },
         })
     };
-    first
-        .figures
-        .values()
-        .into_iter()
-        .filter_map(spread)
-        .collect()
+    let fields = serde_json::to_value(OverlayFigures::default()).unwrap_or_default();
+    let fields = fields.as_object().into_iter().flatten();
+    fields.filter_map(|(name, _)| spread(name)).collect()
 }
 
 #[cfg(test)]
@@ -314,8 +246,8 @@ mod tests {
             },
             ..Outcome::default()
         };
-        let spreads = spreads(&[outcome(1.0, 1.2), outcome(0.5, 1.0), outcome(0.9, 1.1)]);
-        let of = |name| *spreads.iter().find(|spread| spread.name == name).unwrap();
+        let spreads = spreads(&[&outcome(1.0, 1.2), &outcome(0.5, 1.0), &outcome(0.9, 1.1)]);
+        let of = |name| spreads.iter().find(|spread| spread.name == name).unwrap();
         let delivered = of("delivered");
         assert!((delivered.median - 0.9).abs() < 1e-9 && (delivered.worst - 0.5).abs() < 1e-9);
         assert!((of("cost_over_last").worst - 1.2).abs() < 1e-9);

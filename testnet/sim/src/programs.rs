@@ -24,7 +24,7 @@ pub(crate) const NETWORK: &str = "main";
 /// Delay before a refused attachment is retried.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
 /// Delivery flag: this sink lost frames before this one.
-const LOST_BEFORE: u8 = 2;
+pub(crate) const LOST_BEFORE: u8 = 2;
 /// Maximum frames per publish call.
 const BATCH_MAX: u64 = 64;
 /// Attachment numbers reserved per application. No run attaches this often.

@@ -7,9 +7,9 @@
 mod core_network;
 mod dedup;
 mod drift;
-mod expect;
 mod failover;
 mod figure5;
+mod figures;
 mod flow_run;
 mod flows;
 mod frame_log;
@@ -27,7 +27,6 @@ use self::core_network::CoreNetwork;
 pub use self::{
     dedup::Copies,
     drift::Drift,
-    expect::{RelayExpect, RowExpect, TargetExpect},
     failover::Failover,
     figure5::Figure5,
     flows::Flows,
@@ -36,20 +35,14 @@ pub use self::{
         CopyCounts, CutRow, DriftRow, Figure5Row, FlowRow, RelayOutcome, SharedRow, SinkRow,
         TargetRow,
     },
-    scenario::{RelayScenario, RelayScenarioError, RelayTrial},
+    scenario::{RelayScenario, RelayTrial},
     shared_risk::SharedRisk,
 };
 
-/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
-pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, RelayScenarioError> {
-    scenario.check()?;
+/// Runs a valid scenario with one seed.
+fn run(scenario: &RelayScenario, seed: u64) -> RelayOutcome {
     let mut totals = Totals::default();
-    let mut outcome = RelayOutcome {
-        schema: 1,
-        scenario: scenario.name.clone(),
-        seed,
-        ..RelayOutcome::default()
-    };
+    let mut outcome = RelayOutcome::default();
     let seed = Seed::new(seed);
     match &scenario.trial {
         RelayTrial::Figure5(trial) => {
@@ -80,8 +73,7 @@ pub fn run_relay(scenario: &RelayScenario, seed: u64) -> Result<RelayOutcome, Re
         }
     }
     totals.write_to(&mut outcome);
-    outcome.expect_failed = scenario.expect.failed(&outcome);
-    Ok(outcome)
+    outcome
 }
 
 /// Totals over all networks of a run.

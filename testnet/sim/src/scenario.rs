@@ -33,10 +33,16 @@ use std::fmt;
 
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 pub use self::fault::{FaultKind, ScheduledFault};
-use crate::{ci::CiOverrides, expect::Expect};
+use crate::{
+    ci::CiOverrides,
+    expect::{Bound, Expect, field},
+    experiment::{self, Delays},
+    file::DEFAULT_KIND,
+    kind::{RunOptions, ScenarioError, ScenarioKind, ensure, within},
+    outcome::Outcome,
+};
 
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 12_000;
@@ -56,25 +62,22 @@ pub const KNOB_MAX: f64 = 16.0;
 const INSIDE: std::ops::RangeInclusive<f64> = 0.001..=10.0;
 /// Maximum number of applications.
 pub const APPS_MAX: usize = 16;
-/// Maximum number of faults and of seeds.
+/// Maximum number of faults.
 pub const LIST_MAX: usize = 1_000;
 
 /// An overlay scenario.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// File name without directory and extension.
-    pub name: String,
-    /// The claim that the scenario tests, in one sentence.
-    pub claim: String,
     /// Source of the delays between nodes.
     pub topology: Topology,
+    /// The contents of the file that `topology` names. The caller reads it.
+    #[serde(skip)]
+    pub delays: Delays,
     /// Number of nodes. For a matrix, the default is all rows.
     pub nodes: Option<usize>,
     /// Virtual seconds.
     pub duration_s: u32,
-    /// Seeds to run.
-    pub seeds: Vec<u64>,
     /// Jitter, loss and capacity of the links.
     #[serde(default)]
     pub conditions: Conditions,
@@ -104,12 +107,6 @@ pub struct Scenario {
     /// Scheduled faults.
     #[serde(default)]
     pub faults: Vec<ScheduledFault>,
-    /// Bounds that must hold for every seed.
-    #[serde(default)]
-    pub expect: Expect,
-    /// Reduced settings for CI.
-    #[serde(default)]
-    pub ci: Option<CiOverrides>,
 }
 
 /// The source of a scenario's delays.
@@ -212,24 +209,6 @@ impl Default for App {
     }
 }
 
-/// An invalid scenario file.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ScenarioError {
-    /// Invalid TOML or an unexpected structure. The message gives line and column.
-    #[error("{0}")]
-    Toml(String),
-    /// A value is out of range.
-    #[error("line {line}: {field} {problem}")]
-    Field {
-        /// Line of the key, or 0 if it is absent.
-        line: usize,
-        /// The key.
-        field: &'static str,
-        /// The problem and the valid range.
-        problem: String,
-    },
-}
-
 fn contacts() -> usize {
     3
 }
@@ -242,118 +221,90 @@ const fn yes() -> bool {
     true
 }
 
-impl Scenario {
-    /// Parses and validates a scenario. Errors: [`ScenarioError`], with the line number.
-    pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        let scenario: Self =
-            toml::from_str(text).map_err(|error| ScenarioError::Toml(error.to_string()))?;
-        scenario
-            .check()
-            .map_err(|(field, problem)| ScenarioError::Field {
-                line: line_of(text, field),
-                field,
-                problem,
-            })?;
-        Ok(scenario)
-    }
+impl ScenarioKind for Scenario {
+    type Outcome = Outcome;
 
-    /// Applies the `[ci]` settings, if any, and returns a description of each change.
-    ///
-    /// Errors: `ci.without` names an unknown expectation, or a value is out of range.
-    pub fn shrink(&mut self) -> Result<Vec<String>, (&'static str, String)> {
-        let Some(small) = self.ci.clone() else {
-            return Ok(Vec::new());
-        };
-        let mut changes = Vec::new();
-        if let Some(nodes) = small.nodes {
-            changes.push(format!("{nodes} nodes"));
-            self.nodes = Some(nodes);
-        }
-        let applied = small.apply(&mut self.seeds, &mut self.expect);
-        changes.extend(applied.map_err(|problem| ("ci", problem))?);
-        self.check()?;
-        Ok(changes)
-    }
+    const KIND: &str = DEFAULT_KIND;
+    const INVARIANTS: &[&str] = &["invariants"];
 
-    /// Validates all values. Call it again after command-line flags have changed the scenario.
-    pub fn check(&self) -> Result<(), (&'static str, String)> {
-        ensure(
-            is_name(&self.name),
-            "name",
-            "must be 1 to 40 of a-z, 0-9 and -",
-        )?;
+    fn check(&self) -> Result<(), ScenarioError> {
         let nodes = self.nodes.unwrap_or(NODES_MAX);
-        ensure(
-            (2..=NODES_MAX).contains(&nodes),
-            "nodes",
-            "must be 2 to 12000",
-        )?;
+        within("nodes", nodes, 2..=NODES_MAX)?;
         let given = self.nodes.is_some() || matches!(self.topology, Topology::Matrix(_));
-        ensure(
-            given,
-            "nodes",
-            "must be given unless the topology is a matrix",
-        )?;
-        let lasts = (1..=DURATION_S_MAX).contains(&self.duration_s);
-        ensure(lasts, "duration_s", "must be 1 to 86400")?;
-        let seeds = (1..=LIST_MAX).contains(&self.seeds.len());
-        ensure(seeds, "seeds", "must be 1 to 1000 numbers")?;
-        ensure(
-            self.contacts >= 1 && self.contacts <= 64,
-            "contacts",
-            "must be 1 to 64",
-        )?;
-        ensure(
-            (1..=APPS_MAX.min(nodes)).contains(&self.apps),
-            "apps",
-            "must be 1 to 16, with a node for the source of each",
-        )?;
-        if let Err(error) = self.conditions.checked() {
-            return Err(("conditions", error.to_string()));
+        ensure(given, "nodes", "must be given except for a matrix")?;
+        within("duration_s", self.duration_s, 1..=DURATION_S_MAX)?;
+        within("contacts", self.contacts, 1..=64)?;
+        within("apps", self.apps, 1..=APPS_MAX.min(nodes))?;
+        let conditions = self.conditions.checked();
+        conditions.map_err(|error| ScenarioError::new("conditions", error))?;
+        if let Some(homes) = self.homes {
+            within("share", homes.share, 0.0..=0.95)?;
         }
-        let share = self.homes.map_or(0.0, |homes| homes.share);
-        ensure(share <= 0.95, "share", "must be 0 to 0.95")?;
-        if let Some(prices) = &self.prices {
-            prices.check()?;
+        if let Some(prices) = self.prices {
+            within("providers", prices.providers, 1..=1_000)?;
+            within("inside", prices.inside, INSIDE)?;
         }
-        let sizes = self.ci.as_ref().and_then(|small| small.sizes.as_ref());
-        ensure(sizes.is_none(), "sizes", "apply only to dicast scenarios")?;
         self.app.check(f64::from(self.duration_s))?;
-        ensure(
-            self.faults.len() <= LIST_MAX,
-            "faults",
-            "must be at most 1000",
-        )?;
-        let unpriced =
-            |fault: &ScheduledFault| fault.kind == FaultKind::Price && self.prices.is_none();
-        ensure(
-            !self.faults.iter().any(unpriced),
-            "prices",
-            "must be given if a fault changes them",
-        )?;
-        self.faults
-            .iter()
-            .try_for_each(|fault| fault.check(self.duration_s, nodes))
+        within("faults", self.faults.len(), 0..=LIST_MAX)?;
+        for fault in &self.faults {
+            let priced = fault.kind != FaultKind::Price || self.prices.is_some();
+            ensure(priced, "prices", "must be given if a fault changes them")?;
+            fault.check(self.duration_s, nodes)?;
+        }
+        Ok(())
     }
 
+    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<Outcome, ScenarioError> {
+        self.check()?;
+        experiment::run(self, seed, options)
+    }
+
+    fn resize(&mut self, nodes: usize) -> bool {
+        self.nodes = Some(nodes);
+        true
+    }
+
+    fn shrink(&mut self, ci: &CiOverrides, _: &mut Expect) -> Result<Vec<String>, ScenarioError> {
+        ensure(ci.sizes.is_none(), "sizes", "apply only to dicast")?;
+        Ok(Vec::new())
+    }
+
+    /// Some figures have only one sensible direction, and need no suffix.
+    fn bounds(&self, key: &str, limit: f64) -> Vec<Bound> {
+        Vec::from_iter(match key {
+            "violators_end" | "unattached_end" | "duplicates" | "gaps_told" | "rdp_max" => {
+                Some(Bound::at_most(key, key, limit))
+            }
+            "delivered" | "pairs_within" => Some(Bound::at_least(key, key, limit)),
+            "delivered_each" => Some(Bound::at_least(key, "delivered_least", limit)),
+            _ => Bound::parse(key, limit),
+        })
+    }
+
+    /// The [`crate::outcome::OverlayFigures`], with one value per application.
+    fn figure(&self, outcome: &Outcome, name: &str) -> Option<Vec<f64>> {
+        if name == "invariants" {
+            return Some(vec![outcome.broken_total as f64]);
+        }
+        let mut values = field(&outcome.figures, name)?;
+        for figures in &outcome.others {
+            values.extend(field(figures, name)?);
+        }
+        Some(values)
+    }
+
+    fn violations(outcome: &Outcome) -> Vec<String> {
+        outcome.broken.iter().map(ToString::to_string).collect()
+    }
+}
+
+impl Scenario {
     /// Returns the time in seconds at which the last fault ends.
     pub fn faults_end_s(&self) -> f64 {
         self.faults
             .iter()
             .map(|fault| fault.at_s + fault.for_s)
             .fold(0.0, f64::max)
-    }
-}
-
-impl ProviderSettings {
-    fn check(&self) -> Result<(), (&'static str, String)> {
-        let some = (1..=1_000).contains(&self.providers);
-        ensure(some, "providers", "must be 1 to 1000")?;
-        ensure(
-            INSIDE.contains(&self.inside),
-            "inside",
-            "must be 0.001 to 10",
-        )
     }
 }
 
@@ -370,58 +321,30 @@ impl App {
         before
     }
 
-    fn check(&self, duration_s: f64) -> Result<(), (&'static str, String)> {
+    fn check(&self, duration_s: f64) -> Result<(), ScenarioError> {
         let unbounded = self.alpha.total_cmp(&f64::INFINITY).is_eq();
-        ensure(
-            unbounded || (1.0..=KNOB_MAX).contains(&self.alpha),
-            "alpha",
-            "must be 1 to 16, or inf",
-        )?;
-        let k = self.k.is_none_or(|k| (1.0..=16.0).contains(&k));
-        ensure(k, "k", "must be 1 to 16")?;
-        ensure((1..=64).contains(&self.cap), "cap", "must be 1 to 64")?;
-        let share = (0.0..=1.0).contains(&self.reliability);
-        ensure(share, "reliability", "must be 0 to 1")?;
-        ensure(
-            (0.001..=WORTH_MAX).contains(&self.worth),
-            "worth",
-            "must be 0.001 to 1000000",
-        )?;
+        let alpha = unbounded || (1.0..=KNOB_MAX).contains(&self.alpha);
+        ensure(alpha, "alpha", "must be 1 to 16, or inf")?;
+        within("k", self.k.unwrap_or(KNOB_MAX), 1.0..=KNOB_MAX)?;
+        within("cap", self.cap, 1..=64)?;
+        within("reliability", self.reliability, 0.0..=1.0)?;
+        within("worth", self.worth, 0.001..=WORTH_MAX)?;
         let price = self.cost_price >= 0.0 && self.cost_price.is_finite();
         ensure(price, "cost_price", "must be 0 or more")?;
-        ensure(
-            (1..=60_000).contains(&self.deadline_ms),
-            "deadline_ms",
-            "must be 1 to 60000",
-        )?;
-        ensure(
-            self.sinks > 0.0 && self.sinks <= 1.0,
-            "sinks",
-            "must be above 0, at most 1",
-        )?;
-        ensure(
-            (0.0..=RATE_MAX).contains(&self.rate),
-            "rate",
-            "must be 0 to 10000",
-        )?;
-        let payload = (PAYLOAD_MIN..=PAYLOAD_MAX).contains(&self.payload);
-        ensure(payload, "payload", "must be 8 to 65536 bytes")?;
-        ensure(
-            window(self.attach_s, duration_s),
-            "attach_s",
-            "must be ascending and within the duration",
-        )?;
+        within("deadline_ms", self.deadline_ms, 1..=60_000)?;
+        let sinks = self.sinks > 0.0 && self.sinks <= 1.0;
+        ensure(sinks, "sinks", "must be above 0, at most 1")?;
+        within("rate", self.rate, 0.0..=RATE_MAX)?;
+        within("payload", self.payload, PAYLOAD_MIN..=PAYLOAD_MAX)?;
+        let attach = window(self.attach_s, duration_s);
+        ensure(attach, "attach_s", "must ascend within the duration")?;
         let drained = self.rate <= 0.0 || self.publish_s.1 + 5.0 <= duration_s;
         ensure(
             window(self.publish_s, duration_s) && drained,
             "publish_s",
             "must be ascending and end at least 5 s before the run does",
         )?;
-        ensure(
-            self.counted_s >= 0.0 && self.counted_s <= self.publish_s.1,
-            "counted_s",
-            "must not be after the last frame",
-        )
+        within("counted_s", self.counted_s, 0.0..=self.publish_s.1)
     }
 }
 
@@ -457,31 +380,8 @@ impl fmt::Display for Topology {
     }
 }
 
-fn ensure(holds: bool, field: &'static str, problem: &str) -> Result<(), (&'static str, String)> {
-    if holds {
-        Ok(())
-    } else {
-        Err((field, problem.to_owned()))
-    }
-}
-
 fn window((from, until): (f64, f64), duration_s: f64) -> bool {
     0.0 <= from && from <= until && until <= duration_s
-}
-
-fn is_name(name: &str) -> bool {
-    let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    (1..=40).contains(&name.len()) && name.chars().all(valid)
-}
-
-/// Returns the first line that defines `key`, or 0 if there is none.
-fn line_of(text: &str, key: &str) -> usize {
-    let gives = |line: &str| {
-        let line = line.trim_start_matches([' ', '[']);
-        let rest = line.strip_prefix(key).map(str::trim_start);
-        rest.is_some_and(|rest| rest.starts_with(['=', ']', '.']))
-    };
-    text.lines().position(gives).map_or(0, |line| line + 1)
 }
 
 #[cfg(test)]

@@ -28,6 +28,12 @@ const NODES_MIN: usize = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Threads(NonZeroUsize);
 
+impl Default for Threads {
+    fn default() -> Self {
+        Self::ONE
+    }
+}
+
 impl Threads {
     /// The calling thread alone.
     pub const ONE: Self = Self(NonZeroUsize::MIN);

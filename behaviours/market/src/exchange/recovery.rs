@@ -155,12 +155,6 @@ impl Recovery {
         failed
     }
 
-    /// Forgets merged and suspected cells at the end of a term.
-    pub(crate) fn forget_cells(&mut self) {
-        self.merges.clear();
-        self.suspected.clear();
-    }
-
     /// Returns whether a new agent is still recovering its holdings, and must not buy.
     pub(crate) const fn is_learning(&self) -> bool {
         self.learning.is_some()

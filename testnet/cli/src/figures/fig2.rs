@@ -11,18 +11,19 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::Context;
 use clap::Args;
 use opus_model::last;
-use opus_report::console::put;
+use opus_report::{
+    console::put,
+    plot::{Plot, PlotLine, Stroke},
+};
 
 use super::{
-    plot::{Plot, PlotLine, Stroke},
-    protocol,
+    protocol, publish,
     series::{Point, Series, cost_csv, rdp_csv},
     worlds::{Extent, GRAPHS, Worlds, transit_stub, ts600},
 };
-use crate::run::{USAGE, complain, data_folder};
+use crate::run::{USAGE, complain, data_folder, write_file};
 
 /// Options of Figure 2.
 #[derive(Args, Debug)]
@@ -78,8 +79,7 @@ pub(super) fn run(args: &Fig2Args) -> anyhow::Result<ExitCode> {
         }
     }
     kinds.push(transit_stub(args.extent())?);
-    std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
+    let mut tables = String::new();
     for worlds in &kinds {
         let mut series = vec![central(worlds)];
         if args.protocol {
@@ -88,13 +88,9 @@ pub(super) fn run(args: &Fig2Args) -> anyhow::Result<ExitCode> {
             series.push(protocol::series(&worlds.all, alphas)?);
         }
         write(&args.out, worlds, &series)?;
-        print_line(&table(worlds, &series));
+        tables.push_str(&table(worlds, &series));
     }
-    print_line(&format!(
-        "wrote the plots and tables to {}",
-        args.out.display()
-    ));
-    Ok(ExitCode::SUCCESS)
+    publish(&args.out, &[], &tables)
 }
 
 /// Loads the original graphs. Returns `None` if they are missing and not required.
@@ -128,10 +124,12 @@ fn write(folder: &Path, worlds: &Worlds, series: &[Series]) -> anyhow::Result<()
     ];
     for (panel, text) in panels {
         let file = folder.join(format!("fig2-{}-{panel}", worlds.name));
-        std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        write_file(&file, text.as_bytes())?;
     }
     Ok(())
 }
+
+const X_LABEL: &str = "alpha: bound on tree delay relative to direct delay";
 
 /// The name, colour and accessor of a plotted quantity.
 type Quantity = (&'static str, &'static str, fn(&Point) -> f64);
@@ -170,8 +168,9 @@ fn cost_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
     Plot {
         title: "Network cost of a LAST",
         subtitle: &worlds.what,
+        x_label: X_LABEL,
         y_label: "relative network cost",
-        y_from: 0.0,
+        origin: (1.0, 0.0),
         lines,
     }
 }
@@ -192,8 +191,9 @@ fn rdp_plot<'a>(worlds: &'a Worlds, series: &[Series]) -> Plot<'a> {
     Plot {
         title: "Delay penalty of a LAST",
         subtitle: &worlds.what,
+        x_label: X_LABEL,
         y_label: "relative delay penalty (RDP)",
-        y_from: 1.0,
+        origin: (1.0, 1.0),
         lines,
     }
 }
@@ -263,14 +263,6 @@ fn table(worlds: &Worlds, series: &[Series]) -> String {
         }
     }
     text
-}
-
-fn print_line(text: &str) {
-    // The files are the result, so ignore a closed standard output.
-    drop(std::io::Write::write_all(
-        &mut std::io::stdout(),
-        format!("{text}\n").as_bytes(),
-    ));
 }
 
 #[cfg(test)]

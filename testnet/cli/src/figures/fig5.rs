@@ -7,10 +7,11 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use anyhow::Context;
 use clap::Args;
 use opus_report::console::put;
-use opus_sim::{Figure5, Figure5Row, RelayExpect, RelayScenario, RelayTrial, run_relay};
+use opus_sim::{Figure5, Figure5Row, RelayScenario, RelayTrial, RunOptions, ScenarioKind};
+
+use super::publish;
 
 /// Options of Figure 5.
 #[derive(Args, Debug)]
@@ -80,41 +81,18 @@ fn strategies() -> [Strategy; 4] {
 
 /// Runs the simulation and writes the figure. Fails if a file cannot be written.
 pub(super) fn run(args: &Fig5Args) -> anyhow::Result<ExitCode> {
-    let scenario = RelayScenario {
-        kind: "relay".to_owned(),
-        name: "fig5".to_owned(),
-        claim: String::new(),
-        seeds: vec![args.seed],
-        trial: RelayTrial::Figure5(Figure5 {
-            frames: args.frames,
-        }),
-        expect: RelayExpect::default(),
-        ci: None,
-    };
-    let rows = run_relay(&scenario, args.seed)?.rows.unwrap_or_default();
+    let frames = args.frames;
+    let trial = RelayTrial::Figure5(Figure5 { frames });
+    let outcome = RelayScenario { trial }.run(args.seed, RunOptions::default())?;
+    let rows = outcome.rows.unwrap_or_default();
     let strategies = strategies();
     let pairs = strategies.iter().filter_map(|strategy| {
         let row = rows.iter().find(|row| row.name == strategy.name)?;
         Some((strategy, row))
     });
     let pairs: Vec<(&Strategy, &Figure5Row)> = pairs.collect();
-    std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot create directory {}", args.out.display()))?;
-    for (file, text) in [("fig5.svg", svg(&pairs)), ("fig5.csv", csv(&pairs))] {
-        let file = args.out.join(file);
-        std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-    }
-    let text = format!(
-        "{}wrote the plot and table to {}\n",
-        table(&pairs),
-        args.out.display()
-    );
-    // The files are the result, so ignore a closed standard output.
-    drop(std::io::Write::write_all(
-        &mut std::io::stdout(),
-        text.as_bytes(),
-    ));
-    Ok(ExitCode::SUCCESS)
+    let files = [("fig5.svg", svg(&pairs)), ("fig5.csv", csv(&pairs))];
+    publish(&args.out, &files, &table(&pairs))
 }
 
 fn on_time(row: &Figure5Row) -> f64 {

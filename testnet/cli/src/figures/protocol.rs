@@ -4,15 +4,10 @@
 //! A tree consists of the parents that members report at the end of a run. Links are lossless, and
 //! the fan-out limit is at its maximum, because the central LAST has none.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicUsize, Ordering},
-};
-
 use anyhow::{Context, ensure};
 use opus_model::{Stretch, Tree};
 use opus_sim::{
-    Delays, Expect, RunOptions, Scenario,
+    Delays, RunOptions, Scenario, ScenarioKind,
     scenario::{App, Topology, Transport},
 };
 
@@ -20,7 +15,7 @@ use super::{
     series::{Series, Trees},
     worlds::World,
 };
-use crate::run::complain;
+use crate::run::{complain, in_parallel};
 
 /// Default alpha values. There are few, because each run takes seconds.
 pub(super) const ALPHAS: [f64; 6] = [1.1, 1.25, 1.4, 1.5, 2.0, f64::INFINITY];
@@ -43,7 +38,8 @@ pub(super) fn series(worlds: &[World], alphas: &[f64]) -> anyhow::Result<Series>
         .iter()
         .flat_map(|&alpha| (0..worlds.len()).map(move |at| (alpha, at)))
         .collect();
-    let mut built = in_parallel(jobs.len(), |job| {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let mut built = in_parallel(cores, jobs.len(), |job| {
         let (alpha, at) = jobs[job];
         tree(&worlds[at], alpha, at as u64)
             .with_context(|| format!("the protocol at alpha {alpha}, world {at}"))
@@ -57,36 +53,10 @@ pub(super) fn series(worlds: &[World], alphas: &[f64]) -> anyhow::Result<Series>
     Ok(Series::of_trees("protocol", worlds, &trees))
 }
 
-/// Calls `run` for each index below `jobs`, and returns the results in order.
-fn in_parallel<T: Send>(jobs: usize, run: impl Fn(usize) -> T + Sync) -> Vec<T> {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let next = AtomicUsize::new(0);
-    let done = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..cores.min(jobs) {
-            scope.spawn(|| {
-                loop {
-                    let job = next.fetch_add(1, Ordering::Relaxed);
-                    if job >= jobs {
-                        return;
-                    }
-                    let given = run(job);
-                    done.lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .push((job, given));
-                }
-            });
-        }
-    });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-    done.sort_by_key(|&(job, _)| job);
-    done.into_iter().map(|(_, given)| given).collect()
-}
-
 fn tree(world: &World, alpha: f64, seed: u64) -> anyhow::Result<Tree> {
-    let scenario = scenario(alpha.min(ALPHA_MAX));
-    let delays = Delays::Matrix(world.matrix.clone());
-    let (outcome, _) = opus_sim::run(&scenario, &delays, seed, RunOptions::default())?;
+    let mut scenario = scenario(alpha.min(ALPHA_MAX));
+    scenario.delays = Delays::Matrix(world.matrix.clone());
+    let outcome = scenario.run(seed, RunOptions::default())?;
     // The figure only uses the final trees, but violations during the run are still reported.
     if let Some(first) = outcome.broken.first() {
         let (count, at_s) = (outcome.broken_total, first.at.as_micros() / 1_000_000);
@@ -103,12 +73,10 @@ fn tree(world: &World, alpha: f64, seed: u64) -> anyhow::Result<Tree> {
 
 fn scenario(alpha: f64) -> Scenario {
     Scenario {
-        name: "fig2".to_owned(),
-        claim: "the protocol gives Figure 2".to_owned(),
+        delays: Delays::default(),
         topology: Topology::Matrix("of the world".to_owned()),
         nodes: None,
         duration_s: DURATION_S,
-        seeds: vec![0],
         conditions: opus_net::Conditions::default(),
         transport: Transport::default(),
         datagrams: true,
@@ -120,28 +88,14 @@ fn scenario(alpha: f64) -> Scenario {
             ..App::default()
         },
         faults: Vec::new(),
-        expect: Expect::default(),
         homes: None,
         prices: None,
-        ci: None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parallel_jobs_return_in_order() {
-        let squares = in_parallel(50, |job| job * job);
-        assert!(
-            squares
-                .iter()
-                .enumerate()
-                .all(|(job, &square)| square == job * job)
-        );
-        assert_eq!(squares.len(), 50);
-    }
 
     #[test]
     fn scenario_is_valid_for_every_alpha() {

@@ -1,232 +1,138 @@
-//! Runs hierarchy scenarios. Seeds run sequentially, because each needs memory for thousands of
-//! nodes.
+//! The flags, charts and tables of dicast scenarios.
 
-mod report;
+use std::path::PathBuf;
 
-use std::{path::Path, process::ExitCode};
+use opus_report::{
+    chart::{Line, chart},
+    console::put,
+};
+use opus_sim::{DicastOutcome, DicastScenario, HistorySample, ScenarioRun, bytes_over_first};
+use serde_json::{Value, json};
 
-use anyhow::Context;
-use opus_sim::{DicastOutcome, DicastScenario, Threads, Weigh};
-use serde::Serialize;
+use super::{
+    RunArgs,
+    report::{Present, Runs},
+};
 
-use super::{RunArgs, USAGE, data, write};
+impl Present for DicastScenario {
+    const FLAGS: &[&str] = &["--sizes"];
 
-/// The runs of one seed, one per network size.
-#[derive(Debug)]
-struct Family {
-    runs: Vec<DicastOutcome>,
-    /// Mean bytes per node, relative to the first size.
-    bytes_over_first: Vec<f64>,
-    /// The failed expectation across sizes, if any.
-    failed: Option<&'static str>,
-}
-
-/// The JSON result for several seeds or sizes.
-#[derive(Serialize)]
-struct Sweep<'a> {
-    schema: u32,
-    scenario: &'a str,
-    seeds: Vec<u64>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    bytes_over_first: Vec<&'a [f64]>,
-    expect_failed: Vec<&'static str>,
-    runs: Vec<&'a DicastOutcome>,
-}
-
-/// Runs the scenario in `text`. Fails if a result cannot be written.
-pub(super) fn run(args: &RunArgs, text: &str) -> anyhow::Result<ExitCode> {
-    let families = plan(args, text).and_then(|scenario| {
-        let seeds = scenario.seeds.iter();
-        let families = seeds.map(|seed| family(&scenario, *seed, args.threads()));
-        let families = families.collect::<anyhow::Result<Vec<_>>>()?;
-        Ok((scenario, families))
-    });
-    let (scenario, families) = match families {
-        Ok(done) => done,
-        Err(error) => {
-            write::complain(&format!("opus-testnet run: {error:#}"));
-            return Ok(ExitCode::from(USAGE));
+    fn apply(&mut self, args: &RunArgs) -> anyhow::Result<()> {
+        if args.nodes.is_some() || !args.sizes.is_empty() {
+            self.sizes.clone_from(&args.sizes);
         }
-    };
-    if let Some(folder) = &args.out {
-        folder_of(folder, &scenario, &families)?;
+        Ok(())
     }
-    write::result(args, || object(&families), || texts(&families))?;
-    Ok(if failed_names(&families).is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
-}
 
-fn plan(args: &RunArgs, text: &str) -> anyhow::Result<DicastScenario> {
-    let mut scenario = DicastScenario::from_toml(text)
-        .with_context(|| format!("invalid scenario in {}", args.file.display()))?;
-    args.refuse_knobs("the hierarchy")?;
-    if args.ci {
-        let changes = scenario.shrink()?;
-        write::smaller(&scenario.name, &changes);
+    /// Compares the traffic of the sizes, and the cost of simulating one node for one second. The
+    /// events show the work that the protocol causes, and the time per event the effect of caches.
+    fn comparison(&self, runs: &Runs<Self>) -> Value {
+        if self.sizes.len() < 2 {
+            return json!({});
+        }
+        let outcomes: Vec<_> = runs.iter().map(|run| &run.outcome).collect();
+        let bytes = outcomes.chunks(self.sizes.len()).map(bytes_over_first);
+        let costs = runs.iter().map(|ScenarioRun { cost, outcome, .. }| {
+            let node_s = outcome.nodes as f64 * f64::from(outcome.virtual_s);
+            let cpu_us = cost.cpu_s.unwrap_or(0.0) * 1e6;
+            json!({
+                "nodes": outcome.nodes,
+                "cpu_us_per_node_s": cpu_us / node_s,
+                "events_per_node_s": outcome.events as f64 / node_s,
+                "cpu_us_per_event": cpu_us / outcome.events as f64,
+            })
+        });
+        json!({ "bytes_over_first": bytes.collect::<Value>(), "costs": costs.collect::<Value>() })
     }
-    if let Some(nodes) = args.nodes {
-        scenario.nodes = nodes;
-        scenario.sizes.clear();
-    }
-    if !args.sizes.is_empty() {
-        scenario.sizes.clone_from(&args.sizes);
-    }
-    if let Some(seed) = args.seed {
-        scenario.seeds = vec![seed];
-    }
-    scenario.check()?;
-    Ok(scenario)
-}
 
-fn family(scenario: &DicastScenario, seed: u64, threads: Threads) -> anyhow::Result<Family> {
-    let mut runs = Vec::new();
-    for nodes in scenario.all_sizes() {
-        let sized = DicastScenario {
-            nodes,
-            ..scenario.clone()
+    fn charts(&self, run: &ScenarioRun<DicastOutcome>) -> String {
+        let history = &run.outcome.history;
+        let line = |name, value: &dyn Fn(&HistorySample) -> Option<f64>| {
+            let points = history
+                .iter()
+                .map(|row| (row.at_s as f64, value(row)))
+                .collect();
+            Line { name, points }
         };
-        runs.push(one(&sized, seed, threads)?);
+        let count =
+            |name, value: fn(&HistorySample) -> usize| line(name, &|row| Some(value(row) as f64));
+        let spread = |value: fn(&HistorySample) -> Option<(f64, f64)>| {
+            let median = line("median", &|row| Some(value(row)?.0));
+            [median, line("99th percentile", &|row| Some(value(row)?.1))]
+        };
+        let mut html = String::new();
+        let mut draw = |title, lines: &[Line<'_>]| chart(&mut html, title, lines);
+        let mean = line("mean", &|row| Some(row.sent_mean));
+        draw("mean bytes sent per node and second", &[mean]);
+        let max = line("maximum", &|row| Some(row.traffic_max as f64));
+        draw("maximum bytes sent or received per node and second", &[max]);
+        let age = spread(|row| row.age_s);
+        draw("age of the root's load aggregate, seconds", &age);
+        let error = spread(|row| row.error_over_eps);
+        draw("error of the aggregate, relative to the tolerance", &error);
+        let bound = spread(|row| row.half_width_over_eps);
+        draw("error bound, relative to the tolerance", &bound);
+        let nodes = [
+            count("running", |row| row.alive),
+            count("not covered", |row| row.alive - row.covered),
+            count("entries of failed nodes", |row| row.dead_seats),
+        ];
+        draw("nodes", &nodes);
+        let covered = line("covered", &|row| {
+            Some(row.covered as f64 / row.alive.max(1) as f64)
+        });
+        draw("fraction of running nodes covered", &[covered]);
+        let trees = [
+            count("trees", |row| row.roots),
+            count("two clusters", |row| row.seated_twice),
+            count("none", |row| row.unseated),
+        ];
+        draw("trees, and nodes in two clusters or none", &trees);
+        html
     }
-    let (bytes_over_first, failed) = scenario.expect.failed_of_sizes(&runs);
-    Ok(Family {
-        runs,
-        bytes_over_first,
-        failed,
-    })
-}
 
-fn one(scenario: &DicastScenario, seed: u64, threads: Threads) -> anyhow::Result<DicastOutcome> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the wall time is part of the result"
-    )]
-    let began = std::time::Instant::now();
-    let weigh: Weigh<'_> = &|drop| {
-        let counted = mockalloc::record_allocs(drop);
-        counted.mem_freed().saturating_sub(counted.mem_allocated())
-    };
-    let cpu_before_s = data::cpu_s();
-    let mut outcome = opus_sim::run_dicast_on(scenario, seed, Some(weigh), threads)?;
-    outcome.cpu_s = Some(data::cpu_s() - cpu_before_s);
-    outcome.wall_s = Some(began.elapsed().as_secs_f64());
-    outcome.peak_rss_bytes = data::peak_rss_bytes();
-    outcome.expect_failed = scenario.expect.failed(&outcome);
-    Ok(outcome)
-}
-
-fn failed_names(families: &[Family]) -> Vec<&'static str> {
-    let names = families.iter().flat_map(|family| {
-        let each = family.runs.iter().flat_map(|run| run.expect_failed.clone());
-        each.chain(family.failed)
-    });
-    let mut names: Vec<_> = names.collect();
-    names.sort_unstable();
-    names.dedup();
-    names
-}
-
-fn object(families: &[Family]) -> anyhow::Result<String> {
-    let runs: Vec<_> = families.iter().flat_map(|family| &family.runs).collect();
-    let json = if let [outcome] = runs.as_slice() {
-        serde_json::to_string(outcome)
-    } else {
-        let sized = families.iter().filter(|family| family.runs.len() > 1);
-        let mut seeds: Vec<u64> = runs.iter().map(|run| run.seed).collect();
-        seeds.dedup();
-        serde_json::to_string(&Sweep {
-            schema: 1,
-            scenario: runs.first().map_or("", |run| &run.scenario),
-            seeds,
-            bytes_over_first: sized.map(|it| it.bytes_over_first.as_slice()).collect(),
-            expect_failed: failed_names(families),
-            runs,
-        })
-    };
-    json.context("the result is not finite")
-}
-
-fn folder_of(folder: &Path, scenario: &DicastScenario, families: &[Family]) -> anyhow::Result<()> {
-    std::fs::create_dir_all(folder)
-        .with_context(|| format!("cannot create directory {}", folder.display()))?;
-    write::put(&folder.join("result.json"), object(families)?.as_bytes())?;
-    let runs: Vec<_> = families.iter().flat_map(|family| &family.runs).collect();
-    write::put(
-        &folder.join("history.csv"),
-        report::history(&runs).as_bytes(),
-    )?;
-    let html = report::html(scenario, &runs)?;
-    write::put(&folder.join("report.html"), html.as_bytes())
-}
-
-fn texts(families: &[Family]) -> anyhow::Result<String> {
-    let mut texts = Vec::new();
-    for family in families {
-        for outcome in &family.runs {
-            texts.push(summary(outcome)?);
-        }
-        texts.extend(sizes(family));
+    fn files(&self, args: &RunArgs, runs: &Runs<Self>) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
+        let file = args.out.as_ref().map(|folder| folder.join("history.csv"));
+        Ok(Vec::from_iter(
+            file.map(|file| (file, history(runs).into())),
+        ))
     }
-    Ok(texts.join("\n"))
 }
 
-/// Formats one metric per line, followed by the failed expectations.
-fn summary(outcome: &DicastOutcome) -> anyhow::Result<String> {
-    let value = serde_json::to_value(outcome).context("the result is not finite")?;
-    let figures = value.as_object().into_iter().flatten();
-    let lines = figures.map(|(name, figure)| format!("  {name:<28} {figure}"));
-    let mut text = vec![format!("{}, seed {}:", outcome.scenario, outcome.seed)];
-    text.extend(lines);
-    if !outcome.expect_failed.is_empty() {
-        text.push(format!(
-            "does not hold: {}\nreplay: opus-testnet run testnet/scenarios/{}.toml --seed {} \
-             --nodes {}",
-            outcome.expect_failed.join(", "),
-            outcome.scenario,
-            outcome.seed,
-            outcome.nodes
-        ));
-    }
-    Ok(text.join("\n"))
-}
-
-/// Formats the traffic and the CPU time per size, if there are several sizes.
-fn sizes(family: &Family) -> Option<String> {
-    if family.runs.len() < 2 {
-        return None;
-    }
-    let rows = family.runs.iter().zip(&family.bytes_over_first);
-    let rows = rows.map(|(run, ratio)| format!("{ratio:.3} at {}", run.nodes));
-    let rows: Vec<String> = rows.collect();
-    let mut text = format!(
-        "{}\nbytes relative to the first size: {}",
-        costs(&family.runs),
-        rows.join(", ")
+/// Formats the history as CSV, with one row per run and second.
+fn history(runs: &Runs<DicastScenario>) -> String {
+    let mut csv = String::from(
+        "nodes,seed,at_s,alive,covered,roots,dead_seats,unseated,seated_twice,sent_mean,\
+         traffic_max,age_s_p50,age_s_p99,half_width_over_eps_p50,half_width_over_eps_p99,\
+         error_over_eps_p50,error_over_eps_p99\n",
     );
-    if let Some(name) = family.failed {
-        text.push_str("\ndoes not hold: ");
-        text.push_str(name);
+    for run in runs {
+        for row in &run.outcome.history {
+            put(
+                &mut csv,
+                format_args!(
+                    "{},{},{},{},{},{},{},{},{},{:.1},{}",
+                    run.outcome.nodes,
+                    run.seed,
+                    row.at_s,
+                    row.alive,
+                    row.covered,
+                    row.roots,
+                    row.dead_seats,
+                    row.unseated,
+                    row.seated_twice,
+                    row.sent_mean,
+                    row.traffic_max
+                ),
+            );
+            for pair in [row.age_s, row.half_width_over_eps, row.error_over_eps] {
+                match pair {
+                    Some((middle, most)) => put(&mut csv, format_args!(",{middle:.4},{most:.4}")),
+                    None => csv.push_str(",,"),
+                }
+            }
+            csv.push('\n');
+        }
     }
-    Some(text)
-}
-
-/// Formats the cost of simulating one node for one virtual second. The events show the work that
-/// the protocol causes, and the time per event shows the effect of the processor's caches.
-fn costs(runs: &[DicastOutcome]) -> String {
-    let head = "   nodes  CPU us per node-second  events per node-second  CPU us per event";
-    let rows = runs.iter().map(|run| {
-        let node_s = run.nodes as f64 * f64::from(run.virtual_s);
-        let (cpu_us, events) = (run.cpu_s.unwrap_or(0.0) * 1e6, run.events as f64);
-        format!(
-            "{:>8}{:>24.1}{:>24.2}{:>18.2}",
-            run.nodes,
-            cpu_us / node_s,
-            events / node_s,
-            cpu_us / events
-        )
-    });
-    let lines: Vec<String> = std::iter::once(head.to_owned()).chain(rows).collect();
-    lines.join("\n")
+    csv
 }

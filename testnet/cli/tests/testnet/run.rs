@@ -180,3 +180,36 @@ fn market_scenario_is_checked_per_seed_and_by_median() {
     assert_eq!(code, Some(2), "{stderr}");
     assert!(stderr.contains("nodes"), "{stderr}");
 }
+
+#[test]
+fn seed_range_replaces_the_listed_seeds() {
+    let folder = TempDir::new().unwrap();
+    for (range, seeds) in [("4..7", vec![4, 5, 6]), ("4..=5", vec![4, 5])] {
+        let args = ["--seeds", range, "--json", "r.json"];
+        let (code, stderr) = run(folder.path(), SCENARIO, &args);
+        assert_eq!(code, Some(0), "{stderr}");
+        let result = json(&folder.path().join("r.json"));
+        assert_eq!(result["runs"][1]["seed"], 5);
+        assert_eq!(result["seeds"], Value::from(seeds));
+    }
+    for range in ["4", "7..4", "4..4", "0..9999999999"] {
+        let (code, stderr) = run(folder.path(), SCENARIO, &["--seeds", range]);
+        assert_eq!(code, Some(2), "{range}: {stderr}");
+    }
+}
+
+#[test]
+fn known_miss_is_printed_and_fails_when_it_changes() {
+    let folder = TempDir::new().unwrap();
+    let line = "known miss: small, seed 2: nodes_max is 5, measured 8";
+    for (miss, expected) in [
+        ("aim = 5, value = 8", 0),
+        ("aim = 5, value = 7", 1),
+        ("aim = 8, value = 9", 1),
+    ] {
+        let text = format!("{SCENARIO}[known]\nnodes_max = [{{ seed = 2, {miss} }}]");
+        let (code, stderr) = run(folder.path(), &text, &["--json", "-"]);
+        assert_eq!(code, Some(expected), "{miss}: {stderr}");
+        assert_eq!(stderr.lines().any(|it| it == line), expected == 0);
+    }
+}

@@ -10,12 +10,13 @@ use opus_stack::DicastNode;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Cut, CutKind, DicastRun, DicastScenario, DicastScenarioError,
+    Cut, CutKind, DicastRun, DicastScenario,
     misreport::{misreport_as_agent, misreport_as_leaf},
 };
 use crate::{
     churn::{Churn, ChurnEvent},
     driver::{Driver, Wake, id_of},
+    kind::ScenarioError,
 };
 
 /// A leaving node is stopped after this time, even if it has not finished leaving.
@@ -60,7 +61,7 @@ impl Faults {
         scenario: &DicastScenario,
         driver: &Driver<DicastNode>,
         seed: Seed,
-    ) -> Result<Self, DicastScenarioError> {
+    ) -> Result<Self, ScenarioError> {
         let mut rng = seed.derive("adversity", 0).rng();
         // All other nodes bootstrap from the first node, so it stays honest and dialable.
         let others: Vec<usize> = (1..driver.len()).collect();
@@ -89,8 +90,7 @@ impl Faults {
                 up_min: 2,
             };
             let schedule = plan.schedule(driver.len(), seed);
-            churn =
-                schedule.map_err(|error| DicastScenarioError::new("churn", error.to_string()))?;
+            churn = schedule.map_err(|error| ScenarioError::new("churn", error))?;
         }
         Ok(Self {
             rng,

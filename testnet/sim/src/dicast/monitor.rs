@@ -19,7 +19,7 @@ use self::{
     partition::Partition, recovery::Recovery,
 };
 use super::{
-    CrashRecovery, DicastOutcome, DicastScenario, HistorySample, MARKS, Weigh,
+    CrashRecovery, DicastOutcome, DicastScenario, HistorySample, MARKS,
     history::{Histogram, percentile},
     leaf_delay::leaf_rtt_ratio,
     oracle::Participation,
@@ -28,6 +28,7 @@ use super::{
 use crate::{
     driver::{Driver, account::Snapshot},
     hierarchy::{Census, Hierarchy, read_machines},
+    kind::Weigh,
 };
 
 /// Second from which every aggregate is checked.
@@ -273,9 +274,8 @@ impl Monitor {
     pub(super) fn outcome(
         mut self,
         scenario: &DicastScenario,
-        seed: u64,
         driver: Driver<DicastNode>,
-        weigh: Option<Weigh<'_>>,
+        weigh: Option<Weigh>,
     ) -> DicastOutcome {
         self.record_detection_times();
         let [eager, lazy] = std::mem::take(&mut self.marks);
@@ -312,9 +312,6 @@ impl Monitor {
         out.label_violations = self.colocation.violation_count();
         out.double_seat_violations = self.memberships.twice_violations;
         out.orphan_s_max = self.memberships.orphan_s_max;
-        out.schema = 1;
-        out.scenario.clone_from(&scenario.name);
-        out.seed = seed;
         out.nodes = scenario.nodes;
         out.virtual_s = scenario.duration_s;
         out.loss = scenario.loss;
@@ -324,14 +321,13 @@ impl Monitor {
         out.defects = driver.defects().len();
         out.penalties = driver.counts().penalties;
         out.state_bytes_leaf_p99 = weigh.and_then(|weigh| state_bytes(driver, weigh));
-        out.expect_failed = scenario.expect.failed(&out);
         out
     }
 }
 
 /// Returns the 99th percentile of a leaf's memory: the size of its machines plus the bytes freed
 /// when they are dropped.
-fn state_bytes(driver: Driver<DicastNode>, weigh: Weigh<'_>) -> Option<u64> {
+fn state_bytes(driver: Driver<DicastNode>, weigh: Weigh) -> Option<u64> {
     let leaves = driver
         .into_hosts()
         .filter(|(_, host)| host.dicast().agent_views().next().is_none());

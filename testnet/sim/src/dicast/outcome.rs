@@ -6,16 +6,9 @@ use serde::Serialize;
 
 use super::HistorySample;
 
-/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
-/// fills in `wall_s`, `cpu_s` and `peak_rss_bytes`.
+/// The measurements of one run. The JSON keys are stable, and unmeasured values are null.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct DicastOutcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Nodes.
     pub nodes: usize,
     /// Virtual seconds.
@@ -24,12 +17,6 @@ pub struct DicastOutcome {
     pub loss: f64,
     /// Inputs and timeouts handled.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// CPU time of all threads in seconds.
-    pub cpu_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of all events.
     pub trace_hash: String,
     /// Height of the hierarchy at 60 s.
@@ -109,8 +96,6 @@ pub struct DicastOutcome {
     pub penalties: u64,
     /// Commands that a machine refused.
     pub commands_refused: u64,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<&'static str>,
     /// One sample per second.
     #[serde(skip)]
     pub history: Vec<HistorySample>,

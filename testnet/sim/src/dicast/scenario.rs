@@ -2,8 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::DicastExpect;
-use crate::ci::CiOverrides;
+use super::{DicastOutcome, figures};
+use crate::{
+    ci::CiOverrides,
+    driver::SKEW_PPM_MAX,
+    expect::{Bound, Expect},
+    kind::{RunOptions, ScenarioError, ScenarioKind, below_one, ensure, within},
+};
 
 /// Maximum number of nodes.
 const NODES_MAX: usize = 100_000;
@@ -15,12 +20,6 @@ const KEYS_MAX: usize = 32;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DicastScenario {
-    /// Always `dicast`.
-    pub kind: String,
-    /// File name without directory and extension.
-    pub name: String,
-    /// The claim that the scenario tests, in one sentence.
-    pub claim: String,
     /// Nodes.
     pub nodes: usize,
     /// Network sizes to run instead of `nodes`. Traffic is compared with that of the first size.
@@ -28,8 +27,6 @@ pub struct DicastScenario {
     pub sizes: Vec<usize>,
     /// Duration of the run.
     pub duration_s: u32,
-    /// Seeds to run.
-    pub seeds: Vec<u64>,
     /// Window in which all nodes start.
     pub start_s: f64,
     /// Fraction of datagrams lost.
@@ -96,12 +93,6 @@ pub struct DicastScenario {
     /// Labelled sites whose nodes must be co-located.
     #[serde(default)]
     pub sites: Option<Sites>,
-    /// Bounds on the results.
-    #[serde(default)]
-    pub expect: DicastExpect,
-    /// Reduced settings for CI.
-    #[serde(default)]
-    pub ci: Option<CiOverrides>,
 }
 
 const fn one() -> usize {
@@ -228,155 +219,107 @@ pub struct MisreportingAgents {
     pub share: f64,
 }
 
-/// An invalid scenario field.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
-pub struct DicastScenarioError {
-    field: &'static str,
-    problem: String,
-}
+impl ScenarioKind for DicastScenario {
+    type Outcome = DicastOutcome;
 
-impl DicastScenarioError {
-    pub(super) const fn new(field: &'static str, problem: String) -> Self {
-        Self { field, problem }
+    const KIND: &str = "dicast";
+    const INVARIANTS: &[&str] = &["defects", "penalties", "commands_refused"];
+    const USES_THREADS: bool = true;
+
+    fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes, 2..=NODES_MAX)?;
+        for &nodes in &self.sizes {
+            within("sizes", nodes, 2..=NODES_MAX)?;
+        }
+        within("duration_s", self.duration_s, 1..=86_400)?;
+        within("start_s", self.start_s, 0.0..=f64::from(self.duration_s))?;
+        below_one("loss", self.loss)?;
+        below_one("jitter", self.jitter)?;
+        within("duplicate", self.duplicate, 0.0..=1.0)?;
+        within("reorder", self.reorder, 0.0..=1.0)?;
+        within("unreachable", self.unreachable, 0.0..=1.0)?;
+        within("liars", self.liars, 0.0..=1.0)?;
+        ensure(self.steady_s.0 < self.steady_s.1, "steady_s", "must ascend")?;
+        within("keys", self.keys, 1..=KEYS_MAX)?;
+        within("skew_ppm", self.skew_ppm, 0..=SKEW_PPM_MAX.unsigned_abs())?;
+        self.check_faults()
+    }
+
+    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<DicastOutcome, ScenarioError> {
+        self.check()?;
+        super::run(self, seed, options)
+    }
+
+    fn resize(&mut self, nodes: usize) -> bool {
+        self.nodes = nodes;
+        true
+    }
+
+    fn shrink(&mut self, ci: &CiOverrides, _: &mut Expect) -> Result<Vec<String>, ScenarioError> {
+        let Some(sizes) = &ci.sizes else {
+            return Ok(Vec::new());
+        };
+        let old = std::mem::replace(&mut self.sizes, sizes.clone());
+        Ok(vec![format!("sizes {sizes:?} instead of {old:?}")])
+    }
+
+    fn sizes(&self) -> Vec<Self> {
+        if self.sizes.is_empty() {
+            return vec![self.clone()];
+        }
+        let sized = |&nodes| Self {
+            nodes,
+            ..self.clone()
+        };
+        self.sizes.iter().map(sized).collect()
+    }
+
+    fn bounds(&self, key: &str, limit: f64) -> Vec<Bound> {
+        Vec::from_iter(figures::bound(key, limit))
+    }
+
+    fn figure(&self, outcome: &DicastOutcome, name: &str) -> Option<Vec<f64>> {
+        figures::figure(outcome, name)
+    }
+
+    fn figure_of_all(&self, outcomes: &[&DicastOutcome], name: &str) -> Option<Vec<f64>> {
+        let seeds = outcomes.chunks(self.sizes.len().max(1));
+        (name == "bytes_over_first").then(|| seeds.flat_map(figures::bytes_over_first).collect())
     }
 }
 
 impl DicastScenario {
-    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
-    pub fn from_toml(text: &str) -> Result<Self, DicastScenarioError> {
-        toml::from_str(text).map_err(|error| DicastScenarioError::new("file", error.to_string()))
-    }
-
-    /// Whether `text` declares this kind of scenario.
-    pub fn matches_kind(text: &str) -> bool {
-        let table = text.parse::<toml::Table>();
-        table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("dicast"))
-    }
-
-    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors:
-    /// `ci.without` names an unknown expectation.
-    pub fn shrink(&mut self) -> Result<Vec<String>, DicastScenarioError> {
-        let Some(small) = self.ci.clone() else {
-            return Ok(Vec::new());
-        };
-        let mut changes = Vec::new();
-        if let Some(nodes) = small.nodes {
-            changes.push(format!("{nodes} nodes instead of {}", self.nodes));
-            self.nodes = nodes;
+    fn check_faults(&self) -> Result<(), ScenarioError> {
+        for crash in &self.crashes {
+            within("crashes.share", crash.share, 0.0..=1.0)?;
         }
-        if let Some(sizes) = &small.sizes {
-            changes.push(format!("sizes {sizes:?} instead of {:?}", self.sizes));
-            self.sizes.clone_from(sizes);
+        for cut in &self.cuts {
+            within("cuts.share", cut.share, 0.0..=1.0)?;
+            ensure(cut.for_s > 0, "cuts.for_s", "must be at least 1")?;
         }
-        let applied = small.apply(&mut self.seeds, &mut self.expect);
-        changes.extend(applied.map_err(|problem| DicastScenarioError::new("ci.without", problem))?);
-        Ok(changes)
-    }
-
-    /// Returns the network sizes to run.
-    pub fn all_sizes(&self) -> Vec<usize> {
-        if self.sizes.is_empty() {
-            vec![self.nodes]
-        } else {
-            self.sizes.clone()
+        if let Some(pauses) = self.pauses {
+            within("pauses.share", pauses.share, 0.0..=1.0)?;
+            ensure(pauses.every_s > 0, "pauses.every_s", "must be at least 1")?;
+            within("pauses.for_s", pauses.for_s, 0.001..=3_600.0)?;
         }
-    }
-
-    /// Validates the scenario. Errors: a value is out of range.
-    pub fn check(&self) -> Result<(), DicastScenarioError> {
-        let invalid =
-            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
-        let fits = |nodes: &usize| (2..=NODES_MAX).contains(nodes);
-        if !fits(&self.nodes) {
-            return invalid("nodes", "must be between 2 and 100,000");
+        if let Some(Restarts { away_s, .. }) = self.restarts {
+            ensure(away_s >= 5, "restarts.away_s", "must be at least 5")?;
         }
-        if !self.sizes.iter().all(fits) {
-            return invalid("sizes", "must be between 2 and 100,000");
+        if let Some(sites) = self.sites {
+            within("sites.least", sites.least, 1..=sites.most)?;
+            within("sites.scattered", sites.scattered, 0.0..=1.0)?;
         }
-        if !(1..=86_400).contains(&self.duration_s) {
-            return invalid("duration_s", "must be between 1 s and one day");
+        if let Some(agents) = self.lying_agents {
+            within("lying_agents.share", agents.share, 0.0..=1.0)?;
         }
-        if !(0.0..=f64::from(self.duration_s)).contains(&self.start_s) {
-            return invalid("start_s", "must be within the duration");
-        }
-        if !(0.0..1.0).contains(&self.loss) || !(0.0..1.0).contains(&self.jitter) {
-            return invalid("loss", "loss and jitter must be at least 0 and below 1");
-        }
-        if self.seeds.is_empty() {
-            return invalid("seeds", "must not be empty");
-        }
-        if self.steady_s.0 >= self.steady_s.1 {
-            return invalid("steady_s", "ends before it begins");
-        }
-        if !(1..=KEYS_MAX).contains(&self.keys) {
-            return invalid("keys", "must be between 1 and 32");
-        }
-        if self.skew_ppm > crate::driver::SKEW_PPM_MAX.unsigned_abs() {
-            return invalid("skew_ppm", "must be at most 100,000");
-        }
-        self.check_shares()?;
-        self.check_faults()
-    }
-
-    fn check_shares(&self) -> Result<(), DicastScenarioError> {
-        let invalid =
-            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
-        let alone = [
-            ("duplicate", self.duplicate),
-            ("reorder", self.reorder),
-            ("unreachable", self.unreachable),
-            ("liars", self.liars),
-        ];
-        let pauses = self.pauses.iter().map(|it| ("pauses", it.share));
-        let churn = self.churn.iter().map(|it| ("churn", it.crash));
-        let crashes = self.crashes.iter().map(|it| ("crashes", it.share));
-        let cuts = self.cuts.iter().map(|it| ("cuts", it.share));
-        let sites = self.sites.iter().map(|it| ("sites", it.scattered));
-        let agents = self.lying_agents.iter();
-        let agents = agents.map(|it| ("lying_agents", it.share));
-        let shares = alone.into_iter().chain(pauses).chain(churn).chain(agents);
-        for (field, share) in shares.chain(crashes).chain(cuts).chain(sites) {
-            if !(0.0..=1.0).contains(&share) {
-                return invalid(field, "fractions must be between 0 and 1");
-            }
-        }
-        Ok(())
-    }
-
-    fn check_faults(&self) -> Result<(), DicastScenarioError> {
-        let invalid =
-            |field, problem: &str| Err(DicastScenarioError::new(field, problem.to_owned()));
-        if self.cuts.iter().any(|it| it.for_s == 0) {
-            return invalid("cuts", "for_s must be at least 1");
-        }
-        if let Some(pauses) = &self.pauses
-            && (pauses.every_s == 0 || !(0.001..=3_600.0).contains(&pauses.for_s))
-        {
-            return invalid(
-                "pauses",
-                "every_s must be at least 1, and for_s between 1 ms and one hour",
-            );
-        }
-        if self.restarts.is_some_and(|it| it.away_s < 5) {
-            return invalid("restarts", "away_s must be at least 5");
-        }
-        if let Some(sites) = &self.sites
-            && (sites.least == 0 || sites.most < sites.least)
-        {
-            return invalid("sites", "`min` must be between 1 and `max`");
-        }
-        if let Some(churn) = &self.churn {
-            if !(0.0..=60.0).contains(&churn.per_min) {
-                return invalid("churn", "per_min must be between 0 and 60");
-            }
+        if let Some(churn) = self.churn {
+            within("churn.crash", churn.crash, 0.0..=1.0)?;
+            within("churn.per_min", churn.per_min, 0.0..=60.0)?;
             let (min, max) = churn.away_s;
-            if !(5.0..=86_400.0).contains(&min) || !(min..=86_400.0).contains(&max) {
-                return invalid("churn", "away_s must be between 5 s and one day");
-            }
-            if churn.from_s >= churn.until_s {
-                return invalid("churn", "ends before it begins");
-            }
+            within("churn.away_s", min, 5.0..=86_400.0)?;
+            within("churn.away_s", max, min..=86_400.0)?;
+            let lasts = churn.from_s < churn.until_s;
+            ensure(lasts, "churn", "ends before it begins")?;
         }
         Ok(())
     }

@@ -1,13 +1,14 @@
 //! Fault injection for overlay scenarios.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use opus_net::FaultError;
 use opus_stack::MachineCommand;
 use rand::{RngExt, seq::SliceRandom};
 
-use super::{Action, Experiment, ExperimentError, application::Application, at, measure};
+use super::{Action, Experiment, application::Application, at, measure};
 use crate::{
+    kind::ScenarioError,
     programs::RETRY,
     scenario::{FaultKind, ScheduledFault},
     tree,
@@ -19,7 +20,7 @@ const PRICE_SETTLE_TIME: Duration = Duration::from_secs(125);
 const CHURN_DOWN: Duration = Duration::from_secs(10);
 
 impl Experiment<'_> {
-    pub(super) fn on_fault(&mut self, index: usize) -> Result<(), ExperimentError> {
+    pub(super) fn on_fault(&mut self, index: usize) -> Result<(), ScenarioError> {
         let fault = self.scenario.faults[index].clone();
         let now = self.driver.now();
         let over = (fault.for_s > 0.0).then(|| now + Duration::from_secs_f64(fault.for_s));
@@ -43,7 +44,7 @@ impl Experiment<'_> {
                 self.restart(&named);
             }
             FaultKind::Partition => {
-                let cut = self.driver.partition(&nodes)?;
+                let cut = self.driver.partition(&nodes).map_err(invalid)?;
                 if let Some(over) = over {
                     self.schedule(over, Action::Repair(vec![cut]));
                 }
@@ -53,7 +54,7 @@ impl Experiment<'_> {
                 self.await_attached(now);
             }
             FaultKind::CutParents => {
-                let cuts = self.cut_parents(&nodes)?;
+                let cuts = self.cut_parents(&nodes).map_err(invalid)?;
                 self.await_attached(now);
                 if let Some(over) = over {
                     self.schedule(over, Action::Repair(cuts));
@@ -85,7 +86,7 @@ impl Experiment<'_> {
             }
             FaultKind::Conditions => {
                 if let Some(conditions) = fault.conditions {
-                    self.driver.set_conditions(conditions)?;
+                    self.driver.set_conditions(conditions).map_err(invalid)?;
                 }
             }
         }
@@ -217,4 +218,8 @@ impl Experiment<'_> {
 )]
 fn count(share: f64, all: usize) -> usize {
     (share * all as f64 - 1e-9).ceil().max(0.0) as usize
+}
+
+fn invalid(cause: impl Display) -> ScenarioError {
+    ScenarioError::new("a fault", cause)
 }

@@ -57,8 +57,8 @@ pub(super) struct Measurements {
 }
 
 /// Returns the tree position that each node currently reports.
-pub(super) fn claims(
-    driver: &Driver<OverlayNode>,
+pub(crate) fn claims(
+    driver: &Driver<opus_stack::Node<impl crate::host::SimEnvelope>>,
     overlay: OverlayId,
 ) -> Vec<Option<ReportedPosition>> {
     let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);

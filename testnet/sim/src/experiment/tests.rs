@@ -1,26 +1,24 @@
 //! End-to-end runs of small scenarios.
 
 use super::*;
-use crate::scenario::Scenario;
+use crate::{ScenarioFile, ScenarioKind};
 
 fn scenario(more: &str) -> Scenario {
     let text = format!(
         "name = 'test'\nclaim = 'test'\ntopology = 'transit-stub'\nseeds = [1]\n\
          duration_s = 40\nnodes = 20\n{more}"
     );
-    Scenario::from_toml(&text).unwrap()
+    ScenarioFile::from_toml(&text).unwrap().settings
 }
 
 const PUBLISHING: &str = "[app]\nrate = 10.0\npayload = 100\npublish_s = [12.0, 30.0]\n";
 
 fn outcome(scenario: &Scenario, seed: u64, encode: bool) -> Outcome {
-    let run_options = RunOptions {
+    let options = RunOptions {
         encode,
-        record: false,
+        ..RunOptions::default()
     };
-    run(scenario, &Delays::Generated, seed, run_options)
-        .unwrap()
-        .0
+    scenario.run(seed, options).unwrap()
 }
 
 fn assert_no_violations(outcome: &Outcome) {
@@ -109,14 +107,10 @@ fn tree_forms_despite_datagram_loss() {
 #[test]
 fn invalid_node_count_returns_an_error() {
     let mut scenario = scenario(PUBLISHING);
+    let error = |scenario: &Scenario| scenario.run(1, RunOptions::default()).unwrap_err();
     scenario.nodes = Some(1);
-    let run = run(&scenario, &Delays::Generated, 1, RunOptions::default());
-    assert!(matches!(
-        run,
-        Err(ExperimentError::Field { field: "nodes", .. })
-    ));
+    assert_eq!(error(&scenario).to_string(), "nodes must be 2 to 12000");
     scenario.nodes = Some(20);
-    let matrix = Matrix::parse("0 1\n1 0").unwrap();
-    let run = super::run(&scenario, &Delays::Matrix(matrix), 1, RunOptions::default());
-    assert!(matches!(run, Err(ExperimentError::Members(_))));
+    scenario.delays = Delays::Matrix(Matrix::parse("0 1\n1 0").unwrap());
+    assert!(error(&scenario).to_string().starts_with("nodes is invalid"));
 }

@@ -1,4 +1,4 @@
-//! The figures of a live-stream run, and the check of their bounds.
+//! The figures of a live-stream run.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,32 +8,20 @@ use serde::Serialize;
 use super::{
     audience::{Audience, SOURCE, Segment},
     lateness::{LateBranch, explain},
-    scenario::Expect,
 };
 
 /// The stream has recovered once every segment reaches this fraction of the relays in time.
 const RECOVERED: f64 = 0.99;
 
-/// The result of one run. The JSON keys are stable. The caller fills in `wall_s` and
-/// `peak_rss_bytes`. All figures cover the time from `world.measured_s` on.
+/// The measurements of one run, from `world.measured_s` on. The JSON keys are stable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct LiveOutcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Number of living relays.
     pub nodes: usize,
     /// Virtual seconds.
     pub virtual_s: u64,
     /// Inputs to all nodes.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of all inputs.
     pub trace_hash: String,
     /// Nodes that died.
@@ -74,8 +62,6 @@ pub struct LiveOutcome {
     pub late_branches: Vec<LateBranch>,
     /// Violations of the machines' contract.
     pub defects: Vec<String>,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<String>,
 }
 
 impl LiveOutcome {
@@ -111,31 +97,6 @@ impl LiveOutcome {
             late_branches,
             ..Self::default()
         }
-    }
-
-    /// Returns the names of the failed expectations. A bound on an unmeasured value fails.
-    pub(super) fn failed(&self, expect: &Expect) -> Vec<String> {
-        let at_most = |value: f64, max: Option<f64>| max.is_none_or(|max| value <= max);
-        let in_time = expect.in_time_min.is_none_or(|min| self.in_time >= min);
-        let offered = at_most(self.limit_offered, expect.limit_offered_max);
-        let copies = at_most(self.source_copies, expect.source_copies_max);
-        let control = at_most(self.control_bytes_per_s, expect.control_bytes_per_s_max);
-        let recovery_s = self.recovery_s.unwrap_or(f64::INFINITY);
-        let checks = [
-            ("defects", self.defects.is_empty()),
-            ("in_time_min", in_time),
-            ("never_max", at_most(self.never, expect.never_max)),
-            (
-                "limit_sent_max",
-                at_most(self.limit_sent, expect.limit_sent_max),
-            ),
-            ("limit_offered_max", offered),
-            ("source_copies_max", copies),
-            ("control_bytes_per_s_max", control),
-            ("recovery_s_max", at_most(recovery_s, expect.recovery_s_max)),
-        ];
-        let failed = checks.into_iter().filter(|(_, holds)| !holds);
-        failed.map(|(name, _)| name.to_owned()).collect()
     }
 }
 

@@ -15,10 +15,11 @@ use super::{
     audience::{Audience, Death, Life, SENDERS, SOURCE, STANDBY, Segment},
     host::{LimitedNode, Peaks},
     outcome::LiveOutcome,
-    scenario::{Scenario, ScenarioError, World, invalid},
+    scenario::{Scenario, World},
 };
 use crate::{
     driver::{Driver, DriverOptions, Snapshot, id_of},
+    kind::ScenarioError,
     programs::{NETWORK, RETRY},
 };
 
@@ -71,9 +72,8 @@ struct Run<'a> {
     departed: BTreeMap<usize, (Peaks, u64)>,
 }
 
-/// Runs a scenario with one seed and checks its expectations. Errors: the scenario is invalid.
-pub fn run(scenario: &Scenario, seed: u64) -> Result<LiveOutcome, ScenarioError> {
-    scenario.check()?;
+/// Runs a valid scenario with one seed.
+pub(super) fn run(scenario: &Scenario, seed: u64) -> Result<LiveOutcome, ScenarioError> {
     let mut run = Run::new(scenario, Seed::new(seed))?;
     while let Some((&(at, _), _)) = run.agenda.first_key_value() {
         if run.step(at) {
@@ -84,14 +84,7 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<LiveOutcome, ScenarioError>
         }
     }
     while run.step(run.end()) {}
-    let mut outcome = LiveOutcome {
-        schema: 1,
-        scenario: scenario.name.clone(),
-        seed,
-        ..run.outcome()
-    };
-    outcome.expect_failed = outcome.failed(&scenario.expect);
-    Ok(outcome)
+    Ok(run.outcome())
 }
 
 impl<'a> Run<'a> {
@@ -148,7 +141,8 @@ impl<'a> Run<'a> {
     }
 
     fn deploy(&mut self, spec: &Spec, secret: &[u8; 32]) -> Result<(), ScenarioError> {
-        let signed = SignedApp::sign(spec, NETWORK, secret).map_err(|it| invalid("spec", it))?;
+        let signed =
+            SignedApp::sign(spec, NETWORK, secret).map_err(|it| ScenarioError::new("spec", it))?;
         let deploy = Command::Deploy {
             id: 0,
             signed: signed.encode(),
@@ -385,10 +379,11 @@ impl<'a> Run<'a> {
 /// A generated transit-stub network with places for `nodes`.
 fn network(scenario: &Scenario, nodes: usize, seed: Seed) -> Result<Network, ScenarioError> {
     let routers = TransitStub::new(&Parameters::for_members(nodes), seed.derive("topology", 0));
-    let routers = routers.map_err(|error| invalid("world.relays", error))?;
+    let routers = routers.map_err(|error| ScenarioError::new("world.relays", error))?;
     let topology = Topology::of_transit_stub(routers, nodes, seed.derive("members", 0));
-    let topology = topology.map_err(|error| invalid("world.relays", error))?;
-    Network::new(topology, scenario.conditions, seed).map_err(|it| invalid("conditions", it))
+    let topology = topology.map_err(|error| ScenarioError::new("world.relays", error))?;
+    Network::new(topology, scenario.conditions, seed)
+        .map_err(|it| ScenarioError::new("conditions", it))
 }
 
 /// The times of the relays' deaths: their number is fixed, and each is uniformly distributed.

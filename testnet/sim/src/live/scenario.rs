@@ -4,20 +4,17 @@ use opus_apps::Spec;
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 
-use crate::ci::CiOverrides;
+use super::outcome::LiveOutcome;
+use crate::{
+    ci::CiOverrides,
+    expect::Expect,
+    kind::{RunOptions, ScenarioError, ScenarioKind, ensure, within},
+};
 
-/// A live-stream scenario.
+/// A live-stream scenario. In `[ci]`, `nodes` is the number of relays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Always `live`.
-    pub kind: String,
-    /// File name without directory and extension.
-    pub name: String,
-    /// The claim that the scenario tests, in one sentence.
-    pub claim: String,
-    /// Seeds to run.
-    pub seeds: Vec<u64>,
     /// The application, in the format of `docs/programs.md`.
     pub spec: toml::Table,
     /// Relays, uplinks and the stream.
@@ -28,12 +25,6 @@ pub struct Scenario {
     /// The failure of the source's node, if any.
     #[serde(default)]
     pub source_loss: Option<SourceLoss>,
-    /// Bounds on the results.
-    #[serde(default)]
-    pub expect: Expect,
-    /// Reduced settings for CI. `nodes` is the number of relays, and `trial` overrides `world`.
-    #[serde(default)]
-    pub ci: Option<CiOverrides>,
 }
 
 /// Relays, uplinks and the stream. Times are seconds since the start.
@@ -77,136 +68,57 @@ pub struct SourceLoss {
     pub silent: bool,
 }
 
-/// Bounds on the figures of [`super::LiveOutcome`]. Absent bounds are not checked.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Expect {
-    /// Minimum of `in_time`.
-    pub in_time_min: Option<f64>,
-    /// Maximum of `never`.
-    pub never_max: Option<f64>,
-    /// Maximum of `limit_sent`.
-    pub limit_sent_max: Option<f64>,
-    /// Maximum of `limit_offered`.
-    pub limit_offered_max: Option<f64>,
-    /// Maximum of `source_copies`.
-    pub source_copies_max: Option<f64>,
-    /// Maximum of `control_bytes_per_s`.
-    pub control_bytes_per_s_max: Option<f64>,
-    /// Maximum of `recovery_s`.
-    pub recovery_s_max: Option<f64>,
-}
+impl ScenarioKind for Scenario {
+    type Outcome = LiveOutcome;
 
-/// An invalid scenario field.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
-pub struct ScenarioError {
-    field: &'static str,
-    problem: String,
+    const KIND: &str = "live";
+    const INVARIANTS: &[&str] = &["defects"];
+
+    fn check(&self) -> Result<(), ScenarioError> {
+        let has_standby = self.app_spec()?.has_many_senders();
+        let world = &self.world;
+        within("world.relays", world.relays, 1..=10_000)?;
+        let (up_min, up_max) = world.up_mbit;
+        within("world.up_mbit", up_min, 0.5..=1e4)?;
+        within("world.up_mbit", up_max, up_min..=1e4)?;
+        within("world.source_up_mbit", world.source_up_mbit, 0.5..=1e4)?;
+        within("world.stream_mbit", world.stream_mbit, 0.5..=1e4)?;
+        let segment_mbit = f64::from(world.segment_s) * world.stream_mbit;
+        within("world.segment_s * stream_mbit", segment_mbit, 1.0..=100.0)?;
+        within("world.within_s", world.within_s, 0.001..=8.0)?;
+        within("world.deaths_per_min", world.deaths_per_min, 0.0..=1.0)?;
+        within("world.duration_s", world.duration_s, 1..=3_600)?;
+        let (began_s, last_s) = (world.joined_s.max(world.stream_s), world.duration_s - 1);
+        within("world.measured_s", world.measured_s, began_s..=last_s)?;
+        if let Some(loss) = self.source_loss {
+            ensure(has_standby, "source_loss", "needs many senders")?;
+            within("source_loss.at_s", loss.at_s, world.measured_s..=last_s)?;
+        }
+        Ok(())
+    }
+
+    fn run(&self, seed: u64, _: RunOptions<'_>) -> Result<LiveOutcome, ScenarioError> {
+        self.check()?;
+        super::run::run(self, seed)
+    }
+
+    fn resize(&mut self, nodes: usize) -> bool {
+        self.world.relays = nodes;
+        true
+    }
+
+    fn shrink(&mut self, ci: &CiOverrides, _: &mut Expect) -> Result<Vec<String>, ScenarioError> {
+        ci.override_trial(&mut self.world)
+    }
+
+    fn figure(&self, outcome: &LiveOutcome, name: &str) -> Option<Vec<f64>> {
+        (name == "defects").then(|| vec![outcome.defects.len() as f64])
+    }
 }
 
 impl Scenario {
-    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
-    pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        toml::from_str(text).map_err(|error| invalid("file", error))
-    }
-
-    /// Whether `text` declares this kind of scenario.
-    pub fn matches_kind(text: &str) -> bool {
-        let table = text.parse::<toml::Table>();
-        let kind = |table: toml::Table| table.get("kind")?.as_str().map(str::to_owned);
-        table.ok().and_then(kind).as_deref() == Some("live")
-    }
-
-    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors: they
-    /// name an unknown key or expectation.
-    pub fn shrink(&mut self) -> Result<Vec<String>, ScenarioError> {
-        let Some(small) = self.ci.clone() else {
-            return Ok(Vec::new());
-        };
-        let applied = small.apply(&mut self.seeds, &mut self.expect);
-        let mut changes = applied.map_err(|problem| invalid("ci.without", problem))?;
-        if let Some(relays) = small.nodes {
-            changes.push(format!("{relays} relays instead of {}", self.world.relays));
-            self.world.relays = relays;
-        }
-        let mut trial =
-            std::collections::BTreeMap::from([("world".to_owned(), self.world.clone())]);
-        let applied = crate::ci::override_trial(&mut trial, &small.trial);
-        changes.extend(applied.map_err(|problem| invalid("ci.trial", problem))?);
-        if let Some(world) = trial.into_values().next() {
-            self.world = world;
-        }
-        Ok(changes)
-    }
-
-    /// Validates the scenario. Errors: a value is out of range.
-    pub fn check(&self) -> Result<(), ScenarioError> {
-        if !self.app_spec()?.has_many_senders() && self.source_loss.is_some() {
-            return Err(invalid("source_loss", "needs a multi-sender application"));
-        }
-        let world = &self.world;
-        let (up_min, up_max) = world.up_mbit;
-        let rates = [up_min, up_max, world.source_up_mbit, world.stream_mbit];
-        let measured = world.measured_s..world.duration_s;
-        let checks = [
-            ("seeds", !self.seeds.is_empty(), "must not be empty"),
-            (
-                "world.relays",
-                (1..=10_000).contains(&world.relays),
-                "must be between 1 and 10,000",
-            ),
-            (
-                "world",
-                rates.iter().all(|rate| (0.5..=10_000.0).contains(rate)) && up_min <= up_max,
-                "rates must be between 0.5 and 10,000 Mbit/s, and up_mbit must ascend",
-            ),
-            (
-                "world.segment_s",
-                (1.0..=100.0).contains(&(f64::from(world.segment_s) * world.stream_mbit)),
-                "must give segments of 1 to 100 Mbit",
-            ),
-            (
-                "world.within_s",
-                (0.001..=8.0).contains(&world.within_s),
-                "must be between 0.001 and 8",
-            ),
-            (
-                "world.deaths_per_min",
-                (0.0..=1.0).contains(&world.deaths_per_min),
-                "must be between 0 and 1",
-            ),
-            (
-                "world.measured_s",
-                world.joined_s.max(world.stream_s) <= measured.start && !measured.is_empty(),
-                "must be at least joined_s and stream_s, and less than duration_s",
-            ),
-            (
-                "world.duration_s",
-                world.duration_s <= 3_600,
-                "must be at most 3,600",
-            ),
-            (
-                "source_loss.at_s",
-                (self.source_loss).is_none_or(|loss| measured.contains(&loss.at_s)),
-                "must be between world.measured_s and world.duration_s",
-            ),
-        ];
-        let wrong = checks.into_iter().find(|&(_, valid, _)| !valid);
-        wrong.map_or(Ok(()), |(field, _, problem)| Err(invalid(field, problem)))
-    }
-
     /// Parses the table `spec`.
     pub(super) fn app_spec(&self) -> Result<Spec, ScenarioError> {
-        Spec::from_toml(&self.spec.to_string()).map_err(|error| invalid("spec", error))
+        Spec::from_toml(&self.spec.to_string()).map_err(|error| ScenarioError::new("spec", error))
     }
-}
-
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "callers pass errors that they own"
-)]
-pub(super) fn invalid(field: &'static str, problem: impl ToString) -> ScenarioError {
-    let problem = problem.to_string();
-    ScenarioError { field, problem }
 }

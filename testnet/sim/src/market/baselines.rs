@@ -24,9 +24,12 @@ use super::{
     outcome::{Outcome, PolicyResult},
     phase::{TradingPhase, fraction, reached, solve},
 };
-use crate::market::{
-    exchange::ExchangeConditions,
-    replay::{Replay, Scene},
+use crate::{
+    kind::{ScenarioError, within},
+    market::{
+        exchange::ExchangeConditions,
+        replay::{Replay, Scene},
+    },
 };
 
 /// Number of subproblems that POP solves independently.
@@ -41,11 +44,8 @@ pub struct Others {
 }
 
 impl Others {
-    pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
-        if !(1..=1_000).contains(&self.rounds) {
-            return Err(("rounds", "must be between 1 and 1,000"));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        within("rounds", self.rounds, 1..=1_000)
     }
 
     pub(super) fn run(

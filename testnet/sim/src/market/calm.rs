@@ -9,7 +9,10 @@ use super::{
     outcome::Outcome,
     phase::{PhaseResult, TradingPhase, solve},
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// Settings of the constant-input trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,16 +27,10 @@ pub struct Calm {
 }
 
 impl Calm {
-    pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
-        let valid = 1..=10_000;
-        let given = [self.settle, self.rounds, self.rounds_after];
-        if !given.iter().all(|rounds| valid.contains(rounds)) {
-            return Err((
-                "settle, rounds or rounds_after",
-                "must be between 1 and 10,000",
-            ));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        within("settle", self.settle, 1..=10_000)?;
+        within("rounds", self.rounds, 1..=10_000)?;
+        within("rounds_after", self.rounds_after, 1..=10_000)
     }
 
     pub(super) fn run(

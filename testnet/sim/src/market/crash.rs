@@ -15,7 +15,10 @@ use super::{
     outcome::Outcome,
     phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, below_one, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// Rounds until another node takes over the agent role.
 const VACANT_ROUNDS: u32 = 3;
@@ -33,14 +36,9 @@ pub struct Crash {
 }
 
 impl Crash {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(0.0..1.0).contains(&self.share) {
-            return Err(("share", "must be at least 0 and below 1"));
-        }
-        if !(VACANT_ROUNDS..=10_000).contains(&self.rounds) {
-            return Err(("rounds", "must be between 3 and 10,000"));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        below_one("share", self.share)?;
+        within("rounds", self.rounds, VACANT_ROUNDS..=10_000)
     }
 
     pub(super) fn run(

@@ -14,7 +14,11 @@ use super::{
     optimum::Evaluator,
     outcome::Outcome,
 };
-use crate::{driver::Driver, threads::Threads};
+use crate::{
+    driver::Driver,
+    kind::{ScenarioError, below_one, ensure, within},
+    threads::Threads,
+};
 
 /// Time at which demand starts. The hierarchy has formed by then.
 const FORMED_S: u64 = 60;
@@ -90,50 +94,23 @@ struct Users {
 }
 
 impl Day {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        let crisis = |crisis: &Crisis| {
-            let times = crisis.times.unwrap_or(1.0);
-            crisis.place < RegionParameters::default().regions
-                && (0.0..1.0).contains(&crisis.share)
-                && (0.0..=1e3).contains(&times)
-        };
-        let checks = [
-            (
-                (20..=20_000).contains(&self.nodes),
-                "nodes",
-                "must be between 20 and 20,000",
-            ),
-            (
-                (1..=64).contains(&self.slots),
-                "slots",
-                "must be between 1 and 64",
-            ),
-            (
-                (1..=1_000).contains(&self.apps) && self.tactical <= self.apps,
-                "apps",
-                "must be between 1 and 1,000, and at least `tactical`",
-            ),
-            (
-                (0.0..=10.0).contains(&self.load) && (0.0..=1.0).contains(&self.swing),
-                "load or swing",
-                "load must be between 0 and 10, and swing between 0 and 1",
-            ),
-            (
-                (1..=86_400).contains(&self.seconds)
-                    && (1..=self.seconds).contains(&self.look_s)
-                    && self.period_s > 0,
-                "seconds, look_s or period_s",
-                "must be positive, with look_s at most seconds and seconds at most one day",
-            ),
-            (
-                self.crises.len() <= CRISES_MAX && self.crises.iter().all(crisis),
-                "crises",
-                "at most 64 are allowed, each with a valid place, a share below 1 and times up to \
-                 1,000",
-            ),
-        ];
-        let wrong = checks.into_iter().find(|(holds, ..)| !holds);
-        wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes, 20..=20_000)?;
+        within("slots", self.slots, 1..=64)?;
+        within("apps", self.apps, 1..=1_000)?;
+        within("tactical", self.tactical, 0..=self.apps)?;
+        within("load", self.load, 0.0..=10.0)?;
+        within("swing", self.swing, 0.0..=1.0)?;
+        within("seconds", self.seconds, 1..=86_400)?;
+        within("look_s", self.look_s, 1..=self.seconds)?;
+        let places = RegionParameters::default().regions;
+        for crisis in &self.crises {
+            within("crises.place", crisis.place, 0..=places - 1)?;
+            below_one("crises.share", crisis.share)?;
+            within("crises.times", crisis.times.unwrap_or(1.0), 0.0..=1e3)?;
+        }
+        within("crises", self.crises.len(), 0..=CRISES_MAX)?;
+        ensure(self.period_s > 0, "period_s", "must be positive")
     }
 
     pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {

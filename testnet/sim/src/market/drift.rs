@@ -11,7 +11,10 @@ use super::{
     phase::{TradingPhase, fraction, solve},
     world::log_normal,
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// Settings of the drift trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,17 +31,11 @@ pub struct Drift {
 }
 
 impl Drift {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(1..=1_000).contains(&self.steps) || !(1..=1_000).contains(&self.rounds) {
-            return Err(("steps or rounds", "must be between 1 and 1,000"));
-        }
-        if !(0.0..=1.0).contains(&self.sigma) || !(0.0..=1e3).contains(&self.gain_min) {
-            return Err((
-                "sigma or gain_min",
-                "sigma must be between 0 and 1, and gain_min between 0 and 1,000",
-            ));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("steps", self.steps, 1..=1_000)?;
+        within("rounds", self.rounds, 1..=1_000)?;
+        within("sigma", self.sigma, 0.0..=1.0)?;
+        within("gain_min", self.gain_min, 0.0..=1e3)
     }
 
     pub(super) fn run(

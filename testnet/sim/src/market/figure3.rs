@@ -18,7 +18,10 @@ use super::{
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// The two applications. The paper's curves have no numbers, so these values are our own.
 pub const CLIMBERS: [Climber; 2] = [
@@ -65,14 +68,9 @@ pub struct Figure3 {
 }
 
 impl Figure3 {
-    pub(super) fn check(self) -> Result<(), (&'static str, &'static str)> {
-        if !(2..=10_000).contains(&self.slots) || !(1..=10_000).contains(&self.rounds) {
-            return Err((
-                "slots or rounds",
-                "slots must be between 2 and 10,000, and rounds between 1 and 10,000",
-            ));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        within("slots", self.slots, 2..=10_000)?;
+        within("rounds", self.rounds, 1..=10_000)
     }
 
     pub(super) fn run(

@@ -9,9 +9,12 @@ use super::{
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
-use crate::market::{
-    exchange::ExchangeConditions,
-    replay::{Demand, Scene},
+use crate::{
+    kind::{ScenarioError, within},
+    market::{
+        exchange::ExchangeConditions,
+        replay::{Demand, Scene},
+    },
 };
 
 /// Factors by which an application scales its reported utility.
@@ -28,14 +31,9 @@ pub struct Misreport {
 }
 
 impl Misreport {
-    pub(super) fn check(self, world: &MarketWorld) -> Result<(), (&'static str, &'static str)> {
-        if !(1..=world.apps).contains(&self.liars) {
-            return Err(("liars", "must be between 1 and the number of applications"));
-        }
-        if !(1..=10_000).contains(&self.rounds) {
-            return Err(("rounds", "must be between 1 and 10,000"));
-        }
-        Ok(())
+    pub(super) fn check(self, world: &MarketWorld) -> Result<(), ScenarioError> {
+        within("liars", self.liars, 1..=world.apps)?;
+        within("rounds", self.rounds, 1..=10_000)
     }
 
     pub(super) fn run(

@@ -17,7 +17,11 @@ use super::{
     optimum::OptimumSolver,
     outcome::Outcome,
 };
-use crate::{driver::Driver, threads::Threads};
+use crate::{
+    driver::Driver,
+    kind::{ScenarioError, below_one, within},
+    threads::Threads,
+};
 
 /// Time allowed for forming the hierarchy and the initial allotment.
 const WARM_S: u64 = 120;
@@ -44,46 +48,14 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        let checks = [
-            (
-                (2..=20_000).contains(&self.nodes),
-                "nodes",
-                "must be between 2 and 20,000",
-            ),
-            (
-                (1..=64).contains(&self.slots),
-                "slots",
-                "must be between 1 and 64",
-            ),
-            (
-                (1..=1_000).contains(&self.apps),
-                "apps",
-                "must be between 1 and 1,000",
-            ),
-            (
-                (0.0..=10.0).contains(&self.load),
-                "load",
-                "must be between 0 and 10",
-            ),
-            (
-                (0.0..=1e3).contains(&self.crowd_times),
-                "crowd_times",
-                "must be between 0 and 1,000",
-            ),
-            (
-                (1..=3_600).contains(&self.rounds),
-                "rounds",
-                "must be between 1 and 3,600",
-            ),
-            (
-                (0.0..1.0).contains(&self.dead),
-                "dead",
-                "must be at least 0 and below 1",
-            ),
-        ];
-        let wrong = checks.into_iter().find(|(holds, ..)| !holds);
-        wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes, 2..=20_000)?;
+        within("slots", self.slots, 1..=64)?;
+        within("apps", self.apps, 1..=1_000)?;
+        within("load", self.load, 0.0..=10.0)?;
+        within("crowd_times", self.crowd_times, 0.0..=1e3)?;
+        within("rounds", self.rounds, 1..=3_600)?;
+        below_one("dead", self.dead)
     }
 
     pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {

@@ -4,17 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
-/// fills in `wall_s` and `peak_rss_bytes`. Utility is a fraction of the optimum, and rounds count
-/// from the change of input.
+/// The measurements of one run. The JSON keys are stable, and unmeasured values are null. Utility
+/// is a fraction of the optimum, and rounds count from the change of input.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Outcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Nodes.
     pub nodes: usize,
     /// Cells, each with an agent.
@@ -31,10 +24,6 @@ pub struct Outcome {
     pub staleness: u32,
     /// Messages between agents plus price announcements.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of the agents' trades and holdings.
     pub trace_hash: String,
     /// Initial utility.
@@ -102,8 +91,6 @@ pub struct Outcome {
     pub others: Option<Vec<PolicyResult>>,
     /// Description of the first invalid trade.
     pub fault: Option<String>,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<String>,
 }
 
 /// One side of a partition, relative to the optimum of that side alone.

@@ -10,7 +10,10 @@ use super::{
     outcome::{Outcome, PartitionSide},
     phase::{TradingPhase, disputed_slots, fraction, reached, solve},
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// Settings of the partition trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,14 +28,10 @@ pub struct Partition {
 }
 
 impl Partition {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(0.01..=0.5).contains(&self.share) {
-            return Err(("share", "must be between 0.01 and 0.5"));
-        }
-        if !(1..=10_000).contains(&self.parted) || !(1..=10_000).contains(&self.healed) {
-            return Err(("parted or healed", "must be between 1 and 10,000"));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("share", self.share, 0.01..=0.5)?;
+        within("parted", self.parted, 1..=10_000)?;
+        within("healed", self.healed, 1..=10_000)
     }
 
     pub(super) fn run(

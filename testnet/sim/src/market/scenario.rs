@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Calm, Crash, Day, Drift, Figure3, MarketWorld, Misreport, Nodes, Others, Partition, Shock,
-    expect::Expect,
+    figures, outcome::Outcome,
 };
 use crate::{
-    ci::{CiOverrides, override_trial},
+    ci::CiOverrides,
+    expect::{Bound, Expect},
+    kind::{RunOptions, ScenarioError, ScenarioKind, ensure, within},
     market::exchange::ExchangeConditions,
 };
 
@@ -17,14 +19,6 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Always `market`.
-    pub kind: String,
-    /// File name without directory and extension.
-    pub name: String,
-    /// The claim that the scenario tests, in one sentence.
-    pub claim: String,
-    /// Seeds to run.
-    pub seeds: Vec<u64>,
     /// The generated market. Absent for trials that build their own.
     #[serde(default)]
     pub world: Option<MarketWorld>,
@@ -33,12 +27,6 @@ pub struct Scenario {
     pub weather: NetworkSettings,
     /// The experiment to run.
     pub trial: MarketTrial,
-    /// Bounds on the results.
-    #[serde(default)]
-    pub expect: Expect,
-    /// Reduced settings for CI.
-    #[serde(default)]
-    pub ci: Option<CiOverrides>,
 }
 
 /// The experiment to run, selected by the table `[trial.NAME]`.
@@ -82,24 +70,12 @@ pub struct NetworkSettings {
 }
 
 impl NetworkSettings {
-    fn check(&self) -> Result<(), (&'static str, &'static str)> {
+    fn check(&self) -> Result<(), ScenarioError> {
         let [min, max] = self.staleness;
-        if min > max || max > 1_000 {
-            return Err((
-                "weather.staleness",
-                "must be two ascending numbers up to 1,000",
-            ));
-        }
-        if !(0.0..=0.9).contains(&self.loss) || !(0.0..=0.9).contains(&self.copies) {
-            return Err((
-                "weather.loss or weather.copies",
-                "must be between 0 and 0.9",
-            ));
-        }
-        if self.jitter_ms > 10_000 {
-            return Err(("weather.jitter_ms", "must be at most 10,000"));
-        }
-        Ok(())
+        within("weather.staleness", max, min..=1_000)?;
+        within("weather.loss", self.loss, 0.0..=0.9)?;
+        within("weather.copies", self.copies, 0.0..=0.9)?;
+        within("weather.jitter_ms", self.jitter_ms, 0..=10_000)
     }
 
     pub(super) fn of_seed(&self, seed: u64) -> ExchangeConditions {
@@ -116,93 +92,52 @@ impl NetworkSettings {
     }
 }
 
-/// An invalid scenario field.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
-pub struct ScenarioError {
-    field: &'static str,
-    problem: String,
-}
+impl ScenarioKind for Scenario {
+    type Outcome = Outcome;
 
-impl Scenario {
-    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
-    pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        toml::from_str(text).map_err(|error| invalid("file", error.to_string()))
-    }
+    const KIND: &str = "market";
+    const USES_THREADS: bool = true;
 
-    /// Whether `text` declares this kind of scenario.
-    pub fn matches_kind(text: &str) -> bool {
-        let table = text.parse::<toml::Table>();
-        table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("market"))
-    }
-
-    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors: they
-    /// name an unknown key.
-    pub fn shrink(&mut self) -> Result<Vec<String>, ScenarioError> {
-        let Some(small) = self.ci.clone() else {
-            return Ok(Vec::new());
-        };
-        let mut changes = Vec::new();
-        if let Some(nodes) = small.nodes {
-            let old = self.resize(nodes)?;
-            changes.push(format!("{nodes} nodes instead of {old}"));
-        }
-        let overridden = override_trial(&mut self.trial, &small.trial);
-        changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
-        let applied = small.apply(&mut self.seeds, &mut self.expect);
-        changes.extend(applied.map_err(|problem| invalid("ci.without", problem))?);
-        Ok(changes)
-    }
-
-    /// Sets the number of nodes and returns the previous number. Errors: the trial builds its own
-    /// market.
-    pub fn resize(&mut self, nodes: usize) -> Result<usize, ScenarioError> {
-        let world = self.world.as_mut();
-        let world = world.ok_or_else(|| {
-            invalid(
-                "nodes",
-                "cannot be set; this trial builds its own market".to_owned(),
-            )
-        })?;
-        Ok(std::mem::replace(&mut world.nodes, nodes))
-    }
-
-    /// Validates the scenario. Errors: a value is out of range.
-    pub fn check(&self) -> Result<(), ScenarioError> {
-        if self.seeds.is_empty() {
-            return Err(invalid("seeds", "must not be empty".to_owned()));
-        }
-        let checked = self.weather.check().and_then(|()| self.check_trial());
-        checked.map_err(|(field, problem)| invalid(field, problem.to_owned()))
-    }
-
-    fn check_trial(&self) -> Result<(), (&'static str, &'static str)> {
-        let world = match (&self.trial, &self.world) {
-            (MarketTrial::Figure3(trial), None) => return trial.check(),
-            (MarketTrial::Nodes(trial), None) => return trial.check(),
-            (MarketTrial::Day(trial), None) => return trial.check(),
-            (MarketTrial::Figure3(_) | MarketTrial::Nodes(_) | MarketTrial::Day(_), Some(_)) => {
-                return Err(("world", "must be absent; this trial builds its own market"));
-            }
-            (_, None) => return Err(("world", "is missing")),
-            (_, Some(world)) => world,
-        };
-        world.check()?;
-        match &self.trial {
-            MarketTrial::Figure3(trial) => trial.check(),
-            MarketTrial::Nodes(trial) => trial.check(),
-            MarketTrial::Day(trial) => trial.check(),
-            MarketTrial::Shock(trial) => trial.check(world),
-            MarketTrial::Crash(trial) => trial.check(),
-            MarketTrial::Partition(trial) => trial.check(),
-            MarketTrial::Drift(trial) => trial.check(),
-            MarketTrial::Calm(trial) => trial.check(),
-            MarketTrial::Misreport(trial) => trial.check(world),
-            MarketTrial::Others(trial) => trial.check(),
+    fn check(&self) -> Result<(), ScenarioError> {
+        self.weather.check()?;
+        self.world.as_ref().map_or(Ok(()), MarketWorld::check)?;
+        match (&self.trial, &self.world) {
+            (MarketTrial::Figure3(trial), None) => trial.check(),
+            (MarketTrial::Nodes(trial), None) => trial.check(),
+            (MarketTrial::Day(trial), None) => trial.check(),
+            (MarketTrial::Shock(trial), Some(world)) => trial.check(world),
+            (MarketTrial::Crash(trial), Some(_)) => trial.check(),
+            (MarketTrial::Partition(trial), Some(_)) => trial.check(),
+            (MarketTrial::Drift(trial), Some(_)) => trial.check(),
+            (MarketTrial::Calm(trial), Some(_)) => trial.check(),
+            (MarketTrial::Misreport(trial), Some(world)) => trial.check(world),
+            (MarketTrial::Others(trial), Some(_)) => trial.check(),
+            (_, Some(_)) => ensure(false, "world", "must be absent; this trial builds its own"),
+            (_, None) => ensure(false, "world", "is missing"),
         }
     }
-}
 
-const fn invalid(field: &'static str, problem: String) -> ScenarioError {
-    ScenarioError { field, problem }
+    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<Outcome, ScenarioError> {
+        self.check()?;
+        Ok(super::run(self, seed, options.threads))
+    }
+
+    fn resize(&mut self, nodes: usize) -> bool {
+        if let Some(world) = &mut self.world {
+            world.nodes = nodes;
+        }
+        self.world.is_some()
+    }
+
+    fn shrink(&mut self, ci: &CiOverrides, _: &mut Expect) -> Result<Vec<String>, ScenarioError> {
+        ci.override_trial(&mut self.trial)
+    }
+
+    fn bounds(&self, key: &str, limit: f64) -> Vec<Bound> {
+        Vec::from_iter(figures::bound(key, limit))
+    }
+
+    fn figure(&self, outcome: &Outcome, name: &str) -> Option<Vec<f64>> {
+        figures::figure(outcome, name)
+    }
 }

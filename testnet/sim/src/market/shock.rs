@@ -11,7 +11,10 @@ use super::{
     outcome::Outcome,
     phase::{Allotment, TradingPhase, solve},
 };
-use crate::market::exchange::ExchangeConditions;
+use crate::{
+    kind::{ScenarioError, below_one, ensure, within},
+    market::exchange::ExchangeConditions,
+};
 
 /// Floor of each application that has one, as a fraction of all slots.
 const FLOOR_SHARE: f64 = 0.02;
@@ -55,43 +58,16 @@ impl Default for Shock {
 }
 
 impl Shock {
-    pub(super) fn check(&self, world: &MarketWorld) -> Result<(), (&'static str, &'static str)> {
-        let cells = world.cells();
-        let times = [self.crowd_times, self.demand_times];
-        let checks = [
-            (
-                (1..=ROUNDS_MAX).contains(&self.rounds),
-                "rounds",
-                "must be between 1 and 10,000",
-            ),
-            (
-                self.crowd_cells <= cells,
-                "crowd_cells",
-                "must not exceed the number of cells",
-            ),
-            (
-                times.iter().all(|times| (0.0..=1e3).contains(times)),
-                "crowd_times or demand_times",
-                "must be between 0 and 1,000",
-            ),
-            (
-                (0.0..1.0).contains(&self.lost),
-                "lost",
-                "must be at least 0 and below 1",
-            ),
-            (
-                self.emptied < cells,
-                "emptied",
-                "must be less than the number of cells",
-            ),
-            (
-                self.floors <= world.apps && self.floors as f64 * FLOOR_SHARE < 1.0,
-                "floors",
-                "must not exceed the number of applications, or 49",
-            ),
-        ];
-        let wrong = checks.into_iter().find(|(holds, ..)| !holds);
-        wrong.map_or(Ok(()), |(_, field, problem)| Err((field, problem)))
+    pub(super) fn check(&self, world: &MarketWorld) -> Result<(), ScenarioError> {
+        within("rounds", self.rounds, 1..=ROUNDS_MAX)?;
+        within("crowd_cells", self.crowd_cells, 0..=world.cells())?;
+        within("crowd_times", self.crowd_times, 0.0..=1e3)?;
+        within("demand_times", self.demand_times, 0.0..=1e3)?;
+        below_one("lost", self.lost)?;
+        within("emptied", self.emptied, 0..=world.cells() - 1)?;
+        within("floors", self.floors, 0..=world.apps)?;
+        let fit = self.floors as f64 * FLOOR_SHARE < 1.0;
+        ensure(fit, "floors", "must be at most 49")
     }
 
     pub(super) fn run(

@@ -17,6 +17,8 @@ use opus_optimum::instance::{App, Cell, Instance, Region};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
+use crate::kind::{ScenarioError, ensure, within};
+
 /// Nodes per cell: the typical size of a level-1 cluster.
 pub(super) const CELL_NODES: usize = 24;
 
@@ -47,20 +49,11 @@ const fn one() -> f64 {
 
 impl MarketWorld {
     /// Validates the parameters. The error holds the field name and the problem.
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(2 * CELL_NODES..=NODES_MAX).contains(&self.nodes) {
-            return Err(("world.nodes", "must be between 48 and 100,000"));
-        }
-        if !(1..=APPS_MAX).contains(&self.apps) {
-            return Err(("world.apps", "must be between 1 and 1,000"));
-        }
-        if !(0.01..=100.0).contains(&self.load) {
-            return Err(("world.load", "must be between 0.01 and 100"));
-        }
-        if self.reach == Some(0) {
-            return Err(("world.reach", "must be at least 1"));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("world.nodes", self.nodes, 2 * CELL_NODES..=NODES_MAX)?;
+        within("world.apps", self.apps, 1..=APPS_MAX)?;
+        within("world.load", self.load, 0.01..=100.0)?;
+        ensure(self.reach != Some(0), "world.reach", "must be at least 1")
     }
 
     pub(super) const fn cells(&self) -> usize {

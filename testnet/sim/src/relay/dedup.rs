@@ -6,6 +6,7 @@ use rand::{RngExt, seq::SliceRandom};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::CopyCounts;
+use crate::kind::{ScenarioError, ensure};
 
 /// Maximum reordering distance in frames.
 const REORDER: u64 = 512;
@@ -26,11 +27,8 @@ pub struct Copies {
 }
 
 impl Copies {
-    pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
-        if self.frames == 0 {
-            return Err(("frames", "must be at least 1"));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        ensure(self.frames > 0, "frames", "must be at least 1")
     }
 
     pub(super) fn run(self, seed: Seed) -> CopyCounts {

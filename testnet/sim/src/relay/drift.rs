@@ -18,6 +18,7 @@ use super::{
     node_network::NodeNetwork,
     outcome::{DriftRow, SinkRow},
 };
+use crate::kind::{ScenarioError, ensure, within};
 
 /// Round trips between nodes, milliseconds.
 const RTT_MS: std::ops::Range<f64> = 36.0..44.0;
@@ -46,27 +47,17 @@ pub struct Drift {
 }
 
 impl Drift {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(4..=64).contains(&self.nodes) {
-            return Err(("nodes", "must be between 4 and 64"));
-        }
-        if !(0.995..1.0).contains(&self.target) {
-            return Err((
-                "target",
-                "must be at least 0.995 and below 1; lower targets need no plan",
-            ));
-        }
-        let valid = |share: f64| (0.0..=0.5).contains(&share);
-        if !(valid(self.loss) && valid(self.loss_after)) {
-            return Err(("loss", "must be between 0 and 0.5"));
-        }
-        if !(1..=10_000).contains(&self.rate) {
-            return Err(("rate", "must be between 1 and 10,000"));
-        }
-        if !(5..=3_600).contains(&self.measured_s) {
-            return Err(("measured_s", "must be between 5 and 3,600"));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes, 4..=64)?;
+        ensure(
+            (0.995..1.0).contains(&self.target),
+            "target",
+            "must be at least 0.995 and below 1; lower targets need no plan",
+        )?;
+        within("loss", self.loss, 0.0..=0.5)?;
+        within("loss_after", self.loss_after, 0.0..=0.5)?;
+        within("rate", self.rate, 1..=10_000)?;
+        within("measured_s", self.measured_s, 5..=3_600)
     }
 
     pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> (DriftRow, Vec<SinkRow>) {

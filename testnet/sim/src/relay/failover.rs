@@ -18,6 +18,7 @@ use super::{
     flow_run::{FlowRun, node_ids, plan_parts},
     outcome::CutRow,
 };
+use crate::kind::{ScenarioError, within};
 
 const NODES: usize = 4;
 const END: usize = 3;
@@ -53,11 +54,8 @@ enum FailoverFault {
 impl Failover {
     pub(super) const NODES: usize = NODES;
 
-    pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
-        if self.frames < 1_000 || self.frames > 1_000_000 {
-            return Err(("frames", "must be between 1,000 and 1,000,000"));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        within("frames", self.frames, 1_000..=1_000_000)
     }
 
     pub(super) fn run(self, seed: Seed, totals: &mut Totals) -> Vec<CutRow> {

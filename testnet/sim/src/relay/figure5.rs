@@ -18,6 +18,7 @@ use super::{
     frame_log::{FrameCounts, Join},
     outcome::Figure5Row,
 };
+use crate::kind::{ScenarioError, within};
 
 /// S, A, B, J and D.
 const NODES: usize = 5;
@@ -55,11 +56,8 @@ impl Figure5 {
     pub(super) const NODES: usize = NODES;
 
     /// Validates the settings. The error holds the field name and the problem.
-    pub(super) const fn check(self) -> Result<(), (&'static str, &'static str)> {
-        if self.frames == 0 || self.frames > FRAMES_MAX {
-            return Err(("frames", "must be between 1 and 100,000,000"));
-        }
-        Ok(())
+    pub(super) fn check(self) -> Result<(), ScenarioError> {
+        within("frames", self.frames, 1..=FRAMES_MAX)
     }
 
     pub(super) fn run(self, seed: Seed, totals: &mut Totals) -> Vec<Figure5Row> {

@@ -26,6 +26,7 @@ use super::{
     shared_risk::{Findings, LinkPair, SharedRisk, without_shared_risk},
     survey::{Survey, planned},
 };
+use crate::kind::{ScenarioError, ensure, within};
 
 /// Settings of the flow set trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,27 +88,22 @@ pub(super) struct FlowResult {
 
 impl Flows {
     /// Validates the settings. The error holds the field name and the problem.
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(1..=FLOWS).contains(&self.flows) {
-            return Err(("flows", "must be between 1 and 38"));
-        }
-        let valid = |target: &f64| (0.5..=0.9999).contains(target);
-        if self.targets.is_empty() || !self.targets.iter().all(valid) {
-            return Err((
-                "targets",
-                "must list at least one value, each between 0.5 and 0.9999",
-            ));
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("flows", self.flows, 1..=FLOWS)?;
+        ensure(!self.targets.is_empty(), "targets", "must not be empty")?;
+        for &target in &self.targets {
+            within("targets", target, 0.5..=0.9999)?;
         }
         if let Some(shared) = &self.shared {
             shared.check()?;
-            if self.measured_s == 0 {
-                return Err(("measured_s", "must be positive to detect shared risk"));
-            }
+            let measures = self.measured_s > 0;
+            ensure(
+                measures,
+                "measured_s",
+                "must be positive to detect shared risk",
+            )?;
         }
-        if !(1..=100_000_000).contains(&self.frames) {
-            return Err(("frames", "must be between 1 and 100,000,000"));
-        }
-        Ok(())
+        within("frames", self.frames, 1..=100_000_000)
     }
 
     /// Runs all flows, with plans based on the true network and on measurements.

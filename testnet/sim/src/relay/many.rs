@@ -9,6 +9,7 @@ use opus_net::{Conditions, Loss, Parameters, Topology, TransitStub};
 use serde::{Deserialize, Serialize};
 
 use super::{Totals, node_network::NodeNetwork, outcome::SinkRow};
+use crate::kind::{ScenarioError, ensure, within};
 
 /// Settings of the multi-sender trial. All nodes receive, and the first `senders` nodes send.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,48 +36,17 @@ pub struct Many {
 }
 
 impl Many {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        let of = |holds: bool, field, problem| if holds { Ok(()) } else { Err((field, problem)) };
-        of(
-            (2..=1_000).contains(&self.nodes),
-            "nodes",
-            "must be between 2 and 1,000",
-        )?;
-        of(
-            (1..=64.min(self.nodes)).contains(&self.senders),
-            "senders",
-            "must be between 1 and 64, and at most the number of nodes",
-        )?;
-        of(
-            (1.0..=16.0).contains(&self.k),
-            "k",
-            "must be between 1 and 16",
-        )?;
-        of(
-            (0.5..1.0).contains(&self.target),
-            "target",
-            "must be at least 0.5 and below 1",
-        )?;
-        of(
-            (10..=60_000).contains(&self.deadline_ms),
-            "deadline_ms",
-            "must be between 10 and 60,000",
-        )?;
-        of(
-            (0.0..=0.5).contains(&self.loss),
-            "loss",
-            "must be between 0 and 0.5",
-        )?;
-        of(
-            (1..=1_000).contains(&self.rate),
-            "rate",
-            "must be between 1 and 1,000",
-        )?;
-        of(
-            self.settle_s <= 3_600 && (1..=3_600).contains(&self.measured_s),
-            "measured_s",
-            "must be between 1 and 3,600, and settle_s at most 3,600",
-        )
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes, 2..=1_000)?;
+        within("senders", self.senders, 1..=self.nodes.min(64))?;
+        within("k", self.k, 1.0..=16.0)?;
+        let target = (0.5..1.0).contains(&self.target);
+        ensure(target, "target", "must be at least 0.5 and below 1")?;
+        within("deadline_ms", self.deadline_ms, 10..=60_000)?;
+        within("loss", self.loss, 0.0..=0.5)?;
+        within("rate", self.rate, 1..=1_000)?;
+        within("settle_s", self.settle_s, 0..=3_600)?;
+        within("measured_s", self.measured_s, 1..=3_600)
     }
 
     pub(super) fn run(&self, seed: Seed, totals: &mut Totals) -> Vec<SinkRow> {

@@ -2,16 +2,9 @@
 
 use serde::Serialize;
 
-/// The result of one run. The JSON keys are stable, and unmeasured values are null. The caller
-/// fills in `wall_s` and `peak_rss_bytes`.
+/// The measurements of one run. The JSON keys are stable, and unmeasured values are null.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RelayOutcome {
-    /// Version of the result format.
-    pub schema: u32,
-    /// Name of the scenario.
-    pub scenario: String,
-    /// The seed.
-    pub seed: u64,
     /// Nodes, of all overlays together.
     pub nodes: usize,
     /// Virtual seconds, of all flows together.
@@ -20,10 +13,6 @@ pub struct RelayOutcome {
     pub loss: f64,
     /// Frames and timeouts handled.
     pub events: u64,
-    /// Wall-clock time in seconds.
-    pub wall_s: Option<f64>,
-    /// Peak resident memory.
-    pub peak_rss_bytes: Option<u64>,
     /// Hash of all events.
     pub trace_hash: String,
     /// Figure 5 of the paper, one row per forwarding strategy.
@@ -48,8 +37,6 @@ pub struct RelayOutcome {
     pub cuts: Option<Vec<CutRow>>,
     /// Results of the deduplication trial.
     pub copies: Option<CopyCounts>,
-    /// Names of the failed expectations.
-    pub expect_failed: Vec<String>,
 }
 
 /// One forwarding strategy of figure 5. `offered = on_time + late + lost`.

@@ -3,31 +3,21 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RelayExpect, dedup::Copies, drift::Drift, failover::Failover, figure5::Figure5, flows::Flows,
-    many::Many,
+    RelayOutcome, dedup::Copies, drift::Drift, failover::Failover, figure5::Figure5, figures,
+    flows::Flows, many::Many,
 };
-use crate::ci::{CiOverrides, override_trial};
+use crate::{
+    ci::CiOverrides,
+    expect::{Bound, Expect},
+    kind::{RunOptions, ScenarioError, ScenarioKind},
+};
 
 /// A relay scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayScenario {
-    /// Always `relay`.
-    pub kind: String,
-    /// File name without directory and extension.
-    pub name: String,
-    /// The claim that the scenario tests, in one sentence.
-    pub claim: String,
-    /// Seeds to run.
-    pub seeds: Vec<u64>,
     /// The experiment to run.
     pub trial: RelayTrial,
-    /// Bounds on the results.
-    #[serde(default)]
-    pub expect: RelayExpect,
-    /// Reduced settings for CI.
-    #[serde(default)]
-    pub ci: Option<CiOverrides>,
 }
 
 /// The experiment to run, selected by the table `[trial.NAME]`.
@@ -48,62 +38,49 @@ pub enum RelayTrial {
     Drift(Drift),
 }
 
-/// An invalid scenario field.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
-pub struct RelayScenarioError {
-    field: &'static str,
-    problem: String,
-}
+impl ScenarioKind for RelayScenario {
+    type Outcome = RelayOutcome;
 
-impl RelayScenario {
-    /// Parses a scenario. Errors: invalid TOML, a missing key or an unknown key.
-    pub fn from_toml(text: &str) -> Result<Self, RelayScenarioError> {
-        toml::from_str(text).map_err(|error| invalid("file", error.to_string()))
-    }
+    const KIND: &str = "relay";
+    const INVARIANTS: &[&str] = &["unaccounted"];
 
-    /// Whether `text` declares this kind of scenario.
-    pub fn matches_kind(text: &str) -> bool {
-        let table = text.parse::<toml::Table>();
-        table.is_ok_and(|table| table.get("kind").and_then(toml::Value::as_str) == Some("relay"))
-    }
-
-    /// Applies the `[ci]` settings, if any, and returns a description of each change. Errors: they
-    /// name an unknown key.
-    pub fn shrink(&mut self) -> Result<Vec<String>, RelayScenarioError> {
-        let Some(small) = self.ci.clone() else {
-            return Ok(Vec::new());
-        };
-        let mut changes = Vec::new();
-        let overridden = override_trial(&mut self.trial, &small.trial);
-        changes.extend(overridden.map_err(|problem| invalid("ci.trial", problem))?);
-        if let RelayTrial::Flows(trial) = &self.trial {
-            // Drop the expectations of targets that no longer run.
-            let targets = &mut self.expect.targets;
-            targets.retain(|expect| trial.targets.contains(&expect.target));
-        }
-        let applied = small.apply(&mut self.seeds, &mut self.expect);
-        changes.extend(applied.map_err(|problem| invalid("ci.without", problem))?);
-        Ok(changes)
-    }
-
-    /// Validates the scenario. Errors: a value is out of range.
-    pub fn check(&self) -> Result<(), RelayScenarioError> {
-        if self.seeds.is_empty() {
-            return Err(invalid("seeds", "must not be empty".to_owned()));
-        }
-        let checked = match &self.trial {
+    fn check(&self) -> Result<(), ScenarioError> {
+        match &self.trial {
             RelayTrial::Figure5(trial) => trial.check(),
             RelayTrial::Flows(trial) => trial.check(),
             RelayTrial::Failover(trial) => trial.check(),
             RelayTrial::Copies(trial) => trial.check(),
             RelayTrial::Many(trial) => trial.check(),
             RelayTrial::Drift(trial) => trial.check(),
-        };
-        checked.map_err(|(field, problem)| invalid(field, problem.to_owned()))
+        }
     }
-}
 
-const fn invalid(field: &'static str, problem: String) -> RelayScenarioError {
-    RelayScenarioError { field, problem }
+    fn run(&self, seed: u64, _: RunOptions<'_>) -> Result<RelayOutcome, ScenarioError> {
+        self.check()?;
+        Ok(super::run(self, seed))
+    }
+
+    fn shrink(
+        &mut self,
+        ci: &CiOverrides,
+        expect: &mut Expect,
+    ) -> Result<Vec<String>, ScenarioError> {
+        let changes = ci.override_trial(&mut self.trial)?;
+        if let RelayTrial::Flows(trial) = &self.trial {
+            // Drop the expectations of targets that no longer run.
+            expect.retain(|key, _| {
+                let is_of = |target| key.starts_with(&format!("targets.{target}."));
+                !key.starts_with("targets.") || trial.targets.iter().any(is_of)
+            });
+        }
+        Ok(changes)
+    }
+
+    fn bounds(&self, key: &str, limit: f64) -> Vec<Bound> {
+        Vec::from_iter(figures::bound(key, limit))
+    }
+
+    fn figure(&self, outcome: &RelayOutcome, name: &str) -> Option<Vec<f64>> {
+        figures::figure(outcome, name)
+    }
 }

@@ -15,7 +15,10 @@ use opus_probe::{correlate::Group, ring};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::SharedRow;
-use crate::driver::id_of;
+use crate::{
+    driver::id_of,
+    kind::{ScenarioError, ensure, within},
+};
 
 /// Probe interval of an idle link.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,17 +39,11 @@ pub struct SharedRisk {
 pub(super) type LinkPair = [[usize; 2]; 2];
 
 impl SharedRisk {
-    pub(super) fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        if !(self.outage > 0.0 && self.outage <= 0.5) {
-            return Err(("shared.outage", "must be above 0 and at most 0.5"));
-        }
-        if !(0.0..=0.5).contains(&self.loss) {
-            return Err(("shared.loss", "must be between 0 and 0.5"));
-        }
-        if !(1..=3_600_000).contains(&self.lasts_ms) {
-            return Err(("shared.lasts_ms", "must be between 1 and 3,600,000"));
-        }
-        Ok(())
+    pub(super) fn check(&self) -> Result<(), ScenarioError> {
+        let outage = self.outage > 0.0 && self.outage <= 0.5;
+        ensure(outage, "shared.outage", "must be above 0 and at most 0.5")?;
+        within("shared.loss", self.loss, 0.0..=0.5)?;
+        within("shared.lasts_ms", self.lasts_ms, 1..=3_600_000)
     }
 
     pub(super) fn lasts(&self) -> Duration {

@@ -3,7 +3,8 @@
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 
-use super::{INSIDE, ensure};
+use super::{INSIDE, KNOB_MAX};
+use crate::kind::{ScenarioError, ensure, within};
 
 /// A fault or a repair. It affects the listed nodes or a random fraction of the running nodes.
 /// Sources are never sampled.
@@ -74,23 +75,11 @@ pub enum FaultKind {
 }
 
 impl ScheduledFault {
-    pub(super) fn check(
-        &self,
-        duration_s: u32,
-        nodes: usize,
-    ) -> Result<(), (&'static str, String)> {
+    pub(super) fn check(&self, duration_s: u32, nodes: usize) -> Result<(), ScenarioError> {
         let duration_s = f64::from(duration_s);
-        ensure(
-            (0.0..=duration_s).contains(&self.at_s),
-            "at_s",
-            "must be within the duration",
-        )?;
-        ensure(
-            (0.0..=duration_s).contains(&self.for_s),
-            "for_s",
-            "must be within the duration",
-        )?;
-        ensure((0.0..=1.0).contains(&self.share), "share", "must be 0 to 1")?;
+        within("at_s", self.at_s, 0.0..=duration_s)?;
+        within("for_s", self.for_s, 0.0..=duration_s)?;
+        within("share", self.share, 0.0..=1.0)?;
         let known = self.nodes.iter().all(|&node| node < nodes);
         ensure(known, "nodes", "listed in a fault must exist")?;
         let some = self.share > 0.0 || !self.nodes.is_empty();
@@ -109,22 +98,15 @@ impl ScheduledFault {
         };
         ensure(
             needs,
-            "kind",
+            "a fault",
             "lacks a key: a node fault needs nodes or a share, churn also for_s, conditions needs \
              conditions, tune needs alpha, and price needs providers and a price",
         )?;
-        ensure(
-            self.inside.is_none_or(|share| INSIDE.contains(&share)),
-            "inside",
-            "must be 0.001 to 10",
-        )?;
-        let half = self.half_ms.is_none_or(|ms| (0.0..=1e4).contains(&ms));
-        ensure(half, "half_ms", "must be 0 to 10000")?;
-        let valid = self.alpha.is_none_or(|alpha| (1.0..=16.0).contains(&alpha));
-        ensure(valid, "alpha", "must be 1 to 16")?;
-        match self.conditions.map(Conditions::checked) {
-            Some(Err(error)) => Err(("conditions", error.to_string())),
-            Some(Ok(_)) | None => Ok(()),
-        }
+        within("inside", self.inside.unwrap_or(1.0), INSIDE)?;
+        within("half_ms", self.half_ms.unwrap_or(0.0), 0.0..=1e4)?;
+        within("alpha", self.alpha.unwrap_or(1.0), 1.0..=KNOB_MAX)?;
+        let conditions = self.conditions.unwrap_or_default().checked();
+        conditions.map_err(|error| ScenarioError::new("conditions", error))?;
+        Ok(())
     }
 }

@@ -1,6 +1,9 @@
 //! Tests of scenario parsing.
 
 use super::*;
+use crate::{RunCost, outcome::OverlayFigures};
+
+type File = crate::ScenarioFile<Scenario>;
 
 const TEXT: &str = r#"
 name = "a-1"
@@ -36,17 +39,16 @@ delivered = 1.0
 "#;
 
 fn error(text: &str) -> String {
-    Scenario::from_toml(text).unwrap_err().to_string()
+    File::from_toml(text).unwrap_err().to_string()
 }
 
 #[test]
 fn omitted_keys_take_their_defaults() {
-    let scenario = Scenario::from_toml(TEXT).unwrap();
+    let scenario = File::from_toml(TEXT).unwrap().settings;
     assert_eq!(scenario.topology, Topology::TransitStub);
     assert_eq!(scenario.app.cap, 12);
     assert_eq!(scenario.app.publish_s, (10.0, 50.0));
     assert_eq!(scenario.faults[1].kind, FaultKind::CutParents);
-    assert_eq!(scenario.expect.delivered, Some(1.0));
     assert_eq!(scenario.contacts, 3);
     assert!((scenario.faults_end_s() - 35.0).abs() < 1e-9);
 }
@@ -62,7 +64,7 @@ fn rejects_unknown_key_with_its_line() {
 
 #[test]
 fn rejects_out_of_range_value_with_line_and_range() {
-    assert!(Scenario::from_toml(&TEXT.replace("alpha = 1.25", "alpha = inf")).is_ok());
+    assert!(File::from_toml(&TEXT.replace("alpha = 1.25", "alpha = inf")).is_ok());
     let message = error(&TEXT.replace("alpha = 1.25", "alpha = 0.5"));
     assert_eq!(message, "line 14: alpha must be 1 to 16, or inf");
     assert!(error(&TEXT.replace("50.0]", "58.0]")).starts_with("line 16: publish_s"));
@@ -89,8 +91,31 @@ fn price_fault_requires_provider_settings() {
     let prices = "[prices]\nproviders = 8\ninside = 0.3\n";
     assert!(error(&format!("{TEXT}\n{fault}")).contains("prices must be given"));
     let both = format!("{TEXT}\n{fault}\n{prices}");
-    assert!(Scenario::from_toml(&both).is_ok());
+    assert!(File::from_toml(&both).is_ok());
     assert!(error(&both.replace("half_ms = 5.0", "")).contains("price needs providers"));
     assert!(error(&both.replace("half_ms = 5.0", "half_ms = -5.0")).contains("half_ms"));
     assert!(error(&both.replace("inside = 0.3", "inside = 0.0")).contains("inside"));
+}
+
+#[test]
+fn every_application_has_to_keep_bounds_and_invariants() {
+    let file = File::from_toml(TEXT).unwrap();
+    let good = OverlayFigures {
+        delivered: Some(1.0),
+        ..OverlayFigures::default()
+    };
+    let mut outcome = Outcome {
+        figures: good,
+        others: vec![good; 3],
+        ..Outcome::default()
+    };
+    let judge = |outcome: &Outcome| file.judge(1, outcome.clone(), RunCost::default()).judgement;
+    assert!(judge(&outcome).failed.is_empty());
+    outcome.others[1].violators_end = 1;
+    outcome.others[2].violators_end = 1;
+    assert_eq!(judge(&outcome).expect_failed, ["violators_end"]);
+    outcome.broken_total = 1;
+    outcome.figures.delivered = None;
+    let all = ["invariants", "delivered", "violators_end"];
+    assert_eq!(judge(&outcome).expect_failed, all);
 }

@@ -2,25 +2,21 @@
 //! measured and is survived.
 
 use opus_core::testing::test_seed;
-use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
+use opus_sim::{CiOverrides, DicastOutcome, DicastScenario, ScenarioKind};
+
+use crate::files::{outcome, small};
 
 fn scenario(name: &str) -> DicastScenario {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let file = folder.join(format!("{name}.toml"));
-    let text = std::fs::read_to_string(file).expect("the scenario file exists");
-    let mut scenario = DicastScenario::from_toml(&text).expect("the scenario is valid");
-    scenario.check().expect("the full scenario is valid");
-    assert_eq!(scenario.name, name, "a scenario's name must match its file");
-    let changes = scenario.shrink().expect("the [ci] table is valid");
-    assert!(!changes.is_empty(), "{name} must have a [ci] table");
-    scenario.check().expect("the reduced scenario is valid");
+    let file = small::<DicastScenario>(name);
+    assert_ne!(file.ci, CiOverrides::default(), "{name} lacks [ci]");
+    let mut scenario = file.settings;
     scenario.sizes.clear();
     scenario.nodes = 120;
     scenario
 }
 
 fn run(scenario: &DicastScenario) -> DicastOutcome {
-    let outcome = run_dicast(scenario, test_seed(1), None).expect("the scenario is valid");
+    let outcome = outcome(scenario, test_seed(1));
     let summary = || DicastOutcome {
         history: Vec::new(),
         ..outcome.clone()
@@ -150,7 +146,7 @@ fn sixteen_keys_cost_more_traffic_than_one() {
     scenario.keys = 1;
     let one = run(&scenario).bytes_per_node_per_s_mean;
     assert!(many > one, "{many:?} and {one:?}");
-    assert!(self::scenario("dicast-scale").all_sizes().len() == 1);
+    assert!(self::scenario("dicast-scale").sizes().len() == 1);
 }
 
 #[test]
@@ -176,24 +172,16 @@ fn rejects_invalid_values_and_names_the_field() {
     };
     assert_eq!(
         refused(|it| it.unreachable = 1.5),
-        "unreachable: fractions must be between 0 and 1"
+        "unreachable must be 0 to 1"
     );
-    assert_eq!(refused(|it| it.keys = 33), "keys: must be between 1 and 32");
+    assert_eq!(refused(|it| it.keys = 33), "keys must be 1 to 32");
     assert_eq!(
         refused(|it| it.cuts[0].for_s = 0),
-        "cuts: for_s must be at least 1"
+        "cuts.for_s must be at least 1"
     );
     let pauses = refused(|it| it.pauses.as_mut().expect("it pauses").every_s = 0);
     assert!(
-        pauses.starts_with("pauses: every_s must be at least 1"),
+        pauses.starts_with("pauses.every_s must be at least 1"),
         "{pauses}"
     );
-    let mut scenario = base.clone();
-    scenario
-        .ci
-        .as_mut()
-        .expect("the scenario has a [ci] table")
-        .without = vec!["surprise".into()];
-    let error = scenario.shrink().expect_err("nothing of this name");
-    assert_eq!(error.to_string(), "ci.without: surprise is not expected");
 }

@@ -1,17 +1,20 @@
 //! Checks the live-stream scenarios' own model and figures, at small sizes.
 
-use opus_sim::live::{LiveOutcome, Scenario, run};
+use opus_sim::{
+    RunCost,
+    live::{LiveOutcome, Scenario},
+};
 
-const RELAYS: &str = include_str!("../../../scenarios/live-relays.toml");
+use crate::files::{error, full, outcome};
 
 /// Twelve relays and 20 measured seconds, after `change`.
 fn small(change: impl FnOnce(&mut Scenario)) -> LiveOutcome {
-    let mut scenario = Scenario::from_toml(RELAYS).expect("the scenario is valid");
+    let mut scenario = full::<Scenario>("live-relays").settings;
     let world = &mut scenario.world;
     (world.relays, world.joined_s) = (12, 5);
     (world.measured_s, world.duration_s) = (40, 60);
     change(&mut scenario);
-    run(&scenario, 1).expect("the scenario is valid")
+    outcome(&scenario, 1)
 }
 
 #[test]
@@ -37,8 +40,12 @@ fn segment_takes_its_time_on_the_line() {
 #[test]
 fn narrow_line_fails_delivery_and_offered_load() {
     let outcome = small(|it| (it.world.source_up_mbit, it.world.limits_known) = (2.0, false));
-    assert_eq!(outcome.expect_failed, ["in_time_min", "limit_offered_max"]);
     assert_eq!(outcome.late_pairs.values().sum::<usize>(), outcome.pairs);
+    let run = full::<Scenario>("live-relays").judge(1, outcome, RunCost::default());
+    assert_eq!(
+        run.judgement.expect_failed,
+        ["in_time_min", "limit_offered_max"]
+    );
 }
 
 #[test]
@@ -52,8 +59,6 @@ fn sender_copies_rules_out_plans() {
 
 #[test]
 fn rejects_values_out_of_range() {
-    let mut scenario = Scenario::from_toml(RELAYS).expect("the scenario is valid");
-    scenario.world.segment_s = 0;
-    let error = run(&scenario, 1).expect_err("a segment has a duration");
-    assert!(error.to_string().starts_with("world.segment_s"), "{error}");
+    let error = error::<Scenario>("live-relays", "segment_s = 2", "segment_s = 0");
+    assert!(error.starts_with("world.segment_s"), "{error}");
 }

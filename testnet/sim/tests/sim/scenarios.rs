@@ -3,43 +3,14 @@
 //! `opus-testnet run` uses all seeds. CI does that after the tests, so it skips the tests here that
 //! only check a scenario's own expectations.
 
-use std::{fs, path::Path};
-
 use opus_core::testing::test_seed;
-use opus_sim::{Delays, Outcome, RunOptions, Scenario, scenario::Topology};
+use opus_sim::{Outcome, Scenario};
+
+use crate::files::{full, passing, small};
 
 fn run(name: &str) -> Outcome {
-    run_as(name, false)
-}
-
-/// Runs a scenario, with its `[ci]` settings if `small` is true.
-fn run_as(name: &str, small: bool) -> Outcome {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let text =
-        fs::read_to_string(folder.join(format!("{name}.toml"))).expect("the scenario file exists");
-    let mut scenario = Scenario::from_toml(&text).expect("the scenario is valid");
-    if small {
-        scenario.shrink().expect("the [ci] table is valid");
-    }
-    assert_eq!(scenario.name, name, "a scenario's name must match its file");
-    assert_eq!(scenario.topology, Topology::TransitStub);
-    let seed = test_seed(scenario.seeds[0]);
-    let run_options = RunOptions {
-        encode: true,
-        record: false,
-    };
-    let run = opus_sim::run(&scenario, &Delays::Generated, seed, run_options);
-    let (outcome, _) = run.expect("generated topologies fit");
-    let broken: Vec<String> = outcome.broken.iter().map(ToString::to_string).collect();
-    let broken = broken.join("\n\n");
-    let Outcome {
-        failed, figures, ..
-    } = &outcome;
-    assert!(
-        failed.is_empty(),
-        "{broken}\n{name}, seed {seed}: {failed:#?}\n{figures:#?}"
-    );
-    outcome
+    let file = full::<Scenario>(name);
+    passing(&file, test_seed(file.seeds[0]))
 }
 
 /// Runs a scenario without further assertions. Skipped if `OPUS_SCENARIOS_LATER` is set, because
@@ -93,7 +64,7 @@ fn overlay_knob() {
 /// Frames between nodes behind home routers.
 #[test]
 fn overlay_homes() {
-    let outcome = run_as("overlay-homes", true);
+    let outcome = passing(&small::<Scenario>("overlay-homes"), test_seed(1));
     assert!(outcome.figures.frames_due > 0);
 }
 

@@ -14,6 +14,7 @@ use crate::{
         calls::{Caller, Timeout},
         command::{Event, Lead},
         local::{FIXING_ROUNDS, Timer},
+        recovery::Recovery,
         wire::{Payload, RELEASE_OFFERS_MAX, ReleaseReport},
     },
 };
@@ -57,7 +58,7 @@ impl Market {
         self.ctx.tasks.clear();
         self.seller.close();
         self.buyers = Buyers::default();
-        self.recovery.forget_cells();
+        self.recovery = Recovery::default();
     }
 
     fn schedule_round(&mut self, from: Time) {
@@ -188,5 +189,29 @@ impl Market {
         let bids = |cell| bids.get(&cell).copied().unwrap_or(0);
         cells.all(|(cell, view)| i64::from(view.bid_for) == i64::from(bids(cell)))
             && self.buyers.drops_add_up(&self.ctx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::{NodeId, Seed};
+
+    use super::*;
+    use crate::exchange::Config;
+
+    #[test]
+    fn agent_with_known_holdings_buys_after_interrupted_recovery() {
+        let mut market = Market::new(NodeId([1; 32]), Config::default(), Seed::new(1).rng());
+        let lead = |held| Lead {
+            cell: Cell(1),
+            clock_ms: 0,
+            book: Vec::new(),
+            held,
+        };
+        market.lead(lead(None));
+        assert!(!market.may_buy(), "it does not know its holdings yet");
+        market.resign();
+        market.lead(lead(Some(Vec::new())));
+        assert!(market.may_buy());
     }
 }

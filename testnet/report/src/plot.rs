@@ -1,9 +1,9 @@
-//! Standalone SVG line plots over a knob that ranges from 1 to infinity.
+//! Standalone SVG line plots with axes and a legend.
 //!
-//! Infinity is drawn at the right, after an axis break. The segment that leads there is thin,
-//! because it contains no measurements.
+//! A point at infinity is drawn at the right, after an axis break. The segment that leads there is
+//! thin, because it contains no measurements.
 
-use opus_report::console::put;
+use crate::console::put;
 
 /// Size of the plot without its legend.
 const WIDTH: f64 = 720.0;
@@ -29,39 +29,45 @@ const GREY: &str = "#5b6673";
 
 /// A plot with two axes.
 #[derive(Debug)]
-pub(super) struct Plot<'a> {
-    pub(super) title: &'a str,
-    pub(super) subtitle: &'a str,
-    pub(super) y_label: &'a str,
-    /// Start of the y axis.
-    pub(super) y_from: f64,
-    pub(super) lines: Vec<PlotLine>,
+pub struct Plot<'a> {
+    pub title: &'a str,
+    pub subtitle: &'a str,
+    pub x_label: &'a str,
+    pub y_label: &'a str,
+    /// The values at which the axes start.
+    pub origin: (f64, f64),
+    pub lines: Vec<PlotLine>,
 }
 
-/// A line with points in ascending knob order. The last point may be at infinity.
+/// A line whose last point may be at infinity. The legend omits it if its name is empty.
 #[derive(Debug)]
-pub(super) struct PlotLine {
-    pub(super) name: String,
-    pub(super) colour: &'static str,
-    pub(super) stroke: Stroke,
-    pub(super) points: Vec<(f64, f64)>,
+pub struct PlotLine {
+    pub name: String,
+    pub colour: &'static str,
+    pub stroke: Stroke,
+    pub points: Vec<(f64, f64)>,
 }
 
 /// How a line is drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stroke {
+pub enum Stroke {
     /// With a dot at each point.
     Solid,
     /// With a dot at each point.
     Dashed,
     /// A reference line without dots.
     Dotted,
+    /// A solid line without dots.
+    Plain,
+    /// A ring around each point, without a line.
+    Rings,
 }
 
 impl Stroke {
     const fn pattern(self) -> &'static str {
         match self {
-            Self::Solid => "",
+            Self::Solid | Self::Plain => "",
+            Self::Rings => " stroke-opacity=\"0\"",
             Self::Dashed => " stroke-dasharray=\"7 4\"",
             Self::Dotted => " stroke-dasharray=\"2 4\" stroke-linecap=\"round\"",
         }
@@ -71,7 +77,8 @@ impl Stroke {
 /// Maps values to plot coordinates.
 #[derive(Clone, Copy, Debug)]
 struct Scale {
-    /// Largest finite knob.
+    x_from: f64,
+    /// Largest finite x value.
     x_to: f64,
     y_from: f64,
     y_to: f64,
@@ -85,7 +92,7 @@ impl Scale {
         if knob.is_infinite() {
             end + BREAK
         } else {
-            LEFT + (end - LEFT) * (knob - 1.0) / (self.x_to - 1.0)
+            LEFT + (end - LEFT) * (knob - self.x_from) / (self.x_to - self.x_from)
         }
     }
 
@@ -101,19 +108,21 @@ impl Scale {
 
 impl Plot<'_> {
     /// Renders the plot.
-    pub(super) fn svg(&self) -> String {
-        let legend = LEGEND * self.lines.len() as f64;
+    pub fn svg(&self) -> String {
+        let (x_from, y_from) = self.origin;
+        let legend = LEGEND * self.named_lines().count() as f64;
         let height = HEIGHT + legend;
         let points = || self.lines.iter().flat_map(|line| &line.points);
         let finite = points().map(|point| point.0).filter(|x| x.is_finite());
         let values = points().map(|point| point.1).filter(|y| y.is_finite());
-        let top = values.fold(self.y_from, f64::max);
-        let step = step_of(top - self.y_from);
+        let top = values.fold(y_from, f64::max);
+        let step = step_of(top - y_from);
         let scale = Scale {
-            x_to: finite.fold(1.5, f64::max),
-            y_from: self.y_from,
+            x_from,
+            x_to: finite.fold(x_from + 0.5, f64::max),
+            y_from,
             // Do not add a tick for a value that barely exceeds the last one.
-            y_to: self.y_from + step * ((top - self.y_from) / step - 0.05).ceil().max(1.0),
+            y_to: y_from + step * ((top - y_from) / step - 0.05).ceil().max(1.0),
             top: TOP + legend,
         };
         let mut svg = format!(
@@ -124,7 +133,10 @@ impl Plot<'_> {
         );
         self.head(&mut svg);
         y_axis(&mut svg, scale, step, self.y_label);
-        x_axis(&mut svg, scale);
+        x_axis(&mut svg, scale, self.x_label);
+        if points().any(|point| point.0.is_infinite()) {
+            axis_break(&mut svg, scale);
+        }
         let dotted = |line: &&PlotLine| line.stroke == Stroke::Dotted;
         let below = self.lines.iter().filter(dotted);
         for line in below.chain(self.lines.iter().filter(|line| !dotted(line))) {
@@ -132,6 +144,10 @@ impl Plot<'_> {
         }
         svg.push_str("</svg>\n");
         svg
+    }
+
+    fn named_lines(&self) -> impl Iterator<Item = &PlotLine> {
+        self.lines.iter().filter(|line| !line.name.is_empty())
     }
 
     fn head(&self, svg: &mut String) {
@@ -148,7 +164,7 @@ impl Plot<'_> {
             self.subtitle,
         );
         let mut y = 74.0;
-        for line in &self.lines {
+        for line in self.named_lines() {
             let PlotLine { colour, stroke, .. } = *line;
             put(
                 svg,
@@ -165,6 +181,20 @@ impl Plot<'_> {
 }
 
 impl PlotLine {
+    pub fn new(
+        name: &str,
+        colour: &'static str,
+        stroke: Stroke,
+        points: impl IntoIterator<Item = (f64, f64)>,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            colour,
+            stroke,
+            points: points.into_iter().collect(),
+        }
+    }
+
     fn draw(&self, svg: &mut String, scale: Scale) {
         let Self { colour, stroke, .. } = *self;
         let at = |&(x, y): &(f64, f64)| (scale.x(x), scale.y(y));
@@ -195,21 +225,17 @@ impl PlotLine {
         }
         for point in &self.points {
             let ((x, y), (knob, value)) = (at(point), *point);
-            let dot = match stroke {
-                Stroke::Dotted => continue,
-                Stroke::Dashed => ("#ffffff", colour),
-                Stroke::Solid => (colour, "#ffffff"),
+            let (radius, fill, edge) = match stroke {
+                Stroke::Dotted | Stroke::Plain => continue,
+                Stroke::Dashed => (3.6, "#ffffff", colour),
+                Stroke::Solid => (3.6, colour, "#ffffff"),
+                Stroke::Rings => (8.0, "none", colour),
             };
-            put(
-                svg,
-                format_args!(
-                    "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.6\" fill=\"{}\" stroke=\"{}\" \
-                     stroke-width=\"1.2\"><title>alpha {}: {value:.3}</title></circle>\n",
-                    dot.0,
-                    dot.1,
-                    knob_text(knob)
-                ),
+            let circle = format_args!(
+                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" fill=\"{fill}\" \
+                 stroke=\"{edge}\" stroke-width=\"1.2\"><title>{knob}: {value:.3}</title></circle>\n"
             );
+            put(svg, circle);
         }
     }
 }
@@ -238,25 +264,30 @@ fn y_axis(svg: &mut String, scale: Scale, step: f64, label: &str) {
     text(svg, (18.0, middle), &turned, label);
 }
 
-/// Draws the x axis with its ticks, labels and the break before infinity.
-fn x_axis(svg: &mut String, scale: Scale) {
-    let bottom = scale.bottom();
-    let step = step_of(scale.x_to - 1.0);
-    let style = format!("text-anchor=\"middle\" fill=\"{GREY}\"");
-    let mut mark = |knob: f64, name: &str| {
-        let x = scale.x(knob);
-        put(
-            svg,
-            format_args!("<path d=\"M{x:.1} {bottom:.1}v5\" stroke=\"#9aa5b1\"/>\n"),
-        );
-        text(svg, (x, bottom + 20.0), &style, name);
-    };
-    let mut knob = 1.0;
-    while knob < scale.x_to + 0.5 * step {
-        mark(knob, &decimal(knob, step));
-        knob += step;
+/// Draws the x axis with its ticks and labels.
+fn x_axis(svg: &mut String, scale: Scale, label: &str) {
+    let step = step_of(scale.x_to - scale.x_from);
+    let mut value = scale.x_from;
+    while value < scale.x_to + 0.01 * step {
+        x_tick(svg, scale, value, &decimal(value, step));
+        value += step;
     }
-    mark(f64::INFINITY, "\u{221e}");
+    let place = (f64::midpoint(LEFT, WIDTH - RIGHT), scale.bottom() + 44.0);
+    text(svg, place, "text-anchor=\"middle\"", label);
+}
+
+fn x_tick(svg: &mut String, scale: Scale, value: f64, name: &str) {
+    let (x, y) = (scale.x(value), scale.bottom());
+    let tick = format_args!("<path d=\"M{x:.1} {y:.1}v5\" stroke=\"#9aa5b1\"/>\n");
+    put(svg, tick);
+    let style = format!("text-anchor=\"middle\" fill=\"{GREY}\"");
+    text(svg, (x, y + 20.0), &style, name);
+}
+
+/// Draws the tick of infinity, and the break before it.
+fn axis_break(svg: &mut String, scale: Scale) {
+    x_tick(svg, scale, f64::INFINITY, "\u{221e}");
+    let bottom = scale.bottom();
     let gap = f64::midpoint(scale.x(scale.x_to), scale.x(f64::INFINITY));
     put(
         svg,
@@ -269,13 +300,6 @@ fn x_axis(svg: &mut String, scale: Scale) {
             bottom + 5.0
         ),
     );
-    let middle = f64::midpoint(LEFT, WIDTH - RIGHT);
-    text(
-        svg,
-        (middle, bottom + 44.0),
-        "text-anchor=\"middle\"",
-        "alpha: bound on tree delay relative to direct delay",
-    );
 }
 
 /// Draws text. It never comes from user input, so it needs no escaping.
@@ -284,14 +308,6 @@ fn text(svg: &mut String, (x, y): (f64, f64), style: &str, what: &str) {
         svg,
         format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" {style}>{what}</text>\n"),
     );
-}
-
-fn knob_text(knob: f64) -> String {
-    if knob.is_infinite() {
-        "\u{221e}".to_owned()
-    } else {
-        knob.to_string()
-    }
 }
 
 /// Returns a round tick spacing that covers `span` with few ticks.
@@ -320,17 +336,13 @@ mod tests {
     use super::*;
 
     fn plot(points: Vec<(f64, f64)>) -> String {
-        let line = PlotLine {
-            name: "it".to_owned(),
-            colour: "#123456",
-            stroke: Stroke::Solid,
-            points,
-        };
+        let line = PlotLine::new("it", "#123456", Stroke::Solid, points);
         let plot = Plot {
             title: "title",
             subtitle: "subtitle",
             y_label: "value",
-            y_from: 0.0,
+            x_label: "knob",
+            origin: (1.0, 0.0),
             lines: vec![line],
         };
         plot.svg()
@@ -355,16 +367,13 @@ mod tests {
         let svg = plot(vec![(1.0, 2.0), (3.0, 0.0), (f64::INFINITY, 1.0)]);
         assert!(svg.contains("points=\"66.0,92.0 628.0,392.0\""), "{svg}");
         assert!(svg.contains("cx=\"686.0\" cy=\"242.0\""), "{svg}");
-        assert!(svg.contains("alpha \u{221e}: 1.000"), "{svg}");
+        assert!(svg.contains("inf: 1.000"), "{svg}");
         assert!(svg.starts_with("<svg") && svg.ends_with("</svg>\n"));
     }
 
     #[test]
     fn empty_plot_has_axes() {
         let svg = plot(Vec::new());
-        assert!(
-            svg.contains("alpha: bound on") && !svg.contains("NaN"),
-            "{svg}"
-        );
+        assert!(svg.contains(">knob<") && !svg.contains("NaN"), "{svg}");
     }
 }
