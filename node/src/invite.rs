@@ -6,6 +6,8 @@
 
 pub mod addresses;
 mod code;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
 mod proposal;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use std::{
 
 use data_encoding::BASE32_NOPAD;
 use libp2p::{Multiaddr, pnet::PreSharedKey};
+use opus_config::keys::{self, Key};
 
 pub use self::{code::CodeError, proposal::Proposal};
 pub use opus_config::JOINED_FILE;
@@ -79,20 +82,20 @@ pub struct StoreError {
 
 impl Invite {
     /// The keys and values that the invitation sets, if its files are in `dir`.
-    pub fn settings(&self, dir: &Path) -> Vec<(&'static str, toml::Value)> {
+    pub fn settings(&self, dir: &Path) -> Vec<(Key, toml::Value)> {
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
         let mut settings = vec![
-            ("network", self.network.as_str().into()),
-            ("bootstrap", addresses.into()),
+            (keys::NETWORK.key, self.network.as_str().into()),
+            (keys::BOOTSTRAP.key, addresses.into()),
         ];
         if let Some(authority) = &self.authority {
             let text = BASE32_NOPAD.encode(authority).to_lowercase();
-            settings.push(("market.authority", text.into()));
+            settings.push((keys::MARKET_AUTHORITY.key, text.into()));
         }
         if let Access::Key(_) = self.access {
             let file = dir.join(KEY_FILE);
             let file = path::absolute(&file).unwrap_or(file);
-            settings.push(("psk_file", file.to_string_lossy().as_ref().into()));
+            settings.push((keys::PSK_FILE.key, file.to_string_lossy().as_ref().into()));
         }
         settings.extend(
             self.proposals

@@ -4,8 +4,8 @@
 //! `owner.toml` < `OPUS_*` < flags. In each directory, `opus.toml` overrides `joined.toml`.
 //! [`layers`] merges these by key and keeps the origin of each value; [`keys`] is the one table of
 //! all keys; `build` makes the typed [`Config`] that the daemon reads.
-//! An unknown key is a warning with the nearest known one, and a refusal only with `--strict`; a
-//! value that does not fit its key is always refused.
+//! An unknown key is a warning with the nearest known one, and a refusal only with `--strict`. So
+//! is an invalid setting with which release `a2768d6` started. Other invalid values are refused.
 
 mod build;
 mod directories;
@@ -13,6 +13,7 @@ mod document;
 mod error;
 pub mod filter;
 mod frontends;
+mod key;
 pub mod keys;
 mod kind;
 pub mod layers;
@@ -157,7 +158,8 @@ pub struct Log {
 }
 
 /// The form of a log line, on standard error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable lines.
     Text,
@@ -179,7 +181,7 @@ impl Config {
         if let Some(error) = reader.errors.into_iter().next() {
             return Err(error);
         }
-        layers.unknown = reader.unknown;
+        layers.ignored = reader.ignored;
         let (config, mut merged) = Self::of_layers(layers, &sources.directories)?;
         merged.warnings.splice(..0, reader.warnings);
         if let Some(first) = merged.warnings.first().filter(|_| sources.strict) {

@@ -19,8 +19,8 @@ use tokio::{
 
 use crate::{
     config::{
-        Config, ConfigError, Gate, MergedConfig, Origin, Sources,
-        keys::{KEYS, Key},
+        Config, ConfigError, Gate, MergedConfig, Sources,
+        keys::{self, KEYS, Key},
         owner::{self, Change},
     },
     state::{StateDir, StateError},
@@ -101,16 +101,15 @@ impl Settings {
     pub fn reload(&self) -> Result<Reloaded, ConfigError> {
         let mut in_force = self.lock();
         let loaded = self.read_sources()?;
-        // A mistyped key would silently restore the default of the intended one.
-        loaded.layers.refuse_new_unknown_keys(&in_force.layers)?;
-        let is_live = |name: &str| Key::find(name).is_some_and(|key| key.is_live);
-        let layers = in_force.layers.updated(&loaded.layers, is_live);
+        // Ignoring a mistyped key or value would restore the default of the intended one.
+        loaded.layers.refuse_newly_ignored(&in_force.layers)?;
+        let layers = in_force.layers.updated(&loaded.layers);
         let (config, merged) = Config::of_layers(layers, &self.0.sources.directories)?;
         probe_gateways(&self.current(), &config, &merged)?;
         // Keys that merely follow from another key are left out.
-        let restart = keys(|name| {
-            merged.value(name) != loaded.value(name)
-                && merged.layers.value(name) != loaded.layers.value(name)
+        let restart = names(|key| {
+            merged.value(key) != loaded.value(key)
+                && merged.layers.value(key) != loaded.layers.value(key)
         });
         let changed = self.publish(&mut in_force, config, merged);
         drop(in_force);
@@ -139,9 +138,9 @@ impl Settings {
         let (config, merged) = Config::of_layers(layers, &self.0.sources.directories)?;
         let text = owner::changed_file(&in_force.layers, &data_dir, changes);
         dir.replace(owner::FILE, text.as_bytes())?;
-        let overridden = keys(|name| {
-            let differs = |(key, value): &Change| {
-                *key == name && value.is_some() && value.as_ref() != merged.value(name)
+        let overridden = names(|key| {
+            let differs = |(changed, value): &Change| {
+                changed == key && value.is_some() && value.as_ref() != merged.value(key)
             };
             changes.iter().any(differs)
         });
@@ -192,13 +191,18 @@ impl Settings {
     ) -> Vec<String> {
         // A profile's traffic limit exempts the local network; the same value from the owner
         // does not.
-        let is_exempt = |of: &MergedConfig, name: &str| {
-            ["limits.up", "limits.down", "limits.month"].contains(&name)
-                && matches!(of.origin(name), Some(Origin::Profile(_)))
+        let is_exempt = |of: &MergedConfig, key: &Key| {
+            [
+                keys::LIMITS_UP.key,
+                keys::LIMITS_DOWN.key,
+                keys::LIMITS_MONTH.key,
+            ]
+            .contains(key)
+                && of.is_from_profile(key)
         };
-        let changed = keys(|name| {
-            in_force.value(name) != merged.value(name)
-                || is_exempt(in_force, name) != is_exempt(&merged, name)
+        let changed = names(|key| {
+            in_force.value(key) != merged.value(key)
+                || is_exempt(in_force, key) != is_exempt(&merged, key)
         });
         *in_force = merged;
         if *self.current() != config {
@@ -234,8 +238,8 @@ pub fn recorded_socket(data_dir: &Path) -> Option<PathBuf> {
         .map(PathBuf::from)
 }
 
-fn keys(select: impl Fn(&str) -> bool) -> Vec<String> {
-    let selected = KEYS.iter().filter(|key| select(key.name));
+fn names(select: impl Fn(&Key) -> bool) -> Vec<String> {
+    let selected = KEYS.iter().filter(|key| select(key));
     selected.map(|key| key.name.to_owned()).collect()
 }
 
@@ -257,7 +261,7 @@ fn probe_gateways(old: &Config, new: &Config, merged: &MergedConfig) -> Result<(
         address.set_port(port);
         probes.push(TcpListener::bind(address).map_err(|error| {
             let problem = format!("cannot listen on {}: {error}", gate.listen);
-            merged.invalid("gateway", problem)
+            merged.invalid(&keys::GATEWAY, problem)
         })?);
     }
     drop(probes);

@@ -14,7 +14,7 @@ use std::{
 };
 
 use opus_config::{
-    Config, Limits, settings::Settings, state::StateDir, units, wall_clock::since_1970,
+    Config, Limits, keys, settings::Settings, state::StateDir, units, wall_clock::since_1970,
 };
 use opus_ipc::message::{Check, NodeLimits, Resources, TrafficLine};
 use opus_site::{Lending, Restraint};
@@ -214,11 +214,11 @@ impl Limiter {
             self.0.handle.event_log().record(level, "limit", msg);
         };
         if stage != stage_before {
-            log("limits.month", self.month_finding(stage, limits));
+            log(keys::LIMITS_MONTH.name, self.month_finding(stage, limits));
         }
         if memory != memory_before {
             log(
-                "limits.memory",
+                keys::LIMITS_MEMORY.name,
                 memory::finding(memory, limits.memory_bytes),
             );
         }

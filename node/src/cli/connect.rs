@@ -25,11 +25,6 @@ pub(super) async fn connect_with_retry(
     SocketSearch::new(global)?.connect(patience).await
 }
 
-/// Whether the node announced `feature` on the latest connection.
-pub(super) fn has_feature(client: &Client, feature: &str) -> bool {
-    client.welcome().features.iter().any(|name| name == feature)
-}
-
 /// The spec of `app` that is in force, if the node shows it to this program.
 pub(super) async fn spec_of(client: &Client, app: &str) -> Option<Spec> {
     let app = app.to_owned();
@@ -89,9 +84,6 @@ pub(super) fn network(global: &Global) -> Result<String, Failure> {
     match find::locate(&without_socket)? {
         // The invalid line may set the network.
         (_, Some(problem)) if !is_given => Err(problem.into()),
-        (merged, _) => {
-            let network = merged.value("network").and_then(toml::Value::as_str);
-            Ok(network.unwrap_or_default().to_owned())
-        }
+        (merged, _) => Ok(merged.of(&opus_config::keys::NETWORK)),
     }
 }

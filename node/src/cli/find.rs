@@ -11,7 +11,11 @@ use std::{
 };
 
 use opus_config::{
-    ConfigError, MergedConfig, Origin, layers::Values, settings::recorded_socket, socket_in,
+    ConfigError, MergedConfig, Origin,
+    keys::{self, Key},
+    layers::Values,
+    settings::recorded_socket,
+    socket_in,
 };
 use opus_ipc::{
     client::{self, Client, ConnectError},
@@ -102,7 +106,7 @@ pub(super) fn locate(global: &Global) -> Result<(MergedConfig, Option<ConfigErro
         sources.variables.clear();
     }
     let (merged, errors) = opus_config::load_leniently(&sources);
-    let has_socket = merged.layers.value("socket").is_some();
+    let has_socket = merged.layers.value(&keys::SOCKET).is_some();
     let mut problem = None;
     for error in errors {
         let is_fatal = match &error {
@@ -111,7 +115,8 @@ pub(super) fn locate(global: &Global) -> Result<(MergedConfig, Option<ConfigErro
                 ..
             } => true,
             ConfigError::Value { key, .. } => {
-                key == "socket" || (!has_socket && (key == "network" || key == "data_dir"))
+                let moves_default = key == keys::NETWORK.name || key == keys::DATA_DIR.name;
+                key == keys::SOCKET.name || (!has_socket && moves_default)
             }
             ConfigError::Read { path, .. } => global.config.as_ref() == Some(path),
             ConfigError::Toml { .. } | ConfigError::Strict(_) => false,
@@ -127,32 +132,27 @@ pub(super) fn locate(global: &Global) -> Result<(MergedConfig, Option<ConfigErro
 }
 
 fn candidates(global: &Global, merged: &MergedConfig) -> Vec<Candidate> {
-    let text = |name| merged.value(name).and_then(toml::Value::as_str);
-    let is_named = |name| {
-        matches!(
-            merged.origin(name),
-            Some(Origin::Flag | Origin::Variable(_))
-        )
-    };
+    let is_named =
+        |key: &Key| matches!(merged.origin(key), Some(Origin::Flag | Origin::Variable(_)));
     let any_node = |socket| Candidate {
         socket,
         data_dir: None,
     };
-    let network = text("network").unwrap_or_default();
-    let configured = text("socket").map(PathBuf::from);
+    let network = &merged.of(&keys::NETWORK);
+    let configured = merged.get(&keys::SOCKET);
     let system = socket_in(SYSTEM_DIR.as_ref(), network);
-    if global.socket.is_some() || (is_named("socket") && global.data_dir.is_none()) {
+    if global.socket.is_some() || (is_named(&keys::SOCKET) && global.data_dir.is_none()) {
         return configured.into_iter().map(any_node).collect();
     }
-    let Some(dir) = text("data_dir").map(Path::new) else {
+    let Some(dir) = &merged.get(&keys::DATA_DIR) else {
         return vec![any_node(configured.unwrap_or(system))];
     };
     let in_dir = |socket| Candidate {
         socket,
-        data_dir: Some(dir.to_owned()),
+        data_dir: Some(dir.clone()),
     };
     let recorded = recorded_socket(dir);
-    if is_named("data_dir") {
+    if is_named(&keys::DATA_DIR) {
         // A socket below the directory needs no proof, and a container could give none.
         let mut below = vec![socket_in(&dir.join("run"), network)];
         let files = fs::read_dir(dir.join("run"))
@@ -167,7 +167,7 @@ fn candidates(global: &Global, merged: &MergedConfig) -> Vec<Candidate> {
     }
     let mut candidates: Vec<Candidate> = configured.into_iter().map(any_node).collect();
     candidates.extend(recorded.map(in_dir));
-    if merged.layers.value("socket").is_none() {
+    if merged.layers.value(&keys::SOCKET).is_none() {
         candidates.push(any_node(system));
     }
     candidates
@@ -177,7 +177,7 @@ fn candidates(global: &Global, merged: &MergedConfig) -> Vec<Candidate> {
 async fn runs_in(client: &Client, data_dir: &Path) -> bool {
     if let Ok(config) = client.call(&NodeConfig {}).await {
         let theirs = config
-            .path("data_dir")
+            .path(keys::DATA_DIR.name)
             .and_then(|it| it.canonicalize().ok());
         return theirs.is_some() && theirs == data_dir.canonicalize().ok();
     }

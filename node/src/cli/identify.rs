@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE32_NOPAD;
 use opus_config::{
     identity::{self, Identity},
+    keys,
     layers::Values,
 };
 use opus_core::NodeId;
@@ -55,7 +56,7 @@ pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<
 async fn of_running_node(global: &Global) -> Result<(PathBuf, NodeId), Failure> {
     let client = connect(global).await?;
     let config = client.call(&NodeConfig {}).await.ok();
-    let file = config.and_then(|it| Some(it.path("data_dir")?.join(identity::FILE)));
+    let file = config.and_then(|it| Some(it.path(keys::DATA_DIR.name)?.join(identity::FILE)));
     Ok((file.unwrap_or_default(), client.welcome().id))
 }
 

@@ -7,7 +7,11 @@ use std::{
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
-use opus_config::{Config, MergedConfig, Sources, keys::public_key, layers::Values};
+use opus_config::{
+    Config, MergedConfig, Sources,
+    keys::{self, public_key},
+    layers::Values,
+};
 use opus_ipc::{
     client::Client,
     message::{ConfigView, NodeConfig, NodeStatus},
@@ -81,7 +85,9 @@ pub(super) async fn invite(
     let invite = Invite {
         network: client.welcome().network,
         addresses: choose_addresses(&client, &config, &args.address).await?,
-        authority: config.text("market.authority").and_then(public_key),
+        authority: config
+            .text(keys::MARKET_AUTHORITY.name)
+            .and_then(public_key),
         access: access(&config, args.with_key)?,
         proposals,
     };
@@ -111,7 +117,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
     confirm(&mut invite, args.yes, sources.clone());
     let file = join::store(&invite, &dir, &sources)?;
-    if invite.access == Access::Private && own.value("psk_file").is_none() {
+    if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {
         warn(
             "the network is private, and the code has no key, so the node cannot connect; \
              set psk_file, or ask for a code from `opus-node invite --with-key`",
@@ -155,7 +161,9 @@ async fn choose_addresses(
         };
         return Ok(given.iter().map(complete).collect());
     }
-    let bootstrap = config.get("bootstrap").and_then(|it| it.value.as_array());
+    let bootstrap = config
+        .get(keys::BOOTSTRAP.name)
+        .and_then(|it| it.value.as_array());
     let bootstrap = bootstrap.into_iter().flatten();
     let bootstrap: Vec<Multiaddr> = bootstrap
         .filter_map(|it| it.as_str()?.parse().ok())
@@ -179,7 +187,7 @@ async fn choose_addresses(
 
 /// The command reads the key with the user's rights; the node never reveals it.
 fn access(config: &ConfigView, with_key: bool) -> Result<Access, Failure> {
-    match (config.path("psk_file"), with_key) {
+    match (config.path(keys::PSK_FILE.name), with_key) {
         (None, false) => Ok(Access::Open),
         (Some(_), false) => Ok(Access::Private),
         (None, true) => Err(Failure::usage(
@@ -250,10 +258,12 @@ fn parse(code: &str) -> Result<Invite, Failure> {
 /// The settings that a proposal would replace. Flags and variables last for one run only.
 fn defaults(sources: Sources) -> MergedConfig {
     let mut sources = without_invitations(sources);
-    sources.flags.retain(|key, _| *key == "profile");
-    sources.variables.retain(|name, _| name == "OPUS_PROFILE");
+    sources.flags.retain(|key, _| *key == keys::PROFILE.key);
+    sources
+        .variables
+        .retain(|name, _| *name == keys::PROFILE.variable());
     let (lenient, _) = opus_config::load_leniently(&sources);
-    sources.flags.insert("data_dir", "/dev/null".into());
+    sources.flags.insert(keys::DATA_DIR.key, "/dev/null".into());
     sources.strict = false;
     Config::load(&sources).map_or(lenient, |(_, merged)| merged)
 }
@@ -263,7 +273,7 @@ fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
     let can_ask = io::stdin().is_terminal() && !yes;
     invite.proposals.retain(|proposal| {
         let lends_more = proposal.lends_more_than(&defaults);
-        let default = defaults.value(proposal.key()).filter(|_| lends_more);
+        let default = defaults.value(&proposal.key()).filter(|_| lends_more);
         let remark = default.map(|it| format!(", which lends more than your default of {it}"));
         let need = proposal.unmet_need();
         let need = need.map(|it| format!(", which is below the {it} that a member needs"));
@@ -297,7 +307,7 @@ fn warn_of_overrides(invite: &Invite, dir: &Path, sources: Sources) {
         return;
     };
     for (key, invited) in invite.settings(dir) {
-        if let Some((value, origin)) = merged.values.get(key)
+        if let Some((value, origin)) = merged.values.get(&key)
             && *value != invited
         {
             warn(&format!(

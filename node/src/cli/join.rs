@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use opus_config::{Sources, owner, state::StateDir};
+use opus_config::{Sources, keys, owner, state::StateDir};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{
@@ -93,19 +93,15 @@ impl NodePaths {
             sources = without_invitations(sources);
             // Only the network's name affects the paths, and the owner's sources override it.
             let (own, _) = opus_config::load_leniently(&sources);
-            if own.layers.value("network").is_none() {
+            if own.layers.value(&keys::NETWORK).is_none() {
                 let network = invite.network.as_str();
-                sources.flags.insert("network", network.into());
+                sources.flags.insert(keys::NETWORK.key, network.into());
             }
         }
         let (merged, _) = opus_config::load_leniently(&sources);
-        let path = |key| {
-            let text = merged.value(key).and_then(toml::Value::as_str);
-            PathBuf::from(text.unwrap_or_default())
-        };
         Self {
-            data_dir: path("data_dir"),
-            socket: path("socket"),
+            data_dir: merged.get(&keys::DATA_DIR).unwrap_or_default(),
+            socket: merged.get(&keys::SOCKET).unwrap_or_default(),
         }
     }
 

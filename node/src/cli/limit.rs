@@ -2,7 +2,10 @@
 
 use std::io::{self, Write};
 
-use opus_config::{keys::NONE, owner, units};
+use opus_config::{
+    keys::{self, NONE},
+    owner, units,
+};
 use opus_ipc::message::{ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -77,8 +80,8 @@ pub(super) async fn limit(
         ));
     }
     let rows = rows(&config, &status);
-    let carry = config.text("carry").unwrap_or_default();
-    let carry_source = config.get("carry").map_or("", |it| &it.origin);
+    let carry = config.text(keys::CARRY.name).unwrap_or_default();
+    let carry_source = config.get(keys::CARRY.name).map_or("", |it| &it.origin);
     let mut document: Map<String, Value> = rows
         .iter()
         .map(|row| (row.name.to_owned(), json!(row)))
@@ -121,12 +124,12 @@ pub(super) async fn reload(global: &Global, output: &mut Output) -> Result<Exit,
 /// Errors: a value is invalid.
 fn params(args: &LimitArgs) -> Result<NodeLimitSet, Failure> {
     let options = [
-        ("limits.up", &args.up[..]),
-        ("limits.down", &args.down),
-        ("limits.month", &args.month),
-        ("limits.memory", &args.memory),
-        ("limits.disk", &args.disk),
-        ("carry", args.carry.as_slice()),
+        (keys::LIMITS_UP.name, &args.up[..]),
+        (keys::LIMITS_DOWN.name, &args.down),
+        (keys::LIMITS_MONTH.name, &args.month),
+        (keys::LIMITS_MEMORY.name, &args.memory),
+        (keys::LIMITS_DISK.name, &args.disk),
+        (keys::CARRY.name, args.carry.as_slice()),
     ];
     let mut params = NodeLimitSet::default();
     for (key, words) in options.into_iter().filter(|(_, words)| !words.is_empty()) {
@@ -141,14 +144,14 @@ fn params(args: &LimitArgs) -> Result<NodeLimitSet, Failure> {
 fn rows<'a>(config: &'a ConfigView, status: &Status) -> [LimitRow<'a>; 5] {
     let (traffic, resources) = (status.traffic, status.resources.as_ref());
     let usage = [
-        ("up", traffic.map(|it| it.up)),
-        ("down", traffic.map(|it| it.down)),
-        ("month", traffic.map(|it| it.month)),
-        ("memory", resources.map(|it| it.memory)),
-        ("disk", resources.map(|it| it.disk)),
+        (keys::LIMITS_UP.name, traffic.map(|it| it.up)),
+        (keys::LIMITS_DOWN.name, traffic.map(|it| it.down)),
+        (keys::LIMITS_MONTH.name, traffic.map(|it| it.month)),
+        (keys::LIMITS_MEMORY.name, resources.map(|it| it.memory)),
+        (keys::LIMITS_DISK.name, resources.map(|it| it.disk)),
     ];
-    usage.map(|(name, used)| {
-        let key = format!("limits.{name}");
+    usage.map(|(key, used)| {
+        let name = key.trim_start_matches("limits.");
         let parse = if is_rate(name) {
             units::rate
         } else {
@@ -156,9 +159,9 @@ fn rows<'a>(config: &'a ConfigView, status: &Status) -> [LimitRow<'a>; 5] {
         };
         LimitRow {
             name,
-            limit: config.text(&key).and_then(|text| parse(text).ok()),
+            limit: config.text(key).and_then(|text| parse(text).ok()),
             used,
-            source: config.get(&key).map_or("default", |it| &it.origin),
+            source: config.get(key).map_or("default", |it| &it.origin),
             local_exempt: resources.is_some_and(|of| of.local_exempt.iter().any(|it| it == name)),
         }
     })

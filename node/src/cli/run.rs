@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use opus_config::{
-    LogFormat, Sources,
+    LogFormat, Sources, keys,
     settings::{Settings, catch_hangups},
 };
 
@@ -56,14 +56,14 @@ pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
     let line = words.join("=").to_lowercase();
     let mut flags = opus_config::layers::Values::new();
     if line.contains("--log-format=json") || line.contains("log.format=json") {
-        flags.insert("log.format", "json".into());
+        flags.insert(keys::LOG_FORMAT.key, "json".into());
     }
     adopt_log_format(Sources::of_process(None, flags, false))
 }
 
 fn adopt_log_format(sources: Sources) -> bool {
     let (merged, _) = opus_config::load_leniently(&sources.without_pipe());
-    let is_json = merged.value("log.format").and_then(toml::Value::as_str) == Some("json");
+    let is_json = merged.of(&keys::LOG_FORMAT) == LogFormat::Json;
     if is_json {
         daemon::set_log_format(LogFormat::Json);
     }

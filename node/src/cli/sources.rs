@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use opus_config::{
     Config, MergedConfig, Sources,
-    keys::{KEYS, Key, nearest},
+    keys::{self, KEYS, nearest},
     layers::Values,
 };
 
@@ -32,24 +32,24 @@ pub(super) fn sources(
         let (name, text) = assignment
             .split_once('=')
             .ok_or_else(|| Failure::usage(format!("--set {assignment}: must be KEY=VALUE")))?;
-        let key = Key::find(name).ok_or_else(|| {
+        let key = keys::find(name).ok_or_else(|| {
             let near = nearest(name, KEYS.iter().map(|key| key.name));
             let help = near.map_or("opus-node env".to_owned(), |key| {
                 format!("--set {key}={text}")
             });
             Failure::usage(format!("--set {name}: unknown key")).help(help)
         })?;
-        flags.insert(key.name, key.read(text));
+        flags.insert(key, key.read(text));
     }
     let text = |text: &Option<String>| text.clone().map(toml::Value::from);
     let path = |path: &Option<PathBuf>| text(&path.as_ref().map(|p| p.display().to_string()));
     let given = [
-        ("socket", text(&global.socket)),
-        ("network", text(&global.network)),
-        ("data_dir", path(&global.data_dir)),
+        (keys::SOCKET.key, text(&global.socket)),
+        (keys::NETWORK.key, text(&global.network)),
+        (keys::DATA_DIR.key, path(&global.data_dir)),
     ];
-    for (name, value) in given {
-        flags.extend(value.map(|value| (name, value)));
+    for (key, value) in given {
+        flags.extend(value.map(|value| (key, value)));
     }
     Ok(Sources::of_process(
         global.config.clone(),
@@ -68,18 +68,18 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
     let psk_file = run.psk_file.as_ref().map(|path| path.display().to_string());
     let mdns = (run.mdns || run.no_mdns).then(|| (!run.no_mdns).into());
     let given = [
-        ("profile", text(&run.profile)),
-        ("listen", list(&run.listen)),
-        ("bootstrap", list(&run.bootstrap)),
-        ("mdns", mdns),
-        ("upnp", run.no_upnp.then(|| false.into())),
-        ("psk_file", text(&psk_file)),
-        ("log.filter", text(&run.log)),
-        ("log.format", text(&run.log_format)),
+        (keys::PROFILE.key, text(&run.profile)),
+        (keys::LISTEN.key, list(&run.listen)),
+        (keys::BOOTSTRAP.key, list(&run.bootstrap)),
+        (keys::MDNS.key, mdns),
+        (keys::UPNP.key, run.no_upnp.then(|| false.into())),
+        (keys::PSK_FILE.key, text(&psk_file)),
+        (keys::LOG_FILTER.key, text(&run.log)),
+        (keys::LOG_FORMAT.key, text(&run.log_format)),
     ];
     let present = given
         .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)));
+        .filter_map(|(key, value)| Some((key, value?)));
     present.collect()
 }
 
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(config.limits.memory_bytes, 1 << 30);
         assert_eq!(config.log.filter, "debug");
         assert!(!config.net.mdns && config.is_loopback_only());
-        assert_eq!(merged.values["mdns"].1, Origin::Flag);
+        assert_eq!(merged.values[&keys::MDNS].1, Origin::Flag);
     }
 
     #[test]

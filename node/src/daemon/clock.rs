@@ -77,7 +77,7 @@ mod tests {
         };
         let sources = Sources {
             directories,
-            flags: Values::from([("listen", listen)]),
+            flags: Values::from([(opus_config::keys::LISTEN.key, listen)]),
             ..Sources::default()
         };
         let (config, _) = Config::load(&sources).unwrap();

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use futures::FutureExt;
-use opus_config::{Config, Gate, settings::Settings};
+use opus_config::{Config, Gate, keys, settings::Settings};
 use opus_runtime::{
     Level,
     tunnel::{self, Tunnels},
@@ -46,7 +46,7 @@ pub(super) async fn open(settings: &Settings, tunnels: Tunnels) -> Result<Fronte
     let names = match &config.frontends.names {
         Some(names) => {
             let server = names::start(names.clone(), tunnels.handle().clone()).await;
-            let server = server.map_err(ListenError::of("names.listen", names.listen))?;
+            let server = server.map_err(ListenError::of(keys::NAMES_LISTEN.name, names.listen))?;
             tracing::info!("names in {} at {}", names.zone, server.address);
             Some(server)
         }
@@ -117,7 +117,8 @@ impl Gateways {
         for gate in gates {
             if !self.open.iter().any(|(open, ..)| open == gate) {
                 let opened = self.open_one(gate);
-                result = result.and(opened.map_err(ListenError::of("gateway", gate.listen)));
+                result =
+                    result.and(opened.map_err(ListenError::of(keys::GATEWAY.name, gate.listen)));
             }
         }
         let addresses = self.open.iter().map(|(_, address, _)| *address).collect();

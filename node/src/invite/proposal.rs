@@ -4,38 +4,38 @@ use std::{fmt, str::FromStr};
 
 use opus_config::{
     MergedConfig,
-    keys::{Key, NONE, ValueKind},
+    keys::{self, Key, NONE, ValueKind},
     units,
 };
 use opus_site::Carry;
 
 /// The keys that may be proposed. Codes hold their indices in four bits; new keys go at the end.
-const KEYS: [&str; 12] = [
-    "site",
-    "carry",
-    "apps.run",
-    "limits.up",
-    "limits.down",
-    "limits.month",
-    "limits.memory",
-    "limits.disk",
-    "limits.connections",
-    "limits.per_address",
-    "limits.per_block",
-    "limits.apps",
+const KEYS: [Key; 12] = [
+    keys::SITE.key,
+    keys::CARRY.key,
+    keys::APPS_RUN.key,
+    keys::LIMITS_UP.key,
+    keys::LIMITS_DOWN.key,
+    keys::LIMITS_MONTH.key,
+    keys::LIMITS_MEMORY.key,
+    keys::LIMITS_DISK.key,
+    keys::LIMITS_CONNECTIONS.key,
+    keys::LIMITS_PER_ADDRESS.key,
+    keys::LIMITS_PER_BLOCK.key,
+    keys::LIMITS_APPS.key,
 ];
 
 /// The lowest limits with which a node is still a working member of a network.
-const NEEDS: [(&str, &str); 9] = [
-    ("limits.up", "64 kbit/s"),
-    ("limits.down", "64 kbit/s"),
-    ("limits.month", "100 MB"),
-    ("limits.memory", "64 MB"),
-    ("limits.disk", "1 MB"),
-    ("limits.connections", "8"),
-    ("limits.per_address", "2"),
-    ("limits.per_block", "2"),
-    ("limits.apps", "8"),
+const NEEDS: [(Key, &str); 9] = [
+    (keys::LIMITS_UP.key, "64 kbit/s"),
+    (keys::LIMITS_DOWN.key, "64 kbit/s"),
+    (keys::LIMITS_MONTH.key, "100 MB"),
+    (keys::LIMITS_MEMORY.key, "64 MB"),
+    (keys::LIMITS_DISK.key, "1 MB"),
+    (keys::LIMITS_CONNECTIONS.key, "8"),
+    (keys::LIMITS_PER_ADDRESS.key, "2"),
+    (keys::LIMITS_PER_BLOCK.key, "2"),
+    (keys::LIMITS_APPS.key, "8"),
 ];
 
 /// In the exponent of a packed number: the base is 2 rather than 10.
@@ -47,14 +47,14 @@ const TEXT_BYTES_MAX: usize = 48;
 /// One proposed setting with a valid value. Parse it from `KEY=VALUE`.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    key: &'static Key,
+    key: Key,
     value: toml::Value,
 }
 
 impl Proposal {
-    /// Name of the key.
-    pub fn key(&self) -> &'static str {
-        self.key.name
+    /// The key.
+    pub fn key(&self) -> Key {
+        self.key
     }
 
     /// The value, in normal form.
@@ -65,13 +65,13 @@ impl Proposal {
     /// Whether a node would lend more with this setting than with `defaults`.
     pub fn lends_more_than(&self, defaults: &MergedConfig) -> bool {
         // An unset limit is no limit.
-        let default = defaults.value(self.key.name);
+        let default = defaults.value(&self.key);
         default.is_some_and(|default| self.generosity(&self.value) > self.generosity(default))
     }
 
     /// The lowest limit that a member needs, if this one is below it.
     pub fn unmet_need(&self) -> Option<&'static str> {
-        let (_, need) = NEEDS.iter().find(|(name, _)| *name == self.key.name)?;
+        let (_, need) = NEEDS.iter().find(|(key, _)| *key == self.key)?;
         let minimum = self.key.accept(&self.key.read(need)).ok()?;
         (self.generosity(&self.value) < self.generosity(&minimum)).then_some(need)
     }
@@ -79,10 +79,10 @@ impl Proposal {
     /// The key's index and the value's bytes: a packed number, or else a text.
     /// No bytes are no limit.
     pub(super) fn encode(&self) -> (u8, Vec<u8>) {
-        let index = (0..).zip(KEYS).find(|(_, name)| *name == self.key.name);
+        let index = (0..).zip(KEYS).find(|(_, key)| *key == self.key);
         let bytes = match (self.number(&self.value), self.value.as_str()) {
             (Some(number), _) => pack(number),
-            (None, Some(NONE)) if self.key.name != "site" => Vec::new(),
+            (None, Some(NONE)) if self.key != keys::SITE.key => Vec::new(),
             (None, text) => text.unwrap_or_default().into(),
         };
         (index.expect("checked: a key of the list").0, bytes)
@@ -90,19 +90,19 @@ impl Proposal {
 
     /// Reverses [`Self::encode`]. `None`: the key is unknown, or the value invalid.
     pub(super) fn decode(index: u8, bytes: &[u8]) -> Option<Self> {
-        let name = *KEYS.get(usize::from(index))?;
-        let text = match (name.starts_with("limits."), bytes.len()) {
+        let key = *KEYS.get(usize::from(index))?;
+        let text = match (key.name.starts_with("limits."), bytes.len()) {
             (false, _) => String::from_utf8(bytes.to_vec()).ok()?,
             (true, 0) => NONE.to_owned(),
             (true, _) => unpack(bytes)?.to_string(),
         };
-        Self::new(Key::find(name)?, &text.into()).ok()
+        Self::new(key, &text.into()).ok()
     }
 
-    fn new(key: &'static Key, value: &toml::Value) -> Result<Self, String> {
+    fn new(key: Key, value: &toml::Value) -> Result<Self, String> {
         let value = key.accept(value)?;
         let text = value.as_str().unwrap_or_default();
-        if key.name == "apps.run" && text != "relay" {
+        if key == keys::APPS_RUN.key && text != "relay" {
             return Err("only apps.run=relay may be proposed; owners approve programs".to_owned());
         }
         // The text appears on the terminal of the invited person.
@@ -117,11 +117,14 @@ impl Proposal {
     /// Orders the values of this key by how much they lend.
     fn generosity(&self, value: &toml::Value) -> u64 {
         let text = value.as_str().unwrap_or_default();
-        match self.key.name {
-            "site" => 0,
-            "apps.run" => u64::from(text != "off"),
-            "carry" => Carry::parse(text).map_or(0, |carry| carry as u64),
-            _ => self.number(value).unwrap_or(u64::MAX),
+        if self.key == keys::SITE.key {
+            0
+        } else if self.key == keys::APPS_RUN.key {
+            u64::from(text != "off")
+        } else if self.key == keys::CARRY.key {
+            Carry::parse(text).map_or(0, |carry| carry as u64)
+        } else {
+            self.number(value).unwrap_or(u64::MAX)
         }
     }
 
@@ -142,11 +145,11 @@ impl FromStr for Proposal {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once('=').ok_or("must be KEY=VALUE")?;
-        let key = Key::find(name).filter(|key| KEYS.contains(&key.name));
+        let key = keys::find(name).filter(|key| KEYS.contains(key));
         let key = key.ok_or_else(|| {
             format!(
                 "{name} cannot be proposed; the possible keys are {}",
-                KEYS.join(", ")
+                KEYS.map(|it| it.name).join(", ")
             )
         })?;
         Self::new(key, &key.read(value))

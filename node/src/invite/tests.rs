@@ -1,7 +1,7 @@
 //! Codes, proposals and the choice of addresses.
 
 use libp2p::PeerId;
-use opus_config::{Config, Sources, identity::Identity};
+use opus_config::{Config, Sources, identity::Identity, keys};
 use proptest::prelude::*;
 
 use super::*;
@@ -142,7 +142,7 @@ fn programs_owners_and_paths_cannot_be_proposed() {
 
 #[test]
 fn proposals_are_compared_with_the_defaults() {
-    let flags = [("data_dir", "/nowhere".into())].into();
+    let flags = [(keys::DATA_DIR.key, "/nowhere".into())].into();
     let (_, home) = Config::load(&Sources {
         flags,
         ..Sources::default()
@@ -193,7 +193,7 @@ fn stored_invitation_is_a_valid_configuration() {
     let stored = invite.store(dir.path()).unwrap();
     let sources = Sources {
         file: Some(stored.config),
-        flags: [("data_dir", "/nowhere".into())].into(),
+        flags: [(keys::DATA_DIR.key, "/nowhere".into())].into(),
         strict: true,
         ..Sources::default()
     };

@@ -7,17 +7,19 @@
 pub(crate) mod shell;
 
 use self::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run};
-use super::{
-    bench::Bench,
-    releases::{program, releases},
-};
+use super::bench::{Bench, Release};
 
 /// Runs `suite` against this node, and then against each released one.
 async fn run_against_all_nodes(bench: &Bench, suite: &str) {
     run(bench, suite).await;
-    for release in releases() {
-        let released = program(&release, bench);
-        let variables = format!("NODE_IS_RELEASED=1 NODE_PROGRAM='{}'", released.display());
+    for release in Release::all() {
+        // Later releases have every feature that the clients' tests need.
+        let lacks = if release == Release::FIRST {
+            "NODE_IS_RELEASED=1"
+        } else {
+            ""
+        };
+        let variables = format!("{lacks} NODE_PROGRAM='{}'", release.node().display());
         run(bench, &format!("export {variables}\n{suite}")).await;
     }
 }

@@ -8,9 +8,8 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    bench::{ends, eventually},
+    bench::{Release, ends, eventually},
     groups::fixture::{Inbox, Network, Program, assert_gapless, code, number, numbered, of_sender},
-    releases,
 };
 
 /// Payload of a large frame. 200 of them exceed all buffers on the way to a receiver.
@@ -302,10 +301,9 @@ async fn sink_without_a_position_gets_the_frames_of_its_absence() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_node_receives_and_sends_with_a_delivery_table() {
-    for release in releases::releases() {
+    for release in Release::all() {
         let mut network = feed(2, "keep_s = 1\n").await;
-        let released = releases::program(&release, &network.bench);
-        network.add(&released).await;
+        network.add(&release.node()).await;
         let (source, mut sinks) = joined(&network).await;
         let receive = async |sink: &Program| sink.frames().await.until(99).await;
         let all = join_all(sinks.iter().map(receive));

@@ -1,22 +1,28 @@
 //! Components run in their slots, isolated from the node and from each other.
 
-use std::{fmt::Write as _, fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
+use std::{
+    fmt::Write as _,
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
 
 use opus_apps::{AppRef, SignedApp, Spec, owner_of};
 use opus_ipc::{
     Code,
     client::Client,
-    message::{AppAttach, AppDeploy, AppLogs, As, LogItem},
+    message::{AppDeploy, AppLogs, As, LogItem},
 };
-use rustix::process::Signal;
 use tokio::io::AsyncReadExt as _;
 
 use super::{
-    bench::{Bench, Node, TCP, ask, eventually},
+    bench::{Bench, Node, PROGRAM, attachment, ends, eventually, until},
     market::users,
 };
 
 mod owner;
+
+const PYTHON: &str = "/usr/bin/python3";
 
 /// Programs and the configuration that approves them.
 struct Approved<'a> {
@@ -28,6 +34,20 @@ struct Approved<'a> {
 struct App {
     name: String,
     _users: Client,
+}
+
+/// The port on which an application's component listens.
+pub(crate) async fn port(node: &Node, app: &str) -> u16 {
+    let line = wait_for_log(node, app, "listening on port ").await;
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+fn has_python() -> bool {
+    let found = Path::new(PYTHON).exists();
+    if !found {
+        println!("SKIP: {PYTHON} is not installed");
+    }
+    found
 }
 
 fn app_ref(name: &str, key: u8) -> String {
@@ -75,10 +95,7 @@ impl<'a> Approved<'a> {
 
     async fn node_with(&self, lines: &str) -> Node {
         self.configure(lines);
-        let flags = "--no-mdns --config apps.toml";
-        self.bench
-            .node("a", &format!("--listen {TCP} {flags}"))
-            .await
+        self.bench.local("a", "--config apps.toml").await
     }
 }
 
@@ -106,7 +123,7 @@ async fn deploy_as(
         signed: signed.encode(),
         dry_run: None,
     };
-    ask(&node.socket, &deploy).await.unwrap();
+    node.ask(&deploy).await;
     let name = app_ref(name, key);
     App {
         _users: users(node, &name, 1.0).await,
@@ -149,15 +166,8 @@ async fn process(node: &Node, app: &str) -> PathBuf {
 
 /// Sends frames to an application, as its source, until its component has printed one.
 pub(crate) async fn serves(node: &Node, app: &str) {
-    let client = Client::connect(std::slice::from_ref(&node.socket), "source");
-    let client = client.await.unwrap();
-    let attach = AppAttach {
-        app: app.to_owned(),
-        role: As::Source,
-        lease: None,
-        ports: None,
-        resume: None,
-    };
+    let client = node.connect("source").await;
+    let attach = attachment(app, As::Source);
     let source = client.attach(attach).await.unwrap();
     eventually(&format!("{app} prints a frame"), async || {
         source.send(vec!["tick".into()], false).await.unwrap();
@@ -171,7 +181,7 @@ pub(crate) async fn serves(node: &Node, app: &str) {
 async fn component_reaches_only_its_own_application() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
-    let program = env!("CARGO_BIN_EXE_opus-node");
+    let program = PROGRAM;
     let (good, main) = (app_ref("good", 1), bench.path("a/s"));
     let digest = approved
         .program(program, 1, &["subscribe", &good, "--lines"])
@@ -203,14 +213,14 @@ async fn component_reaches_only_its_own_application() {
         "{lacks}"
     );
     node.kill().await;
-    eventually("the component exits with its node", async || {
-        (!process.exists()).then_some(())
+    until("the component exits with its node", async || {
+        !process.exists()
     })
     .await;
     assert!(bench.path("a/d/apps").exists());
     node.start().await;
-    eventually("leftover files are removed", async || {
-        (!bench.path("a/d/apps").exists()).then_some(())
+    until("leftover files are removed", async || {
+        !bench.path("a/d/apps").exists()
     })
     .await;
 }
@@ -220,7 +230,7 @@ async fn misbehaving_components_do_not_affect_others() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let good = app_ref("good", 1);
-    let program = env!("CARGO_BIN_EXE_opus-node");
+    let program = PROGRAM;
     let subscriber = approved
         .program(program, 1, &["subscribe", &good, "--lines"])
         .await;
@@ -268,8 +278,7 @@ async fn misbehaving_components_do_not_affect_others() {
     for app in [&good, &apps[5]] {
         processes.push(process(&node, &app.name).await);
     }
-    node.signal(Signal::TERM);
-    assert_eq!(node.ended().await.code(), Some(0));
+    node.stop().await;
     assert!(!processes.iter().any(|process| process.exists()));
 }
 
@@ -287,29 +296,21 @@ async fn modified_program_does_not_run() {
     assert!(!lines.iter().any(|line| line == "another"), "{lines:?}");
 
     // An ordinary client cannot pose as a component by naming a lease.
-    let client = Client::connect(std::slice::from_ref(&node.socket), "test");
-    let attach = AppAttach {
-        app: app.name.clone(),
-        role: As::Sink,
-        lease: Some(vec![0; 8]),
-        ports: None,
-        resume: None,
-    };
-    let refused = client.await.unwrap().attach(attach).await.unwrap_err();
+    let mut attach = attachment(&app.name, As::Sink);
+    attach.lease = Some(vec![0; 8]);
+    let refused = node.connect("test").await.attach(attach).await.unwrap_err();
     assert_eq!(refused.fault().unwrap().code, Code::Denied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_answers_until_its_lease_ends() {
-    const PYTHON: &str = "/usr/bin/python3";
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let program = "import signal, socket, sys\n\
                    signal.signal(signal.SIGTERM, lambda *_: sys.exit(print('bye')))\n\
                    door = socket.socket(fileno=0)\n\
                    while True: door.accept()[0].sendall(b'here')\n";
-    if !std::path::Path::new(PYTHON).exists() {
-        eprintln!("{PYTHON} is not installed: not run");
+    if !has_python() {
         return;
     }
     let script = format!("exec {PYTHON} -u -c \"{program}\"");
@@ -317,13 +318,12 @@ async fn service_answers_until_its_lease_ends() {
     let other = approved.script("other", 1, "exec sleep 99").await;
     let node = approved.node().await;
     let app = deploy_as(&node, ("service", 0.25), "door", 1, &digest).await;
-    let line = wait_for_log(&node, &app.name, "listening on port ").await;
-    let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    let port = port(&node, &app.name).await;
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
         .await
         .unwrap();
     let mut answer = String::new();
-    super::bench::ends("an answer", stream.read_to_string(&mut answer))
+    ends("an answer", stream.read_to_string(&mut answer))
         .await
         .unwrap();
     assert_eq!(answer, "here");
@@ -335,8 +335,5 @@ async fn service_answers_until_its_lease_ends() {
     let rival = deploy(&node, "rival", 1, &other).await;
     let _many = users(&node, &rival.name, 99.0).await;
     wait_for_log(&node, &app.name, "bye").await;
-    eventually("its files are gone", async || {
-        (!files.exists()).then_some(())
-    })
-    .await;
+    until("its files are gone", async || !files.exists()).await;
 }

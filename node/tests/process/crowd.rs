@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use opus_ipc::{
     client::Client,
     message::{MarketShow, MarketWant, RouteResolve},
@@ -22,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, TCP, eventually},
+    bench::{Bench, Node, PROGRAM, eventually, skip},
     market::users_node,
 };
 
@@ -62,7 +63,7 @@ struct Testnet {
 
 impl Testnet {
     async fn start(bench: &Bench, count: usize) -> Self {
-        let built = Path::new(env!("CARGO_BIN_EXE_opus-node")).with_file_name("kv");
+        let built = Path::new(PROGRAM).with_file_name("kv");
         let output = bench.json(&format!("app digest {}", built.display())).await;
         let config = format!(
             "[apps]\nrun = \"approved\"\n[[apps.approved]]\npath = {}\ndigest = {}\n\
@@ -70,27 +71,17 @@ impl Testnet {
             output["file"], output["digest"]
         );
         fs::write(bench.path("apps.toml"), config).unwrap();
-        bench.json("id new --out owner.key").await;
         let (authority, grant) = grant(bench).await;
-        let flags = format!(
-            "--listen {TCP} --no-mdns --config apps.toml --set market.slots={SLOTS} \
-             --set market.authority={authority}"
-        );
-        let mut nodes = vec![bench.node("a", &flags).await];
-        let first = nodes[0].address("/tcp/").await;
+        let common = format!("--config apps.toml --set market.authority={authority}");
+        let flags = format!("{common} --set market.slots={SLOTS}");
+        let mut nodes = vec![bench.local("a", &flags).await];
         for at in 1..count {
-            let flags = format!("{flags} --bootstrap {first}");
-            nodes.push(bench.node(&format!("n{at}"), &flags).await);
+            nodes.push(bench.join(&format!("n{at}"), &nodes[0], &flags).await);
         }
-        let mut programs = Vec::new();
-        for node in &nodes {
-            let program = Client::connect(std::slice::from_ref(&node.socket), "users");
-            programs.push(program.await.unwrap());
-        }
-        let flags = format!("--config apps.toml --set market.authority={authority}");
-        let users = users_node(bench, &first, &flags).await;
-        let client = Client::connect(std::slice::from_ref(&users.socket), "users").await;
-        let users = (users, client.unwrap());
+        let programs = join_all(nodes.iter().map(|node| node.connect("users"))).await;
+        let users = users_node(bench, &nodes[0], &common).await;
+        let client = users.connect("users").await;
+        let users = (users, client);
         let mut apps = Vec::new();
         for (of, (name, scale, _)) in SERVICES.into_iter().enumerate() {
             let grant = (of == RESCUE).then_some(grant.as_str());
@@ -164,9 +155,7 @@ impl Testnet {
 async fn grant(bench: &Bench) -> (String, String) {
     let (name, ..) = SERVICES[RESCUE];
     let spec = format!("name = \"{name}\"\nkind = \"service\"\nversion = 1\n");
-    fs::write(bench.path("app.toml"), spec).unwrap();
-    let sign = "app sign app.toml --key owner.key --out any.app";
-    let signed = bench.json(sign).await;
+    let signed = bench.sign("any", &spec).await;
     bench.json("id new --out authority.key").await;
     let app = signed["app"].as_str().unwrap();
     let grant = format!("app grant {app} --tier 0 --floor {FLOOR} --key authority.key");
@@ -184,20 +173,13 @@ async fn deploy(
 ) -> String {
     let granted = grant.map(|grant| format!("grant = \"{grant}\"\n"));
     let first = grant.map(|_| format!("tier = 0\nfloor = {FLOOR}\n"));
-    let spec = format!(
-        "{}name = \"{name}\"\nkind = \"service\"\nversion = 1\n\
-         components = [{{ start = \"native\", digest = {digest} }}]\n[sla]\ncurve = \"linear\"\n\
+    let rest = format!(
+        "{}components = [{{ start = \"native\", digest = {digest} }}]\n[sla]\ncurve = \"linear\"\n\
          scale = {scale}\ndrain_ms = 1000\n{}",
         granted.unwrap_or_default(),
         first.unwrap_or_default()
     );
-    fs::write(bench.path(&format!("{name}.toml")), spec).unwrap();
-    let sign = format!("app sign {name}.toml --key owner.key --out {name}.app");
-    bench.json(&sign).await;
-    let deployed = bench
-        .json(&format!("--socket a/s app deploy {name}.app"))
-        .await;
-    deployed["app"].as_str().unwrap().to_owned()
+    bench.deploy("a", name, "service", &rest).await
 }
 
 /// Sends a request to the resolved replicas in turn, until one replies. Errors: the outcome of each
@@ -274,12 +256,8 @@ impl Clients {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slots_follow_a_crowd_and_its_requests_are_answered() {
-    let whole = std::env::var_os("CI").is_some();
-    let kv = Path::new(env!("CARGO_BIN_EXE_opus-node")).with_file_name("kv");
-    assert!(kv.exists() || !whole, "build opus-samples");
-    if !kv.exists() {
-        eprintln!("the sample kv is not built: not run");
-        return;
+    if !Path::new(PROGRAM).with_file_name("kv").exists() {
+        return skip("CI", "opus-samples is not built");
     }
     let count = std::env::var("OPUS_CROWD_NODES").ok();
     let count = count.and_then(|count| count.parse().ok()).unwrap_or(6);

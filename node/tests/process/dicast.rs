@@ -1,9 +1,8 @@
 //! Nodes form a hierarchy, report it, and detect crashes and departures.
 
 use opus_ipc::message::{DicastShow, DicastView, KeyName};
-use rustix::process::Signal;
 
-use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
+use super::bench::{Bench, Node, ask, eventually};
 
 /// Waits until `node` reports exactly this number of nodes.
 async fn counts(node: &Node, nodes: f64) {
@@ -28,7 +27,7 @@ async fn parts_are_the_members(node: &Node, of: &DicastView, value: f64) {
         (view.parts.as_ref()?.len() == 3).then_some(view)
     })
     .await;
-    let tree = ask(&node.socket, &DicastShow {}).await.unwrap();
+    let tree = node.ask(&DicastShow {}).await;
     for part in view.parts.unwrap() {
         let member = tree
             .members
@@ -51,15 +50,11 @@ async fn parts_are_the_members(node: &Node, of: &DicastView, value: f64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_count_follows_crashes_and_departures() {
     let bench = Bench::new();
-    let first = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
-    let address = first.address("tcp").await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {address}");
-    let mut second = bench.node("b", &flags).await;
-    let mut third = bench.node("c", &flags).await;
+    let [first, mut second, mut third] = bench.nodes(["a", "b", "c"], "").await;
     for node in [&first, &second, &third] {
         counts(node, 3.0).await;
     }
-    let tree = ask(&third.socket, &DicastShow {}).await.unwrap();
+    let tree = third.ask(&DicastShow {}).await;
     assert_eq!(tree.members.len(), 3);
     let agents = tree.members.iter().filter(|member| member.role == "agent");
     assert_eq!(agents.count(), 1);
@@ -76,45 +71,42 @@ async fn node_count_follows_crashes_and_departures() {
         scope: Some(opus_ipc::message::Scope::Own),
         ..slots.clone()
     };
-    let own = ask(&third.socket, &own).await.unwrap().answer;
+    let own = third.ask(&own).await.answer;
     assert_eq!(view.answer.v.to_bits(), (own.v * 3.0).to_bits());
     parts_are_the_members(&third, &slots, own.v).await;
     third.kill().await;
     for node in [&first, &second] {
         counts(node, 2.0).await;
     }
-    second.signal(Signal::TERM);
-    assert_eq!(second.ended().await.code(), Some(0));
+    second.stop().await;
     counts(&first, 1.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dicast_shows_the_hierarchy_and_rejects_unknown_keys() {
     let bench = Bench::new();
-    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let node = bench.local("n", "").await;
     counts(&node, 1.0).await;
     let shown = bench.json("--socket n/s dicast").await;
-    let peer = node.status().await.peer_id;
+    let peer = node.id().await;
     assert_eq!(shown["members"][0]["peer"], peer);
     assert_eq!(shown["members"][0]["role"], "agent");
     assert_eq!(shown["keys"][0]["name"], "nodes");
     assert_eq!(shown["keys"][0]["root"]["count"], 1);
-    let text = bench.run("--socket n/s dicast").await;
-    let text = String::from_utf8(text.stdout).unwrap();
+    let text = bench.text("--socket n/s dicast").await;
     assert!(text.starts_with("nodes    1, as of "), "{text}");
-    let one = bench.run("--socket n/s dicast nodes --scope cluster").await;
-    let one = String::from_utf8(one.stdout).unwrap();
+    let one = bench
+        .text("--socket n/s dicast nodes --scope cluster")
+        .await;
     assert!(one.starts_with("nodes of its cluster: 1\n"), "{one}");
-    let parts = bench.run("--socket n/s dicast nodes --parts").await;
-    let parts = String::from_utf8(parts.stdout).unwrap();
+    let parts = bench.text("--socket n/s dicast nodes --parts").await;
     let row = parts.lines().last().unwrap();
     assert!(parts.starts_with("nodes of the network: 1\n"), "{parts}");
     assert!(
         row.starts_with("0      0      1 ") && row.ends_with(&peer),
         "{parts}"
     );
-    let status = bench.run("--socket n/s status").await;
-    let status = String::from_utf8(status.stdout).unwrap();
+    let status = bench.text("--socket n/s status").await;
     assert!(status.contains("  nodes    1, as of "), "{status}");
     for (line, expected) in [
         ("dicast weather", "the built-in keys are nodes, "),
@@ -129,12 +121,8 @@ async fn dicast_shows_the_hierarchy_and_rejects_unknown_keys() {
             "a level goes with scope above only",
         ),
     ] {
-        let refused = bench.run(&format!("--socket n/s {line}")).await;
-        assert_eq!(code(&refused), 1, "{line}: {}", errors(&refused));
-        assert!(
-            errors(&refused).contains(expected),
-            "{line}: {}",
-            errors(&refused)
-        );
+        bench
+            .fails(&format!("--socket n/s {line}"), 1, expected)
+            .await;
     }
 }

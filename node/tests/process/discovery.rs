@@ -8,7 +8,7 @@ use std::{
 
 use tokio::process::{Child, Command};
 
-use super::bench::{Bench, Node, QUIC, TCP, eventually};
+use super::bench::{Bench, Namespaces, Node, PROGRAM, QUIC, TCP, eventually, skip};
 
 /// Runs one node in each of two network namespaces, linked by a veth pair. The script stops both
 /// nodes when its standard input closes. They share its PID namespace, so killing it kills them
@@ -39,27 +39,15 @@ const MAY_NAMESPACES: &str =
     "unshare -n true && ip link add left type veth peer name right && ip link set left up";
 
 fn isolated(bench: &Bench, script: &str) -> Command {
-    let mut command = Command::new("unshare");
+    // With a PID namespace, killing the outermost process kills all others.
+    let mut command = Namespaces::NETWORK_AND_PROCESSES.command();
     command
-        .args([
-            "--user",
-            "--map-root-user",
-            "--net",
-            "--mount",
-            // With a PID namespace, killing the outermost process kills all others.
-            "--pid",
-            "--fork",
-            "--kill-child",
-            "sh",
-            "-c",
-            script,
-        ])
-        .arg(env!("CARGO_BIN_EXE_opus-node"))
+        .args(["sh", "-c", script])
+        .arg(PROGRAM)
         .current_dir(bench.path(""))
         .env_clear()
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
-        .env("HOME", bench.path(""))
-        .kill_on_drop(true);
+        .env("HOME", bench.path(""));
     command
 }
 
@@ -85,9 +73,10 @@ impl Hosts {
     async fn start() -> Option<Self> {
         let bench = Bench::new();
         if let Some(why) = forbidden(&bench).await {
-            let required = std::env::var_os("OPUS_REQUIRE_NETNS").is_some();
-            assert!(!required, "OPUS_REQUIRE_NETNS is set, but: {why}");
-            println!("SKIP: no network namespaces here: {why}");
+            skip(
+                "OPUS_REQUIRE_NETNS",
+                &format!("no network namespaces here: {why}"),
+            );
             return None;
         }
         let nodes = ["left", "right"].map(|name| bench.unstarted(name, ""));
@@ -155,9 +144,9 @@ async fn one_bootstrap_address_finds_all_nodes() {
     let b = bench
         .node("b", &format!("{flags} --bootstrap {address}"))
         .await;
-    a.knows(&hub.status().await.peer_id).await;
-    b.knows(&hub.status().await.peer_id).await;
-    a.knows(&b.status().await.peer_id).await;
+    a.knows(&hub.id().await).await;
+    b.knows(&hub.id().await).await;
+    a.knows(&b.id().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +159,7 @@ async fn loopback_node_opens_only_loopback_sockets() {
     node.address("/quic-v1").await;
     let other = format!("--listen {TCP} --bootstrap {}", node.address("/tcp/").await);
     let other = bench.node("o", &other).await;
-    node.knows(&other.status().await.peer_id).await;
+    node.knows(&other.id().await).await;
     for node in [&node, &other] {
         let sockets = internet_sockets(node.pid());
         assert!(!sockets.is_empty());

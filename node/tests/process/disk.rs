@@ -10,9 +10,9 @@ use opus_ipc::message::{AppProgram, Verdict};
 use rustix::process::Signal;
 
 use super::{
-    bench::{Bench, Node, TCP, ask, code, eventually, noise},
+    bench::{Bench, Namespaces, Node, TCP, ask, code, eventually, noise, until},
     restart::{apps, deploy},
-    system::{mount, runs_with_own_mounts},
+    system::{mount, unmount},
 };
 
 /// Bytes below a directory, as `du` counts them.
@@ -36,8 +36,8 @@ async fn fails(node: &Node, name: &str, words: &str) {
 }
 
 async fn recovers(node: &Node) {
-    eventually("the node is healthy", async || {
-        (node.status().await.verdict == Verdict::Ok).then_some(())
+    until("the node is healthy", async || {
+        node.status().await.verdict == Verdict::Ok
     })
     .await;
 }
@@ -52,8 +52,7 @@ async fn data_directory_stays_within_a_limit_that_changes() {
     let bench = Bench::new();
     let limit = |size| fs::write(bench.path("n.toml"), format!("limits.disk = \"{size}\"\n"));
     limit("1 MiB").unwrap();
-    let flags = format!("--listen {TCP} --no-mdns --config n.toml");
-    let node = bench.node("n", &flags).await;
+    let node = bench.local("n", "--config n.toml").await;
     let dir = node.dir.join("d");
     for number in 0..8 {
         ask(&node.socket, &program(number, 200_000)).await.unwrap();
@@ -67,8 +66,8 @@ async fn data_directory_stays_within_a_limit_that_changes() {
 
     limit("300 KiB").unwrap();
     node.signal(Signal::HUP);
-    eventually("the directory shrinks", async || {
-        (bytes_below(&dir) <= 300 << 10).then_some(())
+    until("the directory shrinks", async || {
+        bytes_below(&dir) <= 300 << 10
     })
     .await;
     assert_eq!(programs(), 1);
@@ -80,7 +79,7 @@ async fn data_directory_stays_within_a_limit_that_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_is_reported_and_loses_no_spec() {
-    if !runs_with_own_mounts("disk::full_disk_is_reported_and_loses_no_spec", false).await {
+    if !Namespaces::MOUNTS.enter().await {
         return;
     }
     let bench = Bench::new();
@@ -106,40 +105,27 @@ async fn full_disk_is_reported_and_loses_no_spec() {
     fs::remove_file(disk.join("filler")).unwrap();
     recovers(&node).await;
     node.kill().await;
-    assert!(
-        std::process::Command::new("umount")
-            .arg(&disk)
-            .status()
-            .unwrap()
-            .success()
-    );
+    unmount(&disk);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_notices_a_data_directory_that_became_read_only() {
-    let name = "disk::doctor_notices_a_data_directory_that_became_read_only";
-    if !runs_with_own_mounts(name, false).await {
+    if !Namespaces::MOUNTS.enter().await {
         return;
     }
     let bench = Bench::new();
-    let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let mut node = bench.local("n", "").await;
     let dir = node.dir.join("d");
     mount(&["--bind", "-o", "ro", dir.to_str().unwrap()], &dir);
     fails(&node, "disk", "read-only").await;
     node.kill().await;
-    assert!(
-        std::process::Command::new("umount")
-            .arg(&dir)
-            .status()
-            .unwrap()
-            .success()
-    );
+    unmount(&dir);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_checks_the_files_of_the_node_that_answers() {
     let bench = Bench::new();
-    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let node = bench.local("n", "").await;
     let key = node.dir.join("d/identity.key");
     let chmod = |mode| fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
     chmod(0o644);

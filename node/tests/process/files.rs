@@ -7,14 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::{
-    fs::{CWD, FileType, Mode, mknodat},
-    process::Signal,
-};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::bench::{Bench, Node, QUIC, TCP, ends};
+use super::bench::{Bench, Node, PROGRAM, QUIC, TCP, ends};
 
 /// The test file is the executable itself, truncated to this size.
 const FILE_BYTES_MAX: u64 = 40 << 20;
@@ -33,7 +30,7 @@ struct Chain {
 impl Chain {
     async fn new() -> Self {
         let bench = Bench::new();
-        let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
+        let a = bench.local("a", "").await;
         let bootstrap = a.address("/tcp/").await;
         let listen = format!("--listen {TCP} --listen {QUIC} --no-mdns");
         let b = bench
@@ -44,11 +41,11 @@ impl Chain {
         let c = bench
             .node("c", &format!("{listen} --bootstrap {bootstrap}"))
             .await;
-        let id = b.status().await.peer_id;
+        let id = b.id().await;
         a.knows(&id).await;
         c.knows(&id).await;
         let file = bench.path("file");
-        let program = File::open(env!("CARGO_BIN_EXE_opus-node")).unwrap();
+        let program = File::open(PROGRAM).unwrap();
         std::io::copy(
             &mut program.take(FILE_BYTES_MAX),
             &mut File::create(&file).unwrap(),
@@ -122,8 +119,7 @@ async fn graceful_departure_does_not_stall_the_transfer() {
         from
     });
     let _from = ends("the first bytes", &mut first).await.unwrap();
-    chain.nodes[1].signal(Signal::TERM);
-    assert!(chain.nodes[1].ended().await.success());
+    chain.nodes[1].stop().await;
     let sent = ends("publish", publishing).await.unwrap();
     assert_whole(&ends("subscribe", receiving).await.unwrap(), &sent);
     assert_eq!(digest(&chain.bench.path("out-c")), digest(&chain.file));

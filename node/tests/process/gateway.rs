@@ -16,9 +16,8 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, TCP, ends, eventually, noise},
-    releases::{program, releases},
-    services::{deploy, echo, echo_time, finds, logged_address, replica},
+    bench::{Bench, Node, Release, TCP, ends, eventually, noise},
+    services::{echo, echo_time, finds, logged_address, replica},
 };
 
 mod dns;
@@ -46,7 +45,7 @@ impl Pair {
         let front = create(&bench, "a", &gateway).started().await;
         let joining = format!("{flags} --bootstrap {}", front.address("tcp").await);
         let back = create(&bench, "b", &joining).started().await;
-        deploy(&bench, "web").await;
+        bench.deploy("a", "web", "service", "").await;
         Self {
             gate: logged_address(&front, "clients of web").await,
             front,
@@ -101,13 +100,11 @@ impl Server {
     }
 }
 
-async fn connect(node: &Node) -> Client {
-    let socket = std::slice::from_ref(&node.socket);
-    Client::connect(socket, "test").await.unwrap()
-}
-
 async fn serve(node: &Node, ports: Vec<ServedPort>) -> (Client, Attachment) {
-    let (program, mut params) = (connect(node).await, AttachParams::new("web", As::Replica));
+    let (program, mut params) = (
+        node.connect("test").await,
+        AttachParams::new("web", As::Replica),
+    );
     params.ports = ports;
     let attach = async || program.attach_with(params.clone()).await.ok();
     let attachment = eventually("the spec is known", attach).await;
@@ -120,7 +117,7 @@ async fn tunnel(node: &Node, port: u16, proto: Proto) -> Result<Tunnel, CallErro
         port: Some(port),
         proto: Some(proto),
     };
-    let opened = connect(node).await.tunnel(&open).await;
+    let opened = node.connect("test").await.tunnel(&open).await;
     opened.map(|(_, tunnel)| tunnel)
 }
 
@@ -296,10 +293,10 @@ async fn clients_fail_over_from_a_frozen_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tunnels_work_with_a_released_node_at_either_end() {
-    for release in releases() {
+    for release in Release::all() {
         for released in ["a", "b"] {
             let bench = Bench::new();
-            let old = program(&release, &bench);
+            let old = release.node();
             let create = |bench: &Bench, name: &str, line: &str| {
                 if name == released {
                     bench.unstarted_by(&old, name, line)

@@ -12,11 +12,10 @@ use rustix::process::Signal;
 use tokio::time::{Instant, interval};
 
 use self::fixture::{Inbox, Network, Program, assert_gapless, code, number, numbered, of_sender};
-use super::releases;
+use super::bench::{COMPLETE, Release};
 
 /// A timed group whose deadline no loaded machine misses.
 const GAME: &str = "[sla]\ndeadline_ms = 10000\n";
-const RELIABLE: &str = "[sla]\nreliability = 1.0\n";
 
 /// Attaches a peer at each of `nodes`, and waits until all list each other.
 async fn peers(network: &Network, nodes: &[usize]) -> Vec<Program> {
@@ -57,7 +56,7 @@ async fn every_member_lists_all_programs_and_their_departure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_program_has_a_gapless_sequence_from_its_first_frame() {
-    for tables in [GAME, RELIABLE] {
+    for tables in [GAME, COMPLETE] {
         let network = Network::start(3, "multi-sender", tables).await;
         let listeners = peers(&network, &[0, 1]).await;
         let mut senders = Vec::new();
@@ -99,7 +98,7 @@ async fn sender_beyond_64_is_refused_until_one_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_messages_reach_only_their_member_in_order() {
-    let network = Network::start(3, "multi-sender", RELIABLE).await;
+    let network = Network::start(3, "multi-sender", COMPLETE).await;
     let peers = peers(&network, &[1, 1, 2, 2, 0]).await;
     let sender = &peers[0];
     let before = sender.send(numbered(100, 8)).await.seq;
@@ -126,7 +125,7 @@ async fn direct_messages_reach_only_their_member_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_member_stops_only_its_own_direct_messages() {
-    let tables = format!("{RELIABLE}[delivery]\npatience_ms = 1000\n");
+    let tables = format!("{COMPLETE}[delivery]\npatience_ms = 1000\n");
     let network = Network::start(2, "multi-sender", &tables).await;
     let peers = peers(&network, &[0, 1, 1]).await;
     let [sender, stalled, other] = &peers[..] else {
@@ -149,20 +148,25 @@ async fn stalled_member_stops_only_its_own_direct_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_node_gets_all_programs_frames_but_no_direct_ones() {
-    for release in releases::releases() {
+async fn released_node_gets_all_frames_that_it_supports() {
+    for release in Release::all() {
         let mut network = Network::start(1, "multi-sender", GAME).await;
-        let released = releases::program(&release, &network.bench);
-        network.add(&released).await;
+        network.add(&release.node()).await;
         let new = peers(&network, &[0, 0]).await;
         let old = network.attach(1, As::Peer).await;
         old.send(numbered(0, 8)).await;
         assert_eq!(new[1].frames().await.next().await.src, old.id);
         new[1].send(numbered(1, 8)).await;
-        let frames = old.frames().await.until(1).await;
+        let mut inbox = old.frames().await;
+        let frames = inbox.until(1).await;
         assert_eq!(frames.last().unwrap().src, new[1].id);
-        let refused = new[0].send_to(old.id, numbered(2, 8)).await;
-        assert_eq!(code(&refused), Some(Code::Unsupported));
+        let direct = new[0].send_to(old.id, numbered(2, 8)).await;
+        if release == Release::FIRST {
+            assert_eq!(code(&direct), Some(Code::Unsupported));
+        } else {
+            direct.unwrap();
+            assert_ne!(inbox.next().await.flags & Frame::DIRECT, 0);
+        }
     }
 }
 

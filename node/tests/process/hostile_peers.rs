@@ -209,7 +209,7 @@ impl Pair {
         let honest = bench
             .node("honest", &format!("{flags} --bootstrap {bootstrap}"))
             .await;
-        honest.knows(&target.status().await.peer_id).await;
+        honest.knows(&target.id().await).await;
         fs::write(bench.path("file"), vec![7; 12 << 20]).unwrap();
         bench.deploy_film("target").await;
         Self {

@@ -6,12 +6,8 @@ use std::{fs, path::Path};
 use bytes::BytesMut;
 use opus_apps::{AppKind, SignedApp, Spec};
 use opus_ipc::{
-    Code, Method,
-    client::Client,
-    json as encode,
-    message::{
-        AppAttach, As, Attached, EventItem, Frame, FromClient, FromNode, NodeEvents, frame::Named,
-    },
+    Code, Method, json as encode,
+    message::{As, Attached, EventItem, Frame, FromClient, FromNode, NodeEvents, frame::Named},
     wire::{FRAME_MAX, ReadError, Reader},
 };
 use serde::Deserialize;
@@ -24,7 +20,7 @@ use tokio::{
     },
 };
 
-use super::bench::{Bench, Node, TCP, ends, noise};
+use super::bench::{Bench, Node, attachment, ends, noise};
 
 /// Maximum memory growth of the node during a test, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
@@ -110,7 +106,7 @@ impl RawClient {
 }
 
 async fn one_node(bench: &Bench) -> Node {
-    bench.node("n", &format!("--listen {TCP} --no-mdns")).await
+    bench.local("n", "").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,9 +202,7 @@ async fn slow_consumer_is_disconnected_without_affecting_others() {
     let signed = SignedApp::sign(&spec, "main", &[1; 32]).unwrap();
     fs::write(bench.path("film.app"), signed.encode()).unwrap();
     bench.json("--socket n/s app deploy film.app").await;
-    let watcher = Client::connect(std::slice::from_ref(&node.socket), "watcher")
-        .await
-        .unwrap();
+    let watcher = node.connect("watcher").await;
     let mut events = watcher.watch(&NodeEvents::default()).await.unwrap();
     let before = node.rss();
     // One client does not read its socket; the other reads but grants no credit.
@@ -216,12 +210,10 @@ async fn slow_consumer_is_disconnected_without_affecting_others() {
     not_reading.receive("film", 4_096).await;
     let mut without_credit = RawClient::open(&node.socket).await;
     without_credit.receive("film", 1).await;
-    let reader = Client::connect(std::slice::from_ref(&node.socket), "reader")
-        .await
-        .unwrap();
-    let attachment = reader.attach(sink("film")).await.unwrap();
+    let reader = node.connect("reader").await;
+    let sink = reader.attach(attachment("film", As::Sink)).await.unwrap();
     let reading = async {
-        let (mut frames, mut file) = (attachment.frames(None, 64), Vec::new());
+        let (mut frames, mut file) = (sink.frames(None, 64), Vec::new());
         loop {
             let frame = frames.next().await.unwrap().unwrap();
             file.extend_from_slice(&frame.data);
@@ -263,14 +255,4 @@ async fn slow_consumer_is_disconnected_without_affecting_others() {
         .any(names);
     assert!(is_reported, "{checks:?}");
     assert!(node.rss() < before + GROWTH_MAX);
-}
-
-fn sink(app: &str) -> AppAttach {
-    AppAttach {
-        app: app.to_owned(),
-        role: As::Sink,
-        lease: None,
-        ports: None,
-        resume: None,
-    }
 }

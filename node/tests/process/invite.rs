@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
 
-use tokio::{io::AsyncWriteExt, process::Child};
+use tokio::io::AsyncWriteExt;
 
 use super::{
     bench::{Bench, Node, TCP, code, errors},
@@ -22,18 +22,15 @@ async fn invite(host: &Bench, flags: &str) -> (String, String) {
 }
 
 /// Runs `join WORDS` with `input`, until the new node is connected to `member`.
-async fn join(guest: &Bench, words: &str, input: &str, member: &Node) -> Child {
+async fn join(guest: &Bench, words: &str, input: &str, member: &Node) -> Node {
     let mut command = guest.command(&format!("join {words} --socket g/s --listen {TCP}"));
-    let mut process = command
-        .stdin(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let mut stdin = process.stdin.take().unwrap();
+    command.stdin(Stdio::piped());
+    let mut node = Node::new(command, guest.path("g"));
+    node.spawn();
+    let mut stdin = node.child.as_mut().unwrap().stdin.take().unwrap();
     stdin.write_all(input.as_bytes()).await.unwrap();
-    let id = guest.unstarted("g", "").answers_elsewhere().await.peer_id;
-    member.knows(&id).await;
-    process
+    member.knows(&node.answers().await.peer_id).await;
+    node
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +53,7 @@ async fn proposals_that_lend_more_need_consent() {
         (&shown["limits.up"], &shown["limits.disk"]),
         (&"10 Mbit/s".into(), &"5 MB".into())
     );
-    node.kill().await.unwrap();
+    node.kill().await;
 
     let wrapped = format!("{} {} --yes", &line[..60], line[60..].to_uppercase());
     let _node = join(&guest, &wrapped, "", &member).await;
@@ -73,27 +70,22 @@ async fn code_with_key_joins_a_private_network_for_good() {
     assert!(invite(&host, "").await.1.contains("--with-key"));
     let (line, warning) = invite(&host, "--with-key").await;
     assert!(warning.contains("secret"), "{warning}");
-    join(&guest, "-", &line, &member)
-        .await
-        .kill()
-        .await
-        .unwrap();
+    join(&guest, "-", &line, &member).await.kill().await;
     let key = fs::metadata(guest.path(".config/opus/joined.psk")).unwrap();
     assert_eq!(key.permissions().mode() & 0o777, 0o600);
-    let later = guest.node("h", &format!("--listen {TCP}")).await;
-    later.knows(&member.status().await.peer_id).await;
+    let later = guest.local("h", "").await;
+    later.knows(&member.id().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_code_or_proposal_changes_nothing() {
     let (host, guest) = (Bench::new(), Bench::new());
-    let _member = host.node("a", &format!("--listen {TCP}")).await;
+    let _member = host.local("a", "").await;
     let (line, _) = invite(&host, "").await;
     for words in [&line[..90], &line[5..], &format!("{line} --profile cloud")] {
-        let refused = guest
-            .run(&format!("join {words} --yes --listen {TCP}"))
+        guest
+            .fails(&format!("join {words} --yes --listen {TCP}"), 2, "")
             .await;
-        assert_eq!(code(&refused), 2, "{}", errors(&refused));
     }
     assert_eq!(fs::read_dir(guest.path("")).unwrap().count(), 0);
     for flags in [
@@ -113,16 +105,19 @@ async fn join_keeps_the_limits_and_reports_its_failures() {
         .node("a", &format!("--listen {TCP} --network lab"))
         .await;
     let (line, _) = invite(&host, "--propose limits.memory=1MB").await;
-    let mut command = guest.command(&format!("run --socket g/s --listen {TCP}"));
-    let mut earlier = command.stderr(Stdio::null()).spawn().unwrap();
-    guest.unstarted("g", "").answers_elsewhere().await;
+    let command = guest.command(&format!("run --socket g/s --listen {TCP}"));
+    let mut earlier = Node::new(command, guest.path("g")).started().await;
     guest.json("--socket g/s limit --up 1Mbit/s").await;
 
-    let refused = guest.run(&format!("join {line} --socket g/s")).await;
-    assert_eq!(code(&refused), 1);
-    assert!(errors(&refused).contains("nothing has changed"));
+    guest
+        .fails(
+            &format!("join {line} --socket g/s"),
+            1,
+            "nothing has changed",
+        )
+        .await;
     assert!(!guest.path(".config").exists());
-    earlier.kill().await.unwrap();
+    earlier.kill().await;
 
     configure(&guest, "");
     let key = guest.path(".config/opus/joined.psk");

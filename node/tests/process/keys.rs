@@ -2,14 +2,14 @@
 
 use opus_ipc::{
     Code,
-    client::{CallError, Client},
+    client::CallError,
     message::{
         Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, KeyName, Scope, View,
     },
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
+use super::bench::{Bench, Node, Running, TCP, ask, code, errors, eventually};
 
 /// Default limit on the custom keys of one node.
 const NODE_KEYS_MAX: u16 = 16;
@@ -37,11 +37,6 @@ fn value(key: &str, value: f64) -> DicastSet {
         value,
         weight: None,
     }
-}
-
-async fn program(node: &Node, app: &str) -> Client {
-    let sockets = [node.socket.clone()];
-    Client::connect(&sockets, app).await.unwrap()
 }
 
 /// The network-wide aggregate of a key at `node`.
@@ -89,16 +84,8 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, CallError>, code: Code, expecte
 }
 
 /// Starts the named nodes, and waits until they form one hierarchy.
-async fn together(bench: &Bench, names: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for name in names {
-        let mut flags = format!("--listen {TCP} --no-mdns");
-        if let Some(first) = nodes.first() {
-            let address = first.address("tcp").await;
-            flags = format!("{flags} --bootstrap {address}");
-        }
-        nodes.push(bench.node(name, &flags).await);
-    }
+async fn together<const N: usize>(bench: &Bench, names: [&str; N]) -> [Node; N] {
+    let nodes = bench.nodes(names, "").await;
     for node in &nodes {
         eventually("all are in one tree", async || {
             let count = node.status().await.nodes?.count;
@@ -112,11 +99,9 @@ async fn together(bench: &Bench, names: &[&str]) -> Vec<Node> {
 #[tokio::test(flavor = "multi_thread")]
 async fn custom_key_is_visible_at_another_node() {
     let bench = Bench::new();
-    let nodes = together(&bench, &["a", "b"]).await;
-    let [a, b] = &nodes[..] else {
-        panic!("two were started");
-    };
-    let gauge = program(a, "gauge").await;
+    let nodes = together(&bench, ["a", "b"]).await;
+    let [a, b] = &nodes;
+    let gauge = a.connect("gauge").await;
     refused(
         gauge.call(&value("demo.queue", 10.0)).await,
         Code::NotFound,
@@ -139,7 +124,7 @@ async fn custom_key_is_visible_at_another_node() {
     );
     aggregates(b, "demo.load", 1, 10.0).await;
 
-    let other = program(b, "other").await;
+    let other = b.connect("other").await;
     let alike = other.call(&definition("demo.queue", "sum")).await.unwrap();
     let known = Defined {
         new: false,
@@ -188,7 +173,7 @@ async fn worst_are_named(a: &Node, b: &Node) {
     })
     .await;
     for (node, line) in [b, a].into_iter().zip(list) {
-        let peer: libp2p::PeerId = node.status().await.peer_id.parse().unwrap();
+        let peer: libp2p::PeerId = node.id().await.parse().unwrap();
         let id = opus_swarm::node_id(&peer).unwrap();
         let first = data_encoding::HEXLOWER.encode(&id.0[..8]);
         assert_eq!(line.node, first);
@@ -198,11 +183,8 @@ async fn worst_are_named(a: &Node, b: &Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_holding_connection_may_change_a_value() {
     let bench = Bench::new();
-    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
-    let (first, second) = (
-        program(&node, "first").await,
-        program(&node, "second").await,
-    );
+    let node = bench.local("n", "").await;
+    let (first, second) = (node.connect("first").await, node.connect("second").await);
     first.call(&definition("t", "mean")).await.unwrap();
     first.call(&value("t", 1.0)).await.unwrap();
     refused(second.call(&value("t", 2.0)).await, Code::Busy, "\"first\"");
@@ -242,7 +224,7 @@ async fn only_the_holding_connection_may_change_a_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn enforces_key_limits_of_node_and_network() {
     let bench = Bench::new();
-    let nodes = together(&bench, &["a", "b", "c", "d"]).await;
+    let nodes = together(&bench, ["a", "b", "c", "d"]).await;
     let per_node = usize::from(NODE_KEYS_MAX);
     // Built-in keys are defined when the hierarchy forms.
     eventually("the keys of every node are defined", async || {
@@ -251,7 +233,7 @@ async fn enforces_key_limits_of_node_and_network() {
     })
     .await;
     for (number, node) in nodes[..3].iter().enumerate() {
-        let program = program(node, "greedy").await;
+        let program = node.connect("greedy").await;
         for key in 0..per_node {
             let name = format!("key-{number}-{key}");
             program.call(&definition(&name, "sum")).await.unwrap();
@@ -264,7 +246,7 @@ async fn enforces_key_limits_of_node_and_network() {
             knows(&nodes[3], &format!("key-{number}-{key}")).await;
         }
     }
-    let program = program(&nodes[3], "late").await;
+    let program = nodes[3].connect("late").await;
     for key in 0..NETWORK_KEYS_MAX - BUILT_IN_KEYS - 3 * per_node {
         let name = format!("key-3-{key}");
         program.call(&definition(&name, "sum")).await.unwrap();
@@ -277,7 +259,7 @@ async fn enforces_key_limits_of_node_and_network() {
 #[tokio::test(flavor = "multi_thread")]
 async fn subcommands_define_a_key_and_hold_a_value() {
     let bench = Bench::new();
-    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let node = bench.local("n", "").await;
     let define = "--socket n/s dicast define demo.t --function weighted-mean --min -40 --max 60";
     let defined = bench.run(define).await;
     assert_eq!(code(&defined), 0, "{}", errors(&defined));
@@ -286,29 +268,26 @@ async fn subcommands_define_a_key_and_hold_a_value() {
         (&again["new"], &again["name"]),
         (&false.into(), &"demo.t".into())
     );
-    let brief = bench.run("--socket n/s dicast set demo.t -3.5").await;
-    let text = String::from_utf8(brief.stdout).unwrap();
+    let text = bench.text("--socket n/s dicast set demo.t -3.5").await;
     assert_eq!(
         text,
         "demo.t: -3.5 accepted; it expires when this command exits, unless you use --hold\n"
     );
     eventually("its expiry", async || view_is_gone(&node, "demo.t").await).await;
     let line = "--socket n/s dicast set demo.t -3.5 --weight 0.5 --hold";
-    let mut held = bench.command(line).spawn().unwrap();
+    let mut held = Running::start(&bench, line);
     aggregates(&node, "demo.t", 1, -3.5).await;
-    let text = bench.run("--socket n/s dicast demo.t").await;
-    let text = String::from_utf8(text.stdout).unwrap();
+    let text = bench.text("--socket n/s dicast demo.t").await;
     assert!(text.starts_with("demo.t of the network: -3.5\n"), "{text}");
-    let second = bench.run("--socket n/s dicast set demo.t 1").await;
-    assert_eq!(code(&second), 1);
-    assert!(
-        errors(&second).contains("held by another connection"),
-        "{}",
-        errors(&second)
-    );
-    let pid = Pid::from_raw(i32::try_from(held.id().unwrap()).unwrap()).unwrap();
-    kill_process(pid, Signal::INT).unwrap();
-    held.wait().await.unwrap();
+    bench
+        .fails(
+            "--socket n/s dicast set demo.t 1",
+            1,
+            "held by another connection",
+        )
+        .await;
+    held.signal(Signal::INT);
+    held.child.wait().await.unwrap();
     eventually("its expiry", async || view_is_gone(&node, "demo.t").await).await;
     let shown = bench.json("--socket n/s dicast").await;
     let lines = shown["keys"].as_array().unwrap();
@@ -334,13 +313,9 @@ async fn subcommands_define_a_key_and_hold_a_value() {
         ("dicast set nobody.knows 1", "define it first"),
         ("dicast Weather", "invalid key name"),
     ] {
-        let refused = bench.run(&format!("--socket n/s {line}")).await;
-        assert_eq!(code(&refused), 1, "{line}: {}", errors(&refused));
-        assert!(
-            errors(&refused).contains(expected),
-            "{line}: {}",
-            errors(&refused)
-        );
+        bench
+            .fails(&format!("--socket n/s {line}"), 1, expected)
+            .await;
     }
 }
 
@@ -358,13 +333,13 @@ async fn conflicting_definition_withdraws_the_losing_values() {
     a.kill().await;
     let flags = format!("--listen {TCP} --no-mdns --bootstrap {address}");
     let b = bench.node("b", &flags).await;
-    let at_b = program(&b, "at b").await;
+    let at_b = b.connect("at b").await;
     at_b.call(&definition("t", "sum")).await.unwrap();
     at_b.call(&value("t", 20.0)).await.unwrap();
     // Stop `b`, so that it cannot reconnect before `a` has defined its key.
     b.signal(Signal::STOP);
     a.start().await;
-    let at_a = program(&a, "at a").await;
+    let at_a = a.connect("at a").await;
     at_a.call(&definition("t", "mean")).await.unwrap();
     at_a.call(&value("t", 20.0)).await.unwrap();
     b.signal(Signal::CONT);

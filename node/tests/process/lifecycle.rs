@@ -10,7 +10,7 @@ use super::bench::{Bench, TCP, code, errors};
 async fn first_signal_drains_and_exits_with_0() {
     let bench = Bench::new();
     for signal in [Signal::TERM, Signal::INT] {
-        let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+        let mut node = bench.local("n", "").await;
         node.signal(signal);
         assert_eq!(node.ended().await.code(), Some(0), "{signal:?}");
     }
@@ -19,8 +19,7 @@ async fn first_signal_drains_and_exits_with_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_signal_exits_immediately() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set drain_ms=3600000");
-    let mut node = bench.node("n", &flags).await;
+    let mut node = bench.local("n", "--set drain_ms=3600000").await;
     node.signal(Signal::TERM);
     node.signal(Signal::INT);
     assert_eq!(node.ended().await.code(), Some(0));
@@ -53,21 +52,14 @@ async fn config_show_prints_the_origin_of_each_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_node_on_the_same_files_names_the_first() {
     let bench = Bench::new();
-    let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let node = bench.local("n", "").await;
     let pid = node.pid().to_string();
     for line in [
         "--data-dir n/d --socket other",
         "--data-dir other --socket n/s",
     ] {
-        let second = bench
-            .run(&format!("run {line} --listen {TCP} --no-mdns"))
-            .await;
-        assert_eq!(code(&second), 1, "{line}");
-        assert!(
-            errors(&second).contains(&pid),
-            "{line}: {}",
-            errors(&second)
-        );
+        let line = format!("run {line} --listen {TCP} --no-mdns");
+        bench.fails(&line, 1, &pid).await;
     }
     assert_eq!(node.status().await.pid, node.pid());
 }
@@ -78,7 +70,7 @@ async fn exit_codes_distinguish_usage_missing_node_and_success() {
     assert_eq!(code(&bench.run("run --no-such-flag").await), 2);
     assert_eq!(code(&bench.run("run --listen nowhere").await), 2);
     assert_eq!(code(&bench.run("--socket n/s status").await), 3);
-    let _node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let _node = bench.local("n", "").await;
     assert_eq!(code(&bench.run("--socket n/s status").await), 0);
     let status = bench.json("--socket n/s status").await;
     let listen = status["listen"][0].as_str().unwrap();
@@ -89,22 +81,11 @@ async fn exit_codes_distinguish_usage_missing_node_and_success() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readable_identity_is_rejected_with_a_remedy() {
     let bench = Bench::new();
-    let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let mut node = bench.local("n", "").await;
     node.kill().await;
     let key = node.dir.join("d/identity.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let refused = bench
-        .run(&format!("run --data-dir n/d --socket n/s --listen {TCP}"))
-        .await;
-    assert_eq!(code(&refused), 1);
-    assert!(
-        errors(&refused).contains("chmod 600"),
-        "{}",
-        errors(&refused)
-    );
-    assert!(
-        errors(&refused).contains("n/d/identity.key"),
-        "{}",
-        errors(&refused)
-    );
+    let line = format!("run --data-dir n/d --socket n/s --listen {TCP}");
+    let errors = errors(&bench.fails(&line, 1, "chmod 600").await);
+    assert!(errors.contains("n/d/identity.key"), "{errors}");
 }

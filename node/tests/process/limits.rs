@@ -4,24 +4,21 @@
 use std::{fs, net::Ipv4Addr};
 
 use opus_ipc::message::{AppTraffic, Check};
-use rustix::process::Signal;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
 use super::{
-    bench::{Bench, Node, TCP, eventually, noise},
-    services::{deploy, replica},
+    bench::{Bench, Node, TCP, eventually, noise, until},
+    services::{logged_address, replica},
 };
 
 /// The nodes `a` and `b`, connected. `b` starts with `flags`.
 async fn pair(bench: &Bench, flags: &str) -> (Node, Node) {
-    let a = bench.node("a", &format!("--listen {TCP}")).await;
-    let first = a.address("tcp").await;
-    let flags = format!("--listen {TCP} --bootstrap {first} {flags}");
-    let b = bench.node("b", &flags).await;
-    b.knows(&a.status().await.peer_id).await;
+    let a = bench.local("a", "").await;
+    let b = bench.join("b", &a, flags).await;
+    b.knows(&a.id().await).await;
     (a, b)
 }
 
@@ -42,12 +39,7 @@ async fn payload_is_accounted_exactly_and_survives_a_crash() {
     let bench = Bench::new();
     let (mut a, b) = pair(&bench, "").await;
     bench.deploy_film("a").await;
-    fs::write(bench.path("sent"), noise(BYTES.try_into().unwrap())).unwrap();
-    let sink = bench.start("--socket b/s subscribe film --out received");
-    bench
-        .json("--socket a/s publish film --file sent --sinks 1")
-        .await;
-    sink.await.unwrap();
+    bench.transfer("a", "b", BYTES.try_into().unwrap()).await;
 
     let sent = row(&a, "film.").await;
     assert_eq!((sent.own, sent.carried, &*sent.why), (BYTES, 0, "attached"));
@@ -77,7 +69,7 @@ async fn reload_opens_and_closes_a_gateway_whose_bytes_are_accounted() {
     let bench = Bench::new();
     fs::write(bench.path("b.toml"), "").unwrap();
     let (a, b) = pair(&bench, "--config b.toml").await;
-    deploy(&bench, "web").await;
+    bench.deploy("a", "web", "service", "").await;
     let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let _replica = replica(&a, "web", server.local_addr().unwrap().port()).await;
     tokio::spawn(async move {
@@ -89,12 +81,7 @@ async fn reload_opens_and_closes_a_gateway_whose_bytes_are_accounted() {
     });
     fs::write(bench.path("b.toml"), "gateway = [\"web=127.0.0.1:0\"]").unwrap();
     bench.json("--socket b/s reload").await;
-    let gateway = eventually("the gateway is open", async || {
-        let log = b.log();
-        let (_, rest) = log.split_once("clients of web at ")?;
-        Some(rest.lines().next()?.trim().to_owned())
-    });
-    let gateway = gateway.await;
+    let gateway = logged_address(&b, "clients of web at ").await;
     eventually("the service answers", async || {
         let mut client = TcpStream::connect(&gateway).await.ok()?;
         client.write_all(b"request").await.ok()?;
@@ -117,20 +104,17 @@ async fn reload_opens_and_closes_a_gateway_whose_bytes_are_accounted() {
 async fn reload_dials_new_bootstrap_and_drops_denied_peers() {
     let bench = Bench::new();
     fs::write(bench.path("b.toml"), "").unwrap();
-    let a = bench.node("a", &format!("--listen {TCP}")).await;
+    let a = bench.local("a", "").await;
     let b = bench
         .node("b", &format!("--listen {TCP} --config b.toml"))
         .await;
-    let (first, id) = (a.address("tcp").await, a.status().await.peer_id);
+    let (first, id) = (a.address("tcp").await, a.id().await);
     fs::write(bench.path("b.toml"), format!("bootstrap = [\"{first}\"]")).unwrap();
     bench.json("--socket b/s reload").await;
     b.knows(&id).await;
     fs::write(bench.path("b.toml"), format!("deny = [\"{id}\"]")).unwrap();
     bench.json("--socket b/s reload").await;
-    eventually("the peer is gone", async || {
-        b.peers().await.is_empty().then_some(())
-    })
-    .await;
+    until("the peer is gone", async || b.peers().await.is_empty()).await;
     fs::write(bench.path("b.toml"), format!("bootstrap = [\"{first}\"]")).unwrap();
     bench.json("--socket b/s reload").await;
     b.knows(&id).await;
@@ -139,18 +123,17 @@ async fn reload_dials_new_bootstrap_and_drops_denied_peers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_short_of_memory_refuses_connections_until_the_limit_rises() {
     let bench = Bench::new();
-    let a = bench.node("a", &format!("--listen {TCP}")).await;
+    let a = bench.local("a", "").await;
     bench
         .json(&format!("--socket a/s limit --memory {}B", a.rss()))
         .await;
     let check = eventually("the finding", async || failed_check(&a, "memory").await).await;
     assert!(check.cause.unwrap().contains("limits.memory"));
-    let flags = format!("--listen {TCP} --bootstrap {}", a.address("tcp").await);
-    let b = bench.node("b", &flags).await;
+    let b = bench.join("b", &a, "").await;
     eventually("the refusal", async || failed_check(&b, "peers").await).await;
     assert_eq!(a.peers().await, []);
     bench.json("--socket a/s limit --memory none").await;
-    b.knows(&a.status().await.peer_id).await;
+    b.knows(&a.id().await).await;
     assert_eq!(failed_check(&a, "memory").await, None);
 }
 
@@ -158,15 +141,13 @@ async fn node_short_of_memory_refuses_connections_until_the_limit_rises() {
 async fn both_copies_of_an_identity_learn_of_each_other() {
     let bench = Bench::new();
     let (a, mut b) = pair(&bench, "").await;
-    b.signal(Signal::TERM);
-    assert!(b.ended().await.success());
+    b.stop().await;
     fs::create_dir_all(bench.path("c/d")).unwrap();
     for file in ["identity.key", "boots"] {
         fs::copy(b.dir.join("d").join(file), bench.path("c/d").join(file)).unwrap();
     }
     b.start().await;
-    let flags = format!("--listen {TCP} --bootstrap {}", a.address("tcp").await);
-    let c = bench.node("c", &flags).await;
+    let c = bench.join("c", &a, "").await;
     for twin in [&b, &c] {
         let check = eventually("the finding", async || failed_check(twin, "unique").await).await;
         assert!(check.cause.unwrap().contains("this identity runs twice"));

@@ -30,7 +30,6 @@ mod overlays;
 mod page;
 mod permits;
 mod prices;
-mod released;
 mod releases;
 mod restart;
 mod services;

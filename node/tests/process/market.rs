@@ -1,36 +1,25 @@
 //! Applications compete for the slots of real nodes. A crashed agent costs only its own slots.
 
-use std::fs;
-
 use opus_ipc::{
     client::{Client, Items},
-    message::{AppAttach, AppWhy, As, LeaseItem, LeaseState, MarketShow, MarketView, MarketWant},
+    message::{AppWhy, As, LeaseItem, LeaseState, MarketShow, MarketView, MarketWant},
 };
 
-use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
+use super::bench::{Bench, Node, TCP, ask, attachment, eventually};
 
 /// Signs and deploys a service with a utility of `scale` for each slot of demand.
-async fn deploy(bench: &Bench, name: &str, scale: f64) {
-    deploy_as(bench, name, "service", scale).await;
+async fn deploy(bench: &Bench, name: &str, scale: f64) -> String {
+    deploy_as(bench, name, "service", scale).await
 }
 
-async fn deploy_as(bench: &Bench, name: &str, kind: &str, scale: f64) {
-    let spec = format!(
-        "name = \"{name}\"\nkind = \"{kind}\"\nversion = 1\n[sla]\ncurve = \"linear\"\n\
-         scale = {scale}\ndrain_ms = 500\n"
-    );
-    fs::write(bench.path(&format!("{name}.toml")), spec).unwrap();
-    let sign = format!("app sign {name}.toml --key owner.key --out {name}.app");
-    bench.json(&sign).await;
-    let deploy = format!("--socket a/s app deploy {name}.app");
-    bench.json(&deploy).await;
+async fn deploy_as(bench: &Bench, name: &str, kind: &str, scale: f64) -> String {
+    let sla = format!("[sla]\ncurve = \"linear\"\nscale = {scale}\ndrain_ms = 500\n");
+    bench.deploy("a", name, kind, &sla).await
 }
 
 /// Registers a demand of `slots` for an application, which lasts as long as the returned client.
 pub(crate) async fn users(node: &Node, app: &str, slots: f64) -> Client {
-    let program = Client::connect(std::slice::from_ref(&node.socket), "gateway")
-        .await
-        .unwrap();
+    let program = node.connect("gateway").await;
     let want = MarketWant {
         app: app.to_owned(),
         slots,
@@ -44,10 +33,11 @@ pub(crate) async fn users(node: &Node, app: &str, slots: f64) -> Client {
 
 /// Starts a node whose programs can declare much demand, because it offers many slots. These are
 /// too expensive to be sold.
-pub(crate) async fn users_node(bench: &Bench, bootstrap: &str, flags: &str) -> Node {
+pub(crate) async fn users_node(bench: &Bench, first: &Node, flags: &str) -> Node {
     let offer = "--set market.slots=256 --set market.reserve=100";
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {bootstrap} {offer} {flags}");
-    bench.node("users", &flags).await
+    bench
+        .join("users", first, &format!("{offer} {flags}"))
+        .await
 }
 
 async fn market(node: &Node) -> Option<MarketView> {
@@ -77,15 +67,8 @@ async fn settles(nodes: &[&Node], web: u64, db: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn slots_follow_utility_and_survive_the_agent() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
-    let mut nodes = vec![bench.node("a", &flags).await];
-    let first = nodes[0].address("tcp").await;
-    for name in ["b", "c"] {
-        let flags = format!("{flags} --bootstrap {first}");
-        nodes.push(bench.node(name, &flags).await);
-    }
-    nodes.push(users_node(&bench, &first, "").await);
-    bench.json("id new --out owner.key").await;
+    let mut nodes = Vec::from(bench.nodes(["a", "b", "c"], "--set market.slots=4").await);
+    nodes.push(users_node(&bench, &nodes[0], "").await);
     deploy(&bench, "web", 1.0).await;
     deploy(&bench, "db", 0.25).await;
     let all: Vec<&Node> = nodes.iter().collect();
@@ -114,9 +97,7 @@ async fn slots_follow_utility_and_survive_the_agent() {
     assert_eq!((why.slots, why.demand), (5, 30.0));
     let held = &why.placed[0];
     assert_eq!((held.why.as_str(), held.slots), ("held", Some(5)));
-    let output = bench.run("--socket b/s app why db").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let output = String::from_utf8(output.stdout).unwrap();
+    let output = bench.text("--socket b/s app why db").await;
     assert!(output.starts_with("5 slots for users here"), "{output}");
 
     // Dicast chooses the agent. Kill it only if it holds no demand, which would vanish with it.
@@ -139,22 +120,14 @@ async fn slots_follow_utility_and_survive_the_agent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn apps_only_reserves_a_node_for_one_application() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
-    let first = bench.node("a", &flags).await;
-    bench.json("id new --out owner.key").await;
-    deploy(&bench, "web", 1.0).await;
+    let first = bench.local("a", "--set market.slots=4").await;
+    let only = format!("--set apps.only={}", deploy(&bench, "web", 1.0).await);
     deploy(&bench, "db", 0.25).await;
-    let list = bench.json("--socket a/s app list").await;
-    let apps = list.as_array().unwrap().iter();
-    let web = apps
-        .filter_map(|app| app["app"].as_str())
-        .find(|app| app.starts_with("web."));
-    let only = format!("--set apps.only={}", web.unwrap());
-    let bootstrap = first.address("tcp").await;
-    let flags = format!("{flags} {only} --bootstrap {bootstrap}");
-    let second = bench.node("b", &flags).await;
+    let second = bench
+        .join("b", &first, &format!("--set market.slots=4 {only}"))
+        .await;
     let serves_neither = only.replace("=web.", "=other.");
-    let third = users_node(&bench, &bootstrap, &serves_neither).await;
+    let third = users_node(&bench, &first, &serves_neither).await;
     let all = [&first, &second];
     let _db = users(&third, "db", 30.0).await;
     eventually("one cell of two, in which db has half", async || {
@@ -174,13 +147,9 @@ async fn dry_run_quotes_a_spec_and_honours_its_grant() {
     let flags = format!("--listen {TCP} --no-mdns --set market.slots=8");
     let node = bench.node("a", &flags).await;
     eventually("a cell", async || market(&node).await?.cell).await;
-    bench.json("id new --out owner.key").await;
     let spec = "name = \"web\"\nkind = \"service\"\nversion = 1\n\
                 regions = [{ name = \"eu\", rate = 300 }]\n[sla]\nscale = 5.0\nfloor = 2\n";
-    fs::write(bench.path("web.toml"), spec).unwrap();
-    bench
-        .json("app sign web.toml --key owner.key --out web.app")
-        .await;
+    bench.sign("web", spec).await;
     let dry_run = bench
         .json("--socket a/s app deploy web.app --dry-run")
         .await;
@@ -191,27 +160,16 @@ async fn dry_run_quotes_a_spec_and_honours_its_grant() {
     );
     let why = quote["why"].as_str().unwrap();
     assert!(why.contains("values count 0.200 times"), "{why}");
-    assert!(
-        bench
-            .json("--socket a/s app list")
-            .await
-            .as_array()
-            .unwrap()
-            .is_empty()
-    );
+    let apps = bench.json("--socket a/s app list").await;
+    assert_eq!(apps, serde_json::json!([]));
 
     let app = dry_run["app"].as_str().unwrap();
     bench.json("id new --out authority.key").await;
     let grant = format!("app grant {app} --scale 5 --floor 2 --key authority.key");
     let grant = bench.json(&grant).await;
     let text = grant["grant"].as_str().unwrap();
-    fs::write(
-        bench.path("web.toml"),
-        format!("grant = \"{text}\"\n{spec}"),
-    )
-    .unwrap();
     bench
-        .json("app sign web.toml --key owner.key --out web.app")
+        .sign("web", &format!("grant = \"{text}\"\n{spec}"))
         .await;
     let authority = grant["authority"].as_str().unwrap();
     let flags = format!("{flags} --set market.authority={authority}");
@@ -227,22 +185,14 @@ async fn dry_run_quotes_a_spec_and_honours_its_grant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn program_gets_notice_before_losing_slots() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set market.slots=4");
-    let node = bench.node("a", &flags).await;
-    bench.json("id new --out owner.key").await;
+    let node = bench.local("a", "--set market.slots=4").await;
     for (name, scale) in [("low", 0.25), ("high", 1.0)] {
         deploy_as(&bench, name, "multicast", scale).await;
     }
     let program = users(&node, "low", 9.0).await;
-    let attach = AppAttach {
-        app: "low".to_owned(),
-        role: As::Source,
-        lease: None,
-        ports: None,
-        resume: None,
-    };
-    let attachment = program.attach(attach).await.unwrap();
-    let mut leases = attachment.leases().await.unwrap();
+    let attach = attachment("low", As::Source);
+    let source = program.attach(attach).await.unwrap();
+    let mut leases = source.leases().await.unwrap();
     let slots = async |leases: &mut Items<LeaseItem>, state| loop {
         let item = leases.next().await.unwrap().unwrap();
         if item.state == state {

@@ -2,14 +2,12 @@
 
 use std::fs;
 
-use super::bench::{Bench, Node, TCP, code, errors, eventually};
+use super::bench::{Bench, Node, code, errors, eventually};
 
 /// Starts the nodes `a` and `b`. `flags` apply to `a`.
 async fn pair(bench: &Bench, flags: &str) -> (Node, Node) {
-    let b = bench.node("b", &format!("--listen {TCP} --no-mdns")).await;
-    let bootstrap = b.address("/tcp/").await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {bootstrap} {flags}");
-    (bench.node("a", &flags).await, b)
+    let b = bench.local("b", "").await;
+    (bench.join("a", &b, flags).await, b)
 }
 
 /// Deploys the application `name` of `owner` through `node`, and returns its full name.
@@ -94,8 +92,7 @@ async fn flood_of_specs_displaces_no_local_application() {
         shown.status.success().then_some(())
     })
     .await;
-    a.signal(rustix::process::Signal::TERM);
-    a.ended().await;
+    a.stop().await;
     a.start().await;
     for (name, app) in [("early", early), ("late", late), ("remote", remote)] {
         assert_eq!(meaning(&bench, name).await, app);

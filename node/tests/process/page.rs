@@ -13,12 +13,9 @@ use tokio::{
     process::Command,
 };
 
-use self::namespace::{is_inside, is_installed};
-use super::bench::{Bench, Node, TCP, ends, eventually, noise};
+use super::bench::{Bench, Namespaces, Node, ends, eventually, has_programs};
 
 mod browser;
-pub(crate) mod chromium;
-pub(crate) mod namespace;
 
 /// Metrics that every node has from its first second.
 const NAMES: [&str; 18] = [
@@ -42,12 +39,6 @@ const NAMES: [&str; 18] = [
     "opus_disk_bytes",
 ];
 
-/// Starts a node on loopback.
-async fn node(bench: &Bench, name: &str, flags: &str) -> Node {
-    let flags = format!("--listen {TCP} --no-mdns {flags}");
-    bench.node(name, &flags).await
-}
-
 /// The address in the node's log line `metrics at URL`.
 fn listener(node: &Node) -> SocketAddr {
     let log = node.log();
@@ -57,19 +48,14 @@ fn listener(node: &Node) -> SocketAddr {
 
 /// Sends a file from the node `a` to a new node, and returns that node.
 async fn send_film(bench: &Bench, a: &Node) -> Node {
-    let flags = format!("--set metrics=off --bootstrap {}", a.address("tcp").await);
-    let b = node(bench, "b", &flags).await;
+    let b = bench.join("b", a, "--set metrics=off").await;
     bench.deploy_film("b").await;
     eventually("the source knows the application", async || {
         let apps = bench.json("--socket a/s app list").await;
         apps.to_string().contains("film").then_some(())
     })
     .await;
-    fs::write(bench.path("film"), noise(300_000)).unwrap();
-    let received = bench.start("--socket b/s subscribe film --out copy");
-    let publish = "--socket a/s publish film --file film --sinks 1";
-    bench.json(publish).await;
-    ends("subscribe", received).await.unwrap();
+    bench.transfer("a", "b", 300_000).await;
     b
 }
 
@@ -104,7 +90,7 @@ fn sum(metrics: &str, name: &str) -> Option<f64> {
 
 /// Runs Prometheus' parser and linter.
 pub(crate) async fn assert_valid(metrics: &str) {
-    if !is_installed("promtool") {
+    if !has_programs("OPUS_REQUIRE_NETNS", &["promtool"]) {
         return;
     }
     let mut promtool = Command::new("promtool");
@@ -120,7 +106,7 @@ pub(crate) async fn assert_valid(metrics: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_node_has_all_metrics_in_both_formats() {
     let bench = Bench::new();
-    let node = node(&bench, "a", "--set metrics=127.0.0.1:0").await;
+    let node = bench.local("a", "--set metrics=127.0.0.1:0").await;
     let (head, classic) = get(listener(&node), "/metrics", "").await;
     assert!(head.contains("content-type: text/plain; version=0.0.4"));
     let accept = "Accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5\r\n";
@@ -140,7 +126,7 @@ async fn idle_node_has_all_metrics_in_both_formats() {
 async fn metrics_of_a_working_node_agree_with_its_status() {
     let bench = Bench::new();
     let flags = "--set metrics=127.0.0.1:0 --set limits.up=80Mbit/s";
-    let a = node(&bench, "a", flags).await;
+    let a = bench.local("a", flags).await;
     let _b = send_film(&bench, &a).await;
     let before = a.status().await;
     let (_, metrics) = get(listener(&a), "/metrics", "").await;
@@ -160,7 +146,7 @@ async fn metrics_of_a_working_node_agree_with_its_status() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_and_slow_clients_do_not_block_others() {
     let bench = Bench::new();
-    let node = node(&bench, "a", "--set metrics=127.0.0.1:0").await;
+    let node = bench.local("a", "--set metrics=127.0.0.1:0").await;
     let at = listener(&node);
     let mut idle = Vec::new();
     for n in 0..150 {
@@ -184,7 +170,7 @@ async fn idle_and_slow_clients_do_not_block_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_reach_a_client_that_is_still_sending() {
     let bench = Bench::new();
-    let node = node(&bench, "a", "--set metrics=127.0.0.1:0").await;
+    let node = bench.local("a", "--set metrics=127.0.0.1:0").await;
     let filler = "x".repeat(40_000);
     for (request, status) in [
         (
@@ -205,23 +191,23 @@ async fn refusals_reach_a_client_that_is_still_sending() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn default_listener_takes_the_next_free_port() {
-    if !is_inside("page::default_listener_takes_the_next_free_port").await {
+    if !Namespaces::NETWORK_AND_PROCESSES.enter().await {
         return;
     }
     let bench = Bench::new();
-    let off = node(&bench, "off", "--set metrics=off").await;
+    let off = bench.local("off", "--set metrics=off").await;
     assert_eq!(off.status().await.page, None);
-    let first = node(&bench, "a", "").await;
+    let first = bench.local("a", "").await;
     let page = first.status().await.page;
     assert_eq!(page.as_deref(), Some("http://127.0.0.1:4880/"));
 
     let take = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
     let _taken: Vec<_> = (4881..4888).map(take).collect();
-    let last = node(&bench, "b", "--set gateway=kv=127.0.0.1:4888").await;
+    let last = bench.local("b", "--set gateway=kv=127.0.0.1:4888").await;
     assert_eq!(listener(&last).port(), 4889);
     get(listener(&last), "/", "").await;
 
-    let without = node(&bench, "c", "").await;
+    let without = bench.local("c", "").await;
     let (status, log) = (without.status().await, without.log());
     assert_eq!((status.page, status.verdict), (None, Verdict::Ok));
     assert_eq!(log.matches("without page and metrics").count(), 1, "{log}");
@@ -230,16 +216,22 @@ async fn default_listener_takes_the_next_free_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn network_listener_serves_metrics_to_allowed_addresses() {
-    if !is_inside("page::network_listener_serves_metrics_to_allowed_addresses").await {
+    if !Namespaces::NETWORK_AND_PROCESSES.enter().await {
         return;
     }
+    // With a block of addresses on loopback, a client can pose as another machine.
+    let mut ip = Command::new("ip");
+    let added = ip
+        .args(["addr", "add", "192.0.2.1/24", "dev", "lo"])
+        .status();
+    assert!(added.await.unwrap().success());
     let bench = Bench::new();
     let configure = |rest| {
         let text = format!("metrics = \"0.0.0.0:9000\"\n{rest}");
         fs::write(bench.path("opus.toml"), text).unwrap();
     };
     configure("");
-    let node = node(&bench, "a", "--config opus.toml").await;
+    let node = bench.local("a", "--config opus.toml").await;
     assert_eq!(node.status().await.page, None);
     let host = |n| Ipv4Addr::new(192, 0, 2, n);
     let from = async |n, path: &str| {

@@ -1,17 +1,13 @@
 //! Only nodes with the owner's permit send, serve and receive, also next to released nodes.
 
-use std::{fs, path::PathBuf, process::Stdio};
-
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    io::{AsyncBufReadExt, AsyncWriteExt},
     net::TcpListener,
-    process::{Child, ChildStdout},
     time::{Duration, timeout},
 };
 
 use super::{
-    bench::{Bench, Node, TCP, code, ends, errors, eventually},
-    releases::{program, releases},
+    bench::{Bench, Node, Release, Running, TCP, code, ends, errors, eventually},
     services::replica,
 };
 
@@ -23,53 +19,44 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 struct Network {
     nodes: Vec<Node>,
     bench: Bench,
-    released: Option<PathBuf>,
 }
 
-/// A running `publish` or `subscribe`.
-struct Program {
-    process: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
+/// A running `publish` or `subscribe`, and the part of a line that it has printed.
+struct Program(Running, Vec<u8>);
 
 impl Network {
-    /// Starts one node for each letter: `n` runs this version, `r` the latest released one.
-    /// Returns `None` if that is not available.
+    /// Starts one node for each letter: `n` runs this version, `r` the release without permits, and
+    /// `p` the one with permits. Returns `None` if a release is not available.
     async fn start(versions: &str) -> Option<Self> {
         let bench = Bench::new();
-        let released = if versions.contains('r') {
-            Some(program(&releases().pop()?, &bench))
-        } else {
-            None
-        };
         let mut flags = format!("--listen {TCP} --no-mdns");
         let mut nodes = Vec::new();
         for (index, version) in versions.chars().enumerate() {
-            let name = index.to_string();
-            let node = match released.as_ref().filter(|_| version == 'r') {
-                Some(released) => bench.unstarted_by(released, &name, &flags),
-                None => bench.unstarted(&name, &flags),
+            let program = match version {
+                'r' => Release::FIRST
+                    .is_available()
+                    .then(|| Release::FIRST.node())?,
+                'p' => Release::SECOND
+                    .is_available()
+                    .then(|| Release::SECOND.node())?,
+                _ => bench.program.clone(),
             };
-            let node = node.started().await;
+            let node = bench
+                .unstarted_by(&program, &index.to_string(), &flags)
+                .started()
+                .await;
             if index == 0 {
                 flags = format!("{flags} --bootstrap {}", node.address("/tcp/").await);
             }
             nodes.push(node);
         }
-        bench.json("id new --out owner.key").await;
-        Some(Self {
-            nodes,
-            bench,
-            released,
-        })
+        Some(Self { nodes, bench })
     }
 
     /// Signs a version of "news" into `news.app`.
     async fn sign(&self, kind: &str, version: u64, tables: &str) {
         let spec = format!("name = \"news\"\nkind = \"{kind}\"\nversion = {version}\n{tables}");
-        fs::write(self.bench.path("news.toml"), spec).unwrap();
-        let sign = "app sign news.toml --key owner.key --out news.app";
-        self.bench.json(sign).await;
+        self.bench.sign("news", &spec).await;
     }
 
     /// Deploys a version of "news" at node 0, and waits until all nodes have it.
@@ -86,11 +73,9 @@ impl Network {
     }
 
     async fn permit(&self, node: usize, flags: &str) -> String {
-        let peer = self.nodes[node].status().await.peer_id;
+        let peer = self.nodes[node].id().await;
         let line = format!("--socket 0/s app permit news --node {peer} --key owner.key {flags}");
-        let output = self.bench.run(&line).await;
-        assert_eq!(code(&output), 0, "{}", errors(&output));
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+        self.bench.text(&line).await.trim().to_owned()
     }
 
     async fn exit_code(&self, at: usize, line: &str) -> i32 {
@@ -98,18 +83,15 @@ impl Network {
     }
 
     fn spawn(&self, at: usize, line: &str) -> Program {
-        let mut command = self.bench.command(&format!("--socket {at}/s {line}"));
-        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().unwrap();
-        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        Program { process, lines }
+        let line = format!("--socket {at}/s {line}");
+        Program(Running::start(&self.bench, &line), Vec::new())
     }
 }
 
 impl Program {
     /// Writes a line, unless the program has ended.
     async fn write(&mut self, line: &str) {
-        let stdin = self.process.stdin.as_mut().unwrap();
+        let stdin = self.0.child.stdin.as_mut().unwrap();
         drop(stdin.write_all(format!("{line}\n").as_bytes()).await);
     }
 
@@ -121,8 +103,8 @@ impl Program {
             for (sender, line) in senders.iter_mut() {
                 sender.write(line).await;
             }
-            while let Ok(line) = timeout(REPEAT_INTERVAL, self.lines.next_line()).await {
-                let line = line.unwrap().expect("the subscriber keeps running");
+            while let Ok(line) = timeout(REPEAT_INTERVAL, self.next_line()).await {
+                let line = line.expect("the subscriber keeps running");
                 if line.ends_with(expected) {
                     return Some(());
                 }
@@ -134,13 +116,17 @@ impl Program {
         before
     }
 
-    async fn exit_code(&mut self) -> Option<i32> {
+    /// The next line, or `None` at the end. It may be cancelled.
+    async fn next_line(&mut self) -> Option<String> {
+        self.0.output.read_until(b'\n', &mut self.1).await.unwrap();
+        self.1.pop()?;
+        String::from_utf8(std::mem::take(&mut self.1)).ok()
+    }
+
+    async fn exit_code(&mut self) -> i32 {
         // `wait` would close the input, which also ends a publisher.
-        let _input = self.process.stdin.take();
-        ends("the program", self.process.wait())
-            .await
-            .unwrap()
-            .code()
+        let _input = self.0.child.stdin.take();
+        self.0.exit().await
     }
 }
 
@@ -177,7 +163,7 @@ async fn permit_is_stored_until_the_serial_rises() {
     network
         .deploy("multicast", 2, &format!("{SEND}serial = 2"))
         .await;
-    assert_eq!(publisher.exit_code().await, Some(DENIED));
+    assert_eq!(publisher.exit_code().await, DENIED);
     assert_eq!(network.exit_code(1, &publish).await, DENIED);
     let mut owner = network.spawn(1, "publish news --key owner.key");
     subscriber
@@ -194,7 +180,7 @@ async fn tables_survive_tuning_and_released_tools() {
     network.deploy("multicast", 1, &tables).await;
     let bench = &network.bench;
     let tune = "--socket 0/s app tune news --key owner.key --alpha";
-    let mut released = bench.command_of(network.released.as_ref().unwrap(), &format!("{tune} 3"));
+    let mut released = bench.command_of(&Release::FIRST.node(), &format!("{tune} 3"));
     let refused = ends("app tune", released.output()).await.unwrap();
     assert!(
         errors(&refused).contains("[access] is missing"),
@@ -271,9 +257,25 @@ async fn private_stream_drops_a_released_subscriber() {
     for line in ["secret", "another secret"] {
         member.until(line, &mut [(&mut owner, line)]).await;
     }
-    stranger.process.kill().await.unwrap();
-    while let Some(line) = stranger.lines.next_line().await.unwrap() {
+    stranger.0.child.kill().await.unwrap();
+    while let Some(line) = stranger.next_line().await {
         assert_eq!(line, "open");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_stream_crosses_releases_in_both_directions() {
+    for versions in ["np", "pn"] {
+        let Some(network) = Network::start(versions).await else {
+            return;
+        };
+        let private = format!("{SEND}receive = \"owner\"");
+        network.deploy("multicast", 1, &private).await;
+        let mut owner = network.spawn(0, "publish news --key owner.key");
+        assert_eq!(network.exit_code(1, "subscribe news").await, DENIED);
+        let permit = network.permit(1, "--role receive").await;
+        let mut member = network.spawn(1, &format!("subscribe news --permit {permit}"));
+        member.until("secret", &mut [(&mut owner, "secret")]).await;
     }
 }
 

@@ -1,33 +1,11 @@
 //! Link prices set at run time take effect immediately, and last until the node restarts.
 
-use opus_ipc::{
-    client::Client,
-    message::{AppAttach, As, OverlayList},
-};
+use opus_ipc::message::{As, OverlayList};
 
-use super::bench::{Bench, Node, TCP, ask, code, errors, eventually};
+use super::bench::{Bench, Node, ask, eventually};
 
 /// Higher than the cost of any loopback path.
 const EXPENSIVE_MS: f64 = 5_000.0;
-
-/// Attaches a client at `node` to the application `film`.
-async fn attached(node: &Node, role: As) -> Client {
-    let program = Client::connect(std::slice::from_ref(&node.socket), "film")
-        .await
-        .unwrap();
-    let attach = AppAttach {
-        app: "film".to_owned(),
-        role,
-        lease: None,
-        ports: None,
-        resume: None,
-    };
-    eventually("an attachment", async || {
-        program.call(&attach).await.ok().map(drop)
-    })
-    .await;
-    program
-}
 
 /// Waits until the cost of the tree's only edge, as the root reports it, satisfies `expected`.
 async fn costs(root: &Node, what: &str, expected: impl Fn(f64) -> bool) {
@@ -42,14 +20,13 @@ async fn costs(root: &Node, what: &str, expected: impl Fn(f64) -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn live_price_applies_until_restart() {
     let bench = Bench::new();
-    let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
-    let address = a.address("tcp").await;
-    let flags =
-        format!("--listen {TCP} --no-mdns --bootstrap {address} --set overlay.link_price_ms=1000");
-    let mut b = bench.node("b", &flags).await;
+    let a = bench.local("a", "").await;
+    let mut b = bench
+        .join("b", &a, "--set overlay.link_price_ms=1000")
+        .await;
     bench.deploy_film("a").await;
-    let _source = attached(&a, As::Source).await;
-    let _sink = attached(&b, As::Sink).await;
+    let _source = a.attach("film", As::Source).await;
+    let _sink = b.attach("film", As::Sink).await;
     costs(&a, "the configured price", |ms| {
         (1_000.0..EXPENSIVE_MS).contains(&ms)
     })
@@ -65,15 +42,14 @@ async fn live_price_applies_until_restart() {
     costs(&a, "the new price", |ms| ms >= EXPENSIVE_MS).await;
 
     // A price for a specific peer overrides all others.
-    let peer = b.status().await.peer_id;
+    let peer = b.id().await;
     let set = format!("--socket a/s prices set --link {peer}=7.5");
     bench.json(&set).await;
     costs(&a, "the price for the peer", |ms| (ms - 7.5).abs() < 1e-9).await;
     bench.json("--socket a/s prices reset").await;
     costs(&a, "the new price again", |ms| ms >= EXPENSIVE_MS).await;
 
-    let shown = bench.run("--socket b/s prices").await;
-    let shown = String::from_utf8(shown.stdout).unwrap();
+    let shown = bench.text("--socket b/s prices").await;
     assert!(shown.contains("5000  (1000 at the start)"), "{shown}");
     assert!(shown.contains("until the node stops"), "{shown}");
     b.kill().await;
@@ -86,7 +62,7 @@ async fn live_price_applies_until_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_price_changes_nothing() {
     let bench = Bench::new();
-    let _node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
+    let _node = bench.local("n", "").await;
     let before = bench.json("--socket n/s prices").await;
     for (line, exit, message) in [
         ("--link-price -1", 1, "must be a number from 0 to 10000"),
@@ -94,9 +70,9 @@ async fn invalid_price_changes_nothing() {
         ("--link bob=4", 1, "link to \"bob\": no peer id"),
         ("--link bob", 2, "must be PEER=MS"),
     ] {
-        let refused = bench.run(&format!("--socket n/s prices set {line}")).await;
-        assert_eq!(code(&refused), exit, "{line}: {}", errors(&refused));
-        assert!(errors(&refused).contains(message), "{}", errors(&refused));
+        bench
+            .fails(&format!("--socket n/s prices set {line}"), exit, message)
+            .await;
     }
     assert_eq!(bench.json("--socket n/s prices").await, before);
 }

@@ -1,185 +1,272 @@
-//! Programs, files and settings of released versions keep working with this one.
-//!
-//! The folder `OPUS_RELEASES` has a folder for each released version, with its program and files
-//! that it left on disk. Without it the tests are skipped, and fail under `OPUS_REQUIRE_DATA=1`.
+//! The promises to users of released versions: their commands keep working, their data opens, and
+//! their nodes form one network with new ones.
 
-use std::{
-    env,
-    fs::{self, File},
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path};
 
 use serde_json::Value;
 
-use super::bench::{Bench, Node, TCP, code, ends, errors, noise};
+use super::bench::{Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, printed};
 
-/// Folders of all released versions.
-pub(crate) fn releases() -> Vec<PathBuf> {
-    let folder = env::var_os("OPUS_RELEASES").map_or_else(
-        || {
-            PathBuf::from(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/../../shared/releases"
-            ))
-        },
-        PathBuf::from,
-    );
-    let entries = fs::read_dir(&folder).into_iter().flatten();
-    let folders = entries.filter_map(|entry| Some(entry.ok()?.path()));
-    let mut releases: Vec<_> = folders
-        .filter(|folder| folder.join("opus-node.xz").exists())
-        .collect();
-    releases.sort();
-    if releases.is_empty() {
-        let required = env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
-        assert!(!required, "required: {}", folder.display());
-        println!("SKIP: no released versions in {}", folder.display());
-    }
-    releases
-}
-
-fn succeeds(command: &mut Command) {
-    let status = command.status().unwrap();
-    assert!(status.success(), "{command:?}: {status}");
-}
-
-/// A bench with the files that a released node left.
-fn with_state(release: &Path) -> Bench {
+/// A bench with the files that a release left.
+fn with_state(release: Release) -> Bench {
     let bench = Bench::new();
-    let mut tar = Command::new("tar");
-    let archive = release.join("state.tar.xz");
-    succeeds(tar.arg("xJf").arg(archive).arg("-C").arg(bench.path("")));
+    release.unpack_state(&bench.path(""));
     bench
 }
 
-/// Unpacks the released program.
-pub(crate) fn program(release: &Path, bench: &Bench) -> PathBuf {
-    let program = bench.path("released");
-    let mut xz = Command::new("xz");
-    let unpacked = File::create(&program).unwrap();
-    succeeds(
-        xz.arg("-dc")
-            .arg(release.join("opus-node.xz"))
-            .stdout(unpacked),
-    );
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    program
+/// Starts a node on the data directory `state` of the archive, with the socket `NAME/s`.
+async fn resume(bench: &Bench, state: &str, name: &str, flags: &str) -> Node {
+    let identity = bench
+        .json(&format!("id show --key {state}/identity.key"))
+        .await;
+    let line = format!("run --data-dir {state} --socket {name}/s --listen {TCP} --no-mdns {flags}");
+    let node = Node::new(bench.command(&line), bench.path(name))
+        .started()
+        .await;
+    assert_eq!(identity["peer_id"], node.id().await);
+    assert!(!bench.path(state).join("corrupt").exists(), "{state}");
+    node
 }
 
-/// Starts a node on the data directory `state` of the archive.
-async fn resumed(bench: &Bench, state: &str) -> Node {
-    let mut node = bench.unstarted(state, &format!("--listen {TCP} --no-mdns"));
-    let data_dir = node.dir.join("d");
-    fs::create_dir(&data_dir).unwrap();
-    for entry in fs::read_dir(&node.dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_file() {
-            fs::rename(&path, data_dir.join(path.file_name().unwrap())).unwrap();
+fn stored(bench: &Bench, file: &str) -> String {
+    fs::read_to_string(bench.path(file)).unwrap()
+}
+
+/// Asserts that a command prints all of the JSON in `file`. It may have added fields.
+async fn assert_prints(bench: &Bench, line: &str, file: &str) {
+    let home = bench.path("").display().to_string();
+    let expected = serde_json::from_str(&stored(bench, file).replace("~/", &home)).unwrap();
+    assert_contains(&bench.json(line).await, &expected, file);
+}
+
+fn assert_contains(new: &Value, old: &Value, path: &str) {
+    match (new, old) {
+        // `used` is a measurement.
+        (_, Value::Object(fields)) => {
+            for (name, old) in fields.iter().filter(|(name, _)| *name != "used") {
+                assert_contains(&new[name], old, &format!("{path}/{name}"));
+            }
         }
+        (Value::Array(new), Value::Array(old)) if new.len() == old.len() => {
+            for (new, old) in new.iter().zip(old) {
+                assert_contains(new, old, path);
+            }
+        }
+        _ => assert_eq!(new, old, "{path}"),
     }
-    node.start().await;
-    node
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_state_opens_completely() {
-    for release in releases() {
-        let bench = with_state(&release);
-        let mut nodes = Vec::new();
-        for state in ["node-1", "node-3"] {
-            let key = format!("id show --key {state}/identity.key");
-            let identity = bench.json(&key).await;
-            let node = resumed(&bench, state).await;
-            assert_eq!(identity["peer_id"], node.status().await.peer_id);
-            let doctor = node.doctor().await;
-            assert!(doctor.iter().all(|check| check.ok), "{doctor:?}");
-            assert!(!node.dir.join("d/corrupt").exists(), "{state}");
-            nodes.push(node);
-        }
-        let resumed = "--socket node-3/s";
-        // The names of applications come with their specs.
-        bench.json(&format!("{resumed} app deploy kv.app")).await;
-        let usage = bench.json(&format!("{resumed} usage")).await;
-        let released = fs::read_to_string(bench.path("usage-d3.json")).unwrap();
-        assert_eq!(usage, serde_json::from_str::<Value>(&released).unwrap());
+    if !Release::FIRST.is_available() {
+        return;
     }
+    let bench = with_state(Release::FIRST);
+    let nodes = [
+        resume(&bench, "node-1", "a", "").await,
+        resume(&bench, "node-3", "b", "").await,
+    ];
+    for node in &nodes {
+        let doctor = node.doctor().await;
+        assert!(doctor.iter().all(|check| check.ok), "{doctor:?}");
+    }
+    // The names of applications come with their specs.
+    bench.json("--socket b/s app deploy kv.app").await;
+    let usage: Value = serde_json::from_str(&stored(&bench, "usage-d3.json")).unwrap();
+    assert_eq!(bench.json("--socket b/s usage").await, usage);
+}
+
+/// Whether the stored nodes of the second release can run. They name peers that are not theirs to
+/// dial, so they get only loopback.
+async fn may_resume_second() -> bool {
+    Release::SECOND.is_available() && Namespaces::NETWORK.enter().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_release_state_gives_its_stored_output() {
+    if !may_resume_second().await {
+        return;
+    }
+    let bench = with_state(Release::SECOND);
+    let _first = resume(&bench, "node-1", "1", "--config opus.toml").await;
+    bench.replace(".config/opus/joined.toml", &stored(&bench, "joined.toml"));
+    let _second = resume(&bench, "node-2", "2", "").await;
+    for node in [1, 2] {
+        for (command, file) in [
+            ("usage", "usage"),
+            ("usage --by epoch", "usage-epoch"),
+            ("usage --by month", "usage-month"),
+            ("app list", "app-list"),
+            ("name", "name"),
+            ("limit", "limit"),
+        ] {
+            let line = format!("--socket {node}/s {command}");
+            assert_prints(&bench, &line, &format!("{file}-{node}.json")).await;
+        }
+        let line = format!("id show --data-dir node-{node} --key node-{node}/identity.key");
+        assert_prints(&bench, &line, &format!("id-{node}.json")).await;
+    }
+    // Only the second node has stored a permit to receive.
+    let subscribe = "subscribe news --count 0";
+    bench.text(&format!("--socket 2/s {subscribe}")).await;
+    fs::remove_file(bench.path(".config/opus/joined.toml")).unwrap();
+    let _stranger = bench.local("3", "").await;
+    bench.json("--socket 3/s app deploy news.app").await;
+    bench
+        .fails(&format!("--socket 3/s {subscribe}"), 4, "permit")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_codes_and_permits_are_valid() {
+    if !may_resume_second().await {
+        return;
+    }
+    let bench = with_state(Release::SECOND);
+    let home = bench.path("").display().to_string();
+    for (code, file) in [
+        ("invitation.txt", "joined.toml"),
+        ("invitation-private.txt", "joined-private.toml"),
+    ] {
+        let line = format!(
+            "join {} --yes --socket j/s --listen {TCP}",
+            stored(&bench, code)
+        );
+        Node::new(bench.command(&line), bench.path("j"))
+            .started()
+            .await
+            .stop()
+            .await;
+        let joined = stored(&bench, ".config/opus/joined.toml");
+        assert_eq!(joined.replace(&home, "~/"), stored(&bench, file));
+    }
+    assert_eq!(
+        stored(&bench, ".config/opus/joined.psk"),
+        stored(&bench, "joined.psk")
+    );
+
+    fs::remove_dir_all(bench.path(".config")).unwrap();
+    for file in ["permits", "permits.previous"] {
+        fs::remove_file(bench.path("node-2").join(file)).unwrap();
+    }
+    let _node = resume(&bench, "node-2", "2", "").await;
+    let subscribe = "--socket 2/s subscribe news --count 0";
+    bench.fails(subscribe, 4, "permit").await;
+    bench
+        .text(&format!(
+            "{subscribe} --permit {}",
+            stored(&bench, "permit.txt")
+        ))
+        .await;
+    let share = format!(
+        "share 1 --check none --permit {}",
+        stored(&bench, "permit-until.txt")
+    );
+    Running::ready(&bench, "2", &share).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_settings_and_specs_are_valid() {
-    for release in releases() {
-        let bench = with_state(&release);
-        let checked = bench.run("config check --strict --config opus.toml").await;
-        assert_eq!(code(&checked), 0, "{}", errors(&checked));
-        let node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
-        for app in ["kv", "news", "game"] {
+    for release in Release::all() {
+        let bench = with_state(release);
+        bench.text("config check --strict --config opus.toml").await;
+        let _node = bench.local("n", "").await;
+        // The second release has signed later versions of `hall` and `gone`.
+        let apps: &[&str] = match release {
+            Release::FIRST => &["kv", "news", "game"],
+            _ => &["news", "chat", "web", "hello", "empty"],
+        };
+        for app in apps {
             let sign = format!("app sign {app}.toml --key owner.key --out again.app");
             bench.json(&sign).await;
             for signed in [&format!("{app}.app"), "again.app"] {
-                let deploy = format!("--socket n/s app deploy {signed}");
-                bench.json(&deploy).await;
+                bench
+                    .json(&format!("--socket n/s app deploy {signed}"))
+                    .await;
             }
         }
-        drop(node);
+        if release == Release::SECOND {
+            for app in ["hall", "gone"] {
+                bench
+                    .json(&format!(
+                        "app sign {app}.toml --key owner.key --out again.app"
+                    ))
+                    .await;
+                bench.json("--socket n/s app deploy again.app").await;
+                bench
+                    .json(&format!("--socket n/s app deploy {app}.app"))
+                    .await;
+            }
+        }
     }
 }
 
-/// Two nodes of one version, and a client of another one.
-async fn serve(bench: &Bench, client: &Path, daemon: &Path) {
-    let flags = format!("--listen {TCP} --no-mdns");
-    let first = bench.unstarted_by(daemon, "a", &flags).started().await;
-    let flags = format!("{flags} --bootstrap {}", first.address("/tcp/").await);
-    let second = bench.unstarted_by(daemon, "b", &flags).started().await;
-    second.knows(&first.status().await.peer_id).await;
-    let run = async |line: &str| -> Value {
-        let line = format!("{line} --json");
-        let output = bench.command_of(client, &line).output();
-        let output = ends(&line, output).await.unwrap();
-        assert_eq!(code(&output), 0, "{line}: {}", errors(&output));
-        serde_json::from_slice(&output.stdout).unwrap()
-    };
-    assert_eq!(run("--socket a/s status").await["verdict"], "ok");
-    let spec = "name = \"film\"\nkind = \"multicast\"\nversion = 1\n[sla]\nreliability = 1.0\n";
-    fs::write(bench.path("film.toml"), spec).unwrap();
-    fs::write(bench.path("file"), noise(200_000)).unwrap();
-    run("id new --out film.key").await;
-    run("app sign film.toml --key film.key --out film.app").await;
-    run("--socket a/s app deploy film.app").await;
-    let (received, sent) = tokio::join!(
-        run("--socket b/s subscribe film --out copy"),
-        run("--socket a/s publish film --file file --sinks 1"),
-    );
-    assert_eq!(received["frames"], sent["frames"]);
-    let [file, copy] = ["file", "copy"].map(|name| fs::read(bench.path(name)).unwrap());
-    assert!(file == copy, "the copy differs");
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_are_shown_as_in_the_latest_release() {
+    if !Release::SECOND.is_available() {
+        return;
+    }
+    let bench = Bench::new();
+    for profile in ["home", "server", "isolated"] {
+        let line = format!("config show --origin --profile {profile}");
+        let old = bench
+            .command_of(&Release::SECOND.node(), &line)
+            .output()
+            .await;
+        let new = bench.text(&line).await;
+        for setting in printed(&old.unwrap()).split('\n') {
+            assert!(new.split('\n').any(|it| it == setting), "{setting}: {new}");
+        }
+    }
+}
+
+/// Connects a node of `second` to one of `first`, and sends a file each way with the commands of
+/// `client`.
+async fn mix([first, second]: [&Path; 2], client: &Path) {
+    let mut bench = Bench::new();
+    bench.program = first.to_owned();
+    let a = bench.local("a", "").await;
+    bench.program = second.to_owned();
+    let b = bench.join("b", &a, "").await;
+    a.knows(&b.id().await).await;
+    b.knows(&a.id().await).await;
+    bench.program = client.to_owned();
+    assert_eq!(bench.json("--socket a/s status").await["verdict"], "ok");
+    bench.deploy_film("a").await;
+    bench.transfer("a", "b", 200_000).await;
+    bench.transfer("b", "a", 100_000).await;
+    for log in [a.log(), b.log()] {
+        assert!(
+            !log.contains("PEER_ABUSE"),
+            "a node banned the other: {log}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_node_joins_a_released_one() {
+    for release in Release::all() {
+        mix([&release.node(), PROGRAM.as_ref()], PROGRAM.as_ref()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_node_joins_a_new_one() {
+    for release in Release::all() {
+        mix([PROGRAM.as_ref(), &release.node()], PROGRAM.as_ref()).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_client_uses_this_node() {
-    for release in releases() {
-        let bench = Bench::new();
-        let released = program(&release, &bench);
-        serve(
-            &bench,
-            &released,
-            Path::new(env!("CARGO_BIN_EXE_opus-node")),
-        )
-        .await;
+    for release in Release::all() {
+        mix([PROGRAM.as_ref(); 2], &release.node()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn this_client_uses_a_released_node() {
-    for release in releases() {
-        let bench = Bench::new();
-        let released = program(&release, &bench);
-        serve(
-            &bench,
-            Path::new(env!("CARGO_BIN_EXE_opus-node")),
-            &released,
-        )
-        .await;
+    for release in Release::all() {
+        mix([&release.node(); 2], PROGRAM.as_ref()).await;
     }
 }

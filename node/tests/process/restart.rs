@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use opus_apps::{AppKind, SignedApp, Spec};
 use opus_ipc::message::{AppDeploy, AppList};
 
-use super::bench::{Bench, Node, QUIC, TCP, ask, ends, eventually, noise};
+use super::bench::{Bench, Node, QUIC, TCP, ask, eventually};
 
 /// Number of consecutive kills.
 const KILLS: usize = 20;
@@ -31,7 +31,7 @@ pub(crate) async fn apps(node: &Node) -> Vec<(String, u64, bool)> {
         after: None,
         max: None,
     };
-    let lines = ask(&node.socket, &list).await.unwrap().into_iter();
+    let lines = node.ask(&list).await.into_iter();
     let name = |app: &str| app.split('.').next().unwrap().to_owned();
     lines
         .map(|line| (name(&line.app), line.version, line.state == "retired"))
@@ -41,24 +41,9 @@ pub(crate) async fn apps(node: &Node) -> Vec<(String, u64, bool)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn applications_work_again_after_all_nodes_were_killed() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns");
-    let mut a = bench.node("a", &flags).await;
-    let joining = async |a: &Node| format!("{flags} --bootstrap {}", a.address("/tcp/").await);
-    let mut b = bench.node("b", &joining(&a).await).await;
-    fs::write(bench.path("file"), noise(100_000)).unwrap();
-    let transfer = async |from: &str, to: &str| {
-        let sink = bench.start(&format!("--socket {to}/s subscribe film --out copy"));
-        bench
-            .json(&format!(
-                "--socket {from}/s publish film --file file --sinks 1"
-            ))
-            .await;
-        ends("the sink", sink).await.unwrap();
-        assert!(fs::read(bench.path("copy")).unwrap() == noise(100_000));
-        fs::remove_file(bench.path("copy")).unwrap();
-    };
+    let [mut a, mut b] = bench.nodes(["a", "b"], "").await;
     bench.deploy_film("a").await;
-    transfer("a", "b").await;
+    bench.transfer("a", "b", 100_000).await;
     deploy(&a, "old", 1, false).await;
     deploy(&a, "old", 2, true).await;
     deploy(&a, "last", 1, false).await;
@@ -72,7 +57,7 @@ async fn applications_work_again_after_all_nodes_were_killed() {
     a.kill().await;
     b.kill().await;
 
-    let mut b = bench.node("b", &flags).await;
+    let mut b = bench.local("b", "").await;
     let mut expected = [("film", 1, false), ("last", 1, false), ("old", 2, true)]
         .map(|(name, version, retired)| (name.to_owned(), version, retired));
     let mut known = apps(&b).await;
@@ -84,8 +69,8 @@ async fn applications_work_again_after_all_nodes_were_killed() {
     a.start().await;
     expected[1].1 = 2;
     assert_eq!(apps(&a).await, expected);
-    let _b = bench.node("b", &joining(&a).await).await;
-    transfer("b", "a").await;
+    let _b = bench.join("b", &a, "").await;
+    bench.transfer("b", "a", 100_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

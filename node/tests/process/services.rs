@@ -8,11 +8,10 @@ use hickory_proto::{
 };
 use opus_ipc::{
     client::{Attachment, Client},
-    message::{AppAttach, AppReport, As, Port, Proto, RouteResolve, RouteWatch, Routes},
+    message::{AppReport, As, Port, Proto, RouteResolve, RouteWatch, Routes},
 };
 
 use opus_samples::kv::{self, serve::Options};
-use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -20,37 +19,15 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::bench::{Bench, Node, TCP, ask, code, ends, errors, eventually, noise};
+use super::bench::{Bench, Node, TCP, ask, attachment, ends, eventually, noise, until};
 
 mod offers;
 
-pub(crate) async fn deploy(bench: &Bench, name: &str) {
-    let spec = format!("name = \"{name}\"\nkind = \"service\"\nversion = 1\n");
-    fs::write(bench.path("app.toml"), spec).unwrap();
-    if !bench.path("owner.key").exists() {
-        bench.json("id new --out owner.key").await;
-    }
-    bench
-        .json("app sign app.toml --key owner.key --out x.app")
-        .await;
-    bench.json("--socket a/s app deploy x.app").await;
-}
-
 /// Attaches a replica that registers `port`, whether or not anything listens there.
 pub(crate) async fn replica(node: &Node, app: &str, port: u16) -> (Client, Attachment) {
-    let program = Client::connect(std::slice::from_ref(&node.socket), "replica")
-        .await
-        .unwrap();
-    let attach = AppAttach {
-        app: app.to_owned(),
-        role: As::Replica,
-        lease: None,
-        ports: Some(vec![Port {
-            proto: Proto::Tcp,
-            port,
-        }]),
-        resume: None,
-    };
+    let (program, mut attach) = (node.connect("replica").await, attachment(app, As::Replica));
+    let proto = Proto::Tcp;
+    attach.ports = Some(vec![Port { proto, port }]);
     let attachment = eventually("the spec is known", async || {
         program.attach(attach.clone()).await.ok()
     });
@@ -81,17 +58,11 @@ pub(crate) async fn finds(node: &Node, app: &str, expected: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn resolve_follows_load_and_crashes_of_replicas() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns");
-    let mut nodes = vec![bench.node("a", &flags).await];
-    let first = nodes[0].address("tcp").await;
-    for name in ["b", "c"] {
-        let flags = format!("{flags} --bootstrap {first}");
-        nodes.push(bench.node(name, &flags).await);
-    }
-    deploy(&bench, "kv").await;
-    let early = bench.run("--socket a/s resolve kv").await;
-    assert_eq!(code(&early), 1, "{}", errors(&early));
-    assert!(errors(&early).contains("nobody serves"), "{early:?}");
+    let mut nodes = bench.nodes(["a", "b", "c"], "").await;
+    bench.deploy("a", "kv", "service", "").await;
+    bench
+        .fails("--socket a/s resolve kv", 1, "nobody serves")
+        .await;
 
     let mut ports = [echo().await, echo().await];
     ports.sort_by_key(ToString::to_string);
@@ -130,9 +101,7 @@ async fn resolve_follows_load_and_crashes_of_replicas() {
     })
     .await;
 
-    let client = Client::connect(std::slice::from_ref(&nodes[0].socket), "client")
-        .await
-        .unwrap();
+    let client = nodes[0].connect("client").await;
     let watch = RouteWatch {
         app: "kv".to_owned(),
         n: Some(8),
@@ -150,26 +119,21 @@ async fn resolve_follows_load_and_crashes_of_replicas() {
     }
     finds(&nodes[0], "kv", &both[..1]).await;
     drop((one, attachment));
-    eventually("no replica is left", async || {
-        routes(&nodes[0], "kv").await.is_none().then_some(())
+    until("no replica is left", async || {
+        routes(&nodes[0], "kv").await.is_none()
     })
     .await;
 }
 
 /// The address that a node's log names after `what`.
 pub(crate) async fn logged_address(node: &Node, what: &str) -> SocketAddr {
-    eventually(&format!("a line with {what}"), async || {
-        let log = node.log();
-        let line = log.lines().find(|line| line.contains(what))?;
-        line.rsplit(' ').next()?.parse().ok()
-    })
-    .await
+    let line = node.logs(what).await;
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 /// Runs a replica of the sample store, until its node or the task ends.
 async fn store(node: &Node) -> JoinHandle<()> {
-    let client = Client::connect(std::slice::from_ref(&node.socket), "kv").await;
-    let client = client.unwrap();
+    let client = node.connect("kv").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let options = Options {
         app: "kv".to_owned(),
@@ -227,19 +191,12 @@ async fn ports(at: SocketAddr, name: &str) -> Option<(ResponseCode, Vec<u16>)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_and_dns_survive_a_replica_crash() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns");
     let fronts = "--set gateway=kv=127.0.0.1:0 --set names.listen=127.0.0.1:0";
-    let mut nodes = vec![bench.node("a", &format!("{flags} {fronts}")).await];
-    let first = nodes[0].address("tcp").await;
+    let mut nodes = vec![bench.local("a", fronts).await];
     for name in ["b", "c"] {
-        let flags = format!("{flags} --bootstrap {first}");
-        nodes.push(bench.node(name, &flags).await);
+        nodes.push(bench.join(name, &nodes[0], "").await);
     }
-    fs::write(bench.path("kv.toml"), kv::APP_TOML).unwrap();
-    bench.json("id new --out owner.key").await;
-    bench
-        .json("app sign kv.toml --key owner.key --out kv.app")
-        .await;
+    bench.sign("kv", kv::APP_TOML).await;
     bench.json("--socket a/s app deploy kv.app").await;
     let (gate, names) = (
         logged_address(&nodes[0], "clients of kv").await,
@@ -302,14 +259,13 @@ async fn gateway_and_dns_survive_a_replica_crash() {
 async fn gateway_reaches_a_replica_that_cannot_be_dialled() {
     let bench = Bench::new();
     let front = "--set gateway=kv=127.0.0.1:0 --set deny=127.0.0.2/32";
-    let front = format!("--listen {TCP} --no-mdns {front}");
-    let front = bench.node("a", &front).await;
+    let front = bench.local("a", front).await;
     let first = front.address("tcp").await;
     let hidden = "--listen /ip4/127.0.0.2/tcp/0 --no-mdns";
     let back = bench
         .node("b", &format!("{hidden} --bootstrap {first}"))
         .await;
-    deploy(&bench, "kv").await;
+    bench.deploy("a", "kv", "service", "").await;
     let gate = logged_address(&front, "clients of kv").await;
     let _store = store(&back).await;
     eventually("a write through the gateway", async || {
@@ -378,9 +334,8 @@ async fn gateway_multiplexes_clients_over_one_connection() {
         .node("a", &format!("--listen {TCP} --no-mdns {gate}"))
         .await;
     let first = front.address("tcp").await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {first}");
-    let back = bench.node("b", &flags).await;
-    deploy(&bench, "echo").await;
+    let back = bench.join("b", &front, "").await;
+    bench.deploy("a", "echo", "service", "").await;
     let port = echo().await;
     let _replica = replica(&back, "echo", port).await;
     let gate = logged_address(&front, "clients of echo").await;
@@ -390,8 +345,8 @@ async fn gateway_multiplexes_clients_over_one_connection() {
     for _ in 0..20 {
         silent.push(TcpStream::connect(gate).await.unwrap());
     }
-    eventually("all are at the replica", async || {
-        (established(port) == silent.len()).then_some(())
+    until("all are at the replica", async || {
+        established(port) == silent.len()
     })
     .await;
     let between = first.split('/').nth(4).unwrap().parse().unwrap();
@@ -412,27 +367,18 @@ async fn gateway_multiplexes_clients_over_one_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_service_is_found_by_its_record() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set kademlia=server");
-    let hub = bench.node("a", &flags).await;
-    let first = hub.address("tcp").await;
-    let flags = format!("{flags} --bootstrap {first}");
-    let back = bench.node("b", &flags).await;
-    deploy(&bench, "first").await;
-    fs::rename(bench.path("x.app"), bench.path("first.app")).unwrap();
+    let [hub, back] = bench.nodes(["a", "b"], "--set kademlia=server").await;
+    bench.deploy("a", "first", "service", "").await;
     let narrow = bench
-        .node("c", &format!("{flags} --set limits.apps=1"))
+        .join("c", &hub, "--set kademlia=server --set limits.apps=1")
         .await;
     // A spec that was deployed through the node keeps its place.
     bench.json("--socket c/s app deploy first.app").await;
-    deploy(&bench, "echo").await;
+    let app = bench.deploy("a", "echo", "service", "").await;
     let port = echo().await;
     let _replica = replica(&back, "echo", port).await;
-    let apps = bench.json("--socket a/s app list").await;
-    let named = |app: &Value| app["app"].as_str().unwrap().to_owned();
-    let apps: Vec<String> = apps.as_array().unwrap().iter().map(named).collect();
-    let app = apps.iter().find(|app| app.starts_with("echo.")).unwrap();
     let at = format!("127.0.0.1:{port}");
-    finds(&narrow, app, &[&at]).await;
+    finds(&narrow, &app, &[&at]).await;
     let known = bench.json("--socket c/s app list").await;
     assert_eq!(known.as_array().unwrap().len(), 1, "{known}");
 }

@@ -8,14 +8,13 @@ use std::{
     process::Stdio,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::bench::{Bench, Node, TCP, code, ends, errors, eventually};
+use super::bench::{Bench, Node, TCP, code, ends, errors, eventually, printed, until};
 
 /// Writes the user's configuration file.
 pub(crate) fn configure(bench: &Bench, text: &str) {
-    fs::create_dir_all(bench.path(".config/opus")).unwrap();
     bench.replace(".config/opus/opus.toml", text);
 }
 
@@ -25,10 +24,6 @@ async fn start(bench: &Bench, flags: &str) -> Node {
 
 async fn setting(bench: &Bench, key: &str) -> Value {
     bench.json("--socket a/s config show").await[key].clone()
-}
-
-async fn logs(node: &Node, text: &str) {
-    eventually(text, async || node.log().contains(text).then_some(())).await;
 }
 
 fn assert_json_lines(text: &str) {
@@ -81,34 +76,32 @@ async fn invalid_configuration_changes_nothing_and_blocks_no_client() {
     let gateway = format!("gateway = [\"kv={}\"]", taken.local_addr().unwrap());
     for line in [gateway.as_str(), "limits.up = \"fast\"", "profile = home"] {
         configure(&bench, &format!("carry = \"nothing\"\n{line}"));
-        let refused = bench.run("--socket a/s reload").await;
-        assert_eq!(code(&refused), 1);
-        assert!(errors(&refused).contains("line 2"), "{}", errors(&refused));
+        bench.fails("--socket a/s reload", 1, "line 2").await;
     }
     node.signal(Signal::HUP);
-    logs(&node, "failed to reload").await;
+    node.logs("failed to reload").await;
     assert_eq!(setting(&bench, "carry").await, "all");
     bench.json("status --data-dir a/d").await;
     bench.json("--socket a/s limit --up 1Mbit/s").await;
     assert_eq!(setting(&bench, "carry").await, "all");
     let doctor = bench.run("--socket a/s doctor").await;
     assert_eq!(code(&doctor), 5);
-    assert!(String::from_utf8_lossy(&doctor.stdout).contains("FAIL  config: "));
+    assert!(printed(&doctor).contains("FAIL  config: "));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hangup_reloads_after_standard_error_has_closed() {
     let bench = Bench::new();
-    let mut command = bench.command(&format!("run --data-dir a/d --socket a/s --listen {TCP}"));
-    let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
-    drop(process.stderr.take());
-    let pid = bench.unstarted("a", "").answers_elsewhere().await.pid;
-    let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
+    let mut node = bench.unstarted("a", &format!("--listen {TCP}"));
+    node.command.stderr(Stdio::piped());
+    node.spawn();
+    drop(node.child.as_mut().unwrap().stderr.take());
+    node.answers().await;
     for slots in [1, 2] {
         configure(&bench, &format!("market.slots = {slots}"));
-        kill_process(pid, Signal::HUP).unwrap();
-        eventually("the new slots", async || {
-            (setting(&bench, "market.slots").await == slots).then_some(())
+        node.signal(Signal::HUP);
+        until("the new slots", async || {
+            setting(&bench, "market.slots").await == slots
         })
         .await;
     }
@@ -129,11 +122,9 @@ async fn limit_persists_between_files_and_flags() {
     let overridden = bench.run("--socket a/s limit --down 9Mbit/s").await;
     assert!(errors(&overridden).contains("limits.down stays at 3 Mbit/s"));
     for bad in ["--up 0", "--up 10M", "--carry some", "--disk 1GB --month x"] {
-        assert_eq!(
-            code(&bench.run(&format!("--socket a/s limit {bad}")).await),
-            2,
-            "{bad}"
-        );
+        bench
+            .fails(&format!("--socket a/s limit {bad}"), 2, "")
+            .await;
     }
     node.kill().await;
     node.start().await;
@@ -160,7 +151,7 @@ async fn limit_persists_between_files_and_flags() {
 async fn commands_find_and_describe_the_named_node() {
     let bench = Bench::new();
     let node = start(&bench, "--network lab --set market.slots=7").await;
-    let id = node.status().await.peer_id;
+    let id = node.id().await;
     for target in ["--socket a/s", "--data-dir a/d"] {
         let ask = async |command: &str| bench.json(&format!("{command} {target}")).await;
         assert_eq!(ask("status").await["peer_id"], id);
@@ -176,9 +167,13 @@ async fn commands_find_and_describe_the_named_node() {
     )
     .unwrap();
     assert_eq!(code(&bench.run("drain --data-dir copy").await), 3);
-    let absent = bench.run("config show --socket nowhere").await;
-    assert_eq!(code(&absent), 0);
-    assert!(errors(&absent).contains("no node answers at that socket"));
+    bench
+        .fails(
+            "config show --socket nowhere",
+            0,
+            "no node answers at that socket",
+        )
+        .await;
     fs::set_permissions(
         bench.path("a/d/identity.key"),
         fs::Permissions::from_mode(0o644),
@@ -186,7 +181,7 @@ async fn commands_find_and_describe_the_named_node() {
     .unwrap();
     eventually("doctor reports the key", async || {
         let doctor = bench.run("--socket a/s doctor").await;
-        let is_named = String::from_utf8_lossy(&doctor.stdout).contains("FAIL  identity");
+        let is_named = printed(&doctor).contains("FAIL  identity");
         (is_named && code(&doctor) == 5).then_some(())
     })
     .await;
@@ -196,7 +191,7 @@ async fn commands_find_and_describe_the_named_node() {
 async fn first_start_explains_the_lending_without_a_warning() {
     let bench = Bench::new();
     let node = start(&bench, "").await;
-    logs(&node, "  ready     a/s").await;
+    node.logs("  ready     a/s").await;
     let log = node.log();
     assert!(
         log.contains("home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month"),
@@ -214,7 +209,7 @@ async fn json_log_has_only_json_lines() {
     let bench = Bench::new();
     configure(&bench, "colour = 1\nlog.format = \"json\"");
     let node = start(&bench, "").await;
-    logs(&node, "\"ready\"").await;
+    node.logs("\"ready\"").await;
     assert!(node.log().contains("unknown key colour"));
     assert_json_lines(&node.log());
     for line in [
@@ -222,7 +217,7 @@ async fn json_log_has_only_json_lines() {
         "--profile cloud",
         "--set colour=1",
         "--colour",
-        "--log inof",
+        "--set limits.up=fast",
     ] {
         let failed = bench.run(&format!("run --listen {TCP} {line}")).await;
         assert_ne!(code(&failed), 0, "{line}");
@@ -252,6 +247,16 @@ async fn log_changes_live_and_rejects_invalid_levels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn log_filter_selects_the_events_of_one_machine() {
+    let bench = Bench::new();
+    let node = start(&bench, "--log opus_dicast=debug,opus_node=info").await;
+    node.logs("dicast event event=Joined").await;
+    // This line comes from `opus_runtime`.
+    node.logs("joined cluster").await;
+    assert!(!node.log().contains("the root cluster"), "{}", node.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_reload_leaves_a_gateway_open() {
     let bench = Bench::new();
     let free = TcpListener::bind("127.0.0.1:0")
@@ -263,11 +268,7 @@ async fn failed_reload_leaves_a_gateway_open() {
     let absent = format!("kv=192.0.2.9:{}", free.port());
     for gateways in [absent, format!("kv={free},other={free}")] {
         configure(&bench, &format!("gateway = '{gateways}'"));
-        assert_eq!(
-            code(&bench.run("--socket a/s reload").await),
-            1,
-            "{gateways}"
-        );
+        bench.fails("--socket a/s reload", 1, "gateway").await;
         TcpStream::connect(free).unwrap();
     }
     configure(&bench, &format!("gateway = 'other={free}'"));
@@ -282,10 +283,25 @@ async fn reload_refuses_only_new_unknown_keys() {
     let _node = start(&bench, "").await;
     bench.json("--socket a/s reload").await;
     configure(&bench, "colour = 1\n[limit]\nup = '1 Mbit/s'");
-    let refused = bench.run("--socket a/s reload").await;
-    assert_eq!(code(&refused), 1);
-    assert!(errors(&refused).contains("did you mean limits.up?"));
+    bench
+        .fails("--socket a/s reload", 1, "did you mean limits.up?")
+        .await;
     assert_eq!(setting(&bench, "limits.up").await, "1 Mbit/s");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limit_of_0_warns_at_the_start_and_fails_a_reload() {
+    let bench = Bench::new();
+    configure(&bench, "limits.up = '0 Mbit/s'\nlimits.disk = '5 GiB'");
+    let node = start(&bench, "--log verbose").await;
+    node.logs("ignoring limits.up").await;
+    node.logs("ignoring log.filter").await;
+    assert_eq!(setting(&bench, "limits.up").await, "10 Mbit/s");
+    bench.json("--socket a/s reload").await;
+    configure(&bench, "limits.disk = 0");
+    bench
+        .fails("--socket a/s reload", 1, "minimum of 64 KiB")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -294,14 +310,9 @@ async fn unread_log_blocks_neither_the_node_nor_its_exit() {
     // Each reload logs this key, and a few of them fill the pipe and the queue.
     configure(&bench, &format!("{}.carry = 1", "x".repeat(30_000)));
     let (reader, writer) = std::io::pipe().unwrap();
-    let mut command = bench.command(&format!("run --data-dir a/d --socket a/s --listen {TCP}"));
-    let mut process = command
-        .env("OPUS_CONFIG", "")
-        .stderr(writer)
-        .spawn()
-        .unwrap();
-    drop(command);
-    bench.unstarted("a", "").answers_elsewhere().await;
+    let mut node = bench.unstarted("a", &format!("--listen {TCP}"));
+    node.command.env("OPUS_CONFIG", "").stderr(writer);
+    node.start().await;
     for _ in 0..45 {
         bench.json("--socket a/s reload").await;
     }
@@ -319,7 +330,7 @@ async fn unread_log_blocks_neither_the_node_nor_its_exit() {
         bench.json("--socket a/s reload").await;
     }
     bench.run("--socket a/s drain").await;
-    assert!(ends("the node", process.wait()).await.unwrap().success());
+    assert!(node.ended().await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,5 +348,5 @@ async fn hangup_during_the_start_does_not_kill() {
     pipe.write_all(b"site = 'lab'").unwrap();
     drop(pipe);
     node.answers().await;
-    logs(&node, "failed to reload").await;
+    node.logs("failed to reload").await;
 }

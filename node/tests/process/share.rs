@@ -10,12 +10,9 @@ use tokio::{
 
 use self::{
     server::{WebServer, assert_echoes, assert_reset, echo, echo_of},
-    verb::{Verb, nodes, with_permit},
+    verb::{start_forward, with_permit},
 };
-use crate::{
-    bench::{Bench, TCP, code, ends, errors, eventually, noise},
-    releases::{program, releases},
-};
+use crate::bench::{Bench, Release, Running, TCP, ends, eventually, noise};
 
 mod bars;
 mod server;
@@ -24,10 +21,10 @@ mod verb;
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_command_carries_many_clients_and_half_closes() {
     let bench = Bench::new();
-    let _nodes = nodes(&bench, ["a", "b"]).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
     let server = WebServer::start("a").await;
     let port = server.port;
-    let mut share = Verb::start(&bench, &format!("--socket a/s share {port}"));
+    let mut share = Running::start(&bench, &format!("--socket a/s share {port}"));
     let first = share.line().await;
     let (app, rest) = first.split_once(": ").unwrap();
     assert!(app.starts_with(&format!("port-{port}.")), "{app}");
@@ -37,7 +34,7 @@ async fn printed_command_carries_many_clients_and_half_closes() {
     assert_eq!(command, format!("{app} {port}"));
 
     // The server has this port at 127.0.0.1.
-    let (forward, at) = Verb::forward(&bench, "b", &format!("{command} --listen 127.0.0.2")).await;
+    let (forward, at) = start_forward(&bench, "b", &format!("{command} --listen 127.0.0.2")).await;
     assert_eq!(at, ([127, 0, 0, 2], port).into());
     let clients = join_all((0..300).map(|_| echo(at))).await;
     let mut clients: Vec<_> = clients.into_iter().map(|it| it.unwrap().0).collect();
@@ -59,7 +56,7 @@ async fn printed_command_carries_many_clients_and_half_closes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_port_leads_to_its_server_and_datagrams_to_their_client() {
     let bench = Bench::new();
-    let _nodes = nodes(&bench, ["a", "b"]).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
     let (one, two) = (WebServer::start("1").await, WebServer::start("2").await);
     let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let udp = server.local_addr().unwrap().port();
@@ -67,11 +64,11 @@ async fn each_port_leads_to_its_server_and_datagrams_to_their_client() {
         "share 80:{} 81:{} 80:{udp}/udp --name all",
         one.port, two.port
     );
-    let (_share, ready) = Verb::ready(&bench, "a", &line).await;
+    let (_share, ready) = Running::ready(&bench, "a", &line).await;
     let expected = json!({"port": 80, "proto": "udp", "to": format!("127.0.0.1:{udp}")});
     assert_eq!(ready["ports"][2], expected);
     let line = "forward all 0:80 0:81 0:82 0:80/udp";
-    let (_forward, ready) = Verb::ready(&bench, "b", line).await;
+    let (_forward, ready) = Running::ready(&bench, "b", line).await;
     let at = |index: usize| ready["listen"][index].as_str().unwrap().parse().unwrap();
     assert_eq!(echo(at(0)).await.unwrap().1, '1');
     assert_eq!(echo(at(1)).await.unwrap().1, '2');
@@ -98,16 +95,16 @@ async fn each_port_leads_to_its_server_and_datagrams_to_their_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unhealthy_replica_gets_no_clients_until_it_recovers() {
     let bench = Bench::new();
-    let _nodes = nodes(&bench, ["a"]).await;
+    let _nodes = bench.nodes(["a"], "").await;
     let (good, sick) = (
         WebServer::start("good").await,
         WebServer::start("sick").await,
     );
     let line = |port| format!("share 80:{port} --name web --check http:/health");
-    let _good = Verb::ready(&bench, "a", &line(good.port)).await;
-    let (_forward, at) = Verb::forward(&bench, "a", "web 0:80").await;
+    let _good = Running::ready(&bench, "a", &line(good.port)).await;
+    let (_forward, at) = start_forward(&bench, "a", "web 0:80").await;
     sick.set_healthy(false);
-    let mut share = Verb::start(&bench, &format!("--socket a/s {} --json", line(sick.port)));
+    let mut share = Running::start(&bench, &format!("--socket a/s {} --json", line(sick.port)));
     let event = share.event("unhealthy").await;
     assert_eq!(event["port"], 80);
     assert!(event["why"].as_str().unwrap().contains("503"), "{event}");
@@ -127,15 +124,15 @@ async fn unhealthy_replica_gets_no_clients_until_it_recovers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_refuses_no_client_and_drains_the_old_ones() {
     let bench = Bench::new();
-    let [_a, b, _c] = nodes(&bench, ["a", "b", "c"]).await;
+    let [_a, b, _c] = bench.nodes(["a", "b", "c"], "").await;
     let (old, new) = (WebServer::start("old").await, WebServer::start("new").await);
     let line = format!("share 80:{} --name web --drain 600", old.port);
-    let (mut first, ready) = Verb::ready(&bench, "a", &line).await;
-    let (_forward, at) = Verb::forward(&bench, "c", "web 0:80").await;
+    let (mut first, ready) = Running::ready(&bench, "a", &line).await;
+    let (_forward, at) = start_forward(&bench, "c", "web 0:80").await;
     let mut connected = echo_of(at, 'o').await;
     let permit = with_permit(&bench, &ready["app"], &b).await;
     let line = format!("share 80:{} --drain 1 {permit}", new.port);
-    let (second, _) = Verb::ready(&bench, "b", &line).await;
+    let (second, _) = Running::ready(&bench, "b", &line).await;
 
     first.signal(Signal::TERM);
     let mut in_a_row = 0;
@@ -159,13 +156,13 @@ async fn rolling_restart_refuses_no_client_and_drains_the_old_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_commands_wait_for_a_restarting_node() {
     let bench = Bench::new();
-    let [mut node] = nodes(&bench, ["a"]).await;
+    let [mut node] = bench.nodes(["a"], "").await;
     let server = WebServer::start("a").await;
     let line = format!("share 80:{} --name web", server.port);
-    let (mut share, _) = Verb::ready(&bench, "a", &line).await;
-    let (forward, at) = Verb::forward(&bench, "a", "web 0:80").await;
-    let (hasty_share, _) = Verb::ready(&bench, "a", &format!("{line} --patience 0")).await;
-    let (hasty_forward, _) = Verb::forward(&bench, "a", "web 0:80 --patience 0").await;
+    let (mut share, _) = Running::ready(&bench, "a", &line).await;
+    let (forward, at) = start_forward(&bench, "a", "web 0:80").await;
+    let (hasty_share, _) = Running::ready(&bench, "a", &format!("{line} --patience 0")).await;
+    let (hasty_forward, _) = start_forward(&bench, "a", "web 0:80 --patience 0").await;
     let connected = echo_of(at, 'a').await;
 
     node.kill().await;
@@ -176,8 +173,7 @@ async fn both_commands_wait_for_a_restarting_node() {
     share.event("ready").await;
     echo_of(at, 'a').await;
 
-    node.signal(Signal::TERM);
-    node.ended().await;
+    node.stop().await;
     node.start().await;
     share.event("ready").await;
     echo_of(at, 'a').await;
@@ -192,10 +188,10 @@ async fn both_commands_wait_for_a_restarting_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_have_their_exit_codes() {
     let bench = Bench::new();
-    let [a, _b] = nodes(&bench, ["a", "b"]).await;
+    let [a, _b] = bench.nodes(["a", "b"], "").await;
     let server = WebServer::start("a").await;
     let port = server.port;
-    let (_share, ready) = Verb::ready(&bench, "a", &format!("share {port} --name web")).await;
+    let (_share, ready) = Running::ready(&bench, "a", &format!("share {port} --name web")).await;
     bench.deploy_film("a").await;
     let other_node = with_permit(&bench, &ready["app"], &a).await;
     let app = ready["app"].as_str().unwrap();
@@ -219,25 +215,24 @@ async fn failures_have_their_exit_codes() {
         ("a", "share 1 --check ping".to_owned(), 2, "http:/health"),
         ("a", "forward web 1:0".to_owned(), 2, "target port"),
     ] {
-        let output = bench.run(&format!("--socket {node}/s {line}")).await;
-        let errors = errors(&output);
-        assert_eq!(code(&output), exit, "{line}: {errors}");
-        assert!(errors.contains(text), "{line}: {errors}");
+        bench
+            .fails(&format!("--socket {node}/s {line}"), exit, text)
+            .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn permit_names_its_service_and_retirement_ends_all_commands() {
     let bench = Bench::new();
-    let [_a, b] = nodes(&bench, ["a", "b"]).await;
+    let [_a, b] = bench.nodes(["a", "b"], "").await;
     let server = WebServer::start("a").await;
     let line = format!("share 80:{}", server.port);
-    let (first, ready) = Verb::ready(&bench, "a", &format!("{line} --name web")).await;
+    let (first, ready) = Running::ready(&bench, "a", &format!("{line} --name web")).await;
     let arguments = with_permit(&bench, &ready["app"], &b).await;
     let (_, permit) = arguments.split_once("--permit").unwrap();
-    let (second, joined) = Verb::ready(&bench, "b", &format!("{line} --permit {permit}")).await;
+    let (second, joined) = Running::ready(&bench, "b", &format!("{line} --permit {permit}")).await;
     assert_eq!(joined["app"], ready["app"]);
-    let (forward, at) = Verb::forward(&bench, "b", "web 0").await;
+    let (forward, at) = start_forward(&bench, "b", "web 0").await;
     echo(at).await.unwrap();
 
     bench
@@ -251,12 +246,9 @@ async fn permit_names_its_service_and_retirement_ends_all_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_name_or_released_node_fails_before_creating_a_key() {
     let bench = Bench::new();
-    let _nodes = nodes(&bench, ["a"]).await;
+    let _nodes = bench.nodes(["a"], "").await;
     let fails = async |line: &str, exit, text| {
-        let output = bench.run(line).await;
-        let errors = errors(&output);
-        assert_eq!(code(&output), exit, "{line}: {errors}");
-        assert!(errors.contains(text), "{line}: {errors}");
+        bench.fails(line, exit, text).await;
         assert!(!bench.path("k").exists(), "{line}");
     };
     let foreign = opus_apps::AppRef::new("web", [1; 32]);
@@ -268,9 +260,9 @@ async fn wrong_name_or_released_node_fails_before_creating_a_key() {
     )
     .await;
     // Later releases have the features.
-    if let Some(release) = releases().iter().find(|it| it.ends_with("a2768d6")) {
+    if Release::FIRST.is_available() {
         let flags = format!("--listen {TCP} --no-mdns");
-        let old = bench.unstarted_by(&program(release, &bench), "old", &flags);
+        let old = bench.unstarted_by(&Release::FIRST.node(), "old", &flags);
         let _old = old.started().await;
         fails("--socket old/s share 1 --key k", 1, "older version").await;
         fails("--socket old/s forward web 0", 1, "older version").await;

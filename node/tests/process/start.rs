@@ -7,7 +7,7 @@ use super::bench::{Bench, QUIC, TCP, code, errors, eventually};
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_never_share_a_port() {
     let bench = Bench::new();
-    let first = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
+    let first = bench.local("a", "").await;
     let address = first.address("/tcp/").await;
     let (address, _) = address.split_once("/p2p/").unwrap();
     let line = format!("run --data-dir b/d --socket b/s --no-mdns --listen {address}");
@@ -70,7 +70,7 @@ async fn nodes_with_one_psk_form_a_private_network() {
     let a = bench.node("a", &format!("{flags} --psk-file psk")).await;
     let to_a = format!("{flags} --bootstrap {}", a.address("/tcp/").await);
     let b = bench.node("b", &format!("{to_a} --psk-file psk")).await;
-    b.knows(&a.status().await.peer_id).await;
+    b.knows(&a.id().await).await;
     let outsider = bench.node("c", &to_a).await;
     eventually("the node without the key reports a failure", async || {
         let cause = outsider.status().await.cause?;
@@ -90,11 +90,8 @@ async fn nodes_with_one_psk_form_a_private_network() {
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_are_saved_soon_after_the_first_connects() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns");
-    let a = bench.node("a", &flags).await;
-    let to_a = format!("{flags} --bootstrap {}", a.address("/tcp/").await);
-    let mut b = bench.node("b", &to_a).await;
-    let id = a.status().await.peer_id;
+    let [a, mut b] = bench.nodes(["a", "b"], "").await;
+    let id = a.id().await;
     let file = b.dir.join("d/anchors");
     eventually("the peers are saved", async || {
         let saved = fs::read(&file).ok()?;

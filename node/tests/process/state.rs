@@ -3,23 +3,14 @@
 
 use std::{fs, path::PathBuf};
 
-use rustix::process::Signal;
-
-use super::bench::{Bench, Node, TCP};
+use super::bench::{Bench, Node};
 
 /// A stopped node with state from an earlier run: `boots`, and `anchors` with one peer.
 async fn used_node(bench: &Bench) -> Node {
-    let flags = format!("--listen {TCP} --no-mdns");
-    let peer = bench.node("peer", &flags).await;
-    let id = peer.status().await.peer_id;
-    let bootstrap = peer.address("/tcp/").await;
-    let mut node = bench
-        .node("n", &format!("{flags} --bootstrap {bootstrap}"))
-        .await;
-    node.knows(&id).await;
+    let [peer, mut node] = bench.nodes(["peer", "n"], "").await;
+    node.knows(&peer.id().await).await;
     // A drain saves the anchors.
-    node.signal(Signal::TERM);
-    assert!(node.ended().await.success());
+    node.stop().await;
     assert!(node.dir.join("d/anchors").exists());
     node
 }

@@ -11,7 +11,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use opus_core::NodeId;
@@ -30,16 +29,14 @@ use tokio::{
     process::Command,
     sync::{Notify, watch},
     task::JoinHandle,
-    time::timeout,
 };
+
+use super::bench::{Bench, code, ends, errors};
 
 /// First sequence number of the mock's source.
 const FIRST: u64 = 1 << 40 | 1;
 
 const SOURCE: NodeId = NodeId([1; 32]);
-
-/// Timeout that only a hang reaches.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// State and scripted faults of the mock node.
 #[derive(Debug, Default)]
@@ -248,20 +245,20 @@ fn degraded() -> Status {
 }
 
 /// A temporary directory, a mock node and its socket.
-struct Bench {
-    dir: tempfile::TempDir,
+struct Mocked {
+    bench: Bench,
     mock: Arc<MockNode>,
     server: Server,
     accepting: JoinHandle<()>,
 }
 
-impl Bench {
+impl Mocked {
     fn new(mock: MockNode) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let bench = Bench::new();
         let mock = Arc::new(mock);
-        let (server, accepting) = serve(&mock, dir.path().join("s"));
+        let (server, accepting) = serve(&mock, bench.path("s"));
         Self {
-            dir,
+            bench,
             mock,
             server,
             accepting,
@@ -277,7 +274,7 @@ impl Bench {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.bench.path(name)
     }
 
     fn start(&self, line: &str) -> JoinHandle<Output> {
@@ -286,15 +283,7 @@ impl Bench {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_opus-node"));
-        command
-            .current_dir(self.dir.path())
-            .env_clear()
-            .args(["--socket", "s", "--json"])
-            .args(line.split_whitespace())
-            .env("HOME", self.dir.path())
-            .kill_on_drop(true);
-        command
+        self.bench.command(&format!("--socket s --json {line}"))
     }
 
     async fn run(&self, line: &str) -> Output {
@@ -318,12 +307,8 @@ fn serve(mock: &Arc<MockNode>, socket: PathBuf) -> (Server, JoinHandle<()>) {
     (server, task)
 }
 
-fn code(output: &Output) -> i32 {
-    output.status.code().unwrap()
-}
-
 fn json(output: &Output) -> Value {
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let errors = errors(output);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {errors}"))
 }
 
@@ -333,7 +318,7 @@ fn content(bytes: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_arrives_unchanged() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     let file = content(5_000_001);
     fs::write(bench.path("in"), &file).unwrap();
     let receiving = [1, 2].map(|n| bench.start(&format!("subscribe x --out out{n}")));
@@ -361,7 +346,7 @@ async fn file_arrives_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscriber_resumes_after_node_restart() {
-    let mut bench = Bench::new(MockNode {
+    let mut bench = Mocked::new(MockNode {
         stop_after: Mutex::new(Some(40)),
         ..MockNode::default()
     });
@@ -382,7 +367,7 @@ async fn subscriber_resumes_after_node_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gap_is_reported_and_fails_a_file() {
-    let bench = Bench::new(MockNode {
+    let bench = Mocked::new(MockNode {
         gaps: vec![FIRST + 3, FIRST + 4, FIRST + 7],
         ..MockNode::default()
     });
@@ -396,23 +381,23 @@ async fn gap_is_reported_and_fails_a_file() {
         (&summary["gaps"], &summary["missing"]),
         (&2.into(), &3.into())
     );
-    assert!(String::from_utf8_lossy(&received.stderr).contains("gap: 2 frames before"));
+    assert!(errors(&received).contains("gap: 2 frames before"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_go_to_standard_output_until_the_count() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     fs::write(bench.path("in"), "one\ntwo\nthree\n").unwrap();
     assert_eq!(code(&bench.run("publish x --file in --lines").await), 0);
     let received = bench.run("subscribe x --count 2 --lines").await;
     assert_eq!(code(&received), 0, "{received:?}");
     assert_eq!(received.stdout, b"one\ntwo\n");
-    assert!(String::from_utf8_lossy(&received.stderr).contains("\"frames\":2"));
+    assert!(errors(&received).contains("\"frames\":2"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_line_is_sent_immediately() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     let mut publisher = bench.command("publish x --lines");
     let publisher = publisher.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut publisher = publisher.spawn().unwrap();
@@ -421,7 +406,7 @@ async fn each_line_is_sent_immediately() {
     for (line, frames) in [(&b"one\n"[..], 1), (b"two\n", 2)] {
         input.write_all(line).await.unwrap();
         let arrived = count.wait_for(|&count| count == frames);
-        timeout(TIMEOUT, arrived).await.unwrap().unwrap();
+        ends("the line", arrived).await.unwrap();
     }
     drop(input);
     let output = publisher.wait_with_output().await.unwrap();
@@ -435,18 +420,18 @@ async fn each_line_is_sent_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_sinks_times_out() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     let output = bench
         .run("publish x --file /dev/null --sinks 1 --wait 0")
         .await;
     assert_eq!(code(&output), 6, "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("0 of 1 sinks joined"));
+    assert!(errors(&output).contains("0 of 1 sinks joined"));
     assert_eq!(bench.mock.frames.lock().unwrap().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exit_codes_reflect_the_reply_of_the_node() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     let status = bench.run("status").await;
     assert_eq!(
         (code(&status), &json(&status)["verdict"]),
@@ -456,13 +441,13 @@ async fn exit_codes_reflect_the_reply_of_the_node() {
     assert_eq!(code(&bench.run("doctor --data-dir .").await), 5);
     let denied = bench.run("drain").await;
     assert_eq!(code(&denied), 4);
-    assert!(String::from_utf8_lossy(&denied.stderr).contains("try: ask another"));
+    assert!(errors(&denied).contains("try: ask another"));
     assert_eq!(code(&bench.run("call app.fly").await), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_method_can_be_called_by_name() {
-    let bench = Bench::new(MockNode::default());
+    let bench = Mocked::new(MockNode::default());
     let status = bench.run("call node.status").await;
     assert_eq!(json(&status)["peer_id"], "12D3KooWboard");
     let events = bench.run("call node.events --count 2").await;

@@ -1,64 +1,18 @@
 //! The node as a service: its socket, its groups, its unit and its notifications.
 
-use std::{env, fs, os::unix::fs::PermissionsExt, path::Path, process::Stdio};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use opus_ipc::message::NodeStatus;
 use rustix::process::Signal;
 use tokio::{net::UnixDatagram, process::Command};
 
-use super::bench::{Bench, TCP, ask, code, ends, errors, eventually};
+use super::bench::{
+    Bench, Namespaces, PROGRAM, Process, TCP, ask, code, ends, errors, eventually, has_programs,
+};
 
-/// Set for a test that runs in its own namespaces.
-const INSIDE: &str = "SYSTEM_TEST_INSIDE";
-
-/// Returns true inside a private mount namespace. Outside, it runs the test named `test` again
-/// inside, panics if that fails, and returns false. `needs_users`: the test changes its user,
-/// which only the real root may do.
-pub(crate) async fn runs_with_own_mounts(test: &str, needs_users: bool) -> bool {
-    runs_inside(test, "--mount", needs_users).await
-}
-
-/// The same for a network namespace with only loopback.
-pub(crate) async fn runs_with_own_network(test: &str) -> bool {
-    let is_inside = runs_inside(test, "--net", false).await;
-    if is_inside {
-        let up = Command::new("ip")
-            .args(["link", "set", "lo", "up"])
-            .status();
-        assert!(up.await.unwrap().success());
-    }
-    is_inside
-}
-
-async fn runs_inside(test: &str, namespace: &str, needs_users: bool) -> bool {
-    if env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        command.args((!needs_users).then_some("--map-root-user"));
-        command.arg(namespace).env(INSIDE, "1").kill_on_drop(true);
-        command
-    };
-    let probe = unshare().arg("true").output().await;
-    if !probe.as_ref().is_ok_and(|probe| probe.status.success()) {
-        let is_required = env::var_os("OPUS_REQUIRE_NETNS").is_some() && !needs_users;
-        assert!(!is_required, "OPUS_REQUIRE_NETNS is set, but: {probe:?}");
-        println!("SKIP: no namespaces, or not root: {probe:?}");
-        return false;
-    }
-    let mut again = unshare();
-    again
-        .arg(env::current_exe().unwrap())
-        .args(["--exact", test]);
-    let output = ends(test, again.output()).await.unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        stdout.contains("ok. 1 passed"),
-        "{stdout}{}",
-        errors(&output)
-    );
-    false
+pub(crate) fn unmount(at: &Path) {
+    let status = std::process::Command::new("umount").arg(at).status();
+    assert!(status.unwrap().success());
 }
 
 pub(crate) fn mount(args: &[&str], at: &Path) {
@@ -74,12 +28,11 @@ async fn socket_returns_after_its_directory_was_removed() {
     let bench = Bench::new();
     let (session, socket) = (bench.path("user"), bench.path("user/opus/main.sock"));
     let mut run = bench.command(&format!("run --data-dir d --listen {TCP} --no-mdns"));
-    let node = run.env("XDG_RUNTIME_DIR", &session).stderr(Stdio::null());
-    let node = node.spawn().unwrap();
+    let node = Process::spawn(run.env("XDG_RUNTIME_DIR", &session), &bench.path("node"));
     for logout in 0..3 {
         let answers = async || ask(&socket, &NodeStatus {}).await.ok();
         let status = eventually("the socket answers", answers).await;
-        assert_eq!(Some(status.pid), node.id());
+        assert_eq!(status.pid, node.pid());
         assert_eq!(
             socket.metadata().unwrap().permissions().mode() & 0o777,
             0o600
@@ -90,7 +43,7 @@ async fn socket_returns_after_its_directory_was_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_of_a_system_service_have_their_roles() {
-    if !runs_with_own_mounts("system::groups_of_a_system_service_have_their_roles", true).await {
+    if !Namespaces::MOUNTS_OF_ROOT.enter().await {
         return;
     }
     let bench = Bench::new();
@@ -103,7 +56,7 @@ async fn groups_of_a_system_service_have_their_roles() {
     // The build directory may be closed to other users.
     let program = bench.path("opus-node");
     fs::write(&program, "").unwrap();
-    mount(&["--bind", env!("CARGO_BIN_EXE_opus-node")], &program);
+    mount(&["--bind", PROGRAM], &program);
     for dir in ["state", "run"].map(|name| bench.path(name)) {
         fs::create_dir(&dir).unwrap();
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o750)).unwrap();
@@ -116,7 +69,7 @@ async fn groups_of_a_system_service_have_their_roles() {
     let mut run = as_user(4241, 4242, "4242", &format!("run --listen {TCP} --no-mdns"));
     run.env("STATE_DIRECTORY", bench.path("state"));
     run.env("RUNTIME_DIRECTORY", bench.path("run"));
-    let mut node = run.spawn().unwrap();
+    let mut node = Process::spawn(&mut run, &bench.path("node"));
     let socket = bench.path("run/main.sock");
     eventually("the socket answers", async || {
         ask(&socket, &NodeStatus {}).await.ok()
@@ -143,8 +96,8 @@ async fn groups_of_a_system_service_have_their_roles() {
             errors(&output)
         );
     }
-    assert!(ends("the drain", node.wait()).await.unwrap().success());
-    Command::new("umount").arg(program).status().await.unwrap();
+    node.succeeds().await;
+    unmount(&program);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,8 +108,8 @@ async fn notifies_readiness_verdict_watchdog_and_drain() {
         "run --data-dir d --socket s --listen {TCP} --no-mdns"
     ));
     run.env("NOTIFY_SOCKET", bench.path("notify"));
-    run.env("WATCHDOG_USEC", "600000").stderr(Stdio::null());
-    let mut node = run.spawn().unwrap();
+    run.env("WATCHDOG_USEC", "600000");
+    let mut node = Process::spawn(&mut run, &bench.path("node"));
     let receives = async |line: &str| {
         let receiving = async {
             let mut buffer = [0; 1 << 10];
@@ -171,24 +124,21 @@ async fn notifies_readiness_verdict_watchdog_and_drain() {
         ends(line, receiving).await
     };
     assert!(receives("READY=1").await.contains("STATUS=ok"));
-    let status = ask(&bench.path("s"), &NodeStatus {}).await.unwrap();
+    ask(&bench.path("s"), &NodeStatus {}).await.unwrap();
     receives("WATCHDOG=1").await;
     receives("WATCHDOG=1").await;
     fs::remove_file(bench.path("d/identity.key")).unwrap();
     assert!(receives("STATUS=degraded").await.contains("key file"));
-    let pid = rustix::process::Pid::from_raw(status.pid.try_into().unwrap()).unwrap();
-    rustix::process::kill_process(pid, Signal::TERM).unwrap();
+    node.signal(Signal::TERM);
     receives("STOPPING=1").await;
-    assert!(ends("the drain", node.wait()).await.unwrap().success());
+    node.succeeds().await;
 }
 
 /// The unit that `service install --dry-run` prints with `options`.
 async fn unit(bench: &Bench, options: &str) -> String {
-    let output = bench
-        .run(&format!("service install --dry-run {options}"))
-        .await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    String::from_utf8(output.stdout).unwrap()
+    bench
+        .text(&format!("service install --dry-run {options}"))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,9 +155,7 @@ async fn units_are_valid_and_hardened() {
     };
     let printed = unit(&bench, "").await;
     assert_eq!(fs::read_dir(bench.path("")).unwrap().count(), 0);
-    if analyze(&["--version"], "").await.is_err() {
-        assert!(env::var_os("CI").is_none(), "install systemd-analyze");
-        println!("SKIP: systemd-analyze is not installed");
+    if !has_programs("CI", &["systemd-analyze"]) {
         return;
     }
     for unit in [&printed, include_str!("../../package/opus-node.service")] {
@@ -230,17 +178,15 @@ async fn units_are_valid_and_hardened() {
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_ceiling_follows_the_code_and_the_components() {
     let bench = Bench::new();
-    let _inviter = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
-    let invited = bench
-        .run("--socket a/s invite --propose limits.memory=256MiB")
+    let _inviter = bench.local("a", "").await;
+    let invitation = bench
+        .text("--socket a/s invite --propose limits.memory=256MiB")
         .await;
-    let invitation = String::from_utf8(invited.stdout).unwrap();
     let options = format!("--user {invitation}");
     assert!(unit(&bench, &options).await.contains("\nMemoryMax=320M\n"));
     assert!(!bench.path(".config").exists());
-    fs::create_dir_all(bench.path(".config/opus")).unwrap();
     let settings = "apps.run = \"approved\"\nmarket.slots = 2\n";
-    fs::write(bench.path(".config/opus/opus.toml"), settings).unwrap();
+    bench.replace(".config/opus/opus.toml", settings);
     assert!(unit(&bench, &options).await.contains("\nMemoryMax=640M\n"));
     let truncated = format!("service install --dry-run {}", &invitation[..60]);
     assert_eq!(code(&bench.run(&truncated).await), 2);
@@ -257,10 +203,9 @@ async fn users_unit_keeps_the_shells_directories_and_rejects_flags() {
         "{printed}"
     );
     for flag in ["--data-dir", "--socket", "--config", "--network"] {
-        let refused = bench
-            .run(&format!("service install --dry-run {flag} x"))
+        bench
+            .fails(&format!("service install --dry-run {flag} x"), 2, flag)
             .await;
-        assert!(code(&refused) == 2 && errors(&refused).contains(flag));
     }
 }
 
@@ -277,15 +222,14 @@ async fn unusable_paths_name_their_remedy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn installation_without_systemd_names_the_alternative() {
-    let name = "system::installation_without_systemd_names_the_alternative";
-    if !runs_with_own_mounts(name, false).await {
+    if !Namespaces::MOUNTS.enter().await {
         return;
     }
     mount(&["-t", "tmpfs", "none"], "/run".as_ref());
     let bench = Bench::new();
-    let output = bench.run("service install --user").await;
-    assert_eq!(code(&output), 1);
-    assert!(errors(&output).contains("try: opus-node run"));
+    bench
+        .fails("service install --user", 1, "try: opus-node run")
+        .await;
     assert_eq!(fs::read_dir(bench.path("")).unwrap().count(), 0);
 }
 

@@ -12,9 +12,8 @@ use opus_market::{
     ledger::{LeaseUsage, Signer},
 };
 use opus_runtime::ledger::Ledger;
-use rustix::process::Signal;
 
-use super::bench::{Bench, Node, TCP, ask, code, errors};
+use super::bench::{Bench, Node, code, errors};
 
 /// Two slots for a whole epoch at 0.25 per second.
 fn used(app: OverlayId, lease: u64, epoch: u64) -> LeaseUsage {
@@ -62,17 +61,16 @@ async fn earn(node: &Node, network: &str, app: OverlayId) {
 #[tokio::test(flavor = "multi_thread")]
 async fn usage_survives_restart_and_corruption_is_reported() {
     let bench = Bench::new();
-    let mut node = bench.node("n", &format!("--listen {TCP} --no-mdns")).await;
-    let nothing = ask(&node.socket, &NodeUsage::default()).await.unwrap();
+    let mut node = bench.local("n", "").await;
+    let nothing = node.ask(&NodeUsage::default()).await;
     assert!(nothing.is_empty());
     bench.deploy_film("n").await;
-    let apps = ask(&node.socket, &AppList::default()).await.unwrap();
+    let apps = node.ask(&AppList::default()).await;
     let film = apps[0].app.clone();
     let app: AppRef = film.parse().unwrap();
     let overlay = overlay_of(&app.name, &app.owner.unwrap());
     let network = node.status().await.network;
-    node.signal(Signal::TERM);
-    assert!(node.ended().await.success());
+    node.stop().await;
     earn(&node, &network, overlay).await;
 
     node.start().await;
@@ -81,7 +79,7 @@ async fn usage_survives_restart_and_corruption_is_reported() {
         by: Some(UsageBy::Epoch),
         since: Some(2),
     };
-    let lines = ask(&node.socket, &by_epoch).await.unwrap();
+    let lines = node.ask(&by_epoch).await;
     let epochs: Vec<_> = lines
         .iter()
         .map(|line| (line.epoch, line.credits))
@@ -95,8 +93,7 @@ async fn usage_survives_restart_and_corruption_is_reported() {
         (&all[1]["app"], &all[1]["credits"]),
         (&film.into(), &15.0.into())
     );
-    let shown = bench.run("--socket n/s usage film --by region").await;
-    let shown = String::from_utf8(shown.stdout).unwrap();
+    let shown = bench.text("--socket n/s usage film --by region").await;
     assert!(
         shown.contains("ab.0") && shown.contains("15.000000"),
         "{shown}"

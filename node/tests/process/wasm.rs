@@ -8,8 +8,8 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, TCP, code, ends, errors, eventually},
-    components::{log, serves, wait_for_log},
+    bench::{Bench, Node, PROGRAM, ends, eventually, skip, until},
+    components::{log, port, serves, wait_for_log},
     market::users,
 };
 
@@ -41,26 +41,13 @@ const ENDLESS: &str =
 /// Starts two nodes: the first stores programs, the second runs them. `None`: `opus-apphost` is not
 /// built.
 async fn two(bench: &Bench) -> Option<(Node, Node)> {
-    let program = Path::new(env!("CARGO_BIN_EXE_opus-node"));
-    let built = program.with_file_name("opus-apphost").exists();
-    assert!(
-        built || std::env::var_os("CI").is_none(),
-        "build opus-apphost"
-    );
-    if !built {
-        eprintln!("opus-apphost is not built: not run");
+    if !Path::new(PROGRAM).with_file_name("opus-apphost").exists() {
+        skip("CI", "opus-apphost is not built");
         return None;
     }
-    fs::write(
-        bench.path("b.toml"),
-        "[apps]\nrun = \"approved\"\nwasm = [\"any\"]\n",
-    )
-    .unwrap();
-    let flags = format!("--listen {TCP} --no-mdns --set market.slots=0");
-    let a = bench.node("a", &flags).await;
-    let bootstrap = a.address("/tcp/").await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {bootstrap} --config b.toml");
-    let b = bench.node("b", &flags).await;
+    bench.replace("b.toml", "[apps]\nrun = \"approved\"\nwasm = [\"any\"]\n");
+    let a = bench.local("a", "--set market.slots=0").await;
+    let b = bench.join("b", &a, "--config b.toml").await;
     Some((a, b))
 }
 
@@ -85,12 +72,7 @@ async fn deploy(
          drain_ms = 100\nreliability = 1.0\n",
         output["digest"]
     );
-    fs::write(bench.path(&format!("{name}.toml")), spec).unwrap();
-    if !bench.path("owner.key").exists() {
-        bench.json("id new --out owner.key").await;
-    }
-    let sign = format!("app sign {name}.toml --key owner.key --out {name}.app");
-    bench.json(&sign).await;
+    bench.sign(name, &spec).await;
     let deploy = format!("--socket a/s app deploy {name}.app --program {name}.wasm");
     let deployed = bench.json(&deploy).await;
     let app = deployed["app"].as_str().unwrap().to_owned();
@@ -108,8 +90,7 @@ async fn program_is_fetched_and_runs_in_its_slots() {
     serves(&b, &film).await;
 
     let (echo, _users) = deploy(&bench, &b, "echo", "service", ECHO).await;
-    let line = wait_for_log(&b, &echo, "listening on port ").await;
-    let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    let port = port(&b, &echo).await;
     let ask = async |line: &str| {
         let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
         stream
@@ -122,8 +103,8 @@ async fn program_is_fetched_and_runs_in_its_slots() {
             .unwrap();
         answer
     };
-    eventually("a client is answered", async || {
-        (ask("first").await == "first\n").then_some(())
+    until("a client is answered", async || {
+        ask("first").await == "first\n"
     })
     .await;
     // This request makes the program exit. After its restart, it logs the stored state.
@@ -167,16 +148,14 @@ async fn endless_program_is_terminated_without_affecting_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_program_that_the_spec_does_not_name() {
     let bench = Bench::new();
-    let _node = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
+    let _node = bench.local("a", "").await;
     bench.deploy_film("a").await;
     fs::write(bench.path("other.wasm"), wat::parse_str(ENDLESS).unwrap()).unwrap();
-    let refused = bench
-        .run("--socket a/s app deploy film.app --program other.wasm")
+    bench
+        .fails(
+            "--socket a/s app deploy film.app --program other.wasm",
+            2,
+            "does not name",
+        )
         .await;
-    assert_eq!(code(&refused), 2);
-    assert!(
-        errors(&refused).contains("does not name"),
-        "{}",
-        errors(&refused)
-    );
 }

@@ -1,1 +1,31 @@
-//! Real processes for tests.
+//! Real processes for tests: nodes, commands, released programs, namespaces and Chromium.
+//!
+//! A [`Bench`] is a temporary directory in which they run. Helpers panic instead of returning
+//! errors, and a panic message in the log of a [`Node`] or a [`Process`] fails the test.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "a failed step fails the test, which prints why"
+)]
+
+mod bench;
+pub mod chaos;
+mod chromium;
+mod node;
+mod process;
+mod releases;
+mod running;
+mod system;
+mod wait;
+
+pub use self::{
+    bench::{Bench, COMPLETE, QUIC, TCP, code, errors, noise, printed},
+    chromium::{Accessible, Chromium},
+    node::{Node, ask, attachment},
+    process::{Process, assert_no_panic, send_signal},
+    releases::Release,
+    running::Running,
+    system::{Namespaces, has_programs, is_isolated, skip},
+    wait::{ends, eventually, poll_for, scaled, time_factor, until, wait_timeout},
+};

@@ -174,3 +174,9 @@ fn tracks_of(
         .map(track)
         .collect()
 }
+
+/// Whether `bytes` are a valid playlist: the fuzz target of the parser.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn is_playlist(bytes: &[u8]) -> bool {
+    manifest::parse(bytes, false).is_ok() | manifest::parse(bytes, true).is_ok()
+}

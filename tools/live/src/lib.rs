@@ -15,6 +15,8 @@ mod encoder;
 mod failure;
 mod fetch;
 mod frame;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod load;
 mod metrics;
 mod node;

@@ -9,7 +9,6 @@ use std::{
 use directories::BaseDirs;
 use opus_apps::AppRef;
 use opus_ipc::{
-    Code,
     client::{self, Attachment, CallError, Client},
     endpoint::{self, Endpoint},
     message::{AppShow, AttachParams},
@@ -125,16 +124,6 @@ pub(crate) async fn attach(client: &Client, params: AttachParams) -> Result<Atta
     retry(attempt, || report_waiting(&params.app)).await
 }
 
-/// Whether the error may be due to a restart of the node, or to a spec that is on its way.
-pub(crate) fn is_transient(error: &CallError) -> bool {
-    let CallError::Fault(fault) = error else {
-        return matches!(error, CallError::Lost(_));
-    };
-    // Retirement has no code of its own.
-    let is_retired = fault.msg.contains(" is retired");
-    matches!(fault.code, Code::Unavailable | Code::NotFound | Code::Busy) && !is_retired
-}
-
 async fn connect_once(socket: Option<String>) -> Result<Client, Failure> {
     let mut config = client::Config::new("opus-live");
     config.pause_max = RETRY_DELAY;
@@ -165,7 +154,7 @@ async fn retry<T, F: Future<Output = Result<T, CallError>>>(
     let mut on_wait = Some(on_wait);
     loop {
         match attempt().await {
-            Err(error) if is_transient(&error) => {}
+            Err(error) if error.is_transient() => {}
             done => return Ok(done?),
         }
         if let Some(on_wait) = on_wait.take() {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     failure::Failure,
-    node::{Event, RETRY_DELAY, is_transient},
+    node::{Event, RETRY_DELAY},
     owner::Owner,
 };
 
@@ -88,7 +88,7 @@ pub(crate) async fn deploy(client: &Client, owner: &Owner, wanted: &Spec) -> Res
         };
         attempts += 1;
         let was_overtaken = error.fault().is_some_and(|it| it.code == Code::Exists);
-        if attempts == ATTEMPTS_MAX || !(was_overtaken || is_transient(&error)) {
+        if attempts == ATTEMPTS_MAX || !(was_overtaken || error.is_transient()) {
             return Err(error.into());
         }
         sleep(RETRY_DELAY).await;
@@ -113,7 +113,7 @@ pub(crate) async fn fetch(
                     return Ok(None);
                 }
             }
-            Err(error) if is_transient(&error) => {}
+            Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }
         sleep(RETRY_DELAY).await;

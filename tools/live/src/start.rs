@@ -86,6 +86,7 @@ async fn broadcast(
 ) -> Result<(), Failure> {
     let event = &owner.event;
     let (listener, url) = origin::bind(&args.origin, &client, &event.name).await?;
+    let known = specs::fetch(&client, &event.to_string(), Duration::ZERO).await?;
     let (link, is_closed) = join(&client, &owner, args.closed).await?;
     tracing::info!(%event, encoder = %args.from, origin = url, "joined the event");
     let directory = Directory::new(client, event)?;
@@ -113,6 +114,7 @@ async fn broadcast(
         invitation: invitation(event, is_closed.then_some(&args.key)),
         url,
         journal: journal.read(&verifier),
+        is_known: known.is_some(),
     };
     let (new_rivals, rivals) = mpsc::channel(RIVALS_MAX);
     let (new_members, members) = watch::channel(None);

@@ -68,7 +68,7 @@ async fn list(client: &Client, event: &Event) -> Result<(Vec<Contact>, bool), Fa
     let all = async {
         loop {
             match client.replicas(&web).await {
-                Err(error) if node::is_transient(&error) => sleep(node::RETRY_DELAY).await,
+                Err(error) if error.is_transient() => sleep(node::RETRY_DELAY).await,
                 result => return result,
             }
         }

@@ -4,6 +4,9 @@
 //! encoder has something to continue with, and the relays have nothing newer either. The second
 //! keeps the roles when both encoders stall, and the third when only the standby's link is slow.
 //!
+//! A program that knows nothing of the stream starts a new event, which would replace a running
+//! one. It therefore listens first, and that time counts only once its node could hear a source.
+//!
 //! Of two sources, the one that is behind yields. If both have sent the same number, the one with
 //! the higher id yields, as relays prefer the lower. Exactly one of them therefore goes on.
 
@@ -18,6 +21,9 @@ mod tests;
 /// Time to listen for a source when the event seems to have none. A source announces itself when a
 /// member joins.
 const LISTEN_TIME: Duration = Duration::from_millis(1_500);
+
+/// Time after its start within which a node's former peers dial it again. They pause up to 8 s.
+const RETURN_TIME: Duration = Duration::from_secs(10);
 
 /// Delay for each waiting program with a lower id, so that only one of them takes over.
 const STAGGER: Duration = Duration::from_secs(1);
@@ -80,15 +86,32 @@ pub(crate) struct Situation<'a> {
     pub(crate) others: &'a [NodeId],
     pub(crate) edge: Option<Edge>,
     pub(crate) supply: Supply,
+    /// Whether the node knew the event before this program started.
+    pub(crate) is_known: bool,
 }
 
 /// The result of asking the local node and the relays. Their lists are part of the next edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Survey {
-    pub(crate) node_answers: bool,
+    pub(crate) node: NodeEvidence,
     pub(crate) relays: RelayEvidence,
     /// Whether the status of any relay shows a running stream.
     pub(crate) is_on_air: bool,
+}
+
+/// How far the local node has joined the event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeEvidence {
+    /// It does not answer.
+    Down,
+    /// It has no peers. Without bootstrap addresses, it may be the first node of its network.
+    Alone {
+        uptime: Duration,
+        has_bootstrap: bool,
+    },
+    /// It has peers, but no parent in the event's tree.
+    Joining,
+    Joined,
 }
 
 /// How far a survey has reached the relays.
@@ -110,6 +133,8 @@ pub(crate) enum Decision {
     TakeOver,
     /// Another program is the source.
     StandBy,
+    /// The node has not joined, so a source may exist.
+    AwaitNode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +159,9 @@ enum Inquiry {
 #[derive(Debug)]
 pub(crate) struct Takeover {
     role: Role,
-    started: Instant,
+    listening_since: Instant,
+    /// Whether no survey has shown that a source would be heard, or the latest has not.
+    is_deaf: bool,
     polled: Instant,
     /// The latest position of the stream, and when it was first seen.
     progress: Option<(Position, Instant)>,
@@ -149,7 +176,8 @@ impl Takeover {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             role: Role::Listener,
-            started: now,
+            listening_since: now,
+            is_deaf: true,
             polled: now,
             progress: None,
             has_seen_progress: false,
@@ -246,10 +274,16 @@ impl Takeover {
 
     fn contend(&mut self, now: Instant, situation: &Situation<'_>) -> Option<Decision> {
         let due = self.due(situation).filter(|&due| due <= now);
+        let must_join = self.is_deaf && situation.edge.is_none();
         let Inquiry::Done(started, survey) = self.inquiry else {
-            return due.and_then(|_| self.survey(now));
+            return (must_join || due.is_some()).then(|| self.survey(now))?;
         };
         self.inquiry = Inquiry::Idle(now + SETTLE_TIME);
+        self.is_deaf = !can_hear(survey, situation);
+        if must_join || (self.is_deaf && situation.edge.is_none()) {
+            (self.listening_since, self.doubt_since) = (started, None);
+            return self.is_deaf.then_some(Decision::AwaitNode);
+        }
         let is_current = due.is_some_and(|due| due <= started);
         let Some(patience) = patience(survey, situation).filter(|_| is_current) else {
             self.doubt_since = None;
@@ -277,11 +311,12 @@ impl Takeover {
             others,
             edge,
             supply,
+            ..
         } = *situation;
         let source = edge.map(|edge| edge.source);
         let preceding = others.iter().filter(|&&id| id < me && Some(id) != source);
         let stagger = STAGGER * u32::try_from(preceding.count()).unwrap_or(u32::MAX);
-        let listened = self.started + LISTEN_TIME + stagger;
+        let listened = self.listening_since + LISTEN_TIME + stagger;
         let Some((edge, progressed_at)) = edge.zip(self.progressed_at()) else {
             return matches!(supply, Supply::Starting | Supply::Segment(_)).then_some(listened);
         };
@@ -302,10 +337,24 @@ impl Takeover {
     }
 }
 
+/// Whether the announcements of a source would reach this program.
+fn can_hear(survey: Survey, situation: &Situation<'_>) -> bool {
+    match survey.node {
+        NodeEvidence::Down | NodeEvidence::Joining => false,
+        NodeEvidence::Joined => true,
+        // Only a relay at the same node gives a source a purpose while its network is unreachable.
+        NodeEvidence::Alone {
+            uptime,
+            has_bootstrap: true,
+        } => survey.relays == RelayEvidence::Answered && uptime >= RETURN_TIME,
+        NodeEvidence::Alone { uptime, .. } => !situation.is_known || uptime >= RETURN_TIME,
+    }
+}
+
 /// For how long surveys must find nothing new before a takeover. `None`: for ever.
 fn patience(survey: Survey, situation: &Situation<'_>) -> Option<Duration> {
     let own = situation.edge.filter(|edge| edge.source == situation.me);
-    if !survey.node_answers {
+    if survey.node == NodeEvidence::Down {
         // If no standby continues the stream, relays can still fetch it from here over HTTP.
         return own.map(|edge| edge.duration + DOUBT_TIME);
     }

@@ -1,27 +1,19 @@
 //! Builds the typed configuration from merged values, and applies the rules between keys.
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
-use libp2p::multiaddr::Protocol;
+use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_site::Carry;
 
 use super::{
-    Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Kademlia,
-    Limits, LinkPrices, Log, LogFormat, MarketOffer, MergedConfig, Metrics, NatConfig, NetConfig,
-    Origin, PrivateAddresses, Profile, ProfileLimits, RunPolicy, Trusted, is_loopback,
-    kind::domain,
+    Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Limits,
+    LinkPrices, Log, MarketOffer, MergedConfig, Metrics, NatConfig, NetConfig, Origin,
+    ProfileLimits, RunPolicy, Trusted, is_loopback,
+    keys::{self, Key},
     paths,
-    prices::{self, named, number, thousandths},
-    programs::{self, public_key},
-    units,
+    prices::{named, thousandths},
+    programs::public_key,
 };
-
-/// Origin of values that are disabled because the node listens on loopback only.
-const LOOPBACK: &str = "listens on loopback only";
 
 /// Builds the configuration, and adds derived values to `merged`.
 ///
@@ -32,56 +24,63 @@ pub(super) fn build(
 ) -> Result<Config, ConfigError> {
     quiet_on_loopback(merged);
     derive_ping(merged);
-    derive_slots(merged);
-    derive_carry(merged);
+    derive_lending(merged);
     warn_of_metrics(merged);
     default_paths(merged, directories)?;
-    let read = TypedValues(merged);
-    let listen = read.list("listen");
-    if listen.is_empty() {
-        return Err(merged.invalid("listen", "needs at least one address".to_owned()));
-    }
+    let owners = merged.get(&keys::CARRY_OWNERS);
     Ok(Config {
-        network: read.text("network"),
-        site: read.get("site").map(|_| read.text("site")),
-        data_dir: read.path("data_dir"),
-        socket: read.path("socket"),
-        profile: Profile::parse(&read.text("profile")).expect("checked: a profile"),
-        net: net(&read, listen),
-        limits: limits(&read),
-        prices: prices(&read),
-        cost_price: read.number("overlay.cost_price").unwrap_or(0.0),
-        market: market(&read),
-        apps: apps(&read)?,
-        frontends: frontends(&read),
-        carry: carry(&read),
-        log: Log {
-            filter: read.text("log.filter"),
-            format: match read.text("log.format").as_str() {
-                "json" => LogFormat::Json,
-                _ => LogFormat::Text,
-            },
+        network: merged.of(&keys::NETWORK),
+        site: merged.get(&keys::SITE),
+        data_dir: merged.of(&keys::DATA_DIR),
+        socket: merged.of(&keys::SOCKET),
+        profile: merged.of(&keys::PROFILE),
+        net: net(merged)?,
+        limits: limits(merged),
+        prices: LinkPrices {
+            half_us: merged
+                .get(&keys::OVERLAY_LINK_PRICE_MS)
+                .map_or(0, thousandths),
+            provider: merged
+                .get(&keys::OVERLAY_PROVIDER)
+                .and_then(|it| named(&it)),
+            inside_permille: merged.get(&keys::OVERLAY_INSIDE).map_or(1_000, thousandths),
+            links: merged.get(&keys::OVERLAY_LINK).unwrap_or_default(),
         },
-        drain: Duration::from_millis(read.count("drain_ms")),
+        cost_price: merged.of(&keys::OVERLAY_COST_PRICE),
+        market: MarketOffer {
+            slots: merged.of(&keys::MARKET_SLOTS),
+            reserve: merged.of(&keys::MARKET_RESERVE),
+            authority: merged.get(&keys::MARKET_AUTHORITY),
+        },
+        apps: apps(merged)?,
+        frontends: frontends(merged),
+        carry: CarryConfig {
+            policy: merged.of(&keys::CARRY),
+            owners: owners.map(|texts| texts.iter().filter_map(|it| public_key(it)).collect()),
+        },
+        log: Log {
+            filter: merged.of(&keys::LOG_FILTER),
+            format: merged.of(&keys::LOG_FORMAT),
+        },
+        drain: Duration::from_millis(merged.of(&keys::DRAIN_MS)),
     })
 }
 
 /// Disables everything that would send beyond loopback, overriding the profile.
 fn quiet_on_loopback(merged: &mut MergedConfig) {
-    let listen: Vec<libp2p::Multiaddr> = TypedValues(merged).list("listen");
-    if !listen.iter().all(is_loopback) {
+    if !merged.of(&keys::LISTEN).iter().all(is_loopback) {
         return;
     }
-    for name in [
-        "mdns",
-        "upnp",
-        "autonat_client",
-        "autonat_server",
-        "relay_client",
-        "relay_server",
+    for key in [
+        keys::MDNS,
+        keys::UPNP,
+        keys::AUTONAT_CLIENT,
+        keys::AUTONAT_SERVER,
+        keys::RELAY_CLIENT,
+        keys::RELAY_SERVER,
     ] {
-        if TypedValues(merged).flag(name) {
-            merged.set(name, false.into(), LOOPBACK);
+        if merged.of(&key) {
+            merged.set(&key, false, "listens on loopback only");
         }
     }
 }
@@ -89,48 +88,33 @@ fn quiet_on_loopback(merged: &mut MergedConfig) {
 /// Disables ping in a private network, whose nodes must be invisible to outsiders. A node that
 /// listens only on ephemeral ports also uses one for ping.
 fn derive_ping(merged: &mut MergedConfig) {
-    let read = TypedValues(merged);
-    let private = read.get("psk_file").is_some() && read.flag("ping");
-    let listen: Vec<libp2p::Multiaddr> = read.list("listen");
-    let by_default = matches!(merged.values["ping_port"].1, Origin::Default);
-    if private {
-        merged.set("ping", false.into(), "follows from psk_file");
+    if merged.get(&keys::PSK_FILE).is_some() && merged.of(&keys::PING) {
+        merged.set(&keys::PING, false, "follows from psk_file");
     }
-    if by_default && listen.iter().all(is_on_any_port) {
-        merged.set("ping_port", 0.into(), "follows from listen");
+    if is_default(merged, &keys::PING_PORT) && merged.of(&keys::LISTEN).iter().all(is_on_any_port) {
+        merged.set(&keys::PING_PORT, 0, "follows from listen");
     }
 }
 
-/// A node that runs nothing for applications has no slots to offer.
-fn derive_slots(merged: &mut MergedConfig) {
-    if RunPolicy::parse(&TypedValues(merged).text("apps.run")) == RunPolicy::Off {
-        merged.set("market.slots", 0.into(), "follows from apps.run");
-    }
-}
-
-/// By default, a node that runs nothing for others forwards only for attached applications.
-fn derive_carry(merged: &mut MergedConfig) {
-    if merged.values.contains_key("carry") {
-        return;
-    }
-    if RunPolicy::parse(&TypedValues(merged).text("apps.run")) == RunPolicy::Off {
-        merged.set(
-            "carry",
-            Carry::Attached.name().into(),
-            "follows from apps.run",
-        );
-    } else {
-        let all = (Carry::All.name().into(), Origin::Default);
-        merged.values.insert("carry", all);
+/// A node that runs nothing for applications has no slots to offer. By default, it forwards only
+/// for attached applications.
+fn derive_lending(merged: &mut MergedConfig) {
+    const WHY: &str = "follows from apps.run";
+    if merged.of(&keys::APPS_RUN) == RunPolicy::Off {
+        merged.set(&keys::MARKET_SLOTS, 0, WHY);
+        if is_default(merged, &keys::CARRY) {
+            merged.set(&keys::CARRY, Carry::Attached.name(), WHY);
+        }
     }
 }
 
 /// A listener on a network address and `metrics_allow` each have no effect without the other.
 fn warn_of_metrics(merged: &mut MergedConfig) {
-    let read = TypedValues(merged);
-    let address = read.text("metrics").parse::<SocketAddr>().ok();
-    let public = address.filter(|address| !address.ip().is_loopback());
-    let warning = match (public, read.list::<String>("metrics_allow").is_empty()) {
+    let public = match merged.of(&keys::METRICS) {
+        Metrics::At(address) if !address.ip().is_loopback() => Some(address),
+        Metrics::At(_) | Metrics::Default | Metrics::Off => None,
+    };
+    let warning = match (public, merged.of(&keys::METRICS_ALLOW).is_empty()) {
         (Some(address), true) => format!(
             "no other machine may read the metrics at {address}; add its address to metrics_allow"
         ),
@@ -142,7 +126,11 @@ fn warn_of_metrics(merged: &mut MergedConfig) {
     merged.warnings.push(warning);
 }
 
-fn is_on_any_port(address: &libp2p::Multiaddr) -> bool {
+fn is_default(merged: &MergedConfig, key: &Key) -> bool {
+    merged.origin(key) == Some(&Origin::Default)
+}
+
+fn is_on_any_port(address: &Multiaddr) -> bool {
     address
         .iter()
         .any(|part| matches!(part, Protocol::Tcp(0) | Protocol::Udp(0)))
@@ -153,242 +141,131 @@ pub(super) fn default_paths(
     merged: &mut MergedConfig,
     directories: &BaseDirectories,
 ) -> Result<(), ConfigError> {
-    let network = TypedValues(merged).text("network");
-    if !merged.values.contains_key("data_dir") {
+    let network = merged.of(&keys::NETWORK);
+    let home = directories.home.as_deref();
+    if merged.value(&keys::DATA_DIR).is_none() {
         let data_dir = directories.data_dir(&network).ok_or(ConfigError::NoHome)?;
-        let variable = match directories.service_state {
-            Some(_) => "STATE_DIRECTORY",
-            None => "XDG_DATA_HOME or HOME",
-        };
-        let data_dir = checked("data_dir", &data_dir, variable, directories)?;
-        merged.set("data_dir", data_dir, "follows from network");
+        set_path(merged, &keys::DATA_DIR, &data_dir, home).map_err(|problem| {
+            let variable = match directories.service_state {
+                Some(_) => "STATE_DIRECTORY",
+                None => "XDG_DATA_HOME or HOME",
+            };
+            ConfigError::Value {
+                key: keys::DATA_DIR.to_string(),
+                origin: Origin::Variable(variable.to_owned()),
+                line: None,
+                problem,
+            }
+        })?;
     }
-    if !merged.values.contains_key("socket") {
-        let socket = directories.socket(&network, &TypedValues(merged).path("data_dir"));
-        let variable = match directories.service_runtime {
-            Some(_) => "RUNTIME_DIRECTORY",
-            None => "XDG_RUNTIME_DIR",
-        };
-        let socket = checked("socket", &socket, variable, directories)?;
-        merged.set("socket", socket, "follows from network");
+    if merged.value(&keys::SOCKET).is_none() {
+        let socket = directories.socket(&network, &merged.of(&keys::DATA_DIR));
+        set_path(merged, &keys::SOCKET, &socket, home)
+            .map_err(|problem| merged.invalid(&keys::SOCKET, problem))?;
     }
     Ok(())
 }
 
-/// Checks a default path, which follows from `variable`.
-fn checked(
-    key: &str,
+fn set_path(
+    merged: &mut MergedConfig,
+    key: &Key,
     path: &Path,
-    variable: &str,
-    directories: &BaseDirectories,
-) -> Result<toml::Value, ConfigError> {
-    let resolved = paths::resolve(&path.to_string_lossy(), directories.home.as_deref());
-    resolved
-        .map(Into::into)
-        .map_err(|problem| ConfigError::Value {
-            key: key.to_owned(),
-            origin: Origin::Variable(variable.to_owned()),
-            line: None,
-            problem,
-        })
+    home: Option<&Path>,
+) -> Result<(), String> {
+    let path = paths::resolve_for(key, &path.to_string_lossy(), home, &mut merged.warnings)?;
+    merged.set(key, path, "follows from network");
+    Ok(())
 }
 
-fn net(read: &TypedValues<'_>, listen: Vec<libp2p::Multiaddr>) -> NetConfig {
-    NetConfig {
+fn net(merged: &MergedConfig) -> Result<NetConfig, ConfigError> {
+    let mut listen = Vec::new();
+    for address in merged.of(&keys::LISTEN) {
+        // A repeated address would find its port in use.
+        if is_on_any_port(&address) || !listen.contains(&address) {
+            listen.push(address);
+        }
+    }
+    if listen.is_empty() {
+        return Err(merged.invalid(&keys::LISTEN, "needs at least one address".to_owned()));
+    }
+    Ok(NetConfig {
         listen,
-        listen_is_default: matches!(read.0.values["listen"].1, Origin::Default),
-        ping_port: read
-            .flag("ping")
-            .then(|| u16::try_from(read.count("ping_port")).unwrap_or(0)),
-        psk_file: read.get("psk_file").map(|_| read.path("psk_file")),
-        bootstrap: read.list("bootstrap"),
-        mdns: read.flag("mdns"),
-        kademlia: kademlia(&read.text("kademlia")),
-        private_addresses: private_addresses(&read.text("private_addresses")),
-        allow: read.list("allow"),
-        deny: read.list("deny"),
+        listen_is_default: is_default(merged, &keys::LISTEN),
+        ping_port: merged.of(&keys::PING).then(|| merged.of(&keys::PING_PORT)),
+        psk_file: merged.get(&keys::PSK_FILE),
+        bootstrap: merged.of(&keys::BOOTSTRAP),
+        mdns: merged.of(&keys::MDNS),
+        kademlia: merged.of(&keys::KADEMLIA),
+        private_addresses: merged.of(&keys::PRIVATE_ADDRESSES),
+        allow: merged.of(&keys::ALLOW),
+        deny: merged.of(&keys::DENY),
         nat: NatConfig {
-            upnp: read.flag("upnp"),
-            autonat_client: read.flag("autonat_client"),
-            autonat_server: read.flag("autonat_server"),
-            relay_client: read.flag("relay_client"),
-            relay_server: read.flag("relay_server"),
+            upnp: merged.of(&keys::UPNP),
+            autonat_client: merged.of(&keys::AUTONAT_CLIENT),
+            autonat_server: merged.of(&keys::AUTONAT_SERVER),
+            relay_client: merged.of(&keys::RELAY_CLIENT),
+            relay_server: merged.of(&keys::RELAY_SERVER),
         },
-    }
+    })
 }
 
-fn frontends(read: &TypedValues<'_>) -> Frontends {
+fn frontends(merged: &MergedConfig) -> Frontends {
     Frontends {
-        names: names(read),
-        gateway: read.list("gateway"),
-        clients_max: usize::try_from(read.count("limits.clients")).unwrap_or(usize::MAX),
-        idle_timeout: Some(Duration::from_secs(read.count("limits.idle_s")))
-            .filter(|timeout| !timeout.is_zero()),
-        metrics: match read.text("metrics").as_str() {
-            "off" => Metrics::Off,
-            address => address.parse().map_or(Metrics::Default, Metrics::At),
-        },
-        metrics_allow: read.list("metrics_allow"),
-    }
-}
-
-fn carry(read: &TypedValues<'_>) -> CarryConfig {
-    CarryConfig {
-        policy: Carry::parse(&read.text("carry")).expect("checked: a policy"),
-        owners: read.get("carry_owners").map(|_| {
-            let owners = read.list::<String>("carry_owners");
-            owners.iter().filter_map(|text| public_key(text)).collect()
+        names: merged.get(&keys::NAMES_LISTEN).map(|listen| DnsConfig {
+            listen,
+            zone: merged.of(&keys::NAMES_ZONE),
+            rate: merged.of(&keys::NAMES_RATE),
         }),
+        gateway: merged.of(&keys::GATEWAY),
+        clients_max: merged.of(&keys::LIMITS_CLIENTS),
+        idle_timeout: Some(Duration::from_secs(merged.of(&keys::LIMITS_IDLE_S)))
+            .filter(|timeout| !timeout.is_zero()),
+        metrics: merged.of(&keys::METRICS),
+        metrics_allow: merged.of(&keys::METRICS_ALLOW),
     }
 }
 
-fn kademlia(word: &str) -> Kademlia {
-    match word {
-        "auto" => Kademlia::Auto,
-        "client" => Kademlia::Client,
-        "server" => Kademlia::Server,
-        _ => Kademlia::Off,
-    }
-}
-
-fn private_addresses(word: &str) -> PrivateAddresses {
-    match word {
-        "own" => PrivateAddresses::Own,
-        "any" => PrivateAddresses::Any,
-        _ => PrivateAddresses::Never,
-    }
-}
-
-fn limits(read: &TypedValues<'_>) -> Limits {
-    let connections = read.count("limits.connections");
-    let many = |name| usize::try_from(read.count(name)).unwrap_or(usize::MAX);
+fn limits(merged: &MergedConfig) -> Limits {
     Limits {
-        memory_bytes: read.size("limits.memory").unwrap_or(u64::MAX),
-        connections: u32::try_from(connections).unwrap_or(u32::MAX),
-        per_address: many("limits.per_address"),
-        per_block: many("limits.per_block"),
-        apps: many("limits.apps"),
-        disk_bytes: read.size("limits.disk").unwrap_or(u64::MAX),
-        up_bits_per_s: read.rate("limits.up"),
-        down_bits_per_s: read.rate("limits.down"),
-        month_bytes: read.size("limits.month"),
+        memory_bytes: merged.get(&keys::LIMITS_MEMORY).unwrap_or(u64::MAX),
+        connections: merged.of(&keys::LIMITS_CONNECTIONS),
+        per_address: merged.of(&keys::LIMITS_PER_ADDRESS),
+        per_block: merged.of(&keys::LIMITS_PER_BLOCK),
+        apps: merged.of(&keys::LIMITS_APPS),
+        disk_bytes: merged.get(&keys::LIMITS_DISK).unwrap_or(u64::MAX),
+        up_bits_per_s: merged.get(&keys::LIMITS_UP),
+        down_bits_per_s: merged.get(&keys::LIMITS_DOWN),
+        month_bytes: merged.get(&keys::LIMITS_MONTH),
         from_profile: ProfileLimits {
-            up: read.is_from_profile("limits.up"),
-            down: read.is_from_profile("limits.down"),
-            month: read.is_from_profile("limits.month"),
+            up: merged.is_from_profile(&keys::LIMITS_UP),
+            down: merged.is_from_profile(&keys::LIMITS_DOWN),
+            month: merged.is_from_profile(&keys::LIMITS_MONTH),
         },
     }
 }
 
-fn prices(read: &TypedValues<'_>) -> LinkPrices {
-    let links = read.get("overlay.link");
-    LinkPrices {
-        half_us: thousandths(read.number("overlay.link_price_ms").unwrap_or(0.0)),
-        provider: named(&read.text("overlay.provider")),
-        inside_permille: thousandths(read.number("overlay.inside").unwrap_or(1.0)),
-        links: links
-            .and_then(|value| prices::links(value).ok())
-            .unwrap_or_default(),
-    }
-}
-
-fn market(read: &TypedValues<'_>) -> MarketOffer {
-    MarketOffer {
-        slots: u32::try_from(read.count("market.slots")).unwrap_or(0),
-        reserve: read.number("market.reserve").unwrap_or(0.0),
-        authority: public_key(&read.text("market.authority")),
-    }
-}
-
-fn apps(read: &TypedValues<'_>) -> Result<Apps, ConfigError> {
-    let port = |name| u16::try_from(read.count(name)).unwrap_or(0);
-    let (first, last) = (port("apps.port_first"), port("apps.port_last"));
+fn apps(merged: &MergedConfig) -> Result<Apps, ConfigError> {
+    let (first, last) = (
+        merged.of(&keys::APPS_PORT_FIRST),
+        merged.of(&keys::APPS_PORT_LAST),
+    );
     let last = if last == 0 { first } else { last };
     if last < first || (first == 0 && last > 0) {
         let problem = format!("{last} is not a valid last port for a range that begins at {first}");
-        return Err(read.0.invalid("apps.port_last", problem));
+        return Err(merged.invalid(&keys::APPS_PORT_LAST, problem));
     }
-    let run = RunPolicy::parse(&read.text("apps.run"));
-    let wasm = Trusted::of(&read.list::<String>("apps.wasm"));
+    let run = merged.of(&keys::APPS_RUN);
+    let wasm = Trusted::of(&merged.get(&keys::APPS_WASM).unwrap_or_default());
     if wasm != Trusted::NoOwner && run != RunPolicy::Approved {
         let problem = "requires apps.run = \"approved\"".to_owned();
-        return Err(read.0.invalid("apps.wasm", problem));
+        return Err(merged.invalid(&keys::APPS_WASM, problem));
     }
-    let approved = read.get("apps.approved");
-    let only = read.get("apps.only");
     Ok(Apps {
-        only: only
-            .and_then(|value| programs::only(value).ok())
-            .unwrap_or_default(),
+        only: merged.get(&keys::APPS_ONLY).unwrap_or_default(),
         run,
         wasm,
-        host: read.get("apps.host").map(|_| read.path("apps.host")),
-        approved: approved
-            .and_then(|value| programs::programs(value).ok())
-            .unwrap_or_default(),
+        host: merged.get(&keys::APPS_HOST),
+        approved: merged.get(&keys::APPS_APPROVED).unwrap_or_default(),
         ports: (first, last),
     })
-}
-
-fn names(read: &TypedValues<'_>) -> Option<DnsConfig> {
-    Some(DnsConfig {
-        listen: read.text("names.listen").parse().ok()?,
-        zone: domain(&read.text("names.zone"))?,
-        rate: u32::try_from(read.count("names.rate")).unwrap_or(u32::MAX),
-    })
-}
-
-/// Typed access to values that [`super::keys::Key::accept`] has validated.
-struct TypedValues<'a>(&'a MergedConfig);
-
-impl TypedValues<'_> {
-    fn get(&self, name: &str) -> Option<&toml::Value> {
-        self.0.values.get(name).map(|(value, _)| value)
-    }
-
-    fn is_from_profile(&self, name: &str) -> bool {
-        matches!(self.0.values.get(name), Some((_, Origin::Profile(_))))
-    }
-
-    fn text(&self, name: &str) -> String {
-        let text = self.get(name).and_then(toml::Value::as_str);
-        text.unwrap_or_default().to_owned()
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        PathBuf::from(self.text(name))
-    }
-
-    fn flag(&self, name: &str) -> bool {
-        let flag = self.get(name).and_then(toml::Value::as_bool);
-        flag.unwrap_or_default()
-    }
-
-    fn count(&self, name: &str) -> u64 {
-        let count = self.get(name).and_then(toml::Value::as_integer);
-        count
-            .and_then(|n| u64::try_from(n).ok())
-            .unwrap_or_default()
-    }
-
-    fn number(&self, name: &str) -> Option<f64> {
-        number(self.get(name)?)
-    }
-
-    /// `None` for the value `none`, as in [`Self::rate`].
-    fn size(&self, name: &str) -> Option<u64> {
-        units::size(&self.text(name)).ok()
-    }
-
-    fn rate(&self, name: &str) -> Option<u64> {
-        units::rate(&self.text(name)).ok()
-    }
-
-    fn list<T: std::str::FromStr>(&self, name: &str) -> Vec<T> {
-        let list = self.get(name).and_then(toml::Value::as_array);
-        let items = list.into_iter().flatten();
-        items
-            .filter_map(|item| item.as_str()?.parse().ok())
-            .collect()
-    }
 }

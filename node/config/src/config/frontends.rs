@@ -55,6 +55,16 @@ pub struct Gate {
     pub listen: SocketAddr,
 }
 
+impl Metrics {
+    /// Parses a validated value.
+    pub(super) fn parse(text: &str) -> Self {
+        match text {
+            "off" => Self::Off,
+            address => address.parse().map_or(Self::Default, Self::At),
+        }
+    }
+}
+
 impl FromStr for Gate {
     type Err = String;
 

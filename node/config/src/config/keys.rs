@@ -1,9 +1,27 @@
-//! The table of all configuration keys.
+//! The table of all configuration keys. Code names a key by its constant, never by a string.
 
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+
+use hickory_proto::rr::Name;
+use libp2p::{Multiaddr, PeerId};
+use opus_core::OverlayId;
 use opus_site::Carry;
 
-use super::{Profile, kind::fold, prices::HALF_MS_MAX, programs::RunPolicy};
+use super::{
+    Block, Gate, Kademlia, LogFormat, Metrics, PrivateAddresses, Profile, Rule,
+    key::{UNSET, custom, list, plain, rate, size},
+    kind::{
+        ValueKind::{
+            Addresses, Apps, Blocks, Choice, Count, Domain, Filter, Flag, Gates, Label, Links,
+            Listener, Number, Owners, Path, Programs, PublicKey, PublicKeys, Rules, Socket, Text,
+        },
+        domain, fold,
+    },
+    prices::{self, HALF_MS_MAX},
+    programs::{self, Program, RunPolicy},
+};
 pub use super::{
+    key::{Key, TypedKey},
     kind::{NONE, ValueKind},
     programs::public_key,
 };
@@ -17,302 +35,146 @@ const DISK_MIN: u64 = 64 << 10;
 /// Lowest memory limit, bytes. It catches a forgotten unit.
 const MEMORY_MIN: u64 = 1_000_000;
 
-/// One key of a configuration file.
-#[derive(Clone, Copy, Debug)]
-pub struct Key {
-    /// Its name with dots between tables.
-    pub name: &'static str,
-    /// Type and range of its values.
-    pub kind: ValueKind,
-    /// One line for `config show` and `env`.
-    pub doc: &'static str,
-    /// Whether a running node applies a new value. Other keys need a restart.
-    pub is_live: bool,
+const ALL_INTERFACES: &str = "/ip4/0.0.0.0/udp/4801/quic-v1, /ip6/::/udp/4801/quic-v1, \
+                              /ip4/0.0.0.0/tcp/4801, /ip6/::/tcp/4801";
+
+/// Declares a constant for each key, and [`KEYS`].
+macro_rules! keys {
+    ($($constant:ident: $type:ty = $key:expr, $doc:literal;)*) => {
+        $(pub const $constant: TypedKey<$type> = TypedKey::described($key, $doc);)*
+
+        /// All keys, in the order in which they are shown.
+        pub const KEYS: &[Key] = &[$($constant.key),*];
+    };
 }
 
-/// All keys, in the order in which they are shown.
-pub const KEYS: &[Key] = &[
-    key(
-        "network",
-        ValueKind::Label,
-        "name of the network; part of the default data_dir and socket",
-    ),
-    key(
-        "profile",
-        ValueKind::Choice(&Profile::NAMES),
-        "set of defaults: home, server or isolated",
-    ),
-    key(
-        "site",
-        ValueKind::Text,
-        "name of the site; nodes of one site share clusters, regardless of delays",
-    ),
-    key("data_dir", ValueKind::Path, "identity and state"),
-    key("socket", ValueKind::Path, "Unix socket for programs"),
-    key("listen", ValueKind::Addresses, "listen addresses"),
-    key(
-        "ping",
-        ValueKind::Flag,
-        "measure delays to unconnected nodes with datagrams, not dials; off with psk_file",
-    ),
-    key(
-        "ping_port",
-        ValueKind::Count(0, 65_535),
-        "UDP port for ping; any free port if 0 or in use",
-    ),
-    live(
-        "bootstrap",
-        ValueKind::Addresses,
-        "addresses of the nodes to dial first",
-    ),
-    key("mdns", ValueKind::Flag, "find nodes in the local network"),
-    key("upnp", ValueKind::Flag, "ask the router for a port"),
-    key(
-        "kademlia",
-        ValueKind::Choice(&["off", "auto", "client", "server"]),
-        "role in the distributed hash table",
-    ),
-    key(
-        "autonat_client",
-        ValueKind::Flag,
-        "ask other nodes whether they can reach this one",
-    ),
-    key(
-        "autonat_server",
-        ValueKind::Flag,
-        "test for other nodes whether they can be reached",
-    ),
-    key(
-        "relay_client",
-        ValueKind::Flag,
-        "accept connections through circuit relays, and hole punching",
-    ),
-    key(
-        "relay_server",
-        ValueKind::Flag,
-        "serve as a circuit relay for others, while this node is publicly reachable",
-    ),
-    key(
-        "private_addresses",
-        ValueKind::Choice(&["own", "never", "any"]),
-        "private addresses from other nodes that this node dials",
-    ),
-    live(
-        "allow",
-        ValueKind::Rules,
-        "if not empty, connect only to these peers and address blocks",
-    ),
-    live(
-        "deny",
-        ValueKind::Rules,
-        "never connect to these peers and address blocks",
-    ),
-    key(
-        "psk_file",
-        ValueKind::Path,
-        "key of a private network, from `id new --psk`; turns QUIC off",
-    ),
-    key(
-        "drain_ms",
-        ValueKind::Count(0, 3_600_000),
-        "longest time for a drain, milliseconds",
-    ),
-    live(
-        "carry",
-        ValueKind::Choice(&Carry::NAMES),
-        "applications to forward traffic for: all, attached, own or nothing",
-    ),
-    live(
-        "carry_owners",
-        ValueKind::PublicKeys,
-        "owners that carry = own covers; by default the owners of specs deployed through this node",
-    ),
-    live(
-        "limits.memory",
-        ValueKind::Size(MEMORY_MIN),
-        "resident memory of the node, or none",
-    ),
-    live(
-        "limits.connections",
-        ValueKind::Count(4, 100_000),
-        "established connections",
-    ),
-    live(
-        "limits.per_address",
-        ValueKind::Count(1, 100_000),
-        "connections with one IP address; raise it if many nodes share one behind a router",
-    ),
-    live(
-        "limits.per_block",
-        ValueKind::Count(1, 100_000),
-        "connections with one address block: a /24 of IPv4, a /56 of IPv6",
-    ),
-    live(
-        "limits.clients",
-        ValueKind::Count(1, 1_000_000),
-        "concurrent clients of gateways, tunnels and local replicas",
-    ),
-    live(
-        "limits.idle_s",
-        ValueKind::Count(0, 31_536_000),
-        "seconds without traffic after which a client is disconnected; 0 is never",
-    ),
-    key(
-        "limits.apps",
-        ValueKind::Count(1, 65_536),
-        "known applications; the node searches Kademlia for further services",
-    ),
-    live(
-        "limits.disk",
-        ValueKind::Size(DISK_MIN),
-        "size of the data directory, or none",
-    ),
-    live(
-        "limits.up",
-        ValueKind::Rate(RATE_MIN),
-        "upload rate, or none",
-    ),
-    live(
-        "limits.down",
-        ValueKind::Rate(RATE_MIN),
-        "download rate, or none",
-    ),
-    live(
-        "limits.month",
-        ValueKind::Size(MONTH_MIN),
-        "bytes sent and received in a calendar month (UTC), or none",
-    ),
-    live(
-        "overlay.link_price_ms",
-        ValueKind::Number(0.0, HALF_MS_MAX),
-        "cost of each link at this node, added to its round trip, milliseconds",
-    ),
-    key(
-        "overlay.cost_price",
-        ValueKind::Number(0.0, 1e6),
-        "price per second of a millisecond of link cost, for automatic knobs",
-    ),
-    live(
-        "overlay.provider",
-        ValueKind::Text,
-        "Internet provider, such as AS1234; the same text on all its nodes",
-    ),
-    live(
-        "overlay.inside",
-        ValueKind::Number(0.001, 10.0),
-        "factor on the round trip of links within the provider",
-    ),
-    live(
-        "overlay.link",
-        ValueKind::Links,
-        "costs of links to single peers: tables of peer and cost_ms",
-    ),
-    live(
-        "market.slots",
-        ValueKind::Count(0, 4_096),
-        "slots that this node offers to applications; a slot is a share of the node",
-    ),
-    live(
-        "market.reserve",
-        ValueKind::Number(0.0, 1e6),
-        "reserve price per slot-second",
-    ),
-    key(
-        "market.authority",
-        ValueKind::PublicKey,
-        "public key of the authority that grants weight to applications; the same on all nodes",
-    ),
-    live(
-        "apps.run",
-        ValueKind::Choice(&RunPolicy::NAMES),
-        "programs that run in slots: the node's own relay, also approved programs, or none",
-    ),
-    live(
-        "apps.approved",
-        ValueKind::Programs,
-        "programs that applications may run here: tables of path, digest, owners and args",
-    ),
-    live(
-        "apps.wasm",
-        ValueKind::Owners,
-        "owners whose WebAssembly programs may run in a sandbox: public keys, or any",
-    ),
-    live(
-        "apps.only",
-        ValueKind::Apps,
-        "the only applications that get slots here, as name.owner; all unless set",
-    ),
-    live(
-        "apps.host",
-        ValueKind::Path,
-        "program that runs WebAssembly; opus-apphost in the same folder unless set",
-    ),
-    live(
-        "apps.port_first",
-        ValueKind::Count(0, 65_535),
-        "first port for services; 0 is any free port",
-    ),
-    live(
-        "apps.port_last",
-        ValueKind::Count(0, 65_535),
-        "last port for services; 0 is port_first",
-    ),
-    key(
-        "names.listen",
-        ValueKind::Socket,
-        "address that answers DNS queries for services, over UDP and TCP; off unless set",
-    ),
-    key(
-        "names.zone",
-        ValueKind::Domain,
-        "DNS zone of services: NAME.OWNER.ZONE",
-    ),
-    key(
-        "names.rate",
-        ValueKind::Count(0, 1_000_000),
-        "DNS responses per second for each address block; 0 is no limit",
-    ),
-    live(
-        "gateway",
-        ValueKind::Gates,
-        "addresses at which clients reach services through this node, such as kv=0.0.0.0:8080",
-    ),
-    key(
-        "metrics",
-        ValueKind::Listener,
-        "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off",
-    ),
-    live(
-        "metrics_allow",
-        ValueKind::Blocks,
-        "addresses and blocks that may read /metrics at a network address",
-    ),
-    live(
-        "log.filter",
-        ValueKind::Filter,
-        "log filter, such as info,opus_overlay=debug",
-    ),
-    live(
-        "log.format",
-        ValueKind::Choice(&["text", "json"]),
-        "format of log lines",
-    ),
-];
-
-const fn key(name: &'static str, kind: ValueKind, doc: &'static str) -> Key {
-    Key {
-        name,
-        kind,
-        doc,
-        is_live: false,
-    }
-}
-
-const fn live(name: &'static str, kind: ValueKind, doc: &'static str) -> Key {
-    Key {
-        is_live: true,
-        ..key(name, kind, doc)
-    }
+// `or` sets the default, and `profiles` the values of home, server and isolated.
+keys! {
+    NETWORK: String = plain("network", Label).or("main"),
+        "name of the network; part of the default data_dir and socket";
+    PROFILE: Profile = plain("profile", Choice(&Profile::NAMES)).or("home"),
+        "set of defaults: home, server or isolated";
+    SITE: String = plain("site", Text),
+        "name of the site; nodes of one site share clusters, regardless of delays";
+    DATA_DIR: PathBuf = plain("data_dir", Path),
+        "identity and state";
+    SOCKET: PathBuf = plain("socket", Path),
+        "Unix socket for programs";
+    LISTEN: Vec<Multiaddr> = list("listen", Addresses).or(ALL_INTERFACES),
+        "listen addresses";
+    PING: bool = plain("ping", Flag).or("true"),
+        "measure delays to unconnected nodes with datagrams, not dials; off with psk_file";
+    PING_PORT: u16 = plain("ping_port", Count(0, 65_535)).or("4802"),
+        "UDP port for ping; any free port if 0 or in use";
+    BOOTSTRAP: Vec<Multiaddr> = list("bootstrap", Addresses).or("[]").live(),
+        "addresses of the nodes to dial first";
+    MDNS: bool = plain("mdns", Flag).profiles("true", "false", "false"),
+        "find nodes in the local network";
+    UPNP: bool = plain("upnp", Flag).profiles("true", "false", "false"),
+        "ask the router for a port";
+    KADEMLIA: Kademlia = plain("kademlia", Choice(&["off", "auto", "client", "server"]))
+        .profiles("auto", "server", "off"),
+        "role in the distributed hash table";
+    AUTONAT_CLIENT: bool = plain("autonat_client", Flag).profiles("true", "true", "false"),
+        "ask other nodes whether they can reach this one";
+    AUTONAT_SERVER: bool = plain("autonat_server", Flag).profiles("true", "true", "false"),
+        "test for other nodes whether they can be reached";
+    RELAY_CLIENT: bool = plain("relay_client", Flag).profiles("true", "true", "false"),
+        "accept connections through circuit relays, and hole punching";
+    RELAY_SERVER: bool = plain("relay_server", Flag).profiles("true", "true", "false"),
+        "serve as a circuit relay for others, while this node is publicly reachable";
+    PRIVATE_ADDRESSES: PrivateAddresses =
+        plain("private_addresses", Choice(&["own", "never", "any"]))
+        .profiles("own", "never", "any"),
+        "private addresses from other nodes that this node dials";
+    ALLOW: Vec<Rule> = list("allow", Rules).or("[]").live(),
+        "if not empty, connect only to these peers and address blocks";
+    DENY: Vec<Rule> = list("deny", Rules).or("[]").live(),
+        "never connect to these peers and address blocks";
+    PSK_FILE: PathBuf = plain("psk_file", Path),
+        "key of a private network, from `id new --psk`; turns QUIC off";
+    DRAIN_MS: u64 = plain("drain_ms", Count(0, 3_600_000)).or("30000"),
+        "longest time for a drain, milliseconds";
+    CARRY: Carry = custom("carry", Choice(&Carry::NAMES), |it| Carry::parse(it.as_str()?))
+        .or("all").live(),
+        "applications to forward traffic for: all, attached, own or nothing";
+    CARRY_OWNERS: Vec<String> = list("carry_owners", PublicKeys).live(),
+        "owners that carry = own covers; by default the owners of specs deployed through this node";
+    LIMITS_MEMORY: u64 = size("limits.memory", MEMORY_MIN)
+        .profiles("512 MiB", "2 GiB", "512 MiB").live(),
+        "resident memory of the node, or none";
+    LIMITS_CONNECTIONS: u32 = plain("limits.connections", Count(4, 100_000))
+        .profiles("100", "500", "100").live(),
+        "established connections";
+    LIMITS_PER_ADDRESS: usize = plain("limits.per_address", Count(1, 100_000)).or("128").live(),
+        "connections with one IP address; raise it if many nodes share one behind a router";
+    LIMITS_PER_BLOCK: usize = plain("limits.per_block", Count(1, 100_000)).or("256").live(),
+        "connections with one address block: a /24 of IPv4, a /56 of IPv6";
+    LIMITS_CLIENTS: usize = plain("limits.clients", Count(1, 1_000_000)).or("4096").live(),
+        "concurrent clients of gateways, tunnels and local replicas";
+    LIMITS_IDLE_S: u64 = plain("limits.idle_s", Count(0, 31_536_000)).or("0").live(),
+        "seconds without traffic after which a client is disconnected; 0 is never";
+    LIMITS_APPS: usize = plain("limits.apps", Count(1, 65_536)).or("1024"),
+        "known applications; the node searches Kademlia for further services";
+    LIMITS_DISK: u64 = size("limits.disk", DISK_MIN).profiles("1 GiB", "10 GiB", "1 GiB").live(),
+        "size of the data directory, or none";
+    LIMITS_UP: u64 = rate("limits.up", RATE_MIN).profiles("10 Mbit/s", "100 Mbit/s", UNSET).live(),
+        "upload rate, or none";
+    LIMITS_DOWN: u64 = rate("limits.down", RATE_MIN)
+        .profiles("50 Mbit/s", "100 Mbit/s", UNSET).live(),
+        "download rate, or none";
+    LIMITS_MONTH: u64 = size("limits.month", MONTH_MIN).profiles("500 GiB", UNSET, UNSET).live(),
+        "bytes sent and received in a calendar month (UTC), or none";
+    OVERLAY_LINK_PRICE_MS: f64 = plain("overlay.link_price_ms", Number(0.0, HALF_MS_MAX)).live(),
+        "cost of each link at this node, added to its round trip, milliseconds";
+    OVERLAY_COST_PRICE: f64 = plain("overlay.cost_price", Number(0.0, 1e6)).or("0.002"),
+        "price per second of a millisecond of link cost, for automatic knobs";
+    OVERLAY_PROVIDER: String = plain("overlay.provider", Text).live(),
+        "Internet provider, such as AS1234; the same text on all its nodes";
+    OVERLAY_INSIDE: f64 = plain("overlay.inside", Number(0.001, 10.0)).live(),
+        "factor on the round trip of links within the provider";
+    OVERLAY_LINK: BTreeMap<PeerId, u32> = custom("overlay.link", Links, |it| prices::links(it).ok())
+        .live(),
+        "costs of links to single peers: tables of peer and cost_ms";
+    MARKET_SLOTS: u32 = plain("market.slots", Count(0, 4_096))
+        .or("4").profiles(UNSET, "16", UNSET).live(),
+        "slots that this node offers to applications; a slot is a share of the node";
+    MARKET_RESERVE: f64 = plain("market.reserve", Number(0.0, 1e6)).or("0.001").live(),
+        "reserve price per slot-second";
+    MARKET_AUTHORITY: [u8; 32] =
+        custom("market.authority", PublicKey, |it| public_key(it.as_str()?)),
+        "public key of the authority that grants weight to applications; the same on all nodes";
+    APPS_RUN: RunPolicy = plain("apps.run", Choice(&RunPolicy::NAMES)).or("relay").live(),
+        "programs that run in slots: the node's own relay, also approved programs, or none";
+    APPS_APPROVED: Vec<Program> =
+        custom("apps.approved", Programs, |it| programs::programs(it).ok()).live(),
+        "programs that applications may run here: tables of path, digest, owners and args";
+    APPS_WASM: Vec<String> = list("apps.wasm", Owners).live(),
+        "owners whose WebAssembly programs may run in a sandbox: public keys, or any";
+    APPS_ONLY: Vec<OverlayId> = custom("apps.only", Apps, |it| programs::only(it).ok()).live(),
+        "the only applications that get slots here, as name.owner; all unless set";
+    APPS_HOST: PathBuf = plain("apps.host", Path).live(),
+        "program that runs WebAssembly; opus-apphost in the same folder unless set";
+    APPS_PORT_FIRST: u16 = plain("apps.port_first", Count(0, 65_535)).or("0").live(),
+        "first port for services; 0 is any free port";
+    APPS_PORT_LAST: u16 = plain("apps.port_last", Count(0, 65_535)).or("0").live(),
+        "last port for services; 0 is port_first";
+    NAMES_LISTEN: SocketAddr = plain("names.listen", Socket),
+        "address that answers DNS queries for services, over UDP and TCP; off unless set";
+    NAMES_ZONE: Name = custom("names.zone", Domain, |it| domain(it.as_str()?)).or("opus."),
+        "DNS zone of services: NAME.OWNER.ZONE";
+    NAMES_RATE: u32 = plain("names.rate", Count(0, 1_000_000)).or("100"),
+        "DNS responses per second for each address block; 0 is no limit";
+    GATEWAY: Vec<Gate> = list("gateway", Gates).or("[]").live(),
+        "addresses at which clients reach services through this node, such as kv=0.0.0.0:8080";
+    METRICS: Metrics = custom("metrics", Listener, |it| it.as_str().map(Metrics::parse)).or("on"),
+        "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off";
+    METRICS_ALLOW: Vec<Block> = list("metrics_allow", Blocks).or("[]").live(),
+        "addresses and blocks that may read /metrics at a network address";
+    LOG_FILTER: String = plain("log.filter", Filter).or("info").live(),
+        "log filter, such as info,opus_overlay=debug";
+    LOG_FORMAT: LogFormat = plain("log.format", Choice(&["text", "json"])).or("text").live(),
+        "format of log lines";
 }
 
 /// Variables with the prefix `OPUS_` that are not configuration: some of the node's own, and those
@@ -336,48 +198,17 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "OPUS_TIME_FACTOR",
 ];
 
-impl Key {
-    /// The key of this name, in any letter case and with `-` or `_` between words.
-    pub fn find(name: &str) -> Option<&'static Self> {
-        let name = fold(name);
-        KEYS.iter().find(|key| key.name == name)
-    }
-
-    /// Its environment variable.
-    pub fn variable(&self) -> String {
-        format!("OPUS_{}", self.name.to_uppercase().replace('.', "_"))
-    }
-
-    /// Checks `value` and returns its normal form. The error names the valid values.
-    pub fn accept(&self, value: &toml::Value) -> Result<toml::Value, String> {
-        self.kind.accept(value)
-    }
-
-    /// Converts the text of a variable or a flag to a value, without validating it.
-    pub fn read(&self, text: &str) -> toml::Value {
-        self.kind.read(text)
-    }
+/// The key that a user has named, in any letter case and with `-` or `_` between words.
+pub fn find(name: &str) -> Option<Key> {
+    let name = fold(name);
+    KEYS.iter().find(|key| key.name == name).copied()
 }
 
 /// The name in `known` that is closest to `name`, if it is close enough to be a typo.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let distance = |other: &str| edits(name.as_bytes(), other.as_bytes());
+    let distance = |other: &str| strsim::levenshtein(name, other);
     let nearest = known.into_iter().min_by_key(|other| distance(other))?;
     (distance(nearest) <= (name.len() / 3).max(2)).then_some(nearest)
-}
-
-/// Levenshtein distance: insertions, deletions and replacements.
-fn edits(a: &[u8], b: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -390,13 +221,6 @@ mod tests {
         assert_eq!(nearest("limits.memroy", names()), Some("limits.memory"));
         assert_eq!(nearest("bootstraps", names()), Some("bootstrap"));
         assert_eq!(nearest("colour_of_the_sky", names()), None);
-    }
-
-    #[test]
-    fn computes_levenshtein_distance() {
-        assert_eq!(edits(b"kitten", b"sitting"), 3);
-        assert_eq!(edits(b"", b"abc"), 3);
-        assert_eq!(edits(b"same", b"same"), 0);
     }
 
     #[test]

@@ -152,6 +152,15 @@ impl ValueKind {
         accepted.ok_or_else(|| invalid(","))
     }
 
+    /// Whether release `a2768d6` started with this invalid value. It enforced no limit, and took any
+    /// word for a log filter.
+    pub(super) fn is_tolerated(self, value: &Value) -> bool {
+        let text = value.as_str().map_or_else(|| value.to_string(), plain);
+        (self == Self::Filter && value.is_str())
+            || (matches!(self, Self::Size(_)) && units::size(&text).is_ok())
+            || (matches!(self, Self::Rate(_)) && units::rate(&text).is_ok())
+    }
+
     /// The items of a list. A text is a list with commas or spaces between its items.
     fn items(self, value: &Value) -> Option<Vec<Value>> {
         let Some(text) = value.as_str() else {
@@ -326,8 +335,10 @@ fn count(text: &str, min: u64, max: u64) -> Option<Value> {
     let mut groups = whole.unwrap_or(text).split(' ');
     let first = groups.next()?.replace('_', "");
     let digits = groups.try_fold(first, |all, it| (it.len() == 3).then(|| all + it))?;
-    let count = digits.parse().ok().filter(|n| (min..=max).contains(n));
-    count.and_then(|n| i64::try_from(n).ok()).map(Into::into)
+    let count: i64 = digits.parse().ok()?;
+    (min..=max)
+        .contains(&u64::try_from(count).ok()?)
+        .then(|| count.into())
 }
 
 fn listener(text: &str) -> Option<Value> {

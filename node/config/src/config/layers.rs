@@ -12,17 +12,16 @@ use super::{
     BaseDirectories, ConfigError, Origin, Profile,
     document::{Document, Setting},
     filter,
-    keys::{KEYS, Key, OTHER_VARIABLES, nearest},
+    keys::{self, KEYS, Key, OTHER_VARIABLES, TypedKey, nearest},
     kind::{ValueKind, fold},
     paths,
-    profile::DEFAULTS,
 };
 
 /// The log filter of Rust programs. Every other source overrides it.
 const RUST_LOG: &str = "RUST_LOG";
 
-/// A value by the name of its key.
-pub type Values = BTreeMap<&'static str, toml::Value>;
+/// Values by their keys.
+pub type Values = BTreeMap<Key, toml::Value>;
 
 /// All sources of settings.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +46,7 @@ pub struct Sources {
 #[derive(Clone, Debug)]
 pub struct MergedConfig {
     /// The value in force and its origin, by key; unset keys are absent.
-    pub values: BTreeMap<&'static str, (toml::Value, Origin)>,
+    pub values: BTreeMap<Key, (toml::Value, Origin)>,
     /// One sentence each.
     pub warnings: Vec<String>,
     /// The settings that `values` was merged from.
@@ -63,20 +62,21 @@ pub struct Layers {
     pub(super) owner: Layer,
     /// From variables and flags; overrides `owner`.
     process: Layer,
-    /// The keys in the files that this version does not know.
-    pub(super) unknown: Vec<UnknownKey>,
+    /// The settings that have no effect.
+    pub(super) ignored: Vec<IgnoredSetting>,
 }
 
-/// A key of a file that this version does not know.
+/// An unknown key or an invalid value that causes only a warning at the start.
 #[derive(Clone, Debug)]
-pub(super) struct UnknownKey {
+pub(super) struct IgnoredSetting {
     /// With control characters escaped.
-    name: String,
-    path: PathBuf,
-    line: usize,
+    key: String,
+    origin: Origin,
+    line: Option<usize>,
+    problem: String,
 }
 
-pub(super) type Layer = BTreeMap<&'static str, LayerValue>;
+pub(super) type Layer = BTreeMap<Key, LayerValue>;
 
 /// A value in its normal form.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ pub(super) struct SourceReader {
     home: Option<PathBuf>,
     pub(super) warnings: Vec<String>,
     pub(super) errors: Vec<ConfigError>,
-    pub(super) unknown: Vec<UnknownKey>,
+    pub(super) ignored: Vec<IgnoredSetting>,
 }
 
 impl Sources {
@@ -142,24 +142,39 @@ impl Sources {
 
 impl MergedConfig {
     /// Sets a value that follows from others.
-    pub(super) fn set(&mut self, name: &'static str, value: toml::Value, why: &'static str) {
-        self.values.insert(name, (value, Origin::Rule(why)));
+    pub(super) fn set(&mut self, key: &Key, value: impl Into<toml::Value>, why: &'static str) {
+        self.values.insert(*key, (value.into(), Origin::Rule(why)));
     }
 
-    /// The value of a key, if it is set.
-    pub fn value(&self, name: &str) -> Option<&toml::Value> {
-        self.values.get(name).map(|(value, _)| value)
+    /// The value of a key, if it is set and is not the limit `none`.
+    pub fn get<T>(&self, key: &TypedKey<T>) -> Option<T> {
+        (key.convert)(self.value(key)?)
+    }
+
+    /// The value of a key that has a default in every profile.
+    pub fn of<T>(&self, key: &TypedKey<T>) -> T {
+        self.get(key).expect("the key has a default")
+    }
+
+    /// The normal form of a key's value, if it is set.
+    pub fn value(&self, key: &Key) -> Option<&toml::Value> {
+        self.values.get(key).map(|(value, _)| value)
     }
 
     /// The origin of a key's value, if it is set.
-    pub fn origin(&self, name: &str) -> Option<&Origin> {
-        self.values.get(name).map(|(_, origin)| origin)
+    pub fn origin(&self, key: &Key) -> Option<&Origin> {
+        self.values.get(key).map(|(_, origin)| origin)
+    }
+
+    /// Whether the value in force comes from the profile.
+    pub(crate) fn is_from_profile(&self, key: &Key) -> bool {
+        matches!(self.origin(key), Some(Origin::Profile(_)))
     }
 
     /// The keys that are set, in the order of [`KEYS`].
     pub fn settings(&self) -> Vec<opus_ipc::message::Setting> {
         let setting = |key: &Key| {
-            let (value, origin) = self.values.get(key.name)?;
+            let (value, origin) = self.values.get(key)?;
             Some(opus_ipc::message::Setting {
                 key: key.name.to_owned(),
                 value: serde_json::to_value(value).ok()?,
@@ -170,11 +185,11 @@ impl MergedConfig {
     }
 
     /// An error about the value in force.
-    pub(crate) fn invalid(&self, name: &str, problem: String) -> ConfigError {
+    pub(crate) fn invalid(&self, key: &Key, problem: String) -> ConfigError {
         ConfigError::Value {
-            key: name.to_owned(),
-            origin: self.origin(name).cloned().unwrap_or(Origin::Default),
-            line: self.layers.entry(name).and_then(|entry| entry.line),
+            key: key.to_string(),
+            origin: self.origin(key).cloned().unwrap_or(Origin::Default),
+            line: self.layers.entry(key).and_then(|entry| entry.line),
             problem,
         }
     }
@@ -182,67 +197,56 @@ impl MergedConfig {
 
 impl Layers {
     /// The value that the strongest source gives a key, if any source sets it.
-    pub fn value(&self, name: &str) -> Option<&toml::Value> {
-        self.entry(name).map(|entry| &entry.value)
+    pub fn value(&self, key: &Key) -> Option<&toml::Value> {
+        self.entry(key).map(|entry| &entry.value)
     }
 
-    /// These layers, with the settings of `newer` for the keys that `is_taken` selects.
-    #[must_use]
-    pub fn updated(&self, newer: &Self, is_taken: impl Fn(&str) -> bool) -> Self {
+    /// These layers, with the settings of `newer` for the live keys.
+    pub(crate) fn updated(&self, newer: &Self) -> Self {
         let mix = |old: &Layer, new: &Layer| {
-            let kept = old.iter().filter(|(name, _)| !is_taken(name));
-            let taken = new.iter().filter(|(name, _)| is_taken(name));
-            let entries = kept.chain(taken);
-            entries.map(|(name, it)| (*name, it.clone())).collect()
+            let kept = old.iter().filter(|(key, _)| !key.is_live);
+            let taken = new.iter().filter(|(key, _)| key.is_live);
+            kept.chain(taken)
+                .map(|(key, it)| (*key, it.clone()))
+                .collect()
         };
         Self {
             files: mix(&self.files, &newer.files),
             owner: mix(&self.owner, &newer.owner),
             process: mix(&self.process, &newer.process),
-            unknown: newer.unknown.clone(),
+            ignored: newer.ignored.clone(),
         }
     }
 
-    /// Errors: the first unknown key that `older` does not have.
-    pub fn refuse_new_unknown_keys(&self, older: &Self) -> Result<(), ConfigError> {
-        let is_new = |key: &&UnknownKey| older.unknown.iter().all(|old| old.name != key.name);
-        self.unknown.iter().find(is_new).map_or(Ok(()), |key| {
-            Err(ConfigError::Value {
-                key: key.name.clone(),
-                origin: Origin::File(key.path.clone()),
-                line: Some(key.line),
-                problem: format!("unknown key{}", key_hint(&fold(&key.name))),
-            })
-        })
+    /// Errors: the first ignored setting that `older` does not have.
+    pub(crate) fn refuse_newly_ignored(&self, older: &Self) -> Result<(), ConfigError> {
+        let is_new = |new: &&IgnoredSetting| older.ignored.iter().all(|old| old.key != new.key);
+        let first = self.ignored.iter().find(is_new);
+        first.map_or(Ok(()), |setting| Err(setting.clone().into()))
     }
 
     /// Merges the layers over the built-in values.
     pub(super) fn merge(self) -> MergedConfig {
-        let profile = self.value("profile").and_then(toml::Value::as_str);
-        let profile = profile.and_then(Profile::parse).unwrap_or(Profile::Home);
-        let defaults = built_in(DEFAULTS, &Origin::Default);
-        let of_profile = built_in(profile.values(), &Origin::Profile(profile));
-        let all = [
-            &defaults,
-            &of_profile,
-            &self.files,
-            &self.owner,
-            &self.process,
-        ];
-        let mut values = BTreeMap::new();
-        for (name, entry) in all.into_iter().flatten() {
-            values.insert(*name, (entry.value.clone(), entry.origin.clone()));
-        }
+        let profile = self.value(&keys::PROFILE).and_then(keys::PROFILE.convert);
+        let profile = profile.unwrap_or(Profile::Home);
+        let in_force = |key: &Key| {
+            let set = self
+                .entry(key)
+                .map(|it| (it.value.clone(), it.origin.clone()));
+            let of_profile = || Some((key.built_in(Some(profile))?, Origin::Profile(profile)));
+            let default = || Some((key.built_in(None)?, Origin::Default));
+            Some((*key, set.or_else(of_profile).or_else(default)?))
+        };
         MergedConfig {
-            values,
+            values: KEYS.iter().filter_map(in_force).collect(),
             warnings: Vec::new(),
             layers: self,
         }
     }
 
-    fn entry(&self, name: &str) -> Option<&LayerValue> {
+    fn entry(&self, key: &Key) -> Option<&LayerValue> {
         let strongest_first = [&self.process, &self.owner, &self.files];
-        strongest_first.into_iter().find_map(|it| it.get(name))
+        strongest_first.into_iter().find_map(|it| it.get(key))
     }
 }
 
@@ -266,13 +270,11 @@ impl SourceReader {
         for (name, text) in &sources.variables {
             if let Some(key) = reader.key_of_variable(name) {
                 let origin = Origin::Variable(name.clone());
-                reader.put(&mut layers.process, key, &key.read(text), origin);
+                reader.put(&mut layers.process, key, &key.read(text), origin, None);
             }
         }
-        for (name, value) in &sources.flags {
-            if let Some(key) = Key::find(name) {
-                reader.put(&mut layers.process, key, value, Origin::Flag);
-            }
+        for (key, value) in &sources.flags {
+            reader.put(&mut layers.process, key, value, Origin::Flag, None);
         }
         (reader, layers)
     }
@@ -280,7 +282,7 @@ impl SourceReader {
     /// Reads one configuration file. A missing file is an error only if `is_required`.
     pub(super) fn file(&mut self, path: &Path, is_required: bool) -> Layer {
         let mut layer = Layer::new();
-        let document = match Document::read(path) {
+        let mut document = match Document::read(path) {
             Ok(document) => document,
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => return layer,
             Err(error) => {
@@ -290,51 +292,32 @@ impl SourceReader {
             }
         };
         self.errors.extend(document.error);
+        // Release a2768d6 knew only the exact spelling of a key, which therefore comes first.
+        document
+            .settings
+            .sort_by_key(|it| it.name != fold(&it.name));
         for setting in &document.settings {
-            let Some(key) = Key::find(&setting.name) else {
+            if let Some(key) = keys::find(&setting.name) {
+                let origin = Origin::File(path.to_owned());
+                self.put(&mut layer, &key, &setting.value, origin, Some(setting));
+            } else {
                 self.note_unknown(path, setting);
-                continue;
-            };
-            if is_unset(key, &setting.value) {
-                continue;
-            }
-            let origin = Origin::File(path.to_owned());
-            let accepted = match layer.get(key.name).and_then(|first| first.line) {
-                Some(first) => Err(format!(
-                    "line {first} sets this key too; remove one of them"
-                )),
-                None => self.accept(key, &setting.value),
-            };
-            match accepted {
-                Ok(value) => {
-                    let line = Some(setting.line);
-                    layer.insert(
-                        key.name,
-                        LayerValue {
-                            value,
-                            origin,
-                            line,
-                        },
-                    );
-                }
-                Err(problem) => self.errors.push(ConfigError::Value {
-                    key: key.name.to_owned(),
-                    origin,
-                    line: Some(faulty_line(key, setting)),
-                    problem,
-                }),
             }
         }
         layer
     }
 
     fn note_unknown(&mut self, path: &Path, setting: &Setting) {
-        let (name, line) = (setting.name.escape_debug().to_string(), setting.line);
+        let (key, line) = (setting.name.escape_debug().to_string(), setting.line);
         let (file, hint) = (path.display(), key_hint(&fold(&setting.name)));
         self.warnings
-            .push(format!("{file}, line {line}: unknown key {name}{hint}"));
-        let path = path.to_owned();
-        self.unknown.push(UnknownKey { name, path, line });
+            .push(format!("{file}, line {line}: unknown key {key}{hint}"));
+        self.ignored.push(IgnoredSetting {
+            key,
+            origin: Origin::File(path.to_owned()),
+            line: Some(line),
+            problem: format!("unknown key{hint}"),
+        });
     }
 
     fn key_of_variable(&mut self, name: &str) -> Option<&'static Key> {
@@ -353,10 +336,7 @@ impl SourceReader {
     }
 
     /// Other programs share `RUST_LOG`. It neither stops the node nor hides its usual lines.
-    fn rust_log(
-        &mut self,
-        variables: &BTreeMap<String, String>,
-    ) -> Option<(&'static str, LayerValue)> {
+    fn rust_log(&mut self, variables: &BTreeMap<String, String>) -> Option<(Key, LayerValue)> {
         let text = variables.get(RUST_LOG).filter(|text| !text.is_empty())?;
         match filter::normalize(text) {
             Ok(filter) => {
@@ -365,7 +345,7 @@ impl SourceReader {
                     origin: Origin::Variable(RUST_LOG.to_owned()),
                     line: None,
                 };
-                Some(("log.filter", entry))
+                Some((keys::LOG_FILTER.key, entry))
             }
             Err(problem) => {
                 self.warnings
@@ -375,50 +355,74 @@ impl SourceReader {
         }
     }
 
-    fn put(&mut self, layer: &mut Layer, key: &Key, value: &toml::Value, origin: Origin) {
+    /// Adds a valid value to `layer`. `setting` is its place in a file.
+    fn put(
+        &mut self,
+        layer: &mut Layer,
+        key: &Key,
+        value: &toml::Value,
+        origin: Origin,
+        setting: Option<&Setting>,
+    ) {
         if is_unset(key, value) {
             return;
         }
-        let line = None;
-        match self.accept(key, value) {
-            Ok(value) => drop(layer.insert(
-                key.name,
-                LayerValue {
-                    value,
-                    origin,
-                    line,
-                },
-            )),
-            Err(problem) => self.errors.push(ConfigError::Value {
-                key: key.name.to_owned(),
-                origin,
-                line,
-                problem,
-            }),
+        let first_line = layer.get(key).and_then(|first| first.line);
+        let accepted = match first_line {
+            Some(line) => Err(format!("line {line} sets this key too; remove one of them")),
+            None => self.accept(key, value),
+        };
+        let problem = match accepted {
+            Ok(value) => {
+                let line = setting.map(|it| it.line);
+                layer.insert(
+                    *key,
+                    LayerValue {
+                        value,
+                        origin,
+                        line,
+                    },
+                );
+                return;
+            }
+            Err(problem) => problem,
+        };
+        let invalid = IgnoredSetting {
+            key: key.to_string(),
+            origin,
+            line: setting.map(|it| faulty_line(key, it)),
+            problem,
+        };
+        // An upgrade must not stop a node, so all that release a2768d6 accepted is only a warning.
+        let is_respelt = setting.is_some_and(|it| it.name != key.name);
+        if is_respelt || first_line.is_some() || key.kind.is_tolerated(value) {
+            self.warnings
+                .push(format!("ignoring {}", ConfigError::from(invalid.clone())));
+            self.ignored.push(invalid);
+        } else {
+            self.errors.push(invalid.into());
         }
     }
 
-    fn accept(&self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
+    fn accept(&mut self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
         let value = key.accept(value)?;
         let (ValueKind::Path, Some(text)) = (key.kind, value.as_str()) else {
             return Ok(value);
         };
         let path = text.strip_prefix("unix:").unwrap_or(text);
-        paths::resolve(path, self.home.as_deref()).map(Into::into)
+        paths::resolve_for(key, path, self.home.as_deref(), &mut self.warnings).map(Into::into)
     }
 }
 
-fn built_in(text: &str, origin: &Origin) -> Layer {
-    let mut layer = Layer::new();
-    let mut reader = SourceReader::default();
-    let document = Document::parse(Path::new(""), text);
-    for Setting { name, value, .. } in &document.settings {
-        let key = Key::find(name).expect("built-in values have known keys");
-        reader.put(&mut layer, key, value, origin.clone());
+impl From<IgnoredSetting> for ConfigError {
+    fn from(setting: IgnoredSetting) -> Self {
+        Self::Value {
+            key: setting.key,
+            origin: setting.origin,
+            line: setting.line,
+            problem: setting.problem,
+        }
     }
-    let is_valid = document.error.is_none() && reader.errors.is_empty();
-    assert!(is_valid, "built-in values are valid");
-    layer
 }
 
 /// Scripts and templates pass an empty log filter when they have none.
@@ -436,7 +440,7 @@ fn faulty_line(key: &Key, setting: &Setting) -> usize {
 
 fn key_hint(name: &str) -> String {
     // A line appended to a file belongs to the last table of that file.
-    let without_table = name.split_once('.').and_then(|(_, rest)| Key::find(rest));
+    let without_table = name.split_once('.').and_then(|(_, rest)| keys::find(rest));
     if let Some(key) = without_table {
         return format!(
             "; to set {}, move the line above the first [table]",

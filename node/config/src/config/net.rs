@@ -54,7 +54,8 @@ pub struct NatConfig {
 }
 
 /// Whether and how the node takes part in the hash table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Kademlia {
     /// Disabled.
     Off,
@@ -67,7 +68,8 @@ pub enum Kademlia {
 }
 
 /// Private addresses (RFC 1918, CGNAT, ULA) that the node dials and passes on; never loopback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum PrivateAddresses {
     /// Addresses in the node's own subnets.
     Own,

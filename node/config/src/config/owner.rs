@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{
     ConfigError, Origin,
-    keys::Key,
+    keys::{self, Key},
     layers::{Layer, LayerValue, Layers, SourceReader},
 };
 
@@ -12,28 +12,33 @@ use super::{
 pub const FILE: &str = "owner.toml";
 
 /// The keys that the file may set.
-pub const KEYS: [&str; 6] = [
-    "limits.up",
-    "limits.down",
-    "limits.month",
-    "limits.memory",
-    "limits.disk",
-    "carry",
+pub const KEYS: [Key; 6] = [
+    keys::LIMITS_UP.key,
+    keys::LIMITS_DOWN.key,
+    keys::LIMITS_MONTH.key,
+    keys::LIMITS_MEMORY.key,
+    keys::LIMITS_DISK.key,
+    keys::CARRY.key,
 ];
 
 /// A key of [`KEYS`] and its new value in normal form. `None` removes the key from the file.
-pub type Change = (&'static str, Option<toml::Value>);
+pub type Change = (Key, Option<toml::Value>);
 
 /// Reads a new value; the text `default` removes the key. Errors: a sentence with the cause.
 pub fn change(name: &str, text: &str) -> Result<Change, String> {
-    let key = Key::find(name).filter(|key| KEYS.contains(&key.name));
-    let key = key.ok_or_else(|| format!("{name:?} is not one of {}", KEYS.join(", ")))?;
+    let key = keys::find(name).filter(|key| KEYS.contains(key));
+    let key = key.ok_or_else(|| {
+        format!(
+            "{name:?} is not one of {}",
+            KEYS.map(|it| it.name).join(", ")
+        )
+    })?;
     if text.trim().eq_ignore_ascii_case("default") {
-        return Ok((key.name, None));
+        return Ok((key, None));
     }
     match key.accept(&key.read(text)) {
-        Ok(value) => Ok((key.name, Some(value))),
-        Err(problem) => Err(format!("{}: {problem}", key.name)),
+        Ok(value) => Ok((key, Some(value))),
+        Err(problem) => Err(format!("{key}: {problem}")),
     }
 }
 
@@ -54,19 +59,19 @@ pub fn changed_file(layers: &Layers, data_dir: &Path, changes: &[Change]) -> Str
     let head = "# Written by `opus-node limit`. Overrides the configuration files.\n";
     let lines = layer
         .iter()
-        .map(|(name, it)| format!("{name} = {}\n", it.value));
+        .map(|(key, it)| format!("{key} = {}\n", it.value));
     std::iter::once(head.to_owned()).chain(lines).collect()
 }
 
 fn update(layer: &mut Layer, data_dir: &Path, changes: &[Change]) {
-    for (name, value) in changes {
-        layer.remove(name);
+    for (key, value) in changes {
+        layer.remove(key);
         let entry = value.clone().map(|value| LayerValue {
             value,
             origin: Origin::File(data_dir.join(FILE)),
             line: None,
         });
-        layer.extend(entry.map(|entry| (*name, entry)));
+        layer.extend(entry.map(|entry| (*key, entry)));
     }
 }
 
@@ -79,11 +84,11 @@ impl SourceReader {
             return Layer::new();
         }
         let mut layer = self.file(&path, false);
-        layer.retain(|name, entry| {
-            let is_allowed = KEYS.contains(name);
+        layer.retain(|key, entry| {
+            let is_allowed = KEYS.contains(key);
             if !is_allowed {
                 self.errors.push(ConfigError::Value {
-                    key: (*name).to_owned(),
+                    key: key.to_string(),
                     origin: entry.origin.clone(),
                     line: entry.line,
                     problem: "this file is for `opus-node limit`; move the key to opus.toml".into(),

@@ -5,7 +5,27 @@
 
 use std::path::Path;
 
-use super::text::{is_invisible, is_quote};
+use super::{
+    keys::{self, Key},
+    text::{is_invisible, is_quote},
+};
+
+/// Like [`resolve`], but only a mistaken data directory is an error. Other paths, which cannot cost
+/// the node its identity, stay as they are written and add to `warnings`.
+pub(super) fn resolve_for(
+    key: &Key,
+    text: &str,
+    home: Option<&Path>,
+    warnings: &mut Vec<String>,
+) -> Result<String, String> {
+    match resolve(text, home) {
+        Err(problem) if *key != keys::DATA_DIR.key => {
+            warnings.push(format!("{key}: {problem}"));
+            Ok(text.to_owned())
+        }
+        resolved => resolved,
+    }
+}
 
 /// Expands a leading `~`, and checks the parts that do not exist yet.
 ///

@@ -13,7 +13,8 @@ const PROGRAMS_MAX: usize = 256;
 const ONLY_MAX: usize = 64;
 
 /// The kinds of programs that may run in slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum RunPolicy {
     /// The node's own forwarding only.
     #[default]
@@ -27,15 +28,6 @@ pub enum RunPolicy {
 impl RunPolicy {
     /// All names.
     pub const NAMES: [&'static str; 3] = ["relay", "approved", "off"];
-
-    /// Parses a validated value.
-    pub(super) fn parse(word: &str) -> Self {
-        match word {
-            "approved" => Self::Approved,
-            "off" => Self::Off,
-            _ => Self::Relay,
-        }
-    }
 }
 
 /// The owners whose WebAssembly programs run without individual approval.

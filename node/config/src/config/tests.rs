@@ -4,7 +4,7 @@ mod saved;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::*;
+use super::{keys::Key, *};
 
 fn sources() -> Sources {
     let directories = BaseDirectories {
@@ -17,8 +17,12 @@ fn sources() -> Sources {
     }
 }
 
-fn flags(values: &[(&'static str, toml::Value)]) -> layers::Values {
-    values.iter().cloned().collect()
+fn of_flags(values: &[(&Key, toml::Value)]) -> Result<(Config, MergedConfig), ConfigError> {
+    let flags = values
+        .iter()
+        .map(|(key, value)| (**key, value.clone()))
+        .collect();
+    Config::load(&Sources { flags, ..sources() })
 }
 
 fn variables(values: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -26,6 +30,13 @@ fn variables(values: &[(&str, &str)]) -> BTreeMap<String, String> {
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     owned.collect()
+}
+
+fn of_variables(values: &[(&str, &str)]) -> Result<(Config, MergedConfig), ConfigError> {
+    let mut sources = sources();
+    sources.directories.home = Some("/home/a".into());
+    sources.variables = variables(values);
+    Config::load(&sources)
 }
 
 #[test]
@@ -52,10 +63,7 @@ fn default_profile_is_home() {
 
 #[test]
 fn profiles_have_their_documented_values() {
-    let of = |name: &str| {
-        let flags = flags(&[("profile", name.into())]);
-        Config::load(&Sources { flags, ..sources() }).unwrap().0
-    };
+    let of = |name: &str| of_flags(&[(&keys::PROFILE, name.into())]).unwrap().0;
     let server = of("server");
     assert_eq!(
         (server.limits.connections, server.net.kademlia),
@@ -86,22 +94,22 @@ fn later_layer_wins_and_keeps_its_origin() {
         files: vec![weak.clone(), dir.path().join("absent.toml")],
         file: Some(strong.clone()),
         variables: variables(&[("OPUS_LIMITS_MEMORY", "3 GiB"), ("HOME", "/x")]),
-        flags: flags(&[("network", "test".into())]),
+        flags: [(keys::NETWORK.key, "test".into())].into(),
         ..sources()
     };
     let (config, merged) = Config::load(&sources).unwrap();
     assert_eq!(config.limits.memory_bytes, 3 << 30);
     assert!(config.net.nat.upnp && !config.net.mdns);
-    let origin = |name| merged.values[name].1.clone();
+    let origin = |key: &Key| merged.values[key].1.clone();
     assert_eq!(
-        origin("limits.memory"),
+        origin(&keys::LIMITS_MEMORY),
         Origin::Variable("OPUS_LIMITS_MEMORY".to_owned())
     );
-    assert_eq!(origin("upnp"), Origin::File(strong));
-    assert_eq!(origin("mdns"), Origin::File(weak));
-    assert_eq!(origin("network"), Origin::Flag);
-    assert_eq!(origin("limits.disk"), Origin::Profile(Profile::Home));
-    assert_eq!(origin("log.filter"), Origin::Default);
+    assert_eq!(origin(&keys::UPNP), Origin::File(strong));
+    assert_eq!(origin(&keys::MDNS), Origin::File(weak));
+    assert_eq!(origin(&keys::NETWORK), Origin::Flag);
+    assert_eq!(origin(&keys::LIMITS_DISK), Origin::Profile(Profile::Home));
+    assert_eq!(origin(&keys::LOG_FILTER), Origin::Default);
 }
 
 #[test]
@@ -140,12 +148,7 @@ fn invalid_value_names_its_key_and_origin() {
         ("OPUS_OVERLAY_LINK", "bob=3"),
     ];
     for (name, value) in bad {
-        let variables = variables(&[(name, value)]);
-        let refused = Config::load(&Sources {
-            variables,
-            ..sources()
-        })
-        .unwrap_err();
+        let refused = of_variables(&[(name, value)]).unwrap_err();
         assert!(refused.to_string().contains(name), "{refused}");
     }
 }
@@ -153,12 +156,8 @@ fn invalid_value_names_its_key_and_origin() {
 #[test]
 fn lists_come_from_a_variable_with_commas() {
     let listen = "/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/udp/0/quic-v1";
-    let variables = variables(&[("OPUS_LISTEN", listen), ("OPUS_DENY", "203.0.113.0/24")]);
-    let (config, _) = Config::load(&Sources {
-        variables,
-        ..sources()
-    })
-    .unwrap();
+    let (config, _) =
+        of_variables(&[("OPUS_LISTEN", listen), ("OPUS_DENY", "203.0.113.0/24")]).unwrap();
     assert_eq!(config.net.listen.len(), 2);
     assert_eq!(config.net.deny.len(), 1);
 }
@@ -169,8 +168,8 @@ fn loopback_node_disables_discovery_despite_flags() {
         toml::Value::from("/ip4/127.0.0.1/tcp/0"),
         "/ip6/::1/udp/0/quic-v1".into(),
     ];
-    let flags = flags(&[("listen", listen.into()), ("mdns", true.into())]);
-    let (config, merged) = Config::load(&Sources { flags, ..sources() }).unwrap();
+    let (config, merged) =
+        of_flags(&[(&keys::LISTEN, listen.into()), (&keys::MDNS, true.into())]).unwrap();
     assert!(config.is_loopback_only());
     assert!(
         !(config.net.mdns
@@ -180,15 +179,14 @@ fn loopback_node_disables_discovery_despite_flags() {
     );
     assert!(!(config.net.nat.autonat_server || config.net.nat.relay_server));
     assert_eq!(
-        merged.values["mdns"].1.to_string(),
+        merged.values[&keys::MDNS].1.to_string(),
         "listens on loopback only"
     );
 }
 
 #[test]
 fn requires_a_listener_and_a_data_directory() {
-    let flags = flags(&[("listen", toml::Value::Array(Vec::new()))]);
-    let refused = Config::load(&Sources { flags, ..sources() }).unwrap_err();
+    let refused = of_flags(&[(&keys::LISTEN, toml::Value::Array(Vec::new()))]).unwrap_err();
     assert!(refused.to_string().contains("at least one address"));
     let homeless = Sources::default();
     assert!(matches!(Config::load(&homeless), Err(ConfigError::NoHome)));
@@ -222,12 +220,7 @@ fn prices_of_links_come_from_a_file_or_a_variable() {
 
 #[test]
 fn socket_accepts_a_unix_prefix() {
-    let variables = variables(&[("OPUS_SOCKET", "unix:/tmp/a.sock")]);
-    let (config, _) = Config::load(&Sources {
-        variables,
-        ..sources()
-    })
-    .unwrap();
+    let (config, _) = of_variables(&[("OPUS_SOCKET", "unix:/tmp/a.sock")]).unwrap();
     assert_eq!(config.socket, Path::new("/tmp/a.sock"));
 }
 
@@ -250,22 +243,18 @@ fn unreadable_file_is_named_in_the_error() {
 
 #[test]
 fn ping_is_on_unless_private_or_disabled() {
-    let port = |values: &[(&'static str, toml::Value)]| {
-        let flags = flags(values);
-        Config::load(&Sources { flags, ..sources() })
-            .unwrap()
-            .0
-            .net
-            .ping_port
-    };
+    let port = |values: &[(&Key, toml::Value)]| of_flags(values).unwrap().0.net.ping_port;
     let any = toml::Value::from(vec!["/ip4/127.0.0.1/tcp/0"]);
     assert_eq!(port(&[]), Some(4_802));
-    assert_eq!(port(&[("ping_port", 99.into())]), Some(99));
-    assert_eq!(port(&[("listen", any.clone())]), Some(0));
-    assert_eq!(port(&[("listen", any), ("ping_port", 99.into())]), Some(99));
-    assert_eq!(port(&[("ping", false.into())]), None);
+    assert_eq!(port(&[(&keys::PING_PORT, 99.into())]), Some(99));
+    assert_eq!(port(&[(&keys::LISTEN, any.clone())]), Some(0));
     assert_eq!(
-        port(&[("psk_file", "key".into()), ("ping", true.into())]),
+        port(&[(&keys::LISTEN, any), (&keys::PING_PORT, 99.into())]),
+        Some(99)
+    );
+    assert_eq!(port(&[(&keys::PING, false.into())]), None);
+    assert_eq!(
+        port(&[(&keys::PSK_FILE, "key".into()), (&keys::PING, true.into())]),
         None
     );
 }
@@ -273,8 +262,12 @@ fn ping_is_on_unless_private_or_disabled() {
 #[test]
 fn run_off_offers_no_slots() {
     let of = |run: &str| {
-        let flags = flags(&[("apps.run", run.into()), ("market.slots", 9.into())]);
-        let config = Config::load(&Sources { flags, ..sources() }).unwrap().0;
+        let config = of_flags(&[
+            (&keys::APPS_RUN, run.into()),
+            (&keys::MARKET_SLOTS, 9.into()),
+        ])
+        .unwrap()
+        .0;
         (config.apps.run, config.market.slots)
     };
     assert_eq!(of("relay"), (RunPolicy::Relay, 9));
@@ -285,11 +278,10 @@ fn run_off_offers_no_slots() {
 #[test]
 fn service_ports_are_a_range_or_ephemeral() {
     let of = |first: i64, last: i64| {
-        let flags = flags(&[
-            ("apps.port_first", first.into()),
-            ("apps.port_last", last.into()),
+        let config = of_flags(&[
+            (&keys::APPS_PORT_FIRST, first.into()),
+            (&keys::APPS_PORT_LAST, last.into()),
         ]);
-        let config = Config::load(&Sources { flags, ..sources() });
         config.map(|(config, _)| config.apps.ports).ok()
     };
     assert_eq!(of(0, 0), Some((0, 0)));

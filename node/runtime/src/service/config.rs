@@ -1,7 +1,7 @@
 //! `node.config`, `node.config_check`, `node.reload` and `node.limit_set`.
 
 use opus_config::{
-    owner, preflight,
+    keys, owner, preflight,
     settings::{LimitError, Settings},
 };
 use opus_ipc::message::{Check, Code, ConfigView, Fault, LimitsSet, NodeLimitSet, Reloaded, Role};
@@ -11,7 +11,7 @@ use super::ctx::ServiceCtx;
 pub(super) async fn show(ctx: &ServiceCtx, role: Role) -> Result<ConfigView, Fault> {
     let mut settings = with_settings(ctx, |it| it.merged().settings()).await?;
     // Arguments of programs may hold secrets.
-    settings.retain(|setting| role == Role::Admin || setting.key != "apps.approved");
+    settings.retain(|setting| role == Role::Admin || setting.key != keys::APPS_APPROVED.name);
     let working_dir = std::env::current_dir().unwrap_or_default();
     Ok(ConfigView {
         settings,

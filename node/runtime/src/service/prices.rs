@@ -7,7 +7,7 @@ use std::sync::Arc;
 use libp2p::PeerId;
 use opus_config::{
     Config, LinkPrices,
-    keys::Key,
+    keys::{self, Key},
     prices::{cost_us, named, thousandths},
 };
 use opus_ipc::message::{Code, Fault, LinkCost, OverlayPriceSet, PricesView, overlay};
@@ -51,7 +51,7 @@ fn changed(prices: &PriceSettings, change: &OverlayPriceSet) -> Result<LinkPrice
     };
     let mut new = base.clone();
     if let Some(ms) = change.link_price_ms {
-        new.half_us = validated("overlay.link_price_ms", ms)?;
+        new.half_us = validated(&keys::OVERLAY_LINK_PRICE_MS, ms)?;
     }
     if let Some(provider) = &change.provider {
         if provider.len() > PROVIDER_BYTES_MAX {
@@ -61,7 +61,7 @@ fn changed(prices: &PriceSettings, change: &OverlayPriceSet) -> Result<LinkPrice
         new.provider = named(provider);
     }
     if let Some(share) = change.inside {
-        new.inside_permille = validated("overlay.inside", share)?;
+        new.inside_permille = validated(&keys::OVERLAY_INSIDE, share)?;
     }
     for LinkCost { peer, cost_ms } in &change.link {
         let bad = |why: String| Fault::new(Code::BadRequest, format!("link to {peer:?}: {why}"));
@@ -84,9 +84,9 @@ fn changed(prices: &PriceSettings, change: &OverlayPriceSet) -> Result<LinkPrice
 }
 
 /// Validates a value for a configuration key, and converts it to thousandths.
-fn validated(key: &str, value: f64) -> Result<u32, Fault> {
-    let known = Key::find(key).map_or(Ok(()), |key| key.accept(&value.into()).map(drop));
-    known.map_err(|why| Fault::new(Code::BadRequest, format!("{key}: {why}")))?;
+fn validated(key: &Key, value: f64) -> Result<u32, Fault> {
+    let accepted = key.accept(&value.into());
+    accepted.map_err(|why| Fault::new(Code::BadRequest, format!("{key}: {why}")))?;
     Ok(thousandths(value))
 }
 

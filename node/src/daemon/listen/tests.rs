@@ -2,17 +2,17 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use opus_config::{BaseDirectories, Sources};
+use opus_config::{BaseDirectories, Sources, keys};
 
 use super::*;
 
 fn config(listen: &[String], psk: bool) -> Config {
     let mut flags = opus_config::layers::Values::new();
     if !listen.is_empty() {
-        flags.insert("listen", listen.to_vec().into());
+        flags.insert(keys::LISTEN.key, listen.to_vec().into());
     }
     if psk {
-        flags.insert("psk_file", "key".into());
+        flags.insert(keys::PSK_FILE.key, "key".into());
     }
     let directories = BaseDirectories {
         data_home: Some("/nowhere".into()),

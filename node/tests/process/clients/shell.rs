@@ -11,7 +11,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
-use crate::bench::{Bench, wait_timeout};
+use crate::bench::{Bench, PROGRAM, assert_no_panic, skip, wait_timeout};
 
 /// The root of the repository.
 const SRC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -40,9 +40,7 @@ pub(crate) async fn is_available(bench: &Bench, probe: &str) -> bool {
     let Err(why) = attempt(bench, probe).await else {
         return true;
     };
-    let is_required = env::var_os("OPUS_REQUIRE_CLIENTS").is_some();
-    assert!(!is_required, "OPUS_REQUIRE_CLIENTS is set, but: {why}");
-    println!("SKIP: {probe}: {why}");
+    skip("OPUS_REQUIRE_CLIENTS", &format!("{probe}: {why}"));
     false
 }
 
@@ -54,6 +52,7 @@ pub(crate) async fn run(bench: &Bench, script: &str) -> String {
     let before = listing();
     let output = attempt(bench, script).await;
     let output = output.unwrap_or_else(|why| panic!("{script}\n{why}"));
+    assert_no_panic(script, &output);
     assert_eq!(listing(), before, "the script wrote into the checkout");
     output
 }
@@ -67,7 +66,7 @@ async fn attempt(bench: &Bench, script: &str) -> Result<String, String> {
     bash.args(["-ec", script])
         .current_dir(bench.path(""))
         .env("SRC", SRC)
-        .env("NODE_PROGRAM", env!("CARGO_BIN_EXE_opus-node"))
+        .env("NODE_PROGRAM", PROGRAM)
         .env("PATH", format!("{}:{path}", wrapper(bench).display()))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("no_proxy", no_proxy())
@@ -94,7 +93,7 @@ fn no_proxy() -> String {
 
 /// Returns a directory with an `opus-node` that does not see the user's settings.
 fn wrapper(bench: &Bench) -> PathBuf {
-    let (home, program) = (bench.path(""), env!("CARGO_BIN_EXE_opus-node"));
+    let (home, program) = (bench.path(""), PROGRAM);
     let script = format!(
         "#!/bin/sh\nexec env -i HOME='{}' '{program}' \"$@\"\n",
         home.display()

@@ -1,25 +1,14 @@
 //! Components under the owner's settings, and their status reports.
 
-use std::{fs, net::Ipv4Addr, path::Path};
+use std::{fs, net::Ipv4Addr};
 
 use rustix::process::Signal;
 
-use super::{Approved, deploy, deploy_as, log, process, wait_for_log};
+use super::{Approved, PYTHON, deploy, deploy_as, has_python, log, port, process, wait_for_log};
 use crate::{
-    bench::{Bench, eventually},
+    bench::{Bench, Namespaces, eventually, until},
     disk::bytes_below,
-    system::runs_with_own_network,
 };
-
-const PYTHON: &str = "/usr/bin/python3";
-
-fn has_python() -> bool {
-    let found = Path::new(PYTHON).exists();
-    if !found {
-        println!("SKIP: {PYTHON} is not installed");
-    }
-    found
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_threads_fit_and_further_memory_does_not() {
@@ -82,10 +71,7 @@ async fn approval_and_slots_change_while_the_node_runs() {
     let process = process(&node, &app.name).await;
     nothing.configure("market.slots = 2");
     node.signal(Signal::HUP);
-    eventually("the component ends", async || {
-        (!process.exists()).then_some(())
-    })
-    .await;
+    until("the component ends", async || !process.exists()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,8 +107,7 @@ async fn component_with_too_many_bytes_gets_the_longest_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_limit_moves_a_services_port_to_loopback() {
-    let name = "components::owner::traffic_limit_moves_a_services_port_to_loopback";
-    if !runs_with_own_network(name).await {
+    if !Namespaces::NETWORK.enter().await {
         return;
     }
     let bench = Bench::new();
@@ -132,15 +117,14 @@ async fn traffic_limit_moves_a_services_port_to_loopback() {
     let flags = "--listen /ip4/0.0.0.0/tcp/0 --no-mdns --no-upnp --config apps.toml";
     let node = bench.node("a", flags).await;
     let app = deploy_as(&node, ("service", 1.0), "door", 1, &digest).await;
-    let line = wait_for_log(&node, &app.name, "listening on port ").await;
-    let port: u16 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    let port = port(&node, &app.name).await;
     let accepts = |last: u8| std::net::TcpStream::connect((Ipv4Addr::new(127, 0, 0, last), port));
     // A listener on 127.0.0.1 does not serve 127.0.0.2, which stands for all other addresses.
     for (settings, is_open) in [("", true), ("limits.up = \"1 Mbit/s\"", false), ("", true)] {
         approved.configure(settings);
         node.signal(Signal::HUP);
-        eventually(&format!("the port follows {settings:?}"), async || {
-            (accepts(1).is_ok() && accepts(2).is_ok() == is_open).then_some(())
+        until(&format!("the port follows {settings:?}"), async || {
+            accepts(1).is_ok() && accepts(2).is_ok() == is_open
         })
         .await;
     }

@@ -9,8 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Running, node};
-use crate::bench::{Bench, code, ends, eventually, noise};
+use crate::bench::{Bench, Running, code, ends, eventually, noise};
 
 /// A deadline that a busy machine meets, so that no frame is dropped as late.
 const LENIENT: &str = "--within 60000";
@@ -20,11 +19,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Starts a bridge of the application `feed` at the node `at`, and returns it with its address.
 pub(super) async fn bridge(bench: &Bench, at: &str, flags: &str) -> (Running, SocketAddr) {
-    let mut bridge = Running::start(
-        bench,
-        &format!("--socket {at}/s bridge feed --json {flags}"),
-    );
-    let ready = bridge.event("ready").await;
+    let (bridge, ready) = Running::ready(bench, at, &format!("bridge feed {flags}")).await;
     assert!(
         ready["app"].as_str().unwrap().starts_with("feed."),
         "{ready}"
@@ -71,8 +66,7 @@ async fn datagram(socket: &UdpSocket) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn datagrams_of_all_sizes_and_their_replies_arrive() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
     let ((caller, _), (listener, target)) = (udp().await, udp().await);
     let (_in, entry) = bridge(
         &bench,
@@ -95,7 +89,7 @@ async fn datagrams_of_all_sizes_and_their_replies_arrive() {
 async fn burst_is_not_dropped_at_the_socket() {
     const DATAGRAMS: usize = 150;
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
+    let _a = bench.local("a", "").await;
     let (mut bridge, entry) = bridge(&bench, "a", "--in udp://127.0.0.1:0 --reliability 1").await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed --last 2000 --lines");
     let (encoder, _) = udp().await;
@@ -119,7 +113,7 @@ async fn burst_is_not_dropped_at_the_socket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_tcp_client_is_reset_and_delays_no_other() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
+    let _a = bench.local("a", "").await;
     let (_in, entry) = bridge(&bench, "a", "--in tcp://127.0.0.1:0 --reliability 1").await;
     let (mut out, exit) = bridge(&bench, "a", "--out tcp://127.0.0.1:0").await;
     let mut stalled = TcpStream::connect(exit).await.unwrap();
@@ -155,7 +149,7 @@ async fn stalled_tcp_client_is_reset_and_delays_no_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn continues_after_a_restart_and_fails_without_a_node() {
     let bench = Bench::new();
-    let mut a = node(&bench, "a", None).await;
+    let mut a = bench.local("a", "").await;
     let ((encoder, _), (player, target)) = (udp().await, udp().await);
     let (_in, entry) = bridge(&bench, "a", &format!("--in udp://127.0.0.1:0 {LENIENT}")).await;
     let (_out, _) = bridge(&bench, "a", &format!("--out udp://{target}")).await;
@@ -171,8 +165,7 @@ async fn continues_after_a_restart_and_fails_without_a_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_have_their_exit_codes() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
     let (mut first, taken) = bridge(&bench, "a", "--in udp://127.0.0.1:0 --key own.key").await;
     let app = bench.json("--socket a/s app show feed").await["app"].clone();
     let app = app.as_str().unwrap();

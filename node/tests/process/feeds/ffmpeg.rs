@@ -3,7 +3,7 @@
 //! The direct link between the encoder's and the player's node is expensive, so the stream crosses
 //! one of two other members. The test kills the one that feeds the player's node.
 
-use std::{env, net::UdpSocket, time::Duration};
+use std::{net::UdpSocket, time::Duration};
 
 use opus_ipc::message::{AppShow, OverlayShow};
 use tokio::{
@@ -11,8 +11,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Running, bridge::bridge, deploy, node};
-use crate::bench::{Bench, Node, ask, eventually, wait_timeout};
+use super::bridge::bridge;
+use crate::bench::{Bench, Node, Running, ask, eventually, skip, wait_timeout};
 
 /// A loose delay bound lets prices shape the overlay. Without a plan, frames have only one path.
 const SLA: &str = "[sla]\nreliability = 0.99\nknob = 16\n";
@@ -49,7 +49,7 @@ async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
     } else {
         "multi-sender"
     };
-    deploy(&bench, kind, SLA).await;
+    bench.deploy("a", "feed", kind, SLA).await;
     let input = format!("--in udp://127.0.0.1:0 --key owner.key {flags}");
     let (_in, entry) = bridge(&bench, "a", &input).await;
     let _members = [
@@ -71,10 +71,7 @@ async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
          -flush_packets 1 -f mpegts {scheme}://{entry}{}",
         options[0]
     ));
-    let ids = [
-        middle[0].status().await.peer_id,
-        middle[1].status().await.peer_id,
-    ];
+    let ids = [middle[0].id().await, middle[1].id().await];
     let (relay, at_kill) = eventually("a node in the middle feeds the player's", async || {
         let (feeder, before) = (
             parent(&c).await?,
@@ -91,19 +88,19 @@ async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
     let (latest, silence) = watch(&mut player, PICTURES_AFTER).await;
     let missed = latest.saturating_sub(at_kill + PICTURES_AFTER);
     println!("{scheme}: {missed} pictures lost, longest pause {silence:?}");
-    assert!(player.child.try_wait().unwrap().is_none());
+    assert!(player.is_running());
 }
 
 /// The nodes `a` and `c`, with an expensive link between them, and the nodes `m1` and `m2`.
 async fn diamond(bench: &Bench) -> (Node, Node, [Node; 2]) {
-    let a = node(bench, "a", None).await;
+    let a = bench.local("a", "").await;
     let middle = [
-        node(bench, "m1", Some(&a)).await,
-        node(bench, "m2", Some(&a)).await,
+        bench.join("m1", &a, "").await,
+        bench.join("m2", &a, "").await,
     ];
-    let c = node(bench, "c", Some(&a)).await;
+    let c = bench.join("c", &a, "").await;
     for (at, other) in [("a", &c), ("c", &a)] {
-        let peer = other.status().await.peer_id;
+        let peer = other.id().await;
         bench
             .json(&format!("--socket {at}/s prices set --link {peer}=5000"))
             .await;
@@ -118,12 +115,10 @@ async fn has_ffmpeg(protocol: &str) -> bool {
         text.lines().any(|line| line.trim() == protocol)
     });
     if !found {
-        let required = env::var_os("OPUS_REQUIRE_FFMPEG").is_some();
-        assert!(
-            !required,
-            "OPUS_REQUIRE_FFMPEG is set, but ffmpeg with {protocol} is missing"
+        skip(
+            "OPUS_REQUIRE_FFMPEG",
+            &format!("ffmpeg with {protocol} is not installed"),
         );
-        println!("SKIP: ffmpeg with {protocol} is not installed");
     }
     found
 }
@@ -166,7 +161,7 @@ async fn copies(node: &Node) -> u64 {
     let show = AppShow {
         app: "feed".to_owned(),
     };
-    let flows = ask(&node.socket, &show).await.unwrap().flows;
+    let flows = node.ask(&show).await.flows;
     flows
         .iter()
         .filter(|line| line.flow == 0)

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use rustix::process::Signal;
 use tokio::{io::AsyncReadExt, time::Instant};
 
-use super::{COMPLETE, Running, deploy, node};
-use crate::bench::{Bench, code, ends, errors, eventually, noise};
+use crate::bench::{Bench, COMPLETE, Running, code, ends, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_bytes_arrive_before_the_input_ends() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed");
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
     for length in [1, 2_500, 100_000, 1] {
@@ -31,18 +30,19 @@ async fn live_bytes_arrive_before_the_input_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_lines_arrive_whole_and_longer_ones_fail() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let lengths = [65_536, 65_537, 0, 1 << 20, (1 << 20) + 1, 3];
     let lines = lengths.map(|length| "x".repeat(length));
     std::fs::write(bench.path("in"), lines.join("\n")).unwrap();
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --out out");
-    let sent = bench
-        .run("--socket a/s publish feed --lines --file in --sinks 1")
+    bench
+        .fails(
+            "--socket a/s publish feed --lines --file in --sinks 1",
+            1,
+            "line 5 is longer",
+        )
         .await;
-    assert_eq!(code(&sent), 1);
-    assert!(errors(&sent).contains("line 5 is longer"));
     assert_eq!(sink.exit().await, 0);
     let out = std::fs::read_to_string(bench.path("out")).unwrap();
     let received: Vec<usize> = out.lines().map(str::len).collect();
@@ -52,9 +52,9 @@ async fn long_lines_arrive_whole_and_longer_ones_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_line_is_lost_when_the_own_node_crashes() {
     let bench = Bench::new();
-    let b = node(&bench, "b", None).await;
-    let mut a = node(&bench, "a", Some(&b)).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let b = bench.local("b", "").await;
+    let mut a = bench.join("a", &b, "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines");
     let mut source = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     source.write("before\n").await;
@@ -79,8 +79,8 @@ async fn no_line_is_lost_when_the_own_node_crashes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_publisher_gives_up_on_a_node_that_stays_away() {
     let bench = Bench::new();
-    let mut a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let mut a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed --lines --patience 1");
     let line = "--socket a/s publish feed --lines --sinks 1 --patience 1";
     let mut source = Running::start(&bench, line);
@@ -94,8 +94,8 @@ async fn idle_publisher_gives_up_on_a_node_that_stays_away() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_takes_over_without_its_old_input() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed --lines --follow");
     let mut first = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     first.write("first\n").await;
@@ -121,9 +121,8 @@ async fn standby_takes_over_without_its_old_input() {
 #[tokio::test(flavor = "multi_thread")]
 async fn several_publishers_share_a_group() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
-    deploy(&bench, "multi-sender", COMPLETE).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    bench.deploy("a", "feed", "multi-sender", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --count 4");
     let start = |at| {
         Running::start(
@@ -151,18 +150,17 @@ async fn several_publishers_share_a_group() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_or_permit_admits_a_publisher() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", "[access]\nsend = \"owner\"\n").await;
+    let a = bench.local("a", "").await;
+    bench
+        .deploy("a", "feed", "multicast", "[access]\nsend = \"owner\"\n")
+        .await;
     let exit = async |flags: &str| {
-        code(
-            &bench
-                .run(&format!("--socket a/s publish feed {flags}"))
-                .await,
-        )
+        let line = format!("--socket a/s publish feed {flags}");
+        code(&bench.run(&line).await)
     };
     assert_eq!(exit("").await, 4);
     assert_eq!(exit("--permit 12x").await, 2);
-    let peer = a.status().await.peer_id;
+    let peer = a.id().await;
     let sign = format!("--socket a/s app permit feed --node {peer} --role send --key owner.key");
     let permit = String::from_utf8(bench.run(&sign).await.stdout).unwrap();
     assert_eq!(exit(&format!("--permit {permit}")).await, 0);

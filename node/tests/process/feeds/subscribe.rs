@@ -4,8 +4,8 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::{COMPLETE, Running, deploy, file_becomes, node};
-use crate::bench::{Bench, code, errors, eventually, noise};
+use super::{COMPLETE, file_becomes};
+use crate::bench::{Bench, Running, code, eventually, noise};
 
 async fn publish_line(bench: &Bench, flags: &str, line: &str) {
     let mut source = Running::start(bench, &format!("--socket a/s publish feed --lines {flags}"));
@@ -16,9 +16,8 @@ async fn publish_line(bench: &Bench, flags: &str, line: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_appends_each_source_until_a_signal() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     fs::write(bench.path("log"), "old\n").unwrap();
     let line = "--socket b/s subscribe feed --lines --follow --out log --append";
     let mut sink = Running::start(&bench, line);
@@ -37,9 +36,8 @@ async fn follow_appends_each_source_until_a_signal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_subscriber_starts_with_kept_lines() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let _b = node(&bench, "b", Some(&a)).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     publish_line(&bench, "", "1\n2\n3\n").await;
     let late = bench
         .run("--socket b/s subscribe feed --lines --last 2")
@@ -50,8 +48,8 @@ async fn late_subscriber_starts_with_kept_lines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_stream_is_written_but_no_success() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let stops = [(Signal::INT, 1), (Signal::TERM, 143), (Signal::ALARM, 142)];
     let start = |exit| Running::start(&bench, &format!("--socket a/s subscribe feed --out {exit}"));
     let sinks = stops.map(|(_, exit)| start(exit));
@@ -71,8 +69,8 @@ async fn unfinished_stream_is_written_but_no_success() {
 #[tokio::test(flavor = "multi_thread")]
 async fn file_is_untouched_without_a_frame() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     fs::write(bench.path("copy"), "precious").unwrap();
     for (line, exit) in [
         ("--socket a/s subscribe fede --out copy --patience 0", 1),
@@ -96,20 +94,18 @@ async fn file_is_untouched_without_a_frame() {
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_outputs_fail_instead_of_hanging() {
     let bench = Bench::new();
-    let _a = node(&bench, "a", None).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
     source.write("x").await;
     if cfg!(target_os = "linux") {
-        let full = bench
-            .run("--socket a/s subscribe feed --last 1 --out /dev/full")
+        bench
+            .fails(
+                "--socket a/s subscribe feed --last 1 --out /dev/full",
+                1,
+                "cannot write /dev/full",
+            )
             .await;
-        assert_eq!(code(&full), 1);
-        assert!(
-            errors(&full).contains("cannot write /dev/full"),
-            "{}",
-            errors(&full)
-        );
     }
     let mut blocked = Running::start(&bench, "--socket a/s subscribe feed --last 1 --follow");
     source.write("\n").await;
@@ -123,15 +119,14 @@ async fn broken_outputs_fail_instead_of_hanging() {
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_without_a_gap_after_its_node_restarts() {
     let bench = Bench::new();
-    let a = node(&bench, "a", None).await;
-    let mut b = node(&bench, "b", Some(&a)).await;
-    deploy(&bench, "multicast", COMPLETE).await;
+    let a = bench.local("a", "").await;
+    let mut b = bench.join("b", &a, "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --out log");
     let mut source = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     source.write("1\n").await;
     file_becomes(&bench, "log", "1\n").await;
-    b.signal(Signal::TERM);
-    b.ended().await;
+    b.stop().await;
     source.write("2\n").await;
     b.start().await;
     file_becomes(&bench, "log", "1\n2\n").await;

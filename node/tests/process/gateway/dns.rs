@@ -9,8 +9,8 @@ use hickory_proto::{
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
-    bench::{Bench, ends, eventually},
-    services::{deploy, finds, logged_address, replica},
+    bench::{Bench, ends, until},
+    services::{finds, logged_address, replica},
 };
 
 /// Queries from a connected socket, which accepts replies only from `at`.
@@ -53,7 +53,7 @@ async fn only_accepting_addresses_are_returned_with_their_ports() {
     let bench = Bench::new();
     let flags = "--listen /ip4/127.0.0.2/tcp/0 --no-mdns --set names.listen=127.0.0.1:0";
     let node = bench.node("a", flags).await;
-    deploy(&bench, "web").await;
+    bench.deploy("a", "web", "service", "").await;
     let names = logged_address(&node, "names in opus.").await;
     let (mut servers, mut attached, mut both) = (Vec::new(), Vec::new(), Vec::new());
     for address in ["127.0.0.1:0", "127.0.0.2:0"] {
@@ -105,19 +105,19 @@ async fn short_name_follows_a_changed_pin() {
     let names = logged_address(&node, "names in opus.").await;
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().unwrap();
-    deploy(&bench, "web").await;
+    bench.deploy("a", "web", "service", "").await;
     let _attached = replica(&node, "web", address.port()).await;
     assert_eq!(service_addresses(names).await, [address.to_string()]);
 
     bench.json("id new --out other.key").await;
     bench
-        .json("app sign app.toml --key other.key --out y.app")
+        .json("app sign web.toml --key other.key --out y.app")
         .await;
     let other = bench.json("--socket a/s app deploy y.app").await;
     let other = other["app"].as_str().unwrap();
     bench.json(&format!("--socket a/s name web {other}")).await;
-    eventually("the name means the service without replicas", async || {
-        service_addresses(names).await.is_empty().then_some(())
+    until("the name means the service without replicas", async || {
+        service_addresses(names).await.is_empty()
     })
     .await;
 }

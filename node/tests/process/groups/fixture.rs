@@ -1,6 +1,6 @@
 //! Connected nodes, and programs that use the socket protocol without the client's conveniences.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
 use opus_core::NodeId;
@@ -12,7 +12,7 @@ use opus_ipc::{
     },
 };
 
-use crate::bench::{Bench, Node, TCP, ends, eventually};
+use crate::bench::{Bench, Node, PROGRAM, TCP, ends, eventually};
 
 /// Nodes that know each other, and one application.
 pub(crate) struct Network {
@@ -26,22 +26,13 @@ impl Network {
     /// Starts `count` nodes and deploys an application. `tables` is the rest of its spec.
     pub(crate) async fn start(count: usize, kind: &str, tables: &str) -> Self {
         let bench = Bench::new();
-        let spec = format!("name = \"app\"\nkind = \"{kind}\"\nversion = 1\n{tables}");
-        fs::write(bench.path("app.toml"), spec).unwrap();
-        bench.json("id new --out owner.key").await;
-        let sign = "app sign app.toml --key owner.key --out app.app";
-        bench.json(sign).await;
-        let first = bench.node("n0", &format!("--listen {TCP} --no-mdns")).await;
-        let deployed = bench.json("--socket n0/s app deploy app.app").await;
         let mut network = Self {
-            nodes: vec![first],
-            app: deployed["app"].as_str().unwrap().to_owned(),
+            nodes: vec![bench.local("n0", "").await],
+            app: bench.deploy("n0", "app", kind, tables).await,
             bench,
         };
         for _ in 1..count {
-            network
-                .add(Path::new(env!("CARGO_BIN_EXE_opus-node")))
-                .await;
+            network.add(Path::new(PROGRAM)).await;
         }
         network
     }
@@ -72,8 +63,7 @@ impl Network {
     }
 
     pub(crate) async fn connect(&self, node: usize) -> Client {
-        let socket = std::slice::from_ref(&self.nodes[node].socket);
-        Client::connect(socket, "test").await.unwrap()
+        self.nodes[node].connect("test").await
     }
 
     pub(crate) async fn attach(&self, node: usize, role: As) -> Program {

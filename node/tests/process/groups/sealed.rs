@@ -9,7 +9,7 @@ use opus_ipc::{
     seal::SharedKey,
 };
 
-use super::{GAME, RELIABLE, fixture::Network};
+use super::{COMPLETE, GAME, fixture::Network};
 use crate::bench::{ends, noise};
 
 async fn join(network: &Network, node: usize) -> Attachment {
@@ -79,5 +79,5 @@ async fn timed_group_carries_sealed_long_and_direct_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reliable_group_carries_sealed_long_and_direct_messages() {
-    exchange(RELIABLE, false).await;
+    exchange(COMPLETE, false).await;
 }

@@ -4,12 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{
-    chromium::Chromium,
-    namespace::{is_inside, is_installed},
-    node, send_film,
-};
-use crate::bench::{Bench, eventually};
+use super::send_film;
+use crate::bench::{Bench, Chromium, Namespaces, eventually, has_programs};
 
 const URL: &str = "http://127.0.0.1:4880/";
 
@@ -47,8 +43,9 @@ const CONTRAST_MIN: &str = r"{
     }))
 }";
 
-async fn may_run(test: &str) -> bool {
-    is_installed("chromium") && is_inside(&format!("page::browser::{test}")).await
+async fn may_run() -> bool {
+    has_programs("OPUS_REQUIRE_NETNS", &["chromium"])
+        && Namespaces::NETWORK_AND_PROCESSES.enter().await
 }
 
 /// Waits for the next update of the page.
@@ -107,11 +104,11 @@ fn assert_quiet(page: &Chromium) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_follow_the_node_and_survive_its_restart() {
-    if !may_run("numbers_follow_the_node_and_survive_its_restart").await {
+    if !may_run().await {
         return;
     }
     let bench = Bench::new();
-    let mut a = node(&bench, "a", "--set limits.up=80Mbit/s").await;
+    let mut a = bench.local("a", "--set limits.up=80Mbit/s").await;
     let mut page = Chromium::open(&bench, URL).await;
     page.eval(LISTEN).await;
     let b = send_film(&bench, &a).await;
@@ -173,11 +170,11 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keyboard_reaches_everything_and_updates_keep_the_place() {
-    if !may_run("keyboard_reaches_everything_and_updates_keep_the_place").await {
+    if !may_run().await {
         return;
     }
     let bench = Bench::new();
-    let _a = node(&bench, "a", "").await;
+    let _a = bench.local("a", "").await;
     let mut page = Chromium::open(&bench, URL).await;
     let mut stops = Vec::new();
     for _ in 0..13 {
@@ -243,12 +240,12 @@ async fn copy_and_run_a_command(bench: &Bench, page: &mut Chromium) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn findings_are_legible_text_without_addresses() {
-    if !may_run("findings_are_legible_text_without_addresses").await {
+    if !may_run().await {
         return;
     }
     let bench = Bench::new();
     let name = "<b>'\"&amp;<img/src=x/onerror=alert(1)>";
-    let a = node(&bench, name, "--bootstrap /ip4/127.0.0.77/tcp/9").await;
+    let a = bench.local(name, "--bootstrap /ip4/127.0.0.77/tcp/9").await;
     eventually("a finding with the address", async || {
         a.status().await.cause?.contains("127.0.0.77").then_some(())
     })

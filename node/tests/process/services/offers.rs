@@ -1,25 +1,22 @@
 //! Replicas that state a capacity and a URL.
 
-use std::{fs, process::Stdio};
-
 use serde_json::Value;
-use tokio::process::Child;
 
 use super::echo;
-use crate::bench::{Bench, TCP, code, errors, eventually};
+use crate::bench::{Bench, Running, eventually};
 
 /// Closed, so that the offers need signatures. The bound makes delays on loopback irrelevant.
 const SPEC: &str = "name = \"web\"\nkind = \"service\"\nversion = 1\n\
                     [sla]\nlatency_ms = 1000\n[access]\nserve = \"owner\"\n";
 
 /// Shares a server at `node` as `https://HOST.example`.
-async fn share(bench: &Bench, node: &str, host: &str, capacity: &str) -> Child {
+async fn share(bench: &Bench, node: &str, host: &str, capacity: &str) -> Running {
     let line = format!(
         "--socket {node}/s share {} --name web --key owner.key --capacity {capacity} \
          --url https://{host}.example",
         echo().await
     );
-    bench.command(&line).stdout(Stdio::null()).spawn().unwrap()
+    Running::start(bench, &line)
 }
 
 /// The `field` of the replicas of `hosts`, if `resolve` at `node` shows exactly those.
@@ -43,27 +40,21 @@ async fn resolve<const N: usize>(
 #[tokio::test(flavor = "multi_thread")]
 async fn capacity_url_and_client_address_direct_clients() {
     let bench = Bench::new();
-    let a = bench.node("a", &format!("--listen {TCP} --no-mdns")).await;
+    let a = bench.local("a", "").await;
     let bootstrap = a.address("tcp").await;
     let flags = |ip| format!("--listen /ip4/{ip}/tcp/0 --no-mdns --bootstrap {bootstrap}");
     let mut b = bench.node("b", &flags("127.1.0.1")).await;
     let _c = bench.node("c", &flags("127.2.0.1")).await;
-    fs::write(bench.path("app.toml"), SPEC).unwrap();
-    bench.json("id new --out owner.key").await;
-    bench
-        .json("app sign app.toml --key owner.key --out x.app")
-        .await;
+    bench.sign("x", SPEC).await;
     for node in ["a", "b", "c"] {
         bench
             .json(&format!("--socket {node}/s app deploy x.app"))
             .await;
     }
     for (flag, rule) in [("--url example.org", "scheme"), ("--capacity 0", "from 1")] {
-        let refused = bench.run(&format!("--socket b/s share 80 {flag}")).await;
-        assert!(
-            code(&refused) == 2 && errors(&refused).contains(rule),
-            "{refused:?}"
-        );
+        bench
+            .fails(&format!("--socket b/s share 80 {flag}"), 2, rule)
+            .await;
     }
 
     // The first replica's node is the root.

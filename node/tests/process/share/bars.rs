@@ -10,15 +10,9 @@ use tokio::{process::Command, time::Instant};
 
 use super::{
     server::{WebServer, assert_echoes, assert_reset, echo_of},
-    verb::{Verb, nodes, with_permit},
+    verb::{start_forward, with_permit},
 };
-use crate::{
-    bench::{Bench, ends, eventually, noise},
-    page::{
-        chromium::Chromium,
-        namespace::{is_inside, is_installed},
-    },
-};
+use crate::bench::{Bench, Chromium, Namespaces, Running, ends, eventually, has_programs, noise};
 
 const GIGABYTE: usize = 1 << 30;
 
@@ -36,18 +30,18 @@ async fn curl(arguments: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn curl_and_browser_survive_the_death_of_a_replica() {
-    let test = "share::bars::curl_and_browser_survive_the_death_of_a_replica";
-    if !(is_installed("curl") && is_installed("chromium") && is_inside(test).await) {
+    let is_equipped = has_programs("OPUS_REQUIRE_NETNS", &["curl", "chromium"]);
+    if !(is_equipped && Namespaces::NETWORK_AND_PROCESSES.enter().await) {
         return;
     }
     let bench = Bench::new();
-    let [mut a, b, _c] = nodes(&bench, ["a", "b", "c"]).await;
+    let [mut a, b, _c] = bench.nodes(["a", "b", "c"], "").await;
     let (one, two) = (WebServer::start("a").await, WebServer::start("b").await);
     let line = format!("share 80:{} --name web", one.port);
-    let (_first, ready) = Verb::ready(&bench, "a", &line).await;
+    let (_first, ready) = Running::ready(&bench, "a", &line).await;
     let permit = with_permit(&bench, &ready["app"], &b).await;
-    let _second = Verb::ready(&bench, "b", &format!("share 80:{} {permit}", two.port)).await;
-    let (_forward, at) = Verb::forward(&bench, "c", "web 0:80").await;
+    let _second = Running::ready(&bench, "b", &format!("share 80:{} {permit}", two.port)).await;
+    let (_forward, at) = start_forward(&bench, "c", "web 0:80").await;
     let url = format!("http://{at}/name");
 
     let mut page = Chromium::open(&bench, &format!("http://{at}/")).await;
@@ -112,14 +106,14 @@ async fn download(at: SocketAddr) -> f64 {
 #[ignore = "a measurement: run it with --release --nocapture on an idle machine"]
 async fn prints_download_speed_relative_to_a_direct_connection() {
     let bench = Bench::new();
-    let _nodes = nodes(&bench, ["a", "b"]).await;
+    let _nodes = bench.nodes(["a", "b"], "").await;
     let port = serve_gigabytes(3);
     let line = format!("share 80:{port} --name big --check none");
-    let _share = Verb::ready(&bench, "a", &line).await;
+    let _share = Running::ready(&bench, "a", &line).await;
     let direct = download(([127, 0, 0, 1], port).into()).await;
     println!("direct: {direct:.0} MB/s");
     for (node, path) in [("a", "one node"), ("b", "two nodes")] {
-        let (_forward, at) = Verb::forward(&bench, node, "big 0:80").await;
+        let (_forward, at) = start_forward(&bench, node, "big 0:80").await;
         let speed = download(at).await;
         println!("{path}: {speed:.0} MB/s, {:.2} of direct", speed / direct);
     }

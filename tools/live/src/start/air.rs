@@ -22,7 +22,10 @@ use crate::{
     output,
     peers::{Peers, RelayState},
     segment::{Announcement, SourceInfo, Track, TrackRange},
-    takeover::{Decision, Edge, Position, RelayEvidence, Situation, Survey, Takeover, end_delay},
+    takeover::{
+        Decision, Edge, NodeEvidence, Position, RelayEvidence, Situation, Survey, Takeover,
+        end_delay,
+    },
 };
 
 /// Maximum time between two decisions.
@@ -42,6 +45,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE_MS_MAX: u64 = 6 * 3_600_000;
 
 const ON_THE_AIR: &str = "is on the air";
+const AWAITS_NODE: &str =
+    "may have a source; waiting until the node has joined. If this lasts: opus-node doctor";
 
 /// The channels from the other tasks.
 #[derive(Debug)]
@@ -62,6 +67,8 @@ pub(super) struct Config {
     /// The base URL of the origin.
     pub(super) url: String,
     pub(super) journal: Listing,
+    /// Whether the node knew the event before this program started.
+    pub(super) is_known: bool,
 }
 
 #[derive(Debug)]
@@ -138,7 +145,7 @@ impl Air {
                 sleep(GATHER_TIME).await;
             }
             Some(Ok(survey)) = self.surveys.join_next() => {
-                if survey.node_answers {
+                if survey.node != NodeEvidence::Down {
                     self.sender.handle_node_up();
                 }
                 self.takeover.handle_survey(survey);
@@ -173,10 +180,12 @@ impl Air {
                 others,
                 edge,
                 supply,
+                is_known: self.config.is_known,
             },
         ) {
             Some(Decision::Survey) => self.survey(),
             Some(Decision::StandBy) => self.show("has a source; standing by"),
+            Some(Decision::AwaitNode) => self.show(AWAITS_NODE),
             Some(Decision::TakeOver) => {
                 if edge.is_some_and(|it| it.source != me && !it.has_ended) {
                     let (silence, source_left) = (now - seen, is_gone);
@@ -201,8 +210,11 @@ impl Air {
         let mut peers = self.inputs.peers.clone();
         self.surveys.abort_all();
         self.surveys.spawn(async move {
-            drop(timeout(RESOLVE_TIMEOUT, peers.wait_for(|it| it.is_resolved)).await);
-            let (node_answers, replies) = tokio::join!(link.answers(), window.refresh());
+            let refresh = async {
+                drop(timeout(RESOLVE_TIMEOUT, peers.wait_for(|it| it.is_resolved)).await);
+                window.refresh().await
+            };
+            let (node, replies) = tokio::join!(link.node_evidence(), refresh);
             let peers = Arc::clone(&peers.borrow());
             let relays = match replies {
                 0 if peers.is_resolved && peers.relays.is_empty() => RelayEvidence::Absent,
@@ -214,7 +226,7 @@ impl Air {
                 .iter()
                 .any(|it| it.is_up && it.status.state == RelayState::Live);
             Survey {
-                node_answers,
+                node,
                 relays,
                 is_on_air,
             }

@@ -5,8 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use opus_core::NodeId;
 use opus_ipc::{
-    client::{Attachment, Client, SendOptions},
-    message::{AppShow, As, MemberEvent, MemberState},
+    client::{Attachment, CallError, Client, SendOptions},
+    message::{
+        AppShow, As, MemberEvent, MemberState, NodeConfig, NodePeers, NodeStatus, OverlayShow,
+    },
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -16,10 +18,10 @@ use tokio::{
 use crate::{
     failure::Failure,
     frame::{Decoder, Frame},
-    node::{RETRY_DELAY, is_transient},
+    node::RETRY_DELAY,
     receive::Receiver,
     segment::{TrackKind, Verifier},
-    takeover::Position,
+    takeover::{NodeEvidence, Position},
 };
 
 /// A node that takes longer to accept frames, or to answer, counts as frozen.
@@ -30,6 +32,9 @@ const FRAMES_PER_CALL: usize = 15;
 
 /// Frames that may wait in the node: 15 MB.
 const CREDIT: u32 = 256;
+
+/// The node's setting with the addresses that it dials first. A test with a real node pins it.
+const BOOTSTRAP_KEY: &str = "bootstrap";
 
 /// The other members of the application.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,13 +81,34 @@ impl Link {
         true
     }
 
-    /// Whether the node runs, and has this attachment.
-    pub(super) async fn answers(&self) -> bool {
-        let ask = async {
-            let app = self.attachment.reattach().await?.app;
-            self.client.call(&AppShow { app }).await
-        };
-        matches!(timeout(NODE_TIMEOUT, ask).await, Ok(Ok(_)))
+    /// Whether the node runs and has this attachment, and how far it has joined.
+    pub(super) async fn node_evidence(&self) -> NodeEvidence {
+        let answer = timeout(NODE_TIMEOUT, self.ask_node()).await;
+        answer
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(NodeEvidence::Down)
+    }
+
+    async fn ask_node(&self) -> Result<NodeEvidence, CallError> {
+        let (client, app) = (&self.client, self.attachment.reattach().await?.app);
+        client.call(&AppShow { app: app.clone() }).await?;
+        if client.call(&NodePeers {}).await?.is_empty() {
+            // Older nodes do not report their settings.
+            let config = client.call(&NodeConfig {}).await.ok();
+            let bootstrap = config
+                .as_ref()
+                .and_then(|it| it.get(BOOTSTRAP_KEY)?.value.as_array());
+            return Ok(NodeEvidence::Alone {
+                uptime: Duration::from_millis(client.call(&NodeStatus {}).await?.uptime_ms),
+                has_bootstrap: bootstrap.is_some_and(|addresses| !addresses.is_empty()),
+            });
+        }
+        Ok(match client.call(&OverlayShow { app }).await {
+            Ok(view) if view.line.root == client.welcome().node => NodeEvidence::Joined,
+            Ok(view) if !view.place.path.is_empty() => NodeEvidence::Joined,
+            Ok(_) | Err(_) => NodeEvidence::Joining,
+        })
     }
 
     /// Passes other sources' frames to the window, and their positions to `rivals`. Returns only if
@@ -99,7 +125,7 @@ impl Link {
             let frame = match frames.next().await {
                 Some(Ok(frame)) if frame.src == self.id() => continue,
                 Some(Ok(frame)) => frame.data,
-                Some(Err(error)) if !is_transient(&error) => return error.into(),
+                Some(Err(error)) if !error.is_transient() => return error.into(),
                 Some(Err(_)) | None => {
                     sleep(RETRY_DELAY).await;
                     frames = self.attachment.frames(None, CREDIT);
@@ -128,7 +154,7 @@ impl Link {
         loop {
             let mut events = match self.attachment.watch_members().await {
                 Ok(events) => events,
-                Err(error) if is_transient(&error) => {
+                Err(error) if error.is_transient() => {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }

@@ -6,7 +6,7 @@ use super::*;
 
 const SEGMENT: Duration = Duration::from_secs(2);
 const CONFIRMED: Survey = Survey {
-    node_answers: true,
+    node: NodeEvidence::Joined,
     relays: RelayEvidence::Answered,
     is_on_air: false,
 };
@@ -27,6 +27,7 @@ struct Program {
     others: Vec<NodeId>,
     edge: Option<Edge>,
     supply: Supply,
+    is_known: bool,
     survey: Survey,
     /// The position that a survey reveals.
     at_relays: Option<u64>,
@@ -42,6 +43,7 @@ impl Program {
             others: others.iter().copied().map(id).collect(),
             edge: None,
             supply: Supply::Segment(now),
+            is_known: false,
             survey: CONFIRMED,
             at_relays: None,
         }
@@ -83,9 +85,10 @@ impl Program {
                 others: &self.others,
                 edge: self.edge,
                 supply: self.supply,
+                is_known: self.is_known,
             };
             let action = self.takeover.poll(self.now, &situation)?;
-            if action != Decision::Survey {
+            if matches!(action, Decision::TakeOver | Decision::StandBy) {
                 return Some((action, elapsed));
             }
             if let Some(next) = self.at_relays {
@@ -101,7 +104,7 @@ impl Program {
 fn first_program_listens_and_then_goes_on_the_air() {
     assert_eq!(
         Program::new(1, &[]).run(9_000),
-        Some((Decision::TakeOver, 1_550))
+        Some((Decision::TakeOver, 1_600))
     );
 }
 
@@ -132,6 +135,46 @@ fn newcomer_waits_while_a_source_may_exist() {
     }
 }
 
+fn alone(uptime_s: u64, has_bootstrap: bool) -> NodeEvidence {
+    NodeEvidence::Alone {
+        uptime: Duration::from_secs(uptime_s),
+        has_bootstrap,
+    }
+}
+
+#[test]
+fn newcomer_listens_only_once_its_node_has_joined() {
+    for (node, is_known) in [
+        (alone(1, false), true),
+        (alone(600, true), false),
+        (NodeEvidence::Joining, false),
+    ] {
+        let mut newcomer = Program::new(1, &[]);
+        newcomer.is_known = is_known;
+        newcomer.survey.node = node;
+        newcomer.survey.relays = RelayEvidence::Absent;
+        assert_eq!(newcomer.run(60_000), None, "{node:?}");
+        newcomer.survey.node = NodeEvidence::Joined;
+        assert_eq!(newcomer.run(1_500), None, "{node:?}");
+        assert_eq!(newcomer.run(500).unwrap().0, Decision::TakeOver);
+    }
+}
+
+#[test]
+fn node_without_peers_can_still_have_a_source() {
+    for (node, is_known, relays) in [
+        (alone(1, false), false, RelayEvidence::Absent),
+        (alone(10, false), true, RelayEvidence::Absent),
+        (alone(10, true), true, RelayEvidence::Answered),
+    ] {
+        let mut first = Program::new(1, &[]);
+        first.is_known = is_known;
+        first.survey.node = node;
+        first.survey.relays = relays;
+        assert_eq!(first.run(9_000), Some((Decision::TakeOver, 1_600)));
+    }
+}
+
 #[test]
 fn standby_takes_over_when_a_segment_is_overdue() {
     let mut standby = Program::standby(2, &[1]);
@@ -156,9 +199,9 @@ fn standby_with_a_slow_link_stays_a_standby() {
 fn isolated_standby_waits_longer_and_needs_its_node() {
     let mut standby = Program::standby(2, &[1]);
     standby.survey.relays = RelayEvidence::Silent;
-    standby.survey.node_answers = false;
+    standby.survey.node = NodeEvidence::Down;
     assert_eq!(standby.run(60_000), None);
-    standby.survey.node_answers = true;
+    standby.survey.node = NodeEvidence::Joined;
     assert_eq!(standby.run(4_000), None);
     assert_eq!(standby.run(1_000).unwrap().0, Decision::TakeOver);
 }
@@ -196,7 +239,7 @@ fn paused_source_becomes_the_standby_if_it_was_replaced() {
 #[test]
 fn source_without_its_node_goes_on_if_no_standby_does() {
     let mut source = Program::source(0, 1, 10);
-    source.survey.node_answers = false;
+    source.survey.node = NodeEvidence::Down;
     source.takeover.handle_pause(source.now);
     assert_eq!(source.run(3_000), None);
     assert_eq!(source.run(1_000).unwrap().0, Decision::TakeOver);

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use opus_harness::Chromium;
+
 use crate::{
     bench::{has_programs, run_alone, scaled, until},
-    chromium::Chromium,
     ffmpeg::Ffmpeg,
     http::{offers, variants},
     machine::Network,
@@ -25,7 +26,7 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
             return;
         }
         let network = Network::new();
-        let mut browser = Chromium::start(&network).await;
+        let mut browser = Chromium::start(&network.bench).await;
         let mut red = Ffmpeg::start(&network, "red", "-hls_time 2").await;
         let (mut first, mut second) = (network.machine("one").await, network.machine("two").await);
         let mut source = first.source(&red.playlist).await;
@@ -41,7 +42,7 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
             let has_all = async || variants(&relay.url).await.is_some_and(|it| it.len() == 6);
             until("three pathways with two qualities", has_all).await;
         }
-        browser.open(&relays[0].1.url).await;
+        browser.load(&relays[0].1.url).await;
         browser
             .until("document.querySelector('video')?.played.length")
             .await;
@@ -63,7 +64,7 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
         standby.prints("hall1 is on the air").await;
 
         let blue = Ffmpeg::start(&network, "blue", "-hls_time 2").await;
-        first.boot().await;
+        first.node.start().await;
         let mut returned = first.standby(&blue.playlist).await;
         red.process.kill().await;
         second.crash(&mut standby).await;

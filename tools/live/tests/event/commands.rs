@@ -1,16 +1,10 @@
 //! The commands as the team and volunteers use them, and the HTTP paths of a relay.
 
-use std::{
-    env,
-    fs::{self, Permissions},
-    os::unix::fs::PermissionsExt,
-    path::PathBuf,
-};
-
+use opus_harness::Release;
 use serde_json::Value;
 
 use crate::{
-    bench::{eventually, has_programs, run, skip, until},
+    bench::{eventually, run, until},
     encoder::Encoder,
     http::{CLIENT, get, offers, receive_frames, variants},
     machine::{Machine, Network, Setup},
@@ -155,20 +149,16 @@ fn closed_event_accepts_only_admitted_relays() {
 fn relay_works_on_a_released_node() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
-        let Some(node) = released_node(&network).await else {
+        if !Release::FIRST.is_available() {
             return;
-        };
+        }
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
-        let old = network
-            .machine_with(
-                "old",
-                Setup {
-                    node: Some(node),
-                    ..Setup::default()
-                },
-            )
-            .await;
+        let setup = Setup {
+            node: Some(Release::FIRST.node()),
+            ..Setup::default()
+        };
+        let old = network.machine_with("old", setup).await;
         let first = old.relay(&source.app, "").await;
         let viewer = Viewer::at(&first.url, "hi");
         viewer.plays_all_until(encoder.serial()).await;
@@ -182,24 +172,48 @@ fn relay_works_on_a_released_node() {
     });
 }
 
-/// Unpacks the node of one released version from `OPUS_RELEASES`.
-async fn released_node(network: &Network) -> Option<PathBuf> {
-    let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/releases");
-    let folder = env::var_os("OPUS_RELEASES").unwrap_or(default.into());
-    let releases = fs::read_dir(&folder).into_iter().flatten().flatten();
-    let packed = releases.map(|it| it.path().join("opus-node.xz"));
-    let Some(packed) = packed.filter(|it| it.exists()).min() else {
-        skip(
-            "OPUS_REQUIRE_DATA",
-            &format!("{} has no released node", folder.display()),
+#[test]
+fn released_programs_mix_with_new_ones_in_every_role() {
+    run(async {
+        if !Release::SECOND.is_available() {
+            return;
+        }
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let machine = async |name, has_old_node: bool, has_old_live: bool| {
+            let setup = Setup {
+                node: has_old_node.then(|| Release::SECOND.node()),
+                live: has_old_live.then(|| Release::SECOND.program("opus-live")),
+                ..Setup::default()
+            };
+            network.machine_with(name, setup).await
+        };
+        let mut studio = machine("studio", false, true).await;
+        let mut source = studio.source(&encoder.url).await;
+        let (old, new) = (
+            machine("old", true, true).await,
+            machine("new", false, false).await,
         );
-        return None;
-    };
-    has_programs(&["xz"]).then_some(())?;
-    fs::copy(packed, network.path("released.xz")).unwrap();
-    let mut xz = network.command("xz".as_ref(), "-d released.xz");
-    network.spawn("xz", &mut xz).succeeds().await;
-    let program = network.path("released");
-    fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
-    Some(program)
+        let relays = [
+            old.relay(&source.app, "").await,
+            new.relay(&source.app, "").await,
+        ];
+        let urls = relays.each_ref().map(|relay| relay.url.as_str());
+        let viewers = urls.map(|url| Viewer::at(url, "hi"));
+        let backup = machine("backup", true, false).await;
+        let mut standby = backup.standby(&encoder.url).await;
+        receive_frames(&urls).await;
+        for machine in [&old, &new] {
+            status_until(machine, "both relays", |it| {
+                urls.iter().all(|url| is_live(it, url))
+            })
+            .await;
+        }
+
+        studio.crash(&mut source.process).await;
+        standby.prints("hall1 is on the air").await;
+        receive_frames(&urls).await;
+        for viewer in viewers {
+            viewer.plays_all_until(encoder.serial()).await;
+        }
+    });
 }

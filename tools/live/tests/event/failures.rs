@@ -145,7 +145,7 @@ fn killed_relay_returns_with_the_whole_window() {
 
         machine.crash(&mut relay.process).await;
         let started = Instant::now();
-        machine.boot().await;
+        machine.node.start().await;
         let relay = machine.relay(&source.app, "").await;
         let mut windows = Vec::new();
         for quality in ["hi", "lo"] {
@@ -188,7 +188,7 @@ fn source_and_relay_resume_when_their_nodes_restart() {
                 encoder.serial() > serial
             })
             .await;
-            machine.boot().await;
+            machine.node.start().await;
             receive_frames(&[&relay.url]).await;
             viewer.plays_all_until(encoder.serial()).await;
         }
@@ -210,13 +210,34 @@ fn returning_source_stands_by_and_takes_over_again() {
         first.crash(&mut source.process).await;
         standby.prints("hall1 is on the air").await;
         viewer.plays_all_until(encoder.serial() + 1).await;
-        first.boot().await;
+        first.node.start().await;
         let mut returned = first.standby(&encoder.url).await;
+        assert!(!returned.output().contains("on the air"));
         viewer.plays_all_until(encoder.serial() + 1).await;
 
         second.crash(&mut standby).await;
         returned.prints("hall1 is on the air").await;
         viewer.plays_all_until(encoder.serial() + 1).await;
+    });
+}
+
+#[test]
+fn standby_on_an_unconnected_node_starts_no_event() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let studio = network.machine("studio").await;
+        let _source = studio.source(&encoder.url).await;
+        studio.node.signal(Signal::STOP);
+        let backup = network.machine("backup").await;
+        let line = format!("start hall1 --key owner.key --from {}", encoder.url);
+        let mut standby = backup.live(&line);
+        standby.prints("waiting until the node has joined").await;
+        // Longer than a program listens for a source.
+        let serial = encoder.serial() + 3;
+        until("three segments", async || encoder.serial() >= serial).await;
+        studio.node.signal(Signal::CONT);
+        standby.prints("hall1 has a source; standing by").await;
+        assert!(!standby.output().contains("on the air"));
     });
 }
 
@@ -238,7 +259,7 @@ fn relay_rejects_segments_that_another_relay_altered() {
         let port = url.rsplit(':').next().unwrap().parse().unwrap();
         let mut replica = AttachParams::new(source.app.replace('.', "-web."), As::Replica);
         replica.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
-        let client = liar.client().await.unwrap();
+        let client = liar.node.connect("test").await;
         let attach = async || client.attach_with(replica.clone()).await.ok();
         let _attachment = eventually("the liar is a replica", attach).await;
         offers(&relay.url, 4).await;

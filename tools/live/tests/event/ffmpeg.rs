@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use crate::{bench::until, machine::Network, process::Process};
+use crate::{
+    bench::{Process, until},
+    machine::Network,
+};
 
 /// Pictures per second.
 pub(crate) const PICTURE_RATE: usize = 25;

@@ -6,11 +6,10 @@ use reqwest::{Certificate, Client};
 use serde_json::{Value, json};
 
 use crate::{
-    bench::{eventually, has_programs, is_isolated, run, skip, until},
+    bench::{Process, eventually, has_programs, is_isolated, run, skip, until},
     encoder::Encoder,
     http::{get, offers, variants},
     machine::Network,
-    process::Process,
 };
 
 const HOST: &str = "relay.test";

@@ -2,22 +2,14 @@
 
 use std::{
     cell::{Cell, RefCell},
-    env, fs,
+    env,
     path::{Path, PathBuf},
 };
 
-use opus_ipc::{
-    client::Client,
-    message::{NodeStatus, OverlayShow, Place, Status},
-    method::Call,
-};
+use opus_harness::{Bench, Node, Process, ask, is_isolated};
+use opus_ipc::message::{OverlayShow, Place};
 use rustix::process::Signal;
 use tokio::process::Command;
-
-use crate::{
-    bench::{eventually, is_isolated},
-    process::Process,
-};
 
 const OPUS_LIVE: &str = env!("CARGO_BIN_EXE_opus-live");
 
@@ -26,7 +18,7 @@ const BOOTSTRAP_MAX: usize = 3;
 
 /// A temporary directory, and the network of the nodes in it.
 pub(crate) struct Network {
-    dir: tempfile::TempDir,
+    pub(crate) bench: Bench,
     addresses: RefCell<Vec<String>>,
     /// Numbers ports and output files.
     counter: Cell<u16>,
@@ -35,8 +27,9 @@ pub(crate) struct Network {
 /// How a machine differs from the usual one.
 #[derive(Default)]
 pub(crate) struct Setup {
-    /// Another build of the node.
+    /// Other builds of the node and of `opus-live`.
     pub(crate) node: Option<PathBuf>,
+    pub(crate) live: Option<PathBuf>,
     /// Environment of the node and of `opus-live`.
     pub(crate) environment: Vec<(&'static str, String)>,
 }
@@ -45,8 +38,8 @@ pub(crate) struct Machine<'a> {
     network: &'a Network,
     name: String,
     environment: Vec<(&'static str, String)>,
-    node_command: Command,
-    pub(crate) node: Process,
+    live: PathBuf,
+    pub(crate) node: Node,
     pub(crate) peer_id: String,
     /// The port of this machine's relay.
     pub(crate) http_port: u16,
@@ -69,14 +62,14 @@ pub(crate) struct Relay {
 impl Network {
     pub(crate) fn new() -> Self {
         Self {
-            dir: tempfile::tempdir().unwrap(),
+            bench: Bench::new(node_program()),
             addresses: RefCell::default(),
             counter: Cell::new(0),
         }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.bench.path(name)
     }
 
     /// Starts a node that joins the earlier ones.
@@ -85,42 +78,33 @@ impl Network {
     }
 
     pub(crate) async fn machine_with(&self, name: &str, setup: Setup) -> Machine<'_> {
-        fs::create_dir(self.path(name)).unwrap();
-        let line = format!(
-            "run --data-dir {name}/data --socket {name}/socket --no-mdns \
-             --listen /ip4/127.0.0.1/tcp/{}",
-            self.port()
-        );
-        let mut node_command = self.command(&setup.node.unwrap_or_else(node_program), &line);
-        node_command.envs(setup.environment.clone());
-        node_command.args(["--set", "metrics=127.0.0.1:0"]);
+        let port = self.port();
+        let flags =
+            format!("--listen /ip4/127.0.0.1/tcp/{port} --no-mdns --set metrics=127.0.0.1:0");
+        let program = setup.node.as_ref().unwrap_or(&self.bench.program);
+        let mut node = self.bench.unstarted_by(program, name, &flags);
+        node.command.envs(setup.environment.clone());
         for address in self.addresses.borrow().iter().take(BOOTSTRAP_MAX) {
-            node_command.args(["--bootstrap", address]);
+            node.command.args(["--bootstrap", address]);
         }
-        let mut machine = Machine {
+        let peer_id = node.start().await.peer_id;
+        let address = node.address("/tcp/").await;
+        self.addresses.borrow_mut().push(address);
+        Machine {
             network: self,
             name: name.to_owned(),
             environment: setup.environment,
-            node: self.spawn(&format!("{name}-node"), &mut node_command),
-            node_command,
-            peer_id: String::new(),
+            live: setup.live.unwrap_or_else(|| OPUS_LIVE.into()),
+            node,
+            peer_id,
             http_port: self.port(),
-        };
-        let mut status = machine.node_status().await;
-        self.addresses.borrow_mut().push(status.listen.remove(0));
-        machine.peer_id = status.peer_id;
-        machine
+        }
     }
 
     /// `program` with the words of `line`, in the directory and with a clean environment.
     pub(crate) fn command(&self, program: &Path, line: &str) -> Command {
-        let mut command = Command::new(program);
-        command
-            .args(line.split_whitespace())
-            .current_dir(self.dir.path())
-            .env_clear()
-            .env("PATH", env::var_os("PATH").unwrap_or_default())
-            .env("HOME", self.dir.path());
+        let mut command = self.bench.command_of(program, line);
+        command.env("PATH", env::var_os("PATH").unwrap_or_default());
         command
     }
 
@@ -145,10 +129,10 @@ impl Network {
 impl Machine<'_> {
     /// Starts `opus-live` with the words of `line`.
     pub(crate) fn live(&self, line: &str) -> Process {
-        let mut command = self.network.command(OPUS_LIVE.as_ref(), line);
+        let mut command = self.network.command(&self.live, line);
         command.envs(self.environment.clone());
         command.env("HOME", self.network.path(&self.name));
-        command.env("OPUS_SOCKET", format!("{}/socket", self.name));
+        command.env("OPUS_SOCKET", format!("{}/s", self.name));
         self.network.spawn(&self.name, &mut command)
     }
 
@@ -190,38 +174,12 @@ impl Machine<'_> {
         program.ended().await;
     }
 
-    /// Starts the node again after it was killed.
-    pub(crate) async fn boot(&mut self) {
-        let name = format!("{}-node", self.name);
-        self.node = self.network.spawn(&name, &mut self.node_command);
-        self.node_status().await;
-    }
-
     /// The node's position in the tree of `app`, once it is a member.
     pub(crate) async fn place(&self, app: &str) -> Option<Place> {
         let show = OverlayShow {
             app: app.to_owned(),
         };
-        Some(self.ask(&show).await?.place)
-    }
-
-    pub(crate) async fn client(&self) -> Option<Client> {
-        let socket = self.network.path(&self.name).join("socket");
-        Client::connect(&[socket], "test").await.ok()
-    }
-
-    /// Waits until the node listens.
-    async fn node_status(&mut self) -> Status {
-        eventually("the node listens", async || {
-            self.node.assert_running();
-            let status = self.ask(&NodeStatus {}).await?;
-            (!status.listen.is_empty()).then_some(status)
-        })
-        .await
-    }
-
-    async fn ask<M: Call>(&self, params: &M) -> Option<M::Answer> {
-        self.client().await?.call(params).await.ok()
+        Some(ask(&self.node.socket, &show).await.ok()?.place)
     }
 }
 

@@ -9,7 +9,6 @@
 mod bad_input;
 mod bench;
 mod browser;
-mod chromium;
 mod commands;
 mod crowd;
 mod encoder;
@@ -21,6 +20,5 @@ mod https;
 mod machine;
 mod meter;
 mod players;
-mod process;
 mod speed;
 mod viewer;

@@ -11,10 +11,9 @@
 use std::{fmt::Write, fs, net::TcpListener, path::Path};
 
 use crate::{
-    bench::until,
+    bench::{Process, until},
     http::{get, offers},
     machine::Network,
-    process::Process,
 };
 
 const SEGMENT_BYTES: usize = 1_463 * 188;

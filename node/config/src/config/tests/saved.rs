@@ -9,23 +9,19 @@ const CLEAN: &str = "# Café\nsite = \"Hörsaal 1\"\nmdns = false\ncarry = \"own
                      [market]\nreserve = 0.5\n";
 
 fn load(bytes: impl AsRef<[u8]>) -> Result<(Config, MergedConfig), String> {
+    of_file(bytes, true)
+}
+
+fn of_file(bytes: impl AsRef<[u8]>, strict: bool) -> Result<(Config, MergedConfig), String> {
     let file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
     fs::write(&file, bytes).map_err(|error| error.to_string())?;
     let sources = Sources {
         file: Some(file.path().to_owned()),
-        strict: true,
+        strict,
         ..sources()
     };
     let name = file.path().display().to_string();
     Config::load(&sources).map_err(|error| error.to_string().replace(&name, "FILE"))
-}
-
-fn of_variables(values: &[(&str, &str)]) -> Result<Config, String> {
-    let mut sources = sources();
-    sources.directories.home = Some("/home/a".into());
-    sources.variables = variables(values);
-    let loaded = Config::load(&sources).map_err(|error| error.to_string());
-    loaded.map(|(config, _)| config)
 }
 
 #[test]
@@ -70,17 +66,17 @@ fn saved_variants_have_the_same_result() {
 #[test]
 fn accepts_spellings_with_one_meaning() {
     for (key, usual, others) in [
-        ("profile", "home", &["HOME", " Home "][..]),
-        ("drain_ms", "1200", &["1200.00", "1 200", "1_200"]),
-        ("mdns", "false", &["No", "0", "disabled"]),
-        ("kademlia", "off", &["FALSE", "no"]),
-        ("log.filter", "warn", &["WARNING"]),
+        (keys::PROFILE.key, "home", &["HOME", " Home "][..]),
+        (keys::DRAIN_MS.key, "1200", &["1200.00", "1 200", "1_200"]),
+        (keys::MDNS.key, "false", &["No", "0", "disabled"]),
+        (keys::KADEMLIA.key, "off", &["FALSE", "no"]),
+        (keys::LOG_FILTER.key, "warn", &["WARNING"]),
     ] {
         let value = |text| {
             load(format!("{key} = {text:?}"))
                 .unwrap()
                 .1
-                .value(key)
+                .value(&key)
                 .cloned()
         };
         assert!(value(usual).is_some());
@@ -126,25 +122,59 @@ fn errors_name_file_line_and_cause() {
 }
 
 #[test]
+fn settings_of_the_first_release_are_ignored_with_a_warning() {
+    let (defaults, _) = Config::load(&sources()).unwrap();
+    for (key, text) in [
+        (keys::LIMITS_UP.key, "0 Mbit/s"),
+        (keys::LIMITS_DOWN.key, "5"),
+        (keys::LIMITS_MONTH.key, "0 GiB"),
+        (keys::LIMITS_MEMORY.key, "512"),
+        (keys::LIMITS_DISK.key, "1 kB"),
+        (keys::LOG_FILTER.key, "verbose"),
+        (keys::LOG_FILTER.key, "info,mine"),
+    ] {
+        let of_variable = of_variables(&[(&key.variable(), text)]);
+        let of_flag = of_flags(&[(&key, text.into())]);
+        let of_file = of_file(format!("{key} = {text:?}"), false);
+        for (config, merged) in [of_variable.unwrap(), of_flag.unwrap(), of_file.unwrap()] {
+            assert_eq!(config, defaults, "{key} = {text}");
+            assert!(merged.warnings[0].starts_with(&format!("ignoring {key} (")));
+        }
+    }
+    for text in [
+        "limits.disk = 0",
+        "Ping-Port = 'x'",
+        "PING = false\nping = true",
+    ] {
+        let (config, merged) = of_file(text, false).unwrap();
+        assert_eq!((&config, merged.warnings.len()), (&defaults, 1), "{text}");
+    }
+    let twice = "listen = ['/ip4/127.0.0.1/tcp/7', '/ip4/127.0.0.1/tcp/7']";
+    assert_eq!(load(twice).unwrap().0.net.listen.len(), 1);
+    assert!(of_file("limits.up = 'fast'", false).is_err());
+}
+
+#[test]
 fn unexpanded_paths_are_expanded_or_rejected() {
     let config = of_variables(&[
         ("OPUS_DATA_DIR", "~/opus"),
         ("OPUS_PROFILE", "\"Server\"\r"),
     ]);
-    let config = config.unwrap();
+    let (config, _) = config.unwrap();
     assert_eq!(config.data_dir, Path::new("/home/a/opus"));
     assert_eq!(config.profile, Profile::Server);
-    for name in [
-        "OPUS_DATA_DIR",
-        "OPUS_SOCKET",
-        "OPUS_PSK_FILE",
-        "OPUS_APPS_HOST",
+    for path in [
+        "\"/x\"", "'x'", "x\r", "/x ", "/x:/y", "$HOME/x", "%h/x", "~bob/x",
     ] {
-        for path in [
-            "\"/x\"", "'x'", "x\r", "/x ", "/x:/y", "$HOME/x", "%h/x", "~bob/x",
-        ] {
-            let error = of_variables(&[(name, path)]).unwrap_err();
-            assert!(error.contains(name), "{path:?}: {error}");
+        let error = of_variables(&[("OPUS_DATA_DIR", path)]).unwrap_err();
+        assert!(
+            error.to_string().contains("OPUS_DATA_DIR"),
+            "{path:?}: {error}"
+        );
+        for key in [keys::SOCKET, keys::PSK_FILE, keys::APPS_HOST] {
+            let (_, merged) = of_variables(&[(&key.variable(), path)]).unwrap();
+            assert_eq!(merged.get(&key), Some(path.into()));
+            assert!(merged.warnings[0].starts_with(key.name), "{path:?}");
         }
     }
     let mut service = sources();
@@ -161,15 +191,16 @@ fn existing_directory_may_have_any_name() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("one:two");
     fs::create_dir(&dir).unwrap();
-    let config = of_variables(&[("OPUS_DATA_DIR", dir.to_str().unwrap())]).unwrap();
+    let (config, _) = of_variables(&[("OPUS_DATA_DIR", dir.to_str().unwrap())]).unwrap();
     assert_eq!(config.socket, dir.join("run/main.sock"));
 }
 
 #[test]
 fn new_path_may_contain_a_time_of_day() {
     for name in ["OPUS_DATA_DIR", "OPUS_SOCKET"] {
-        assert!(of_variables(&[(name, "run-12:00")]).is_ok());
-        assert!(of_variables(&[(name, "run1:run2")]).is_err());
+        let is_clean =
+            |path| of_variables(&[(name, path)]).is_ok_and(|it| it.1.warnings.is_empty());
+        assert!(is_clean("run-12:00") && !is_clean("run1:run2"));
     }
 }
 
@@ -219,7 +250,7 @@ fn metrics_are_on_off_or_at_an_address() {
 
 #[test]
 fn rust_log_is_the_weakest_filter() {
-    let filter = |values| of_variables(values).unwrap().log.filter;
+    let filter = |values| of_variables(values).unwrap().0.log.filter;
     assert_eq!(filter(&[("RUST_LOG", "other=debug")]), "info,other=debug");
     assert_eq!(filter(&[("RUST_LOG", "inof")]), "info");
     assert_eq!(

@@ -1,6 +1,6 @@
 //! Headless Chromium with one tab, driven by the `DevTools` protocol over a pipe.
 
-use std::process::Stdio;
+use std::{fs::File, process::Stdio};
 
 use serde_json::{Value, json};
 use tokio::{
@@ -8,17 +8,21 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-use super::namespace::outer_user;
-use crate::bench::{Bench, ends, eventually};
+use crate::{Bench, ends, until};
 
 /// Chromium reads commands from descriptor 3 and writes to descriptor 4.
 const REDIRECT: &str = r#"exec "$@" 3<&0 4>&1 </dev/null >&2"#;
 
-const FLAGS: &str = "--headless --remote-debugging-pipe --disable-gpu --disable-quic \
+/// As root, which it is in a test's namespaces, Chromium starts only without its sandbox.
+const FLAGS: &str = "--headless --no-sandbox --remote-debugging-pipe --disable-gpu --mute-audio \
                      --no-first-run --disable-background-networking --disable-component-update \
-                     --disable-sync --disable-dev-shm-usage --user-data-dir=profile";
+                     --disable-quic --disable-sync --disable-dev-shm-usage --user-data-dir=profile";
 
-pub(crate) struct Chromium {
+const LOOPBACK_ONLY: &str = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
+
+/// Killed when dropped. A failed test shows its last events.
+#[derive(Debug)]
+pub struct Chromium {
     _process: Child,
     commands: ChildStdin,
     messages: BufReader<ChildStdout>,
@@ -26,35 +30,29 @@ pub(crate) struct Chromium {
     /// The tab's session, once it is attached.
     session: Option<Value>,
     /// All events so far.
-    pub(super) events: Vec<Value>,
+    pub events: Vec<Value>,
 }
 
 /// A node of the accessibility tree.
 #[derive(Debug)]
-pub(super) struct Accessible {
-    pub(super) role: String,
-    pub(super) name: String,
-    pub(super) is_focused: bool,
+pub struct Accessible {
+    pub role: String,
+    pub name: String,
+    pub is_focused: bool,
 }
 
 impl Chromium {
-    /// Starts the browser and waits until the script of the page at `url` has run.
-    pub(crate) async fn open(bench: &Bench, url: &str) -> Self {
+    /// Starts the browser with an empty tab.
+    pub async fn start(bench: &Bench) -> Self {
         let mut command = Command::new("sh");
-        command.args(["-c", REDIRECT, "sh"]);
-        match outer_user().unwrap() {
-            // As root, Chromium starts only without its sandbox.
-            0 => command.args(["chromium", "--no-sandbox"]),
-            user => command
-                .args(["unshare", "--user", &format!("--map-user={user}")])
-                .args([&format!("--map-group={user}"), "chromium"]),
-        };
         command
+            .args(["-c", REDIRECT, "sh", "chromium", LOOPBACK_ONLY])
             .args(FLAGS.split_whitespace())
             .current_dir(bench.path(""))
             .envs([("HOME", bench.path("")), ("TMPDIR", bench.path(""))])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(File::create(bench.path("chromium.err")).unwrap())
             .kill_on_drop(true);
         let mut process = command.spawn().unwrap();
         let mut this = Self {
@@ -69,19 +67,34 @@ impl Chromium {
         let tab = this.call("Target.createTarget", blank).await;
         let attach = json!({"targetId": tab["targetId"], "flatten": true});
         this.session = Some(this.call("Target.attachToTarget", attach).await["sessionId"].take());
-        for domain in ["Log", "Runtime", "Network", "Accessibility"] {
-            this.call(&format!("{domain}.enable"), json!({})).await;
-        }
+        this.call("Log.enable", json!({})).await;
+        this.call("Runtime.enable", json!({})).await;
+        this
+    }
+
+    /// Starts a browser that also records requests, has the focus and serves a screen reader. Waits
+    /// until the script of the page at `url` has run.
+    pub async fn open(bench: &Bench, url: &str) -> Self {
+        let mut this = Self::start(bench).await;
+        this.call("Network.enable", json!({})).await;
+        this.call("Accessibility.enable", json!({})).await;
         let enabled = json!({"enabled": true});
         this.call("Emulation.setFocusEmulationEnabled", enabled)
             .await;
-        this.call("Page.navigate", json!({"url": url})).await;
+        this.load(url).await;
         this.until("document.querySelector('html.scripted')").await;
         this
     }
 
+    /// Loads the page at `url`.
+    pub async fn load(&mut self, url: &str) {
+        self.call("Page.navigate", json!({"url": url})).await;
+        self.until("location.protocol == 'http:' && document.readyState == 'complete'")
+            .await;
+    }
+
     /// Calls a method and returns its result.
-    pub(super) async fn call(&mut self, method: &str, params: Value) -> Value {
+    pub async fn call(&mut self, method: &str, params: Value) -> Value {
         self.last_id += 1;
         let mut request = json!({"id": self.last_id, "method": method, "params": params});
         if let Some(session) = &self.session {
@@ -104,7 +117,7 @@ impl Chromium {
     }
 
     /// The value of a JavaScript expression.
-    pub(crate) async fn eval(&mut self, expression: &str) -> Value {
+    pub async fn eval(&mut self, expression: &str) -> Value {
         let params = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let mut result = self.call("Runtime.evaluate", params).await;
         assert!(
@@ -115,16 +128,13 @@ impl Chromium {
     }
 
     /// Waits until a JavaScript expression is truthy.
-    pub(super) async fn until(&mut self, condition: &str) {
+    pub async fn until(&mut self, condition: &str) {
         let expression = format!("!!({condition})");
-        eventually(condition, async || {
-            (self.eval(&expression).await == true).then_some(())
-        })
-        .await;
+        until(condition, async || self.eval(&expression).await == true).await;
     }
 
     /// Presses and releases `Tab`, `Enter` or the space bar.
-    pub(super) async fn press(&mut self, key: &str) {
+    pub async fn press(&mut self, key: &str) {
         let (code, text) = match key {
             "Tab" => (9, ""),
             "Enter" => (13, "\r"),
@@ -139,7 +149,7 @@ impl Chromium {
     }
 
     /// The accessibility tree in reading order, as a screen reader gets it.
-    pub(super) async fn accessibility(&mut self) -> Vec<Accessible> {
+    pub async fn accessibility(&mut self) -> Vec<Accessible> {
         let tree = self.call("Accessibility.getFullAXTree", json!({})).await;
         let nodes = tree["nodes"].as_array().unwrap();
         let (mut stack, mut result) = (vec![&nodes[0]], Vec::new());
@@ -161,9 +171,19 @@ impl Chromium {
     }
 
     /// Role and name of the element that has the focus: `link Limits`.
-    pub(super) async fn focused(&mut self) -> String {
+    pub async fn focused(&mut self) -> String {
         let tree = self.accessibility().await;
         let node = tree.iter().rfind(|node| node.is_focused).unwrap();
         format!("{} {}", node.role, node.name)
+    }
+}
+
+impl Drop for Chromium {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for event in &self.events[self.events.len().saturating_sub(30)..] {
+                eprintln!("-- chromium: {:.300}", event["params"].to_string());
+            }
+        }
     }
 }

@@ -1,0 +1,103 @@
+//! The programs and files of released versions, from the folder `OPUS_RELEASES`.
+
+use std::{
+    env,
+    fs::{self, File},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::skip;
+
+const DEFAULT_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/releases");
+
+/// A released version, by its commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release(&'static str);
+
+impl Release {
+    /// Has no `opus-live`, permits, direct messages or `share`.
+    pub const FIRST: Self = Self("a2768d6");
+    pub const SECOND: Self = Self("79caafd0");
+
+    /// The releases that are here, the oldest first.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [Self::FIRST, Self::SECOND]
+            .into_iter()
+            .filter(|it| it.is_available())
+    }
+
+    /// Whether its programs are here and can run. If not, the test is skipped.
+    pub fn is_available(self) -> bool {
+        if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+            eprintln!("SKIP: released programs need Linux on x86-64");
+            return false;
+        }
+        let folder = self.folder();
+        if !folder.exists() {
+            skip(
+                "OPUS_REQUIRE_DATA",
+                &format!("{} is missing", folder.display()),
+            );
+        }
+        folder.exists()
+    }
+
+    /// The path of `opus-node`.
+    pub fn node(self) -> PathBuf {
+        self.program("opus-node")
+    }
+
+    /// The path of a program. It is unpacked once, next to the test's own.
+    pub fn program(self, name: &str) -> PathBuf {
+        let dir = env::current_exe()
+            .unwrap()
+            .with_file_name(format!("release-{}", self.0));
+        if !dir.exists() {
+            let staged = tempfile::tempdir_in(dir.parent().unwrap()).unwrap();
+            self.unpack_programs(staged.path());
+            // Another test may have been faster.
+            assert!(fs::rename(&staged, &dir).is_ok() || dir.exists());
+        }
+        dir.join(name)
+    }
+
+    /// Unpacks the files that its nodes and commands left.
+    pub fn unpack_state(self, to: &Path) {
+        self.extract("state.tar.xz", to);
+    }
+
+    fn unpack_programs(self, to: &Path) {
+        if self != Self::FIRST {
+            return self.extract("programs.tar.xz", to);
+        }
+        // Only `xz` opens the file for writing, since a program that is open so cannot start.
+        fs::copy(self.folder().join("opus-node.xz"), to.join("opus-node.xz")).unwrap();
+        succeeds(
+            Command::new("xz")
+                .args(["-d", "opus-node.xz"])
+                .current_dir(to),
+        );
+        fs::set_permissions(to.join("opus-node"), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn extract(self, archive: &str, to: &Path) {
+        let archive = File::open(self.folder().join(archive)).unwrap();
+        succeeds(
+            Command::new("tar")
+                .args(["xJof", "-"])
+                .stdin(archive)
+                .current_dir(to),
+        );
+    }
+
+    fn folder(self) -> PathBuf {
+        Path::new(&env::var_os("OPUS_RELEASES").unwrap_or(DEFAULT_FOLDER.into())).join(self.0)
+    }
+}
+
+fn succeeds(command: &mut Command) {
+    let status = command.status().unwrap();
+    assert!(status.success(), "{command:?}: {status}");
+}
