@@ -10,25 +10,26 @@ mod compare;
 #[cfg(test)]
 mod tests;
 
-use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
 use opus_core::Seed;
-use opus_lab::LabConfig;
-use opus_sim::{DicastOutcome, DicastScenario, run_dicast};
+use opus_lab::{LabConfig, run_paused};
+use opus_sim::{DicastOutcome, DicastScenario, RunOptions, ScenarioFile, ScenarioKind};
 use serde::Serialize;
 
 use self::compare::{Comparison, Phases, compare};
+use crate::{
+    lab_overlay::write_result,
+    run::{USAGE, complain},
+};
 
 /// A third data point: a scenario with changing loads and datagram loss.
 const SCENARIO: &str = include_str!("../../scenarios/dicast-10k.toml");
 
 /// End of that scenario's steady phase, in seconds.
 const SCENARIO_S: u32 = 120;
-
-/// Exit code for an invalid flag or node count.
-const USAGE: u8 = 2;
 
 /// Options of `lab-dicast`.
 #[derive(Args, Debug)]
@@ -71,16 +72,10 @@ struct TrafficResult {
 /// Runs the comparison. Exits with 1 if the ratio exceeds `--ratio-max` or no tree forms.
 pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
     let nodes = usize::from(args.nodes);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().start_paused(true).build()?;
     let config = match LabConfig::wide_area(nodes, Seed::new(args.seed)) {
         Ok(config) => config,
         Err(error) => {
-            // If standard error is closed, the exit code still reports the failure.
-            drop(writeln!(
-                std::io::stderr(),
-                "opus-testnet lab-dicast: {error}"
-            ));
+            complain(&format!("opus-testnet lab-dicast: {error}"));
             return Ok(ExitCode::from(USAGE));
         }
     };
@@ -94,21 +89,12 @@ pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
         seed: args.seed,
         settle_s: args.settle,
         window_s: args.window,
-        comparison: runtime.block_on(compare(config, phases))?,
+        comparison: run_paused(async { anyhow::Ok(compare(config, phases).await?) })?,
         scenario: scenario(nodes, args.seed)?.bytes_per_node_per_s_mean,
         ratio_max: args.ratio_max,
     };
     let json = serde_json::to_string_pretty(&figures)?;
-    match &args.json {
-        Some(file) if file.as_os_str() == "-" => writeln!(std::io::stdout(), "{json}"),
-        Some(file) => {
-            let shown = file.display();
-            fs::write(file, json.as_bytes()).with_context(|| format!("cannot write {shown}"))?;
-            writeln!(std::io::stdout(), "{}", summary(&figures))
-        }
-        None => writeln!(std::io::stdout(), "{}", summary(&figures)),
-    }
-    .context("cannot write to standard output")?;
+    write_result(args.json.as_deref(), &json, &summary(&figures))?;
     Ok(if figures.comparison.ratio <= args.ratio_max {
         ExitCode::SUCCESS
     } else {
@@ -117,12 +103,13 @@ pub(crate) fn run(args: &LabDicastArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn scenario(nodes: usize, seed: u64) -> anyhow::Result<DicastOutcome> {
-    let mut scenario = DicastScenario::from_toml(SCENARIO).context("dicast-10k")?;
+    let file = ScenarioFile::<DicastScenario>::from_toml(SCENARIO).context("dicast-10k")?;
+    let mut scenario = file.settings;
     scenario.nodes = nodes;
     scenario.duration_s = SCENARIO_S;
     scenario.crashes.clear();
     scenario.marks_s = None;
-    Ok(run_dicast(&scenario, seed, None)?)
+    Ok(scenario.run(seed, RunOptions::default())?)
 }
 
 fn summary(figures: &TrafficResult) -> String {

@@ -10,29 +10,24 @@
 
 mod figures;
 
-use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
-
-use anyhow::{Context, ensure};
-use clap::{Args, ValueEnum};
-use opus_apps as spec;
-use opus_apps::{AppKind, SignedApp, Spec};
-use opus_core::{OverlayId, Seed};
-use opus_ipc::{
-    client::{Attachment, CallError, Client},
-    message::{AppDeploy, As},
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
 };
-use opus_lab::{Lab, LabConfig};
-use opus_samples::ticker;
+
+use anyhow::Context;
+use clap::{Args, ValueEnum};
+use futures::future::try_join_all;
+use opus_apps::{AppKind, Spec};
+use opus_core::Seed;
+use opus_ipc::message::As;
+use opus_lab::{Lab, LabConfig, SLACK_MS, run_paused};
 
 use self::figures::OverlayResult;
-use crate::run::{USAGE, complain};
+use crate::run::{USAGE, complain, write_file};
 
-/// Allowance for the timer granularity of 1 ms per hop in an emulated RTT, in milliseconds.
-const SLACK_MS: f64 = 3.0;
-/// The network name of all lab nodes.
-const NETWORK: &str = "main";
-/// Retry interval while a node has not received the application's spec.
-const RETRY: Duration = Duration::from_millis(200);
 /// Interval between checks of the overlay's bound.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -89,8 +84,6 @@ fn knob(text: &str) -> Result<f64, String> {
 
 /// Builds and evaluates the overlay. Fails if a node fails or a file cannot be written.
 pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().start_paused(true).build()?;
     let config = match LabConfig::wide_area(args.nodes.into(), Seed::new(args.seed)) {
         Ok(config) => config,
         Err(error) => {
@@ -100,27 +93,17 @@ pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
     };
     let matrix = config.topology.to_matrix()?;
     if let Some(file) = &args.dump_matrix {
-        let shown = file.display();
-        fs::write(file, matrix.to_string()).with_context(|| format!("cannot write {shown}"))?;
+        write_file(file, matrix.to_string().as_bytes())?;
     }
     #[expect(
         clippy::disallowed_methods,
         reason = "the wall time is part of the result"
     )]
     let began = std::time::Instant::now();
-    let mut figures = runtime.block_on(build(config, args))?;
+    let mut figures = run_paused(build(config, args))?;
     figures.wall_s = began.elapsed().as_secs_f64();
     let json = serde_json::to_string(&figures)?;
-    match &args.json {
-        Some(file) if file.as_os_str() == "-" => writeln!(std::io::stdout(), "{json}"),
-        Some(file) => {
-            let shown = file.display();
-            fs::write(file, json.as_bytes()).with_context(|| format!("cannot write {shown}"))?;
-            writeln!(std::io::stdout(), "{}", figures.summary())
-        }
-        None => writeln!(std::io::stdout(), "{}", figures.summary()),
-    }
-    .context("cannot write to standard output")?;
+    write_result(args.json.as_deref(), &json, &figures.summary())?;
     Ok(if figures.holds() {
         ExitCode::SUCCESS
     } else {
@@ -128,24 +111,25 @@ pub(crate) fn run(args: &LabOverlayArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// Writes the JSON result as `--json` requests. Prints the summary unless the JSON goes to standard
+/// output.
+pub(crate) fn write_result(file: Option<&Path>, json: &str, summary: &str) -> anyhow::Result<()> {
+    let mut text = summary;
+    match file {
+        Some(file) if file == Path::new("-") => text = json,
+        Some(file) => write_file(file, json.as_bytes())?,
+        None => {}
+    }
+    writeln!(std::io::stdout(), "{text}").context("cannot write to standard output")
+}
+
 async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<OverlayResult> {
     let lab = Lab::start(config)?;
-    let (overlay, app) = deploy(&lab, args).await?;
-    let roles = |node| if node == 0 { As::Source } else { As::Sink };
-    let programs: Vec<_> = (0..lab.len())
-        .map(|node| {
-            let side = lab.dial_ipc(node).context("the node is not running")?;
-            let app = app.clone();
-            Ok(tokio::spawn(async move {
-                attach(Client::over(side, "lab-overlay").await?, &app, roles(node)).await
-            }))
-        })
-        .collect::<anyhow::Result<_>>()?;
+    let app = lab.deploy(&spec(args)?).await?;
+    let role = |node| if node == 0 { As::Source } else { As::Sink };
+    let programs = (0..lab.len()).map(|node| lab.attach(node, &app, role(node)));
     // Keep the attachments, because dropping one leaves the overlay.
-    let mut attached = Vec::new();
-    for program in programs {
-        attached.push(program.await??);
-    }
+    let _attachments = try_join_all(programs).await?;
     let mut formed_s = None;
     let begin = tokio::time::Instant::now();
     let end = Duration::from_secs(args.seconds);
@@ -154,7 +138,7 @@ async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<Overl
         tokio::time::sleep(POLL_INTERVAL.min(end.saturating_sub(passed))).await;
         let last = begin.elapsed() >= end;
         if last || formed_s.is_none() {
-            let mut figures = OverlayResult::of(&lab, overlay, args).await?;
+            let mut figures = OverlayResult::of(&lab, app.overlay, args).await?;
             if figures.holds() {
                 formed_s = formed_s.or(Some(begin.elapsed().as_secs_f64()));
             }
@@ -166,41 +150,14 @@ async fn build(config: LabConfig, args: &LabOverlayArgs) -> anyhow::Result<Overl
     }
 }
 
-/// Deploys the application on node 0, and returns its overlay and name.
-async fn deploy(lab: &Lab, args: &LabOverlayArgs) -> anyhow::Result<(OverlayId, String)> {
+fn spec(args: &LabOverlayArgs) -> anyhow::Result<Spec> {
     let kind = match args.kind {
         OverlayKind::Last => AppKind::Multicast,
         OverlayKind::Spanner => AppKind::MultiSender,
     };
-    let mut app_spec = Spec::new("lab", kind, 1)?;
-    app_spec.sla.knob_milli = Some(milli(args.knob()));
-    let secret = Seed::new(args.seed).derive("owner", 0).bytes();
-    let overlay = spec::overlay_of(&app_spec.name, &spec::owner_of(&secret));
-    let signed = SignedApp::sign(&app_spec, NETWORK, &secret)?.encode();
-    let side = lab.dial_ipc(0).context("node 0 is not running")?;
-    let client = Client::over(side, "lab-overlay").await?;
-    let params = AppDeploy {
-        signed,
-        dry_run: None,
-    };
-    let app = client.call(&params).await?.app;
-    ensure!(
-        !app.is_empty(),
-        "the node returned an empty application name"
-    );
-    Ok((overlay, app))
-}
-
-/// Attaches as soon as the spec has reached the node.
-async fn attach(client: Client, app: &str, role: As) -> Result<(Client, Attachment), CallError> {
-    loop {
-        match ticker::attach(&client, app, role).await {
-            Err(error) if error.fault().is_some_and(|fault| fault.retry_ms.is_some()) => {
-                tokio::time::sleep(RETRY).await;
-            }
-            other => return other.map(|attachment| (client, attachment)),
-        }
-    }
+    let mut spec = Spec::new("lab", kind, 1)?;
+    spec.sla.knob_milli = Some(milli(args.knob()));
+    Ok(spec)
 }
 
 #[expect(

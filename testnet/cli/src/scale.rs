@@ -12,13 +12,9 @@ use std::{io::Write, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use opus_apps::SignedApp;
 use opus_core::Seed;
-use opus_ipc::{
-    client::{Attachment, Client},
-    message::{AppDeploy, As},
-};
-use opus_lab::{Lab, LabConfig};
+use opus_ipc::message::As;
+use opus_lab::{Lab, LabConfig, SLACK_MS, run_paused};
 use opus_model::Stretch;
 use opus_samples::ticker;
 
@@ -35,9 +31,7 @@ pub(crate) struct ScaleArgs {
 
 /// Runs the measurement on one core in virtual time.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().start_paused(true).build()?;
-    let mib = runtime.block_on(measure(usize::from(args.nodes)))?;
+    let mib = run_paused(measure(usize::from(args.nodes)))?;
     if let Some(max) = args.mib_max.filter(|max| mib > *max) {
         bail!("memory per node is {mib:.2} MiB, above the limit of {max}; see docs/performance.md");
     }
@@ -52,24 +46,15 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
     let lab = Lab::start(LabConfig::wide_area(nodes, Seed::new(7))?)?;
     let spec = ticker::spec()?;
     let alpha = Stretch::new(f64::from(spec.knob_milli()) / 1e3)?;
-    let signed = SignedApp::sign(&spec, "main", &Seed::new(7).bytes())?;
-    let overlay = signed.clone().verify("main")?.overlay;
-    let client = dial(&lab, 0).await?;
-    let app = client
-        .call(&AppDeploy {
-            signed: signed.encode(),
-            dry_run: None,
-        })
-        .await?
-        .app;
-    let mut attachments = vec![attach(&client, &app, As::Source).await?];
+    let app = lab.deploy(&spec).await?;
+    let mut attachments = vec![lab.attach(0, &app, As::Source).await?];
     for node in 1..nodes {
-        attachments.push(attach(&dial(&lab, node).await?, &app, As::Sink).await?);
+        attachments.push(lab.attach(node, &app, As::Sink).await?);
     }
     let mut joined = None;
     for _ in 0..1_200 {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let Some(tree) = lab.tree(overlay, alpha).await else {
+        let Some(tree) = lab.tree(app.overlay, alpha).await else {
             continue;
         };
         if tree.members.len() < nodes {
@@ -81,14 +66,10 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
                 virtual_start.elapsed().as_secs_f64(),
             )
         });
-        if !tree.violators(alpha, 3.0).is_empty() {
+        if !tree.violators(alpha, SLACK_MS).is_empty() {
             continue;
         }
-        let mut ends = 0;
-        for node in 0..nodes {
-            let handle = lab.handle(node).context("the node is not running")?;
-            ends += handle.ask(|core| core.peer_count()).await?;
-        }
+        let ends = lab.bytes().await.peers;
         let rdp = tree.tree.rdp(&tree.matrix);
         let used = rss_bytes()?.saturating_sub(before);
         let mib = used as f64 / f64::from(1 << 20) / nodes as f64;
@@ -112,25 +93,6 @@ async fn measure(nodes: usize) -> anyhow::Result<f64> {
         return Ok(mib);
     }
     bail!("{nodes} nodes did not converge within 600 virtual seconds")
-}
-
-async fn dial(lab: &Lab, node: usize) -> anyhow::Result<Client> {
-    Ok(Client::over(
-        lab.dial_ipc(node).context("the node is not running")?,
-        "scale",
-    )
-    .await?)
-}
-
-async fn attach(client: &Client, app: &str, role: As) -> anyhow::Result<Attachment> {
-    loop {
-        match ticker::attach(client, app, role).await {
-            Err(error) if error.fault().is_some_and(|fault| fault.retry_ms.is_some()) => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            other => return Ok(other?),
-        }
-    }
 }
 
 /// Resident memory of this process.

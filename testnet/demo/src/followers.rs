@@ -71,8 +71,7 @@ async fn follow(node: usize, client: Client, app: String) -> Outcome {
     let mut silences = Vec::new();
     let mut last: Option<Instant> = None;
     let followed = async {
-        // The spec may not have reached this node yet, so `attach` retries.
-        let attachment = attach(&client, &app, As::Sink).await?;
+        let attachment = ticker::attach(&client, &app, As::Sink).await?;
         ticker::follow(&attachment, |_, _| {
             let now = Instant::now();
             if let Some(before) = last
@@ -91,25 +90,5 @@ async fn follow(node: usize, client: Client, app: String) -> Outcome {
         followed: result.unwrap_or_default(),
         error,
         silences,
-    }
-}
-
-/// Attaches as soon as the spec has reached the node.
-pub(super) async fn attach(
-    client: &Client,
-    app: &str,
-    role: As,
-) -> Result<opus_ipc::client::Attachment, opus_ipc::client::CallError> {
-    loop {
-        match ticker::attach(client, app, role).await {
-            Err(error) if error.fault().is_some_and(|fault| fault.retry_ms.is_some()) => {
-                let ms = error
-                    .fault()
-                    .and_then(|fault| fault.retry_ms)
-                    .unwrap_or(100);
-                tokio::time::sleep(Duration::from_millis(ms)).await;
-            }
-            other => return other,
-        }
     }
 }

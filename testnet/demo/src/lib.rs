@@ -27,6 +27,7 @@ use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 use anyhow::Context;
 use clap::Args;
 use opus_apps::{App, Component};
+use opus_ipc::message::As;
 use opus_lab::TreeReport;
 use opus_report::console::Say;
 use opus_samples::{
@@ -38,15 +39,13 @@ use tokio::time::{Instant, timeout};
 
 use self::{
     followers::Outcome,
-    network::DemoNetwork,
+    network::{DemoNetwork, Publishing},
     sampler::{Sample, Sampler},
     store::{Counted, Store},
 };
 
 /// The demo fails if it takes longer than this.
 const LIMIT: Duration = Duration::from_secs(58);
-/// Maximum time for the tree to converge.
-const CONVERGE_LIMIT: Duration = Duration::from_secs(12);
 /// Time from the flash crowd to the site failure, and from the failure to the last tick.
 const PHASE: Duration = Duration::from_secs(8);
 
@@ -161,7 +160,7 @@ impl DemoRun<'_> {
         self.say
             .step("deployed ticker, lowloss and kv through IPC on n0");
         let name = apps[0].app.to_string();
-        let source = self.network.attach_source(&name).await?;
+        let source = self.network.lab.attach(0, &apps[0], As::Source).await?;
         let followers = self.network.follow_everywhere(&name).await?;
         let (far, ends) = (nodes - 1, self.compete(&apps));
         let sites = self.network.sites()?;
@@ -169,13 +168,13 @@ impl DemoRun<'_> {
         let store = Store::open(sites, &apps[2].app, apps[2].overlay, RATE);
         let overlays = apps.each_ref().map(|app| app.overlay);
         let sampling = Sampler::begin(handles, overlays, Arc::clone(&store.counts));
-        source.all_joined(nodes - 1).await?;
+        opus_lab::joined(&source, nodes - 1).await?;
         self.say
             .step(&format!("{} receivers joined the ticker", nodes - 1));
-        let before = self.network.converged_tree(CONVERGE_LIMIT).await?;
+        let before = self.network.converged_tree(&apps[0]).await?;
         self.say.step(&report::tree_line(&before));
-        let publishing =
-            source.publish(self.args.seed, Duration::from_millis(self.args.interval_ms));
+        let interval = Duration::from_millis(self.args.interval_ms);
+        let publishing = Publishing::start(source, self.args.seed, interval);
         let stream = self.network.stream(&apps[1], ends, STREAM).await?;
         store.wait_until_serving().await;
         self.say.step("the store is serving clients");
@@ -188,7 +187,7 @@ impl DemoRun<'_> {
         tokio::time::sleep(PHASE).await;
         // Spare the source, both ends of the stream and the centre of the crowd.
         let spared = [0, ends.0, ends.1, far];
-        let busiest = network::busiest_inner(&before, &spared);
+        let busiest = before.busiest_inner(&spared);
         let busiest = busiest.context("the tree has no inner node to kill; increase --nodes")?;
         let site_size = nodes.div_ceil(NODES_PER_FAILURE);
         let lost = self.network.site(busiest, &spared, site_size);
@@ -200,7 +199,7 @@ impl DemoRun<'_> {
             report::names(&lost)
         ));
         tokio::time::sleep(PHASE).await;
-        let after = self.network.converged_tree(CONVERGE_LIMIT).await?;
+        let after = self.network.converged_tree(&apps[0]).await?;
         self.say.step(&report::tree_line(&after));
         let sent = publishing.stop().await?;
         self.say
@@ -208,14 +207,13 @@ impl DemoRun<'_> {
         let requests = store.counts.now();
         let samples = sampling.end().await;
         let outcomes = followers.outcomes(&lost).await?;
-        let interval = Duration::from_millis(self.args.interval_ms);
         let silences = outcomes.iter().map(|outcome| outcome.silence_after(at));
         let repair = silences.max().unwrap_or_default().saturating_sub(interval);
         stream.abort();
         Ok(DemoResult {
             seed: self.args.seed,
             nodes,
-            alpha: self.network.alpha(),
+            alpha: f64::from(apps[0].spec.knob_milli()) / 1e3,
             sent,
             lost,
             before,
@@ -228,14 +226,14 @@ impl DemoRun<'_> {
         })
     }
 
-    async fn deploy(&mut self) -> anyhow::Result<[App; 3]> {
+    async fn deploy(&self) -> anyhow::Result<[App; 3]> {
         let mut kv_spec = kv::spec()?;
         // A placeholder: the demo runs replicas as tasks instead of processes.
         kv_spec.components = vec![Component::Native([0; 32])];
         Ok([
-            self.network.deploy(&ticker::spec()?).await?,
-            self.network.deploy(&lowloss::spec()?).await?,
-            self.network.deploy(&kv_spec).await?,
+            self.network.lab.deploy(&ticker::spec()?).await?,
+            self.network.lab.deploy(&lowloss::spec()?).await?,
+            self.network.lab.deploy(&kv_spec).await?,
         ])
     }
 

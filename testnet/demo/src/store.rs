@@ -146,7 +146,7 @@ async fn replica(site: &Site, app: &AppRef, lease: u64) -> anyhow::Result<()> {
         scope: Some(app.to_string()),
         ..Peer::admin()
     };
-    let client = Client::over(site.door.dial(component), "kv").await?;
+    let client = Client::over(site.door.open(component)?, "kv").await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let options = Options {
         app: app.to_string(),

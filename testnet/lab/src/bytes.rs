@@ -49,7 +49,7 @@ impl Lab {
             links: self.wires().carried(),
             ..LabBytes::default()
         };
-        for handle in (0..self.len()).filter_map(|node| self.handle(node)) {
+        for (_, handle) in self.running() {
             let ask = handle.ask(|core| (core.protocols(), core.peer_count()));
             let Ok((protocols, peers)) = ask.await else {
                 continue;
@@ -76,7 +76,7 @@ impl Lab {
             least: u64::MAX,
             ..Counted::default()
         };
-        for handle in (0..self.len()).filter_map(|node| self.handle(node)) {
+        for (_, handle) in self.running() {
             let clock = handle.clock();
             let ask = handle.ask(move |core| {
                 let dicast = core.dicast();

@@ -1,4 +1,4 @@
-//! Starts, kills and restarts the nodes of a lab, and connects programs to them.
+//! Starts, kills and restarts the nodes of a lab.
 
 use std::{
     sync::{
@@ -10,24 +10,33 @@ use std::{
 
 use libp2p::{Multiaddr, core::transport::MemoryTransport, identity::Keypair, multiaddr::Protocol};
 use opus_core::{NodeId, Seed};
-use opus_ipc::serve::{About, Peer, Roles, Server};
+use opus_ipc::serve::{About, Roles, Server};
 use opus_net::Network;
 use opus_runtime::{
-    Handle, Parts, Runtime,
+    Core, Handle, Parts, Runtime,
     service::{NodeService, ProcessInfo},
 };
-use opus_transport::net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport};
+use opus_site::DirectoryCommand;
+use opus_transport::{
+    net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport},
+    task::PanicWatch,
+};
 use rand::seq::index;
-use tokio::{io::DuplexStream, task::JoinHandle, time::Instant};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
-use crate::{EmulatedTransport, LabConfig, LabError, Wires, datagrams::EmulatedLine};
+use crate::{Door, EmulatedTransport, LabConfig, LabError, Wires, datagrams::EmulatedLine};
 
 /// Number of in-process ports reserved per lab.
 const PORTS: u64 = 1 << 20;
-/// Buffer size between a program and its node.
-const DUPLEX_BYTES: usize = 16 << 10;
+/// Time in which a stopping node hands over its roles. That takes a few round trips.
+const DRAIN: Duration = Duration::from_secs(1);
+/// The network name of all nodes.
+pub(crate) const NETWORK: &str = "main";
 
-/// A running lab. Dropping it ends its nodes.
+/// A running lab. Dropping it ends its nodes, and panics if any task of its runtime has panicked.
 #[derive(Debug)]
 pub struct Lab {
     /// Start of the clock that all nodes share.
@@ -35,6 +44,13 @@ pub struct Lab {
     config: LabConfig,
     wires: Wires,
     nodes: Vec<Slot>,
+    panics: PanicWatch,
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        self.panics.assert_none();
+    }
 }
 
 #[derive(Debug)]
@@ -42,13 +58,15 @@ struct Slot {
     keypair: Keypair,
     id: NodeId,
     boots: u32,
+    /// The specs that a killed node knew, which a daemon keeps in its data directory.
+    stored: Vec<DirectoryCommand>,
+    door: Door,
     running: Option<Running>,
 }
 
 #[derive(Debug)]
 struct Running {
     handle: Handle,
-    server: Server,
     task: JoinHandle<()>,
 }
 
@@ -77,6 +95,7 @@ impl Lab {
             config,
             wires: Wires::new(network, base),
             nodes,
+            panics: PanicWatch::start(),
         };
         for node in 0..count {
             lab.launch(node)?;
@@ -107,20 +126,22 @@ impl Lab {
         };
         slot.boots += 1;
         let (runtime, handle) = Runtime::new(parts).map_err(|error| failed(error.to_string()))?;
+        let stored = std::mem::take(&mut slot.stored);
+        handle.order(|core| {
+            for spec in stored {
+                core.directory_command(spec);
+            }
+        });
         let task = tokio::spawn(runtime.run());
         let about = About {
             node: slot.keypair.public().to_peer_id().to_string(),
             id: slot.id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            network: "main".to_owned(),
+            network: NETWORK.to_owned(),
         };
         let service = NodeService::new(handle.clone(), ProcessInfo::in_process());
-        let server = Server::new(Arc::new(service), about);
-        slot.running = Some(Running {
-            handle,
-            server,
-            task,
-        });
+        *slot.door.server() = Some(Server::new(Arc::new(service), about));
+        slot.running = Some(Running { handle, task });
         self.wires.network().restart(node);
         Ok(())
     }
@@ -191,6 +212,11 @@ impl Lab {
         self.nodes[node].running.is_some()
     }
 
+    /// The running nodes, with their indices.
+    pub fn running(&self) -> impl Iterator<Item = (usize, &Handle)> {
+        (0..self.len()).filter_map(|node| Some((node, self.handle(node)?)))
+    }
+
     /// A running node.
     pub fn handle(&self, node: usize) -> Option<&Handle> {
         self.nodes[node]
@@ -199,19 +225,9 @@ impl Lab {
             .map(|running| &running.handle)
     }
 
-    /// Connects a program to a running node's IPC; `None` if it does not run.
-    pub fn dial_ipc(&self, node: usize) -> Option<DuplexStream> {
-        let running = self.nodes[node].running.as_ref()?;
-        let (program, side) = tokio::io::duplex(DUPLEX_BYTES);
-        let server = running.server.clone();
-        tokio::spawn(async move { server.serve(side, Peer::admin()).await });
-        Some(program)
-    }
-
-    /// Returns an IPC connector that does not borrow the lab, or `None` if the node is not running.
-    pub fn door(&self, node: usize) -> Option<Door> {
-        let running = self.nodes[node].running.as_ref()?;
-        Some(Door(running.server.clone()))
+    /// Returns the node's IPC endpoint, which does not borrow the lab.
+    pub fn door(&self, node: usize) -> Door {
+        self.nodes[node].door.clone()
     }
 
     /// Accepts programs of a running node on a Unix socket, until dropped; `None` if it does not
@@ -221,42 +237,48 @@ impl Lab {
         node: usize,
         listener: tokio::net::UnixListener,
     ) -> Option<impl Future<Output = ()> + Send + 'static> {
-        let server = self.nodes[node].running.as_ref()?.server.clone();
+        let server = self.nodes[node].door.server().clone()?;
         Some(async move { server.accept(listener, Roles::of_this_machine()).await })
+    }
+
+    /// Stops nodes as their operators do: they leave their overlays and the hierarchy first.
+    pub async fn stop(&mut self, nodes: &[usize]) {
+        for handle in nodes.iter().filter_map(|&node| self.handle(node)) {
+            handle.order(Core::drain);
+        }
+        sleep(DRAIN).await;
+        for &node in nodes {
+            self.kill(node).await;
+        }
     }
 
     /// Kills a node like a power failure, without notifying its peers. Its programs are
     /// disconnected.
     pub async fn kill(&mut self, node: usize) {
-        if let Some(mut running) = self.nodes[node].running.take() {
-            self.wires.network().crash(node);
-            running.server.close();
-            running.task.abort();
-            // The address is only free once the task has ended.
-            drop((&mut running.task).await);
+        let slot = &mut self.nodes[node];
+        let Some(mut running) = slot.running.take() else {
+            return;
+        };
+        self.wires.network().crash(node);
+        if let Some(server) = slot.door.server().take() {
+            server.close();
         }
+        let specs = running.handle.ask(|core| {
+            let specs = core.site().apps().map(|row| row.app.signed.encode());
+            specs.map(DirectoryCommand::RestoreSpec).collect()
+        });
+        slot.stored = specs.await.unwrap_or_default();
+        running.task.abort();
+        // The address is only free once the task has ended.
+        drop((&mut running.task).await);
     }
 
-    /// Starts a killed node again, with its identity and the next boot count.
+    /// Starts a killed node again, with its identity, its specs and the next boot count.
     pub fn restart(&mut self, node: usize) -> Result<(), LabError> {
         if self.is_running(node) {
             return Ok(());
         }
         self.launch(node)
-    }
-}
-
-/// An IPC connector for one node, from [`Lab::door`].
-#[derive(Clone, Debug)]
-pub struct Door(Server);
-
-impl Door {
-    /// Connects a program as `peer`. Calls fail if the node has been killed.
-    pub fn dial(&self, peer: Peer) -> DuplexStream {
-        let (program, side) = tokio::io::duplex(DUPLEX_BYTES);
-        let server = self.0.clone();
-        tokio::spawn(async move { server.serve(side, peer).await });
-        program
     }
 }
 
@@ -275,6 +297,8 @@ impl Slot {
             keypair,
             id,
             boots: 1,
+            stored: Vec::new(),
+            door: Door::default(),
             running: None,
         })
     }

@@ -10,19 +10,22 @@
 //! virtual time.
 
 mod bytes;
+pub mod chain;
 mod config;
 mod datagrams;
 mod emulated;
 mod lab;
 mod live;
 mod mesh;
+mod programs;
 mod tree;
 
 pub use crate::{
     bytes::{Counted, LabBytes},
     config::{LabConfig, LabError},
     emulated::{EmulatedStream, EmulatedTransport, OnLinks, Wires},
-    lab::{Door, Lab},
-    live::run_live,
-    tree::{TreeReport, TreeView},
+    lab::Lab,
+    live::{run_live, run_paused},
+    programs::{Door, joined},
+    tree::{SLACK_MS, TreeReport, TreeView},
 };

@@ -10,17 +10,14 @@ impl Lab {
     /// The list is empty for a node that is stopped or not a member of a spanner.
     pub async fn mesh(&self, overlay: OverlayId) -> Vec<Vec<usize>> {
         let mut claims = vec![Vec::new(); self.len()];
-        for (node, claims) in claims.iter_mut().enumerate() {
-            let Some(handle) = self.handle(node) else {
-                continue;
-            };
+        for (node, handle) in self.running() {
             let status = handle.ask(move |core| core.overlay().status(overlay)).await;
             let Some(mesh) = status.ok().flatten().and_then(|status| status.mesh) else {
                 continue;
             };
             let ends = mesh.edges.iter().filter_map(|&(id, _)| self.index_of(id));
-            *claims = ends.collect();
-            claims.sort_unstable();
+            claims[node] = ends.collect();
+            claims[node].sort_unstable();
         }
         claims
     }

@@ -1,10 +1,20 @@
 //! Evaluates the tree that the nodes of a lab report against the emulated delays.
 
+use std::{fmt::Write, time::Duration};
+
+use anyhow::bail;
+use opus_apps::App;
 use opus_core::{NodeId, OverlayId};
 use opus_model::{Matrix, Stretch, Tree, last, mst};
 use opus_net::Topology;
+use tokio::time::{Instant, sleep};
 
 use crate::Lab;
+
+/// Allowance for the timer granularity of 1 ms per hop in an emulated RTT, in milliseconds.
+pub const SLACK_MS: f64 = 3.0;
+/// Interval between checks of a tree.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One node's reported position in an overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,10 +53,7 @@ impl Lab {
     pub async fn tree(&self, overlay: OverlayId, alpha: Stretch) -> Option<TreeReport> {
         let mut members = Vec::new();
         let mut root = None;
-        for node in 0..self.len() {
-            let Some(handle) = self.handle(node) else {
-                continue;
-            };
+        for (node, handle) in self.running() {
             let status = handle.ask(move |core| core.overlay().status(overlay)).await;
             let Ok(Some(status)) = status else { continue };
             if status.root == self.id(node) {
@@ -63,6 +70,42 @@ impl Lab {
         }
         members.swap(0, root?);
         report(&self.config().topology, members, alpha)
+    }
+
+    /// Waits until the tree of `app` has `members` members, all within the application's bound
+    /// plus `slack_ms`. After `limit`, fails with the state of each node.
+    pub async fn converged(
+        &self,
+        app: &App,
+        members: usize,
+        slack_ms: f64,
+        limit: Duration,
+    ) -> anyhow::Result<TreeReport> {
+        let alpha = Stretch::new(f64::from(app.spec.knob_milli()) / 1e3)?;
+        let (began, overlay) = (Instant::now(), app.overlay);
+        let mut state = "no tree".to_owned();
+        while began.elapsed() < limit {
+            if let Some(tree) = self.tree(overlay, alpha).await {
+                let (found, over) = (tree.members.len(), tree.violators(alpha, slack_ms));
+                if found == members && over.is_empty() {
+                    return Ok(tree);
+                }
+                let lost: Vec<_> = tree.unattached.iter().map(|view| view.node).collect();
+                state = format!("{found} members, unattached {lost:?}, over the bound {over:?}");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        for (node, handle) in self.running() {
+            let view = handle.ask(move |core| {
+                let (site, peers) = (core.site(), core.peer_count());
+                let (apps, edges) = (site.apps().count(), site.edges(overlay));
+                let edges = edges.map(|(parent, children)| (parent, children.len()));
+                let state = site.state(overlay);
+                format!("{peers} peers, {apps} apps, {state}, {edges:?}")
+            });
+            write!(state, "\nn{node}: {}", view.await?)?;
+        }
+        bail!("{members} members did not converge within {limit:?}: {state}")
     }
 }
 
@@ -129,6 +172,15 @@ impl TreeReport {
             .filter(over)
             .map(|v| self.members[v].node)
             .collect()
+    }
+
+    /// Returns the inner node with the most children, excluding the root and `spared`.
+    pub fn busiest_inner(&self, spared: &[usize]) -> Option<usize> {
+        let children = self.tree.children();
+        let inner = (1..children.len()).filter(|&row| !children[row].is_empty());
+        let inner = inner.filter(|&row| !spared.contains(&self.members[row].node));
+        let busiest = inner.max_by_key(|&row| children[row].len());
+        busiest.map(|row| self.members[row].node)
     }
 
     /// Returns the largest error in a node's estimate of its tree delay, in milliseconds.

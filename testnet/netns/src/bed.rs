@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use opus_harness::scaled;
 use opus_ipc::{
     client::{CallError, Client},
     message::{NodeStatus, Status},
@@ -73,10 +74,10 @@ pub struct Bed {
     program: PathBuf,
     /// Log filter of all nodes.
     log: Option<String>,
-    /// Multiplies all limits.
-    factor: f64,
     /// Further results, which are printed with the measured time.
     pub(crate) notes: Vec<String>,
+    /// Aims that the case missed because of known defects. Each is printed on a line of its own.
+    pub(crate) known_misses: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -89,15 +90,15 @@ struct Node {
 
 impl Bed {
     /// An empty network. `program` is the `opus-node` that is tested.
-    pub(crate) fn new(program: &Path, log: Option<String>, factor: f64) -> anyhow::Result<Self> {
+    pub(crate) fn new(program: &Path, log: Option<String>) -> anyhow::Result<Self> {
         fs::create_dir_all(DIR)?;
         Ok(Self {
             net: Internet::new()?,
             nodes: BTreeMap::new(),
             program: program.to_owned(),
             log,
-            factor,
             notes: Vec::new(),
+            known_misses: Vec::new(),
         })
     }
 
@@ -148,7 +149,7 @@ impl Bed {
                 last_lines(host)
             );
             ensure!(
-                begun.elapsed() < self.scaled(PATIENCE),
+                begun.elapsed() < scaled(PATIENCE),
                 "{host}: the node does not answer"
             );
             sleep(POLL_INTERVAL).await;
@@ -209,21 +210,25 @@ impl Bed {
 
     /// Ends a node as its operator does, and waits for its end.
     pub async fn stop(&mut self, host: &str) -> anyhow::Result<()> {
-        self.end(host, Signal::TERM).await
+        self.signal(host, Signal::TERM)?;
+        self.ended(host).await
     }
 
     /// Ends a node without a warning, as a power cut does.
     pub async fn crash(&mut self, host: &str) -> anyhow::Result<()> {
-        self.end(host, Signal::KILL).await
+        self.signal(host, Signal::KILL)?;
+        self.ended(host).await
     }
 
-    async fn end(&mut self, host: &str, signal: Signal) -> anyhow::Result<()> {
+    pub(crate) fn signal(&self, host: &str, signal: Signal) -> anyhow::Result<()> {
+        let id = Pid::from_raw(self.process_id(host)?.try_into()?);
+        Ok(kill_process(id.context("the process id is 0")?, signal)?)
+    }
+
+    /// Waits for the end of a node that has received a signal.
+    pub(crate) async fn ended(&mut self, host: &str) -> anyhow::Result<()> {
         let mut process = self.node(host)?.process.take().context("it does not run")?;
-        let id = process
-            .id()
-            .and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        kill_process(id.context("the node has ended already")?, signal)?;
-        let ended = timeout(self.scaled(PATIENCE), process.wait()).await;
+        let ended = timeout(scaled(PATIENCE), process.wait()).await;
         ended.with_context(|| format!("{host}: the node does not end"))??;
         Ok(())
     }
@@ -237,6 +242,15 @@ impl Bed {
     /// Adds a result that is no time.
     pub(crate) fn note(&mut self, result: String) {
         self.notes.push(result);
+    }
+
+    /// Reports a figure whose aim is 0, and which a known defect raises up to `known_max`. The
+    /// defects depend on races, so a run may also meet the aim.
+    pub(crate) fn known(&mut self, figure: &str, value: u64, known_max: u64) -> anyhow::Result<()> {
+        let miss = format!("{figure}: {value}; the aim is 0, and up to {known_max} is known");
+        ensure!(value <= known_max, miss);
+        self.known_misses.extend((value > 0).then_some(miss));
+        Ok(())
     }
 
     /// Hosts whose nodes run.
@@ -276,11 +290,6 @@ impl Bed {
         Ok(command)
     }
 
-    /// A limit of the contract or of patience on this machine.
-    pub(crate) fn scaled(&self, limit: Duration) -> Duration {
-        limit.mul_f64(self.factor)
-    }
-
     /// Address of the node on `other` that the operator of `host` configures.
     fn address(&self, host: &str, other: &str) -> anyhow::Result<String> {
         let id = self.nodes.get(other).and_then(|node| node.peer_id.as_ref());
@@ -302,6 +311,18 @@ impl Bed {
         fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
         for host in self.nodes.keys() {
             fs::copy(directory(host).join("log"), to.join(format!("{host}.log")))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a task of a node has panicked. Released nodes are not under test.
+    pub(crate) fn ensure_no_panic(&self) -> anyhow::Result<()> {
+        for (host, node) in &self.nodes {
+            let log = log_of(host);
+            let lines = log.lines().skip_while(|line| !line.contains("panicked"));
+            let panic = lines.take(2).collect::<Vec<_>>().join(" ");
+            let is_released = node.start.program.is_some();
+            ensure!(panic.is_empty() || is_released, "{host}: {panic}");
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::{fmt, pin::Pin, time::Duration};
 
 use crate::Bed;
 
+mod chaos;
 mod cost;
 mod frames;
 mod groups;
@@ -114,6 +115,8 @@ cases! {
         "32 nodes behind one public address join the network";
     "first-node-at-home", 60, recovery::first_node_at_home,
         "homes join a network whose first node is at home, behind a forwarded port";
+    "chaos", 60, chaos::chaos,
+        "four applications keep their promises under faults that `OPUS_SEED` draws";
 
     "idle", 1, cost::idle,
         "in 100 s, an idle node at home uses 1 s of a core, and sends and receives 100 kB";

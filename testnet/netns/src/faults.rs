@@ -60,6 +60,32 @@ impl Internet {
         found.provider.nft(&removed)?;
         found.space.nft(&removed)
     }
+
+    /// Loses a percentage of the packets from the sites of `side` to all others, and another one of
+    /// those towards them. Each separation has its own number, so several may overlap.
+    pub(crate) fn separate(
+        &self,
+        number: usize,
+        side: &[&str],
+        [outgoing, incoming]: [u8; 2],
+    ) -> anyhow::Result<()> {
+        let side = format!("{{ \"{}\" }}", side.join("\", \""));
+        self.core.nft(&format!(
+            "table inet separation_{number} {{
+              chain between {{
+                type filter hook forward priority 0
+                iifname {side} oifname != {side} numgen random mod 100 offset 1 <= {outgoing} drop
+                oifname {side} iifname != {side} numgen random mod 100 offset 1 <= {incoming} drop
+              }}
+            }}"
+        ))
+    }
+
+    /// Ends the separation with this number, if there is one.
+    pub(crate) fn reunite(&self, number: usize) -> anyhow::Result<()> {
+        let table = format!("table inet separation_{number}");
+        self.core.nft(&format!("{table}\ndelete {table}"))
+    }
 }
 
 impl Site {

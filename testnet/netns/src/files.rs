@@ -3,8 +3,9 @@
 use std::{fs, process::Output, time::Duration};
 
 use anyhow::{Context, bail, ensure};
+use opus_harness::{poll_for, scaled};
 use opus_ipc::message::AppShow;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::{
     Bed,
@@ -37,35 +38,35 @@ const SPECS: [(&str, &str); 4] = [
     (SERVICE, "kind = \"service\"\nversion = 1\n"),
 ];
 
-/// Pause between two checks whether a node knows an application.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Timeout for a deployed spec to reach all nodes.
 const SPREAD: Duration = Duration::from_secs(60);
 
 impl Bed {
     /// Deploys all applications from a host, and waits until all nodes know them.
     pub async fn deploy(&self, host: &str) -> anyhow::Result<()> {
+        self.deploy_specs(host, &SPECS).await
+    }
+
+    /// The same for other applications, each with its name and the rest of its spec.
+    pub(crate) async fn deploy_specs(
+        &self,
+        host: &str,
+        specs: &[(&str, &str)],
+    ) -> anyhow::Result<()> {
         let dir = directory(host);
         self.opus(host, "id new --out owner.key").await?;
-        for (name, spec) in SPECS {
+        for (name, spec) in specs {
             fs::write(dir.join("spec"), format!("name = \"{name}\"\n{spec}"))?;
             self.opus(host, "app sign spec --key owner.key --out signed")
                 .await?;
             self.opus(host, "app deploy signed --socket socket").await?;
         }
-        let begun = Instant::now();
         for host in self.running() {
-            for (name, _) in SPECS {
-                let app = AppShow {
-                    app: name.to_owned(),
-                };
-                while let Err(error) = ask(&host, &app).await {
-                    if begun.elapsed() > self.scaled(SPREAD) {
-                        bail!("{host} does not learn of the application {name}: {error}");
-                    }
-                    sleep(POLL_INTERVAL).await;
-                }
+            for &(name, _) in specs {
+                let app = AppShow { app: name.into() };
+                let shown = poll_for(scaled(SPREAD), async || ask(&host, &app).await.ok()).await;
+                shown
+                    .with_context(|| format!("{host} does not learn of the application {name}"))?;
             }
         }
         Ok(())
@@ -81,7 +82,7 @@ impl Bed {
     ) -> anyhow::Result<Duration> {
         let sent = noise(bytes);
         fs::write(directory(from).join("sent"), &sent)?;
-        let patience = self.scaled(limit).as_secs();
+        let patience = scaled(limit).as_secs();
         let publish = format!(
             "publish {FILES} --file sent --sinks {} --wait {patience}",
             to.len()
@@ -95,7 +96,7 @@ impl Bed {
         let begun = Instant::now();
         let mut outputs = Vec::new();
         for (name, transfer) in transfers {
-            let left = self.scaled(limit).saturating_sub(begun.elapsed());
+            let left = scaled(limit).saturating_sub(begun.elapsed());
             outputs.push((name, timeout(left, transfer.wait_with_output()).await));
         }
         let took = begun.elapsed();

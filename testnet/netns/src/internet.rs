@@ -95,7 +95,7 @@ impl Home {
 /// A network and its sites.
 #[derive(Debug)]
 pub struct Internet {
-    core: Space,
+    pub(crate) core: Space,
     sites: BTreeMap<String, Site>,
     hosts: BTreeMap<String, Host>,
     /// Number of the last address block in use.

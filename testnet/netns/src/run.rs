@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use opus_harness::scaled;
 
 use crate::{Bed, CASES, Case, sandbox};
 
@@ -97,12 +98,13 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
     let [case] = chosen(&options.cases)?[..] else {
         bail!("one case runs at a time");
     };
-    let factor = time_factor();
     // By its name, a program that contains a node knows what to run.
     symlink(&options.node, NODE)?;
-    let mut bed = Bed::new(Path::new(NODE), options.log.clone(), factor)?;
-    let result = tokio::time::timeout(HANG.mul_f64(factor), (case.run)(&mut bed, case.limit)).await;
+    let mut bed = Bed::new(Path::new(NODE), options.log.clone())?;
+    let result = tokio::time::timeout(scaled(HANG), (case.run)(&mut bed, case.limit)).await;
     let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the case hangs")));
+    // A panic is the likely cause of any other failure.
+    let result = bed.ensure_no_panic().and(result);
     if let Err(error) = &result
         && let Some(Missing { what, required }) = error.downcast_ref()
         && env::var_os(required).is_none()
@@ -110,7 +112,10 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
         print(&format!("SKIP  {:24} {what}", case.name));
         return Ok(ExitCode::SUCCESS);
     }
-    let passed = report(case, factor, &result, &bed.notes);
+    let passed = report(case, &result, &bed.notes);
+    for miss in &bed.known_misses {
+        print(&format!("known miss: {}: {miss}", case.name));
+    }
     if !passed {
         for line in bed.table().await {
             print(&format!("      {line}"));
@@ -127,8 +132,8 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the result of a case. Returns whether it passed.
-fn report(case: &Case, factor: f64, result: &anyhow::Result<Duration>, notes: &[String]) -> bool {
-    let (name, limit) = (case.name, case.limit.mul_f64(factor));
+fn report(case: &Case, result: &anyhow::Result<Duration>, notes: &[String]) -> bool {
+    let (name, limit) = (case.name, scaled(case.limit));
     let (passed, text) = match result {
         Ok(took) => {
             let seconds = took.as_secs_f64();
@@ -143,15 +148,6 @@ fn report(case: &Case, factor: f64, result: &anyhow::Result<Duration>, notes: &[
     let text = [&[text], notes].concat().join(", ");
     print(&format!("{word}  {name:24} {text}"));
     passed
-}
-
-/// Value of `OPUS_TIME_FACTOR`, which multiplies all limits on slow machines.
-fn time_factor() -> f64 {
-    let factor = env::var("OPUS_TIME_FACTOR").ok();
-    let factor = factor.and_then(|factor| factor.parse().ok());
-    factor
-        .filter(|factor| (1.0..=100.0).contains(factor))
-        .unwrap_or(1.0)
 }
 
 /// A closed terminal does not stop the cases: the exit code still reports the result.

@@ -3,6 +3,7 @@
 use std::{fs, process::Stdio, time::Duration};
 
 use anyhow::{Context, ensure};
+use opus_harness::scaled;
 use opus_ipc::message::{AppLine, AppList};
 use tokio::{
     io::AsyncWriteExt,
@@ -28,8 +29,10 @@ pub(crate) struct Stream {
     input: ChildStdin,
     /// Ended when the stream is dropped.
     _programs: Vec<Child>,
-    sinks: Vec<String>,
-    lines: usize,
+    /// Each sink, with the lines that it had received when the count began.
+    sinks: Vec<(String, u64)>,
+    /// Lines sent since the count began.
+    pub(crate) lines: u64,
 }
 
 impl Bed {
@@ -62,14 +65,14 @@ impl Bed {
         let has_joined = |line: &AppLine| line.app.starts_with(app) && line.state == "joined";
         for host in to {
             while !ask(host, &list).await?.iter().any(has_joined) {
-                ensure!(begun.elapsed() < self.scaled(limit), "{host} does not join");
+                ensure!(begun.elapsed() < scaled(limit), "{host} does not join");
                 sleep(POLL_INTERVAL / 10).await;
             }
         }
         Ok(Stream {
             input,
             _programs: programs,
-            sinks: to.to_vec(),
+            sinks: to.iter().map(|host| (host.clone(), 0)).collect(),
             lines: 0,
         })
     }
@@ -102,17 +105,28 @@ impl Stream {
         Ok(())
     }
 
-    /// The sink that received the fewest of all lines so far, and its fraction of them.
-    pub(crate) async fn worst_sink(&self) -> anyhow::Result<(String, f64)> {
+    /// The sink that lost the most of the counted lines, and their number.
+    pub(crate) async fn worst_sink(&self) -> anyhow::Result<(String, u64)> {
         sleep(DRAIN).await;
-        let mut received = Vec::new();
-        for host in &self.sinks {
-            received.push((fs::metadata(directory(host).join("lines"))?.len(), host));
+        let mut counts = Vec::new();
+        for (host, before) in &self.sinks {
+            counts.push((received(host)? - before, host));
         }
-        let (bytes, host) = received.into_iter().min().context("there is no sink")?;
-        Ok((
-            host.clone(),
-            bytes as f64 / (self.lines * LINE_BYTES) as f64,
-        ))
+        let (lines, host) = counts.into_iter().min().context("there is no sink")?;
+        Ok((host.clone(), self.lines.saturating_sub(lines)))
     }
+
+    /// Counts only the lines from now on. Call it when no line is in flight.
+    pub(crate) fn count_anew(&mut self) -> anyhow::Result<()> {
+        self.lines = 0;
+        for (host, before) in &mut self.sinks {
+            *before = received(host)?;
+        }
+        Ok(())
+    }
+}
+
+/// Lines that the subscriber on a host has written.
+fn received(host: &str) -> anyhow::Result<u64> {
+    Ok(fs::metadata(directory(host).join("lines"))?.len() / LINE_BYTES as u64)
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use opus_harness::scaled;
 use opus_ipc::message::{NodePeers, PeerLine, Status, Via};
 use tokio::time::{Instant, sleep};
 
@@ -68,10 +69,10 @@ impl Bed {
             }
             if !faults.is_empty() {
                 since = None;
-                if begun.elapsed() > self.scaled(limit) {
+                if begun.elapsed() > scaled(limit) {
                     bail!(
                         "after {:.0} s: {}",
-                        self.scaled(limit).as_secs_f64(),
+                        scaled(limit).as_secs_f64(),
                         faults.join(", ")
                     );
                 }

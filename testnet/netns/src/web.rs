@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
+use opus_harness::scaled;
 use opus_ipc::{
     client::{Attachment, Client},
     message::{AppAttach, As, Port, Proto, RouteResolve},
@@ -96,7 +97,7 @@ impl Bed {
                 sleep(RETRY_INTERVAL).await;
             }
         };
-        let answered = timeout(self.scaled(limit), greeted).await;
+        let answered = timeout(scaled(limit), greeted).await;
         answered.with_context(|| format!("{host}: no answer through the gateway"))?;
         Ok(begun.elapsed())
     }

@@ -4,6 +4,7 @@
 
 use std::{
     fs,
+    io::{self, Write},
     process::Command,
     sync::{Mutex, PoisonError},
     time::Duration,
@@ -28,6 +29,10 @@ fn passes(case: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}{errors}");
     println!("{report}");
+    for miss in report.lines().filter(|it| it.starts_with("known miss:")) {
+        // The test runner hides the output of `eprintln!` when a test passes.
+        writeln!(io::stderr(), "{miss}").unwrap();
+    }
 }
 
 #[test]

@@ -2,28 +2,24 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use opus_core::seed::test_seed;
 use opus_net::Effect;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{TestApp, joined, seed};
+use crate::common::TestApp;
 
 const NODES: usize = 12;
 
 #[tokio::test(start_paused = true)]
 async fn overlay_members_meet_through_cell_directory() {
-    let fixture = TestApp::start(NODES, seed(51)).await;
+    let fixture = TestApp::start(NODES, test_seed(51)).await;
     let handles = (0..NODES).map(|node| fixture.lab.handle(node).unwrap());
     let mut events: Vec<_> = handles
         .map(|handle| handle.event_log().subscribe())
         .collect();
     // Wait until all nodes have joined and the agent is stable.
     sleep(Duration::from_secs(30)).await;
-    let source = fixture.source().await;
-    let mut followers = Vec::new();
-    for node in 1..NODES {
-        followers.push(fixture.follow(node).await);
-    }
-    joined(&source, NODES - 1).await;
+    let _programs = fixture.join_all().await;
     sleep(Duration::from_secs(5)).await;
     let mut met = BTreeSet::new();
     for (node, events) in events.iter_mut().enumerate() {
@@ -39,20 +35,15 @@ async fn overlay_members_meet_through_cell_directory() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_member_is_removed_before_hold_expires() {
-    let fixture = TestApp::start(NODES, seed(52)).await;
-    let source = fixture.source().await;
-    let mut followers = Vec::new();
-    for node in 1..NODES {
-        followers.push(fixture.follow(node).await);
-    }
-    joined(&source, NODES - 1).await;
+    let fixture = TestApp::start(NODES, test_seed(52)).await;
+    let _programs = fixture.join_all().await;
     fixture.converged(Duration::from_secs(120)).await;
     sleep(Duration::from_secs(30)).await;
     let root = fixture.lab.handle(0).unwrap().clone();
     let tree = root.ask(|core| core.dicast().root()).await.unwrap();
     let agent = tree.and_then(|top| fixture.lab.index_of(top.agent.id));
     let mut others = (1..NODES).filter(|&node| Some(node) != agent);
-    let (victim, overlay) = (others.next().unwrap(), fixture.overlay);
+    let (victim, overlay) = (others.next().unwrap(), fixture.app.overlay);
     let id = fixture.lab.id(victim);
     // The connections stay open but silent, as after a power failure.
     let wires = fixture.lab.wires();

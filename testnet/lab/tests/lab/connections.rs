@@ -3,15 +3,13 @@
 
 use std::time::Duration;
 
-use opus_core::Seed;
+use opus_core::{Seed, seed::test_seed};
 use opus_lab::{Lab, LabConfig};
-
-use crate::common::seed;
 
 #[tokio::test(start_paused = true)]
 async fn kademlia_keeps_network_connected_with_bounded_connections() {
     let nodes = 40;
-    let seed = seed(31);
+    let seed = test_seed(31);
     let mut config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
     config.kademlia = true;
     // Enough for the members of one agent.

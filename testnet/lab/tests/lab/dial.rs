@@ -19,6 +19,7 @@ use opus_swarm::Clock;
 use opus_transport::{
     data::Data,
     net::{Behaviour, Guard, Machines, NetOptions, addr::Policy, peers::MeshConfig, transport},
+    task::PanicWatch,
 };
 
 /// In-process ports far from those of labs.
@@ -70,6 +71,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
 
 #[tokio::test(start_paused = true)]
 async fn dialled_measurement_costs_four_times_more_than_datagrams() {
+    let panics = PanicWatch::start();
     let topology = Topology::from(Matrix::parse("0 20\n20 0").unwrap());
     let network = Network::new(topology, Conditions::default(), Seed::new(5)).unwrap();
     let wires = Wires::new(network, PORT_BASE);
@@ -98,6 +100,7 @@ async fn dialled_measurement_costs_four_times_more_than_datagrams() {
             () = &mut end => break,
         }
     }
+    panics.assert_none();
     let path = measuring.behaviour().opus.probe.machine();
     assert!(path.path(Clock::new().now(), target).is_some());
     assert!(

@@ -3,15 +3,13 @@
 
 use std::time::Duration;
 
-use opus_core::Seed;
+use opus_core::{Seed, seed::test_seed};
 use opus_lab::{Lab, LabConfig};
-
-use crate::common::seed;
 
 #[tokio::test(start_paused = true)]
 async fn root_publishes_record_and_peers_store_it() {
     let nodes = 12;
-    let seed = seed(33);
+    let seed = test_seed(33);
     let mut config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
     config.kademlia = true;
     let lab = Lab::start(config).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{NodeId, Seed};
+use opus_core::{NodeId, Seed, seed::test_seed};
 use opus_dicast::{
     Scope,
     aggregate::{AggregateAnswer, KeyId},
@@ -10,8 +10,6 @@ use opus_dicast::{
 use opus_ipc::message::{DicastView, KeyName, Scope as Part};
 use opus_lab::{Lab, LabConfig};
 use opus_runtime::Core;
-
-use crate::common::{client, seed};
 
 /// One node's view of the tree.
 #[derive(Debug)]
@@ -94,7 +92,7 @@ async fn one_tree(lab: &Lab, seed: u64, limit: Duration) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_form_one_tree_and_remove_failed_members() {
-    let seed = seed(41);
+    let seed = test_seed(41);
     let config = LabConfig::wide_area(40, Seed::new(seed)).unwrap();
     let mut lab = Lab::start(config).unwrap();
     one_tree(&lab, seed, Duration::from_secs(120)).await;
@@ -114,10 +112,7 @@ async fn nodes_form_one_tree_and_remove_failed_members() {
 }
 
 async fn agent_at_the_top(lab: &Lab) -> usize {
-    for node in 0..lab.len() {
-        let Some(handle) = lab.handle(node) else {
-            continue;
-        };
+    for (_, handle) in lab.running() {
         let root = handle.ask(|core| core.dicast().root()).await.unwrap();
         if let Some(node) = root.and_then(|root| lab.index_of(root.agent.id)) {
             return node;
@@ -128,12 +123,12 @@ async fn agent_at_the_top(lab: &Lab) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn site_values_aggregate_at_every_node() {
-    let seed = seed(42);
+    let seed = test_seed(42);
     let config = LabConfig::wide_area(20, Seed::new(seed)).unwrap();
     let lab = Lab::start(config).unwrap();
     one_tree(&lab, seed, Duration::from_secs(120)).await;
     for node in [0, 7, 19] {
-        let client = client(&lab, node).await;
+        let client = lab.client(node).await.unwrap();
         let slots = |scope| DicastView {
             key: Some(KeyName::Name("slots.offered".to_owned())),
             scope: Some(scope),

@@ -1,17 +1,15 @@
 //! The lab's tests: real swarms, Noise, yamux, IPC over emulated links, in virtual time.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "helpers of tests fail by panic"
-)]
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panic")]
 
 mod cell;
+mod chaos;
 mod common;
 mod complete;
 mod connections;
 mod dial;
 mod directory;
+mod doctor;
 mod hierarchy;
 mod planned;
 mod tree;

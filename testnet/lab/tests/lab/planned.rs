@@ -8,15 +8,16 @@ use std::{
 };
 
 use opus_apps::{AppKind, Spec};
+use opus_core::seed::test_seed;
 use opus_ipc::{
     client::Attachment,
     message::{As, Frame},
 };
-use opus_lab::LabConfig;
+use opus_lab::{LabConfig, joined};
 use opus_net::fault::Effect;
 use opus_samples::lowloss::{self, Beat};
 
-use crate::common::{TestApp, attach, client, joined, seed};
+use crate::common::TestApp;
 
 /// Interval between frames.
 const INTERVAL: Duration = Duration::from_millis(5);
@@ -36,11 +37,11 @@ type Numbers = Arc<Mutex<BTreeSet<u64>>>;
 
 /// The numbers of the frames that come to a sink on `node`.
 async fn listen(fixture: &TestApp, node: usize) -> Numbers {
-    let (client, app) = (client(&fixture.lab, node).await, fixture.app.clone());
+    let sink = fixture.lab.attach(node, &fixture.app, As::Sink);
+    let sink = sink.await.unwrap();
     let numbers = Numbers::default();
     let received = Arc::clone(&numbers);
     tokio::spawn(async move {
-        let sink = attach(&client, &app, As::Sink).await.unwrap();
         let mut frames = sink.frames(Some(0), 1_024);
         while let Some(Ok(Frame { data, .. })) = frames.next().await {
             let number = Beat::decode(&data).unwrap().number;
@@ -77,9 +78,9 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
     for node in 1..=SINKS {
         sinks.push((node, listen(&fixture, node).await));
     }
-    joined(&source, SINKS).await;
+    joined(&source, SINKS).await.unwrap();
     send(&source, 0..BEFORE).await;
-    let overlay = fixture.overlay;
+    let overlay = fixture.app.overlay;
     let root = fixture.lab.handle(0).unwrap();
     let plan = root.ask(move |core| core.site().plan(overlay)).await;
     let plan = plan.unwrap().expect("a target of .999 is planned for");
@@ -119,10 +120,10 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn two_primary_paths_survive_a_cut_link() {
-    two_branches_bear(Fault::Cut, seed(31)).await;
+    two_branches_bear(Fault::Cut, test_seed(31)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_primary_paths_survive_a_node_crash() {
-    two_branches_bear(Fault::Kill, seed(31)).await;
+    two_branches_bear(Fault::Kill, test_seed(31)).await;
 }

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use crate::common::{SLACK_MS, TestApp, seed};
+use opus_core::seed::test_seed;
+use opus_lab::SLACK_MS;
+
+use crate::common::TestApp;
 
 #[tokio::test(start_paused = true)]
 async fn reported_tree_matches_delays_and_meets_alpha() {
-    let fixture = TestApp::start(50, seed(11)).await;
-    let _source = fixture.source().await;
-    let mut followers = Vec::new();
-    for node in 1..fixture.lab.len() {
-        followers.push(fixture.follow(node).await);
-    }
+    let fixture = TestApp::start(50, test_seed(11)).await;
+    let _programs = fixture.join_all().await;
     fixture.converged(Duration::from_secs(120)).await;
     let mut tree = fixture.converged(Duration::from_secs(10)).await;
     let slack_ms = SLACK_MS * (tree.members.len() as f64).log2();
@@ -44,23 +43,15 @@ async fn reported_tree_matches_delays_and_meets_alpha() {
 
 #[tokio::test(start_paused = true)]
 async fn tree_recovers_from_crash_and_readmits_restarted_node() {
-    let mut fixture = TestApp::start(30, seed(12)).await;
-    let _source = fixture.source().await;
-    let mut followers = Vec::new();
-    for node in 1..fixture.lab.len() {
-        followers.push(fixture.follow(node).await);
-    }
+    let mut fixture = TestApp::start(30, test_seed(12)).await;
+    let _programs = fixture.join_all().await;
     let tree = fixture.converged(Duration::from_secs(120)).await;
-    let children = tree.tree.children();
-    let row = (1..children.len())
-        .max_by_key(|&row| children[row].len())
-        .unwrap();
-    let victim = tree.members[row].node;
+    let victim = tree.busiest_inner(&[]).unwrap();
     fixture.lab.kill(victim).await;
     let healed = fixture.converged(Duration::from_secs(60)).await;
     assert!(healed.members.iter().all(|member| member.node != victim));
     fixture.lab.restart(victim).unwrap();
-    followers.push(fixture.follow(victim).await);
+    let _follower = fixture.follow(victim).await;
     let whole = fixture.converged(Duration::from_secs(60)).await;
     assert_eq!(whole.members.len(), 30);
 }

@@ -1,8 +1,9 @@
 //! Members of a group exchange direct messages between two homes.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use opus_harness::scaled;
 use opus_ipc::{
     client::Client,
     message::{As, AttachParams, Attached, FramesRecv, FramesSend},
@@ -12,11 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     Bed, Home, Line,
     Nat::{self, RandomPort, SamePort},
-    bed::{POLL_INTERVAL, directory, socket},
+    bed::socket,
 };
 
-const SPEC: &str =
-    "name = \"chat\"\nkind = \"multi-sender\"\nversion = 1\n[sla]\nreliability = 1.0\n";
+const SPEC: &str = "kind = \"multi-sender\"\nversion = 1\n[sla]\nreliability = 1.0\n";
 
 /// 100 messages of 60 kB exceed what one circuit carries, so they need a second one.
 const MESSAGES: u8 = 100;
@@ -34,13 +34,9 @@ pub(super) async fn random_ports(bed: &mut Bed, limit: Duration) -> anyhow::Resu
 async fn between_homes(bed: &mut Bed, nat: Nat, limit: Duration) -> anyhow::Result<Duration> {
     bed.build(3, Line::V4, &["a", "b"].map(|name| Home::new(name, nat, 1)))?;
     bed.start_all().await?;
-    fs::write(directory("p1").join("spec"), SPEC)?;
-    bed.opus("p1", "id new --out owner.key").await?;
-    bed.opus("p1", "app sign spec --key owner.key --out signed")
-        .await?;
-    bed.opus("p1", "app deploy signed --socket socket").await?;
+    bed.deploy_specs("p1", &[("chat", SPEC)]).await?;
     let begun = Instant::now();
-    let exchanged = timeout(bed.scaled(limit), exchange()).await;
+    let exchanged = timeout(scaled(limit), exchange()).await;
     exchanged.context("the direct messages do not arrive")??;
     Ok(begun.elapsed())
 }
@@ -78,17 +74,9 @@ async fn exchange() -> anyhow::Result<()> {
     tokio::try_join!(send, receive).map(|((), ())| ())
 }
 
-/// Attaches a peer, once its node has the spec.
+/// Attaches a peer.
 async fn join(host: &str) -> anyhow::Result<(Client, Attached)> {
     let client = Client::connect(&[socket(host)], "testbed").await?;
-    let params = AttachParams::new("chat", As::Peer);
-    loop {
-        match client.call(&params).await {
-            Ok(attached) => return Ok((client, attached)),
-            Err(error) if error.fault().is_some_and(|it| it.retry_ms.is_some()) => {
-                sleep(POLL_INTERVAL).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let attached = client.call(&AttachParams::new("chat", As::Peer)).await?;
+    Ok((client, attached))
 }

@@ -3,13 +3,14 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context, ensure};
+use opus_harness::scaled;
 use opus_ipc::message::{NodeDoctor, OverlayShow};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::released;
 use crate::{
     Bed, Line, Start,
-    bed::{POLL_INTERVAL, ask},
+    bed::ask,
     files::{LIVE, PLANNED},
     sandbox,
     stream::Stream,
@@ -20,6 +21,12 @@ const WEAK: &str = "limits.up=160 kbit/s";
 
 /// Copies of the stream that fit into 80 % of the source's limit in `weak_relays`.
 const SOURCE_CHILDREN_MAX: usize = 6;
+
+/// Seconds of the stream in `weak_relays` that count as its start, once the tree has its shape.
+const START_S: u32 = 3;
+
+/// Frames that a sink is known to lose at that start.
+const START_LOST_MAX: u64 = 1_000;
 
 /// Bytes per second that a node may send while it carries nothing, acknowledgements included.
 const IDLE_BYTES_PER_S: u64 = 20_000;
@@ -39,21 +46,24 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         ..settings(number)
     };
     start(bed, 21, isolated).await?;
-    // While the network forms, its own messages fill the weak uplinks (docs/overlay.md).
-    bed.ready().await?;
     let begun = Instant::now();
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
-    // If weak sinks join first, they move below the strong ones afterwards (docs/overlay.md).
     let at_first = children("p1").await?;
     bed.note(format!("the source starts with {at_first} children"));
     while let Some(host) = overloaded().await? {
         ensure!(
-            begun.elapsed() < bed.scaled(limit),
+            begun.elapsed() < scaled(limit),
             "{host} keeps more children than it can feed"
         );
-        sleep(POLL_INTERVAL).await;
+        stream.send(1).await?;
     }
     let took = begun.elapsed();
+    stream.send(START_S).await?;
+    // If weak sinks join first, they move below the strong ones while frames flow. The messages of
+    // a network that still forms fill the weak uplinks too (docs/overlay.md).
+    let (_, lost) = stream.worst_sink().await?;
+    bed.known("frames that a sink lost at the start", lost, START_LOST_MAX)?;
+    stream.count_anew()?;
     stream.send(12).await?;
     ensure_received(bed, &stream, 0.99).await?;
     Ok(took)
@@ -141,10 +151,7 @@ pub(super) async fn no_capacity(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         if cause.contains("2 of 3 members lack a parent") && cause.contains(&source.peer_id) {
             return Ok(begun.elapsed());
         }
-        ensure!(
-            begun.elapsed() < bed.scaled(limit),
-            "doctor reports {cause:?}"
-        );
+        ensure!(begun.elapsed() < scaled(limit), "doctor reports {cause:?}");
     }
 }
 
@@ -176,7 +183,8 @@ async fn children(host: &str) -> anyhow::Result<usize> {
 }
 
 async fn ensure_received(bed: &mut Bed, stream: &Stream, fraction: f64) -> anyhow::Result<()> {
-    let (host, received) = stream.worst_sink().await?;
+    let (host, lost) = stream.worst_sink().await?;
+    let received = 1.0 - lost as f64 / stream.lines as f64;
     let percent = 100.0 * received;
     bed.note(format!("worst sink {percent:.1} %"));
     ensure!(received >= fraction, "{host} received {percent:.1} %");

@@ -28,9 +28,6 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     for (host, start) in [("p1", old.clone()), ("p2", Start::default())] {
         bed.start(host, start).await?;
     }
-    // A released node behind a router must not found the tree: it would stay its agent, although
-    // other homes cannot dial it (docs/dicast.md).
-    bed.ready().await?;
     bed.spawn("a1", Start::default())?;
     bed.spawn("b1", old)?;
     let took = bed.agree(limit).await?;

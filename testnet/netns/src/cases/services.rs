@@ -3,6 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use anyhow::bail;
+use opus_harness::scaled;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -54,7 +55,7 @@ pub(super) async fn resolve(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
     bed.net.renumber("a")?;
     let begun = Instant::now();
     let mut took = Duration::ZERO;
-    while begun.elapsed() < bed.scaled(limit) {
+    while begun.elapsed() < scaled(limit) {
         let mut wrong = Vec::new();
         for host in ["p2", "b1"] {
             let found = bed.resolve(host).await.unwrap_or_default();
@@ -65,7 +66,7 @@ pub(super) async fn resolve(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
         }
         sleep(POLL_INTERVAL).await;
     }
-    if took + 2 * POLL_INTERVAL > bed.scaled(limit) {
+    if took + 2 * POLL_INTERVAL > scaled(limit) {
         bail!("clients still get private or lost addresses");
     }
     Ok(took)

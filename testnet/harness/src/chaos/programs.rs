@@ -1,0 +1,191 @@
+//! The programs of a chaos run. They record what they observe, and judge nothing.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use opus_chaos::{App, FrameId, Record};
+use opus_core::Time;
+use opus_ipc::{
+    client::{Batch, Client, Receiver, Sender, Warning, retry},
+    message::{AppList, As, AttachParams, NodeStatus, Port, Proto, TunnelOpen},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+};
+
+use super::name_of;
+
+/// Time between two frames of a sender. A low rate keeps a run cheap.
+const FRAME_INTERVAL: Duration = Duration::from_millis(400);
+/// Pause between two requests of a client, and between two polls of a node.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout of a request or a poll.
+const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+/// Time that a program waits for its node. No fault lasts that long.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The reply of a replica.
+const GREETING: &[u8] = b"hello";
+
+/// The history of a run, and its clock. Clones share both.
+#[derive(Clone, Debug)]
+pub(super) struct Recorder {
+    begun: Instant,
+    history: Arc<Mutex<Vec<(Time, Record)>>>,
+}
+
+impl Recorder {
+    pub(super) fn new() -> Self {
+        Self {
+            begun: Instant::now(),
+            history: Arc::default(),
+        }
+    }
+
+    pub(super) fn record(&self, record: Record) {
+        // The time is read under the lock, which keeps the history ordered.
+        self.history().push((self.now(), record));
+    }
+
+    pub(super) fn now(&self) -> Time {
+        Time::ZERO + self.begun.elapsed()
+    }
+
+    pub(super) fn history(&self) -> MutexGuard<'_, Vec<(Time, Record)>> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A program at a node. Each of its roles runs until it fails.
+#[derive(Debug)]
+pub(super) struct Program {
+    pub(super) node: usize,
+    pub(super) client: Client,
+    pub(super) recorder: Recorder,
+}
+
+impl Program {
+    /// Sends numbered frames at a fixed rate.
+    pub(super) async fn send(self, app: App) -> anyhow::Result<()> {
+        let frame = |number| FrameId {
+            app,
+            sender: self.node,
+            number,
+        };
+        let params = AttachParams::new(name_of(app), As::Source);
+        let mut sender = Sender::attach(self.client, params, 0).await?;
+        let mut ticks = interval(FRAME_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let mut step = tokio::select! {
+                step = sender.progress() => step,
+                _ = ticks.tick(), if sender.has_room() => {
+                    let next = frame(sender.totals().frames);
+                    self.recorder.record(Record::Sent(next));
+                    sender.send(Batch::of_bytes(next.payload().as_bytes(), false)).await
+                }
+            };
+            while let Err(error) = step {
+                sender.reattach(error).await?;
+                let before = sender.totals();
+                step = sender.resend().await.map(drop);
+                let resent = sender.totals().resent - before.resent;
+                for number in before.frames - resent..before.frames {
+                    self.recorder.record(Record::Sent(frame(number)));
+                }
+            }
+        }
+    }
+
+    /// Receives the frames of all senders.
+    pub(super) async fn receive(self, app: App) -> anyhow::Result<()> {
+        let (node, params) = (self.node, AttachParams::new(name_of(app), As::Sink));
+        let attach = || Receiver::attach(self.client.clone(), params.clone(), 0);
+        let mut receiver = retry(PATIENCE, attach).await?;
+        self.recorder.record(Record::Attached { app, node });
+        loop {
+            let arrival = receiver.next().await?;
+            let frame = arrival.message.map(|it| FrameId::parse(&it.data));
+            let is_gap = |warning: &Warning| !matches!(warning, Warning::Restarted(_));
+            if arrival.warnings.iter().any(is_gap) {
+                let sender = frame.flatten().map(|frame| frame.sender);
+                self.recorder.record(Record::Gap { app, node, sender });
+            }
+            if let Some(frame) = frame {
+                self.recorder.record(Record::Received { app, node, frame });
+            }
+        }
+    }
+
+    /// Greets each client of the service.
+    pub(super) async fn serve(self, listener: TcpListener) -> anyhow::Result<()> {
+        let mut params = AttachParams::new(name_of(App::Service), As::Replica);
+        let (proto, port) = (Proto::Tcp, listener.local_addr()?.port());
+        params.ports.push(Port { proto, port }.into());
+        let replica = self.client.attach_with(params).await?;
+        loop {
+            tokio::select! {
+                // A client that is gone needs no reply.
+                accepted = listener.accept() => drop(accepted?.0.write_all(GREETING).await),
+                () = self.client.lost() => drop(retry(PATIENCE, || replica.reattach()).await?),
+            }
+        }
+    }
+
+    /// Requests the greeting of any replica, through a tunnel.
+    #[expect(clippy::infinite_loop, reason = "the run aborts it")]
+    pub(super) async fn request(self) -> anyhow::Result<()> {
+        let params = TunnelOpen {
+            app: name_of(App::Service),
+            port: None,
+            proto: None,
+        };
+        let node = self.node;
+        loop {
+            let request = async {
+                let (_, mut tunnel) = self.client.tunnel(&params).await.ok()?;
+                let mut reply = Vec::new();
+                tunnel.read_to_end(&mut reply).await.ok()?;
+                Some(reply)
+            };
+            let reply = timeout(REQUEST_LIMIT, request).await.ok().flatten();
+            let is_served = reply.is_some_and(|reply| reply == GREETING);
+            self.recorder.record(Record::Request { node, is_served });
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Polls the node for the size of the network and the versions of the specs.
+    #[expect(clippy::infinite_loop, reason = "the run aborts it")]
+    pub(super) async fn observe(self) -> anyhow::Result<()> {
+        let mut versions = [0; App::ALL.len()];
+        loop {
+            // A node that does not answer leaves no records, which the checker notices.
+            drop(timeout(REQUEST_LIMIT, self.poll(&mut versions)).await);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn poll(&self, versions: &mut [u64]) -> anyhow::Result<()> {
+        let node = self.node;
+        let status = self.client.call(&NodeStatus {}).await?;
+        let count = status.nodes.map_or(0, |nodes| nodes.count).try_into()?;
+        self.recorder.record(Record::Count { node, count });
+        let (after, max) = (None, None);
+        let lines = self.client.call(&AppList { after, max }).await?;
+        for (app, previous) in App::ALL.into_iter().zip(versions) {
+            let name = name_of(app);
+            let line = lines.iter().find(|line| line.app == name);
+            let version = line.map_or(0, |line| line.version);
+            // A node stores a spec within a second of learning it, so a crash may undo an increase
+            // until the next poll.
+            if version <= std::mem::replace(previous, version) {
+                self.recorder.record(Record::Version { app, node, version });
+            }
+        }
+        Ok(())
+    }
+}
