@@ -16,7 +16,7 @@ use serde::{Deserializer, Serializer, de};
 use crate::{
     codec::Malformed,
     contact::{Contact, Hint},
-    id::NodeId,
+    id::{NodeId, OverlayId},
 };
 
 /// Initial buffer size, which holds most messages without growing.
@@ -54,9 +54,20 @@ impl<T, const MAX: usize> Default for Few<T, MAX> {
     }
 }
 
-/// Implements [`Pack`] for a struct, field by field in the order given.
+/// Implements [`Pack`] for a struct, field by field in the order given. `Name(_)` is a newtype.
 #[macro_export]
 macro_rules! packed {
+    ($name:ident(_)) => {
+        impl $crate::pack::Pack for $name {
+            fn pack(&self, to: &mut $crate::pack::Writer) {
+                $crate::pack::Pack::pack(&self.0, to);
+            }
+
+            fn unpack(from: &mut $crate::pack::Reader<'_>) -> Result<Self, $crate::Malformed> {
+                $crate::pack::Pack::unpack(from).map(Self)
+            }
+        }
+    };
     ($name:ident { $($field:ident),* $(,)? }) => {
         impl $crate::pack::Pack for $name {
             fn pack(&self, to: &mut $crate::pack::Writer) {
@@ -72,6 +83,26 @@ macro_rules! packed {
         }
     };
 }
+
+/// Implements serde's traits for a type with [`Pack`], as one byte string.
+#[macro_export]
+macro_rules! serde_packed {
+    ($name:ident) => {
+        impl ::serde::Serialize for $name {
+            fn serialize<S: ::serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                $crate::pack::serialize(self, to)
+            }
+        }
+
+        impl<'de> ::serde::Deserialize<'de> for $name {
+            fn deserialize<D: ::serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                $crate::pack::deserialize(from)
+            }
+        }
+    };
+}
+
+packed!(OverlayId(_));
 
 /// The packed form of `value`.
 pub fn to_bytes<T: Pack>(value: &T) -> Vec<u8> {

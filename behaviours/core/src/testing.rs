@@ -3,6 +3,7 @@
 //!
 //! Every message goes through the real codec, so each test also covers the wire format.
 
+mod capture;
 pub mod contract;
 mod draw;
 mod net;

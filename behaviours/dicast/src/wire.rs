@@ -18,11 +18,10 @@ use std::time::Duration;
 
 use opus_core::{
     ClusterRef, Contact, Limits, Malformed, NodeId, Wire,
-    pack::{self, Few, Pack, Reader, Writer},
-    packed,
+    pack::{Few, Pack, Reader, Writer},
+    packed, serde_packed,
 };
 use opus_model::OptionalPosition;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     aggregate::Snapshot,
@@ -545,17 +544,7 @@ messages! {
     40 ViewDelta(ViewDelta),
 }
 
-impl Serialize for Message {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pack::serialize(self, serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Message {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        pack::deserialize(deserializer)
-    }
-}
+serde_packed!(Message);
 
 impl Wire for Message {
     /// 36 KiB: a role transfer of 64 members with a parent of as many, all with labels and full

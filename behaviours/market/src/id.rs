@@ -40,7 +40,9 @@ impl Bidder {
     }
 }
 
+packed!(Cell(_));
 packed!(Region { cell, part });
+packed!(Bidder { region, app });
 
 impl fmt::Debug for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -57,39 +59,5 @@ impl fmt::Debug for Region {
 impl fmt::Debug for Bidder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}@{:?}", self.app.0, self.region)
-    }
-}
-
-mod pack {
-    //! Wire encoding of the identifiers.
-
-    use opus_core::{
-        Malformed, OverlayId,
-        pack::{Pack, Reader, Writer},
-    };
-
-    use super::{Bidder, Cell};
-
-    impl Pack for Cell {
-        fn pack(&self, to: &mut Writer) {
-            self.0.pack(to);
-        }
-
-        fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-            u64::unpack(from).map(Self)
-        }
-    }
-
-    impl Pack for Bidder {
-        fn pack(&self, to: &mut Writer) {
-            self.region.pack(to);
-            self.app.0.pack(to);
-        }
-
-        fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-            let region = Pack::unpack(from)?;
-            let app = OverlayId(Pack::unpack(from)?);
-            Ok(Self { region, app })
-        }
     }
 }

@@ -6,11 +6,7 @@
 //! Source: Opus 2: allocation of the resources of each site to applications.
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use opus_core::{
-    Malformed, NodeId,
-    pack::{Pack, Reader, Writer, to_bytes},
-    packed,
-};
+use opus_core::{NodeId, pack::to_bytes, packed};
 
 use crate::{Bidder, Money, Slots};
 
@@ -85,17 +81,7 @@ impl SignedLease {
     }
 }
 
-impl Pack for SignedLease {
-    fn pack(&self, to: &mut Writer) {
-        self.lease.pack(to);
-        self.signature.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (lease, signature) = <(Lease, [u8; 64])>::unpack(from)?;
-        Ok(Self { lease, signature })
-    }
-}
+packed!(SignedLease { lease, signature });
 
 fn message(network: &str, lease: &Lease) -> Vec<u8> {
     let lease = to_bytes(lease);

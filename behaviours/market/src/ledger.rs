@@ -29,11 +29,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-use opus_core::{
-    Malformed,
-    pack::{Pack, Reader, Writer},
-    packed,
-};
+use opus_core::packed;
 
 pub use self::{
     account::{ACCOUNTS_MAX, Account, Totals},
@@ -61,15 +57,7 @@ pub struct Head {
 
 packed!(Head { records, hash });
 
-impl Pack for Hash {
-    fn pack(&self, to: &mut Writer) {
-        self.0.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Pack::unpack(from).map(Self)
-    }
-}
+packed!(Hash(_));
 
 impl std::fmt::Debug for Hash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

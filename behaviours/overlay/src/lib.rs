@@ -106,6 +106,8 @@ mod shaping;
 pub mod spanner;
 mod sums;
 mod switch;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod tree;

@@ -14,8 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use opus_core::{NodeId, pack, packed};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use opus_core::{NodeId, packed, serde_packed};
 
 use crate::wire::RTT_US_MAX;
 
@@ -80,18 +79,8 @@ packed!(Price {
     link_us,
 });
 
-/// Uses the packed encoding of about 12 bytes, because one gossip message can carry many prices.
-impl Serialize for Price {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        pack::serialize(self, to)
-    }
-}
-
-impl<'de> Deserialize<'de> for Price {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        pack::deserialize(from)
-    }
-}
+// Uses the packed encoding of about 12 bytes, because one gossip message can carry many prices.
+serde_packed!(Price);
 
 impl Price {
     /// Clamps the values to the ranges that a message allows.
@@ -176,19 +165,6 @@ impl LocalPrices {
             override_us: self.links.get(&peer).copied().max(theirs.link_us),
         };
         cost_us(link)
-    }
-}
-
-#[cfg(test)]
-impl Price {
-    /// A price with random, unclamped values.
-    pub(crate) fn any(rng: &mut opus_core::Rng) -> Self {
-        use rand::RngExt as _;
-        Self {
-            half_us: rng.random(),
-            provider: rng.random(),
-            link_us: Some(rng.random()),
-        }
     }
 }
 

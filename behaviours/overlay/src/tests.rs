@@ -1,6 +1,5 @@
 //! Test harness: overlay machines on a delay matrix in virtual time, with a stand-in for the probe.
 
-mod arbitrary;
 mod broken;
 mod build;
 mod census;
@@ -60,6 +59,17 @@ fn contact(index: usize) -> Contact {
     Contact {
         id: id(index),
         hint,
+    }
+}
+
+/// Joins the tree of node 0 with four child slots.
+fn join_tree() -> Command {
+    Command::Join {
+        id: 1,
+        overlay: OVERLAY,
+        root: contact(0),
+        kind: OverlayKind::Last { alpha_milli: 1_500 },
+        cap: 4,
     }
 }
 

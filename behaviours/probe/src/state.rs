@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use opus_core::{
     Limits, Malformed, NodeId, Time, Wire,
-    pack::{self, Few, Pack, Reader, Writer},
-    packed,
+    pack::{Few, Pack, Reader, Writer},
+    packed, serde_packed,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     delay::Quantiles,
@@ -217,17 +216,7 @@ packed!(LinkState {
 });
 packed!(LinkStates { slot, hints, links });
 
-impl Serialize for LinkStates {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        pack::serialize(self, to)
-    }
-}
-
-impl<'de> Deserialize<'de> for LinkStates {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        pack::deserialize(from)
-    }
-}
+serde_packed!(LinkStates);
 
 impl Wire for LinkStates {
     /// 64 links of 90 bytes, eight hints of 17, and the slot.
@@ -402,7 +391,7 @@ pub(crate) mod tests {
 
         #[test]
         fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            if let Ok(states) = pack::from_bytes::<LinkStates>(&bytes) {
+            if let Ok(states) = opus_core::pack::from_bytes::<LinkStates>(&bytes) {
                 assert_valid(&states);
             }
         }

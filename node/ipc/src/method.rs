@@ -26,7 +26,8 @@ pub const ADDED_FEATURES: [&str; 10] = [
 ];
 
 /// The normative schema, which `ipc.schema` returns.
-pub const SCHEMA: &str = include_str!("../../../docs/ipc/opus-ipc-1.cddl");
+// A link to `docs/ipc`, so that the packaged crate contains the file.
+pub const SCHEMA: &str = include_str!("../opus-ipc-1.cddl");
 
 /// Parameters of a method that ends with one RES or ERR.
 pub trait Call: Body {

@@ -1,25 +1,25 @@
 //! The golden vectors: frames as bytes and as JSON, for this crate and for other languages.
 //!
-//! [`files`] generates them, and `vectors/*.json` stores them. Changing a vector changes the wire
-//! format and needs a new protocol version.
+//! The files in `vectors/` are the source, and the code must reproduce them. Changing a vector
+//! changes the wire format and needs a new protocol version.
 //!
 //! `from` is `client` or `node`. `rule` names the CDDL rule for the call's body, while the frame
 //! itself always matches `frame`. `hex` is the frame with its length, and `value` is the item as
 //! JSON.
 
-mod malformed;
-mod methods;
+use std::fs;
 
-use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::malformed::Malformed;
 use crate::{
-    body::Raw,
-    json,
-    message::{FromClient, FromNode},
+    body::{Body, Raw},
+    message::{self, Code, frame},
+    method::for_each_method,
 };
+
+/// The directory of the files.
+pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors");
 
 /// One valid frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,44 +37,76 @@ pub struct Vector {
     pub value: Value,
 }
 
-impl Vector {
-    fn client(name: &str, rule: Option<String>, frame: &FromClient) -> Self {
-        let mut out = BytesMut::new();
-        frame.write(&mut out);
-        Self::new(name, "client", rule, &out)
-    }
-
-    fn node(name: &str, rule: Option<String>, frame: &FromNode) -> Self {
-        let mut out = BytesMut::new();
-        frame.write(&mut out);
-        Self::new(name, "node", rule, &out)
-    }
-
-    fn new(name: &str, from: &str, rule: Option<String>, frame: &[u8]) -> Self {
-        let item = Raw(frame[4..].to_vec().into());
-        Self {
-            name: name.to_owned(),
-            from: from.to_owned(),
-            rule,
-            hex: json::hex(frame),
-            value: json::from_raw(&item).expect("the vectors are valid"),
-        }
-    }
+/// Bytes that a node refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Malformed {
+    /// A description of the defect.
+    pub name: String,
+    /// Whether HELLO and WELCOME come before it.
+    pub after_hello: bool,
+    /// What the client sends, lengths included.
+    pub hex: String,
+    /// The ERR's call; 0 ends the connection.
+    pub call: u32,
+    /// The ERR's code, for a connection of role `app`.
+    pub code: Code,
 }
 
-/// Returns the name and content of each file.
+/// The Rust types of one method's bodies.
+#[derive(Clone, Copy, Debug)]
+pub struct BodyTypes {
+    /// The method's name.
+    pub method: &'static str,
+    /// Decodes parameters and encodes them again. `None`: they are invalid.
+    pub params: fn(&Raw) -> Option<Raw>,
+    /// The same for a result or a stream item.
+    pub reply: fn(&Raw) -> Option<Raw>,
+}
+
+macro_rules! first_types {
+    ($($params:ident, $name:literal, $role:ident, $shape:ident, $body:ty;)*) => {{
+        use message::*;
+        &[$(types::<$params, $body>($name),)* types::<IpcSchema, String>("ipc.schema")]
+    }};
+}
+
+/// The types of the methods as first released.
+pub const FIRST_TYPES: &[BodyTypes] = for_each_method!(first_types);
+
+/// The types of added methods, and the types that hold the added fields of earlier methods.
+pub const ADDED_TYPES: &[BodyTypes] = &[
+    types::<message::AttachParams, message::Attached>("app.attach"),
+    types::<message::SendParams, message::Sent>("frames.send"),
+    types::<message::MembersParams, message::MemberEvent>("membership.watch"),
+    types::<message::ReportParams, message::Reported>("app.report"),
+    types::<message::ResolveParams, message::Resolved>("route.resolve"),
+    types::<message::ResolveParams, message::Resolved>("route.watch"),
+    types::<message::RouteList, message::ReplicaPage>("route.list"),
+    types::<message::NameList, message::Names>("name.list"),
+    types::<message::NameSet, message::NameLine>("name.set"),
+    types::<message::NameForget, message::Empty>("name.forget"),
+    types::<message::TunnelOpen, message::TunnelOpened>("tunnel.open"),
+];
+
+/// Returns the name and content of each file, sorted by name.
 pub fn files() -> Vec<(String, String)> {
-    let mut files = methods::all()
-        .into_iter()
-        .map(|(name, vectors)| (format!("{name}.json"), lines(&vectors)))
-        .collect::<Vec<_>>();
-    files.push(("malformed.json".to_owned(), lines(&malformed::all())));
+    let entries = fs::read_dir(DIRECTORY).expect("the crate includes its vectors");
+    let mut files = Vec::new();
+    for entry in entries.flatten() {
+        let content = fs::read_to_string(entry.path()).expect("the vectors are text files");
+        files.push((entry.file_name().to_string_lossy().into_owned(), content));
+    }
+    files.sort();
     files
 }
 
-/// Formats a JSON array with one element per line, so that a diff shows the changed vector.
-fn lines<T: Serialize>(list: &[T]) -> String {
-    let text = |element| serde_json::to_string(element).expect("plain data is JSON");
-    let elements: Vec<_> = list.iter().map(text).collect();
-    format!("[\n{}\n]\n", elements.join(",\n"))
+const fn types<P: Body, R: Body>(method: &'static str) -> BodyTypes {
+    BodyTypes {
+        method,
+        params: |raw| {
+            let deadline_ms = frame::common(&raw.0).ok()?.deadline_ms;
+            Some(frame::params(&raw.get::<P>().ok()?, deadline_ms))
+        },
+        reply: |raw| Some(Raw::of(&raw.get::<R>().ok()?)),
+    }
 }

@@ -26,6 +26,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::http::fuzz_request;
 use self::{
     connections::{Busy, Connections},
     http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response},

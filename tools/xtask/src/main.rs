@@ -1,7 +1,7 @@
 //! Development tasks: `cargo xtask tidy | fast | ci | vectors | deb`.
 //!
 //! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
-//! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` regenerates the IPC golden vectors,
+//! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors,
 //! and `deb` builds the Debian package.
 //!
 //! This crate depends on no other workspace crate, so it builds in seconds and runs even when they
@@ -44,7 +44,7 @@ enum Task {
     },
     /// Run all steps of .ci/run and print a summary
     Ci,
-    /// Regenerate the golden vectors of opus-ipc
+    /// Check the golden vectors of opus-ipc, and derive their values from their bytes
     Vectors {
         /// Compare only; exit 1 if they differ
         #[arg(long)]

@@ -1,21 +1,19 @@
-//! Checks or regenerates the golden vectors of opus-ipc, which clients in every language must
-//! match.
+//! Checks the golden vectors of opus-ipc, which clients in every language must match.
 //!
-//! A test in that crate generates the vectors and compares them with the committed files. This task
-//! runs that test, optionally in write mode.
+//! The files are the source. This task runs that crate's tests of them. In write mode, it also
+//! derives each vector's `value` from its `hex`.
 
 use std::{io::Write, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 
-/// The test that generates the vectors.
-const TEST: &str = "committed_vectors_match_generated_ones";
+/// The tests of the vectors.
+const TEST: &str = "vectors::";
 
-/// Makes that test write the vectors before it compares them.
+/// Makes those tests write the values before they compare them.
 const WRITE: &str = "OPUS_VECTORS_WRITE";
 
-/// Regenerates the vectors, or only compares them if `check` is set. Returns whether that
-/// succeeded.
+/// Writes the values unless `check` is set, and returns whether all vectors pass.
 pub(crate) fn run(root: &Path, check: bool, out: &mut impl Write) -> Result<bool> {
     writeln!(
         out,
@@ -53,12 +51,11 @@ mod tests {
     use crate::workspace;
 
     #[test]
-    fn generating_test_exists_and_supports_write_mode() {
+    fn tests_exist_and_support_write_mode() {
         let path = workspace::root()
             .unwrap()
             .join("node/ipc/tests/ipc/vectors.rs");
         let text = fs::read_to_string(path).unwrap();
-        assert!(text.contains(&format!("fn {TEST}()")));
         assert!(text.contains(WRITE));
     }
 }

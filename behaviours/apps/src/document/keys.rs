@@ -79,25 +79,10 @@ fn check_table(prefix: &str, table: &Table, known: &[&str]) -> Result<(), SpecEr
     };
     let nearest = known
         .iter()
-        .min_by_key(|name| distance(key, name))
+        .min_by_key(|name| strsim::levenshtein(key, name))
         .expect("every table has known keys");
     Err(SpecError::UnknownKey {
         key: format!("{prefix}{key}"),
         nearest: format!("{prefix}{nearest}"),
     })
-}
-
-/// Levenshtein distance over bytes. The quadratic cost is acceptable because keys are short.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }

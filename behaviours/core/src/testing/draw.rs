@@ -13,7 +13,10 @@ const PEERS: u32 = 8;
 
 /// Reads choices from a byte string, and zeros once it is exhausted.
 #[derive(Clone, Copy, Debug)]
-pub struct Draw<'a>(&'a [u8]);
+pub struct Draw<'a> {
+    rest: &'a [u8],
+    is_longest: bool,
+}
 
 /// A type for which any bit pattern is valid.
 pub trait Drawn {
@@ -24,12 +27,29 @@ pub trait Drawn {
 impl<'a> Draw<'a> {
     /// Draws choices from `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self(bytes)
+        Self {
+            rest: bytes,
+            is_longest: false,
+        }
+    }
+
+    /// Draws values with long encodings, for tests of size limits: every option is present, small
+    /// numbers are arbitrary, and hints have their maximum length.
+    pub const fn longest(bytes: &'a [u8]) -> Self {
+        Self {
+            rest: bytes,
+            is_longest: true,
+        }
+    }
+
+    /// Whether it was created by [`Draw::longest`].
+    pub const fn is_longest(&self) -> bool {
+        self.is_longest
     }
 
     /// Whether the bytes are exhausted.
     pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rest.is_empty()
     }
 
     /// An integer below `end`, using as few bytes as possible.
@@ -59,7 +79,7 @@ impl<'a> Draw<'a> {
     /// Usually a number below 16, occasionally an arbitrary one.
     pub fn small(&mut self) -> u32 {
         let byte: u8 = self.any();
-        if byte == u8::MAX {
+        if byte == u8::MAX || self.is_longest {
             self.any()
         } else {
             u32::from(byte & 0x0f)
@@ -90,7 +110,9 @@ impl<'a> Draw<'a> {
     /// A contact for [`Draw::node`], sometimes with an arbitrary hint.
     pub fn contact(&mut self) -> Contact {
         let id = self.node();
-        let hint = if self.share(2) {
+        let hint = if self.is_longest {
+            vec![0; Hint::BYTES_MAX]
+        } else if self.share(2) {
             self.raw(Hint::BYTES_MAX).to_vec()
         } else {
             Vec::new()
@@ -108,7 +130,7 @@ impl<'a> Draw<'a> {
 
     /// The result of `draw` in half of the cases.
     pub fn maybe<T>(&mut self, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        self.flag().then(|| draw(self))
+        (self.flag() || self.is_longest).then(|| draw(self))
     }
 
     /// Unpacks a value from raw bytes, if they are valid.
@@ -123,8 +145,8 @@ impl<'a> Draw<'a> {
 
     /// Takes up to `count` bytes.
     fn take(&mut self, count: usize) -> &'a [u8] {
-        let (taken, left) = self.0.split_at(count.min(self.0.len()));
-        self.0 = left;
+        let (taken, left) = self.rest.split_at(count.min(self.rest.len()));
+        self.rest = left;
         taken
     }
 }

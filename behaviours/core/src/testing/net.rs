@@ -9,7 +9,7 @@ use crate::{
     codec,
     id::NodeId,
     machine::{Input, Lane, Machine, Offence, Output},
-    testing::contract,
+    testing::{capture::capture, contract},
     time::Time,
 };
 
@@ -35,20 +35,18 @@ pub enum Wake {
     TimersFirst,
 }
 
-enum Arrival<M> {
+enum Arrival {
     Message {
         from: NodeId,
         bytes: Vec<u8>,
         /// Whether it was sent without a connection.
         is_datagram: bool,
-        marker: std::marker::PhantomData<fn() -> M>,
     },
     Connected(NodeId),
     Disconnected(NodeId),
     DialFailed(NodeId),
 }
 
-type Arrivals<M> = BTreeMap<(Time, u64), (NodeId, Arrival<M>)>;
 type Delay = Box<dyn FnMut(NodeId, NodeId) -> Duration>;
 type Fault<M> = Box<dyn FnMut(Time, NodeId, NodeId, &M) -> LinkFault>;
 
@@ -58,7 +56,7 @@ pub struct Net<M: Machine> {
     sequence: u64,
     machines: BTreeMap<NodeId, M>,
     links: BTreeSet<(NodeId, NodeId)>,
-    arrivals: Arrivals<M::Message>,
+    arrivals: BTreeMap<(Time, u64), (NodeId, Arrival)>,
     /// Stalled machines, with the end of each stall.
     stalled: BTreeMap<NodeId, (Time, Wake)>,
     delay: Delay,
@@ -280,7 +278,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    fn arrive(&mut self, to: NodeId, arrival: Arrival<M::Message>) {
+    fn arrive(&mut self, to: NodeId, arrival: Arrival) {
         match arrival {
             Arrival::Connected(peer) => {
                 if self.links.contains(&pair(to, peer)) {
@@ -293,7 +291,6 @@ impl<M: Machine> Net<M> {
                 from,
                 bytes,
                 is_datagram,
-                ..
             } => {
                 if is_datagram || self.links.contains(&pair(from, to)) {
                     let message = codec::decode_wire(&bytes)
@@ -339,6 +336,7 @@ impl<M: Machine> Net<M> {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: &M::Message, lane: Lane) {
         self.sent += 1;
+        capture(message);
         let is_datagram = lane == Lane::Datagram;
         if !is_datagram && !self.links.contains(&pair(from, to)) {
             return;
@@ -349,7 +347,6 @@ impl<M: Machine> Net<M> {
             from,
             bytes: codec::encode(message),
             is_datagram,
-            marker: std::marker::PhantomData,
         };
         match fault {
             LinkFault::Lose => {}
@@ -362,7 +359,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    fn schedule(&mut self, delay: Duration, to: NodeId, arrival: Arrival<M::Message>) {
+    fn schedule(&mut self, delay: Duration, to: NodeId, arrival: Arrival) {
         self.sequence += 1;
         self.arrivals
             .insert((self.now + delay, self.sequence), (to, arrival));

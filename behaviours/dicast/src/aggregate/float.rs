@@ -7,6 +7,7 @@
 use opus_core::{
     Malformed,
     pack::{Pack, Reader, Writer},
+    packed,
 };
 
 /// The largest `f32` that is not above `x`. `x`: finite.
@@ -160,15 +161,7 @@ impl Up8 {
     }
 }
 
-impl Pack for Up8 {
-    fn pack(&self, to: &mut Writer) {
-        self.0.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        u8::unpack(from).map(Self)
-    }
-}
+packed!(Up8(_));
 
 #[cfg(test)]
 mod tests {

@@ -5,21 +5,14 @@ use std::fmt;
 use opus_core::{
     Malformed,
     pack::{Pack, Reader, Writer},
+    packed,
 };
 
 /// Identifies a site: 16 bytes that are opaque to dicast, typically part of the hash of a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(pub [u8; 16]);
 
-impl Pack for Label {
-    fn pack(&self, to: &mut Writer) {
-        self.0.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Pack::unpack(from).map(Self)
-    }
-}
+packed!(Label(_));
 
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -26,19 +26,13 @@ use self::world::World;
 
 #[test]
 fn nodes_form_one_tree_within_bounds() {
-    let mut world = World::new(60, 4, 1);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
+    let world = World::new(60, 4, 1).settled();
     world.assert_sizes();
 }
 
 #[test]
 fn deputy_replaces_crashed_agent_under_next_epoch() {
-    let mut world = World::new(40, 4, 2);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
+    let mut world = World::new(40, 4, 2).settled();
     let root = world.root();
     let roles = world.clusters();
     let (agent, view) = roles
@@ -57,10 +51,7 @@ fn deputy_replaces_crashed_agent_under_next_epoch() {
 #[test]
 fn a_lost_root_is_replaced() {
     for seed in 0..4 {
-        let mut world = World::new(60, 4, seed);
-        world.start_all(Duration::from_millis(100));
-        world.run(60);
-        world.assert_one_tree();
+        let mut world = World::new(60, 4, seed).settled();
         let root = world.root();
         world.crash(root.index());
         world.run(30);
@@ -96,10 +87,7 @@ fn lossy_network_forms_one_tree() {
 #[test]
 fn partitioned_trees_merge_after_healing() {
     for seed in 0..4 {
-        let mut world = World::new(80, 4, 50 + seed);
-        world.start_all(Duration::from_millis(100));
-        world.run(60);
-        world.assert_one_tree();
+        let mut world = World::new(80, 4, 50 + seed).settled();
         world.cut(|id| id.index() % 5 < 2);
         world.run(60);
         world.heal();

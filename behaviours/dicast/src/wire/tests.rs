@@ -3,6 +3,7 @@
 use opus_core::{
     Hint, LEVELS_MAX, NodeId,
     codec::{decode_wire, encode},
+    pack,
 };
 use opus_model::OptionalPosition;
 use proptest::prelude::*;

@@ -2,11 +2,10 @@
 
 use opus_core::{
     Limits, Malformed, NodeId, Wire,
-    pack::{self, Few, Pack, Reader, Writer},
-    packed,
+    pack::{Few, Pack, Reader, Writer},
+    packed, serde_packed,
 };
 use opus_model::OptionalPosition;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     Bidder, Cell, Money,
@@ -493,17 +492,7 @@ macro_rules! messages {
 
 messages!(0 Trade, 1 Introduce, 2 Offer, 3 Tenants, 4 Report, 5 Board, 8 Sealed, 11 Merge);
 
-impl Serialize for Message {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pack::serialize(self, serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Message {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        pack::deserialize(deserializer)
-    }
-}
+serde_packed!(Message);
 
 impl Wire for Message {
     /// Large enough for a full board.

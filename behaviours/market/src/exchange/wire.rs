@@ -5,10 +5,9 @@
 
 use opus_core::{
     Malformed, NodeId, Wire,
-    pack::{self, Few, Pack, Reader, Writer},
-    packed,
+    pack::{Few, Pack, Reader, Writer},
+    packed, serde_packed,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::savings::{SAVINGS_MAX, Savings};
 pub use crate::slots::{COUNT_MAX, Slots};
@@ -441,17 +440,7 @@ packed!(Message {
     body
 });
 
-impl Serialize for Message {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pack::serialize(self, serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Message {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        pack::deserialize(deserializer)
-    }
-}
+serde_packed!(Message);
 
 impl Wire for Message {
     /// Rejects unsorted values and costs, which clamping cannot repair.

@@ -203,16 +203,15 @@ fn loss_and_jitter_keep_nearly_all_within_the_bound() {
     assert!(node_seconds <= 119, "at most 1 %");
 }
 
-/// Crashes, restarts and disconnects members at random, under loss and jitter.
-fn storm(seed: u64, nodes: usize, loss: u32) -> World {
-    let mut world = World::new(seed, nodes);
-    world.cap = 4;
-    rough(&mut world, Seed::new(seed), loss, true);
+/// Crashes, restarts and disconnects members at random, under loss and jitter. Calls `check` after
+/// each second, and ends the loss afterwards.
+pub(super) fn storm(world: &mut World, loss: u32, seconds: u64, mut check: impl FnMut(&World)) {
+    let nodes = world.matrix.len();
+    rough(world, world.seed, loss, true);
     world.join_all(Duration::from_secs(2));
-    let mut rng = Seed::new(seed).derive("storm", 0).rng();
+    let mut rng = world.seed.derive("storm", 0).rng();
     let mut crashed: Vec<usize> = Vec::new();
-    let mut looped_before = None;
-    for second in 0..90_u64 {
+    for second in 0..seconds {
         match rng.random_range(0..6) {
             0 if crashed.len() < nodes / 3 => {
                 let index = rng.random_range(1..nodes);
@@ -237,16 +236,9 @@ fn storm(seed: u64, nodes: usize, loss: u32) -> World {
             _ => {}
         }
         world.run_secs(1);
-        let looped = world.looped();
-        assert!(
-            looped.is_none() || looped_before.is_none(),
-            "a parent loop lasted for more than a second, at second {second}"
-        );
-        looped_before = looped;
+        check(world);
     }
     world.net.set_fault(|_, _, _, _| LinkFault::Deliver);
-    world.run_secs(90);
-    world
 }
 
 proptest! {
@@ -266,7 +258,15 @@ proptest! {
 
     #[test]
     fn random_faults_leave_no_loop_and_no_orphan(seed: u64, loss in 0..50_u32) {
-        let world = storm(test_seed(seed), 24, loss);
+        let mut world = World::new(test_seed(seed), 24);
+        world.cap = 4;
+        let mut had_loop = false;
+        storm(&mut world, loss, 90, |world| {
+            let has_loop = world.looped().is_some();
+            assert!(!(had_loop && has_loop), "a loop lasted for a second: {:?}", world.net);
+            had_loop = has_loop;
+        });
+        world.run_secs(90);
         let living = world.parents().len();
         prop_assert_eq!(world.attached(), living - 1, "all but the root");
         world.tree();

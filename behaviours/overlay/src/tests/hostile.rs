@@ -3,32 +3,45 @@
 use std::time::Duration;
 
 use opus_core::{
-    Contact, Hint, Input, NodeId, Offence, Seed, Time, Wire,
+    Contact, Hint, Input, NodeId, Offence, Rng, Seed, Time, Wire,
     codec::{decode_wire, encode},
-    testing::{contract, test_seed},
+    testing::{Draw, contract, test_seed},
 };
 use opus_model::Coordinate;
 use proptest::prelude::*;
 use rand::RngExt;
 
-use super::{
-    OVERLAY, World,
-    arbitrary::{down, message, standing, up},
-    feed, fire_due, id, machine,
-};
+use super::{OVERLAY, World, feed, fire_due, id, machine};
 use crate::{
     Capacity, Command, Config, Message, OverlayKind, Shape,
+    testing::{self, down, standing, up},
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,
         ParentOffer, Purpose, RTT_US_MAX, SwitchDecision, SwitchReply,
     },
 };
 
+/// A random message that passes its check. With `longest`, all lists have their maximum length.
+fn message(rng: &mut Rng, longest: bool) -> Message {
+    let mut bytes = vec![0; if longest { 16 << 10 } else { 1 << 10 }];
+    loop {
+        rng.fill(&mut bytes[..]);
+        let draw = if longest { Draw::longest } else { Draw::new };
+        let mut message = testing::message(&mut draw(&bytes));
+        if rng.random_bool(0.95) {
+            message.overlay = OVERLAY;
+        }
+        match message.check() {
+            Ok(()) => return message,
+            Err(error) => assert!(!longest, "{error}: {message:?}"),
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn valid_message_round_trips_within_eight_kibibytes(seed: u64, longest: bool) {
-        let mut sent = message(&mut Seed::new(seed).rng(), longest);
-        sent.check().unwrap();
+        let sent = message(&mut Seed::new(seed).rng(), longest);
         let bytes = encode(&sent);
         prop_assert_eq!(decode_wire::<Message>(&bytes), Ok(sent), "{} bytes", bytes.len());
     }
@@ -60,8 +73,7 @@ proptest! {
 
 #[test]
 fn hostile_numbers_are_clamped_and_long_lists_refused() {
-    let mut rng = Seed::new(1).rng();
-    let mut hostile = down(&mut rng, false);
+    let mut hostile = down(&mut Draw::new(&[]));
     hostile.alpha_milli = 0;
     hostile.delay_us = u32::MAX;
     let mut message = Message {
@@ -141,14 +153,10 @@ fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
             8 => Input::Command(Command::Suspect(peer)),
             9 if rng.random_bool(0.3) => Input::Command(Command::Retire(peer)),
             7 => accept(rng.random_range(0..30)),
-            _ => {
-                let mut message = message(&mut rng, false);
-                message.check().unwrap();
-                Input::Received {
-                    from: peer,
-                    message,
-                }
-            }
+            _ => Input::Received {
+                from: peer,
+                message: message(&mut rng, false),
+            },
         };
         inputs.push((at, input));
     }
@@ -202,7 +210,7 @@ fn ignores_flood_and_penalises_it_once() {
         body: Body::Gossip(Box::new(Gossip {
             purpose: Purpose::Ask,
             rtt_us: Some(RTT_US_MAX),
-            me: standing(&mut Seed::new(1).rng(), false),
+            me: standing(&mut Draw::new(&[])),
             entries: Vec::new(),
             invitation: None,
         })),
@@ -223,13 +231,7 @@ fn ignores_flood_and_penalises_it_once() {
 #[test]
 fn clamps_sums_when_a_child_overstates_its_branch() {
     let mut root = machine(Seed::new(1), 0, 0);
-    let join = Command::Join {
-        id: 1,
-        overlay: OVERLAY,
-        root: super::contact(0),
-        kind: OverlayKind::Last { alpha_milli: 1_500 },
-        cap: 4,
-    };
+    let join = super::join_tree();
     feed(&mut root, Time::ZERO, Input::Command(join));
     feed(&mut root, Time::ZERO, Input::Connected(id(1)));
     let mut deliver = |body| {
@@ -262,7 +264,7 @@ fn clamps_sums_when_a_child_overstates_its_branch() {
     };
     let attached = deliver(Body::Offer(Box::new(offer)));
     assert_eq!(attached.children.len(), 1);
-    let mut beat = up(&mut Seed::new(1).rng());
+    let mut beat = up(&mut Draw::new(&[]));
     beat.sums.covered = u32::MAX;
     let status = deliver(Body::Beat(Box::new(Heartbeat::Up(beat))));
     assert_eq!(status.sums.covered, COVERED_MAX);

@@ -7,7 +7,7 @@ use opus_model::{Matrix, Stretch, Weights, last};
 
 use super::{OVERLAY, World, contact, feed, id, machine};
 use crate::{
-    Command, Message, OverlayKind, Provider,
+    Command, Message, Provider,
     price::{COST_US_MAX, HALF_US_MAX, Price},
     wire::{Body, GossipEntry, Heartbeat},
 };
@@ -223,16 +223,7 @@ fn clamps_received_prices_and_strips_relayed_overrides() {
 fn accepts_prices_before_the_first_join() {
     let mut machine = machine(Seed::new(1), 1, 0);
     let now = opus_core::Time::from_secs(1);
-    for command in [
-        Command::Price { half_us: u32::MAX },
-        Command::Join {
-            id: 1,
-            overlay: OVERLAY,
-            root: contact(0),
-            kind: OverlayKind::Last { alpha_milli: 1_500 },
-            cap: 4,
-        },
-    ] {
+    for command in [Command::Price { half_us: u32::MAX }, super::join_tree()] {
         feed(&mut machine, now, Input::Command(command));
     }
     assert!(machine.poll_timeout().is_some());

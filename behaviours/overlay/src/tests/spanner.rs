@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{Seed, testing::LinkFault, testing::test_seed};
+use opus_core::testing::test_seed;
 use proptest::prelude::*;
-use rand::{RngExt, seq::IndexedRandom};
 
-use super::{OVERLAY, World, id, machine};
+use super::{OVERLAY, World, faults::storm, id};
 use crate::Command;
 
 /// Tolerance for rounding in the path lengths.
@@ -212,53 +211,6 @@ fn removes_edges_of_crashed_and_departed_members() {
     assert_eq!(reached, 22, "departed members are unreachable in the table");
 }
 
-/// Crashes, restarts and disconnects members at random, under loss and jitter.
-fn storm(seed: u64, nodes: usize, loss: u32) -> World {
-    let mut world = World::meshed(seed, nodes, 2_000);
-    let mut faults = Seed::new(seed).derive("faults", 0).rng();
-    world
-        .net
-        .set_fault(move |_, _, _, _| match faults.random_range(0..1_000) {
-            drawn if drawn < loss => LinkFault::Lose,
-            drawn if drawn < 2 * loss => LinkFault::Duplicate,
-            drawn if drawn >= 800 => {
-                LinkFault::Late(Duration::from_millis(faults.random_range(0..40)))
-            }
-            _ => LinkFault::Deliver,
-        });
-    world.join_all(Duration::from_secs(2));
-    let mut rng = Seed::new(seed).derive("storm", 0).rng();
-    let mut crashed: Vec<usize> = Vec::new();
-    for second in 0..60_u64 {
-        match rng.random_range(0..6) {
-            0 if crashed.len() < nodes / 3 => {
-                let index = rng.random_range(1..nodes);
-                if world.net.crash(id(index)).is_some() {
-                    crashed.push(index);
-                }
-            }
-            1 => {
-                if let Some(&index) = crashed.choose(&mut rng) {
-                    crashed.retain(|&other| other != index);
-                    let restarted = machine(world.seed, index, second + 1);
-                    world.net.insert(id(index), restarted);
-                    world.join(index);
-                    world.introduce(index, nodes);
-                }
-            }
-            2 => {
-                let (a, b) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
-                world.net.disconnect(id(a), id(b));
-            }
-            _ => {}
-        }
-        world.run_secs(1);
-    }
-    world.net.set_fault(|_, _, _, _| LinkFault::Deliver);
-    world.run_secs(240);
-    world
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 3, max_shrink_iters: 0, ..Default::default() })]
 
@@ -267,7 +219,9 @@ proptest! {
         seed: u64,
         loss in 0..50_u32,
     ) {
-        let world = storm(test_seed(seed), 20, loss);
+        let mut world = World::meshed(test_seed(seed), 20, 2_000);
+        storm(&mut world, loss, 60, |_| {});
+        world.run_secs(240);
         prop_assert_eq!(world.one_sided(), []);
         prop_assert_eq!(world.late_pairs(), []);
     }

@@ -4,7 +4,7 @@ use opus_core::{Input, Machine as _, NodeId, Output, Seed, Time};
 
 use super::{OVERLAY, contact, feed, id, machine};
 use crate::{
-    Command, Event, Message, Overlay, OverlayKind,
+    Command, Event, Message, Overlay,
     wire::{
         Body, Down, Gossip, GossipEntry, Heartbeat, Hop, Leave, LeaveReason, OfferKind,
         ParentOffer, Pressure, Purpose, Reason, SwitchClaim, SwitchDecision, SwitchReply,
@@ -23,13 +23,7 @@ impl Bench {
         let mut bench = Self {
             machine: machine(Seed::new(1), 1, 0),
         };
-        bench.feed(Input::Command(Command::Join {
-            id: 1,
-            overlay: OVERLAY,
-            root: contact(0),
-            kind: OverlayKind::Last { alpha_milli: 1_500 },
-            cap: 4,
-        }));
+        bench.feed(Input::Command(super::join_tree()));
         for peer in 0..10 {
             bench.feed(Input::Connected(id(peer)));
         }

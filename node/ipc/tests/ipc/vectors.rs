@@ -1,6 +1,6 @@
 //! Checks the golden vectors against the code and the CDDL schema.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use bytes::{Bytes, BytesMut};
 use opus_ipc::{
@@ -8,7 +8,7 @@ use opus_ipc::{
     message::{FromClient, FromNode},
     method::{AddedMethod, SCHEMA},
     serve::Peer,
-    vectors::{Malformed, Vector, files},
+    vectors::{ADDED_TYPES, BodyTypes, DIRECTORY, FIRST_TYPES, Malformed, Vector, files},
     wire,
 };
 use serde_json::json;
@@ -18,39 +18,90 @@ use crate::{
     desk::{Bare, server, unhex},
 };
 
-fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("vectors")
-}
+/// Vectors with fields that only [`ADDED_TYPES`] can hold, although their method is older.
+const WITH_ADDED_FIELDS: usize = 13;
 
+/// The valid frames by the name of their file, without `.json`.
 fn vectors() -> BTreeMap<String, Vec<Vector>> {
-    let lawful = files()
-        .into_iter()
-        .filter(|(name, _)| name != "malformed.json");
-    lawful
-        .map(|(name, _)| {
-            let text = fs::read_to_string(folder().join(&name)).unwrap();
-            (name, serde_json::from_str(&text).unwrap())
-        })
-        .collect()
+    let mut vectors = BTreeMap::new();
+    for (name, text) in files() {
+        let stem = name.strip_suffix(".json").unwrap();
+        if stem != "malformed" {
+            vectors.insert(stem.to_owned(), serde_json::from_str(&text).unwrap());
+        }
+    }
+    vectors
 }
 
+/// The item of a vector's frame.
+fn item(vector: &Vector) -> Bytes {
+    Bytes::from(unhex(&vector.hex)).slice(4..)
+}
+
+/// The parameters, the result or the stream item in a frame.
+fn body(vector: &Vector) -> Option<Raw> {
+    if vector.from == "client" {
+        let FromClient::Req { params, .. } = FromClient::read(&item(vector)).unwrap() else {
+            return None;
+        };
+        return Some(params);
+    }
+    match FromNode::read(&item(vector)).unwrap() {
+        FromNode::Res { result: body, .. } | FromNode::Item { item: body, .. } => Some(body),
+        FromNode::Welcome(_)
+        | FromNode::Err { .. }
+        | FromNode::End { .. }
+        | FromNode::Goaway(_) => None,
+    }
+}
+
+/// To add a vector, write its `hex`, and let `cargo xtask vectors` derive its `value`.
 #[test]
-fn committed_vectors_match_generated_ones() {
-    let mut names = Vec::new();
-    for (name, content) in files() {
-        let path = folder().join(&name);
+fn committed_values_match_their_bytes() {
+    for (stem, mut vectors) in vectors() {
+        let mut lines = Vec::new();
+        for vector in &mut vectors {
+            vector.value = json::from_raw(&Raw(item(vector))).unwrap();
+            lines.push(serde_json::to_string(vector).unwrap());
+        }
+        // One vector per line, so that a diff shows the changed one.
+        let content = format!("[\n{}\n]\n", lines.join(",\n"));
+        let path = Path::new(DIRECTORY).join(format!("{stem}.json"));
         if std::env::var_os("OPUS_VECTORS_WRITE").is_some() {
             fs::write(&path, &content).unwrap();
         }
-        let kept = fs::read_to_string(&path).unwrap_or_default();
-        assert!(
-            kept == content,
-            "{name} differs: a changed vector needs a new version"
-        );
-        names.push(name);
+        let kept = fs::read_to_string(&path).unwrap();
+        assert!(kept == content, "{stem}: run `cargo xtask vectors`");
     }
-    let count = fs::read_dir(folder()).unwrap().count();
-    assert_eq!(count, names.len(), "a file that the code does not make");
+}
+
+#[test]
+fn message_types_reproduce_every_body() {
+    let mut with_added_fields = Vec::new();
+    for (method, vectors) in vectors() {
+        let types = |all: &[BodyTypes]| all.iter().find(|it| it.method == method).copied();
+        let (first, added) = (types(FIRST_TYPES), types(ADDED_TYPES));
+        for vector in vectors {
+            let Some(body) = body(&vector) else {
+                continue;
+            };
+            let again = |types: BodyTypes| match vector.from.as_str() {
+                "client" => (types.params)(&body),
+                _ => (types.reply)(&body),
+            };
+            let name = format!("{method}: {}", vector.name);
+            assert_eq!(
+                added.or(first).and_then(again),
+                Some(body.clone()),
+                "{name}"
+            );
+            if first.is_some_and(|types| again(types).as_ref() != Some(&body)) {
+                with_added_fields.push(name);
+            }
+        }
+    }
+    let count = with_added_fields.len();
+    assert_eq!(count, WITH_ADDED_FIELDS, "{with_added_fields:#?}");
 }
 
 #[test]
@@ -58,7 +109,7 @@ fn every_method_has_three_vectors_or_more() {
     let vectors = vectors();
     let added = AddedMethod::ALL.iter().map(|method| method.name());
     for name in Method::ALL.iter().map(|method| method.name()).chain(added) {
-        let of = &vectors[&format!("{name}.json")];
+        let of = &vectors[name];
         assert!(of.len() >= 3, "{name}");
         assert!(of.iter().any(|vector| vector.from == "client"));
         assert!(of.iter().any(|vector| vector.from == "node"));
@@ -79,12 +130,6 @@ fn every_vector_round_trips_exactly() {
             FromNode::read(&item).unwrap().write(&mut again);
         }
         assert_eq!(again, bytes, "{}", vector.name);
-        assert_eq!(
-            json::from_raw(&Raw(item)).unwrap(),
-            vector.value,
-            "{}",
-            vector.name
-        );
     }
 }
 
@@ -99,24 +144,12 @@ fn every_vector_obeys_the_cddl() {
     let schema = Schema::parse(SCHEMA);
     for (file, vectors) in vectors() {
         for vector in vectors {
-            let item = Bytes::from(unhex(&vector.hex)).slice(4..);
             let name = format!("{file}: {}", vector.name);
-            assert_eq!(obeys(&schema, "frame", &item), Ok(()), "{name}");
-            let Some(rule) = &vector.rule else {
-                continue;
-            };
-            let inside = match vector.from.as_str() {
-                "client" => match FromClient::read(&item).unwrap() {
-                    FromClient::Req { params, .. } => params,
-                    other => panic!("{name}: {other:?} has no rule"),
-                },
-                _ => match FromNode::read(&item).unwrap() {
-                    FromNode::Res { result, .. } => result,
-                    FromNode::Item { item, .. } => item,
-                    other => panic!("{name}: {other:?} has no rule"),
-                },
-            };
-            assert_eq!(obeys(&schema, rule, &inside.0), Ok(()), "{name}");
+            assert_eq!(obeys(&schema, "frame", &item(&vector)), Ok(()), "{name}");
+            assert_eq!(vector.rule.is_some(), body(&vector).is_some(), "{name}");
+            if let Some((rule, body)) = vector.rule.as_ref().zip(body(&vector)) {
+                assert_eq!(obeys(&schema, rule, &body.0), Ok(()), "{name}");
+            }
         }
     }
 }
@@ -139,7 +172,7 @@ fn the_cddl_refuses_what_it_should() {
 
 #[tokio::test(start_paused = true)]
 async fn malformed_vectors_get_expected_codes() {
-    let text = fs::read_to_string(folder().join("malformed.json")).unwrap();
+    let text = fs::read_to_string(Path::new(DIRECTORY).join("malformed.json")).unwrap();
     let all: Vec<Malformed> = serde_json::from_str(&text).unwrap();
     assert!(all.len() >= 40, "{}", all.len());
     let (_, server) = server();

@@ -191,6 +191,15 @@ impl From<Refusal> for Response {
     }
 }
 
+/// The fuzz target: a network listener never serves the page, and a denied client gets nothing.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn fuzz_request(head: &[u8]) -> bool {
+    assert_ne!(route(head, Access::Scraper), Some(Ok(Resource::Page)));
+    let denied = route(head, Access::Denied(Ipv4Addr::LOCALHOST.into()));
+    assert!(denied.is_none_or(|it| it.is_err()));
+    route(head, Access::Local).is_some_and(|it| it.is_ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use opus_apps::{AppRef, SignedApp, SignedError, Spec};
+use opus_apps::{AppRef, Permit, SignedApp, SignedError, SignedGrant, Spec, SpecError};
 use opus_core::{
     Contact, Limits, NodeId, Time, Wire,
     codec::{self, decode_wire, encode},
@@ -15,6 +15,7 @@ use opus_dicast::{
     cluster::{Path, View},
 };
 use opus_relay::{HEADER_BYTES, Header};
+use opus_samples::{kv::Store, lowloss::Beat, ticker::Tick};
 
 /// The type that arbitrary CBOR is decoded into. It has the shapes used by the codec's own tests.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -30,7 +31,7 @@ enum Sample {
 }
 
 /// Fuzzes the bounded CBOR codec. Decoding must agree with the scan.
-pub fn core_cbor(bytes: &[u8]) {
+pub fn core_cbor(bytes: &[u8]) -> bool {
     let scanned = codec::scan(bytes, Limits::STRICT);
     match codec::decode::<Sample>(bytes, Limits::STRICT) {
         Ok(value) => {
@@ -40,11 +41,12 @@ pub fn core_cbor(bytes: &[u8]) {
         }
         Err(error) => assert!(scanned.is_ok() || scanned == Err(error)),
     }
+    scanned.is_ok()
 }
 
 /// Fuzzes sealed datagrams. A sealed datagram must open unchanged, and must fail to open if one
 /// byte is altered. The first two input bytes select the position and the bits to flip.
-pub fn core_datagram(bytes: &[u8]) {
+pub fn core_datagram(bytes: &[u8]) -> bool {
     let [sender, receiver] = [1, 2].map(NodeId::from_index);
     let agree = |_| Some([7; 32]);
     let mut post = Sealer::new(receiver);
@@ -54,7 +56,7 @@ pub fn core_datagram(bytes: &[u8]) {
     let sealed = Sealer::<u8>::new(sender).seal(Time(1), receiver, message, agree);
     let Some(mut sealed) = sealed else {
         assert!(message.len() > datagram::BODY_BYTES);
-        return;
+        return false;
     };
     let opened = post.open(Time(2), 1, &sealed, agree);
     assert_eq!(opened, Some((sender, message)));
@@ -64,12 +66,13 @@ pub fn core_datagram(bytes: &[u8]) {
         sealed[usize::from(at) % datagram::BYTES] ^= bits;
         assert_eq!(post.open(Time(3), 2, &sealed, agree), None);
     }
+    true
 }
 
 /// Fuzzes packed bodies. Each value has exactly one encoding, unless decoding clamps or sorts it.
-pub fn core_pack(bytes: &[u8]) {
+pub fn core_pack(bytes: &[u8]) -> bool {
     let Some((&kind, body)) = bytes.split_first() else {
-        return;
+        return false;
     };
     match kind % 8 {
         0 => packed::<(u64, (i32, Option<u16>))>(body, true),
@@ -84,98 +87,118 @@ pub fn core_pack(bytes: &[u8]) {
 }
 
 /// Checks a round trip. `exact` means that decoding neither clamps nor sorts.
-fn packed<T: Pack + Debug>(bytes: &[u8], exact: bool) {
-    if let Ok(value) = pack::from_bytes::<T>(bytes) {
-        let once = pack::to_bytes(&value);
-        assert!(!exact || once == bytes, "{value:?} has two encodings");
-        let read: T = pack::from_bytes(&once).expect("an encoded value must decode");
-        assert_eq!(
-            pack::to_bytes(&read),
-            once,
-            "{value:?} changes on the second round trip"
-        );
-    }
+fn packed<T: Pack + Debug>(bytes: &[u8], exact: bool) -> bool {
+    let Ok(value) = pack::from_bytes::<T>(bytes) else {
+        return false;
+    };
+    let once = pack::to_bytes(&value);
+    assert!(!exact || once == bytes, "{value:?} has two encodings");
+    let read: T = pack::from_bytes(&once).expect("an encoded value must decode");
+    assert_eq!(pack::to_bytes(&read), once, "{value:?} changes again");
+    true
 }
 
-/// Fuzzes dicast messages. The input is the content of the CBOR byte string that wraps a message.
-pub fn dicast_wire(bytes: &[u8]) {
-    message::<opus_dicast::Message>(&encode(&serde_bytes::Bytes::new(bytes)));
-}
-
-/// Fuzzes overlay messages.
-pub fn overlay_wire(bytes: &[u8]) {
-    message::<opus_overlay::Message>(bytes);
+/// Checks that a decoded message survives a round trip. The input is also tried as the content of
+/// a byte string, which is the form of packed messages.
+pub fn message<M: Wire + PartialEq>(bytes: &[u8]) -> bool {
+    let wrapped = encode(&serde_bytes::Bytes::new(bytes));
+    let Ok(read) = decode_wire::<M>(bytes).or_else(|_| decode_wire(&wrapped)) else {
+        return false;
+    };
+    assert_eq!(decode_wire::<M>(&encode(&read)), Ok(read));
+    true
 }
 
 /// Fuzzes probe messages and link state reports.
-pub fn probe_wire(bytes: &[u8]) {
-    message::<opus_probe::Message>(bytes);
-    message::<opus_probe::state::LinkStates>(bytes);
+pub fn probe_wire(bytes: &[u8]) -> bool {
+    message::<opus_probe::Message>(bytes) | message::<opus_probe::state::LinkStates>(bytes)
 }
 
 /// Fuzzes site messages and the envelopes in which simulated nodes send their messages.
-pub fn site_wire(bytes: &[u8]) {
-    message::<opus_site::Message>(bytes);
-    message::<opus_stack::OverlayEnvelope>(bytes);
-    message::<opus_stack::DicastEnvelope>(bytes);
+pub fn site_wire(bytes: &[u8]) -> bool {
+    message::<opus_site::Message>(bytes)
+        | message::<opus_stack::OverlayEnvelope>(bytes)
+        | message::<opus_stack::DicastEnvelope>(bytes)
+        | message::<opus_stack::MarketEnvelope>(bytes)
 }
 
-/// Checks that a decoded message survives a round trip.
-fn message<M: Wire + PartialEq>(bytes: &[u8]) {
-    if let Ok(read) = decode_wire::<M>(bytes) {
-        assert_eq!(
-            decode_wire::<M>(&encode(&read)),
-            Ok(read),
-            "from {bytes:02x?}"
-        );
+/// Fuzzes the messages of traders, and the records of a ledger.
+pub fn trader_wire(bytes: &[u8]) -> bool {
+    message::<opus_market::cell::Message>(bytes)
+        | packed::<opus_market::ledger::Record>(bytes, false)
+}
+
+/// Fuzzes permits as bytes and as text, the messages that carry them, and grants.
+pub fn permit_wire(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let permit = Permit::decode(bytes).or_else(|_| text.parse());
+    if let Ok(permit) = &permit {
+        assert_eq!(Permit::decode(&permit.encode()).as_ref(), Ok(permit));
+        assert_eq!(permit.to_string().parse().as_ref(), Ok(permit));
     }
+    let grant = SignedGrant::parse(&text);
+    if let Ok(grant) = &grant {
+        assert_eq!(SignedGrant::parse(&grant.text()).as_ref(), Ok(grant));
+    }
+    message::<opus_site::access::Message>(bytes) || permit.is_ok() || grant.is_ok()
+}
+
+/// Fuzzes the payloads of the sample applications.
+pub fn sample_payloads(bytes: &[u8]) -> bool {
+    let tick = Tick::decode(bytes);
+    assert!(tick.is_none_or(|tick| tick.encode() == bytes));
+    let beat = Beat::decode(bytes);
+    assert!(beat.is_none_or(|beat| Beat::decode(&beat.encode(0)) == Some(beat)));
+    let replies = codec::decode(bytes, Limits::STRICT)
+        .map(|message| Store::new(NodeId::from_index(0)).handle(message));
+    tick.is_some() || beat.is_some() || replies.is_ok()
 }
 
 /// Fuzzes frame headers. `floor`, `tried`, the plan epoch and the tag are passed through unread.
-pub fn relay_header(bytes: &[u8]) {
+pub fn relay_header(bytes: &[u8]) -> bool {
     let Ok(header) = Header::read(bytes) else {
-        return;
+        return false;
     };
     let payload = bytes.len() + 4 - HEADER_BYTES;
     let mut written = header.write(payload)[4..].to_vec();
     written.extend_from_slice(&bytes[HEADER_BYTES - 4..]);
     assert_eq!(Header::read(&written), Ok(header));
+    true
 }
 
 /// Fuzzes application specs in signed, CBOR and TOML form, and application names.
-pub fn site_spec(bytes: &[u8]) {
-    match SignedApp::decode(bytes) {
+pub fn site_spec(bytes: &[u8]) -> bool {
+    let mut is_valid = match SignedApp::decode(bytes) {
         Ok(signed) => {
             assert_eq!(SignedApp::decode(&signed.encode()).as_ref(), Ok(&signed));
-            spec(signed.spec_bytes());
+            let content = Spec::from_cbor(signed.spec_bytes());
             // The fuzzer cannot forge signatures, so only signed corpus entries can verify.
             let refused = signed.verify("fuzz").is_err_and(|error| match error {
                 SignedError::Signature | SignedError::Spec(_) => true,
                 SignedError::Malformed(_) => false,
             });
             assert!(refused || bytes.len() > 100);
+            spec(content)
         }
-        Err(_) => spec(bytes),
-    }
+        Err(_) => spec(Spec::from_cbor(bytes)),
+    };
     if let Ok(text) = std::str::from_utf8(bytes) {
-        if let Ok(spec) = Spec::from_toml(text) {
-            assert_round_trip(&spec);
-        }
+        is_valid |= spec(Spec::from_toml(text));
         if let Ok(name) = text.parse::<AppRef>() {
             assert_eq!(name.to_string().parse(), Ok(name));
+            is_valid = true;
         }
     }
+    is_valid
 }
 
-fn spec(cbor: &[u8]) {
-    if let Ok(spec) = Spec::from_cbor(cbor) {
-        assert_round_trip(&spec);
-    }
-}
-
-fn assert_round_trip(spec: &Spec) {
+fn spec(decoded: Result<Spec, SpecError>) -> bool {
+    let Ok(spec) = decoded else {
+        return false;
+    };
     // A spec of nearly 8 KiB may grow beyond it when its defaults are written out.
     if let Ok(cbor) = spec.to_cbor() {
-        assert_eq!(Spec::from_cbor(&cbor).as_ref(), Ok(spec));
+        assert_eq!(Spec::from_cbor(&cbor), Ok(spec));
     }
+    true
 }

@@ -12,8 +12,8 @@ use opus_model::Position;
 use crate::drive::{self, Drive};
 
 /// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
-pub fn machine(bytes: &[u8]) {
-    drive::run(bytes, script);
+pub fn machine(bytes: &[u8]) -> bool {
+    drive::run(bytes, script)
 }
 
 fn script(bytes: &[u8]) -> u64 {

@@ -144,8 +144,9 @@ fn assert_decodes<M: Wire>(message: &M, exact: bool) {
     }
 }
 
-/// Runs `script` over `bytes`. One input in four runs twice to check determinism.
-pub(crate) fn run(bytes: &[u8], script: fn(&[u8]) -> u64) {
+/// Runs `script` over `bytes`, which are always valid. One input in four runs twice to check
+/// determinism.
+pub(crate) fn run(bytes: &[u8], script: fn(&[u8]) -> u64) -> bool {
     let bytes = &bytes[..bytes.len().min(INPUT_MAX)];
     let output_hash = script(bytes);
     if bytes.len().is_multiple_of(4) {
@@ -155,4 +156,5 @@ pub(crate) fn run(bytes: &[u8], script: fn(&[u8]) -> u64) {
             "equal inputs must give equal outputs"
         );
     }
+    true
 }

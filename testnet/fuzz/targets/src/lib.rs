@@ -1,8 +1,11 @@
 //! Fuzz targets: one for each codec of untrusted bytes, and one for each protocol machine.
 //!
 //! A target panics if a property is violated and has no other effect. `testnet/fuzz` passes the
-//! targets to libFuzzer. On every `cargo test`, `tests/corpus.rs` runs them on the committed corpus
-//! and on mutations of it.
+//! targets to libFuzzer. On every `cargo test`, [`corpus::replay`] runs them on the committed
+//! corpus and on mutations of it.
+//!
+//! The codecs of `opus-runtime`, `opus-node` and `opus-live` have their targets in the module
+//! `fuzz` of those crates, whose tests replay them. This crate therefore needs no libp2p.
 //!
 //! - Codec targets ([`codec`], [`ipc`]) check that no input panics and that decoded values survive
 //!   a round trip.
@@ -20,10 +23,8 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-use opus_core::testing::Draw;
-use opus_model::Position;
-
 pub mod codec;
+pub mod corpus;
 pub mod dicast;
 mod drive;
 pub mod ipc;
@@ -34,38 +35,34 @@ pub mod relay;
 /// Maximum input size. Longer inputs are truncated.
 pub const INPUT_MAX: usize = 4 << 10;
 
-/// A named fuzz target.
-#[derive(Clone, Copy, Debug)]
-pub struct Target {
-    /// The name used in `testnet/fuzz/fuzz_targets` and `testnet/fuzz/corpus`.
-    pub name: &'static str,
-    /// Panics if a property is broken.
-    pub run: fn(&[u8]),
-}
+/// A target's name in `testnet/fuzz/Cargo.toml` and `testnet/fuzz/corpus`, and its function. The
+/// function returns whether the input was valid.
+pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-/// All targets, sorted by name.
-pub const TARGETS: [Target; 14] = [
-    target("core_cbor", codec::core_cbor),
-    target("core_datagram", codec::core_datagram),
-    target("core_pack", codec::core_pack),
-    target("dicast_machine", dicast::machine),
-    target("dicast_wire", codec::dicast_wire),
-    target("ipc_frames", ipc::frames),
-    target("overlay_machine", overlay::machine),
-    target("overlay_wire", codec::overlay_wire),
-    target("probe_machine", probe::machine),
-    target("probe_wire", codec::probe_wire),
-    target("relay_core", relay::core),
-    target("relay_header", codec::relay_header),
-    target("site_spec", codec::site_spec),
-    target("site_wire", codec::site_wire),
+/// The targets of this crate, sorted by name.
+pub const TARGETS: &[Target] = &[
+    ("core_cbor", codec::core_cbor),
+    ("core_datagram", codec::core_datagram),
+    ("core_pack", codec::core_pack),
+    ("dicast_machine", dicast::machine),
+    ("dicast_wire", codec::message::<opus_dicast::Message>),
+    (
+        "exchange_wire",
+        codec::message::<opus_market::exchange::Message>,
+    ),
+    ("fetch_wire", codec::message::<opus_fetch::Message>),
+    ("help_wire", codec::message::<opus_site::help::Message>),
+    ("ipc_frames", ipc::frames),
+    ("ipc_payloads", ipc::payloads),
+    ("overlay_machine", overlay::machine),
+    ("overlay_wire", codec::message::<opus_overlay::Message>),
+    ("permit_wire", codec::permit_wire),
+    ("probe_machine", probe::machine),
+    ("probe_wire", codec::probe_wire),
+    ("relay_core", relay::core),
+    ("relay_header", codec::relay_header),
+    ("sample_payloads", codec::sample_payloads),
+    ("site_spec", codec::site_spec),
+    ("site_wire", codec::site_wire),
+    ("trader_wire", codec::trader_wire),
 ];
-
-const fn target(name: &'static str, run: fn(&[u8])) -> Target {
-    Target { name, run }
-}
-
-/// Draws a position as a peer might report it, including values far out of range.
-fn position(draw: &mut Draw<'_>) -> Position {
-    Position(draw.any(), draw.any(), draw.any())
-}

@@ -6,15 +6,13 @@ use opus_overlay::{Command, Config, Overlay, OverlayKind, Provider};
 
 use crate::drive::{self, Drive};
 
-mod messages;
-
 /// Enough for heartbeats, gossip and replies to 64 children and a view, plus a dial or release for
 /// each.
 const OUTPUTS_MAX: usize = 1_000;
 
 /// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
-pub fn machine(bytes: &[u8]) {
-    drive::run(bytes, script);
+pub fn machine(bytes: &[u8]) -> bool {
+    drive::run(bytes, script)
 }
 
 fn script(bytes: &[u8]) -> u64 {
@@ -38,7 +36,7 @@ fn script(bytes: &[u8]) -> u64 {
             }
             _ => {
                 let from = draw.peer();
-                let message = messages::message(&mut draw);
+                let message = opus_overlay::testing::message(&mut draw);
                 drive.receive(from, &message);
             }
         }

@@ -5,17 +5,14 @@ use std::time::Duration;
 use opus_core::{Input, Seed, Time, testing::Draw};
 use opus_probe::{Command, Config, Frames, Message, Probe, hint::Hint, outage::Acks};
 
-use crate::{
-    drive::{self, Drive},
-    position,
-};
+use crate::drive::{self, Drive};
 
 /// Enough for 64 results of one command and a dial for each.
 const OUTPUTS_MAX: usize = 200;
 
 /// Runs an arbitrary sequence of commands, connection events, peer messages and time steps.
-pub fn machine(bytes: &[u8]) {
-    drive::run(bytes, script);
+pub fn machine(bytes: &[u8]) -> bool {
+    drive::run(bytes, script)
 }
 
 fn script(bytes: &[u8]) -> u64 {
@@ -79,7 +76,7 @@ fn following(draw: &mut Draw<'_>) -> Command {
 }
 
 fn message(draw: &mut Draw<'_>) -> Message {
-    let coordinate = position(draw);
+    let coordinate = opus_overlay::testing::position(draw);
     let nonce = draw.any();
     match draw.below(6) {
         4 => Message::LinkProbe {

@@ -27,8 +27,8 @@ const FRAMES_MAX: usize = 4_000;
 
 /// Runs an arbitrary sequence of commands, link events, received and published frames, and time
 /// steps.
-pub fn core(bytes: &[u8]) {
-    drive::run(bytes, script);
+pub fn core(bytes: &[u8]) -> bool {
+    drive::run(bytes, script)
 }
 
 struct CoreUnderTest {

@@ -1,10 +1,13 @@
 //! Warns about unknown fields in a graph, since a misspelt `loss` would silently mean no loss.
 
-use std::{borrow::Cow, collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{IgnoredAny, SeqAccess, Visitor},
 };
 
 const GRAPH: &[&str] = &[
@@ -24,138 +27,65 @@ const LINK: &[&str] = &[
 /// Maximum names reported per kind of object.
 const NAMES_MAX: usize = 8;
 
+/// The field names of one object.
+#[expect(
+    clippy::zero_sized_map_values,
+    reason = "serde reads an object only into a map"
+)]
+type Fields = BTreeMap<String, IgnoredAny>;
+
+/// The field names that occur in a graph's lists.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Lists {
+    #[serde(deserialize_with = "union")]
+    groups: Fields,
+    #[serde(deserialize_with = "union")]
+    links: Fields,
+}
+
 /// Returns one warning per kind of object with unknown fields. `text` must be a valid graph.
 pub(super) fn warnings(text: &str) -> Vec<String> {
-    let mut names = [const { BTreeSet::new() }; 3];
-    let mut reader = serde_json::Deserializer::from_str(text);
-    // This cannot fail, because the text was already parsed as a graph.
-    drop(Object { names: &mut names }.deserialize(&mut reader));
-    let kinds = [("the graph", GRAPH), ("a group", GROUP), ("a link", LINK)];
-    let unknown = names
-        .iter()
-        .zip(kinds)
-        .filter(|(names, _)| !names.is_empty());
-    unknown
-        .map(|(names, (what, known))| {
-            let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
-            let (names, known) = (names.join(", "), known.join(", "));
-            format!("warning: {what} has {names}, which has no effect; known fields are {known}")
-        })
-        .collect()
-}
-
-/// Unknown names in the graph, its groups and its links.
-type Names = [BTreeSet<String>; 3];
-
-/// The graph itself.
-struct Object<'a> {
-    names: &'a mut Names,
-}
-
-/// The groups, or the links.
-struct List<'a> {
-    names: &'a mut BTreeSet<String>,
-    known: &'static [&'static str],
-}
-
-/// A group, or a link.
-struct Item<'a> {
-    names: &'a mut BTreeSet<String>,
-    known: &'static [&'static str],
-}
-
-fn note(names: &mut BTreeSet<String>, known: &[&str], name: &str) {
-    if names.len() < NAMES_MAX && !known.contains(&name) {
-        names.insert(name.chars().take(40).collect());
-    }
-}
-
-/// A name, copied only if it is written with escapes.
-#[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
-
-impl<'de> DeserializeSeed<'de> for Object<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<(), D::Error> {
-        reader.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Object<'_> {
-    type Value = ();
-
-    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("a graph")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let [graph, groups, links] = self.names;
-        while let Some(Name(name)) = map.next_key()? {
-            let (names, known) = match name.as_ref() {
-                "groups" => (&mut *groups, GROUP),
-                "links" => (&mut *links, LINK),
-                name => {
-                    note(graph, GRAPH, name);
-                    map.next_value::<IgnoredAny>()?;
-                    continue;
-                }
-            };
-            map.next_value_seed(List { names, known })?;
+    let graph: Fields = serde_json::from_str(text).unwrap_or_default();
+    let lists: Lists = serde_json::from_str(text).unwrap_or_default();
+    let kinds = [
+        ("the graph", graph, GRAPH),
+        ("a group", lists.groups, GROUP),
+        ("a link", lists.links, LINK),
+    ];
+    let mut warnings = Vec::new();
+    for (what, fields, known) in kinds {
+        let unknown = fields.keys().filter(|name| !known.contains(&name.as_str()));
+        let quoted = |name: &String| format!("{:?}", name.chars().take(40).collect::<String>());
+        let names: BTreeSet<String> = unknown.take(NAMES_MAX).map(quoted).collect();
+        if !names.is_empty() {
+            let (names, known) = (Vec::from_iter(names).join(", "), known.join(", "));
+            warnings.push(format!(
+                "warning: {what} has {names}, which has no effect; known fields are {known}"
+            ));
         }
-        Ok(())
     }
+    warnings
 }
 
-impl<'de> DeserializeSeed<'de> for List<'_> {
-    type Value = ();
+/// Merges the objects of a list one by one, because a graph may have a million links.
+fn union<'de, D: Deserializer<'de>>(reader: D) -> Result<Fields, D::Error> {
+    struct Union;
 
-    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<(), D::Error> {
-        reader.deserialize_seq(self)
-    }
-}
+    impl<'de> Visitor<'de> for Union {
+        type Value = Fields;
 
-impl<'de> Visitor<'de> for List<'_> {
-    type Value = ();
+        fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+            to.write_str("a list of objects")
+        }
 
-    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("a list")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        loop {
-            let item = Item {
-                names: &mut *self.names,
-                known: self.known,
-            };
-            if list.next_element_seed(item)?.is_none() {
-                break;
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Fields, A::Error> {
+            let mut all = Fields::new();
+            while let Some(fields) = list.next_element::<Fields>()? {
+                all.extend(fields);
             }
+            Ok(all)
         }
-        Ok(())
     }
-}
-
-impl<'de> DeserializeSeed<'de> for Item<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<(), D::Error> {
-        reader.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Item<'_> {
-    type Value = ();
-
-    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(Name(name)) = map.next_key()? {
-            note(self.names, self.known, &name);
-            map.next_value::<IgnoredAny>()?;
-        }
-        Ok(())
-    }
+    reader.deserialize_seq(Union)
 }

@@ -54,11 +54,14 @@ const FORBIDDEN: [(&str, &Rule); 6] = [
 const OPEN_IN_TESTS: [&str; 2] = ["std::fs", "std::env"];
 
 /// Files that may use one forbidden module.
-const EXCEPTIONS: [(&str, &str); 5] = [
+const EXCEPTIONS: [(&str, &str); 7] = [
     // Results do not depend on the number of threads; tests compare the traces.
     ("testnet/sim/src/threads.rs", "std::thread"),
     // `OPUS_SEED` repeats a failed test; the function exists under the feature `testing` only.
     ("behaviours/core/src/seed.rs", "std::env"),
+    // `OPUS_CAPTURE` saves seeds for fuzzing, also under that feature only.
+    ("behaviours/core/src/testing/capture.rs", "std::env"),
+    ("behaviours/core/src/testing/capture.rs", "std::fs"),
     // A benchmark takes its size from the command line, and reads the clock and its own memory.
     ("testnet/sim/examples/load.rs", "std::env"),
     ("testnet/sim/examples/load.rs", "std::fs"),

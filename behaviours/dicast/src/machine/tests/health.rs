@@ -40,11 +40,7 @@ fn wakes_suspicious(world: &mut World, node: NodeId, stall: Duration, wake: Wake
 
 /// Builds a tree and runs it for a minute.
 fn tree(seed: u64) -> World {
-    let mut world = World::new(60, 4, seed);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
-    world
+    World::new(60, 4, seed).settled()
 }
 
 fn levels(world: &World) -> Vec<u8> {

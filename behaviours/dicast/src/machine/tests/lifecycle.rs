@@ -37,10 +37,7 @@ fn knows_at(machine: &Dicast, id: NodeId, hint: &Hint) -> bool {
 
 #[test]
 fn new_address_propagates_to_all_contacts() {
-    let mut world = World::new(40, 4, 90);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
+    let mut world = World::new(40, 4, 90).settled();
     let root = world.root();
     let mut leaf = world.alive().into_iter();
     let leaf = leaf.rfind(|id| world.net.machine(*id).agent_views().next().is_none());

@@ -16,11 +16,7 @@ const NODES: u32 = 160;
 type Clusters = BTreeMap<ClusterRef, (NodeId, View)>;
 
 fn tree(seed: u64) -> World {
-    let mut world = World::new(NODES, 4, seed);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
-    world
+    World::new(NODES, 4, seed).settled()
 }
 
 /// Returns the agent and view of a level-1 cluster whose parent is not the root.

@@ -16,10 +16,7 @@ use crate::{
 /// Builds a tree whose members receive a message from their agent every second. Then silences the
 /// agent and deputies of a level-1 cluster that does not contain the root's agent.
 fn crash_agent_and_deputies(config: Config, seed: u64) -> (World, View) {
-    let mut world = World::with(90, config, seed);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
+    let mut world = World::with(90, config, seed).settled();
     let (key, spec) = (MARK, mark());
     let spec = Command::Spec { id: 7, key, spec };
     world.net.command(World::id(3), spec);
@@ -88,10 +85,7 @@ fn evicted_cluster_rejoins_quickly() {
 #[test]
 fn successor_that_loses_its_parent_remembers_tree_size() {
     for seed in 0..4 {
-        let mut world = World::with(90, config(), 90 + seed);
-        world.start_all(Duration::from_millis(100));
-        world.run(60);
-        world.assert_one_tree();
+        let mut world = World::with(90, config(), 90 + seed).settled();
         let root = world.root();
         let roles = world.clusters();
         let below = |agent, view: &View| view.level == 1 && agent != root;
@@ -140,10 +134,7 @@ fn successor_that_loses_its_parent_remembers_tree_size() {
 
 #[test]
 fn merge_clears_deputies_of_absorbed_cluster() {
-    let mut world = World::new(40, 4, 97);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
-    world.assert_one_tree();
+    let mut world = World::new(40, 4, 97).settled();
     let roles = world.clusters();
     let below = |view: &View| view.level == 1 && !view.deputies.0.is_empty();
     let mut merged = roles.values().filter(|(_, view)| below(view));

@@ -84,6 +84,14 @@ impl World {
         }
     }
 
+    /// Starts all nodes, and checks that they form one tree within a minute.
+    pub(super) fn settled(mut self) -> Self {
+        self.start_all(Duration::from_millis(100));
+        self.run(60);
+        self.assert_one_tree();
+        self
+    }
+
     pub(super) fn start(&mut self, index: u32, seeds: &[u32]) {
         self.locate(index);
         self.start_lost(index, seeds);

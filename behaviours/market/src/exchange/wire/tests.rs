@@ -3,6 +3,7 @@
 use opus_core::{
     OverlayId,
     codec::{Limits, decode_wire, encode},
+    pack,
 };
 use proptest::prelude::*;
 

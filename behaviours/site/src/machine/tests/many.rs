@@ -11,7 +11,7 @@ use opus_core::testing::LinkFault;
 use opus_model::{Coordinate, utility::Curve};
 
 use super::{
-    plans::{flowed, receive, timed, timed_spec},
+    plans::{flowed, plain_join, receive, timed, timed_spec},
     *,
 };
 use crate::{
@@ -267,18 +267,7 @@ fn sender_lists_are_rate_limited_under_repeated_joins() {
     });
     for generation in 1..=2_000 {
         let role = [Role::Sink, Role::Source][usize::from(generation % 2 == 0)];
-        let contact = Contact::bare(node(7));
-        let join = Message::Join {
-            permit: None,
-            programs: None,
-            uplink: None,
-            stranded: false,
-            overlay,
-            role,
-            contact,
-            generation,
-        };
-        receive(&mut net, 0, 7, join);
+        receive(&mut net, 0, 7, plain_join(7, overlay, role, generation));
         net.run_for(Duration::from_millis(5));
     }
     // The loop covers ten seconds, and each list crosses two edges.
@@ -366,19 +355,7 @@ fn full_sender_list_keeps_earlier_senders() {
     let limit = u32::try_from(SENDERS_MAX).unwrap();
     let join = |net: &mut Net<Site>, from: u32| {
         net.input(node(0), Input::Connected(node(from)));
-        let contact = Contact::bare(node(from));
-        let (role, generation) = (Role::Source, 1);
-        let message = Message::Join {
-            permit: None,
-            programs: None,
-            uplink: None,
-            stranded: false,
-            overlay,
-            role,
-            contact,
-            generation,
-        };
-        receive(net, 0, from, message);
+        receive(net, 0, from, plain_join(from, overlay, Role::Source, 1));
     };
     for from in 100..100 + limit - 1 {
         join(&mut net, from);
@@ -397,18 +374,7 @@ fn reordered_join_does_not_demote_sender() {
     let (mut net, overlay) = timed(1, AppKind::MultiSender);
     net.input(node(0), Input::Connected(node(7)));
     for (role, generation) in [(Role::Source, 2), (Role::Sink, 1)] {
-        let contact = Contact::bare(node(7));
-        let message = Message::Join {
-            permit: None,
-            programs: None,
-            uplink: None,
-            stranded: false,
-            overlay,
-            role,
-            contact,
-            generation,
-        };
-        receive(&mut net, 0, 7, message);
+        receive(&mut net, 0, 7, plain_join(7, overlay, role, generation));
         let membership = net.machine(node(0)).memberships.get(overlay).unwrap();
         assert!(
             membership.senders().list().ids().contains(&node(7)),

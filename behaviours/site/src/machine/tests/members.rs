@@ -195,16 +195,7 @@ fn sink_at_root_is_listed_as_member() {
 #[test]
 fn rejects_forged_join_and_report_from_non_child() {
     let (mut net, overlay) = tree();
-    let join = Message::Join {
-        permit: None,
-        programs: None,
-        uplink: None,
-        stranded: false,
-        overlay,
-        role: Role::Sink,
-        contact: Contact::bare(node(77)),
-        generation: 1,
-    };
+    let join = plans::plain_join(77, overlay, Role::Sink, 1);
     let received = |from, message| Input::Received { from, message };
     net.input(node(0), received(node(2), join));
     assert_eq!(net.penalties.last().unwrap().3, Offence::Forged);

@@ -37,6 +37,20 @@ pub(super) fn timed_spec(kind: AppKind, version: u64, deadline_ms: u32) -> Spec 
     spec
 }
 
+/// The join of node `from` without any optional field, as earlier releases send it.
+pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: u64) -> Message {
+    Message::Join {
+        overlay,
+        role,
+        contact: Contact::bare(node(from)),
+        generation,
+        permit: None,
+        programs: None,
+        uplink: None,
+        stranded: false,
+    }
+}
+
 pub(super) fn receive(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
     let from = node(from);
     net.input(node(at), Input::Received { from, message });
@@ -344,16 +358,7 @@ fn rejoining_relay_node_is_enlisted_once_per_second() {
         LinkFault::Deliver
     });
     for generation in 100..400 {
-        let join = Message::Join {
-            permit: None,
-            programs: None,
-            uplink: None,
-            stranded: false,
-            overlay,
-            role: Role::Sink,
-            contact: Contact::bare(node(1)),
-            generation,
-        };
+        let join = plain_join(1, overlay, Role::Sink, generation);
         receive(&mut net, 0, 1, join);
         net.run_for(Duration::from_millis(10));
     }

@@ -40,18 +40,7 @@ fn names(net: &Net<Site>, at: u32, overlay: OverlayId) -> Vec<String> {
 
 /// Delivers the join of a node of an earlier release.
 fn old_join(net: &mut Net<Site>, from: u32, overlay: OverlayId, role: Role) {
-    let contact = Contact::bare(node(from));
-    let join = Message::Join {
-        permit: None,
-        overlay,
-        role,
-        contact,
-        generation: 1,
-        uplink: None,
-        stranded: false,
-        programs: None,
-    };
-    receive(net, 0, from, join);
+    receive(net, 0, from, plans::plain_join(from, overlay, role, 1));
 }
 
 fn reliable_group() -> Spec {

@@ -1,0 +1,47 @@
+//! Fuzz targets for the bytes that peers send outside the machines. `testnet/fuzz` runs them.
+
+use opus_core::{Hint, OverlayId};
+use opus_dicast::DirectoryName;
+use opus_transport::net::{addr, endpoint, record};
+
+/// A target's name, and its function, which returns whether the input was valid.
+type Target = (&'static str, fn(&[u8]) -> bool);
+
+/// The targets of this crate.
+pub const TARGETS: &[Target] = &[
+    ("direct_wire", crate::direct::fuzz::records),
+    ("kademlia_records", records),
+    ("tunnel_frames", crate::tunnel::fuzz::frames),
+];
+
+const NETWORK: &str = "fuzz";
+const SERVICE: OverlayId = OverlayId(7);
+
+/// Reads the input as the root record, as the record of a service, and as an address hint.
+fn records(bytes: &[u8]) -> bool {
+    let key = record::key_of(NETWORK, DirectoryName::Root);
+    let root = record::read(NETWORK, &key, bytes);
+    if let Some((name, contacts)) = &root {
+        let again = record::value_of(*name, contacts);
+        assert_eq!(record::read(NETWORK, &key, &again), root);
+    }
+    let service = endpoint::read(NETWORK, &endpoint::key_of(NETWORK, SERVICE), bytes);
+    for signed in service.iter().flat_map(|(_, endpoints)| endpoints) {
+        let verified = signed.verify(NETWORK, SERVICE, 0);
+        assert_eq!(verified, None, "the fuzzer cannot forge a signature");
+    }
+    let hint = Hint(bytes.to_vec().into());
+    let addresses = addr::addresses_of(&hint);
+    assert!(addr::datagram_addresses_of(&hint).len() <= addresses.len());
+    root.is_some() || service.is_some() || !addresses.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn all_targets_pass_on_corpus_and_mutations() {
+        for &target in super::TARGETS {
+            opus_fuzz_targets::corpus::replay(target);
+        }
+    }
+}
