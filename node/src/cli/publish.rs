@@ -42,7 +42,8 @@ use super::{
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After a restart of the node, how long to wait for `--sinks` again before sending without them.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node of the first release may need 10 s to return, and does not fetch earlier frames.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Options of `publish`.
 #[derive(Args, Clone, Debug)]
@@ -185,7 +186,11 @@ async fn send_all(
 async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Result<(), CallError> {
     let mut count = 0;
     let rejoined = count_sinks(client, sender.attached(), args.sinks, &mut count);
-    timeout(REJOIN_TIMEOUT, rejoined).await.unwrap_or(Ok(()))?;
+    let limit = REJOIN_TIMEOUT.min(Duration::from_secs(args.wait));
+    match timeout(limit, rejoined).await {
+        Ok(rejoined) => rejoined?,
+        Err(_) => warn(&format!("continuing with {count} of {} sinks", args.sinks)),
+    }
     let resent = sender.resend().await?;
     if resent > 0 {
         warn(&format!(

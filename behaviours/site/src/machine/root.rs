@@ -280,7 +280,10 @@ impl Site {
 
     /// Releases the frames of ended senders. A root withdraws, unless other members still need it.
     pub(super) fn on_drained(&mut self, now: Time, overlay: OverlayId) {
-        self.if_member(overlay, |it, _| it.programs.keeps_frames = false);
+        self.if_member(overlay, |it, _| {
+            it.programs.keeps_frames = false;
+            it.programs.ended.clear();
+        });
         let membership = self.memberships.get(overlay);
         if membership.is_some_and(|it| it.is_rooted() && it.stays_for_members(&self.ctx)) {
             self.ctx

@@ -14,6 +14,7 @@ use crate::{
     command::{Ending, Event, Refusal},
     membership::{Phase, Stage, census},
     timer::Timer,
+    wire::SENDERS_MAX,
 };
 
 /// Time after which a sender is confirmed without the root's answer. The root may have crashed, and
@@ -129,6 +130,16 @@ pub(super) fn detach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
     let Some(sender) = programs.senders.remove(&att) else {
         return;
     };
+    let is_kept = ctx
+        .directory
+        .spec(overlay)
+        .is_some_and(Spec::is_reliable_group);
+    if is_kept && sender.stage == Stage::Confirmed {
+        programs.ended.insert(sender.program.index);
+        if programs.ended.len() > SENDERS_MAX {
+            programs.ended.pop_first();
+        }
+    }
     membership.stop_source(ctx, sender.id);
     ctx.emit(Event::Members { overlay });
     if !membership.has_source() {

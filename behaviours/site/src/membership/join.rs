@@ -198,6 +198,13 @@ impl Membership {
             .ok_or(JoinRefusal::Full)?;
         roster.set_uplink(now, id, join.uplink, join.stranded);
         let was_idle = roster.get(id).map(RosterEntry::is_idle);
+        let is_sender = |spec: &&Spec| spec.is_reliable_group() && ctx.may_send(self.overlay, id);
+        if let (Some(spec), Some(programs)) = (spec.filter(is_sender), &join.programs) {
+            for &index in &programs.ended {
+                let until = now + census::keep_time(spec);
+                self.root.senders.add_ended(id, index, until);
+            }
+        }
         roster.set_programs(id, generation, join.programs);
         let changed = changed || was_idle != roster.get(id).map(RosterEntry::is_idle);
         if is_unicast {

@@ -24,6 +24,8 @@ pub(crate) struct LocalPrograms {
     pub(crate) standbys: VecDeque<u32>,
     /// Whether this node stays in the overlay for the kept frames of senders that have ended.
     pub(crate) keeps_frames: bool,
+    /// Indices of these senders, at most `SENDERS_MAX`. Overflow: the lowest is forgotten.
+    pub(crate) ended: BTreeSet<u16>,
 }
 
 /// A local program that sends.
@@ -70,6 +72,7 @@ impl LocalPrograms {
             },
             stage,
         };
+        self.ended.remove(&index);
         self.senders.insert(att, sender);
     }
 
@@ -106,6 +109,7 @@ impl LocalPrograms {
         Programs {
             senders: self.senders.values().map(|it| it.program.clone()).collect(),
             listens: self.listens(),
+            ended: self.ended.clone(),
         }
     }
 }

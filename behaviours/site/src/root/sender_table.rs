@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{NodeId, Time};
+use opus_core::{Contact, NodeId, Time};
 
-use crate::wire::{MemberState, SENDERS_MAX, SenderRow};
+use crate::wire::{MemberState, Program, SENDERS_MAX, SenderRow};
 
 /// Heartbeat intervals without a heartbeat after which a sender is shown as gone.
 const SILENT_INTERVALS_MAX: u8 = 4;
@@ -99,6 +99,25 @@ impl SenderTable {
                     },
                 );
             }
+        }
+    }
+
+    /// Lists an ended sender of `node` until `until`, if it is unknown and there is space.
+    pub(crate) fn add_ended(&mut self, node: NodeId, index: u16, until: Time) {
+        let row = SenderRow {
+            node: Contact::bare(node),
+            program: Program {
+                index,
+                ..Program::default()
+            },
+            state: MemberState::Gone,
+        };
+        if self.entries.len() < SENDERS_MAX {
+            self.entries.entry(row.id()).or_insert(SenderEntry {
+                row,
+                until: Some(until),
+                silent: None,
+            });
         }
     }
 

@@ -3,6 +3,8 @@
 //! All of them travel in optional fields. Nodes of earlier releases send none, which is how a root
 //! or a member recognises them, and drop them when they forward a sender list.
 
+use std::collections::BTreeSet;
+
 use opus_core::{Contact, Hint, Malformed, NodeId};
 use opus_relay::program_id;
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,10 @@ pub struct Programs {
     /// Whether a program only receives.
     #[serde(rename = "l")]
     pub listens: bool,
+    /// Indices of ended senders whose frames the node keeps, at most `SENDERS_MAX`. A root that has
+    /// restarted knows them from nowhere else.
+    #[serde(rename = "e", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ended: BTreeSet<u16>,
 }
 
 /// One entry of a sender list.
@@ -79,6 +85,7 @@ impl Program {
 impl Programs {
     pub(super) fn check(&self) -> Result<(), Malformed> {
         limit(self.senders.len(), SENDERS_MAX)?;
+        limit(self.ended.len(), SENDERS_MAX)?;
         self.senders.iter().try_for_each(Program::check)
     }
 }

@@ -193,6 +193,7 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
                 .map(|_| wild_program(rng))
                 .collect(),
             listens: rng.random(),
+            ended: (0..rng.random_range(0..3)).map(|_| rng.random()).collect(),
         }),
     }
 }
