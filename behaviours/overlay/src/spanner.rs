@@ -87,6 +87,8 @@ pub(crate) struct Spanner {
     tree_parent: Option<NodeId>,
     /// Whether every pair needs an edge; see [`rule::connects_all`].
     connects_all: bool,
+    /// Whether a disconnect has caused measurements since the last tick.
+    has_reprobed: bool,
     offers_left: u8,
     drops_left: u8,
     /// Stretch of the measured pairs at the last tick. The fields for edges are unused.
@@ -110,6 +112,7 @@ impl Spanner {
             probe_requests: ProbeRequests::default(),
             tree_parent: None,
             connects_all: false,
+            has_reprobed: false,
             offers_left: 0,
             drops_left: 0,
             stretch: MeshSums::default(),
@@ -140,6 +143,7 @@ impl Spanner {
             self.record_rtt(now, parent.contact.id, parent.rtt_us.max(1));
         }
         self.ticks = self.ticks.saturating_add(1);
+        self.has_reprobed = false;
         self.offers_left = OFFERS_PER_TICK;
         self.drops_left = DROPS_PER_TICK;
         self.probe_requests.on_tick();
@@ -212,7 +216,10 @@ impl Spanner {
             self.measured.remove(peer);
         }
         self.remove_edge(&mut MeshCtx::of(cx), peer);
-        self.probe_if_isolated(cx, known);
+        // A peer may answer probes and fail every dial. Both can take no time, and would loop.
+        if self.neighbours.is_isolated() && !std::mem::replace(&mut self.has_reprobed, true) {
+            self.probe_if_isolated(cx, known);
+        }
     }
 
     /// Sets the knob. A lower k needs more edges, so the threshold starts again with short ones.

@@ -1,0 +1,143 @@
+//! The scenario kind `whole`: nodes with all machines, under workloads and faults drawn from a seed.
+//!
+//! [`opus_chaos`] draws the plan and judges what the programs observe. This module runs the plan,
+//! and adds the invariants that need a view into all nodes. A run has three phases:
+//!
+//! 1. The nodes start, and their programs attach as soon as they can, until everything works.
+//! 2. The faults of the schedule begin and end.
+//! 3. In the calm, the demand for slots halves, and everything must work again.
+//!
+//! A failing seed runs again with fewer faults, to find the shortest schedule that still fails.
+//!
+//! Limits: the neighbour mesh is fixed, and there is no Kademlia. A client reaches a replica in no
+//! time. Senders do not resend frames after a restart of their node.
+
+mod faults;
+mod invariants;
+mod network;
+mod run;
+mod service;
+mod streams;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use opus_chaos::{Breach, FaultKind, Plan, PlanBounds, shrink};
+use opus_core::Seed;
+use rand::RngExt;
+use serde::{Deserialize, Serialize};
+
+use self::{network::Variant, run::WholeRun};
+use crate::kind::{RunOptions, ScenarioError, ScenarioKind, within};
+
+/// Runs that shrinking may take. A schedule has about ten faults, which need about twenty.
+const SHRINK_RUNS_MAX: usize = 60;
+
+/// The settings of a scenario file.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scenario {
+    /// Minimum and maximum number of nodes.
+    pub nodes: [usize; 2],
+    /// Length of the period with faults, in seconds.
+    pub faulty_s: u64,
+    /// Seconds after the start, and after the last fault, from which everything must work.
+    pub recovery_s: u64,
+}
+
+/// The measurements of one seed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Outcome {
+    /// Number of nodes.
+    pub nodes: usize,
+    /// Levels of the hierarchy at the end.
+    pub height: u8,
+    /// Number of faults.
+    pub faults: usize,
+    /// Seconds of calm after which everything worked, or `None` if it never did.
+    pub recovered_s: Option<u64>,
+    /// Length of the run in virtual seconds.
+    pub virtual_s: u64,
+    /// Number of events in the trace.
+    pub events: u64,
+    /// Hash of the trace.
+    pub trace_hash: String,
+    /// Number of different promises that the run broke.
+    pub violations: usize,
+    /// For each of them, the shortest schedule that breaks it, and the first breach there.
+    pub failures: Vec<String>,
+}
+
+impl Scenario {
+    fn plan(&self, seed: u64) -> Plan {
+        let mut kinds = FaultKind::ALL.to_vec();
+        // Simulated nodes have no addresses.
+        kinds.retain(|&kind| kind != FaultKind::Renumber);
+        // Small networks are more frequent. They run faster, and each fault hits more of them.
+        let [min, max] = self.nodes;
+        let max = Seed::new(seed)
+            .derive("size", 0)
+            .rng()
+            .random_range(min..=max);
+        let bounds = PlanBounds {
+            nodes: min..=max,
+            faulty: Duration::from_secs(self.faulty_s),
+            kinds,
+        };
+        Plan::draw(seed, &bounds)
+    }
+
+    fn play(&self, plan: &Plan, variant: Variant) -> (Outcome, Vec<Breach>) {
+        WholeRun::new(plan, variant).play(Duration::from_secs(self.recovery_s))
+    }
+
+    /// Shrinks a plan that causes `breach`, and describes the result.
+    fn explain(&self, plan: &Plan, variant: Variant, mut breach: Breach) -> String {
+        let shortest = shrink(plan, SHRINK_RUNS_MAX, |shorter| {
+            let (_, breaches) = self.play(shorter, variant);
+            let same = breaches.into_iter().find(|it| it.promise == breach.promise);
+            same.map(|same| breach = same).is_some()
+        });
+        format!("{breach}\n{shortest}")
+    }
+}
+
+impl ScenarioKind for Scenario {
+    type Outcome = Outcome;
+    const KIND: &str = "whole";
+    const INVARIANTS: &[&str] = &["violations"];
+
+    fn check(&self) -> Result<(), ScenarioError> {
+        within("nodes", self.nodes[0], 4..=self.nodes[1])?;
+        within("nodes", self.nodes[1], 4..=1_000)?;
+        within("faulty_s", self.faulty_s, 0..=3_600)?;
+        within("recovery_s", self.recovery_s, 1..=3_600)
+    }
+
+    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<Outcome, ScenarioError> {
+        let plan = self.plan(seed);
+        let variant = Variant {
+            encode: options.encode,
+            ..Variant::default()
+        };
+        let (mut outcome, mut breaches) = self.play(&plan, variant);
+        let mut broken = BTreeSet::new();
+        breaches.retain(|breach| broken.insert(breach.promise));
+        outcome.violations = breaches.len();
+        for breach in breaches {
+            outcome.failures.push(self.explain(&plan, variant, breach));
+        }
+        Ok(outcome)
+    }
+
+    fn resize(&mut self, nodes: usize) -> bool {
+        self.nodes = [nodes; 2];
+        true
+    }
+
+    fn violations(outcome: &Outcome) -> Vec<String> {
+        outcome.failures.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests;

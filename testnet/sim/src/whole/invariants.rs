@@ -1,0 +1,114 @@
+//! The invariants that need a view into all nodes.
+//!
+//! | promise | holds |
+//! |---|---|
+//! | those of [`TreeChecks`] | always, for each application |
+//! | `one-agent`: no two agents have the same cluster and epoch | always |
+//! | `aggregate`: the count of nodes and the sum of their slots are within their bounds | always |
+//! | `oversold`: no node leases more slots than it has | always |
+//! | `hierarchy`: one tree covers all live nodes and lists no dead one | after recovery |
+
+use opus_chaos::{App, Breach};
+use opus_core::Time;
+use opus_dicast::{Scope, aggregate::KeyId};
+use opus_site::summary::MARKET_SLOTS;
+use opus_stack::Node;
+
+use super::{
+    faults::ActiveFaults,
+    network::{SLOTS, WholeNetwork},
+};
+use crate::{checks::TreeChecks, experiment::measure::claims, hierarchy::Hierarchy};
+
+/// The state of the checks that run every second.
+#[derive(Debug)]
+pub(super) struct Invariants {
+    trees: [(App, TreeChecks); 4],
+    /// For each node, the time of the first check after it last ran.
+    stopped: Vec<Option<Time>>,
+}
+
+impl Invariants {
+    pub(super) fn new(network: &WholeNetwork<'_>) -> Self {
+        let plan = network.plan;
+        let checks = |app| {
+            // Paths are checked only towards a fixed root, which an overlay with many senders lacks.
+            let mut streams = plan.streams.iter();
+            let single = streams.find(|it| it.app == app && it.senders.len() == 1);
+            let root = single.map_or(usize::MAX, |it| it.senders[0]);
+            // Helpers of members behind routers get a quarter more child slots.
+            let cap = usize::from(network.config.overlays.site.cap);
+            let has_routers = plan.nodes.iter().any(|it| it.is_behind_router);
+            let cap = cap + if has_routers { cap.div_ceil(4) } else { 0 };
+            (app, TreeChecks::new(plan.nodes.len(), root, cap))
+        };
+        Self {
+            trees: App::ALL.map(checks),
+            stopped: vec![None; plan.nodes.len()],
+        }
+    }
+
+    /// Checks the invariants that hold during faults too.
+    pub(super) fn check(
+        &mut self,
+        network: &WholeNetwork<'_>,
+        faults: &ActiveFaults,
+    ) -> Vec<Breach> {
+        let (driver, now) = (&network.driver, network.driver.now());
+        let mut breaches = Vec::new();
+        let mut report = |promise, node, text| breaches.push(Breach::new(promise, now, node, text));
+        let is_well = |node| {
+            // A whole restart can pass between two checks.
+            let has_restarted = network.uptime(node).as_secs() == 0;
+            network.active(node).is_some() && !has_restarted && !faults.is_lossy(node)
+        };
+        let reachable = |one, other| is_well(one) && is_well(other) && !driver.is_cut(one, other);
+        for (app, tree) in &mut self.trees {
+            let positions = claims(driver, network.overlay(*app));
+            for it in tree.observe(now, &positions, reachable) {
+                let evidence = format!("{app:?}: {}, not {}", it.got, it.expected);
+                report(it.sentence, it.node, evidence);
+            }
+        }
+        for cluster in Hierarchy::of(driver).doubles {
+            report("one-agent", 0, format!("{cluster:?} has two agents"));
+        }
+        for (node, stopped) in self.stopped.iter_mut().enumerate() {
+            *stopped = (!driver.is_running(node)).then(|| stopped.unwrap_or(now));
+        }
+        for (node, host) in driver.hosts() {
+            let (slots, taken) = host.trader().slots();
+            if taken > slots {
+                report("oversold", node, format!("{taken} of {slots} slots"));
+            }
+            if let Some(evidence) = self.check_aggregates(host, driver.local_time(node), now) {
+                report("aggregate", node, evidence);
+            }
+        }
+        breaches
+    }
+
+    /// Any nodes may be missing from an aggregate during faults, so only the excess is checked.
+    fn check_aggregates(&self, host: &Node, local: Time, now: Time) -> Option<String> {
+        let members = host.dicast().view(local, KeyId::MEMBERS, Scope::Root)?;
+        let may_count = |it: &&Option<Time>| it.is_none_or(|at| now.since(at) <= members.age);
+        let recent = self.stopped.iter().filter(may_count).count() as u64;
+        if members.lo > (recent + members.double_max) as f64 {
+            return Some(format!("{members:?} for {recent} nodes"));
+        }
+        let slots = host.dicast().view(local, MARKET_SLOTS.id, Scope::Root)?;
+        let sum = f64::from(SLOTS) * slots.count as f64;
+        (!(slots.lo..=slots.hi).contains(&sum)).then(|| format!("{slots:?} for {sum} slots"))
+    }
+}
+
+/// Checks that the hierarchy has recovered.
+pub(super) fn check_hierarchy(network: &WholeNetwork<'_>) -> Option<Breach> {
+    let hierarchy = Hierarchy::of(&network.driver);
+    let census = hierarchy.census(&network.driver, network.config.dicast.size_min);
+    let is_whole = hierarchy.roots == 1 && census.covered == census.alive;
+    (!is_whole || census.dead_members > 0).then(|| {
+        let evidence = format!("{} roots, {census:?}", hierarchy.roots);
+        Breach::new("hierarchy", network.driver.now(), 0, evidence)
+    })
+}

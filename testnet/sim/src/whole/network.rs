@@ -1,0 +1,278 @@
+//! The nodes of a plan: their links, configurations, stored specs and restarts.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_apps::{AppKind, AppRef, Component, SignedApp, Spec, overlay_of, owner_of};
+use opus_chaos::{App, DEADLINE, Plan, Record};
+use opus_core::{Contact, OverlayId, Seed, Time};
+use opus_model::Matrix;
+use opus_net::{Conditions, Network, Shape};
+use opus_site::{AttachOptions, Command, DirectoryCommand, Lending, Role, lending::Connectivity};
+use opus_stack::{Config, MachineCommand, Message, Node, Surroundings};
+use rand::{RngExt, seq::IndexedRandom};
+
+use crate::{
+    driver::{Driver, DriverOptions, Tamper, id_of},
+    programs::NETWORK,
+};
+
+/// Market slots of each node.
+pub(super) const SLOTS: u32 = 4;
+/// Secret key of the owner of all applications.
+const OWNER: [u8; 32] = [7; 32];
+/// Random public nodes that each node keeps connected, besides the first two nodes.
+const NEIGHBOURS: usize = 3;
+
+/// How a run differs from the shipped node. Tests plant defects with it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Variant {
+    /// See [`DriverOptions::encode`].
+    pub(super) encode: bool,
+    /// Changes the configuration of every node.
+    pub(super) configure: Option<fn(&mut Config)>,
+    /// Changes the messages of every node.
+    pub(super) tamper: Option<Tamper<Message>>,
+}
+
+/// The simulated nodes, and the history of what was observed at them.
+#[derive(Debug)]
+pub(super) struct WholeNetwork<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) driver: Driver<Node>,
+    pub(super) history: Vec<(Time, Record)>,
+    pub(super) seed: Seed,
+    /// The configuration that all nodes share.
+    pub(super) config: Config,
+    disks: Vec<Disk>,
+    /// The overlay of each of [`App::ALL`].
+    overlays: [OverlayId; 4],
+    owner: [u8; 32],
+    /// The last attachment id, and the last version of any spec.
+    serial: u32,
+}
+
+/// What a node keeps across restarts.
+#[derive(Clone, Debug, Default)]
+struct Disk {
+    boots: u64,
+    booted_at: Time,
+    specs: Vec<Vec<u8>>,
+}
+
+impl<'a> WholeNetwork<'a> {
+    /// Creates the network without running nodes.
+    pub(super) fn new(plan: &'a Plan, variant: Variant) -> Self {
+        let seed = Seed::new(plan.seed);
+        let mut driver = connect(plan, variant, seed);
+        for node in 0..plan.nodes.len() {
+            if let Some(tamper) = variant.tamper {
+                driver.tamper(node, tamper, seed.derive("tamper", node as u64).rng());
+            }
+        }
+        let mut config = Config::default();
+        // With the default of 16, only the largest networks would have a second level.
+        config.dicast.size_min = seed.derive("cluster size", 0).rng().random_range(3..=6);
+        config.overlays.site.cap = seed.derive("children", 0).rng().random_range(3..=12);
+        config.trader.slots = SLOTS;
+        config.trader.secret = None;
+        if let Some(configure) = variant.configure {
+            configure(&mut config);
+        }
+        let owner = owner_of(&OWNER);
+        Self {
+            plan,
+            driver,
+            history: Vec::new(),
+            seed,
+            config,
+            disks: vec![Disk::default(); plan.nodes.len()],
+            overlays: App::ALL.map(|app| overlay_of(app.name(), &owner)),
+            owner,
+            serial: 0,
+        }
+    }
+
+    /// Starts a node with its stored specs.
+    pub(super) fn start(&mut self, node: usize) {
+        self.disks[node].boots += 1;
+        self.disks[node].booted_at = self.driver.now();
+        let Disk { boots, specs, .. } = self.disks[node].clone();
+        let seed = self.seed.derive("node", node as u64);
+        let is_public = !self.driver.is_hidden(node);
+        let helpers = self.driver.kept(node).map(id_of).map(Contact::bare);
+        let mut config = self.config.clone();
+        config.overlays.site.secret = seed.derive("secret", 0).bytes();
+        config.surroundings = Surroundings {
+            bootstrap: vec![id_of(0)],
+            has_anchors: boots > 1,
+            connectivity: Connectivity {
+                is_public,
+                is_tested: true,
+                relays: is_public,
+                is_home: !is_public,
+                helpers: helpers.collect(),
+            },
+        };
+        let host = Node::with_all_machines(config, Contact::bare(id_of(node)), &seed, boots);
+        if boots == 1 {
+            self.driver.start(node, host);
+        } else {
+            self.driver.restart(node, host);
+        }
+        for signed in specs {
+            let restore = DirectoryCommand::RestoreSpec(signed);
+            self.command(node, Command::Directory(restore));
+        }
+        self.lend(node, self.usual_lending(node));
+        self.record(Record::Up(node));
+    }
+
+    /// Ends the process of a node, if it runs. See [`Driver::crash`].
+    pub(super) fn stop(&mut self, node: usize, is_silent: bool) {
+        if let Some(host) = self.driver.host(node) {
+            let specs = host.site().apps().map(|row| row.app.signed.encode());
+            self.disks[node].specs = specs.collect();
+            self.driver.crash(node, is_silent);
+        }
+    }
+
+    /// Deploys a new version of a spec at `node`. Each version changes the knob.
+    pub(super) fn deploy(&mut self, app: App, node: usize) {
+        self.serial += 1;
+        let kind = match app {
+            App::Timed | App::Complete => AppKind::Multicast,
+            App::Group => AppKind::MultiSender,
+            App::Service => AppKind::Service,
+        };
+        let version = u64::from(self.serial);
+        let mut spec = Spec::new(app.name(), kind, version).expect("the name is valid");
+        let mut streams = self.plan.streams.iter();
+        let is_complete = streams.any(|it| it.app == app && it.is_complete);
+        spec.sla.reliability = if is_complete { 1.0 } else { 0.95 };
+        spec.sla.deadline_ms = u32::try_from(DEADLINE.as_millis()).expect("it is short");
+        spec.sla.knob_milli = Some(1_500 + 500 * (self.serial % 3));
+        spec.add_default_delivery();
+        if app == App::Service {
+            // Only a service with a program has a demand for slots.
+            spec.components = vec![Component::Wasm([1; 32])];
+        }
+        let signed = SignedApp::sign(&spec, NETWORK, &OWNER).expect("the spec is valid");
+        let deploy = Command::Deploy {
+            id: version,
+            signed: signed.encode(),
+            dry_run: false,
+        };
+        self.command(node, deploy);
+    }
+
+    /// Requests an attachment, and returns its id.
+    pub(super) fn attach(
+        &mut self,
+        node: usize,
+        app: App,
+        role: Role,
+        options: AttachOptions,
+    ) -> u32 {
+        self.serial += 1;
+        let attach = Command::Attach {
+            att: self.serial,
+            app: self.name(app),
+            role,
+            options,
+        };
+        self.command(node, attach);
+        self.serial
+    }
+
+    /// Replaces the owner's policy of a node.
+    pub(super) fn lend(&mut self, node: usize, lending: Lending) {
+        self.driver.mutate(node, |host, now| {
+            host.wired(now, |wiring, machines| wiring.lend(machines, lending));
+        });
+    }
+
+    pub(super) fn command(&mut self, node: usize, command: Command) {
+        self.driver.command(node, MachineCommand::Site(command));
+    }
+
+    pub(super) fn record(&mut self, record: Record) {
+        self.history.push((self.driver.now(), record));
+    }
+
+    /// The policy of a node whose owner has set no limits.
+    pub(super) fn usual_lending(&self, node: usize) -> Lending {
+        Lending {
+            up_limit: Some(bytes_per_s(self.plan.nodes[node].uplink_kbit_per_s)),
+            up_is_default: true,
+            ..Lending::default()
+        }
+    }
+
+    /// The node, if it runs and is not paused.
+    pub(super) fn active(&self, node: usize) -> Option<&Node> {
+        let host = self.driver.host(node);
+        host.filter(|_| !self.driver.is_paused(node))
+    }
+
+    /// The time since the node last started.
+    pub(super) fn uptime(&self, node: usize) -> Duration {
+        self.driver.now().since(self.disks[node].booted_at)
+    }
+
+    pub(super) fn name(&self, app: App) -> AppRef {
+        AppRef::new(app.name(), self.owner)
+    }
+
+    pub(super) const fn overlay(&self, app: App) -> OverlayId {
+        self.overlays[app as usize]
+    }
+}
+
+pub(super) fn bytes_per_s(kbit_per_s: u32) -> u64 {
+    u64::from(kbit_per_s) * 125
+}
+
+/// Creates a driver with the plan's delays, uplinks and routers, and with the neighbour mesh.
+fn connect(plan: &Plan, variant: Variant, seed: Seed) -> Driver<Node> {
+    let all: Vec<usize> = (0..plan.nodes.len()).collect();
+    let rtt_ms = |one, other| 2e3 * plan.delay(one, other).as_secs_f64();
+    let matrix = Matrix::from_fn(all.len(), rtt_ms).expect("the delays are positive");
+    let conditions = Conditions {
+        jitter: 0.05,
+        ..Conditions::default()
+    };
+    let network = Network::new(matrix.into(), conditions, seed.derive("network", 0));
+    let options = DriverOptions {
+        encode: variant.encode,
+        recent: 0,
+        circuits: true,
+        count_probes: false,
+        ..DriverOptions::default()
+    };
+    let mut driver = Driver::new(network.expect("the conditions are valid"), options);
+
+    let mut uplinks = BTreeMap::<u32, Vec<usize>>::new();
+    let mut public = all.clone();
+    public.retain(|&node| !plan.nodes[node].is_behind_router);
+    let mut rng = seed.derive("mesh", 0).rng();
+    for (node, it) in plan.nodes.iter().enumerate() {
+        uplinks.entry(it.uplink_kbit_per_s).or_default().push(node);
+        if it.is_behind_router {
+            driver.hide(node);
+        }
+        let neighbours = public.sample(&mut rng, NEIGHBOURS);
+        for &peer in neighbours.chain(&[0, Plan::SURVIVOR]) {
+            driver.keep(node, peer);
+        }
+    }
+    for (kbit_per_s, nodes) in uplinks {
+        let mut shape = Shape {
+            conditions,
+            ..Shape::default()
+        };
+        shape.conditions.bytes_per_s = Some(bytes_per_s(kbit_per_s));
+        let shaped = driver.shape(&nodes, &all, shape);
+        shaped.expect("a plan has few different uplinks");
+    }
+    driver
+}

@@ -1,0 +1,200 @@
+//! One run of a plan, through its three phases.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use opus_chaos::{App, Breach, Plan, Record, check_recovery, check_safety};
+use opus_core::Time;
+use opus_dicast::{Scope, aggregate::KeyId};
+use opus_site::Event;
+use opus_stack::NodeEvent;
+
+use super::{
+    Outcome,
+    faults::ActiveFaults,
+    invariants::{Invariants, check_hierarchy},
+    network::{Variant, WholeNetwork},
+    service::{ServiceClients, add_replica},
+    streams::StreamPrograms,
+};
+use crate::hierarchy::Hierarchy;
+
+/// Ticks of the programs per second. A sender sends one frame in each.
+const TICKS_PER_S: u64 = 2;
+const TICK: Duration = Duration::from_millis(1_000 / TICKS_PER_S);
+/// Interval between the first starts of two nodes.
+const START_INTERVAL: Duration = Duration::from_millis(70);
+/// Time for which everything must work.
+const WINDOW: Duration = Duration::from_secs(10);
+/// Tolerance of the checker. The relay estimates the age of a frame from measured delays.
+const SLACK: Duration = Duration::from_millis(500);
+
+/// The nodes, their programs and the checks.
+#[derive(Debug)]
+pub(super) struct WholeRun<'a> {
+    network: WholeNetwork<'a>,
+    programs: StreamPrograms,
+    clients: ServiceClients,
+    faults: ActiveFaults,
+    invariants: Invariants,
+    breaches: Vec<Breach>,
+    ticks: u32,
+}
+
+impl<'a> WholeRun<'a> {
+    pub(super) fn new(plan: &'a Plan, variant: Variant) -> Self {
+        let network = WholeNetwork::new(plan, variant);
+        Self {
+            programs: StreamPrograms::new(plan),
+            clients: ServiceClients::new(plan, network.seed.derive("clients", 0).rng()),
+            faults: ActiveFaults::default(),
+            invariants: Invariants::new(&network),
+            breaches: Vec::new(),
+            ticks: 0,
+            network,
+        }
+    }
+
+    /// Runs the plan. Returns its measurements, and the breaches in order of time.
+    pub(super) fn play(mut self, recovery: Duration) -> (Outcome, Vec<Breach>) {
+        // A panic is a finding like any other, and needs its seed and its schedule.
+        let recovered = catch_unwind(AssertUnwindSafe(|| self.run_phases(recovery)));
+        let (plan, driver) = (self.network.plan, &self.network.driver);
+        let mut breaches = self.breaches;
+        if recovered.is_err() {
+            let evidence = "see the message of the panic".to_owned();
+            breaches.push(Breach::new("panic", driver.now(), 0, evidence));
+        }
+        breaches.extend(check_safety(plan, &self.network.history, SLACK));
+        for it in driver.defects() {
+            breaches.push(Breach::new(it.sentence, it.at, it.node, it.got.clone()));
+        }
+        breaches.sort_by_key(|breach| breach.at);
+        let size_min = self.network.config.dicast.size_min;
+        let outcome = Outcome {
+            nodes: plan.nodes.len(),
+            height: Hierarchy::of(driver).census(driver, size_min).height,
+            faults: plan.schedule.len(),
+            recovered_s: recovered.ok().flatten().map(|after| after.as_secs()),
+            virtual_s: driver.now().since(Time::ZERO).as_secs(),
+            events: driver.trace.events(),
+            trace_hash: driver.trace.hash(),
+            ..Outcome::default()
+        };
+        (outcome, breaches)
+    }
+
+    /// Returns the time of calm after which everything worked.
+    fn run_phases(&mut self, recovery: Duration) -> Option<Duration> {
+        let plan = self.network.plan;
+        for node in 0..plan.nodes.len() {
+            self.network.start(node);
+            self.run_until(self.network.driver.now() + START_INTERVAL);
+        }
+        for app in App::ALL {
+            self.network.deploy(app, 0);
+        }
+        self.settle(recovery)?;
+
+        let begin = self.network.driver.now();
+        for edge in plan.edges() {
+            self.run_until(begin + edge.at);
+            let (network, programs) = (&mut self.network, &mut self.programs);
+            if edge.is_start {
+                self.faults.start(edge.fault, network, programs);
+            } else {
+                self.faults.end(edge.fault, network, programs);
+            }
+        }
+        self.run_until(begin + plan.faulty);
+
+        self.clients.halve_demand();
+        self.settle(recovery)
+    }
+
+    /// Runs until everything has worked for a window, and returns the time before that window.
+    /// Reports what does not work in the window after `limit`.
+    fn settle(&mut self, limit: Duration) -> Option<Duration> {
+        let begin = self.network.driver.now();
+        let mut waited = Duration::ZERO;
+        loop {
+            self.run_until(begin + waited + WINDOW);
+            let network = &self.network;
+            let mut failing = check_recovery(network.plan, &network.history, begin + waited);
+            failing.extend(check_hierarchy(network));
+            failing.extend(self.clients.check_slots(network));
+            if failing.is_empty() {
+                return Some(waited);
+            }
+            if waited >= limit {
+                self.breaches.extend(failing);
+                return None;
+            }
+            waited = limit.min(waited + WINDOW / 5);
+        }
+    }
+
+    fn run_until(&mut self, until: Time) {
+        loop {
+            let tick = Time::ZERO + TICK * self.ticks;
+            self.handle_events();
+            if self.network.driver.step(tick.min(until)) {
+                continue;
+            }
+            if tick > until {
+                return;
+            }
+            self.faults.tick(&mut self.network);
+            self.programs.tick(&mut self.network);
+            self.clients.tick(&mut self.network, TICKS_PER_S);
+            if u64::from(self.ticks).is_multiple_of(TICKS_PER_S) {
+                self.poll_nodes();
+                let breaches = self.invariants.check(&self.network, &self.faults);
+                self.breaches.extend(breaches);
+            }
+            self.ticks += 1;
+        }
+    }
+
+    fn handle_events(&mut self) {
+        let network = &mut self.network;
+        while let Some((node, event)) = network.driver.poll_event() {
+            if let NodeEvent::Delivery(delivery) = &event {
+                self.programs.on_delivery(network, delivery);
+            } else if let NodeEvent::Site(Event::Attached { att, overlay, .. }) = event {
+                self.programs.on_attached(network, att);
+                if overlay == network.overlay(App::Service) {
+                    add_replica(network, node, att);
+                }
+            } else if let NodeEvent::Site(Event::Ended { att, .. }) = event {
+                self.programs.on_detached(att);
+            } else if let NodeEvent::Site(Event::Refused { id, .. }) = event {
+                self.programs.on_detached(u32::try_from(id).unwrap_or(0));
+            }
+        }
+    }
+
+    /// Records what `status` would show at each node.
+    fn poll_nodes(&mut self) {
+        let network = &mut self.network;
+        for node in 0..network.driver.len() {
+            let Some(host) = network.active(node) else {
+                continue;
+            };
+            let now = network.driver.local_time(node);
+            let members = host.dicast().view(now, KeyId::MEMBERS, Scope::Root);
+            let count = members.map_or(0, |it| usize::try_from(it.count).unwrap_or(usize::MAX));
+            let versions = App::ALL.map(|app| {
+                let spec = host.site().spec(network.overlay(app));
+                let version = spec.map_or(0, |spec| spec.version);
+                Record::Version { app, node, version }
+            });
+            network.record(Record::Count { node, count });
+            for record in versions {
+                network.record(record);
+            }
+        }
+    }
+}

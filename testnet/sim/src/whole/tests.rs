@@ -1,0 +1,97 @@
+//! Planted defects that the scenario must find, and the seeds that have found real ones.
+
+use opus_core::Rng;
+use opus_market::cell;
+use opus_stack::{Config, Message};
+
+use super::*;
+
+/// Seeds within which each planted defect must show.
+const SEEDS_TO_FIND: u64 = 40;
+const NEVER: Duration = Duration::from_secs(86_400);
+
+/// The settings of `whole.toml`.
+const SCENARIO: Scenario = Scenario {
+    nodes: [8, 60],
+    faulty_s: 60,
+    recovery_s: 60,
+};
+
+/// Asserts that some seed breaks `promise` with the defect, and passes without it.
+fn assert_found(promise: &str, defect: Variant) {
+    let finds = |seed| {
+        let plan = SCENARIO.plan(seed);
+        let (_, breaches) = SCENARIO.play(&plan, defect);
+        let is_broken = breaches.iter().any(|it| it.promise == promise);
+        is_broken && SCENARIO.play(&plan, Variant::default()).1.is_empty()
+    };
+    assert!((0..SEEDS_TO_FIND).any(finds), "no seed breaks {promise}");
+}
+
+fn configured(configure: fn(&mut Config)) -> Variant {
+    Variant {
+        configure: Some(configure),
+        ..Variant::default()
+    }
+}
+
+fn tampered(tamper: fn(&mut Message, &mut Rng)) -> Variant {
+    Variant {
+        tamper: Some(tamper),
+        ..Variant::default()
+    }
+}
+
+#[test]
+fn finds_a_site_that_never_compares_its_specs() {
+    let defect = tampered(|message, _| {
+        if let Message::Site(message @ opus_site::Message::Digest { .. }) = message {
+            let (items, after) = (Vec::new(), None);
+            *message = opus_site::Message::Pull { items, after };
+        }
+    });
+    assert_found("spec-spread", defect);
+}
+
+#[test]
+fn finds_an_overlay_that_searches_only_once() {
+    let defect = configured(|config| {
+        let search = &mut config.overlays.overlay.search;
+        (search.wait_min, search.wait_max) = (NEVER, NEVER);
+    });
+    assert_found("flows", defect);
+}
+
+#[test]
+fn finds_a_relay_that_keeps_no_frames() {
+    let defect = configured(|config| config.overlays.relay.buffers.total_bytes = 0);
+    assert_found("lost-within-keep", defect);
+}
+
+#[test]
+fn finds_a_dicast_that_never_evicts() {
+    let defect = configured(|config| {
+        config.dicast.liveness.member_silence = NEVER;
+        config.dicast.liveness.member_silence_new = NEVER;
+    });
+    assert_found("hierarchy", defect);
+}
+
+#[test]
+fn finds_a_market_that_counts_demand_twice() {
+    let defect = tampered(|message, _| {
+        if let Message::Trader(message) = message
+            && let cell::Message::Offer(offer) = message.as_mut()
+        {
+            offer.demand.0.iter_mut().for_each(|it| it.slots *= 2.0);
+        }
+    });
+    assert_found("slots", defect);
+}
+
+#[test]
+fn equal_seeds_give_equal_traces() {
+    let run = |seed| SCENARIO.run(seed, RunOptions::default()).unwrap();
+    assert_eq!(run(1), run(1));
+    assert_ne!(run(1).trace_hash, run(2).trace_hash);
+}
