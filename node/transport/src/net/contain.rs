@@ -196,12 +196,12 @@ pub(crate) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn swarm_forgets_connections_whose_handshake_or_muxer_panics() {
-        let watch = PanicWatch::start();
+        let (watch, peer) = (PanicWatch::start(), PeerId::random());
         for in_handshake in [true, false] {
             let transport = MemoryTransport::default().map(move |_, _| {
                 assert!(!in_handshake, "planted");
                 let muxer = Faulty(|| panic!("planted"));
-                (PeerId::random(), StreamMuxerBox::new(muxer))
+                (peer, StreamMuxerBox::new(muxer))
             });
             let (transport, config) = (contained(transport.boxed()), Config::with_tokio_executor());
             let mut swarm = Swarm::new(transport, dummy::Behaviour, PeerId::random(), config);
@@ -209,7 +209,7 @@ pub(crate) mod tests {
             let second = Duration::from_secs(1);
             while let Ok(event) = tokio::time::timeout(second, swarm.next()).await {
                 if let Some(SwarmEvent::NewListenAddr { address, .. }) = event {
-                    swarm.dial(address).unwrap();
+                    swarm.dial(address.with_p2p(peer).unwrap()).unwrap();
                 }
             }
             let info = swarm.network_info();

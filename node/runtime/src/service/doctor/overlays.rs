@@ -45,7 +45,7 @@ fn explain(obstacle: Obstacle) -> (String, &'static str) {
         ),
         Obstacle::NoParent => (
             "no member that this node can reach directly accepts it as a child".to_owned(),
-            "forward port 4801 (TCP and UDP) in the router, or add a public node with `carry = all`",
+            "forward port 4801 (TCP and UDP) in the router, or add a public node that relays",
         ),
         Obstacle::CutOff(top) => (
             format!(
