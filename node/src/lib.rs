@@ -6,6 +6,8 @@
 
 pub mod cli;
 pub mod daemon;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 pub mod gateway;
 pub mod invite;
 pub mod names;

@@ -10,6 +10,8 @@
 //! `answer.rs` builds responses, `records.rs` their records, and `serve.rs` owns the sockets.
 
 mod answer;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
 mod records;
 mod serve;
 

@@ -14,6 +14,8 @@
 //! Limitations: there is no order between channels, or between direct and group frames. Frames of
 //! timed applications are retransmitted too, so they may arrive after their deadline.
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
 mod inbound;
 mod link;
 mod outgoing;

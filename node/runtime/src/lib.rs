@@ -7,6 +7,8 @@
 
 pub mod components;
 pub mod direct;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 pub mod ledger;
 pub mod limits;
 pub mod page;

@@ -271,7 +271,7 @@ async fn serve_tcp(
     }
 }
 
-fn read(bytes: &[u8]) -> Option<Message> {
+pub(super) fn read(bytes: &[u8]) -> Option<Message> {
     let request = Message::from_vec(bytes).ok()?;
     // Replying to a response could start an endless loop.
     (request.metadata.message_type == MessageType::Query).then_some(request)
@@ -296,7 +296,7 @@ async fn resolve(names: &Names, request: &Message, from: IpAddr) -> Message {
     respond(&names.zone, request, from, &target, lookup)
 }
 
-fn respond(
+pub(super) fn respond(
     zone: &Name,
     request: &Message,
     from: IpAddr,
