@@ -233,7 +233,8 @@ impl PlotLine {
             };
             let circle = format_args!(
                 "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" fill=\"{fill}\" \
-                 stroke=\"{edge}\" stroke-width=\"1.2\"><title>{knob}: {value:.3}</title></circle>\n"
+                 stroke=\"{edge}\" stroke-width=\"1.2\"><title>{knob}: {value:.3}</title>\
+                 </circle>\n"
             );
             put(svg, circle);
         }

@@ -34,7 +34,7 @@ pub struct KnownMiss {
     pub ci: Option<bool>,
     /// The limit that the figure should keep.
     pub aim: f64,
-    /// The measured value, rounded away from the aim.
+    /// The measured value, rounded away from the aim. `nan` if the figure is unmeasured.
     pub value: f64,
 }
 

@@ -298,16 +298,6 @@ impl ScenarioKind for Scenario {
     }
 }
 
-impl Scenario {
-    /// Returns the time in seconds at which the last fault ends.
-    pub fn faults_end_s(&self) -> f64 {
-        self.faults
-            .iter()
-            .map(|fault| fault.at_s + fault.for_s)
-            .fold(0.0, f64::max)
-    }
-}
-
 impl App {
     /// The number of the first frame that counts as due.
     pub(crate) fn counted_from(&self) -> u64 {

@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn parallel_jobs_return_in_order() {
-        let squares = Vec::from_iter((0..50).map(|job| job * job));
+        let squares: Vec<_> = (0..50).map(|job| job * job).collect();
         assert_eq!(in_parallel(3, 50, |job| job * job), squares);
     }
 }

@@ -50,7 +50,6 @@ fn omitted_keys_take_their_defaults() {
     assert_eq!(scenario.app.publish_s, (10.0, 50.0));
     assert_eq!(scenario.faults[1].kind, FaultKind::CutParents);
     assert_eq!(scenario.contacts, 3);
-    assert!((scenario.faults_end_s() - 35.0).abs() < 1e-9);
 }
 
 #[test]
