@@ -402,7 +402,7 @@ impl<E: Envelope> Node<E> {
             Some(SiteOutput::Local(event)) => {
                 if let Some(state) = &mut self.wiring {
                     state.with(now, &mut self.machines, |it, node| {
-                        it.on_site_event(node, &event)
+                        it.on_site_event(node, &event);
                     });
                 }
                 self.outbox.emit(NodeEvent::Site(event));
@@ -443,7 +443,7 @@ impl<E: Envelope> Node<E> {
         }
         if let Some(state) = &mut self.wiring {
             state.with(now, &mut self.machines, |it, node| {
-                it.on_dicast_event(node, &event)
+                it.on_dicast_event(node, &event);
             });
         }
         *cell_changed |= matches!(

@@ -90,7 +90,7 @@ impl Subscriptions {
         Ok((known.app.clone(), known.overlay))
     }
 
-    /// Subscribes to a service from [`Self::resolve`]. Returns the command, unless it is subscribed.
+    /// Subscribes to a service from [`Self::resolve`]. Returns the command if it is new.
     pub fn subscribe(&mut self, overlay: OverlayId) -> Option<Command> {
         let is_new = !self.services.contains_key(&overlay);
         self.services.entry(overlay).or_default();

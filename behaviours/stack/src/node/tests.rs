@@ -171,12 +171,18 @@ fn young_network_survives_its_first_node() {
 
 #[test]
 fn nodes_that_founded_their_own_trees_merge() {
-    for meet_after_ms in [0, 500, 20_000] {
+    // Eight older trees that meet at once need dicast's periodic announcements, 10 s apart.
+    for (meet_after_ms, merge_s) in [(0, 3), (500, 3), (20_000, 20)] {
         let mut net = start(test_seed(1), &[]);
         net.run_for(Duration::from_millis(meet_after_ms));
         assert_eq!(cluster_sizes(&net), [1; 8]);
         connect_to_first(&mut net);
-        net.run_for(Duration::from_secs(5));
+        net.run_for(Duration::from_secs(merge_s));
+        let cluster = |index| net.machine(id(index)).0.dicast().leaf().unwrap().0.cluster;
+        let is_merged = (1..NODES).all(|index| cluster(index).id == cluster(0).id);
+        assert!(is_merged, "after {meet_after_ms} ms");
+        // A leaf compares its roster at every fifth heartbeat.
+        net.run_for(Duration::from_secs(6));
         assert_eq!(cluster_sizes(&net), [8; 8], "after {meet_after_ms} ms");
     }
 }

@@ -152,7 +152,7 @@ mod tests {
         let contact = |index| Contact::bare(NodeId::from_index(index));
         let start = |seeds| Command::Start { id: 0, seeds };
         let offer = || found(vec![contact(2)]);
-        // Bootstrap peers, anchors, the second in which peer 2 connects, and the commands by second.
+        // Bootstrap peers, anchors, the second in which peer 2 connects; the commands by second.
         for (bootstrap, has_anchors, meets_at, expected) in [
             (vec![], false, 3, vec![(0, start(vec![])), (3, offer())]),
             (

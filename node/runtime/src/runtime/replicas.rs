@@ -1,6 +1,6 @@
 //! The service replicas that run on this node: their clients, their sockets and their tunnels.
 //!
-//! [`opus_site::routes::HostedReplicas`] decides what is announced, and which replica gets a client.
+//! [`opus_site::routes::HostedReplicas`] decides what is announced, and which one gets a client.
 
 use std::{
     collections::BTreeMap,
