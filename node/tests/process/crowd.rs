@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, PROGRAM, eventually, skip},
+    bench::{Bench, Node, PROGRAM, eventually, scaled, skip},
     market::users_node,
 };
 
@@ -194,7 +194,7 @@ async fn request(program: &Client, app: &str) -> Result<(), String> {
     let routes = routes.map_err(|error| error.to_string())?;
     let mut failed = Vec::new();
     for at in routes.nodes.iter().flat_map(|node| &node.at) {
-        match timeout(Duration::from_secs(1), ask(at)).await {
+        match timeout(scaled(Duration::from_secs(1)), ask(at)).await {
             Ok(Ok(answer)) if answer == "NONE\n" => return Ok(()),
             other => failed.push(format!("{at}: {other:?}")),
         }

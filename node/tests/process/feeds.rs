@@ -3,6 +3,7 @@
 mod bridge;
 mod ffmpeg;
 mod publish;
+mod restarts;
 mod subscribe;
 
 use std::fs;

@@ -152,8 +152,8 @@ impl ValueKind {
         accepted.ok_or_else(|| invalid(","))
     }
 
-    /// Whether release `a2768d6` started with this invalid value. It enforced no limit, and took any
-    /// word for a log filter.
+    /// Whether release `a2768d6` started with this invalid value. It enforced no limit, and took
+    /// any word for a log filter.
     pub(super) fn is_tolerated(self, value: &Value) -> bool {
         let text = value.as_str().map_or_else(|| value.to_string(), plain);
         (self == Self::Filter && value.is_str())
