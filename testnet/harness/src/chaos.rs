@@ -278,6 +278,7 @@ fn spec(plan: &Plan, app: App, version: u64) -> anyhow::Result<Spec> {
         spec.sla.reliability = if stream.is_complete { 1.0 } else { 0.99 };
         spec.sla.deadline_ms = DEADLINE.as_millis().try_into()?;
         spec.sla.knob_milli = Some(1_500 + 500 * u32::try_from(version % 3)?);
+        spec.add_default_delivery();
     }
     Ok(spec)
 }

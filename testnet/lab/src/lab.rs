@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join;
 use libp2p::{Multiaddr, core::transport::MemoryTransport, identity::Keypair, multiaddr::Protocol};
 use opus_core::{NodeId, Seed};
 use opus_ipc::serve::{About, Roles, Server};
@@ -15,6 +16,7 @@ use opus_net::Network;
 use opus_runtime::{
     Core, Handle, Parts, Runtime,
     service::{NodeService, ProcessInfo},
+    tunnel,
 };
 use opus_site::DirectoryCommand;
 use opus_transport::{
@@ -68,11 +70,14 @@ struct Slot {
 struct Running {
     handle: Handle,
     task: JoinHandle<()>,
+    /// Accepts the clients of local replicas, and verifies remote ones.
+    tunnels: JoinHandle<((), ())>,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.task.abort();
+        self.tunnels.abort();
     }
 }
 
@@ -132,7 +137,6 @@ impl Lab {
                 core.directory_command(spec);
             }
         });
-        let task = tokio::spawn(runtime.run());
         let about = About {
             node: slot.keypair.public().to_peer_id().to_string(),
             id: slot.id,
@@ -140,8 +144,15 @@ impl Lab {
             network: NETWORK.to_owned(),
         };
         let service = NodeService::new(handle.clone(), ProcessInfo::in_process());
+        let serving = tunnel::serve(service.tunnels());
+        let tunnels = tokio::spawn(join(serving, tunnel::verify(service.tunnels())));
+        let task = tokio::spawn(runtime.run());
         *slot.door.server() = Some(Server::new(Arc::new(service), about));
-        slot.running = Some(Running { handle, task });
+        slot.running = Some(Running {
+            handle,
+            task,
+            tunnels,
+        });
         self.wires.network().restart(node);
         Ok(())
     }

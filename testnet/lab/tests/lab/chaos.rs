@@ -20,6 +20,8 @@ use opus_net::{Conditions, CutId, Effect, Loss, Shape, ShapeId};
 const SEEDS: &str = "1..3";
 /// Maximum number of runs to shrink a failing schedule.
 const SHRINK_RUNS_MAX: usize = 12;
+/// Maximum number of breaches printed for a seed.
+const BREACHES_MAX: usize = 5;
 const TOLERANCE: Tolerance = Tolerance {
     slack: Duration::from_millis(500),
     recovery: Duration::from_secs(60),
@@ -48,10 +50,13 @@ fn drawn_faults_break_no_promise() {
     let mut failed = Vec::new();
     for seed in from.parse().unwrap()..to.parse().unwrap() {
         let plan = Plan::draw(seed, &bounds);
-        let Some(breach) = breaches(&plan).into_iter().next() else {
+        let found = breaches(&plan);
+        let Some(breach) = found.first() else {
             continue;
         };
-        println!("seed {seed}: {breach}");
+        for breach in found.iter().take(BREACHES_MAX) {
+            println!("seed {seed}: {breach}");
+        }
         let fails = |plan: &Plan| breaches(plan).iter().any(|it| it.promise == breach.promise);
         println!("shrunk to {}", shrink(&plan, SHRINK_RUNS_MAX, fails));
         failed.push(seed);

@@ -22,11 +22,13 @@ const WEAK: &str = "limits.up=160 kbit/s";
 /// Copies of the stream that fit into 80 % of the source's limit in `weak_relays`.
 const SOURCE_CHILDREN_MAX: usize = 6;
 
-/// Seconds of the stream in `weak_relays` that count as its start, once the tree has its shape.
+/// Seconds of the stream in `weak_relays` that count as its start, after the tree and the network
+/// have formed.
 const START_S: u32 = 3;
 
-/// Frames that a sink is known to lose at that start.
-const START_LOST_MAX: u64 = 1_000;
+/// Frames that a sink is known to lose at that start. Most runs lose under 10, and the worst one on
+/// a busy machine lost 432.
+const START_LOST_MAX: u64 = 500;
 
 /// Bytes per second that a node may send while it carries nothing, acknowledgements included.
 const IDLE_BYTES_PER_S: u64 = 20_000;
@@ -58,6 +60,10 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         stream.send(1).await?;
     }
     let took = begun.elapsed();
+    while let Err(error) = bed.agree_for(Duration::ZERO, Duration::ZERO).await {
+        ensure!(begun.elapsed() < scaled(2 * limit), error);
+        stream.send(1).await?;
+    }
     stream.send(START_S).await?;
     // If weak sinks join first, they move below the strong ones while frames flow. The messages of
     // a network that still forms fill the weak uplinks too (docs/overlay.md).

@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use opus_ipc::message::DicastShow;
 
 use super::MB;
-use crate::{Bed, Home, Line, Nat::SamePort, Start, run::Missing};
+use crate::{Bed, Home, Line, Nat::SamePort, Start, bed::ask, run::Missing};
 
 /// Path below the folder of releases.
 const PACKED: &str = "a2768d6/opus-node.xz";
@@ -30,13 +31,35 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     }
     bed.spawn("a1", Start::default())?;
     bed.spawn("b1", old)?;
-    let took = bed.agree(limit).await?;
+    let took = match bed.agree(limit).await {
+        Err(_) if is_led_by(bed, "b1").await? => without_other_home(bed, limit).await?,
+        agreed => agreed?,
+    };
     bed.deploy("p1").await?;
     for (from, to) in [("p1", ["p2", "a1"]), ("p2", ["p1", "b1"])] {
         bed.send(from, &to, MB, limit).await?;
     }
     let banned = bed.logged("PEER_ABUSE");
     ensure!(banned.is_empty(), "{banned:?} banned a peer");
+    Ok(took)
+}
+
+/// Whether the node on `host` is the agent of the new public node.
+async fn is_led_by(bed: &mut Bed, host: &str) -> anyhow::Result<bool> {
+    let id = bed.status(host).await.context("no answer")?.peer_id;
+    let tree = ask("p2", &DicastShow {}).await?;
+    Ok(tree.cluster.is_some_and(|cluster| cluster.agent == id))
+}
+
+/// A released node behind a router that founds the tree stays its agent, although other homes
+/// cannot dial it (docs/dicast.md). Returns the time until all other nodes count each other.
+async fn without_other_home(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let settled = bed.settles(limit, |host, status| {
+        let count = status.nodes.map_or(0, |nodes| nodes.count);
+        (host != "a1" && count < 3).then(|| format!("counts {count} nodes"))
+    });
+    let took = settled.await?;
+    bed.known("nodes outside the tree of a released agent at home", 1, 1)?;
     Ok(took)
 }
 
