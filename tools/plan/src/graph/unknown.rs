@@ -1,5 +1,10 @@
 //! Warns about unknown fields in a graph, since a misspelt `loss` would silently mean no loss.
 
+#![expect(
+    clippy::zero_sized_map_values,
+    reason = "serde reads an object only into a map"
+)]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -28,10 +33,6 @@ const LINK: &[&str] = &[
 const NAMES_MAX: usize = 8;
 
 /// The field names of one object.
-#[expect(
-    clippy::zero_sized_map_values,
-    reason = "serde reads an object only into a map"
-)]
 type Fields = BTreeMap<String, IgnoredAny>;
 
 /// The field names that occur in a graph's lists.
