@@ -66,6 +66,8 @@ pub(crate) struct Timed {
     recent: RecentFrames,
     /// Frames for late and returning sinks, if the policy keeps any.
     history: Option<Box<History>>,
+    /// Sinks that had frames of this flow before it opened. Bounded by the sinks.
+    resumed: Vec<keeping::ResumedSink>,
     pace: Pace,
     pub(crate) stats: FlowStats,
     reported: ReportedCounts,
@@ -93,6 +95,7 @@ impl Timed {
             served: ServedChildren::default(),
             recent: RecentFrames::default(),
             history: None,
+            resumed: Vec::new(),
             pace: Pace::default(),
             stats: FlowStats::default(),
             reported: ReportedCounts::default(),
@@ -315,6 +318,7 @@ impl Timed {
                 .history
                 .as_ref()
                 .is_some_and(|it| it.withholds(sink.att, seq))
+                || self.resumed.iter().any(|it| it.has(ctx.now, sink.att, seq))
             {
                 continue;
             }

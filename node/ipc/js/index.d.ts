@@ -170,8 +170,6 @@ export class Refused extends OpusError {
   msg: string;
   help?: string;
   retryMs?: number;
-  /** Narrows `unavailable`: the application is `retired`, or the attachment has `ended`. */
-  cause?: string;
 }
 
 /** No node is running, or it did not come back within `patience`. */

@@ -21,6 +21,7 @@ mod retry;
 mod sealed;
 mod send;
 mod sender;
+mod spec;
 mod tracker;
 
 use std::{
@@ -57,7 +58,7 @@ use self::{
 use crate::{
     body::{Body, Raw},
     message::{
-        Cause, Code, Fault, Hello, Welcome,
+        Code, Fault, Hello, Welcome,
         frame::{Named, common, params as encoded},
     },
     method::{Call, Method, Watch},
@@ -142,12 +143,12 @@ impl CallError {
     }
 
     /// Whether the error may be due to a restart of the node, or to a spec that is on its way.
+    /// [`Client::may_retry`] also rules out a retired application.
     pub fn is_transient(&self) -> bool {
         let Self::Fault(fault) = self else {
             return matches!(self, Self::Lost(_));
         };
         matches!(fault.code, Code::Unavailable | Code::NotFound | Code::Busy)
-            && fault.cause() != Some(Cause::Retired)
     }
 }
 

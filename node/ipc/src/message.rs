@@ -8,7 +8,6 @@ pub mod app;
 pub mod attach;
 pub mod config;
 pub mod dicast;
-mod fault;
 pub mod frame;
 pub mod frames;
 pub mod lease;
@@ -40,9 +39,7 @@ pub use self::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,
         KeyLine, KeyName, PartLine, QuantileLine, Scope, SeatLine, TopLine, Tree, View,
     },
-    frame::{
-        Cause, Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome,
-    },
+    frame::{Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome},
     frames::{Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
     lease::{LeaseItem, LeaseState, LeaseWatch},
     logs::{AppLogs, LogItem, LogLine},

@@ -53,7 +53,7 @@ pub(super) fn bridge(global: &Global, args: &BridgeArgs) -> Result<Exit, Failure
         let ends = Ends::attach(session, &client, &setup, args).await?;
         let fields = json!({"app": ends.app, "at": at.socket.to_string()});
         session.event("ready", fields, &describe(&ends, &setup, at, args));
-        ends.carry(session, &client, &socket, args).await
+        Box::pin(ends.carry(session, &client, &socket, args)).await
     })
 }
 

@@ -4,9 +4,8 @@ use std::{fmt, io, process::ExitCode};
 
 use opus_config::{ConfigError, Origin, identity::IdentityError};
 use opus_ipc::{
-    Code, Fault,
+    Code, Fault, Method,
     client::{CallError, ConnectError},
-    message::Cause,
     wire::ReadError,
 };
 
@@ -111,10 +110,11 @@ impl From<Fault> for Failure {
             | Code::Unavailable
             | Code::Internal => Exit::Failed,
         };
-        // After an upgrade, the running node is older than this command.
-        let upgrade = (fault.cause() == Some(Cause::UnknownMethod)).then(|| {
-            "opus-node call ipc.schema; restart the node if it runs an older version".to_owned()
-        });
+        // After an upgrade, the running node is older than this command. Such a node names
+        // the method that it lacks only in its text.
+        let is_named = |method: &Method| fault.msg.contains(&format!("{:?}", method.name()));
+        let is_older = fault.code == Code::Unsupported && Method::ALL.iter().any(is_named);
+        let upgrade = is_older.then(|| "restart the node; it runs an older version".to_owned());
         Self {
             exit,
             message: fault.to_string(),

@@ -14,7 +14,7 @@ use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
-    client::{CallError, Client, Sender, Totals, retry},
+    client::{CallError, Client, Sender, Totals},
     message::{
         As, AttachParams, Attached, EventItem, EventLine, MemberEvent, MemberState, MembersParams,
         NodeEvents,
@@ -88,7 +88,7 @@ pub(super) async fn publish(
     let read = || Input::read(source, args.lines.then_some(line_bytes_max));
     let (sender, mut input) = if args.standby {
         let mut input = read();
-        (stand_by(&client, params, &mut input, args).await?, input)
+        (stand_by(&client, params, &mut input).await?, input)
     } else {
         // A command that cannot attach leaves its input unread.
         let sender = Sender::attach(client.clone(), params, 0).await?;
@@ -128,9 +128,8 @@ async fn stand_by(
     client: &Client,
     params: AttachParams,
     input: &mut Input,
-    args: &PublishArgs,
 ) -> Result<Option<Sender>, Failure> {
-    let attach = retry(args.session.duration(), || {
+    let attach = client.retry_for(&params.app, || {
         Sender::attach(client.clone(), params.clone(), 0)
     });
     let mut has_discarded = false;

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use opus_apps::{Access, AppKind, AppRef, PermitRole, Spec};
 use opus_config::units;
 use opus_ipc::{
-    client::{Attachment, CallError, Client, retry},
+    client::{Attachment, CallError, Client},
     message::{As, AttachParams, Proto, ServedPort, check_url},
 };
 use serde_json::json;
@@ -204,7 +204,7 @@ impl Replica<'_> {
         (params.capacity, params.url) = (self.args.capacity, self.args.url.clone());
         loop {
             let attach = || self.client.attach_with(params.clone());
-            self.attachment = Some(retry(self.session.patience(), attach).await?);
+            self.attachment = Some(self.client.retry_for(&params.app, attach).await?);
             let ended = self.follow(&mut health).await;
             let attachment = self.attachment.take();
             match (ended, attachment) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use opus_core::Offence;
+use opus_core::{Offence, Time};
 
 use super::{Timed, history::History};
 use crate::{
@@ -13,6 +13,21 @@ use crate::{
     peer::PeerIndex,
     sink::{LocalSink, start::FlowStart},
 };
+
+/// A sink that has received the flow up to `seq`. Copies of these frames may arrive until `until`.
+#[derive(Debug)]
+pub(super) struct ResumedSink {
+    att: u32,
+    seq: u64,
+    until: Time,
+}
+
+impl ResumedSink {
+    /// Whether frame `seq` would be a duplicate for sink `att`.
+    pub(super) fn has(&self, now: Time, att: u32, seq: u64) -> bool {
+        self.att == att && seq <= self.seq && now <= self.until
+    }
+}
 
 impl Timed {
     /// The history, which is created if the policy keeps frames.
@@ -47,6 +62,11 @@ impl Timed {
     /// Attaches a local sink. If it asks for kept frames, it waits until [`Self::serve_kept`].
     pub(crate) fn add_sink(&mut self, ctx: &Ctx<'_>, sink: &mut LocalSink) {
         let start = sink.enter(&self.name);
+        self.resumed.retain(|it| ctx.now <= it.until);
+        if let FlowStart::After(seq) = start {
+            let (att, until) = (sink.att, ctx.now + self.deadline);
+            self.resumed.push(ResumedSink { att, seq, until });
+        }
         if !matches!(start, FlowStart::Next | FlowStart::Since { last: 0, .. })
             && let Some(history) = self.history(ctx)
         {
@@ -57,13 +77,11 @@ impl Timed {
     /// Lets `sink` remember its position in this flow, which is about to close.
     pub(crate) fn release_sink(&self, sink: &mut LocalSink) {
         let history = self.history.as_ref();
-        let seq = history
-            .filter(|it| !it.is_awaited_by(sink.att))
-            .and_then(|history| {
-                let next = self.source.next().unwrap_or(self.reorder.next());
-                next.checked_sub(1).max(history.replayed_to(sink.att))
-            });
-        sink.leave(&self.name, seq);
+        let next = self.source.next().unwrap_or(self.reorder.next());
+        let replayed = history.and_then(|it| it.replayed_to(sink.att));
+        let is_waiting = history.is_some_and(|it| it.is_awaited_by(sink.att));
+        let seq = next.checked_sub(1).max(replayed);
+        sink.leave(&self.name, seq.filter(|_| !is_waiting));
     }
 
     /// Serves the sinks that wait for kept frames. Returns whether a fetch is in progress.

@@ -54,6 +54,10 @@ pub(super) fn on_timer(site: &mut Site, now: Time, overlay: OverlayId) {
             if membership.is_rooted() {
                 membership.root.senders.count_interval();
                 census::update(membership, ctx, now);
+            } else if membership.programs.keeps_frames && !membership.programs.ended.is_empty() {
+                // The root may only be restarting, and leaving would drop the kept frames.
+                let next = now + census::HEARTBEAT_INTERVAL;
+                ctx.timers.set(Timer::Watch(overlay), next);
             } else if membership.phase == Phase::Waiting && membership.is_in_tree() {
                 // The root withdrew, and no sender has replaced it.
                 site.leave_tree(now, overlay);

@@ -28,7 +28,7 @@ const CONFIRM_MS = 30_000;
 /** Whether a restarting node gives this error until it has caught up. */
 function isTransient(error) {
   const isRefusal = ["not_found", "unavailable", "busy"].includes(error.code);
-  return error instanceof NodeGone || (isRefusal && error.cause !== "retired");
+  return error instanceof NodeGone || isRefusal;
 }
 
 /** An attachment on one connection. */
@@ -229,7 +229,7 @@ class Attachment {
       params.since_ms = Math.round(performance.now() - this.#attachedAt);
     }
     if (["sink", "peer"].includes(params.as)) params.notices = true;
-    params.after = this.#outbox.after();
+    if (this.#session && params.as !== "sink") params.after = this.#outbox.after(this.id);
     const positions = this.#inbox.rewind();
     if (positions.length === 0) return params;
     const resume = params.as === "sink" ? positions.at(-1) : undefined;
@@ -308,9 +308,23 @@ class Attachment {
         return await this.#attach();
       } catch (error) {
         if (!isTransient(error)) throw error;
+        if (error instanceof Refused && (await this.#isRetired())) throw error;
         if (performance.now() - began < patience * 1000) continue;
         this.#fail(error instanceof NodeGone ? waited(error, patience) : error);
       }
+    }
+  }
+
+  /** A retired application is `unavailable` like a node that restarts, so read its spec. */
+  async #isRetired() {
+    let connection;
+    try {
+      connection = new Connection(await Wire.open(this.#options.paths));
+      return Boolean((await connection.call("app.show", { app: this.app })).spec.retired);
+    } catch {
+      return false;
+    } finally {
+      connection?.close();
     }
   }
 

@@ -7,16 +7,10 @@ class OpusError extends Error {
   }
 }
 
-/** Released nodes state a cause only in their text. */
-function releasedCause(msg) {
-  if (msg.includes(" is retired")) return "retired";
-  return msg.includes("attachment ended") ? "ended" : undefined;
-}
-
 class Refused extends OpusError {
-  constructor({ code, msg = "", help, retry_ms: retryMs, cause = releasedCause(msg) }) {
+  constructor({ code, msg = "", help, retry_ms: retryMs }) {
     super(`${code}: ${msg}${help ? ` (help: ${help})` : ""}`);
-    Object.assign(this, { code, msg, help, retryMs, cause });
+    Object.assign(this, { code, msg, help, retryMs });
   }
 }
 

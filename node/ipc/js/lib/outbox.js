@@ -17,8 +17,9 @@ const [FLUSH_MS, FLUSH_OLD_MS] = [20, 500];
  * denies both. If a permit has ended, attaching fails too.
  */
 function hasEnded(error, to) {
-  if (!(error instanceof Refused)) return false;
-  return Boolean(error.cause) || (!to && ["unavailable", "denied"].includes(error.code));
+  // An unreachable recipient is `unavailable` too, but with a time to retry.
+  if (to) return error.code === "unavailable" && error.retryMs === undefined;
+  return ["unavailable", "denied"].includes(error.code);
 }
 
 /** Messages on their way. It outlives sessions; `sendAll` and `confirmAll` serve one each. */
@@ -62,9 +63,9 @@ class Outbox {
   }
 
   /** Returns the frame after which `rewind` continues. A receiver without it has a gap. */
-  after() {
-    if (!this.#settled || !this.isComplete) return undefined;
-    const { src, seq, at } = this.#settled;
+  after(ownId) {
+    if (!this.isComplete) return undefined;
+    const { src, seq, at } = this.#settled ?? { src: ownId, seq: 0, at: performance.now() };
     return { src, seq, age_ms: Math.round(performance.now() - at) };
   }
 

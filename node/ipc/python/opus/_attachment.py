@@ -100,7 +100,8 @@ class Attachment:
                 # Where senders without a position resume.
                 params["since_ms"] = round((time.monotonic() - self._attached_at) * 1000)
             params.update(notices=params["as"] in ("sink", "peer") or None)
-            params.update(after=self._outbox.after())
+            if self._task and params["as"] != "sink":
+                params["after"] = self._outbox.after(self.id)
             reply = await connection.call("app.attach", params)
             if not self._task:
                 self._read_spec((await connection.call("app.show", {"app": reply["app"]}))["spec"])
@@ -166,11 +167,20 @@ class Attachment:
             except NodeGone as error:
                 cause = NodeGone(f"{error} (waited {self._patience:g} s)")
             except Refused as error:
-                if error.code not in TRANSIENT or error.cause == "retired":
+                if error.code not in TRANSIENT or await self._is_retired():
                     raise
                 cause = error
             if time.monotonic() >= deadline:
                 self._fail(cause)
+
+    async def _is_retired(self) -> bool:
+        """A retired application is `unavailable` like a node that restarts, so read its spec."""
+        with contextlib.suppress(Error):
+            connection = Connection(await Wire.open(self._paths))
+            with contextlib.closing(connection):
+                view = await connection.call("app.show", {"app": self.app})
+                return bool(view["spec"].get("retired"))
+        return False
 
     def _fail(self, error: Exception) -> None:
         self._error = error

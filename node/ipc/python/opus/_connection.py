@@ -39,16 +39,7 @@ def socket_paths(given: str | os.PathLike[str] | None, network: str | None) -> l
 
 
 def refusal(fault: dict[str, Any]) -> Refused:
-    error = Refused(fault["code"], fault.get("msg", ""), fault.get("help"), fault.get("retry_ms"))
-    error.cause = fault.get("cause") or _released_cause(error.msg)
-    return error
-
-
-def _released_cause(msg: str) -> str | None:
-    """Released nodes state a cause only in their text."""
-    if " is retired" in msg:
-        return "retired"
-    return "ended" if "attachment ended" in msg else None
+    return Refused(fault["code"], fault.get("msg", ""), fault.get("help"), fault.get("retry_ms"))
 
 
 async def patiently(patience: float, attempt: Callable[[], Awaitable[T]]) -> T:

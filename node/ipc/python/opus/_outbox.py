@@ -55,7 +55,10 @@ def _has_ended(error: Refused, to: bytes | None) -> bool:
 
     A released node that shuts down denies both. If a permit has ended, attaching fails too.
     """
-    return error.cause is not None or (not to and error.code in ("unavailable", "denied"))
+    if to:
+        # An unreachable recipient is `unavailable` too, but with a time to retry.
+        return error.code == "unavailable" and error.retry_ms is None
+    return error.code in ("unavailable", "denied")
 
 
 class Outbox:
@@ -96,11 +99,11 @@ class Outbox:
         self._kept.clear()
         self._kept_bytes = 0
 
-    def after(self) -> dict[str, Any] | None:
+    def after(self, own_id: bytes) -> dict[str, Any] | None:
         """Returns the frame after which `rewind` continues. A receiver without it has a gap."""
-        if not (self._settled and self.is_complete):
+        if not self.is_complete:
             return None
-        src, seq, sent_at = self._settled
+        src, seq, sent_at = self._settled or (own_id, 0, time.monotonic())
         return {"src": src, "seq": seq, "age_ms": round((time.monotonic() - sent_at) * 1000)}
 
     def fail(self, error: Exception) -> None:

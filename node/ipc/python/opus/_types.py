@@ -12,9 +12,6 @@ class Error(Exception):
 class Refused(Error):
     """A request was refused. `code` is an error code of opus-ipc, such as `not_found`."""
 
-    cause: str | None = None
-    """Narrows `unavailable`: the application is `retired`, or the attachment has `ended`."""
-
     def __init__(self, code: str, msg: str, help: str | None = None, retry_ms: int | None = None):
         super().__init__(code, msg, help, retry_ms)
         self.code, self.msg, self.help, self.retry_ms = code, msg, help, retry_ms

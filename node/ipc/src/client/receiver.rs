@@ -5,11 +5,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    CallError, Client, Items, retry,
+    CallError, Client, Items,
+    spec::{self, has_many_senders, is_complete},
     tracker::{Arrival, Counts, Tracker, Warning},
 };
 use crate::message::{
-    AppDetach, AppShow, As, AttachParams, Frame, FramesRecv, Value,
+    AppDetach, As, AttachParams, Frame, FramesRecv,
     attach::{GAPS_FEATURE, POSITIONS_MAX},
 };
 
@@ -51,9 +52,7 @@ impl Receiver {
         let attached = client.attach_with(params.clone()).await?.attached();
         let first_attached = Instant::now();
         params.app.clone_from(&attached.app);
-        let view = client.call(&AppShow { app: attached.app }).await;
-        // Without a readable spec, assume a timed application with one source.
-        let spec = view.map_or(Value::Null, |view| view.spec);
+        let spec = spec::read(&client, &attached.app).await;
         let mut receiver = Self {
             tracker: Tracker::new(has_many_senders(&spec)).starting_with(params.last.unwrap_or(0)),
             client,
@@ -155,38 +154,12 @@ impl Receiver {
             params.since_ms = self.first_attached.elapsed().as_millis().try_into().ok();
             self.client.attach_with(params)
         };
-        self.att = retry(self.client.patience(), attach).await?.attached().att;
+        let attachment = self.client.retry_for(&self.params.app, attach).await?;
+        self.att = attachment.attached().att;
         if self.is_complete && self.flow == 0 && self.client.has_feature(GAPS_FEATURE) {
             self.tracker.on_return();
             self.confirm_by = Some(Instant::now() + CONFIRM_TIMEOUT);
         }
         self.open().await
     }
-}
-
-fn is_complete(spec: &Value) -> bool {
-    let is_certain = match field(spec, "sla").and_then(|sla| field(sla, "reliability")) {
-        Some(Value::Float(reliability)) => *reliability >= 1.0,
-        Some(Value::Integer(reliability)) => *reliability >= 1,
-        _ => false,
-    };
-    is_certain && !is_kind(spec, "service")
-}
-
-fn has_many_senders(spec: &Value) -> bool {
-    let is_group = is_kind(spec, "multi-sender") || is_kind(spec, "service");
-    is_group && (!is_complete(spec) || field(spec, "delivery").is_some())
-}
-
-fn is_kind(spec: &Value, kind: &str) -> bool {
-    matches!(field(spec, "kind"), Some(Value::Text(text)) if text == kind)
-}
-
-fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
-    let Value::Map(entries) = map else {
-        return None;
-    };
-    let is_named = |key: &Value| matches!(key, Value::Text(key) if key == name);
-    let entry = entries.iter().find(|(key, _)| is_named(key));
-    entry.map(|(_, value)| value)
 }

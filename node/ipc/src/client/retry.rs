@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::CallError;
+use super::{Attachment, CallError, Client, spec};
 use crate::message::Code;
 
 /// Delay between attempts while the node restarts.
@@ -40,12 +40,46 @@ pub async fn retry<T, F: Future<Output = Result<T, CallError>>>(
     }
 }
 
+impl Client {
+    /// Whether a call for `app` may succeed after `error`. A retired application is `unavailable`
+    /// like a node that restarts, so this reads its spec.
+    pub async fn may_retry(&self, app: &str, error: &CallError) -> bool {
+        let is_unavailable = matches!(error, CallError::Fault(it) if it.code == Code::Unavailable);
+        error.is_transient() && !(is_unavailable && spec::is_retired(&spec::read(self, app).await))
+    }
+
+    /// Like [`retry`] with the client's patience, but stops if `app` is retired.
+    pub async fn retry_for<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        app: &str,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, CallError> {
+        let checked = || {
+            let attempt = attempt();
+            async move {
+                match attempt.await {
+                    Err(error) if self.may_retry(app, &error).await => Err(error),
+                    done => Ok(done),
+                }
+            }
+        };
+        retry(self.patience(), checked).await?
+    }
+}
+
+impl Attachment {
+    /// See [`Client::may_retry`].
+    pub async fn may_retry(&self, error: &CallError) -> bool {
+        self.client.may_retry(&self.attached().app, error).await
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::ready;
 
     use super::*;
-    use crate::message::{Cause, Fault};
+    use crate::message::Fault;
 
     async fn attempts_until_failure(fault: Fault) -> u32 {
         let mut attempts = 0;
@@ -64,13 +98,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn gives_up_at_once_when_denied_or_retired() {
-        for fault in [
-            Fault::new(Code::Denied, "no permit"),
-            Fault::new(Code::Unavailable, "in other words").because(Cause::Retired),
-            Fault::new(Code::Unavailable, "application web is retired by its owner"),
-        ] {
-            assert_eq!(attempts_until_failure(fault).await, 1);
-        }
+    async fn gives_up_at_once_when_denied() {
+        let denied = Fault::new(Code::Denied, "no permit");
+        assert_eq!(attempts_until_failure(denied).await, 1);
     }
 }

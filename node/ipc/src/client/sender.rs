@@ -18,11 +18,11 @@ use futures::{
 use tokio::time::sleep;
 
 use self::window::Window;
-use super::{Batch, CallError, Client, retry};
+use super::{Batch, CallError, Client};
 use crate::{
     message::{
-        AppDetach, AttachParams, Attached, Code, Fault, FramesFlush, FramesSend, MembersParams,
-        SendParams, Sent,
+        After, AppDetach, AttachParams, Attached, Code, Fault, FramesFlush, FramesSend,
+        MembersParams, SendParams, Sent,
     },
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
@@ -257,12 +257,17 @@ impl Sender {
     async fn attach_again(&mut self, standby: bool) -> Result<(), CallError> {
         self.params.standby = standby;
         let (client, window, flow) = (&self.client, &self.window, self.flow);
+        let nothing_accepted = After {
+            src: self.attached.id,
+            seq: 0,
+            age_ms: 0,
+        };
         let attach = || {
             let mut params = self.params.clone();
             async move {
                 // The frame's age must include the wait for the node.
                 client.link().await?;
-                params.after = window.after().filter(|_| flow == 0);
+                params.after = (flow == 0).then(|| window.after().unwrap_or(nothing_accepted));
                 match client.attach_with(params).await {
                     // `busy` is final here: another source has taken over.
                     Err(CallError::Fault(fault)) if fault.code == Code::Busy => Ok(Err(fault)),
@@ -270,7 +275,10 @@ impl Sender {
                 }
             }
         };
-        self.attached = retry(client.patience(), attach).await??.attached();
+        self.attached = client
+            .retry_for(&self.params.app, attach)
+            .await??
+            .attached();
         self.ended = wait_for_end(self.client.clone(), self.attached.att);
         Ok(())
     }

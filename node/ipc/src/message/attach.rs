@@ -83,7 +83,8 @@ pub struct AttachParams {
 pub struct After {
     /// The id under which it was sent.
     pub src: NodeId,
-    /// Its sequence number. If all frames are resent, the number before that of the first.
+    /// Its sequence number. If all frames are resent, the number before that of the first, or 0
+    /// if the node has not replied to any.
     pub seq: u64,
     /// Time since it was sent, ms.
     pub age_ms: u64,

@@ -9,10 +9,11 @@
 //! | 6, 7 | credit, cancel | |
 //! | 8 | | goaway |
 
+use std::fmt;
+
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-pub use super::fault::{Cause, Code, Fault};
 use crate::{
     body::{Raw, bodies, encoded_len, owned, put},
     cursor::{ARRAY, Cursor, MAP, UINT, head, text},
@@ -28,6 +29,111 @@ pub const VERSION: u64 = 1;
 
 /// Maximum characters kept of the program name in a HELLO.
 const APP_MAX: usize = 64;
+
+/// The reason why a call, stream or connection failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Code {
+    /// The frame or its parameters are invalid.
+    BadRequest,
+    /// This node has no such method or feature.
+    Unsupported,
+    /// No version in common.
+    Version,
+    /// The role or the token does not allow it.
+    Denied,
+    /// The item does not exist, or has not reached this node yet.
+    NotFound,
+    /// The item already exists with different content.
+    Exists,
+    /// The resource is in use, or there are too many connections.
+    Busy,
+    /// A limit of this connection was exceeded.
+    Quota,
+    /// A frame or payload over its limit.
+    TooLarge,
+    /// The client did not read.
+    SlowConsumer,
+    /// The call exceeded `deadline_ms`.
+    Deadline,
+    /// The client sent CANCEL.
+    Cancelled,
+    /// The node is temporarily unable to serve the call.
+    Unavailable,
+    /// An internal error. Unknown codes from later versions also decode to this.
+    #[serde(other)]
+    Internal,
+}
+
+impl Code {
+    /// Returns the name used on the wire.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::BadRequest => "bad_request",
+            Self::Unsupported => "unsupported",
+            Self::Version => "version",
+            Self::Denied => "denied",
+            Self::NotFound => "not_found",
+            Self::Exists => "exists",
+            Self::Busy => "busy",
+            Self::Quota => "quota",
+            Self::TooLarge => "too_large",
+            Self::SlowConsumer => "slow_consumer",
+            Self::Deadline => "deadline",
+            Self::Cancelled => "cancelled",
+            Self::Unavailable => "unavailable",
+            Self::Internal => "internal",
+        }
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The body of an ERR frame.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{msg} ({code})")]
+pub struct Fault {
+    /// Machine-readable error code.
+    pub code: Code,
+    /// Human-readable description.
+    pub msg: String,
+    /// A suggested command to fix the problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub help: Option<String>,
+    /// Suggested delay before a retry, ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_ms: Option<u64>,
+}
+
+impl Fault {
+    /// A fault without help.
+    pub fn new(code: Code, msg: impl Into<String>) -> Self {
+        Self {
+            code,
+            msg: msg.into(),
+            help: None,
+            retry_ms: None,
+        }
+    }
+
+    /// Adds a suggested fix.
+    #[must_use]
+    pub fn help(mut self, help: impl Into<String>) -> Self {
+        self.help = Some(help.into());
+        self
+    }
+
+    /// Adds a suggested retry delay.
+    #[must_use]
+    pub fn retry_ms(mut self, ms: u64) -> Self {
+        self.retry_ms = Some(ms);
+        self
+    }
+}
 
 /// The body of an END frame. It is empty if the stream ended normally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use super::{Extended, Request, shared::SharedConnection, ticket::Opening};
 use crate::{
     body::{Body, Raw},
     message::{
-        Cause, Code, Fault, FromClient, FromNode, IpcSchema, Role,
+        Code, Fault, FromClient, FromNode, IpcSchema, Role,
         frame::{Named, common},
     },
     method::{AddedMethod, SCHEMA, Shape},
@@ -93,7 +93,6 @@ impl Dispatch {
     fn added(&self, call: u32, name: &str, params: &Raw) -> Result<(), Fault> {
         let Some(method) = AddedMethod::parse(name) else {
             let fault = Fault::new(Code::Unsupported, format!("no method {name:?} here"));
-            let fault = fault.because(Cause::UnknownMethod);
             return Err(fault.help("opus-node call ipc.schema"));
         };
         self.allowed(name, method.role())?;

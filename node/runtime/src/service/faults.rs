@@ -1,7 +1,7 @@
 //! IPC faults that several methods return.
 
 use opus_apps::AppRef;
-use opus_ipc::message::{Cause, Code, Fault};
+use opus_ipc::message::{Code, Fault};
 use opus_site::{Ending, Refusal};
 
 use crate::runtime::Stopped;
@@ -21,9 +21,8 @@ pub(super) fn ended_because(why: &Ending) -> Fault {
     match why {
         Ending::MonthUsedUp => month_used_up(),
         Ending::Denied(_) => Fault::new(Code::Denied, msg),
-        Ending::Retired => Fault::new(Code::Unavailable, msg).because(Cause::Retired),
-        Ending::Slow | Ending::Detached | Ending::Senders | Ending::Other(_) => {
-            Fault::new(Code::Unavailable, msg).because(Cause::Ended)
+        Ending::Retired | Ending::Slow | Ending::Detached | Ending::Senders | Ending::Other(_) => {
+            Fault::new(Code::Unavailable, msg)
         }
     }
 }
@@ -41,10 +40,9 @@ pub(super) fn refused(refusal: Refusal) -> Fault {
         Refusal::NotFound(_) => Fault::new(Code::NotFound, msg)
             .help("opus-node app list")
             .retry_ms(SPEC_RETRY_MS),
-        Refusal::Retired(_) | Refusal::Ended(Ending::Retired) => {
-            Fault::new(Code::Unavailable, msg).because(Cause::Retired)
+        Refusal::Retired(_) | Refusal::Ended(_) | Refusal::Draining => {
+            Fault::new(Code::Unavailable, msg)
         }
-        Refusal::Ended(_) | Refusal::Draining => Fault::new(Code::Unavailable, msg),
         Refusal::Ambiguous(apps) => {
             let name = apps.first().and_then(|app| app.split('.').next());
             let name = name.unwrap_or("NAME");

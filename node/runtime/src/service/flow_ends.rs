@@ -61,6 +61,9 @@ struct FlowRecord {
     /// Whether `last` was sent since the node started.
     #[serde(skip)]
     is_current: bool,
+    /// Whether the stream was open when the node last stopped.
+    #[serde(skip)]
+    has_crashed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -91,11 +94,18 @@ impl FlowEnds {
         for record in records.iter_mut().filter(|record| record.is_open) {
             record.last.seq = Predecessor::unknown_after(record.last.seq, Duration::ZERO).seq;
             record.is_open = false;
+            record.has_crashed = true;
         }
-        Self {
+        let has_crashed = records.iter().any(|record| record.has_crashed);
+        let ends = Self {
             records: Arc::new(Mutex::new(records)),
             dir: Arc::new(Mutex::new(Some(dir.clone()))),
+        };
+        if has_crashed {
+            // After another crash, an open stream must be one of this run.
+            ends.save();
         }
+        ends
     }
 
     /// What the local senders of `overlay` state, given the `after` of one that is about to attach.
@@ -166,6 +176,13 @@ impl FlowEnds {
 }
 
 impl Recorder {
+    /// Whether the file shows that the program is sending.
+    pub(super) fn is_open(&self) -> bool {
+        let records = lock(&self.ends.records);
+        let is_own = |it: &&FlowRecord| it.overlay == self.overlay && it.source == self.source;
+        records.iter().find(is_own).is_some_and(|it| it.is_open)
+    }
+
     /// Records that the node has accepted the frames up to `seq`. At the start and the end of a
     /// stream, it returns once that is on disk.
     pub(super) async fn on_sent(&self, seq: u64, is_end: bool) {
@@ -192,6 +209,7 @@ impl FlowRecord {
             last: FlowEnd::default(),
             is_open: false,
             is_current: false,
+            has_crashed: false,
         }
     }
 
@@ -213,7 +231,13 @@ impl FlowRecord {
     fn resume(&mut self, after: After) -> bool {
         // The number before the first one of an incarnation.
         let resends_all = after.seq.trailing_zeros() >= 40 || after.seq == self.before.seq;
-        if self.is_current || after.seq < self.before.seq {
+        // A program without any reply can only have sent frames that the crash left open.
+        let is_latest = if after.seq == 0 {
+            self.has_crashed
+        } else {
+            after.seq >= self.before.seq
+        };
+        if self.is_current || !is_latest {
             return false;
         }
         self.last = if resends_all {
@@ -268,6 +292,8 @@ mod tests {
         assert_eq!(stated(&crashed, None).await, 3 * BOOT - 1);
         assert_eq!(stated(&crashed, Some(2 * BOOT + 3)).await, 2 * BOOT + 3);
         assert_eq!(stated(&crashed, Some(2 * BOOT)).await, BOOT + 9);
+        assert_eq!(stated(&crashed, Some(0)).await, BOOT + 9);
+        assert_eq!(stated(&[ended], Some(0)).await, BOOT + 9);
         assert_eq!(stated(&crashed, Some(BOOT + 4)).await, 3 * BOOT - 1);
     }
 }

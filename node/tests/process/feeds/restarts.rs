@@ -122,3 +122,13 @@ async fn rust_programs_survive_crashes_and_report_only_real_gaps() {
     let closing = tokio::spawn(source.close());
     assert_eq!(ends("the end", closing).await.unwrap().unwrap().frames, 4);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retirement_is_not_taken_for_a_restart() {
+    let (bench, _nodes) = network("multicast").await;
+    let mut sink = Running::start(&bench, FOLLOW);
+    publish(&bench, &format!("{PUBLISH} --sinks 1"), "1\n").await;
+    let retire = "--socket a/s app retire feed --key owner.key";
+    bench.json(retire).await;
+    assert_eq!(sink.exit().await, 1);
+}

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Cause, Code, Fault, SendParams, Sent};
+use opus_ipc::message::{Code, Fault, SendParams, Sent};
 use opus_model::Class;
 use opus_relay::FlowId;
 use opus_site::Role;
@@ -71,6 +71,19 @@ impl ProgramSender {
         batch.marks.again = params.again;
         batch.marks.continues = messages.admit(params)?;
         let flow = params.flow.unwrap_or(0);
+        let is_recorded = flow == 0 && params.to.is_none();
+        let recorder = self.recorder.as_ref().filter(|_| is_recorded);
+        if let Some(recorder) = recorder.filter(|it| !it.is_open()) {
+            // The stream is on disk before its first frame leaves, or a crash would hide it.
+            let empty = SendBatch {
+                payloads: &[],
+                ..batch
+            };
+            let next = self.data.send_as(self.flow(0), empty).await;
+            if let Some(before) = next.map_err(send_fault)?.seq.checked_sub(1) {
+                recorder.on_sent(before, false).await;
+            }
+        }
         let taken = if let Some(to) = params.to {
             let node = self.node_of(to).await;
             let node = node.inspect_err(|_| messages.forget(to))?;
@@ -80,11 +93,7 @@ impl ProgramSender {
             sent.map_err(send_fault)?
         };
         messages.record(params, taken.n);
-        if let Some(recorder) = &self.recorder
-            && flow == 0
-            && params.to.is_none()
-            && taken.n > 0
-        {
+        if let Some(recorder) = recorder.filter(|_| taken.n > 0) {
             let is_end = batch.last && taken.n == params.data.len();
             recorder
                 .on_sent(taken.seq + taken.n as u64 - 1, is_end)
@@ -188,9 +197,7 @@ impl ProgramSender {
 fn send_fault(error: SendError) -> Fault {
     match error {
         // The data plane drops a source just before the end of its attachment is reported.
-        SendError::NotSource => {
-            Fault::new(Code::Unavailable, error.to_string()).because(Cause::Ended)
-        }
+        SendError::NotSource => Fault::new(Code::Unavailable, error.to_string()),
         SendError::Unlisted => Fault::new(Code::Busy, error.to_string()).retry_ms(10_000),
         SendError::TooLarge => Fault::new(Code::TooLarge, error.to_string()),
     }
