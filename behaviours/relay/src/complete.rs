@@ -7,14 +7,12 @@
 //! the tree, so that all nodes can evict stable frames.
 //!
 //! This file receives and forwards frames. `sinks` delivers them, `repair` exchanges control
-//! frames with neighbours, `holds` handles lost children, `notices` detects what a sink has
-//! missed, and `source` applies back-pressure.
+//! frames with neighbours, `holds` handles lost children, and `source` applies back-pressure.
 
 mod activity;
 mod cursor;
 mod downstream;
 mod holds;
-mod notices;
 mod opening;
 mod repair;
 mod retention;

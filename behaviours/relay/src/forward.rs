@@ -19,7 +19,6 @@ use crate::{
     header::{BODY_BYTES, FrameKind, Header, is_parallel},
     overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
-    predecessor::Statement,
     sink::start::Starts,
     source::{SendError, SendOptions, SentBatch},
     stats::FlowStats,
@@ -53,8 +52,6 @@ pub struct Forward {
     /// Positions of the sinks of closed overlays, in case these are reopened.
     parked: BTreeMap<u32, Starts>,
     used_sequences: UsedSequences,
-    /// By overlay and local program.
-    statements: BTreeMap<(OverlayId, NodeId), Statement>,
     out: Outputs,
     timers: Timers<Timer>,
     ticking: bool,
@@ -77,7 +74,6 @@ impl Forward {
             sinks: BTreeMap::new(),
             parked: BTreeMap::new(),
             used_sequences: UsedSequences::default(),
-            statements: BTreeMap::new(),
             out: Outputs::default(),
             timers: Timers::new(2 + config.overlays_max + 5 * flows),
             ticking: false,

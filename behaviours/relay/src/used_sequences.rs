@@ -1,40 +1,56 @@
-//! Sequence numbers that local sources have used since the node started.
+//! Sequence numbers that local sources have used since the node started, and before.
 //!
 //! Sequence numbers must never repeat (`docs/ipc.md`), even after an overlay is closed and
 //! reopened. A member that missed the close would otherwise drop the new frames as duplicates.
 
 use std::collections::BTreeMap;
 
-use crate::flow::FlowId;
+use opus_core::{NodeId, OverlayId};
+
+use crate::{flow::FlowId, predecessor::Statement};
 
 /// Maximum flows remembered: four for each application that a node can know. Overflow: the lowest
 /// id is forgotten.
 const FLOWS_MAX: usize = 4_096;
 
-/// Next unused sequence number for each closed flow that had a local source.
+/// Where the flows of local sources ended.
 #[derive(Debug, Default)]
-pub(crate) struct UsedSequences(BTreeMap<FlowId, u64>);
+pub(crate) struct UsedSequences {
+    /// Next unused sequence number for each closed flow.
+    next: BTreeMap<FlowId, u64>,
+    /// The end of each program's flow 0 before the node started.
+    statements: BTreeMap<(OverlayId, NodeId), Statement>,
+}
 
 impl UsedSequences {
     /// Records that all sequence numbers below `next` are used.
     pub(crate) fn note(&mut self, flow: FlowId, next: u64) {
-        let known = self.0.entry(flow).or_default();
+        let known = self.next.entry(flow).or_default();
         *known = next.max(*known);
-        if self.0.len() > FLOWS_MAX {
-            self.0.pop_first();
+        if self.next.len() > FLOWS_MAX {
+            self.next.pop_first();
         }
+    }
+
+    pub(crate) fn set_statement(&mut self, overlay: OverlayId, source: NodeId, it: Statement) {
+        self.statements.insert((overlay, source), it);
+        if self.statements.len() > FLOWS_MAX {
+            self.statements.pop_first();
+        }
+    }
+
+    pub(crate) fn statement(&self, overlay: OverlayId, source: NodeId) -> Option<Statement> {
+        self.statements.get(&(overlay, source)).copied()
     }
 
     /// The first unused sequence number at or after `seq_first`.
     pub(crate) fn first(&self, flow: FlowId, seq_first: u64) -> u64 {
-        self.0.get(&flow).copied().unwrap_or(0).max(seq_first)
+        self.next.get(&flow).copied().unwrap_or(0).max(seq_first)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use opus_core::{NodeId, OverlayId};
-
     use super::*;
 
     fn flow(overlay: u64) -> FlowId {
@@ -56,6 +72,6 @@ mod tests {
         for overlay in 10..5_000 {
             used.note(flow(overlay), 2);
         }
-        assert_eq!(used.0.len(), FLOWS_MAX);
+        assert_eq!(used.next.len(), FLOWS_MAX);
     }
 }

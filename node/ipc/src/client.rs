@@ -48,7 +48,7 @@ pub use self::{
     receiver::Receiver,
     retry::retry,
     send::SendOptions,
-    sender::{Sender, Totals},
+    sender::{SendTotals, Sender},
     tracker::{Arrival, Counts, Warning},
 };
 use self::{

@@ -223,7 +223,9 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::AppProgram(params, reply) => reply.end(apps::program(ctx, params.program).await),
         Request::AppList(params, reply) => reply.end(apps::list(ctx, params).await),
         Request::AppShow(params, reply) => reply.end(apps::show(ctx, &params.app).await),
-        Request::AppDetach(params, reply) => reply.end(attach::detach(ctx, atts, conn, params.att)),
+        Request::AppDetach(params, reply) => {
+            reply.end(attach::detach(ctx, atts, conn, params.att).await);
+        }
         Request::FramesRecv(params, sink) => frames::recv(ctx, atts, conn, &params, sink).await,
         Request::LeaseWatch(params, sink) => leases::watch(ctx, atts, conn, params.att, sink).await,
         Request::OverlayList(_, reply) => reply.end(overlays::list(ctx).await),

@@ -14,7 +14,7 @@ use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
-    client::{CallError, Client, Sender, Totals},
+    client::{CallError, Client, SendTotals, Sender},
     message::{
         As, AttachParams, Attached, EventItem, EventLine, MemberEvent, MemberState, MembersParams,
         NodeEvents,
@@ -282,7 +282,7 @@ async fn count_sinks(
 #[derive(Debug, Default)]
 struct Summary {
     app: String,
-    totals: Totals,
+    totals: SendTotals,
     sinks: u64,
     /// Lines that were too long.
     skipped: u64,

@@ -21,8 +21,6 @@ use crate::{
 
 /// Maximum sinks whose positions outlast their overlay. Overflow: the oldest is forgotten.
 const PARKED_MAX: usize = 256;
-/// Maximum local programs with a predecessor. Overflow: the lowest id is forgotten.
-const STATEMENTS_MAX: usize = 4_096;
 
 impl Forward {
     pub(super) fn open(&mut self, now: Time, id: OverlayId, class: Class, key: [u8; 32]) {
@@ -132,7 +130,7 @@ impl Forward {
         }
         let local = LocalSource {
             first,
-            statement: self.statements.get(&(overlay, source)).copied(),
+            statement: self.used_sequences.statement(overlay, source),
             continues: Default::default(),
         };
         self.with(now, overlay, |overlay, ctx| {
@@ -150,10 +148,8 @@ impl Forward {
         predecessor: Predecessor,
     ) {
         let statement = Statement::new(now, predecessor);
-        self.statements.insert((overlay, source), statement);
-        if self.statements.len() > STATEMENTS_MAX {
-            self.statements.pop_first();
-        }
+        self.used_sequences
+            .set_statement(overlay, source, statement);
     }
 
     pub(super) fn end(&mut self, now: Time, id: OverlayId, source: NodeId) {

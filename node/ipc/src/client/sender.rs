@@ -41,7 +41,7 @@ type Pending<T> = BoxFuture<'static, T>;
 /// Totals of a sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Totals {
+pub struct SendTotals {
     /// Messages, each counted once. A long line is one message.
     pub frames: u64,
     /// Their payload bytes.
@@ -65,7 +65,7 @@ pub struct Sender {
     params: AttachParams,
     flow: u8,
     attached: Attached,
-    totals: Totals,
+    totals: SendTotals,
     window: Window,
     /// Replies for the batches after the accepted ones.
     replies: FuturesOrdered<Pending<Result<Sent, CallError>>>,
@@ -94,7 +94,7 @@ impl Sender {
             params,
             flow,
             attached,
-            totals: Totals::default(),
+            totals: SendTotals::default(),
             window: Window::default(),
             replies: FuturesOrdered::new(),
             flush: Fuse::terminated(),
@@ -128,7 +128,7 @@ impl Sender {
     }
 
     /// Ends the stream, waits until all of it is confirmed, and ends the attachment.
-    pub async fn close(mut self) -> Result<Totals, CallError> {
+    pub async fn close(mut self) -> Result<SendTotals, CallError> {
         self.enqueue(Batch::end()).await?;
         self.flush().await?;
         let totals = self.totals;
@@ -233,7 +233,7 @@ impl Sender {
     }
 
     /// What was sent so far.
-    pub fn totals(&self) -> Totals {
+    pub fn totals(&self) -> SendTotals {
         self.totals
     }
 

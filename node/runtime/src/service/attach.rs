@@ -192,7 +192,7 @@ async fn register(
     })
 }
 
-pub(super) fn detach(
+pub(super) async fn detach(
     ctx: &ServiceCtx,
     attachments: &Attachments,
     conn: &Arc<Conn>,
@@ -200,6 +200,8 @@ pub(super) fn detach(
 ) -> Result<Empty, Fault> {
     attachments.owned(conn, att, |_| ())?;
     attachments.remove(&ctx.handle, att);
+    // The reply promises that another program can become the source, so wait for the event loop.
+    ctx.handle.ask(|_| ()).await?;
     Ok(Empty {})
 }
 

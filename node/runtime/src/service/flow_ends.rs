@@ -227,7 +227,7 @@ impl FlowRecord {
         is_start || is_end
     }
 
-    /// Moves the end back to `after`, unless another program has sent since. Returns whether it did.
+    /// Moves the end back to `after`, unless another program sent since. Returns whether it did.
     fn resume(&mut self, after: After) -> bool {
         // The number before the first one of an incarnation.
         let resends_all = after.seq.trailing_zeros() >= 40 || after.seq == self.before.seq;
