@@ -184,7 +184,7 @@ impl Complete {
         let seq = self.ring.available_from(next);
         if self.misses(&self.cursors[index], next, seq) {
             // Losses in an earlier incarnation have no known number.
-            let lost = seq - next.max(incarnation_start(seq));
+            let lost = seq.saturating_sub(next.max(incarnation_start(seq)));
             self.stats.lost += lost;
             self.stats.offered += lost;
             self.cursors[index].has_gap = true;

@@ -75,6 +75,8 @@ class Attachment {
   #attachedAt;
   #closing;
   #isReady = true;
+  #isCompleteGroup = false;
+  #hasSent = false;
   #grant = () => {};
 
   /** `options`: `paths`, `patience` in seconds, and `follow`. */
@@ -106,6 +108,7 @@ class Attachment {
     if (bytes.length > wire.welcome.limits.payload) {
       wire.require("more", `a message of ${bytes.length} bytes`);
     }
+    this.#hasSent ||= !id;
     await this.#outbox.push(bytes, id);
   }
 
@@ -174,7 +177,9 @@ class Attachment {
 
   async #leave() {
     try {
-      if (this.#params.as === "source" && this.#session && !this.#error) {
+      // Without an end marker, a group's member that was away would suspect a gap in this stream.
+      const hasStream = this.#params.as === "source" || (this.#isCompleteGroup && this.#hasSent);
+      if (hasStream && this.#session && !this.#error) {
         await this.#outbox.push(Buffer.alloc(0), undefined, true);
       }
       await this.flush();
@@ -241,6 +246,7 @@ class Attachment {
     const hasMany = ["multi-sender", "service"].includes(kind) && (!isComplete || delivery);
     this.#outbox.isComplete = this.#inbox.isComplete = isComplete;
     this.#inbox.stopsAtEnd = this.#options.follow === false && !hasMany;
+    this.#isCompleteGroup = isComplete && Boolean(hasMany);
   }
 
   async #run() {

@@ -42,6 +42,7 @@ class Inbox {
     track.isUnconfirmed = false;
     const isSameRun = !toMe && at >> BOOT_BITS === track.seq >> BOOT_BITS;
     if (isSameRun && at <= track.seq) return;
+    track.isReported = false;
     // Kept frames come without the end marks between them.
     const mayJump = !isSameRun || track.ended || (track.count > 0 && track.count <= this.#last);
     const jumped = at !== track.seq + 1n && (track.size > 0 || !mayJump);
@@ -101,7 +102,10 @@ class Inbox {
   }
 
   /** Reports a gap that no message follows. */
-  #pushGap({ src: source, seq: at }) {
+  #pushGap(track) {
+    if (track.isReported) return;
+    track.isReported = true;
+    const { src: source, seq: at } = track;
     const seq = Number.isSafeInteger(Number(at)) ? Number(at) : at;
     const data = Buffer.alloc(0);
     this.messages.push({ data, source, seq, gap: true, toMe: false, duplicate: false });

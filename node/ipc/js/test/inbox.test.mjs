@@ -56,4 +56,8 @@ test("an unconfirmed stream is a gap", () => {
   push(inbox, [A, 0, NOTICE, ""]);
   inbox.reportUnconfirmed();
   assert.deepEqual(inbox.messages.map((it) => [it.source, it.gap]), [[B, true]]);
+  inbox.expectConfirmations();
+  push(inbox, [A, 0, NOTICE, ""]);
+  inbox.reportUnconfirmed();
+  assert.equal(inbox.messages.length, 1, "a second absence repeats the gap");
 });

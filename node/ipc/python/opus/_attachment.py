@@ -59,6 +59,8 @@ class Attachment:
         self._error: Exception | None = None
         self._task: asyncio.Future[None] | None = None
         self._closing: asyncio.Future[None] | None = None
+        self._is_complete_group = False
+        self._has_sent = False
         self._on_close: Callable[[], None] = lambda: None
         self._grant: Callable[[int], None] = lambda least: None
 
@@ -118,6 +120,7 @@ class Attachment:
         has_many = is_group and (not is_complete or "delivery" in spec)
         self._outbox.is_complete = self._inbox.is_complete = is_complete
         self._inbox.stops_at_end = not self._follow and not has_many
+        self._is_complete_group = is_complete and has_many
 
     async def _run(self, session: Session) -> None:
         try:
@@ -295,6 +298,7 @@ class Sender(Attachment):
             self._wire.require("to", "`to`")
         if len(data) > self._wire.welcome["limits"]["payload"]:
             self._wire.require("more", f"a message of {len(data)} bytes")
+        self._has_sent |= to is None
         await self._outbox.push(data, to)
 
     async def flush(self) -> None:
@@ -385,6 +389,12 @@ class Subscriber(Receiver):
 
 class Peer(Sender, Receiver):
     """A member of a group, which sends and receives. A timed group echoes its own messages."""
+
+    async def _finish(self) -> None:
+        # Without an end marker, a member that was away would suspect a gap in this stream.
+        if self._is_complete_group and self._has_sent and not self._error:
+            await self._outbox.push(b"", None, last=True)
+        await self._flush()
 
 
 class Replica(Attachment):

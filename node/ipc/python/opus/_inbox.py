@@ -30,6 +30,8 @@ class _Track:
     # Messages so far.
     count: int = 0
     gap: bool = False
+    # Whether an empty frame has reported a gap since the latest frame.
+    is_reported: bool = False
     parts: bytearray = field(default_factory=bytearray)
 
 
@@ -71,6 +73,7 @@ class Inbox:
         if flags & GAP or jumped:
             track.gap, track.parts = True, bytearray()
         track.seq, track.ended = seq, bool(flags & LAST)
+        track.is_reported = False
         if not track.parts:
             track.before = seq - 1
         if flags & MORE or track.parts:
@@ -104,8 +107,10 @@ class Inbox:
 
     def _push_gap(self, source: bytes) -> None:
         """Reports a gap that no message follows."""
-        track = self._tracks.get((source, False))
-        self.messages.append(Frame(b"", source, track.seq if track else 0, gap=True))
+        track = self._tracks.get((source, False)) or _Track(0)
+        if not track.is_reported:
+            self.messages.append(Frame(b"", source, track.seq, gap=True))
+        track.is_reported = True
 
     def pop(self) -> Frame:
         self._bytes -= len(self.messages[0].data)

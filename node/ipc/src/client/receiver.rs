@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    CallError, Client, Items,
+    CallError, Client, Items, retry,
     spec::{self, has_many_senders, is_complete},
     tracker::{Arrival, Counts, Tracker, Warning},
 };
@@ -52,7 +52,8 @@ impl Receiver {
         let attached = client.attach_with(params.clone()).await?.attached();
         let first_attached = Instant::now();
         params.app.clone_from(&attached.app);
-        let spec = spec::read(&client, &attached.app).await;
+        let read = || spec::read(&client, &attached.app);
+        let spec = retry(client.patience(), read).await?;
         let mut receiver = Self {
             tracker: Tracker::new(has_many_senders(&spec)).starting_with(params.last.unwrap_or(0)),
             client,

@@ -45,7 +45,10 @@ impl Client {
     /// like a node that restarts, so this reads its spec.
     pub async fn may_retry(&self, app: &str, error: &CallError) -> bool {
         let is_unavailable = matches!(error, CallError::Fault(it) if it.code == Code::Unavailable);
-        error.is_transient() && !(is_unavailable && spec::is_retired(&spec::read(self, app).await))
+        if is_unavailable && let Ok(spec) = spec::read(self, app).await {
+            return !spec::is_retired(&spec);
+        }
+        error.is_transient()
     }
 
     /// Like [`retry`] with the client's patience, but stops if `app` is retired.

@@ -17,7 +17,7 @@ use futures::{
 };
 use tokio::time::sleep;
 
-use self::window::Window;
+use self::window::KeptBatches;
 use super::{Batch, CallError, Client};
 use crate::{
     message::{
@@ -66,7 +66,7 @@ pub struct Sender {
     flow: u8,
     attached: Attached,
     totals: SendTotals,
-    window: Window,
+    window: KeptBatches,
     /// Replies for the batches after the accepted ones.
     replies: FuturesOrdered<Pending<Result<Sent, CallError>>>,
     /// The flush in flight. It yields the number of batches that it confirms, from the first one.
@@ -95,7 +95,7 @@ impl Sender {
             flow,
             attached,
             totals: SendTotals::default(),
-            window: Window::default(),
+            window: KeptBatches::default(),
             replies: FuturesOrdered::new(),
             flush: Fuse::terminated(),
             was_denied: false,
@@ -202,7 +202,7 @@ impl Sender {
 
     /// Drops the unconfirmed batches, because they are out of date.
     pub fn forget(&mut self) {
-        self.window = Window::default();
+        self.window = KeptBatches::default();
     }
 
     /// Ends the attachment. Its frames stay on their way.
@@ -267,7 +267,9 @@ impl Sender {
             async move {
                 // The frame's age must include the wait for the node.
                 client.link().await?;
-                params.after = (flow == 0).then(|| window.after().unwrap_or(nothing_accepted));
+                // A standby's frames are older than those of the source that it waits for.
+                let after = window.after().unwrap_or(nothing_accepted);
+                params.after = (flow == 0 && !standby).then_some(after);
                 match client.attach_with(params).await {
                     // `busy` is final here: another source has taken over.
                     Err(CallError::Fault(fault)) if fault.code == Code::Busy => Ok(Err(fault)),

@@ -1,13 +1,11 @@
 //! The few properties of a spec on which the client's behaviour depends.
 
-use super::Client;
+use super::{CallError, Client};
 use crate::message::{AppShow, Value};
 
-/// The spec of `app`. An unreadable one counts as that of a timed application with one source.
-pub(super) async fn read(client: &Client, app: &str) -> Value {
+pub(super) async fn read(client: &Client, app: &str) -> Result<Value, CallError> {
     let app = app.to_owned();
-    let view = client.call(&AppShow { app }).await;
-    view.map_or(Value::Null, |view| view.spec)
+    Ok(client.call(&AppShow { app }).await?.spec)
 }
 
 pub(super) fn is_retired(spec: &Value) -> bool {

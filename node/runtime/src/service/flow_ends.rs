@@ -93,6 +93,8 @@ impl FlowEnds {
         records.truncate(FLOWS_MAX);
         for record in records.iter_mut().filter(|record| record.is_open) {
             record.last.seq = Predecessor::unknown_after(record.last.seq, Duration::ZERO).seq;
+            // The stored time is that of the first frame. The last one may have been sent just now.
+            record.last.unix_ms = now_ms();
             record.is_open = false;
             record.has_crashed = true;
         }
@@ -195,8 +197,8 @@ impl Recorder {
 
 impl Drop for Recorder {
     fn drop(&mut self) {
-        let close = |record: &mut FlowRecord| std::mem::take(&mut record.is_open);
-        self.ends.update(self.overlay, self.source, close);
+        self.ends
+            .update(self.overlay, self.source, FlowRecord::close);
     }
 }
 
@@ -227,10 +229,17 @@ impl FlowRecord {
         is_start || is_end
     }
 
+    /// Returns whether the stream was open.
+    fn close(&mut self) -> bool {
+        if self.is_open && precedes_first_frame(self.last.seq) {
+            self.last = self.before;
+        }
+        std::mem::take(&mut self.is_open)
+    }
+
     /// Moves the end back to `after`, unless another program sent since. Returns whether it did.
     fn resume(&mut self, after: After) -> bool {
-        // The number before the first one of an incarnation.
-        let resends_all = after.seq.trailing_zeros() >= 40 || after.seq == self.before.seq;
+        let resends_all = precedes_first_frame(after.seq) || after.seq == self.before.seq;
         // A program without any reply can only have sent frames that the crash left open.
         let is_latest = if after.seq == 0 {
             self.has_crashed
@@ -250,6 +259,11 @@ impl FlowRecord {
         };
         true
     }
+}
+
+/// Whether `seq` is the number before the first one of an incarnation.
+const fn precedes_first_frame(seq: u64) -> bool {
+    seq.trailing_zeros() >= 40
 }
 
 fn now_ms() -> u64 {

@@ -18,7 +18,7 @@ const UNCONFIRMED_FRAMES_MAX: usize = 16_384;
 ///
 /// Positions count batches from the first one ever sent.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct KeptBatches {
     batches: VecDeque<Batch>,
     /// The last frame of each accepted one of `batches`.
     ends: VecDeque<SentFrame>,
@@ -39,7 +39,7 @@ struct SentFrame {
     at: Instant,
 }
 
-impl Window {
+impl KeptBatches {
     pub(super) fn push(&mut self, batch: Batch) {
         self.bytes += batch.bytes;
         self.frames += batch.frames.len();
@@ -123,8 +123,8 @@ mod tests {
 
     use super::*;
 
-    fn accepted_window(batches: impl IntoIterator<Item = (Bytes, bool)>) -> Window {
-        let mut window = Window::default();
+    fn accepted_window(batches: impl IntoIterator<Item = (Bytes, bool)>) -> KeptBatches {
+        let mut window = KeptBatches::default();
         for (seq, (frame, more)) in (1..).zip(batches) {
             let mut batch = Batch::default();
             batch.push(frame);
