@@ -87,8 +87,6 @@ pub(crate) struct Spanner {
     tree_parent: Option<NodeId>,
     /// Whether every pair needs an edge; see [`rule::connects_all`].
     connects_all: bool,
-    /// Whether a disconnect has caused measurements since the last tick.
-    has_reprobed: bool,
     offers_left: u8,
     drops_left: u8,
     /// Stretch of the measured pairs at the last tick. The fields for edges are unused.
@@ -112,7 +110,6 @@ impl Spanner {
             probe_requests: ProbeRequests::default(),
             tree_parent: None,
             connects_all: false,
-            has_reprobed: false,
             offers_left: 0,
             drops_left: 0,
             stretch: MeshSums::default(),
@@ -143,7 +140,6 @@ impl Spanner {
             self.record_rtt(now, parent.contact.id, parent.rtt_us.max(1));
         }
         self.ticks = self.ticks.saturating_add(1);
-        self.has_reprobed = false;
         self.offers_left = OFFERS_PER_TICK;
         self.drops_left = DROPS_PER_TICK;
         self.probe_requests.on_tick();
@@ -216,8 +212,7 @@ impl Spanner {
             self.measured.remove(peer);
         }
         self.remove_edge(&mut MeshCtx::of(cx), peer);
-        // A peer may answer probes and fail every dial. Both can take no time, and would loop.
-        if self.neighbours.is_isolated() && !std::mem::replace(&mut self.has_reprobed, true) {
+        if self.neighbours.is_isolated() && self.probe_requests.allows_reprobe() {
             self.probe_if_isolated(cx, known);
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use opus_core::Time;
 
 use crate::{
-    history::{DEADLINE, FrameId, History, KEEP, Record},
+    history::{DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, Plan, StreamPlan},
 };
 
@@ -63,14 +63,14 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
     let mut breaches = Vec::new();
     let mut versions = BTreeMap::new();
     for (at, record) in history {
-        if let Record::Version { app, node, version } = *record
+        if let Observation::Version { app, node, version } = *record
             && let Some(before) = versions.insert((app, node), version)
             && version < before
         {
             let evidence = format!("{app:?} went from version {before} to {version}");
             breaches.push(Breach::new("spec-regressed", *at, node, evidence));
         }
-        if let Record::Received { app, node, frame } = *record
+        if let Observation::Received { app, node, frame } = *record
             && !frame.is_some_and(|it| it.app == app && facts.sent.contains_key(&it))
         {
             let evidence = format!("{app:?} delivered {frame:?}");
@@ -107,13 +107,13 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
 pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach> {
     let mut live: BTreeSet<usize> = (0..plan.nodes.len()).collect();
     for (_, record) in history {
-        if let Record::Down(node) = *record {
+        if let Observation::Down(node) = *record {
             live.remove(&node);
-        } else if let Record::Up(node) = *record {
+        } else if let Observation::Up(node) = *record {
             live.insert(node);
         }
     }
-    let window = Window::of(&history[history.partition_point(|(at, _)| *at < since)..]);
+    let window = RecoveryWindow::of(&history[history.partition_point(|(at, _)| *at < since)..]);
     let mut breaches = Vec::new();
     let mut report = |promise, node, text| breaches.push(Breach::new(promise, since, node, text));
     for &node in &live {
@@ -184,32 +184,34 @@ impl Facts {
         let mut facts = Self::default();
         for &(at, ref record) in history {
             match *record {
-                Record::Sent(frame) => facts.sent.entry(frame).or_default().push(at),
-                Record::Attached { app, node } => facts.receivers.push(ReceiverLog {
+                Observation::Sent(frame) => facts.sent.entry(frame).or_default().push(at),
+                Observation::Attached { app, node } => facts.receivers.push(ReceiverLog {
                     app,
                     node,
                     attached: at,
                     frames: Vec::new(),
                     gaps: Vec::new(),
                 }),
-                Record::Received { app, node, frame } => {
+                Observation::Received { app, node, frame } => {
                     let frames = &mut facts.receiver(app, node).frames;
                     frames.extend(frame.map(|frame| (at, frame)));
                 }
-                Record::Gap { app, node, sender } => {
+                Observation::Gap { app, node, sender } => {
                     facts.receiver(app, node).gaps.push((at, sender));
                 }
-                Record::Down(node) | Record::Paused(node) => facts.outages.push(Outage {
+                Observation::Down(node) | Observation::Paused(node) => facts.outages.push(Outage {
                     node,
                     during: at..Time::MAX,
-                    is_restart: matches!(record, Record::Down(_)),
+                    is_restart: matches!(record, Observation::Down(_)),
                 }),
-                Record::Up(node) => {
+                Observation::Up(node) => {
                     for outage in facts.outages.iter_mut().filter(|it| it.node == node) {
                         outage.during.end = outage.during.end.min(at);
                     }
                 }
-                Record::Request { .. } | Record::Version { .. } | Record::Count { .. } => {}
+                Observation::Request { .. }
+                | Observation::Version { .. }
+                | Observation::Count { .. } => {}
             }
         }
         facts
@@ -317,7 +319,7 @@ impl Flow<'_> {
 
 /// The end of a history, indexed for the checks of recovery.
 #[derive(Default)]
-struct Window {
+struct RecoveryWindow {
     sent: BTreeSet<FrameId>,
     /// Frames with the node that received them.
     received: BTreeSet<(usize, FrameId)>,
@@ -328,29 +330,29 @@ struct Window {
     versions: BTreeMap<(App, usize), u64>,
 }
 
-impl Window {
+impl RecoveryWindow {
     fn of(history: &History) -> Self {
         let mut window = Self::default();
         for (_, record) in history {
             match *record {
-                Record::Sent(frame) => window.sent.extend([frame]),
-                Record::Received { node, frame, .. } => {
+                Observation::Sent(frame) => window.sent.extend([frame]),
+                Observation::Received { node, frame, .. } => {
                     window.received.extend(frame.map(|frame| (node, frame)));
                 }
-                Record::Request { node, is_served } => {
+                Observation::Request { node, is_served } => {
                     window.requests.entry(node).or_default().insert(is_served);
                 }
-                Record::Count { node, count } => {
+                Observation::Count { node, count } => {
                     window.counts.entry(node).or_default().insert(count);
                 }
-                Record::Version { app, node, version } => {
+                Observation::Version { app, node, version } => {
                     window.versions.insert((app, node), version);
                 }
-                Record::Attached { .. }
-                | Record::Gap { .. }
-                | Record::Down(_)
-                | Record::Paused(_)
-                | Record::Up(_) => {}
+                Observation::Attached { .. }
+                | Observation::Gap { .. }
+                | Observation::Down(_)
+                | Observation::Paused(_)
+                | Observation::Up(_) => {}
             }
         }
         window

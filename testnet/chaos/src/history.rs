@@ -12,7 +12,7 @@ pub const DEADLINE: Duration = Duration::from_secs(1);
 pub const KEEP: Duration = Duration::from_secs(60);
 
 /// The records of a run, ordered by time. All times come from the driver's clock.
-pub type History = [(Time, Record)];
+pub type History = [(Time, Observation)];
 
 /// One frame of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub struct FrameId {
 
 /// One observation at a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record {
+pub enum Observation {
     /// A sender passed a frame to its node. Each further record of the same frame permits one
     /// duplicate.
     Sent(FrameId),

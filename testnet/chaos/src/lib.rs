@@ -2,7 +2,7 @@
 //!
 //! The simulator, the lab and the network namespaces share this crate, so that all three test the
 //! same promises. A driver draws a [`Plan`] from a seed, starts its nodes and programs, injects the
-//! faults and writes down what it observes as [`Record`]s. A calm without faults follows.
+//! faults and writes down what it observes as [`Observation`]s. A calm without faults follows.
 //! [`check_safety`] judges the whole history, and [`check_recovery`] its end. After a failure,
 //! [`shrink`] finds the faults that matter.
 //!
@@ -23,7 +23,7 @@ mod shrink;
 pub use crate::{
     check::{Breach, check_recovery, check_safety},
     fault::{Disturbance, Fault, FaultKind, Shutdown},
-    history::{DEADLINE, FrameId, History, KEEP, Record},
+    history::{DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, FaultEdge, NodePlan, Plan, PlanBounds, StreamPlan},
     shrink::shrink,
 };

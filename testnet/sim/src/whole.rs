@@ -1,4 +1,4 @@
-//! The scenario kind `whole`: nodes with all machines, under workloads and faults drawn from a seed.
+//! The scenario kind `whole`: nodes with all machines, under drawn workloads and faults.
 //!
 //! [`opus_chaos`] draws the plan and judges what the programs observe. This module runs the plan,
 //! and adds the invariants that need a view into all nodes. A run has three phases:
@@ -46,7 +46,7 @@ pub struct Scenario {
 
 /// The measurements of one seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Outcome {
+pub struct WholeOutcome {
     /// Number of nodes.
     pub nodes: usize,
     /// Levels of the hierarchy at the end.
@@ -55,6 +55,8 @@ pub struct Outcome {
     pub faults: usize,
     /// Seconds of calm after which everything worked, or `None` if it never did.
     pub recovered_s: Option<u64>,
+    /// Penalties that the nodes issued, although all are honest.
+    pub penalties: u64,
     /// Length of the run in virtual seconds.
     pub virtual_s: u64,
     /// Number of events in the trace.
@@ -86,7 +88,7 @@ impl Scenario {
         Plan::draw(seed, &bounds)
     }
 
-    fn play(&self, plan: &Plan, variant: Variant) -> (Outcome, Vec<Breach>) {
+    fn play(&self, plan: &Plan, variant: Variant) -> (WholeOutcome, Vec<Breach>) {
         WholeRun::new(plan, variant).play(Duration::from_secs(self.recovery_s))
     }
 
@@ -102,7 +104,7 @@ impl Scenario {
 }
 
 impl ScenarioKind for Scenario {
-    type Outcome = Outcome;
+    type Outcome = WholeOutcome;
     const KIND: &str = "whole";
     const INVARIANTS: &[&str] = &["violations"];
 
@@ -113,7 +115,7 @@ impl ScenarioKind for Scenario {
         within("recovery_s", self.recovery_s, 1..=3_600)
     }
 
-    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<Outcome, ScenarioError> {
+    fn run(&self, seed: u64, options: RunOptions<'_>) -> Result<WholeOutcome, ScenarioError> {
         let plan = self.plan(seed);
         let variant = Variant {
             encode: options.encode,
@@ -134,7 +136,7 @@ impl ScenarioKind for Scenario {
         true
     }
 
-    fn violations(outcome: &Outcome) -> Vec<String> {
+    fn violations(outcome: &WholeOutcome) -> Vec<String> {
         outcome.failures.clone()
     }
 }

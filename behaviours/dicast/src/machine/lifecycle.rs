@@ -144,7 +144,7 @@ impl Dicast {
 
     /// Sends a join request for the existing membership at `level`, which updates this node's
     /// entry.
-    fn update_own_entry(&mut self, now: Time, level: u8) {
+    pub(super) fn update_own_entry(&mut self, now: Time, level: u8) {
         let ctx = &mut self.ctx;
         let entry = match level {
             1 => Some(ctx.own_entry(now, None, 1)),

@@ -72,7 +72,13 @@ impl Dicast {
         if join::represents_this_node(&self.ctx, &welcome)
             && (sought || join::lacks_live_agent(&self.ctx, now, level))
         {
+            // Under the entry of an earlier run, the agent would ignore this run's reports.
+            let entry = welcome.view.roster.get(welcome.slot).filter(|_| level == 1);
+            let is_outdated = entry.is_some_and(|it| it.incarnation < self.ctx.me.incarnation);
             join::accept_membership(&mut self.ctx, &mut self.relocation, now, welcome);
+            if is_outdated {
+                self.update_own_entry(now, level);
+            }
         } else if !sought {
             // The sender leads to a tree, possibly another one.
             self.ctx.add_seed(welcome.view.agent.clone());

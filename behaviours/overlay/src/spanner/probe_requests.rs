@@ -40,6 +40,8 @@ const THRESHOLD_PERCENT: u64 = 110;
 #[derive(Debug, Default)]
 pub(super) struct ProbeRequests {
     grants_left: u8,
+    /// Whether a disconnect has caused measurements since the last tick.
+    has_reprobed: bool,
     /// Unmeasured members with a request in either direction during the last ten minutes. The
     /// limits per tick bound the size.
     recent: BTreeMap<ShortId, ProbeBackoff>,
@@ -67,6 +69,13 @@ struct ProbeBackoff {
 impl ProbeRequests {
     pub(super) const fn on_tick(&mut self) {
         self.grants_left = GRANTS_PER_TICK;
+        self.has_reprobed = false;
+    }
+
+    /// Whether a disconnect may cause measurements: once per tick. A peer may answer probes and
+    /// fail every dial. Both can take no time, and would loop.
+    pub(super) const fn allows_reprobe(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_reprobed, true)
     }
 
     /// Selects the members to send requests to, and returns the routes to them.

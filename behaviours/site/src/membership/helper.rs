@@ -141,9 +141,11 @@ impl Membership {
         root: &Contact,
         call: &HelpRequest,
     ) {
+        // The root may have announced a later epoch, and only its lists of that epoch will come.
+        let known = ctx.directory.root(self.overlay);
         self.phase = Phase::Member {
             root: root.clone(),
-            epoch: call.epoch,
+            epoch: known.map_or(call.epoch, |it| it.epoch),
         };
         self.helper_lease.renew(now);
         ctx.overlay(opus_overlay::Command::Lend {

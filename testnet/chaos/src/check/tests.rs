@@ -27,9 +27,9 @@ fn plan(app: App) -> Plan {
 }
 
 /// Builds a history from records such as `7:got=2`: the second, the kind and a number.
-fn history(app: App, text: &str) -> Vec<(Time, Record)> {
+fn history(app: App, text: &str) -> Vec<(Time, Observation)> {
     let (node, sender) = (RECEIVER, SENDER);
-    let mut history = vec![(Time::ZERO, Record::Attached { app, node })];
+    let mut history = vec![(Time::ZERO, Observation::Attached { app, node })];
     for entry in text.split_whitespace() {
         let parts: Vec<&str> = entry.split([':', '=']).collect();
         let index: usize = parts[2].parse().unwrap();
@@ -41,17 +41,17 @@ fn history(app: App, text: &str) -> Vec<(Time, Record)> {
         };
         let (frame, version) = (FrameId::parse(id.payload().as_bytes()), number);
         let record = match parts[1] {
-            "sent" => Record::Sent(id),
-            "got" => Record::Received { app, node, frame },
-            "gap" => Record::Gap {
+            "sent" => Observation::Sent(id),
+            "got" => Observation::Received { app, node, frame },
+            "gap" => Observation::Gap {
                 app,
                 node,
                 sender: Some(index),
             },
-            "version" => Record::Version { app, node, version },
-            "down" => Record::Down(index),
-            "paused" => Record::Paused(index),
-            _ => Record::Up(index),
+            "version" => Observation::Version { app, node, version },
+            "down" => Observation::Down(index),
+            "paused" => Observation::Paused(index),
+            _ => Observation::Up(index),
         };
         history.push((Time::from_secs(parts[0].parse().unwrap()), record));
     }
@@ -99,15 +99,15 @@ fn recovery_needs_every_kind_of_record() {
     let mut healthy = history(App::Timed, "0:down=3 5:sent=0 5:got=0");
     let (now, version) = (Time::from_secs(5), 2);
     for node in 0..3 {
-        healthy.push((now, Record::Count { node, count: 3 }));
+        healthy.push((now, Observation::Count { node, count: 3 }));
         healthy.push((
             now,
-            Record::Request {
+            Observation::Request {
                 node,
                 is_served: true,
             },
         ));
-        healthy.extend(App::ALL.map(|app| (now, Record::Version { app, node, version })));
+        healthy.extend(App::ALL.map(|app| (now, Observation::Version { app, node, version })));
     }
     let check = |history: &History| promises(&check_recovery(&plan(App::Timed), history, now));
     assert_eq!(check(&healthy), "");
@@ -115,16 +115,16 @@ fn recovery_needs_every_kind_of_record() {
 
     let (app, node) = (App::Timed, RECEIVER);
     for (record, expected) in [
-        (Record::Count { node, count: 4 }, "count"),
+        (Observation::Count { node, count: 4 }, "count"),
         (
-            Record::Request {
+            Observation::Request {
                 node,
                 is_served: false,
             },
             "served",
         ),
         (
-            Record::Version {
+            Observation::Version {
                 app,
                 node,
                 version: 3,
@@ -132,7 +132,7 @@ fn recovery_needs_every_kind_of_record() {
             "spec-spread",
         ),
         (
-            Record::Sent(FrameId {
+            Observation::Sent(FrameId {
                 app,
                 sender: SENDER,
                 number: 1,

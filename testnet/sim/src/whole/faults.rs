@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_chaos::{Disturbance, Fault, Record, Shutdown};
+use opus_chaos::{Disturbance, Fault, Observation, Shutdown};
 use opus_core::Time;
 use opus_net::{CutId, Loss, Shape, ShapeId};
 use opus_site::{Carry, Lending};
@@ -48,7 +48,7 @@ impl ActiveFaults {
             Disturbance::Pause => {
                 let wake = [Wake::InputsFirst, Wake::TimersFirst][fault.number % 2];
                 network.driver.pause(node, fault.lasts, wake);
-                network.record(Record::Paused(node));
+                network.record(Observation::Paused(node));
             }
             Disturbance::Cut | Disturbance::OneWayCut { .. } => {
                 let cut = if fault.what == Disturbance::Cut {
@@ -113,7 +113,7 @@ impl ActiveFaults {
                     network.start(node);
                 }
             }
-            Disturbance::Pause => network.record(Record::Up(node)),
+            Disturbance::Pause => network.record(Observation::Up(node)),
             Disturbance::Leave(app) => programs.end_receiver(network, app, node, true),
             Disturbance::CarryNothing | Disturbance::Limit { .. } => {
                 network.lend(node, network.usual_lending(node));
@@ -145,7 +145,7 @@ impl ActiveFaults {
     }
 
     fn shut_down(&mut self, node: usize, how: Shutdown, network: &mut WholeNetwork<'_>) {
-        network.record(Record::Down(node));
+        network.record(Observation::Down(node));
         if how == Shutdown::Graceful {
             network.driver.mutate(node, |host, now| {
                 host.wired(now, |wiring, machines| wiring.drain(machines));

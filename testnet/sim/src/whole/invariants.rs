@@ -18,12 +18,18 @@ use super::{
     faults::ActiveFaults,
     network::{SLOTS, WholeNetwork},
 };
-use crate::{checks::TreeChecks, experiment::measure::claims, hierarchy::Hierarchy};
+use crate::{
+    checks::TreeChecks,
+    experiment::measure::claims,
+    hierarchy::Hierarchy,
+    tree::{ReportedPosition, ReportedPositions},
+};
 
 /// The state of the checks that run every second.
 #[derive(Debug)]
 pub(super) struct Invariants {
-    trees: [(App, TreeChecks); 4],
+    /// Each with the positions at the last check.
+    trees: [(App, TreeChecks, Vec<Option<ReportedPosition>>); 4],
     /// For each node, the time of the first check after it last ran.
     stopped: Vec<Option<Time>>,
 }
@@ -32,15 +38,15 @@ impl Invariants {
     pub(super) fn new(network: &WholeNetwork<'_>) -> Self {
         let plan = network.plan;
         let checks = |app| {
-            // Paths are checked only towards a fixed root, which an overlay with many senders lacks.
+            // Paths are checked only towards a fixed root, so not with many senders.
             let mut streams = plan.streams.iter();
             let single = streams.find(|it| it.app == app && it.senders.len() == 1);
             let root = single.map_or(usize::MAX, |it| it.senders[0]);
-            // Helpers of members behind routers get a quarter more child slots.
+            // Helpers get a quarter more child slots.
             let cap = usize::from(network.config.overlays.site.cap);
-            let has_routers = plan.nodes.iter().any(|it| it.is_behind_router);
-            let cap = cap + if has_routers { cap.div_ceil(4) } else { 0 };
-            (app, TreeChecks::new(plan.nodes.len(), root, cap))
+            let cap = cap + cap.div_ceil(4);
+            let nodes = plan.nodes.len();
+            (app, TreeChecks::new(nodes, root, cap), vec![None; nodes])
         };
         Self {
             trees: App::ALL.map(checks),
@@ -57,14 +63,15 @@ impl Invariants {
         let (driver, now) = (&network.driver, network.driver.now());
         let mut breaches = Vec::new();
         let mut report = |promise, node, text| breaches.push(Breach::new(promise, now, node, text));
-        let is_well = |node| {
-            // A whole restart can pass between two checks.
-            let has_restarted = network.uptime(node).as_secs() == 0;
-            network.active(node).is_some() && !has_restarted && !faults.is_lossy(node)
-        };
-        let reachable = |one, other| is_well(one) && is_well(other) && !driver.is_cut(one, other);
-        for (app, tree) in &mut self.trees {
+        let is_well = |node| network.active(node).is_some() && !faults.is_lossy(node);
+        for (app, tree, before) in &mut self.trees {
             let positions = claims(driver, network.overlay(*app));
+            let before = std::mem::replace(before, positions.clone());
+            // A parent that has just left or restarted has not yet told its child.
+            let reachable = |child, parent| {
+                let has_ended = lists(&before, parent, child) && !lists(&positions, parent, child);
+                is_well(child) && is_well(parent) && !driver.is_cut(child, parent) && !has_ended
+            };
             for it in tree.observe(now, &positions, reachable) {
                 let evidence = format!("{app:?}: {}, not {}", it.got, it.expected);
                 report(it.sentence, it.node, evidence);
@@ -111,4 +118,9 @@ pub(super) fn check_hierarchy(network: &WholeNetwork<'_>) -> Option<Breach> {
         let evidence = format!("{} roots, {census:?}", hierarchy.roots);
         Breach::new("hierarchy", network.driver.now(), 0, evidence)
     })
+}
+
+fn lists(positions: &ReportedPositions, parent: usize, child: usize) -> bool {
+    let position = positions[parent].as_ref();
+    position.is_some_and(|it| it.children.contains(&child))
 }

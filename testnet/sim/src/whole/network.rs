@@ -1,9 +1,9 @@
 //! The nodes of a plan: their links, configurations, stored specs and restarts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use opus_apps::{AppKind, AppRef, Component, SignedApp, Spec, overlay_of, owner_of};
-use opus_chaos::{App, DEADLINE, Plan, Record};
+use opus_chaos::{App, DEADLINE, Observation, Plan};
 use opus_core::{Contact, OverlayId, Seed, Time};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Shape};
@@ -39,7 +39,7 @@ pub(super) struct Variant {
 pub(super) struct WholeNetwork<'a> {
     pub(super) plan: &'a Plan,
     pub(super) driver: Driver<Node>,
-    pub(super) history: Vec<(Time, Record)>,
+    pub(super) history: Vec<(Time, Observation)>,
     pub(super) seed: Seed,
     /// The configuration that all nodes share.
     pub(super) config: Config,
@@ -55,7 +55,6 @@ pub(super) struct WholeNetwork<'a> {
 #[derive(Clone, Debug, Default)]
 struct Disk {
     boots: u64,
-    booted_at: Time,
     specs: Vec<Vec<u8>>,
 }
 
@@ -95,8 +94,7 @@ impl<'a> WholeNetwork<'a> {
     /// Starts a node with its stored specs.
     pub(super) fn start(&mut self, node: usize) {
         self.disks[node].boots += 1;
-        self.disks[node].booted_at = self.driver.now();
-        let Disk { boots, specs, .. } = self.disks[node].clone();
+        let Disk { boots, specs } = self.disks[node].clone();
         let seed = self.seed.derive("node", node as u64);
         let is_public = !self.driver.is_hidden(node);
         let helpers = self.driver.kept(node).map(id_of).map(Contact::bare);
@@ -104,7 +102,7 @@ impl<'a> WholeNetwork<'a> {
         config.overlays.site.secret = seed.derive("secret", 0).bytes();
         config.surroundings = Surroundings {
             bootstrap: vec![id_of(0)],
-            has_anchors: boots > 1,
+            has_other_addresses: boots > 1,
             connectivity: Connectivity {
                 is_public,
                 is_tested: true,
@@ -124,7 +122,7 @@ impl<'a> WholeNetwork<'a> {
             self.command(node, Command::Directory(restore));
         }
         self.lend(node, self.usual_lending(node));
-        self.record(Record::Up(node));
+        self.record(Observation::Up(node));
     }
 
     /// Ends the process of a node, if it runs. See [`Driver::crash`].
@@ -195,7 +193,7 @@ impl<'a> WholeNetwork<'a> {
         self.driver.command(node, MachineCommand::Site(command));
     }
 
-    pub(super) fn record(&mut self, record: Record) {
+    pub(super) fn record(&mut self, record: Observation) {
         self.history.push((self.driver.now(), record));
     }
 
@@ -212,11 +210,6 @@ impl<'a> WholeNetwork<'a> {
     pub(super) fn active(&self, node: usize) -> Option<&Node> {
         let host = self.driver.host(node);
         host.filter(|_| !self.driver.is_paused(node))
-    }
-
-    /// The time since the node last started.
-    pub(super) fn uptime(&self, node: usize) -> Duration {
-        self.driver.now().since(self.disks[node].booted_at)
     }
 
     pub(super) fn name(&self, app: App) -> AppRef {

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use opus_chaos::{App, Breach, Plan, Record, check_recovery, check_safety};
+use opus_chaos::{App, Breach, Observation, Plan, check_recovery, check_safety};
 use opus_core::Time;
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_site::Event;
 use opus_stack::NodeEvent;
 
 use super::{
-    Outcome,
+    WholeOutcome,
     faults::ActiveFaults,
     invariants::{Invariants, check_hierarchy},
     network::{Variant, WholeNetwork},
@@ -58,7 +58,7 @@ impl<'a> WholeRun<'a> {
     }
 
     /// Runs the plan. Returns its measurements, and the breaches in order of time.
-    pub(super) fn play(mut self, recovery: Duration) -> (Outcome, Vec<Breach>) {
+    pub(super) fn play(mut self, recovery: Duration) -> (WholeOutcome, Vec<Breach>) {
         // A panic is a finding like any other, and needs its seed and its schedule.
         let recovered = catch_unwind(AssertUnwindSafe(|| self.run_phases(recovery)));
         let (plan, driver) = (self.network.plan, &self.network.driver);
@@ -73,15 +73,16 @@ impl<'a> WholeRun<'a> {
         }
         breaches.sort_by_key(|breach| breach.at);
         let size_min = self.network.config.dicast.size_min;
-        let outcome = Outcome {
+        let outcome = WholeOutcome {
             nodes: plan.nodes.len(),
             height: Hierarchy::of(driver).census(driver, size_min).height,
             faults: plan.schedule.len(),
             recovered_s: recovered.ok().flatten().map(|after| after.as_secs()),
+            penalties: driver.counts().penalties,
             virtual_s: driver.now().since(Time::ZERO).as_secs(),
             events: driver.trace.events(),
             trace_hash: driver.trace.hash(),
-            ..Outcome::default()
+            ..WholeOutcome::default()
         };
         (outcome, breaches)
     }
@@ -189,9 +190,9 @@ impl<'a> WholeRun<'a> {
             let versions = App::ALL.map(|app| {
                 let spec = host.site().spec(network.overlay(app));
                 let version = spec.map_or(0, |spec| spec.version);
-                Record::Version { app, node, version }
+                Observation::Version { app, node, version }
             });
-            network.record(Record::Count { node, count });
+            network.record(Observation::Count { node, count });
             for record in versions {
                 network.record(record);
             }

@@ -1,6 +1,6 @@
 //! The replicas and the clients of the service, and the slots that the clients need.
 
-use opus_chaos::{App, Breach, Plan, Record};
+use opus_chaos::{App, Breach, Observation, Plan};
 use opus_core::Rng;
 use opus_site::routes::{
     Exposure, Failover, NewReplica, Offer, Port, SilentNodes, Target, Unreached, latency_ms, weigh,
@@ -68,7 +68,7 @@ impl ServiceClients {
             });
             if let Some(is_served) = client.poll(network, &mut self.rng) {
                 let node = client.node;
-                network.record(Record::Request { node, is_served });
+                network.record(Observation::Request { node, is_served });
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use opus_chaos::{App, FrameId, Plan, Record};
+use opus_chaos::{App, FrameId, Observation, Plan};
 use opus_core::{NodeId, Time};
 use opus_relay::{Delivery, Predecessor};
 use opus_site::{AttachOptions, Command, Role};
@@ -78,7 +78,7 @@ impl StreamPrograms {
         if program.role == Role::Sink && program.since.is_none() {
             program.since = Some(network.driver.now());
             let (app, node) = (program.app, program.node);
-            network.record(Record::Attached { app, node });
+            network.record(Observation::Attached { app, node });
         }
     }
 
@@ -107,9 +107,9 @@ impl StreamPrograms {
             let frame = FrameId::parse(&delivery.data);
             if delivery.flags & LOST_BEFORE != 0 {
                 let sender = frame.map(|frame| frame.sender);
-                network.record(Record::Gap { app, node, sender });
+                network.record(Observation::Gap { app, node, sender });
             }
-            network.record(Record::Received { app, node, frame });
+            network.record(Observation::Received { app, node, frame });
         }
         let taken = opus_relay::Command::Taken {
             att: delivery.att,
@@ -192,7 +192,7 @@ impl StreamProgram {
         if let Some(Ok(sent)) = sent {
             self.last = Some((network.driver.now(), sent.seq));
             self.next += 1;
-            network.record(Record::Sent(frame));
+            network.record(Observation::Sent(frame));
         }
     }
 

@@ -1,7 +1,8 @@
 //! Planted defects that the scenario must find, and the seeds that have found real ones.
 
-use opus_core::Rng;
+use opus_core::{OverlayId, Rng};
 use opus_market::cell;
+use opus_overlay::wire::{Body, OfferKind};
 use opus_stack::{Config, Message};
 
 use super::*;
@@ -17,13 +18,19 @@ const SCENARIO: Scenario = Scenario {
     recovery_s: 60,
 };
 
+/// Networks that run faster.
+const SMALL: Scenario = Scenario {
+    nodes: [8, 16],
+    ..SCENARIO
+};
+
 /// Asserts that some seed breaks `promise` with the defect, and passes without it.
 fn assert_found(promise: &str, defect: Variant) {
     let finds = |seed| {
-        let plan = SCENARIO.plan(seed);
-        let (_, breaches) = SCENARIO.play(&plan, defect);
+        let plan = SMALL.plan(seed);
+        let (_, breaches) = SMALL.play(&plan, defect);
         let is_broken = breaches.iter().any(|it| it.promise == promise);
-        is_broken && SCENARIO.play(&plan, Variant::default()).1.is_empty()
+        is_broken && SMALL.play(&plan, Variant::default()).1.is_empty()
     };
     assert!((0..SEEDS_TO_FIND).any(finds), "no seed breaks {promise}");
 }
@@ -55,16 +62,24 @@ fn finds_a_site_that_never_compares_its_specs() {
 
 #[test]
 fn finds_an_overlay_that_searches_only_once() {
-    let defect = configured(|config| {
-        let search = &mut config.overlays.overlay.search;
-        (search.wait_min, search.wait_max) = (NEVER, NEVER);
+    // Only a member that has had a parent knows an epoch. Its later searches reach no member.
+    let defect = tampered(|message, _| {
+        if let Message::Overlay(message) = message
+            && matches!(&message.body, Body::Offer(offer) if offer.kind == OfferKind::Orphan)
+            && message.epoch > 0
+        {
+            message.overlay = OverlayId(0);
+        }
     });
     assert_found("flows", defect);
 }
 
 #[test]
 fn finds_a_relay_that_keeps_no_frames() {
-    let defect = configured(|config| config.overlays.relay.buffers.total_bytes = 0);
+    let defect = configured(|config| {
+        let buffers = &mut config.overlays.relay.buffers;
+        (buffers.total_bytes, buffers.share_bytes) = (0, 2_048);
+    });
     assert_found("lost-within-keep", defect);
 }
 
@@ -87,6 +102,36 @@ fn finds_a_market_that_counts_demand_twice() {
         }
     });
     assert_found("slots", defect);
+}
+
+fn assert_passes(seed: u64) -> WholeOutcome {
+    let outcome = SCENARIO.run(seed, RunOptions::default()).unwrap();
+    assert!(
+        outcome.failures.is_empty(),
+        "{}",
+        outcome.failures.join("\n")
+    );
+    outcome
+}
+
+#[test]
+fn counts_a_node_that_restarts_before_its_eviction() {
+    assert_passes(97);
+}
+
+#[test]
+fn helper_forwards_for_a_root_with_a_later_epoch() {
+    assert_passes(218);
+}
+
+#[test]
+fn rival_roots_of_a_group_accept_each_others_frames() {
+    assert_eq!(assert_passes(303).penalties, 0);
+}
+
+#[test]
+fn relay_ignores_queued_flows_of_a_closed_overlay() {
+    assert_passes(400);
 }
 
 #[test]
