@@ -17,7 +17,7 @@ pub struct Surroundings {
     /// The bootstrap peers, which the driver connects.
     pub bootstrap: Vec<NodeId>,
     /// Whether the node remembers peers from its previous run.
-    pub has_anchors: bool,
+    pub has_other_addresses: bool,
     /// The node's reachability. Only the connected ones of its helpers count.
     pub connectivity: Connectivity,
 }
@@ -139,7 +139,7 @@ impl WiredNode for Wired<'_> {
         KnownPeers {
             neighbours: self.connected.iter().copied().map(Contact::bare).collect(),
             bootstrap: bootstrap.copied().map(Contact::bare).collect(),
-            has_anchors: self.surroundings.has_anchors,
+            has_other_addresses: self.surroundings.has_other_addresses,
         }
     }
 }

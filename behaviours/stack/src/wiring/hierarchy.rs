@@ -27,8 +27,8 @@ pub struct KnownPeers {
     pub neighbours: Vec<Contact>,
     /// The configured peers, without this node.
     pub bootstrap: Vec<Contact>,
-    /// Whether the node remembers peers from its previous run.
-    pub has_anchors: bool,
+    /// Whether it also dials peers of its previous run, or bootstrap addresses without an identity.
+    pub has_other_addresses: bool,
 }
 
 /// The node's side of its dicast membership.
@@ -43,7 +43,7 @@ pub(super) struct Hierarchy {
 
 impl KnownPeers {
     const fn is_first_node(&self) -> bool {
-        self.bootstrap.is_empty() && !self.has_anchors
+        self.bootstrap.is_empty() && !self.has_other_addresses
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
         let start = |seeds| Command::Start { id: 0, seeds };
         let offer = || found(vec![contact(2)]);
         // Bootstrap peers, anchors, the second in which peer 2 connects; the commands by second.
-        for (bootstrap, has_anchors, meets_at, expected) in [
+        for (bootstrap, has_other_addresses, meets_at, expected) in [
             (vec![], false, 3, vec![(0, start(vec![])), (3, offer())]),
             (
                 vec![],
@@ -180,7 +180,7 @@ mod tests {
             let mut peers = KnownPeers {
                 neighbours: Vec::new(),
                 bootstrap,
-                has_anchors,
+                has_other_addresses,
             };
             let mut log = Vec::new();
             for secs in 0..9 {

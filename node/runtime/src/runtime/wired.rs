@@ -55,10 +55,11 @@ impl WiredNode for RuntimeCtx {
     fn known_peers(&self) -> KnownPeers {
         let contact = |peer: PeerId| self.contact_of(&peer).filter(|it| it.id != self.me);
         let bootstrap = self.options.bootstrap.iter().filter_map(peer_of);
+        let has_anonymous = bootstrap.clone().count() < self.options.bootstrap.len();
         KnownPeers {
             neighbours: self.peers.dicast_peers().filter_map(contact).collect(),
             bootstrap: bootstrap.filter_map(contact).collect(),
-            has_anchors: !self.options.known.is_empty(),
+            has_other_addresses: has_anonymous || !self.options.known.is_empty(),
         }
     }
 
