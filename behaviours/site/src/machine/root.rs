@@ -20,6 +20,7 @@ use super::{SWEEP_INTERVAL, Site, senders, watch};
 use crate::{
     apps::sync,
     command::{Ending, Event, Refusal},
+    ctx::Ctx,
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
     timer::Timer,
@@ -211,7 +212,7 @@ impl Site {
         let me = self.ctx.me.clone();
         let (membership, ctx) = self.membership(overlay);
         let inherited = census::inherit(membership, ctx, now);
-        let key = inherited.unwrap_or_else(|| tag_key(&ctx.config.secret, overlay));
+        let key = inherited.unwrap_or_else(|| tag_key(ctx, overlay));
         if inherited.is_none()
             && ctx
                 .directory
@@ -475,7 +476,17 @@ impl Site {
 }
 
 /// Derives the tag key of an overlay from the root's secret, so that it survives a restart.
-fn tag_key(secret: &[u8; 32], overlay: OverlayId) -> [u8; 32] {
+///
+/// Many senders can have rival roots, whose members would take each other's frames for forgeries.
+/// Without `[access]` any node may request the key, so all roots then derive the same one.
+fn tag_key(ctx: &Ctx, overlay: OverlayId) -> [u8; 32] {
+    let spec = ctx.directory.spec(overlay);
+    let is_open_group = spec.is_some_and(|it| it.has_many_senders() && it.access.is_none());
+    let secret = if is_open_group {
+        &[0; 32]
+    } else {
+        &ctx.config.secret
+    };
     let mut hasher = blake3::Hasher::new_keyed(secret);
     hasher.update(b"opus/site/1 tag key");
     hasher.update(&overlay.0.to_le_bytes());
