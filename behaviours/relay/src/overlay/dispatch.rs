@@ -50,7 +50,8 @@ impl OpenOverlay {
         } else {
             &self.neighbours
         };
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => {
                 let units = transit.as_micros() / u128::from(LEFT_UNIT_US);
@@ -96,7 +97,8 @@ impl OpenOverlay {
         let mesh = self.mesh.as_ref().map(|mesh| mesh.neighbours());
         let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
         let targets = mesh.unwrap_or(&self.children);
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => flow.on_top(ctx, from, header, top, &mut self.sinks),
             Some(Flow::Timed(flow)) => flow.on_top(ctx, from, top, targets, &mut self.sinks),
@@ -137,7 +139,8 @@ impl OpenOverlay {
 
     /// Counts a frame of flow `at` that expired in a queue.
     pub(crate) fn on_expired(&mut self, at: FlowRef) {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Timed(flow)) => flow.stats.dropped += 1,
             Some(Flow::Complete(_)) | None => {}
@@ -146,7 +149,8 @@ impl OpenOverlay {
 
     /// Handles the reorder timer of flow `at`.
     pub(crate) fn on_reorder_timeout(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Timed(flow)) => flow.release(ctx, &mut self.sinks),
             Some(Flow::Complete(_)) | None => {}
@@ -162,7 +166,8 @@ impl OpenOverlay {
 
     /// Handles the silence timer of flow `at`.
     pub(crate) fn on_silence(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Timed(flow)) => flow.on_silence(ctx),
             Some(Flow::Complete(_)) | None => {}
@@ -185,7 +190,8 @@ impl OpenOverlay {
 
     /// Handles the gap timer of flow `at`.
     pub(crate) fn on_gap(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => flow.on_gap(ctx),
             Some(Flow::Timed(flow)) => flow.on_gap(ctx),
@@ -203,7 +209,7 @@ impl OpenOverlay {
         })
     }
 
-    /// Writes the queued digest or top of flow `at` for `peer`.
+    /// Writes the queued digest or top of flow `at` for `peer`. `at` may be from a closed overlay.
     pub(crate) fn write_control(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -212,7 +218,8 @@ impl OpenOverlay {
         peer: PeerIndex,
         out: &mut BytesMut,
     ) {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         let flow = stream.and_then(|stream| stream.flows[at.flow as usize].as_mut());
         match (flow, kind == FrameKind::Digest) {
             (Some(Flow::Complete(flow)), true) => flow.write_digest(ctx, peer, out),
@@ -232,7 +239,8 @@ impl OpenOverlay {
         out: &mut BytesMut,
         budget: usize,
     ) -> bool {
-        let stream = self.streams[at.stream as usize].as_mut();
+        let slot = self.streams.get_mut(at.stream as usize);
+        let stream = slot.and_then(Option::as_mut);
         match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
             Some(Flow::Complete(flow)) => flow.write_data(ctx, peer, out, budget),
             Some(Flow::Timed(flow)) => flow.write_kept(ctx, peer, out, budget),
