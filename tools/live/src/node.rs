@@ -121,7 +121,7 @@ pub(crate) async fn wait_for(client: &Client, app: &AppRef) -> Result<Event, Fai
 /// Errors: the node refuses, as for a missing permit or a retired application.
 pub(crate) async fn attach(client: &Client, params: AttachParams) -> Result<Attachment, Failure> {
     let attempt = || client.attach_with(params.clone());
-    retry(attempt, || report_waiting(&params.app)).await
+    retry(client, &params.app, attempt, || report_waiting(&params.app)).await
 }
 
 async fn connect_once(socket: Option<String>) -> Result<Client, Failure> {
@@ -141,20 +141,22 @@ async fn resolve(client: &Client, app: &AppRef, on_wait: impl FnOnce()) -> Resul
     let show = AppShow {
         app: app.to_string(),
     };
-    let view = retry(|| client.call(&show), on_wait).await?;
+    let view = retry(client, &show.app, || client.call(&show), on_wait).await?;
     let event = view.app.parse().ok().as_ref().and_then(Event::of);
     event.ok_or_else(|| Failure::failed(format!("the node returned no owner for {app}")))
 }
 
 /// Repeats `attempt` while its error is transient. Calls `on_wait` before the first repetition.
 async fn retry<T, F: Future<Output = Result<T, CallError>>>(
+    client: &Client,
+    app: &str,
     attempt: impl Fn() -> F,
     on_wait: impl FnOnce(),
 ) -> Result<T, Failure> {
     let mut on_wait = Some(on_wait);
     loop {
         match attempt().await {
-            Err(error) if error.is_transient() => {}
+            Err(error) if client.may_retry(app, &error).await => {}
             done => return Ok(done?),
         }
         if let Some(on_wait) = on_wait.take() {

@@ -81,7 +81,7 @@ impl Receiver {
             while let Some(frame) = frames.next().await {
                 match frame {
                     Ok(frame) => self.frame(frame.data).await,
-                    Err(error) if error.is_transient() => break,
+                    Err(error) if attachment.may_retry(&error).await => break,
                     Err(error) => return error.into(),
                 }
             }

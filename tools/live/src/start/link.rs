@@ -125,7 +125,9 @@ impl Link {
             let frame = match frames.next().await {
                 Some(Ok(frame)) if frame.src == self.id() => continue,
                 Some(Ok(frame)) => frame.data,
-                Some(Err(error)) if !error.is_transient() => return error.into(),
+                Some(Err(error)) if !self.attachment.may_retry(&error).await => {
+                    return error.into();
+                }
                 Some(Err(_)) | None => {
                     sleep(RETRY_DELAY).await;
                     frames = self.attachment.frames(None, CREDIT);
@@ -154,7 +156,7 @@ impl Link {
         loop {
             let mut events = match self.attachment.watch_members().await {
                 Ok(events) => events,
-                Err(error) if error.is_transient() => {
+                Err(error) if self.attachment.may_retry(&error).await => {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
