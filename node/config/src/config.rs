@@ -32,7 +32,7 @@ pub mod text;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
+use libp2p::{Multiaddr, multiaddr::Protocol};
 pub use opus_core::units;
 
 pub use self::{
@@ -205,16 +205,6 @@ impl Config {
     /// Whether every listener is on loopback: such a node sends nothing elsewhere.
     pub fn is_loopback_only(&self) -> bool {
         self.net.listen.iter().all(is_loopback)
-    }
-
-    /// The peers among `allow`.
-    pub fn allowed_peers(&self) -> BTreeSet<PeerId> {
-        self.net.allow.iter().filter_map(Rule::peer).collect()
-    }
-
-    /// The peers among `deny`.
-    pub fn denied_peers(&self) -> BTreeSet<PeerId> {
-        self.net.deny.iter().filter_map(Rule::peer).collect()
     }
 }
 

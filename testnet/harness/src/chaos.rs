@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::Context;
 use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_chaos::{
-    App, Breach, DEADLINE, Disturbance, Fault, FaultEdge, Plan, Record, StreamPlan, check_recovery,
-    check_safety,
+    App, Breach, DEADLINE, Disturbance, Fault, FaultEdge, Observation, Plan, StreamPlan,
+    check_recovery, check_safety,
 };
 use opus_ipc::{
     client::{Client, Config, Dial},
@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::programs::{Program, Recorder};
+use self::programs::{Recorder, WorkloadProgram};
 
 /// Secret key of the owner of all applications.
 const OWNER: [u8; 32] = [7; 32];
@@ -122,7 +122,7 @@ impl<T: Testbed> ChaosRun<'_, T> {
             self.deploy(app, 0).await?;
         }
         for node in 0..plan.nodes.len() {
-            self.spawn(node, Program::observe).await?;
+            self.spawn(node, WorkloadProgram::observe).await?;
         }
         for &StreamPlan {
             app,
@@ -145,7 +145,7 @@ impl<T: Testbed> ChaosRun<'_, T> {
             self.spawn(node, |program| program.serve(listener)).await?;
         }
         for &node in &plan.clients {
-            self.spawn(node, Program::request).await?;
+            self.spawn(node, WorkloadProgram::request).await?;
         }
         Ok(())
     }
@@ -184,16 +184,16 @@ impl<T: Testbed> ChaosRun<'_, T> {
             }
             (Disturbance::Limit { .. }, false) => self.limit(node, "limits.up", "default").await?,
             (Disturbance::Restart(_) | Disturbance::Death, true) => {
-                self.record_all(fault, Record::Down);
+                self.record_all(fault, Observation::Down);
                 self.testbed.disturb(fault).await?;
             }
             (Disturbance::Pause, true) => {
-                self.record_all(fault, Record::Paused);
+                self.record_all(fault, Observation::Paused);
                 self.testbed.disturb(fault).await?;
             }
             (Disturbance::Restart(_) | Disturbance::Pause, false) => {
                 self.testbed.repair(fault).await?;
-                self.record_all(fault, Record::Up);
+                self.record_all(fault, Observation::Up);
             }
             (_, true) => self.testbed.disturb(fault).await?,
             (_, false) => self.testbed.repair(fault).await?,
@@ -201,7 +201,7 @@ impl<T: Testbed> ChaosRun<'_, T> {
         Ok(())
     }
 
-    fn record_all(&self, fault: &Fault, record: fn(usize) -> Record) {
+    fn record_all(&self, fault: &Fault, record: fn(usize) -> Observation) {
         for &node in &fault.nodes {
             self.recorder.record(record(node));
         }
@@ -238,13 +238,13 @@ impl<T: Testbed> ChaosRun<'_, T> {
     async fn spawn<F>(
         &mut self,
         node: usize,
-        main: impl FnOnce(Program) -> F,
+        main: impl FnOnce(WorkloadProgram) -> F,
     ) -> anyhow::Result<AbortHandle>
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
         let recorder = self.recorder.clone();
-        let running = main(Program {
+        let running = main(WorkloadProgram {
             node,
             client: self.connect(node).await?,
             recorder: recorder.clone(),

@@ -196,7 +196,7 @@ fn requires_a_listener_and_a_data_directory() {
 fn prices_of_links_come_from_a_file_or_a_variable() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("opus.toml");
-    let [one, other] = [PeerId::random(), PeerId::random()];
+    let [one, other] = [libp2p::PeerId::random(), libp2p::PeerId::random()];
     let text = format!(
         "[overlay]\nlink_price_ms = 2.5\nprovider = \"AS1234\"\ninside = 0.3\n\
          [[overlay.link]]\npeer = \"{one}\"\ncost_ms = 40\n"

@@ -1,8 +1,8 @@
 //! dicast's directory in Kademlia: lookups, publications and the records stored for other nodes.
 //!
-//! A record lists a few contacts under a name ([`opus_transport::net::record`]). Any node can write it and
-//! the last write wins, so records are only hints. Without Kademlia, dicast runs without a
-//! directory.
+//! A record lists a few contacts under a name ([`opus_transport::net::record`]). Any node can
+//! write it and the last write wins, so records are only hints. Without Kademlia, dicast runs
+//! without a directory.
 
 use libp2p::kad::{self, GetRecordOk, InboundRequest, PeerRecord, QueryId, QueryResult};
 use opus_core::Contact;

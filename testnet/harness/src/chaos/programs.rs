@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_chaos::{App, FrameId, Record};
+use opus_chaos::{App, FrameId, Observation};
 use opus_core::Time;
 use opus_ipc::{
     client::{Batch, Client, Receiver, Sender, Warning, retry},
@@ -34,7 +34,7 @@ const GREETING: &[u8] = b"hello";
 #[derive(Clone, Debug)]
 pub(super) struct Recorder {
     begun: Instant,
-    history: Arc<Mutex<Vec<(Time, Record)>>>,
+    history: Arc<Mutex<Vec<(Time, Observation)>>>,
 }
 
 impl Recorder {
@@ -45,7 +45,7 @@ impl Recorder {
         }
     }
 
-    pub(super) fn record(&self, record: Record) {
+    pub(super) fn record(&self, record: Observation) {
         // The time is read under the lock, which keeps the history ordered.
         self.history().push((self.now(), record));
     }
@@ -54,20 +54,20 @@ impl Recorder {
         Time::ZERO + self.begun.elapsed()
     }
 
-    pub(super) fn history(&self) -> MutexGuard<'_, Vec<(Time, Record)>> {
+    pub(super) fn history(&self) -> MutexGuard<'_, Vec<(Time, Observation)>> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A program at a node. Each of its roles runs until it fails.
 #[derive(Debug)]
-pub(super) struct Program {
+pub(super) struct WorkloadProgram {
     pub(super) node: usize,
     pub(super) client: Client,
     pub(super) recorder: Recorder,
 }
 
-impl Program {
+impl WorkloadProgram {
     /// Sends numbered frames at a fixed rate.
     pub(super) async fn send(self, app: App) -> anyhow::Result<()> {
         let frame = |number| FrameId {
@@ -84,7 +84,7 @@ impl Program {
                 step = sender.progress() => step,
                 _ = ticks.tick(), if sender.has_room() => {
                     let next = frame(sender.totals().frames);
-                    self.recorder.record(Record::Sent(next));
+                    self.recorder.record(Observation::Sent(next));
                     sender.send(Batch::of_bytes(next.payload().as_bytes(), false)).await
                 }
             };
@@ -94,7 +94,7 @@ impl Program {
                 step = sender.resend().await.map(drop);
                 let resent = sender.totals().resent - before.resent;
                 for number in before.frames - resent..before.frames {
-                    self.recorder.record(Record::Sent(frame(number)));
+                    self.recorder.record(Observation::Sent(frame(number)));
                 }
             }
         }
@@ -105,17 +105,18 @@ impl Program {
         let (node, params) = (self.node, AttachParams::new(name_of(app), As::Sink));
         let attach = || Receiver::attach(self.client.clone(), params.clone(), 0);
         let mut receiver = retry(PATIENCE, attach).await?;
-        self.recorder.record(Record::Attached { app, node });
+        self.recorder.record(Observation::Attached { app, node });
         loop {
             let arrival = receiver.next().await?;
             let frame = arrival.message.map(|it| FrameId::parse(&it.data));
             let is_gap = |warning: &Warning| !matches!(warning, Warning::Restarted(_));
             if arrival.warnings.iter().any(is_gap) {
                 let sender = frame.flatten().map(|frame| frame.sender);
-                self.recorder.record(Record::Gap { app, node, sender });
+                self.recorder.record(Observation::Gap { app, node, sender });
             }
             if let Some(frame) = frame {
-                self.recorder.record(Record::Received { app, node, frame });
+                self.recorder
+                    .record(Observation::Received { app, node, frame });
             }
         }
     }
@@ -153,7 +154,8 @@ impl Program {
             };
             let reply = timeout(REQUEST_LIMIT, request).await.ok().flatten();
             let is_served = reply.is_some_and(|reply| reply == GREETING);
-            self.recorder.record(Record::Request { node, is_served });
+            self.recorder
+                .record(Observation::Request { node, is_served });
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -173,7 +175,7 @@ impl Program {
         let node = self.node;
         let status = self.client.call(&NodeStatus {}).await?;
         let count = status.nodes.map_or(0, |nodes| nodes.count).try_into()?;
-        self.recorder.record(Record::Count { node, count });
+        self.recorder.record(Observation::Count { node, count });
         let (after, max) = (None, None);
         let lines = self.client.call(&AppList { after, max }).await?;
         for (app, previous) in App::ALL.into_iter().zip(versions) {
@@ -183,7 +185,8 @@ impl Program {
             // A node stores a spec within a second of learning it, so a crash may undo an increase
             // until the next poll.
             if version <= std::mem::replace(previous, version) {
-                self.recorder.record(Record::Version { app, node, version });
+                self.recorder
+                    .record(Observation::Version { app, node, version });
             }
         }
         Ok(())

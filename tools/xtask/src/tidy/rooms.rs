@@ -103,39 +103,41 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-transport", "node/transport", Kind::Network,
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-runtime", "node/runtime", Kind::Network,
-        "apps config core dicast fetch ipc market model overlay probe relay site stack swarm \
-         transport"),
+        "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
+         stack swarm transport"),
     room("opus-node", "node", Kind::Network,
-        "apps config core fetch ipc keys market model probe relay runtime samples site swarm \
-         transport"),
+        "apps config core fetch fuzz-targets harness \
+         ipc keys market model probe relay runtime samples \
+         site swarm transport"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
-    room("opus-harness", "testnet/harness", Kind::Plain, "ipc"),
+    room("opus-harness", "testnet/harness", Kind::Plain, "apps chaos core ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
     room("opus-optimum", "testnet/optimum", Kind::Pure, "model"),
     room("opus-sim", "testnet/sim", Kind::Pure,
-        "apps core dicast market model net optimum overlay probe relay site stack"),
+        "apps chaos core dicast market model net optimum overlay probe relay site stack"),
     room("opus-lab", "testnet/lab", Kind::Network,
-        "apps core dicast fetch ipc market model net overlay probe relay runtime samples site \
-         swarm transport"),
+        "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
+         samples site swarm transport"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
     room("opus-demo", "testnet/demo", Kind::Network,
         "apps core ipc lab model net report runtime samples"),
-    room("opus-netns", "testnet/netns", Kind::Plain, "ipc"),
+    room("opus-netns", "testnet/netns", Kind::Plain, "chaos harness ipc"),
     room("opus-testnet", "testnet/cli", Kind::Network,
         "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
          samples sim site stack swarm transport"),
     room("opus-fuzz-targets", "testnet/fuzz/targets", Kind::Plain,
-        "apps core dicast ipc model overlay probe relay site stack"),
+        "apps core dicast fetch ipc market model overlay probe relay samples site stack"),
     room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc"),
-    room("opus-live", "tools/live", Kind::Plain, "apps core ipc keys"),
+    room("opus-live", "tools/live", Kind::Plain,
+        "apps core fuzz-targets harness ipc keys"),
     room("opus-plan", "tools/plan", Kind::Plain, "core market model net optimum sim"),
     room("opus-bench", "tools/bench", Kind::Plain,
-        "core dicast ipc model net probe relay runtime sim stack swarm transport"),
+        "core dicast ipc lab model net probe sim stack transport"),
     room("xtask", "tools/xtask", Kind::Plain, ""),
 ];
 
 /// External crates that a pure crate may depend on. All are pure themselves.
-const PURE_EXTERNAL: [&str; 15] = [
+const PURE_EXTERNAL: [&str; 17] = [
     "aegis",
     "blake3",
     "branches",
@@ -149,12 +151,14 @@ const PURE_EXTERNAL: [&str; 15] = [
     "rustc-hash",
     "serde",
     "serde_bytes",
+    "serde_json",
+    "strsim",
     "thiserror",
     "toml",
 ];
 
 /// Additional crates allowed in the tests and benches of a pure crate.
-const PURE_EXTERNAL_IN_TESTS: [&str; 4] = ["clarabel", "divan", "proptest", "serde_json"];
+const PURE_EXTERNAL_IN_TESTS: [&str; 3] = ["clarabel", "divan", "proptest"];
 
 /// Crates that a pure crate must not depend on, even transitively.
 const RUNTIMES: [&str; 9] = [

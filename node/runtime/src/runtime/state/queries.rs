@@ -241,11 +241,6 @@ impl Core {
         peers.filter_map(|(peer, _)| full(peer)).collect()
     }
 
-    /// Connections that the limits per address block denied.
-    pub fn connections_denied(&self) -> u64 {
-        self.ctx.swarm.behaviour().links.addresses.denied()
-    }
-
     /// The limit per address or block that was reached within `age_max`, if one was.
     pub fn limit_reached(&self, age_max: Duration) -> Option<Denied> {
         let limits = &self.ctx.swarm.behaviour().links.addresses;
