@@ -196,8 +196,15 @@ async fn attach_on(
         link.require(feature)?;
     }
     let (pause_min, mut left) = (client.inner.config.pause, patience);
+    let (began, mut current) = (Instant::now(), params.clone());
     loop {
-        match call_on(link, params, None).await {
+        // Times count up to the attempt that succeeds, or a receiver would skip its first frames.
+        let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        current.since_ms = params.since_ms.map(|ms| ms.saturating_add(waited_ms));
+        if let (Some(current), Some(first)) = (&mut current.after, params.after) {
+            current.age_ms = first.age_ms.saturating_add(waited_ms);
+        }
+        match call_on(link, &current, None).await {
             Err(CallError::Fault(fault)) if fault.code == Code::NotFound && !left.is_zero() => {
                 let Some(ms) = fault.retry_ms else {
                     return Err(fault.into());

@@ -8,6 +8,7 @@ use opus_ipc::{
     serve::{Conn, Reply},
 };
 use opus_site::{AttachOptions, Ending, Role};
+use tokio::time::Instant;
 
 use super::{
     attachments::{Attachment, Attachments},
@@ -57,7 +58,12 @@ async fn request(
     let stored = is_user.then(|| ctx.process.permits.of_user(conn.peer.uid));
     let (flow_ends, after) = (ctx.flow_ends.clone(), params.after);
     let data = Arc::clone(ctx.handle.data());
+    let received = Instant::now();
     let requested = ctx.handle.ask(move |core| {
+        if !options.since.is_zero() {
+            // The event loop of a starting node may take a while.
+            options.since = options.since.saturating_add(received.elapsed());
+        }
         let overlay = core.site().app(&app).ok().map(|row| row.app.overlay);
         if let Some(overlay) = overlay.filter(|_| role != Role::Sink) {
             for (source, predecessor) in flow_ends.predecessors(overlay, after) {
