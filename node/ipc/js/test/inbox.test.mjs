@@ -57,7 +57,7 @@ test("an unconfirmed stream is a gap", () => {
   inbox.reportUnconfirmed();
   assert.deepEqual(inbox.messages.map((it) => [it.source, it.gap]), [[B, true]]);
   inbox.expectConfirmations();
-  push(inbox, [A, 0, NOTICE, ""]);
+  inbox.push([A, 0, NOTICE, Buffer.alloc(0)]);
   inbox.reportUnconfirmed();
   assert.equal(inbox.messages.length, 1, "a second absence repeats the gap");
 });

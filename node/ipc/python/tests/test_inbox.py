@@ -53,6 +53,6 @@ class InboxTest(unittest.TestCase):
         inbox.report_unconfirmed()
         self.assertEqual([(it.source, it.gap) for it in inbox.messages], [(B, True)])
         inbox.expect_confirmations()
-        push(inbox, (A, 0, NOTICE, b""))
+        inbox.push(A, 0, NOTICE, b"")
         inbox.report_unconfirmed()
         self.assertEqual(len(inbox.messages), 1, "a second absence repeats the gap")

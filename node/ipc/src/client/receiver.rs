@@ -10,7 +10,7 @@ use super::{
     tracker::{Arrival, Counts, Tracker, Warning},
 };
 use crate::message::{
-    AppDetach, As, AttachParams, Frame, FramesRecv,
+    AppDetach, As, AttachParams, Code, Frame, FramesRecv, Value,
     attach::{GAPS_FEATURE, POSITIONS_MAX},
 };
 
@@ -53,7 +53,11 @@ impl Receiver {
         let first_attached = Instant::now();
         params.app.clone_from(&attached.app);
         let read = || spec::read(&client, &attached.app);
-        let spec = retry(client.patience(), read).await?;
+        let spec = match retry(client.patience(), read).await {
+            // A program that may not read the spec gets no promise of complete delivery.
+            Err(CallError::Fault(fault)) if fault.code == Code::Denied => Value::Null,
+            spec => spec?,
+        };
         let mut receiver = Self {
             tracker: Tracker::new(has_many_senders(&spec)).starting_with(params.last.unwrap_or(0)),
             client,
