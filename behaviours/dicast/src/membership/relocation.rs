@@ -398,6 +398,12 @@ impl Relocation {
             }
             return;
         }
+        // Without this node the cluster would have to merge. If the result is too large, its split
+        // fills up the small half with this node again, and the cycle repeats.
+        let is_needed = leaf.view.roster.len() == ctx.config.size_min;
+        if is_needed && now.since(ctx.me.started) >= decide::FORMED {
+            return;
+        }
         let Some(own_us) = us(ours).map(u64::from) else {
             return;
         };
