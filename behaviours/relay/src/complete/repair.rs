@@ -367,7 +367,8 @@ impl Complete {
     fn tick_gap(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
         let may_skip = match self.role {
             Role::Former => self.ring.has_gap(),
-            // The sender may only be cut off, and then fills all gaps but those of a rewind.
+            // The sender may only be cut off, and then fills the gaps. Those of a rewind are
+            // skipped all the same, because they hold up later frames if it never returns.
             Role::Origin => self.ring.position() < self.ring.head(),
             Role::Relay | Role::Source => false,
         };
