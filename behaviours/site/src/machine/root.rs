@@ -423,12 +423,16 @@ impl Site {
 
     /// Wins the pending claim, because the other root is dead or unreachable.
     pub(super) fn on_claim_unanswered(&mut self, now: Time, overlay: OverlayId) {
-        if let Some(membership) = self
-            .memberships
-            .get_mut(overlay)
-            .filter(|it| !it.is_rooted())
-        {
-            membership.takeover.lost = membership.takeover.claim().map(|claim| claim.against);
+        if let Some(membership) = self.memberships.get_mut(overlay) {
+            let against = membership.takeover.claim().map(|claim| claim.against);
+            if !membership.is_rooted() {
+                membership.takeover.lost = against;
+            } else if let Some(rival) = against
+                && self.ctx.directory.has_many_senders(overlay)
+            {
+                // A rival that outbids this node again is alive, and only cannot be dialled.
+                membership.takeover.record_override(now, rival);
+            }
         }
         self.settle_claim(now, overlay, false);
     }

@@ -421,3 +421,26 @@ fn low_bits_of_plan_epochs_differ_across_restarts() {
     let names: BTreeSet<u64> = (1..=50).map(low).collect();
     assert_eq!(names.len(), 50);
 }
+
+#[test]
+fn roots_that_cannot_dial_each_other_stop_outbidding() {
+    let mut net = net(3);
+    net.dials_connect = false;
+    for at in 0..2 {
+        net.connect(node(at), node(2));
+        deploy(&mut net, at, &timed_spec(AppKind::MultiSender, 1, 300));
+    }
+    net.run_for(Duration::from_secs(1));
+    let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
+    let epoch = |net: &Net<Site>| {
+        let directory = &net.machine(node(2)).ctx.directory;
+        directory.root(overlay).unwrap().epoch
+    };
+    attach(&mut net, 0, 1, Role::Source);
+    attach(&mut net, 1, 1, Role::Source);
+    net.run_for(Duration::from_millis(15));
+    let first = epoch(&net);
+    net.run_for(Duration::from_secs(10));
+    let changes = epoch(&net) - first;
+    assert!(changes <= 6, "the root changed {changes} times");
+}
