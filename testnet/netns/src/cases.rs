@@ -142,6 +142,8 @@ cases! {
 
     "weak-relays", 30, lending::weak_relays,
         "16 of 20 sinks may send a tenth of the stream; each receives 99 % of its frames";
+    "weak-relays-early", 30, lending::weak_relays_early,
+        "the same, if the stream starts while the network still forms";
     "carry-nothing", 30, lending::carry_nothing,
         "a sink with `carry = nothing` sends under 20 kB/s, although released nodes ask for more";
     "carry-changed", 10, lending::carry_changed,

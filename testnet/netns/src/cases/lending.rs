@@ -35,9 +35,20 @@ const IDLE_BYTES_PER_S: u64 = 20_000;
 
 /// The source has a limit too, so that sinks with capacity must displace weak ones below it.
 /// Returns the time until all have joined and that has happened.
-///
-/// The nodes are `isolated`: a server's work for the network alone exceeds the weak limit.
 pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    start_weak(bed).await?;
+    bed.ready().await?;
+    stream_to_weak(bed, limit).await
+}
+
+/// Like [`weak_relays`], while the network still forms. Its messages then fill the weak uplinks.
+pub(super) async fn weak_relays_early(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    start_weak(bed).await?;
+    stream_to_weak(bed, limit).await
+}
+
+/// The nodes are `isolated`: a server's work for the network alone exceeds the weak limit.
+async fn start_weak(bed: &mut Bed) -> anyhow::Result<()> {
     let settings = |number| match number {
         1 => setting("limits.up=12 Mbit/s"),
         2..=17 => setting(WEAK),
@@ -47,7 +58,10 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         profile: Some("isolated"),
         ..settings(number)
     };
-    start(bed, 21, isolated).await?;
+    start(bed, 21, isolated).await
+}
+
+async fn stream_to_weak(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     let mut stream = bed.open_stream(LIVE, "p1", &hosts(2..=21), limit).await?;
     let at_first = children("p1").await?;
@@ -65,8 +79,8 @@ pub(super) async fn weak_relays(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         stream.send(1).await?;
     }
     stream.send(START_S).await?;
-    // If weak sinks join first, they move below the strong ones while frames flow. The messages of
-    // a network that still forms fill the weak uplinks too (docs/overlay.md).
+    // If weak sinks join first, they move below the strong ones while frames flow
+    // (docs/overlay.md).
     let (_, lost) = stream.worst_sink().await?;
     bed.known("frames that a sink lost at the start", lost, START_LOST_MAX)?;
     stream.count_anew()?;
