@@ -3,6 +3,5 @@
 #![cfg(test)]
 
 mod figures;
-mod internet;
 mod lab_overlay;
 mod run;

@@ -1,5 +1,8 @@
 //! Runs the quick cases of `opus-testnet internet`, one at a time.
+//!
+//! This is a program of its own, so that no other test takes the processors from a case.
 
+#![cfg(test)]
 #![cfg(target_os = "linux")]
 
 use std::{
