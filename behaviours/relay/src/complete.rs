@@ -153,6 +153,8 @@ pub(crate) struct Complete {
     promised: Option<u64>,
     /// The statement of the latest incarnation that has made one.
     statement: Option<Statement>,
+    /// The source's next sequence number when its program last stopped. A crash leaves it unset.
+    stopped_at: Option<u64>,
     gap: GapState,
     pub(crate) role: Role,
     window: SourceWindow,
@@ -174,6 +176,7 @@ impl Complete {
             last_digest: LastDigest::default(),
             promised: None,
             statement: None,
+            stopped_at: None,
             gap: GapState::default(),
             role: Role::Relay,
             window: SourceWindow::default(),
@@ -452,7 +455,7 @@ impl Complete {
                 clock_us: ctx.now.0,
                 left: entry.left(ctx.now),
                 limit: entry.hop_limit,
-                flags: 0,
+                flags: entry.delay_bound.hop_flags(),
             };
             let copy =
                 may_lack_key.then(|| ctx.under_current_key(&entry.frame, entry.age(ctx.now)));

@@ -41,6 +41,10 @@ pub(crate) const PARALLEL: u8 = 2;
 pub(crate) const KEPT: u8 = 4;
 /// Hop flag in byte 17: the frame repeats one that another connection carries.
 pub(crate) const COPY: u8 = 8;
+/// Position of a complete frame's [`DelayBound`] in byte 17, above the hop flags.
+const DELAY_BOUND_SHIFT: u32 = 4;
+/// The smallest [`DelayBound`]. The largest is 8 s.
+const DELAY_BOUND_MIN_US: u64 = 250;
 
 /// The copy was sent by the standby rule.
 pub const FLAG_STANDBY: u16 = 1;
@@ -60,6 +64,8 @@ pub(crate) const FLAG_MORE: u16 = 64;
 pub(crate) const FLAG_CONTINUED: u16 = 128;
 /// The tag field of a top holds the statement of a restarted source.
 pub(crate) const FLAG_PREDECESSOR: u16 = 256;
+/// The sequence number of a top is the one at which the source's program stopped sending.
+pub(crate) const FLAG_STOPPED: u16 = 512;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;
@@ -187,8 +193,31 @@ pub(crate) struct Hop {
     pub(crate) clock_us: u64,
     pub(crate) left: u32,
     pub(crate) limit: u8,
-    /// [`DELAY_ACK`], [`PARALLEL`].
+    /// [`DELAY_ACK`], [`PARALLEL`], or a [`DelayBound`].
     pub(crate) flags: u8,
+}
+
+/// An upper bound of the estimated delay of each link that a complete frame has crossed, as a
+/// binary exponent. Released nodes ignore it, and reset it when they forward the frame.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DelayBound(u8);
+
+impl DelayBound {
+    /// The bound of the frame `body`, which has arrived over a link with this estimated `delay`.
+    pub(crate) fn after_link(body: &[u8], delay: Duration) -> Self {
+        let before = body.get(13).map_or(0, |flags| flags >> DELAY_BOUND_SHIFT);
+        let largest = u8::MAX >> DELAY_BOUND_SHIFT;
+        let covering = (before..largest).find(|&it| Self(it).duration() >= delay);
+        Self(covering.unwrap_or(largest))
+    }
+
+    pub(crate) const fn duration(self) -> Duration {
+        Duration::from_micros(DELAY_BOUND_MIN_US << self.0)
+    }
+
+    pub(crate) const fn hop_flags(self) -> u8 {
+        self.0 << DELAY_BOUND_SHIFT
+    }
 }
 
 /// Returns the header of `body` with new hop fields. The caller appends the unchanged payload.

@@ -13,6 +13,8 @@ pub(super) struct Cursor {
     pub(super) acked: u64,
     /// The last frame delivered.
     pub(super) handed: u64,
+    /// Whether that frame ended its stream.
+    pub(super) has_ended: bool,
     /// Frames before this one were sent before the sink attached.
     pub(super) live: u64,
     /// Whether the next delivery follows a gap.

@@ -12,7 +12,9 @@ use crate::{
     command::FrameResult,
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
-    header::{FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_PREDECESSOR, FrameKind, Header, TAG_FIELD},
+    header::{
+        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_PREDECESSOR, FLAG_STOPPED, FrameKind, Header, TAG_FIELD,
+    },
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
 };
@@ -88,6 +90,10 @@ impl Complete {
         let known = self.statement.map_or(0, |it| it.incarnation);
         if top.statement.is_some_and(|it| it.incarnation > known) && self.role != Role::Source {
             self.statement = top.statement;
+            self.queue_tops(ctx);
+        }
+        if header.flags & FLAG_STOPPED != 0 && Some(header.seq) > self.stopped_at {
+            self.stopped_at = Some(header.seq);
             self.queue_tops(ctx);
         }
         if header.flags & FLAG_ACK_NOW != 0 {
@@ -223,8 +229,9 @@ impl Complete {
         let mut control = ControlHeader {
             kind: FrameKind::Top,
             flags: FLAG_COMPLETE | if needs_digest { FLAG_ACK_NOW } else { 0 },
-            seq: self.ring.position().unwrap_or(0),
+            seq: self.stopped_at.or(self.ring.position()).unwrap_or(0),
         };
+        control.flags |= self.stopped_at.map_or(0, |_| FLAG_STOPPED);
         control.flags |= top.statement.map_or(0, |_| FLAG_PREDECESSOR);
         let body = out.len() + 4;
         ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
@@ -456,6 +463,7 @@ impl Complete {
     /// Marks the flow as a former source's. Every neighbour becomes both upstream and downstream,
     /// since any of them may have frames that the others lack.
     pub(crate) fn retire(&mut self, ctx: &mut Ctx<'_>, all: &[(NodeId, PeerIndex)]) {
+        self.stop(ctx);
         if std::mem::replace(&mut self.role, Role::Former) == Role::Source {
             self.rewind_min = self.ring.first().unwrap_or(0);
         }

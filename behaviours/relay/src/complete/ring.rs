@@ -11,7 +11,7 @@ use bytes::Bytes;
 use opus_core::Time;
 
 use crate::{
-    header::{BODY_BYTES, LEFT_UNIT_US, age_of, resealed},
+    header::{BODY_BYTES, DelayBound, LEFT_UNIT_US, age_of, resealed},
     segments::{Segments, incarnation},
 };
 
@@ -26,6 +26,8 @@ pub(crate) struct RingEntry {
     pub(crate) left: u32,
     /// Hop limit for outgoing copies.
     pub(crate) hop_limit: u8,
+    /// Limits the part of its age that is estimated.
+    pub(crate) delay_bound: DelayBound,
     /// Whether the frame filled a gap.
     pub(crate) repaired: bool,
     /// Whether its tag has been verified.
@@ -45,6 +47,14 @@ impl RingEntry {
     /// Time since the source's `send`, summed from residence times and link delays.
     pub(crate) fn age(&self, now: Time) -> Duration {
         age_of(self.left) + (now - self.arrived)
+    }
+
+    /// The age that the frame has at least. Link delays are estimates, which busy processors raise
+    /// far above the time that a frame really takes.
+    pub(crate) fn age_min(&self, now: Time, hops_max: u8) -> Duration {
+        let links = hops_max.saturating_sub(self.hop_limit);
+        let estimated = self.delay_bound.duration() * links.into();
+        age_of(self.left).saturating_sub(estimated) + (now - self.arrived)
     }
 }
 
@@ -406,6 +416,7 @@ mod tests {
             arrived: Time(0),
             left: LEFT_MAX,
             hop_limit: 9,
+            delay_bound: DelayBound::default(),
             repaired: false,
             authentic: true,
             is_slice: false,

@@ -4,8 +4,6 @@
 //! know their age, but digests request them by sequence number. The node therefore fetches ever
 //! longer runs of earlier frames, until it holds one that is old enough or no more exist upstream.
 
-use std::time::Duration;
-
 use super::ring::{Ring, RingEntry};
 use crate::{
     context::Ctx,
@@ -79,19 +77,12 @@ impl Seek {
     }
 
     /// Searches `ring`; `None` while frames that it needs are on their way, unless the ring
-    /// `is_full`. Ages may be too high by `delay`, the estimate for the last link.
-    pub(super) fn find(
-        &self,
-        ctx: &Ctx<'_>,
-        ring: &Ring,
-        delay: Duration,
-        is_full: bool,
-    ) -> Option<Found> {
+    /// `is_full`. A frame that may have been sent since the sink attached counts as owed.
+    pub(super) fn find(&self, ctx: &Ctx<'_>, ring: &Ring, is_full: bool) -> Option<Found> {
         let (position, edge) = (ring.position()?, self.edge?);
         let is_owed = |entry: &RingEntry| {
-            let age = entry.age(ctx.now).saturating_sub(delay);
-            self.since
-                .includes(ctx.now, age.max(ctx.now - entry.arrived))
+            let age = entry.age_min(ctx.now, ctx.config.hops_max);
+            self.since.includes(ctx.now, age)
         };
         let is_current = position >= edge || ring.get(position - 1).is_some_and(is_owed);
         if !is_full && (!is_current || Some(position) < ring.head()) {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     command::{Delivery, Event, Notice},
     context::Ctx,
-    header::{BODY_BYTES, DELIVERY_GAP, FRAME_MAX, delivery_flags},
+    header::{BODY_BYTES, DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags},
     replay::flags_without_end,
     segments::{Segments, incarnation, incarnation_start},
     sink::{LocalSink, start::FlowStart},
@@ -116,19 +116,17 @@ impl Complete {
 
     /// Continues the search of cursor `index`. Returns whether it has ended.
     fn seek(&mut self, ctx: &mut Ctx<'_>, index: usize) -> bool {
-        let up = self.upstreams.first();
-        let delay = up.map(|up| ctx.peers.get(up.peer).delay);
         let is_full = space(&self.ring, ctx) < FRAME_MAX;
         let Some(seek) = &mut self.cursors[index].seek else {
             return true;
         };
-        let Some(found) = seek.find(ctx, &self.ring, delay.unwrap_or_default(), is_full) else {
+        let Some(found) = seek.find(ctx, &self.ring, is_full) else {
             return false;
         };
         // Without a parent, the frames that are here must do.
         if found.wants_earlier
             && !is_full
-            && delay.is_some()
+            && !self.upstreams.is_empty()
             && let Some(first) = self.ring.first()
         {
             let from = seek.step_back(ctx, first).max(self.rewind_min);
@@ -237,6 +235,8 @@ impl Complete {
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
             cursor.handed = seq;
+            cursor.has_ended = flags & DELIVERY_LAST != 0;
+            cursor.lost_ticks = 0;
             cursor.is_notified = false;
             cursor.is_returning = false;
         }
@@ -271,7 +271,8 @@ impl Complete {
         let cursor = self.cursors.iter().find(|cursor| cursor.att == sink.att);
         let cursor = cursor.filter(|cursor| cursor.seek.is_none());
         let next = cursor.and_then(|cursor| cursor.next);
-        if next.is_some() && (next < self.ring.head() || cursor.is_some_and(|it| it.has_gap)) {
+        let has_gap = |it: &Cursor| it.has_gap || (self.lacks_end(it) && !it.is_notified);
+        if next.is_some() && (next < self.ring.head() || cursor.is_some_and(has_gap)) {
             sink.note_lost();
         }
         sink.leave(&self.name, next.map(|next| next - 1));
@@ -304,6 +305,18 @@ impl Complete {
             && statement.is_owed(ctx.now, seek.since())
     }
 
+    /// Whether `cursor` has read all that has arrived from a replaced source, and that may not be
+    /// all that was sent.
+    fn lacks_end(&self, cursor: &Cursor) -> bool {
+        let is_waiting = cursor.next.is_some_and(|it| self.ring.get(it).is_none());
+        let has_end = if cursor.has_ended {
+            self.stopped_at <= cursor.next
+        } else {
+            self.stopped_at == cursor.next
+        };
+        self.role == Role::Former && cursor.handed > 0 && is_waiting && !has_end
+    }
+
     /// Emits the notices that are due. Returns whether another one may follow.
     pub(super) fn tick_notices(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let mut is_pending = false;
@@ -328,7 +341,7 @@ impl Complete {
     }
 
     fn outlook(&self, ctx: &Ctx<'_>, cursor: &Cursor) -> Outlook {
-        if cursor.has_gap {
+        if cursor.has_gap || self.lacks_end(cursor) {
             return Outlook::Lost;
         }
         let offered = self.offered();

@@ -9,7 +9,7 @@ use crate::{
     command::Event,
     context::Ctx,
     flow::FlowId,
-    header::{BODY_BYTES, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
+    header::{BODY_BYTES, DelayBound, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
     policy::Behind,
     predecessor::Statement,
     sink::LocalSink,
@@ -36,6 +36,15 @@ impl Complete {
         }
         self.queue_tops(ctx);
         ctx.arm_tick();
+    }
+
+    /// Announces where the local source has stopped, so that sinks can rule out a loss if another
+    /// source replaces it.
+    pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>) {
+        if self.role == Role::Source {
+            self.stopped_at = self.ring.position();
+            self.queue_tops(ctx);
+        }
     }
 
     /// Accepts as many frames of `batch` as the window allows.
@@ -72,6 +81,7 @@ impl Complete {
                 arrived: ctx.now,
                 left: LEFT_MAX,
                 hop_limit: ctx.config.hops_max,
+                delay_bound: DelayBound::default(),
                 repaired: false,
                 authentic: true,
                 is_slice: fit > 1,

@@ -153,7 +153,7 @@ impl Forward {
     }
 
     pub(super) fn end(&mut self, now: Time, id: OverlayId, source: NodeId) {
-        self.with(now, id, |overlay, _| overlay.end_source(source));
+        self.with(now, id, |overlay, ctx| overlay.end_source(ctx, source));
     }
 
     /// Sets the source of an overlay. Returns `false` if the overlay is closed or a tag collides.

@@ -15,7 +15,7 @@ use crate::{
     context::Ctx,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{FrameKind, Header, LEFT_UNIT_US, is_kept},
+    header::{DelayBound, FrameKind, Header, LEFT_UNIT_US, is_kept},
     peer::PeerIndex,
     queue::Queued,
     stats::FlowStats,
@@ -56,6 +56,7 @@ impl OpenOverlay {
             Some(Flow::Complete(flow)) => {
                 let units = transit.as_micros() / u128::from(LEFT_UNIT_US);
                 let entry = RingEntry {
+                    delay_bound: DelayBound::after_link(&frame, ctx.peers.get(from).delay),
                     frame,
                     arrived: ctx.now,
                     left: header

@@ -31,10 +31,20 @@ impl OpenOverlay {
     }
 
     /// Detaches the local program `source`.
-    pub(crate) fn end_source(&mut self, source: NodeId) {
-        let streams = self.streams.iter_mut().flatten();
-        for stream in streams.filter(|stream| stream.source == source) {
+    pub(crate) fn end_source(&mut self, ctx: &mut Ctx<'_>, source: NodeId) {
+        for (slot, stream) in self.streams.iter_mut().enumerate() {
+            let Some(stream) = stream.as_mut().filter(|it| it.source == source) else {
+                continue;
+            };
             stream.local = None;
+            for flow in stream.flows.iter_mut().flatten() {
+                // No sender of a group is replaced, and its tops must state the position.
+                if let Flow::Complete(flow) = flow
+                    && !Self::is_mesh_slot(slot)
+                {
+                    flow.stop(ctx);
+                }
+            }
         }
     }
 

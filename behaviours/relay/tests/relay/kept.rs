@@ -70,6 +70,25 @@ fn sink_gets_the_frames_since_an_attachment_before_its_node_started() {
 }
 
 #[test]
+fn overestimated_link_delay_hides_no_frame_from_a_returning_sink() {
+    for node in 1..4 {
+        let mut net = net(Class::Complete, 64);
+        net.stream(0, 0, 2, ms(10_000));
+        let start = SinkStart {
+            since: net.now,
+            earlier: ms(10_001),
+            ..SinkStart::default()
+        };
+        net.sink_from(3, start);
+        net.tree(&[None, Some(0), Some(1), Some(2)]);
+        let (peer, one_way) = (id(node - 1), ms(900));
+        net.command(node, Command::Delay { peer, one_way });
+        net.run_for(ms(2_000));
+        assert_eq!(net.numbers(3), [1], "above node {node}");
+    }
+}
+
+#[test]
 fn new_source_sends_no_more_than_it_keeps_until_its_sinks_arrive() {
     let mut net = net(Class::Complete, 512);
     net.sink_with_last(3, 0);

@@ -1,10 +1,10 @@
 //! A restart of the source causes a gap exactly at the sinks that lack earlier frames.
 
 use opus_model::Class;
-use opus_relay::{Behind, Config, Predecessor, SinkStart};
+use opus_relay::{Behind, Command, Config, Predecessor, SendOptions, SinkStart};
 
 use crate::net::{
-    BOOT, LOSSLESS, Net, OVERLAY, id,
+    BOOT, LOSSLESS, Net, OVERLAY, id, payload,
     programs::{KEEP_FOR, ms, policy, range},
 };
 
@@ -159,4 +159,42 @@ fn expired_frames_are_reported_without_a_further_frame() {
     restart(&mut net, &[2], 1, None);
     resume(&mut net);
     assert_eq!(notices(&mut net), [true]);
+}
+
+/// Crashes the source, and lets node 1 take over. Returns the gaps that node 2 is told of.
+fn gaps_of_takeover(mut net: Net) -> usize {
+    net.run_for(ms(100));
+    net.kill(0);
+    net.tree(&[None, None, Some(1)]);
+    net.source(1, BOOT | 1);
+    net.run_for(ms(5_000));
+    net.stream(1, 100, 1, ms(100));
+    notices(&mut net).len() + net.gaps(2)
+}
+
+#[test]
+fn takeover_is_a_gap_unless_the_end_is_known() {
+    assert_eq!(gaps_of_takeover(chain()), 1, "crashed");
+
+    let mut net = chain();
+    net.policy(policy(Behind::Wait, 0));
+    assert_eq!(gaps_of_takeover(net), 1, "closed before a notice is due");
+
+    let mut net = chain();
+    let last = SendOptions {
+        last: true,
+        ..SendOptions::default()
+    };
+    net.send_as(0, id(0), payload(5), last).unwrap();
+    assert_eq!(gaps_of_takeover(net), 0, "ended");
+
+    let mut net = chain();
+    net.command(0, Command::SourceGone { overlay: OVERLAY });
+    assert_eq!(gaps_of_takeover(net), 0, "detached");
+
+    let mut net = chain();
+    net.command(0, Command::SourceGone { overlay: OVERLAY });
+    net.source(0, BOOT | 1);
+    send(&mut net, 5, 1);
+    assert_eq!(gaps_of_takeover(net), 1, "crashed after a return");
 }

@@ -89,8 +89,8 @@ class Attachment {
   }
 
   async open() {
-    this.#session = await patiently(this.#options.patience, () => this.#attach());
     this.#attachedAt = performance.now();
+    this.#session = await patiently(this.#options.patience, () => this.#attach());
     this.#run().catch((error) => this.#fail(error));
   }
 

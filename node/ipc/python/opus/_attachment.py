@@ -83,8 +83,8 @@ class Attachment:
         await self._close(is_clean=kind is None)
 
     async def _open(self) -> None:
-        self._session = await patiently(self._patience, self._attach)
         self._attached_at = time.monotonic()
+        self._session = await patiently(self._patience, self._attach)
         self._task = asyncio.ensure_future(self._run(self._session))
 
     async def _attach(self) -> Session:

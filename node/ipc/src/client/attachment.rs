@@ -30,7 +30,7 @@ use crate::{
 pub struct Attachment {
     pub(super) client: Client,
     params: AttachParams,
-    /// When the first attach succeeded.
+    /// When the first attach was requested. The node owes frames before its reply arrives.
     since: Instant,
     /// The connection that holds the attachment, and its id there. Locked while attaching.
     at: tokio::sync::Mutex<(Arc<Connection>, u64)>,
@@ -57,12 +57,13 @@ impl Client {
     /// Fails with `unsupported` if the node lacks the feature for an option.
     pub async fn attach_with(&self, mut params: AttachParams) -> Result<Attachment, CallError> {
         let link = self.link().await?;
+        let since = Instant::now();
         let attached = attach_on(self, &link, &params, self.inner.config.patience).await?;
         params.app.clone_from(&attached.app);
         Ok(Attachment {
             client: self.clone(),
             params,
-            since: Instant::now(),
+            since,
             at: tokio::sync::Mutex::new((link, attached.att)),
             attached: Mutex::new(attached),
             received: Mutex::default(),

@@ -49,8 +49,9 @@ impl Receiver {
         flow: u8,
     ) -> Result<Self, CallError> {
         params.notices = true;
-        let attached = client.attach_with(params.clone()).await?.attached();
+        // The node owes frames from the request on, and its reply may be slow.
         let first_attached = Instant::now();
+        let attached = client.attach_with(params.clone()).await?.attached();
         params.app.clone_from(&attached.app);
         let read = || spec::read(&client, &attached.app);
         let spec = match retry(client.patience(), read).await {
