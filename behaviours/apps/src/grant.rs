@@ -8,14 +8,16 @@
 //! agreements).
 
 use data_encoding::BASE32_NOPAD;
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::{
     OverlayId,
     pack::{from_bytes, to_bytes},
 };
 use opus_model::{grant::Grant, terms::TIER_MAX};
 
-use super::SpecError;
+use crate::{
+    SpecError,
+    signed::{is_signed, sign},
+};
 
 /// Domain separator of grant signatures.
 const DOMAIN: &[u8] = b"opus/grant/1";
@@ -76,8 +78,7 @@ impl GrantClaim {
 impl SignedGrant {
     /// Signs for `network` with the authority's ed25519 `secret` (32 bytes, the seed).
     pub fn sign(claim: GrantClaim, network: &str, secret: &[u8; 32]) -> Self {
-        let key = SigningKey::from_bytes(secret);
-        let signature = key.sign(&claim.message(network)).to_bytes();
+        let signature = sign(secret, &claim.message(network));
         Self { claim, signature }
     }
 
@@ -130,10 +131,9 @@ impl SignedGrant {
         authority: &[u8; 32],
         now_s: u64,
     ) -> Option<Grant> {
-        let key = VerifyingKey::from_bytes(authority).ok()?;
-        let signature = Signature::from_bytes(&self.signature);
-        key.verify_strict(&self.claim.message(network), &signature)
-            .ok()?;
+        if !is_signed(authority, &self.claim.message(network), &self.signature) {
+            return None;
+        }
         let applies = self.claim.app == app && !self.is_expired(now_s);
         applies.then_some(Grant {
             scale: self.claim.scale,
@@ -147,6 +147,7 @@ impl SignedGrant {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::owner_of;
 
     fn claim() -> GrantClaim {
         GrantClaim {
@@ -161,7 +162,7 @@ mod tests {
     #[test]
     fn grant_is_bound_to_app_network_time_and_authority() {
         let secret = [3; 32];
-        let authority = SigningKey::from_bytes(&secret).verifying_key().to_bytes();
+        let authority = owner_of(&secret);
         let grant = SignedGrant::sign(claim(), "main", &secret);
         let grant = SignedGrant::parse(&grant.text()).unwrap();
         let limits = grant.limits(OverlayId(7), "main", &authority, 999).unwrap();
@@ -170,7 +171,7 @@ mod tests {
             let limits = grant.limits(OverlayId(app), network, &authority, now);
             assert_eq!(limits, None, "{app} {network} {now}");
         }
-        let other = SigningKey::from_bytes(&[4; 32]).verifying_key().to_bytes();
+        let other = owner_of(&[4; 32]);
         assert_eq!(grant.limits(OverlayId(7), "main", &other, 1), None);
     }
 

@@ -18,7 +18,6 @@
 use std::{fmt, str::FromStr};
 
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::{NodeId, OverlayId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteArray, ByteBuf};
@@ -26,7 +25,7 @@ use serde_bytes::{ByteArray, ByteBuf};
 use crate::{
     access::PermitRole,
     appref::overlay_of,
-    signed::{App, owner_of},
+    signed::{App, is_signed, owner_of, sign},
 };
 
 /// Time for which verifiers accept an expired permit, in seconds, because clocks differ.
@@ -275,13 +274,4 @@ impl<'de> Deserialize<'de> for Permit {
 /// The permit's signature binds the statement to the network, the application and the serial.
 fn proof_message(permit: &Permit, statement: &[u8]) -> Vec<u8> {
     [PROOF_DOMAIN, &permit.signature, statement].join(&0)
-}
-
-fn sign(secret: &[u8; 32], message: &[u8]) -> [u8; 64] {
-    SigningKey::from_bytes(secret).sign(message).to_bytes()
-}
-
-fn is_signed(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let signature = Signature::from_bytes(signature);
-    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
 }

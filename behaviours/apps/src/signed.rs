@@ -68,13 +68,9 @@ impl SignedApp {
     /// Errors: [`SpecError`] when a value of the spec is out of range.
     pub fn sign(spec: &Spec, network: &str, secret: &[u8; 32]) -> Result<Self, SpecError> {
         let spec = spec.to_cbor()?;
-        let key = SigningKey::from_bytes(secret);
-        let sig = key.sign(&message(network, &spec)).to_bytes();
-        Ok(Self {
-            spec,
-            owner: key.verifying_key().to_bytes(),
-            sig,
-        })
+        let sig = sign(secret, &message(network, &spec));
+        let owner = owner_of(secret);
+        Ok(Self { spec, owner, sig })
     }
 
     /// Decodes a signed spec without checking the signature. See [`SignedApp::verify`].
@@ -110,10 +106,9 @@ impl SignedApp {
     ///
     /// Errors: [`SignedError::Signature`], [`SignedError::Spec`].
     pub fn verify(self, network: &str) -> Result<App, SignedError> {
-        let key = VerifyingKey::from_bytes(&self.owner).map_err(|_| SignedError::Signature)?;
-        let sig = Signature::from_bytes(&self.sig);
-        key.verify_strict(&message(network, &self.spec), &sig)
-            .map_err(|_| SignedError::Signature)?;
+        if !is_signed(&self.owner, &message(network, &self.spec), &self.sig) {
+            return Err(SignedError::Signature);
+        }
         let spec = Spec::from_cbor(&self.spec)?;
         Ok(App {
             app: AppRef::new(&spec.name, self.owner),
@@ -139,16 +134,19 @@ pub fn owner_of(secret: &[u8; 32]) -> [u8; 32] {
     SigningKey::from_bytes(secret).verifying_key().to_bytes()
 }
 
+pub(crate) fn sign(secret: &[u8; 32], message: &[u8]) -> [u8; 64] {
+    SigningKey::from_bytes(secret).sign(message).to_bytes()
+}
+
+pub(crate) fn is_signed(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+    let signature = Signature::from_bytes(signature);
+    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
+}
+
 #[derive(Serialize, Deserialize)]
 struct Raw(String, u8, ByteBuf, ByteBuf, ByteBuf);
 
 /// Returns the bytes to sign: `"opus/app/1" 00 network 00 spec`.
 fn message(network: &str, spec: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(DOMAIN.len() + network.len() + spec.len() + 2);
-    bytes.extend_from_slice(DOMAIN);
-    bytes.push(0);
-    bytes.extend_from_slice(network.as_bytes());
-    bytes.push(0);
-    bytes.extend_from_slice(spec);
-    bytes
+    [DOMAIN, network.as_bytes(), spec].join(&0)
 }

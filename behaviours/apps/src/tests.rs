@@ -37,10 +37,10 @@ fn parse_error(text: &str) -> String {
     Spec::from_toml(text).unwrap_err().to_string()
 }
 
-/// Returns the full spec with one line replaced.
-fn with(line: &str, replacement: &str) -> String {
-    assert!(FULL.contains(line), "the full spec lacks the line {line}");
-    FULL.replace(line, replacement)
+/// Returns the full spec with one part replaced.
+fn with(part: &str, replacement: &str) -> String {
+    assert!(FULL.contains(part), "the full spec lacks {part}");
+    FULL.replace(part, replacement)
 }
 
 #[test]
@@ -100,63 +100,23 @@ fn error_names_missing_field() {
     }
 }
 
-/// Invalid specs: a line of the full spec, its replacement, and the start of the expected error.
+/// Invalid specs: a part of the full spec, its replacement, and the start of the expected error.
 const BAD: &[(&str, &str, &str)] = &[
-    (
-        "name = \"ticker\"",
-        "name = \"Ticker\"",
-        "name may only have",
-    ),
+    ("ticker", "Ticker", "name may only have"),
     ("name = \"ticker\"", "name = \"\"", "name must have 1 to 32"),
     ("name = \"ticker\"", "name = \"-a\"", "name must not begin"),
-    (
-        "kind = \"multicast\"",
-        "kind = \"broadcast\"",
-        "kind must be multicast",
-    ),
+    ("multicast", "broadcast", "kind must be multicast"),
     ("version = 1", "version = 0", "version must be at least 1"),
-    (
-        "rate = 200",
-        "rate = nan",
-        "regions[0].rate must be a finite",
-    ),
-    (
-        "name = \"eu\"",
-        "name = \"e u\"",
-        "regions[0].name may only",
-    ),
-    (
-        "start = \"relay\"",
-        "start = \"shell\"",
-        "components.start must be",
-    ),
-    (
-        "start = \"relay\"",
-        "start = \"wasm\"",
-        "components.digest must be",
-    ),
+    ("200", "nan", "regions[0].rate must be a finite"),
+    ("eu", "e u", "regions[0].name may only"),
+    ("relay", "shell", "components.start must be"),
+    ("relay", "wasm", "components.digest must be"),
     ("curve = \"pwl\"", "curve = \"cubic\"", "sla.curve must be"),
     ("curve = \"pwl\"", "curve = \"log\"", "sla.a is missing"),
-    (
-        "curve = \"pwl\"",
-        "curve = \"linear\"",
-        "sla.points does not belong",
-    ),
-    (
-        "latency_ms = 250",
-        "latency_ms = 0",
-        "sla.latency_ms must be from 1",
-    ),
-    (
-        "reliability = 0.999",
-        "reliability = 1.01",
-        "sla.reliability must be",
-    ),
-    (
-        "deadline_ms = 400",
-        "deadline_ms = 100",
-        "sla.deadline_ms must not be below",
-    ),
+    ("pwl", "linear", "sla.points does not belong"),
+    ("250", "0", "sla.latency_ms must be from 1"),
+    ("0.999", "1.01", "sla.reliability must be"),
+    ("400", "100", "sla.deadline_ms must not be below"),
     ("floor = 2", "floor = 9999999999", "sla.floor is too large"),
     (
         "slots = 40",
@@ -165,23 +125,15 @@ const BAD: &[(&str, &str, &str)] = &[
     ),
     ("price = 1.5", "price = -1", "sla.ceiling.price must be"),
     ("tier = 2", "tier = 4", "sla.tier must be from 0 to 3"),
-    (
-        "consistency = \"none\"",
-        "consistency = \"some\"",
-        "sla.consistency must be",
-    ),
+    ("none", "some", "sla.consistency must be"),
     ("knob = 1.5", "knob = 0.9", "sla.knob must be from 1 to 16"),
-    (
-        "drain_ms = 10000",
-        "drain_ms = 3600001",
-        "sla.drain_ms must be",
-    ),
+    ("10000", "3600001", "sla.drain_ms must be"),
 ];
 
 #[test]
 fn error_names_invalid_field() {
-    for (line, replacement, expected) in BAD {
-        let error = parse_error(&with(line, replacement));
+    for (part, replacement, expected) in BAD {
+        let error = parse_error(&with(part, replacement));
         assert!(error.starts_with(expected), "{replacement}: {error}");
     }
 }

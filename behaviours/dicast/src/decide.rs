@@ -343,6 +343,14 @@ mod tests {
         (0..).zip(entries).collect()
     }
 
+    /// Fit members along a line.
+    fn line(x_ms: &[i32], up_s: u32) -> Roster {
+        let entries = (0..)
+            .zip(x_ms)
+            .map(|(index, &x)| entry(index, x, up_s, true));
+        roster(entries.collect())
+    }
+
     #[test]
     fn deputies_are_fit_proven_and_central_in_this_order() {
         let roster = roster(vec![
@@ -372,24 +380,16 @@ mod tests {
 
     #[test]
     fn deputies_keep_their_order_unless_another_is_clearly_better() {
-        let at = |x_ms: &[i32]| {
-            let entries = x_ms.iter().zip(0..);
-            roster(
-                entries
-                    .map(|(&x, index)| entry(index, x, 60, true))
-                    .collect(),
-            )
-        };
         let proven = Duration::from_secs(30);
         // Slot 2 is the most central, by a small margin.
-        let even = at(&[0, 12, 10, 20, 9]);
+        let even = line(&[0, 12, 10, 20, 9], 60);
         assert_eq!(deputies(&[], &even, proven, |_| true), [2, 4, 1, 3, 0]);
         assert_eq!(
             deputies(&[1, 3, 0], &even, proven, |_| true),
             [1, 3, 0, 2, 4]
         );
         // Slot 0 is far from all others.
-        let uneven = at(&[90, 12, 10, 11]);
+        let uneven = line(&[90, 12, 10, 11], 60);
         assert_eq!(
             deputies(&[0, 2, 3], &uneven, proven, |_| true),
             [1, 0, 2, 3]
@@ -421,12 +421,7 @@ mod tests {
 
     #[test]
     fn split_separates_two_distant_groups() {
-        let places = [0, 1, 2, 3, 80, 81, 82, 83];
-        let entries = places
-            .iter()
-            .zip(0..)
-            .map(|(&x, index)| entry(index, x, 0, true));
-        let roster = roster(entries.collect());
+        let roster = line(&[0, 1, 2, 3, 80, 81, 82, 83], 0);
         let (one, other) = poles(&roster).unwrap();
         assert_ne!(
             one < 4,
@@ -523,12 +518,7 @@ mod tests {
 
     #[test]
     fn spread_selects_distant_members_from_any_start() {
-        let at = [0, 1, 2, 50, 51, 90, 91];
-        let entries = at
-            .iter()
-            .zip(0..)
-            .map(|(&x, index)| entry(index, x, 0, true));
-        let roster = roster(entries.collect());
+        let roster = line(&[0, 1, 2, 50, 51, 90, 91], 0);
         let firsts: Vec<u32> = (0..7)
             .map(|from| {
                 let named = spread(roster.iter(), from, 3);
@@ -548,11 +538,7 @@ mod tests {
 
     #[test]
     fn the_nearest_come_first() {
-        let entries = [40, 10, 30, 20]
-            .iter()
-            .zip(0..)
-            .map(|(&x, index)| entry(index, x, 0, true));
-        let roster = roster(entries.collect());
+        let roster = line(&[40, 10, 30, 20], 0);
         let here = OptionalPosition::at(Position([0, 0, 0], 1_000, 10));
         let named = nearest(roster.iter(), here, 2);
         let ids: Vec<u32> = named

@@ -87,11 +87,10 @@ pub(crate) fn count(roster: &Roster, label: Label) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use opus_core::{Contact, NodeId, pack};
-    use opus_model::OptionalPosition;
+    use opus_core::pack;
 
     use super::*;
-    use crate::cluster::EntryStatus;
+    use crate::cluster::{self, EntryStatus};
 
     pub(crate) fn entry(index: u32, label: Option<u8>) -> MemberEntry {
         let flags = MemberFlags {
@@ -99,11 +98,8 @@ mod tests {
             ..MemberFlags::of(true)
         };
         MemberEntry {
-            contact: Contact::bare(NodeId::from_index(index)),
-            incarnation: 1,
-            place: OptionalPosition::default(),
             status: EntryStatus::of(flags, None),
-            size: 1,
+            ..cluster::tests::entry(index)
         }
     }
 

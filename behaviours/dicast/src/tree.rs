@@ -99,40 +99,33 @@ impl TreePosition {
 
     /// Returns the root cluster, as far as this node knows.
     pub(crate) fn root(&self) -> Option<Ancestor> {
-        let highest = self.roles.values().next_back();
-        let membership = match highest.map(|role| (&role.up, role)) {
-            Some((None, role)) => return Some(role.view.ancestor()),
-            Some((Some(up), _)) => up,
-            None => self.leaf.as_ref()?,
-        };
-        let top = membership.path.0.last().cloned();
-        Some(top.unwrap_or_else(|| membership.view.ancestor()))
+        let (view, top) = self.highest()?;
+        Some(top.cloned().unwrap_or_else(|| view.ancestor()))
     }
 
     /// Returns the name and epoch of the root cluster.
     pub(crate) fn root_cluster(&self) -> Option<ClusterRef> {
-        let membership = match self.roles.last_key_value() {
-            Some((_, role)) => match &role.up {
-                None => return Some(role.view.cluster),
-                Some(up) => up,
-            },
-            None => self.leaf.as_ref()?,
-        };
-        let top = membership.path.0.last();
-        Some(top.map_or(membership.view.cluster, |top| top.cluster))
+        let (view, top) = self.highest()?;
+        Some(top.map_or(view.cluster, |top| top.cluster))
     }
 
     /// Returns the level of the root cluster.
     pub(crate) fn height(&self) -> Option<u8> {
+        let (view, top) = self.highest()?;
+        Some(top.map_or(view.level, |top| top.level))
+    }
+
+    /// Returns the view of the highest cluster that this node leads or is a member of, and the
+    /// root, unless that cluster is the root.
+    fn highest(&self) -> Option<(&View, Option<&Ancestor>)> {
         let membership = match self.roles.last_key_value() {
-            Some((&level, role)) => match &role.up {
-                None => return Some(level),
+            Some((_, role)) => match &role.up {
+                None => return Some((&role.view, None)),
                 Some(up) => up,
             },
             None => self.leaf.as_ref()?,
         };
-        let top = membership.path.0.last();
-        Some(top.map_or(membership.view.level, |top| top.level))
+        Some((&membership.view, membership.path.0.last()))
     }
 
     /// Whether this node leads the cluster at `level`, and it neither has nor seeks a parent.
@@ -187,6 +180,12 @@ impl TreePosition {
             levels |= u64::from(role.up.is_some()) << (level + 1);
         }
         SetBits(levels)
+    }
+
+    /// Returns this node's memberships, lowest level first.
+    pub(crate) fn memberships(&self) -> impl Iterator<Item = &Membership> + Clone {
+        let above = self.roles.values().filter_map(|role| role.up.as_ref());
+        self.leaf.iter().chain(above)
     }
 
     /// Returns the level at which this node is a member of the cluster with this tag and agent.
@@ -273,9 +272,7 @@ impl TreePosition {
 
     /// Whether `about` is an agent of this node and failed to answer its pings.
     pub(crate) fn is_silent_agent(&self, about: NodeId) -> bool {
-        let levels = self.membership_levels();
-        let mut memberships = levels.filter_map(|level| self.membership(level));
-        memberships.any(|it| {
+        self.memberships().any(|it| {
             let silent = matches!(
                 it.suspicion,
                 AgentSuspicion::Claiming { .. } | AgentSuspicion::Confirming
@@ -286,22 +283,19 @@ impl TreePosition {
 
     /// Whether `peer` is a member or the agent of one of this node's clusters.
     pub(crate) fn shares_cluster_with(&self, peer: NodeId) -> bool {
-        let levels = self.membership_levels();
-        let mut memberships = levels.filter_map(|level| self.membership(level));
         let mut roles = self.roles.values();
-        memberships.any(|it| it.knows(peer)) || roles.any(|it| it.view.roster.find(peer).is_some())
+        self.memberships().any(|it| it.knows(peer))
+            || roles.any(|it| it.view.roster.find(peer).is_some())
     }
 
     pub(crate) fn has_agent(&self, id: NodeId) -> bool {
-        let levels = self.membership_levels();
-        let mut memberships = levels.filter_map(|level| self.membership(level));
-        memberships.any(|membership| membership.view.agent.id == id)
+        self.memberships()
+            .any(|membership| membership.view.agent.id == id)
     }
 
     /// Returns this node's agents and members.
     pub(crate) fn neighbours(&self) -> Vec<NodeId> {
-        let levels = self.membership_levels();
-        let agents = levels.filter_map(|level| Some(self.membership(level)?.view.agent.id));
+        let agents = self.memberships().map(|it| it.view.agent.id);
         let memberships = self.roles.values().flat_map(|role| role.view.roster.iter());
         let mut ids: Vec<NodeId> = agents
             .chain(memberships.map(|(_, entry)| entry.id()))

@@ -438,6 +438,16 @@ macro_rules! messages {
             $($(#[$doc])* $name($body)),*
         }
 
+        #[cfg(test)]
+        impl Message {
+            /// The name of the variant.
+            pub(crate) const fn kind(&self) -> &'static str {
+                match self {
+                    $(Self::$name(_) => stringify!($name)),*
+                }
+            }
+        }
+
         impl Pack for Message {
             fn pack(&self, to: &mut Writer) {
                 match self {

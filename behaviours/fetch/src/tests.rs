@@ -154,14 +154,14 @@ fn with_two_sources(item: &Bytes) -> (Fetch, Digest) {
     fetch.handle(Time::ZERO, Input::Command(Command::Want(digest)));
     for peer in [1, 2] {
         let bytes = u32::try_from(item.len()).unwrap();
-        receive(&mut fetch, Time::ZERO, peer, Message::Has(digest, bytes));
+        receive(&mut fetch, peer, Message::Has(digest, bytes));
     }
     (fetch, digest)
 }
 
-fn receive(fetch: &mut Fetch, now: Time, from: u32, message: Message) {
+fn receive(fetch: &mut Fetch, from: u32, message: Message) {
     let from = node(from);
-    fetch.handle(now, Input::Received { from, message });
+    fetch.handle(Time::ZERO, Input::Received { from, message });
 }
 
 fn outputs(fetch: &mut Fetch) -> Vec<Output<Message, Event>> {
@@ -187,15 +187,10 @@ fn penalises_forged_item_and_tries_next_source() {
     let (mut fetch, digest) = with_two_sources(&item);
     assert_eq!(requested_from(&mut fetch), [node(1)]);
     let false_part = Message::Part(digest, 0, Bytes::from(vec![0; 100]));
-    receive(&mut fetch, Time::ZERO, 1, false_part);
+    receive(&mut fetch, 1, false_part);
     let emitted = outputs(&mut fetch);
     assert!(emitted.contains(&Output::Penalise(node(1), Offence::Forged)));
-    receive(
-        &mut fetch,
-        Time::ZERO,
-        2,
-        Message::Part(digest, 0, item.clone()),
-    );
+    receive(&mut fetch, 2, Message::Part(digest, 0, item.clone()));
     let emitted = outputs(&mut fetch);
     assert!(emitted.contains(&Output::Event(Event::Got(digest, item))));
     assert!(
@@ -233,15 +228,10 @@ fn ignores_parts_with_wrong_length_or_sender() {
         (3, 1, &last),
         (1, 0, &first),
     ] {
-        receive(
-            &mut fetch,
-            Time::ZERO,
-            from,
-            Message::Part(digest, at, part.clone()),
-        );
+        receive(&mut fetch, from, Message::Part(digest, at, part.clone()));
         assert_eq!(fetch.size(&digest), None);
     }
-    receive(&mut fetch, Time::ZERO, 1, Message::Part(digest, 1, last));
+    receive(&mut fetch, 1, Message::Part(digest, 1, last));
     assert_eq!(fetch.size(&digest), Some(item.len()));
 }
 
@@ -273,7 +263,7 @@ fn limits_and_penalises_request_flood() {
     fetch.handle(Time::ZERO, Input::Connected(node(1)));
     fetch.handle(Time::ZERO, Input::Command(Command::Hold(item)));
     for _ in 0..10_000 {
-        receive(&mut fetch, Time::ZERO, 1, Message::Get(digest, 0));
+        receive(&mut fetch, 1, Message::Get(digest, 0));
     }
     let emitted = outputs(&mut fetch);
     assert!(emitted.contains(&Output::Penalise(node(1), Offence::Flood)));

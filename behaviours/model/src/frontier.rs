@@ -1,6 +1,8 @@
 //! The core of Dijkstra's algorithm, independent of the graph representation.
 
-use std::{cmp::Ordering, collections::BinaryHeap};
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use crate::total::Total;
 
 /// State of a shortest-path search. `B` describes the last step to a node.
 ///
@@ -12,7 +14,8 @@ pub(crate) struct Shortest<B> {
     pub(crate) distance: Vec<f64>,
     /// The last step to each node; `None` for start nodes.
     pub(crate) before: Vec<Option<B>>,
-    heap: BinaryHeap<Reached>,
+    /// Distances and nodes; the nearest comes first, then the lowest node.
+    heap: BinaryHeap<Reverse<(Total, usize)>>,
 }
 
 impl<B: Copy> Shortest<B> {
@@ -28,10 +31,7 @@ impl<B: Copy> Shortest<B> {
     /// Adds `node` as a start node.
     pub(crate) fn start(&mut self, node: usize) {
         self.distance[node] = 0.0;
-        self.heap.push(Reached {
-            distance: 0.0,
-            node,
-        });
+        self.heap.push(Reverse((Total(0.0), node)));
     }
 
     /// Relaxes `node` with a path of length `distance` whose last step is `by`. Ties go to the
@@ -40,48 +40,20 @@ impl<B: Copy> Shortest<B> {
         if distance < self.distance[node] {
             self.distance[node] = distance;
             self.before[node] = Some(by);
-            self.heap.push(Reached { distance, node });
+            self.heap.push(Reverse((Total(distance), node)));
         }
     }
 
     /// Settles the nearest unsettled node, and returns it with its distance.
     pub(crate) fn next(&mut self) -> Option<(usize, f64)> {
         loop {
-            let Reached { distance, node } = self.heap.pop()?;
+            let Reverse((Total(distance), node)) = self.heap.pop()?;
             if distance <= self.distance[node] {
                 return Some((node, distance));
             }
         }
     }
 }
-
-/// An entry of the frontier; the greatest is the nearest, then the lowest node.
-#[derive(Clone, Debug)]
-struct Reached {
-    distance: f64,
-    node: usize,
-}
-
-impl Ord for Reached {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let nearer = other.distance.total_cmp(&self.distance);
-        nearer.then(other.node.cmp(&self.node))
-    }
-}
-
-impl PartialOrd for Reached {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Reached {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Reached {}
 
 /// Runs repeated searches on a growing graph, reusing its allocations.
 #[derive(Debug)]

@@ -59,6 +59,7 @@ pub mod stretch;
 pub mod terms;
 #[cfg(test)]
 mod tests;
+mod total;
 pub mod tree;
 pub mod utility;
 pub mod weights;

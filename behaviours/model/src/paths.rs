@@ -11,7 +11,7 @@ pub use self::disjoint::disjoint_pair;
 use crate::{
     flow::Reach,
     frontier::Shortest,
-    network::{Flow, Network, in_time},
+    network::{Flow, Link, Network, in_time},
 };
 
 impl<'a> Reach<'a> {
@@ -167,4 +167,38 @@ fn reverse(network: &Network, link: usize) -> Option<usize> {
     let of = &network.links()[link];
     let back = |&other: &usize| network.links()[other].to == of.from;
     network.outgoing(of.to).iter().copied().find(back)
+}
+
+/// Minimum delay from `source` to each node over the `hot` links, milliseconds.
+pub(crate) fn since_over(network: &Network, source: usize, hot: &[usize]) -> Vec<f64> {
+    relax(network, source, hot, |link| (link.from, link.to))
+}
+
+/// Minimum delay from each node to `sink` over the `hot` links, milliseconds.
+pub(crate) fn remaining_over(network: &Network, sink: usize, hot: &[usize]) -> Vec<f64> {
+    relax(network, sink, hot, |link| (link.to, link.from))
+}
+
+/// Bellman-Ford over a few links. `ends` returns the tail and the head of a link.
+fn relax(
+    network: &Network,
+    start: usize,
+    hot: &[usize],
+    ends: impl Fn(&Link) -> (usize, usize),
+) -> Vec<f64> {
+    let mut least_ms = vec![f64::INFINITY; network.nodes()];
+    least_ms[start] = 0.0;
+    let mut changed = true;
+    while changed {
+        changed = false;
+        for link in hot.iter().map(|&link| &network.links()[link]) {
+            let (from, to) = ends(link);
+            let through_ms = least_ms[from] + link.delay_ms;
+            if through_ms < least_ms[to] {
+                least_ms[to] = through_ms;
+                changed = true;
+            }
+        }
+    }
+    least_ms
 }

@@ -1,4 +1,4 @@
-//! Shared test helpers: matrix generators and enumeration of all trees.
+//! Shared test helpers: flows, matrix generators and enumeration of all trees.
 
 use std::{env, fs, ops::Range, path::PathBuf};
 
@@ -8,9 +8,41 @@ use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
 use crate::{
     graph::{Graph, shortest_paths},
     matrix::Matrix,
+    multicast::Sinks,
+    network::{Flow, Link},
+    plan::Goal,
     stretch::Stretch,
     tree::Tree,
 };
+
+pub(crate) const fn flow(source: usize, destination: usize, deadline_ms: f64) -> Flow {
+    Flow {
+        source,
+        destination,
+        deadline_ms,
+    }
+}
+
+/// A flow from node 0 to `sinks`.
+pub(crate) const fn flow_to(sinks: &[usize], deadline_ms: f64) -> Sinks<'_> {
+    Sinks {
+        source: 0,
+        sinks,
+        deadline_ms,
+    }
+}
+
+pub(crate) const fn goal(target: f64, recovery: bool) -> Goal {
+    Goal { target, recovery }
+}
+
+/// A link of 10 ms.
+pub(crate) fn lossy(from: usize, to: usize, loss: f64) -> Link {
+    Link {
+        loss,
+        ..Link::new(from, to, 10.0)
+    }
+}
 
 /// Reads a data set from `OPUS_DATA`. If it is missing, prints SKIP, or fails under
 /// `OPUS_REQUIRE_DATA=1`.

@@ -273,4 +273,4 @@ fn cliques(findings: &[Finding]) -> Vec<Vec<LinkId>> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -121,6 +121,20 @@ impl<M: Machine> Net<M> {
         self.fault = Box::new(fault);
     }
 
+    /// Loses the messages for which `is_lost` holds, and delivers all others.
+    pub fn lose_if(
+        &mut self,
+        mut is_lost: impl FnMut(Time, NodeId, NodeId, &M::Message) -> bool + 'static,
+    ) {
+        self.set_fault(move |now, from, to, message| {
+            if is_lost(now, from, to, message) {
+                LinkFault::Lose
+            } else {
+                LinkFault::Deliver
+            }
+        });
+    }
+
     /// All identities in ascending order.
     pub fn ids(&self) -> Vec<NodeId> {
         self.machines.keys().copied().collect()
@@ -197,7 +211,12 @@ impl<M: Machine> Net<M> {
         self.input(id, Input::Command(command));
     }
 
-    /// Gives any input to `id`: for hostile messages.
+    /// Gives `to` a message from `from` at once, whether or not they are connected.
+    pub fn receive(&mut self, to: NodeId, from: NodeId, message: M::Message) {
+        self.input(to, Input::Received { from, message });
+    }
+
+    /// Gives any input to `id`.
     pub fn input(&mut self, id: NodeId, input: Input<M::Command, M::Message>) {
         let now = self.now;
         if let Some(machine) = self.machines.get_mut(&id) {

@@ -110,16 +110,14 @@ fn redirect_claim(ctx: &mut Ctx, now: Time, to: NodeId, claim: &RoleClaim) {
         let entry = view.roster.find_child(claim.cluster);
         entry.is_some() && view.agent.id != me && membership.suspicion == AgentSuspicion::None
     };
-    let levels = ctx.tree.membership_levels();
-    let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
-    if let Some(answer) = memberships.find(lists_child).map(|m| agent_of(&m.view)) {
+    let listing = ctx.tree.memberships().find(lists_child);
+    if let Some(answer) = listing.map(|it| agent_of(&it.view)) {
         ctx.send(now, to, Message::Redirect(answer));
         return;
     }
     // If this node's view lists the cluster, some agent will be able to grant the claim.
-    let levels = ctx.tree.membership_levels();
-    let mut memberships = levels.filter_map(|level| ctx.tree.membership(level));
-    let known = memberships.any(|it| it.view.roster.find_child(claim.cluster).is_some());
+    let is_parent = |it: &Membership| it.view.roster.find_child(claim.cluster).is_some();
+    let known = ctx.tree.memberships().any(is_parent);
     if !known && ctx.tree.roles.keys().any(|&level| level > 1) {
         ctx.send(now, to, Message::NotMember(claim.cluster.tag()));
     }

@@ -154,14 +154,8 @@ pub enum KeyError {
 impl KeySpec {
     /// Spec of key 0, the member count.
     pub const MEMBERS: Self = Self {
-        function: Function::Count,
-        range: (0.0, 1.0),
-        tolerance: Tolerance::Total(0.0),
-        mode: Mode::Hard,
-        exact_in_cluster: true,
-        urgency: Urgency::Lazy,
-        sibling: SIBLING,
         age_max: AGE_MAX,
+        ..Self::new(Function::Count, (0.0, 1.0), 0.0)
     };
 
     /// Creates a spec with a value `range` and a total tolerance `eps`, both in the key's unit. It

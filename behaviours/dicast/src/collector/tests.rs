@@ -1,14 +1,21 @@
 //! Tests of published records, their ages, and duplicate counting.
 
 use opus_core::{Contact, pack::Few};
-use opus_model::OptionalPosition;
 
 use super::*;
 use crate::{
     aggregate::{Item, ItemSource, Origin, PushedRecord, Reporter, Summary},
-    cluster::{EntryStatus, Roster},
+    cluster::{self, EntryStatus},
     label::MemberFlags,
 };
+
+const fn origin(level: u8, slot: u8) -> Origin {
+    Origin {
+        level,
+        slot,
+        is_sibling: false,
+    }
+}
 
 fn sent(level: u8, slot: u8, count: u64) -> PushedRecord {
     let record = Record {
@@ -16,11 +23,7 @@ fn sent(level: u8, slot: u8, count: u64) -> PushedRecord {
         count,
         ..Record::NOTHING
     };
-    let origin = Origin {
-        level,
-        slot,
-        is_sibling: false,
-    };
+    let origin = origin(level, slot);
     let down = PushedRecord::of(KeyId::MEMBERS, origin, &record, &KeySpec::MEMBERS);
     down.expect("the record covers nodes")
 }
@@ -41,11 +44,9 @@ fn status(id: u64) -> EntryStatus {
 
 fn view_of(nodes: u32) -> View {
     let entry = |index| MemberEntry {
-        contact: Contact::bare(NodeId::from_index(index)),
-        incarnation: 1,
-        place: OptionalPosition::default(),
         status: status(u64::from(index)),
         size: 20,
+        ..cluster::tests::entry(index)
     };
     View {
         cluster: ClusterRef { id: 1, epoch: 1 },
@@ -84,6 +85,20 @@ fn report(collector: &mut Collector, view: &View, slot: u8, now: Time, count: u6
     collector.on_reported(now, slot, entry.id(), term);
 }
 
+/// Creates a cluster whose `children` have each reported 20 nodes in the first second.
+fn reported(children: u8) -> (View, Collector) {
+    let view = view_of(children.into());
+    let mut collector = Collector::new(Time::ZERO, &view, &Keys::default());
+    for slot in 0..children {
+        report(&mut collector, &view, slot, seconds(1), 20);
+    }
+    (view, collector)
+}
+
+const fn seconds(seconds: u64) -> Time {
+    Time::from_secs(seconds)
+}
+
 /// Returns the count, the possible duplicates and the missing nodes.
 fn counted(collector: &Collector, now: Time) -> (u64, u64, u64) {
     let record = collector
@@ -101,13 +116,8 @@ fn promote(collector: &mut Collector, view: &mut View, slot: u8, now: Time) {
 
 #[test]
 fn merged_child_stays_counted_until_sibling_reports() {
-    let seconds = Time::from_secs;
     for answered in [true, false] {
-        let mut view = view_of(3);
-        let mut collector = Collector::new(seconds(0), &view, &Keys::default());
-        for slot in 0..3 {
-            report(&mut collector, &view, slot, seconds(1), 20);
-        }
+        let (mut view, mut collector) = reported(3);
         // The duplicate mark of a recent join must neither outlive the slot nor clear another mark.
         collector.suspect(seconds(1), 2, 20, Duration::from_secs(5));
         assert_eq!(counted(&collector, seconds(1)), (60, 20, 0));
@@ -146,12 +156,7 @@ fn merged_child_stays_counted_until_sibling_reports() {
 /// new agent counts the same nodes.
 #[test]
 fn held_merged_child_is_possible_duplicate_after_successor_reports() {
-    let seconds = Time::from_secs;
-    let mut view = view_of(2);
-    let mut collector = Collector::new(seconds(0), &view, &Keys::default());
-    for slot in 0..2 {
-        report(&mut collector, &view, slot, seconds(1), 20);
-    }
+    let (mut view, mut collector) = reported(2);
     collector.hold(seconds(1), 1);
     let released = seconds(1) + DOUBLE_JOINED;
     report(&mut collector, &view, 1, seconds(9), 20);
@@ -174,12 +179,7 @@ fn held_merged_child_is_possible_duplicate_after_successor_reports() {
 
 #[test]
 fn split_half_is_possible_duplicate_until_other_half_reports() {
-    let seconds = Time::from_secs;
-    let mut view = view_of(2);
-    let mut collector = Collector::new(seconds(0), &view, &Keys::default());
-    for slot in 0..2 {
-        report(&mut collector, &view, slot, seconds(1), 20);
-    }
+    let (mut view, mut collector) = reported(2);
     let half = MemberEntry {
         status: status(77),
         size: 8,
@@ -213,11 +213,8 @@ fn delayed_push_carries_current_age() {
 #[test]
 fn former_root_record_is_dropped_despite_stale_acknowledgement() {
     let view = View {
-        cluster: ClusterRef { id: 1, epoch: 1 },
         level: 1,
-        agent: Contact::bare(NodeId::from_index(0)),
-        deputies: Few(Vec::new()),
-        roster: Roster::default(),
+        ..view_of(0)
     };
     let mut collector = Collector::new(Time::ZERO, &view, &Keys::default());
     let mut inbox = Inbox::default();
@@ -228,14 +225,8 @@ fn former_root_record_is_dropped_despite_stale_acknowledgement() {
     // The tree grows by one level and gets a new root.
     collector.published.publish(Time::ZERO, sent(2, 3, 31));
     collector.published.publish(Time::ZERO, sent(3, 0, 900));
-    collector.published.retain(|(_, origin)| {
-        *origin
-            != Origin {
-                level: 2,
-                slot: 0,
-                is_sibling: false,
-            }
-    });
+    let old_root = origin(2, 0);
+    collector.published.retain(|(_, it)| *it != old_root);
     push(&collector, &mut inbox, old);
     assert_eq!(inbox.get(KeyId::MEMBERS, None).unwrap().down.count(), 900);
     assert_eq!(inbox.get(KeyId::MEMBERS, Some(2)).unwrap().down.count(), 31);
@@ -245,7 +236,6 @@ fn former_root_record_is_dropped_despite_stale_acknowledgement() {
 
 #[test]
 fn moved_member_is_missing_until_hold_expires() {
-    let seconds = Time::from_secs;
     let view = view_of(2);
     let mut collector = Collector::new(seconds(0), &view, &Keys::default());
     collector.hold(seconds(1), 1);
@@ -276,12 +266,7 @@ fn moved_member_is_missing_until_hold_expires() {
 /// The departure may reach an ancestor before the arrival does.
 #[test]
 fn departed_member_is_temporarily_missing() {
-    let seconds = Time::from_secs;
-    let mut view = view_of(2);
-    let mut collector = Collector::new(seconds(0), &view, &Keys::default());
-    for slot in 0..2 {
-        report(&mut collector, &view, slot, seconds(1), 20);
-    }
+    let (mut view, mut collector) = reported(2);
     collector.depart(seconds(2), 1);
     view.roster.remove(1);
     collector.sync(seconds(2), &view);
@@ -294,12 +279,7 @@ fn departed_member_is_temporarily_missing() {
 
 #[test]
 fn silent_child_expires_before_its_fork_counts() {
-    let seconds = Time::from_secs;
-    let mut view = view_of(2);
-    let mut collector = Collector::new(seconds(0), &view, &Keys::default());
-    for slot in 0..2 {
-        report(&mut collector, &view, slot, seconds(1), 20);
-    }
+    let (mut view, mut collector) = reported(2);
     // The child in slot 1 falls silent. Its members follow a deputy without a grant, which rejoins
     // under a new name, while the old agent still answers pings.
     let fork = MemberEntry {

@@ -299,7 +299,6 @@ fn kept_peers(ctx: &Ctx) -> impl Iterator<Item = NodeId> + Clone {
 /// Iterates over this node's agents, except for the node itself.
 fn agents(ctx: &Ctx) -> impl Iterator<Item = NodeId> + Clone {
     let me = ctx.id();
-    let above = ctx.tree.roles.values().filter_map(|role| role.up.as_ref());
-    let agents = ctx.tree.leaf.iter().chain(above).map(|it| it.view.agent.id);
+    let agents = ctx.tree.memberships().map(|it| it.view.agent.id);
     agents.filter(move |agent| *agent != me)
 }

@@ -34,15 +34,11 @@ fn nodes_form_one_tree_within_bounds() {
 fn deputy_replaces_crashed_agent_under_next_epoch() {
     let mut world = World::new(40, 4, 2).settled();
     let root = world.root();
-    let roles = world.clusters();
-    let (agent, view) = roles
-        .values()
-        .find(|(agent, view)| view.level == 1 && *agent != root)
-        .unwrap();
+    let (agent, view) = world.cluster_where(|agent, _| agent != root);
     world.crash(agent.index());
     world.run(6);
     let (successor, after) = world.clusters()[&view.cluster.next()].clone();
-    assert_ne!(successor, *agent);
+    assert_ne!(successor, agent);
     assert_eq!(after.cluster, view.cluster.next());
     world.run(10);
     world.assert_one_tree();

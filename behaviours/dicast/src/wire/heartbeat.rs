@@ -120,8 +120,6 @@ impl Pack for Heartbeat {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use opus_core::pack;
 
     use super::*;
@@ -129,22 +127,8 @@ mod tests {
     #[test]
     fn rejects_unknown_flags_and_absent_position() {
         let heartbeat = Heartbeat {
-            tag: 1,
-            slot: 2,
-            seq: 3,
-            size: 1,
-            flags: MemberFlags::of(true),
-            place: OptionalPosition::default(),
-            child: None,
-            keys: 4,
-            echo: Echo {
-                number: 5,
-                dwell: Duration::ZERO,
-            },
-            pushed: 6,
-            urgent: false,
             lacks_snapshot: true,
-            report: None,
+            ..crate::wire::tests::heartbeat()
         };
         let packed = pack::to_bytes(&heartbeat);
         assert_eq!(pack::from_bytes::<Heartbeat>(&packed), Ok(heartbeat));

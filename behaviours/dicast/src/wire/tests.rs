@@ -61,7 +61,7 @@ fn welcome(entries: usize, hint: usize) -> Welcome {
     }
 }
 
-fn heartbeat() -> Heartbeat {
+pub(super) fn heartbeat() -> Heartbeat {
     Heartbeat {
         tag: u16::MAX,
         slot: 63,

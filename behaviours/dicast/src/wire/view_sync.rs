@@ -132,18 +132,14 @@ impl ViewDelta {
 #[cfg(test)]
 mod tests {
     use opus_core::{ClusterRef, Contact, NodeId};
-    use opus_model::OptionalPosition;
 
     use super::*;
-    use crate::{cluster::EntryStatus, label::MemberFlags};
+    use crate::cluster;
 
     fn entry(node: u32, incarnation: u64) -> MemberEntry {
         MemberEntry {
-            contact: Contact::bare(NodeId::from_index(node)),
             incarnation,
-            place: OptionalPosition::default(),
-            status: EntryStatus::of(MemberFlags::of(true), None),
-            size: 1,
+            ..cluster::tests::entry(node)
         }
     }
 

@@ -20,6 +20,14 @@ fn need(consistency: Consistency) -> Need {
     }
 }
 
+fn bid(each: f64, most: usize) -> Bid {
+    Bid {
+        worth: 1.0,
+        each,
+        most,
+    }
+}
+
 /// Cells with random delays and outages. Some pairs are too far apart to serve each other.
 fn random(rng: &mut Xoshiro256PlusPlus, cells: usize, regions: usize, worst: f64) -> Sites {
     let mut share = || rng.random_range(0.0..worst);
@@ -166,11 +174,7 @@ fn chosen_set_is_nearly_optimal() {
     let mut best_found = 0;
     for case in 0..40 {
         let sites = random(&mut rng, 6, 3, 0.15);
-        let bid = Bid {
-            worth: 1.0,
-            each: rng.random_range(0.001..0.03),
-            most: 6,
-        };
+        let bid = bid(rng.random_range(0.001..0.03), 6);
         let need = need(LEVELS[case % 4]);
         let found = choose(&sites, need, bid, &[]);
         let sets = (1_u32..1 << 6).map(|set| {
@@ -188,21 +192,13 @@ fn chosen_set_is_nearly_optimal() {
 fn set_grows_with_value_and_shrinks_with_strictness() {
     let sites = even(8);
     let size = |consistency, each| {
-        let bid = Bid {
-            worth: 1.0,
-            each,
-            most: 8,
-        };
+        let bid = bid(each, 8);
         choose(&sites, need(consistency), bid, &[0]).replicas.len()
     };
     assert!(size(Consistency::None, 0.0001) > size(Consistency::None, 0.01));
     assert!(size(Consistency::All, 0.0001) < size(Consistency::None, 0.0001));
     // The current set stays if no other is better.
-    let bid = Bid {
-        worth: 1.0,
-        each: 0.001,
-        most: 3,
-    };
+    let bid = bid(0.001, 3);
     let found = choose(&sites, need(Consistency::Quorum), bid, &[]);
     let again = choose(&sites, need(Consistency::Quorum), bid, &found.replicas);
     assert_eq!(found, again);
@@ -216,11 +212,7 @@ fn limited_capacity_adds_replicas_despite_strict_consistency() {
         out: 0.02,
         delay_ms: 10.0,
     });
-    let bid = Bid {
-        worth: 1.0,
-        each: 0.001,
-        most: 6,
-    };
+    let bid = bid(0.001, 6);
     let size = |sites| {
         choose(sites, need(Consistency::All), bid, &[])
             .replicas

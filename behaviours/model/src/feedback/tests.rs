@@ -6,9 +6,10 @@ use rand::{RngExt, SeedableRng, rngs::ChaCha12Rng};
 use super::*;
 use crate::{
     flow::Reach,
-    network::{Flow, Link, Network},
-    plan::{Goal, plan},
+    network::Network,
+    plan::plan,
     rule::predict,
+    tests::{flow, goal, lossy},
 };
 
 /// Frames due each second.
@@ -33,10 +34,6 @@ fn hour(target: f64, mut outcome: impl FnMut(f64) -> f64, seed: u64) -> (f64, Fe
 /// Three paths with one relay each. The first link has the loss `first`.
 fn ways(first: f64) -> Network {
     let links = (1..=3).flat_map(|way| {
-        let lossy = |from, to, loss| Link {
-            loss,
-            ..Link::new(from, to, 10.0)
-        };
         let loss = if way == 1 { first } else { 0.025 };
         [lossy(0, way, loss), lossy(way, 4, 0.0)]
     });
@@ -45,11 +42,7 @@ fn ways(first: f64) -> Network {
 
 #[test]
 fn meets_target_over_link_worse_than_estimated() {
-    let flow = Flow {
-        source: 0,
-        destination: 4,
-        deadline_ms: 25.0,
-    };
+    let flow = flow(0, 4, 25.0);
     let (estimated, real) = (ways(0.02), ways(0.12));
     // Cache of the true miss rate of each plan made from the estimate.
     let mut known: Vec<(f64, f64)> = Vec::new();
@@ -57,8 +50,7 @@ fn meets_target_over_link_worse_than_estimated() {
         if let Some(&(_, missed)) = known.iter().find(|it| it.0.to_bits() == target.to_bits()) {
             return missed;
         }
-        let recovery = false;
-        let plan = plan(&Reach::new(&estimated, flow), Goal { target, recovery });
+        let plan = plan(&Reach::new(&estimated, flow), goal(target, false));
         let missed = 1.0 - predict(&Reach::new(&real, flow), &plan, 0).reliability;
         known.push((target, missed));
         missed

@@ -6,6 +6,7 @@ use super::{share::DeliverySolver, sinks::Sinks};
 use crate::{
     flow::{Plan, Reach, Standby},
     network::{Network, in_time, latest_ms},
+    paths::{remaining_over, since_over},
     plan::{Goal, budget},
 };
 
@@ -149,13 +150,7 @@ impl<'a> Evaluator<'a> {
 
     /// Arrival time of the first copy at each node over `hot` without failures, milliseconds.
     pub(super) fn since_ms(&self, hot: &[usize]) -> Vec<f64> {
-        let links = self.network.links();
-        let mut since_ms = vec![f64::INFINITY; self.network.nodes()];
-        since_ms[self.reaches[0].flow.source] = 0.0;
-        relax(&mut since_ms, hot, |link| {
-            (links[link].from, links[link].to, links[link].delay_ms)
-        });
-        since_ms
+        since_over(self.network, self.reaches[0].flow.source, hot)
     }
 
     /// The links of `hot` on paths that reach `sink` in time, in the given order.
@@ -164,11 +159,7 @@ impl<'a> Evaluator<'a> {
         if flow.source == flow.destination {
             return Vec::new();
         }
-        let mut remaining_ms = vec![f64::INFINITY; self.network.nodes()];
-        remaining_ms[flow.destination] = 0.0;
-        relax(&mut remaining_ms, hot, |link| {
-            (links[link].to, links[link].from, links[link].delay_ms)
-        });
+        let remaining_ms = remaining_over(self.network, flow.destination, hot);
         let latest_ms = latest_ms(flow.deadline_ms);
         let is_way = |&link: &usize| {
             let of = &links[link];
@@ -210,20 +201,4 @@ pub(super) fn plan(network: &Network, hot: &[usize], recovers: bool) -> Plan {
         plan.standby = tails.into_iter().map(again).collect();
     }
     plan
-}
-
-/// Bellman-Ford over a few links. `step` returns the tail, head and delay of a link.
-fn relax(least_ms: &mut [f64], hot: &[usize], step: impl Fn(usize) -> (usize, usize, f64)) {
-    let mut changed = true;
-    while changed {
-        changed = false;
-        for &link in hot {
-            let (from, to, delay_ms) = step(link);
-            let through_ms = least_ms[from] + delay_ms;
-            if through_ms < least_ms[to] {
-                least_ms[to] = through_ms;
-                changed = true;
-            }
-        }
-    }
 }

@@ -57,11 +57,11 @@ fn add(plan: &mut Plan, node: usize, link: usize) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        Flow, Link, Network,
+        Link, Network,
         flow::Reach,
-        multicast::{Sinks, plan_many},
-        plan::Goal,
+        multicast::plan_many,
         rule::predict,
+        tests::{flow, flow_to, goal},
     };
 
     #[test]
@@ -78,24 +78,13 @@ mod tests {
             Network::new(3, links, vec![]).expect("a network")
         };
         let calm = network(0.0);
-        let sinks = Sinks {
-            source: 0,
-            sinks: &[1],
-            deadline_ms: 100.0,
-        };
-        let goal = Goal {
-            target: 0.999,
-            recovery: true,
-        };
+        let sinks = flow_to(&[1], 100.0);
+        let goal = goal(0.999, true);
         let many = plan_many(&calm, &sinks, goal, &[]);
         assert_eq!(many.plan.hot.len(), 1, "{many:?}");
         assert_eq!(many.plan.standby(0), Some(&[2][..]));
         assert_eq!(many.plan.standby(2), Some(&[4][..]));
-        let flow = Flow {
-            source: 0,
-            destination: 1,
-            deadline_ms: 100.0,
-        };
+        let flow = flow(0, 1, 100.0);
         let cut = network(1.0);
         let found = predict(&Reach::new(&cut, flow), &many.plan, 1).reliability;
         assert!(

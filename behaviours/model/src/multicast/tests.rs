@@ -3,7 +3,11 @@
 use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 use super::*;
-use crate::{Flow, network::Link, rule::tests::frames};
+use crate::{
+    network::Link,
+    rule::tests::frames,
+    tests::{flow, flow_to, goal},
+};
 
 /// Nodes in a square of 60 ms, each linked there and back to near ones; pairs share `groups` risks.
 fn any_network(nodes: usize, pairs: usize, groups: usize, rng: &mut impl Rng) -> Network {
@@ -47,14 +51,9 @@ fn any_network(nodes: usize, pairs: usize, groups: usize, rng: &mut impl Rng) ->
 
 /// `factor` times the minimum delay to the farthest sink.
 fn deadline_ms(network: &Network, sinks: &[usize], factor: f64) -> f64 {
-    let flow = |&destination: &usize| Flow {
-        source: 0,
-        destination,
-        deadline_ms: 0.0,
-    };
     let least_ms = sinks
         .iter()
-        .map(|sink| Reach::new(network, flow(sink)).remaining_ms[0]);
+        .map(|&sink| Reach::new(network, flow(0, sink, 0.0)).remaining_ms[0]);
     factor * least_ms.fold(0.0, f64::max)
 }
 
@@ -66,15 +65,9 @@ fn simulated_delivery_matches_forecast_for_each_sink() {
     for round in 0..8 {
         let network = any_network(12, 26, 14, &mut rng);
         let sinks = [3, 4, 5, 7, 8, 11];
-        let flow = Sinks {
-            source: 0,
-            sinks: &sinks,
-            deadline_ms: deadline_ms(&network, &sinks, [1.7, 3.0][round % 2]),
-        };
-        let goal = Goal {
-            target: 0.99,
-            recovery: round % 4 < 2,
-        };
+        let deadline_ms = deadline_ms(&network, &sinks, [1.7, 3.0][round % 2]);
+        let flow = flow_to(&sinks, deadline_ms);
+        let goal = goal(0.99, round % 4 < 2);
         let many = plan_many(&network, &flow, goal, &[]);
         let reach = flow.reach(&network, &many.plan);
         let sent = frames::send_to(&reach, &sinks, &many.plan, FRAMES, &mut rng);
@@ -112,15 +105,8 @@ fn a_plan_sends_no_more_than_two_disjoint_trees() {
     let mut compared = 0;
     for round in 0..12 {
         let (network, sinks, deadline_ms) = all_of_20(round / 2);
-        let flow = Sinks {
-            source: 0,
-            sinks: &sinks,
-            deadline_ms,
-        };
-        let goal = Goal {
-            target: 0.99,
-            recovery: round % 2 == 0,
-        };
+        let flow = flow_to(&sinks, deadline_ms);
+        let goal = goal(0.99, round % 2 == 0);
         let many = plan_many(&network, &flow, goal, &[]);
         let can = |sink: &&SinkForecast| sink.attainable >= 0.9905;
         let able = many.sinks.iter().filter(can);
@@ -141,15 +127,8 @@ fn a_plan_sends_no_more_than_two_disjoint_trees() {
 #[test]
 fn revision_keeps_valid_plan_and_repairs_broken_plan() {
     let (network, sinks, deadline_ms) = all_of_20(3);
-    let flow = Sinks {
-        source: 0,
-        sinks: &sinks,
-        deadline_ms,
-    };
-    let goal = Goal {
-        target: 0.99,
-        recovery: true,
-    };
+    let flow = flow_to(&sinks, deadline_ms);
+    let goal = goal(0.99, true);
     let old = plan_many(&network, &flow, goal, &[]);
     assert_eq!(revise_many(&network, &flow, goal, &old.plan), old);
     let mut links = network.links().to_vec();
@@ -168,15 +147,8 @@ fn keeps_given_tree_unless_another_is_better() {
     let ends = (0..6).flat_map(|node| [(node, (node + 1) % 6), ((node + 1) % 6, node)]);
     let links = ends.map(|(from, to)| Link::new(from, to, 10.0)).collect();
     let network = Network::new(6, links, vec![]).unwrap();
-    let flow = Sinks {
-        source: 0,
-        sinks: &[0, 1, 2, 3, 4, 5],
-        deadline_ms: 100.0,
-    };
-    let goal = Goal {
-        target: 0.999,
-        recovery: false,
-    };
+    let flow = flow_to(&[0, 1, 2, 3, 4, 5], 100.0);
+    let goal = goal(0.999, false);
     let round = [0, 2, 4, 6, 8];
     let many = plan_many(&network, &flow, goal, &round);
     assert_eq!(many.plan, Plan::eager(round));
@@ -194,15 +166,8 @@ fn respects_the_neighbour_limit() {
     links.extend((1..40).map(|sink| Link::new(sink, sink + 1, 5.0)));
     let network = Network::new(41, links, vec![]).unwrap();
     let sinks: Vec<usize> = (1..=40).collect();
-    let flow = Sinks {
-        source: 0,
-        sinks: &sinks,
-        deadline_ms: 300.0,
-    };
-    let goal = Goal {
-        target: 0.9,
-        recovery: true,
-    };
+    let flow = flow_to(&sinks, 300.0);
+    let goal = goal(0.9, true);
     let star: Vec<usize> = (0..40).collect();
     for tree in [&star[..], &[]] {
         let many = plan_many(&network, &flow, goal, tree);
@@ -216,16 +181,9 @@ fn respects_the_neighbour_limit() {
 fn unreachable_sinks_do_not_affect_others() {
     let links = vec![Link::new(0, 1, 10.0), Link::new(1, 2, 50.0)];
     let network = Network::new(4, links, vec![]).unwrap();
-    let goal = Goal {
-        target: 0.9,
-        recovery: true,
-    };
+    let goal = goal(0.9, true);
     let of = |sinks: &[usize]| {
-        let flow = Sinks {
-            source: 0,
-            sinks,
-            deadline_ms: 20.0,
-        };
+        let flow = flow_to(sinks, 20.0);
         let many = plan_many(&network, &flow, goal, &[1, 0]);
         let predicted = many.sinks.iter().map(|sink| sink.predicted);
         (many.plan.hot.len(), predicted.collect::<Vec<_>>())

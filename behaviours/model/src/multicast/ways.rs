@@ -13,13 +13,13 @@ const MISSES_MORE: [f64; 2] = [1e3, 1e5];
 
 /// Candidate bridges that give `sink` a path in addition to `at`, at most one per price.
 pub(super) fn bridges(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Vec<Vec<usize>> {
-    let joint = Joint::new(evaluator, at, sink);
+    let misses = joint_misses(evaluator, at, sink);
     let mut bridges: Vec<Vec<usize>> = Vec::new();
     for price in MISSES.into_iter().chain(MISSES_MORE) {
         if price >= MISSES_MORE[0] && !bridges.is_empty() {
             break;
         }
-        let new = bridge(evaluator, &at.hot, sink, price, &joint.misses);
+        let new = bridge(evaluator, &at.hot, sink, price, &misses);
         bridges.extend(new.filter(|new| !new.is_empty() && !bridges.contains(new)));
     }
     bridges
@@ -96,39 +96,33 @@ fn close_full(network: &Network, hot: &[usize], weights: &mut [f64]) {
 }
 
 /// For each link, the probability that it fails together with a sink's existing paths.
-struct Joint {
-    misses: Vec<f64>,
-}
-
-impl Joint {
-    fn new(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Self {
-        let network = evaluator.network;
-        let links = network.links();
-        let since_ms = evaluator.since_ms(&at.hot);
-        let ways = evaluator.ways(&at.hot, &since_ms, sink);
-        let low = at.low[sink];
-        let risk = evaluator.risk[sink].clone();
-        let mut misses: Vec<f64> = risk.iter().map(|risk| risk * (1.0 - low)).collect();
-        // The sink's loss when each shared-risk group fails, estimated from single links.
-        let mut groups = vec![0.0_f64; network.groups().len()];
-        for &link in &ways {
-            let rest: Vec<usize> = ways.iter().copied().filter(|&at| at != link).collect();
-            let since_ms = evaluator.since_ms(&rest);
-            let rest = evaluator.ways(&rest, &since_ms, sink);
-            let without = evaluator.low(sink, rest);
-            let needed = (low - without).max(0.0);
-            misses[link] = risk[link] * (1.0 - without);
-            for &group in &links[link].groups {
-                groups[group] = groups[group].max(needed);
-            }
+fn joint_misses(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Vec<f64> {
+    let network = evaluator.network;
+    let links = network.links();
+    let since_ms = evaluator.since_ms(&at.hot);
+    let ways = evaluator.ways(&at.hot, &since_ms, sink);
+    let low = at.low[sink];
+    let risk = evaluator.risk[sink].clone();
+    let mut misses: Vec<f64> = risk.iter().map(|risk| risk * (1.0 - low)).collect();
+    // The sink's loss when each shared-risk group fails, estimated from single links.
+    let mut groups = vec![0.0_f64; network.groups().len()];
+    for &link in &ways {
+        let rest: Vec<usize> = ways.iter().copied().filter(|&at| at != link).collect();
+        let since_ms = evaluator.since_ms(&rest);
+        let rest = evaluator.ways(&rest, &since_ms, sink);
+        let without = evaluator.low(sink, rest);
+        let needed = (low - without).max(0.0);
+        misses[link] = risk[link] * (1.0 - without);
+        for &group in &links[link].groups {
+            groups[group] = groups[group].max(needed);
         }
-        for (link, of) in links.iter().enumerate() {
-            if !ways.contains(&link) {
-                let shared = of.groups.iter();
-                let shared = shared.map(|&group| groups[group] * network.groups()[group]);
-                misses[link] += shared.sum::<f64>();
-            }
-        }
-        Self { misses }
     }
+    for (link, of) in links.iter().enumerate() {
+        if !ways.contains(&link) {
+            let shared = of.groups.iter();
+            let shared = shared.map(|&group| groups[group] * network.groups()[group]);
+            misses[link] += shared.sum::<f64>();
+        }
+    }
+    misses
 }

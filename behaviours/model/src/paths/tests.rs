@@ -3,7 +3,7 @@
 use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 
 use super::*;
-use crate::{Link, network::Flow};
+use crate::tests::flow;
 
 /// Up to 7 nodes, each pair linked once or not, here and there twice; delays 1 to 20 ms.
 fn any_network(rng: &mut impl Rng) -> Network {
@@ -116,11 +116,7 @@ fn finds_a_timely_path_and_usually_the_lightest() {
     for _ in 0..400 {
         let network = any_network(&mut rng);
         let weights: Vec<f64> = network.links().iter().map(|_| rng.random()).collect();
-        let flow = Flow {
-            source: 0,
-            destination: 1,
-            deadline_ms: rng.random_range(5.0..40.0),
-        };
+        let flow = flow(0, 1, rng.random_range(5.0..40.0));
         let reach = Reach::new(&network, flow);
         let delay = |path: &[usize]| sum(path, |link| network.links()[link].delay_ms);
         let weight = |path: &[usize]| sum(path, |link| weights[link]);

@@ -8,7 +8,7 @@
 use super::risks::Risks;
 use crate::{
     flow::{Reach, Standby},
-    paths::lightest_in_time,
+    paths::{lightest_in_time, since_over},
 };
 
 /// Maximum standby links per node. The third is rarely reached in time.
@@ -21,7 +21,7 @@ const HOP: f64 = 1e-5;
 /// Computes the standby links. `hot` lists each node's links in sending order.
 pub(super) fn standby(reach: &Reach<'_>, risks: &Risks, hot: &[usize]) -> Vec<Standby> {
     let links = reach.network.links();
-    let at_ms = arrivals(reach, hot);
+    let at_ms = since_over(reach.network, reach.flow.source, hot);
     let mut order: Vec<usize> = hot.iter().map(|&link| links[link].from).collect();
     order.sort_by(|&a, &b| at_ms[a].total_cmp(&at_ms[b]).then(a.cmp(&b)));
     order.dedup();
@@ -111,24 +111,6 @@ fn add(standby: &mut Vec<Standby>, node: usize, link: usize) {
             links: vec![link],
         }),
     }
-}
-
-/// Arrival time of the first copy at each node over hot links, without failures.
-fn arrivals(reach: &Reach<'_>, hot: &[usize]) -> Vec<f64> {
-    let mut at_ms = vec![f64::INFINITY; reach.network.nodes()];
-    at_ms[reach.flow.source] = 0.0;
-    let mut changed = true;
-    while changed {
-        changed = false;
-        for of in hot.iter().map(|&link| &reach.network.links()[link]) {
-            let through = at_ms[of.from] + of.delay_ms;
-            if through < at_ms[of.to] {
-                at_ms[of.to] = through;
-                changed = true;
-            }
-        }
-    }
-    at_ms
 }
 
 /// The nodes that a frame at `node` may have passed through, including `node`.

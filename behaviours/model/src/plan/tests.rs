@@ -5,8 +5,9 @@ use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 use super::*;
 use crate::{
     Network,
-    network::{Flow, Link},
+    network::Link,
     rule::{Prediction, predict},
+    tests::{flow, goal, lossy},
 };
 
 /// S to J by A or B, J to D, 10 ms each, and back; .97 a link before J, .99 after it.
@@ -21,19 +22,10 @@ fn figure_5() -> Network {
 }
 
 fn planned(network: &Network, deadline_ms: f64, goal: Goal) -> (Plan, Prediction) {
-    let flow = Flow {
-        source: 0,
-        destination: network.nodes() - 1,
-        deadline_ms,
-    };
-    let reach = Reach::new(network, flow);
+    let reach = Reach::new(network, flow(0, network.nodes() - 1, deadline_ms));
     let plan = plan(&reach, goal);
     let prediction = predict(&reach, &plan, 0);
     (plan, prediction)
-}
-
-const fn goal(target: f64, recovery: bool) -> Goal {
-    Goal { target, recovery }
 }
 
 fn hot(plan: &Plan) -> Vec<usize> {
@@ -128,12 +120,7 @@ fn cost_is_near_the_brute_force_optimum() {
         let network = any_network(&mut rng);
         let target = 0.98;
         let (_, prediction) = planned(&network, 45.0, goal(target, false));
-        let flow = Flow {
-            source: 0,
-            destination: 5,
-            deadline_ms: 45.0,
-        };
-        let reach = Reach::new(&network, flow);
+        let reach = Reach::new(&network, flow(0, 5, 45.0));
         let count = network.links().len();
         let sets = (0..1_usize << count).map(|set| {
             predict(
@@ -167,12 +154,7 @@ fn a_revised_plan_is_as_good_as_a_new_one() {
         links[hot(&old)[0]].loss = 0.2;
         let worse = Network::new(6, links, network.groups().to_vec()).unwrap();
         let (_, new) = planned(&worse, 60.0, goal);
-        let flow = Flow {
-            source: 0,
-            destination: 5,
-            deadline_ms: 60.0,
-        };
-        let reach = Reach::new(&worse, flow);
+        let reach = Reach::new(&worse, flow(0, 5, 60.0));
         let revised = predict(&reach, &revise(&reach, goal, &old), 0);
         let is_met = new.reliability >= goal.target;
         assert_eq!(
@@ -189,12 +171,8 @@ fn a_revised_plan_is_as_good_as_a_new_one() {
 
 /// `ways` parallel two-hop paths from node 0 to the last node. Every link has the given `loss`.
 fn parallel_paths(ways: usize, loss: f64) -> Network {
-    let links = (1..=ways).flat_map(|way| {
-        [(0, way), (way, ways + 1)].map(|(from, to)| Link {
-            loss,
-            ..Link::new(from, to, 10.0)
-        })
-    });
+    let links = (1..=ways)
+        .flat_map(|way| [(0, way), (way, ways + 1)].map(|(from, to)| lossy(from, to, loss)));
     Network::new(ways + 2, links.collect(), vec![]).unwrap()
 }
 
@@ -230,11 +208,7 @@ fn plans_a_long_chain_in_subcubic_time() {
         ..Link::new(node, node + 1, 1.0)
     });
     let network = Network::new(2_001, links.collect(), vec![]).unwrap();
-    let flow = Flow {
-        source: 0,
-        destination: 2_000,
-        deadline_ms: f64::INFINITY,
-    };
+    let flow = flow(0, 2_000, f64::INFINITY);
     let plan = plan(&Reach::new(&network, flow), goal(0.999, true));
     assert_eq!((plan.hot.len(), plan.standby.len()), (2_000, 2_000));
 }

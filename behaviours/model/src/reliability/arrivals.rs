@@ -7,7 +7,9 @@
 //!
 //! Source: Opus 3.4; Dijkstra 1959.
 
-use std::{cmp::Ordering, collections::BinaryHeap};
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use crate::total::Total;
 
 /// Words processed together. Large enough to amortise the heap, and small enough to keep all nodes
 /// in the cache.
@@ -42,16 +44,16 @@ pub(super) struct Topology<'a> {
 pub(super) struct Arrivals {
     /// For each node, the scenarios in which it has the frame.
     reached: Vec<Block>,
-    events: BinaryHeap<Event>,
+    events: BinaryHeap<Reverse<Event>>,
     /// Scenario sets of the pending events. `free` lists the unused entries.
     sets: Vec<Block>,
     free: Vec<usize>,
 }
 
-/// A frame arrives at a node. The greatest event is the earliest, then the one found first.
-#[derive(Clone, Copy, Debug)]
+/// A frame arrives at a node. Events are ordered by time, then by sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Event {
-    at_ms: f64,
+    at_ms: Total,
     /// Sequence number, which breaks ties.
     number: usize,
     node: usize,
@@ -67,7 +69,7 @@ impl Arrivals {
         self.reached.resize(topology.hops.len(), [0; BLOCK]);
         let mut number = 0;
         self.add(0.0, number, topology.from, &[u64::MAX; BLOCK]);
-        while let Some(event) = self.events.pop() {
+        while let Some(Reverse(event)) = self.events.pop() {
             self.free.push(event.set);
             let mut first = self.sets[event.set];
             remove(&mut first, &self.reached[event.node]);
@@ -80,7 +82,7 @@ impl Arrivals {
                 continue;
             }
             for hop in &topology.hops[event.node] {
-                let at_ms = event.at_ms + hop.delay_ms;
+                let at_ms = event.at_ms.0 + hop.delay_ms;
                 if at_ms + topology.remaining_ms[hop.head] > topology.latest_ms {
                     continue;
                 }
@@ -103,12 +105,12 @@ impl Arrivals {
         } else {
             self.sets[set] = *scenarios;
         }
-        self.events.push(Event {
-            at_ms,
+        self.events.push(Reverse(Event {
+            at_ms: Total(at_ms),
             number,
             node,
             set,
-        });
+        }));
     }
 }
 
@@ -138,24 +140,3 @@ fn remove(set: &mut Block, other: &Block) {
         *word &= !other;
     }
 }
-
-impl Ord for Event {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let earlier = other.at_ms.total_cmp(&self.at_ms);
-        earlier.then(other.number.cmp(&self.number))
-    }
-}
-
-impl PartialOrd for Event {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Event {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Event {}

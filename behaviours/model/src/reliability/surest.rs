@@ -6,9 +6,10 @@
 //! Source: Hansen 1980, "Bicriterion path problems"; the comparison of paths with shared groups is
 //! explained at [`Label::covers`].
 
-use std::{cmp::Ordering, collections::BinaryHeap};
+use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::reduce::Reduced;
+use crate::total::Total;
 
 /// Partial paths examined before dominance ignores groups. The result is then valid, but may not be
 /// optimal.
@@ -95,7 +96,8 @@ impl<'a> PathSearch<'a> {
             let covers = |&other: &usize| labels[other].covers(label, groups, exactly);
             settled.iter().any(covers)
         };
-        while let Some(Open { number, .. }) = open.pop() {
+        while let Some(next) = open.pop() {
+            let Reverse(number) = next.number;
             let node = labels[number].node;
             if is_covered(&labels[number], &labels, &settled[node]) {
                 continue;
@@ -197,39 +199,19 @@ impl Label {
 }
 
 /// A heap entry. The greatest is the most reliable path, then the fastest, then the first.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Open {
-    probability: f64,
-    at_ms: f64,
-    number: usize,
+    probability: Total,
+    at_ms: Reverse<Total>,
+    number: Reverse<usize>,
 }
 
 impl Open {
     fn of(labels: &[Label], number: usize) -> Self {
-        let &Label {
-            probability, at_ms, ..
-        } = &labels[number];
         Self {
-            probability,
-            at_ms,
-            number,
+            probability: Total(labels[number].probability),
+            at_ms: Reverse(Total(labels[number].at_ms)),
+            number: Reverse(number),
         }
     }
 }
-
-impl Ord for Open {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let surer = self.probability.total_cmp(&other.probability);
-        surer
-            .then(other.at_ms.total_cmp(&self.at_ms))
-            .then(other.number.cmp(&self.number))
-    }
-}
-
-impl PartialOrd for Open {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Eq for Open {}

@@ -3,30 +3,21 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::network::{Link, in_time};
+use crate::{
+    network::{Link, in_time},
+    tests::{flow, lossy},
+};
 
 /// Links before J lose .03, the one after it .01, all take 10 ms: Opus figure 5.
 fn figure_5() -> Network {
-    let link = |from, to, loss| Link {
-        loss,
-        ..Link::new(from, to, 10.0)
-    };
     let links = vec![
-        link(0, 1, 0.03),
-        link(0, 2, 0.03),
-        link(1, 3, 0.03),
-        link(2, 3, 0.03),
-        link(3, 4, 0.01),
+        lossy(0, 1, 0.03),
+        lossy(0, 2, 0.03),
+        lossy(1, 3, 0.03),
+        lossy(2, 3, 0.03),
+        lossy(3, 4, 0.01),
     ];
     Network::new(5, links, vec![]).unwrap()
-}
-
-fn flow(source: usize, destination: usize, deadline_ms: f64) -> Flow {
-    Flow {
-        source,
-        destination,
-        deadline_ms,
-    }
 }
 
 /// Reliability by definition: searches for a timely path in every state of the links and groups.

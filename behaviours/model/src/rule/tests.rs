@@ -7,20 +7,15 @@ use rand::{Rng, RngExt, SeedableRng, rngs::ChaCha12Rng};
 use super::*;
 use crate::{
     flow::{Hot, Mode, Standby},
-    network::{Flow, Link, Network},
+    network::{Link, Network},
     reliability::{Sampling, reliability_over},
+    tests::{flow, lossy},
 };
 
 /// S to J by A or B, J to D: .97 a link before J, .99 after it; 10 ms each.
 fn figure_5(acks: bool) -> Network {
     let ends = [(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)];
-    let mut links: Vec<Link> = ends
-        .iter()
-        .map(|&(from, to)| Link::new(from, to, 10.0))
-        .collect();
-    for link in &mut links {
-        link.loss = 0.03;
-    }
+    let mut links = ends.map(|(from, to)| lossy(from, to, 0.03)).to_vec();
     links[4].loss = 0.01;
     if acks {
         let back = |&(from, to): &(usize, usize)| Link::new(to, from, 10.0);
@@ -30,12 +25,7 @@ fn figure_5(acks: bool) -> Network {
 }
 
 fn reach(network: &Network, deadline_ms: f64) -> Reach<'_> {
-    let flow = Flow {
-        source: 0,
-        destination: 4,
-        deadline_ms,
-    };
-    Reach::new(network, flow)
+    Reach::new(network, flow(0, 4, deadline_ms))
 }
 
 fn assert_near(value: f64, expected: f64) {
@@ -66,11 +56,7 @@ fn figure_5_comes_out_row_by_row() {
 #[test]
 fn trivial_empty_and_late_flows_send_nothing() {
     let network = figure_5(true);
-    let flow = Flow {
-        source: 4,
-        destination: 4,
-        deadline_ms: 0.0,
-    };
+    let flow = flow(4, 4, 0.0);
     let at_home = predict(&Reach::new(&network, flow), &Plan::eager(0..5), 1);
     assert_eq!((at_home.reliability, at_home.sends), (1.0, 0.0));
     let nothing = predict(&reach(&network, 100.0), &Plan::default(), 1);

@@ -17,19 +17,19 @@ fn link(index: u32) -> LinkId {
 }
 
 /// An on-off process with a given fraction of on-time and mean duration in slots.
-struct Process {
+pub(crate) struct Process {
     share: f64,
     slots: f64,
     on: bool,
 }
 
 impl Process {
-    fn new(share: f64, slots: f64) -> Self {
+    pub(crate) fn new(share: f64, slots: f64) -> Self {
         let on = false;
         Self { share, slots, on }
     }
 
-    fn step(&mut self, rng: &mut Rng) -> bool {
+    pub(crate) fn step(&mut self, rng: &mut Rng) -> bool {
         let ends = 1.0 / self.slots;
         let begins = (self.share / (1.0 - self.share) * ends).min(1.0);
         self.on = if self.on {
@@ -106,6 +106,15 @@ const PLANT: Plant = Plant {
     probed: 2_000,
 };
 
+/// Links that have only their `own` outages.
+const fn independent(own: (f64, f64)) -> Plant {
+    Plant {
+        sharing: 0,
+        own,
+        ..PLANT
+    }
+}
+
 /// Numbers of probed slots after which detection is checked.
 const AFTER: [u64; 4] = [500, 1_000, 2_000, 4_000];
 
@@ -160,12 +169,7 @@ fn figures() {
         (0.1, 2.0),
         (0.2, 100.0),
     ] {
-        let apart = Plant {
-            sharing: 0,
-            own,
-            ..PLANT
-        };
-        let (_, wrong) = count(apart, 100);
+        let (_, wrong) = count(independent(own), 100);
         println!("nothing shared, {own:?}: {wrong}");
         assert!(wrong <= FALSE_MAX, "{wrong} false with {own:?}");
     }
@@ -239,12 +243,7 @@ fn independent_long_outages_form_no_group() {
         (0.2, 100.0),
         (0.001, 1.0),
     ] {
-        let apart = Plant {
-            sharing: 0,
-            own,
-            ..PLANT
-        };
-        let (_, wrong) = count(apart, 30);
+        let (_, wrong) = count(independent(own), 30);
         assert!(wrong <= 6, "{wrong} false with {own:?}");
     }
 }
@@ -253,10 +252,8 @@ fn independent_long_outages_form_no_group() {
 fn independent_loss_bursts_form_no_group() {
     for own in [(0.05, 20.0), (0.2, 50.0)] {
         let bad = Plant {
-            sharing: 0,
-            own,
             loses: 0.4,
-            ..PLANT
+            ..independent(own)
         };
         let (_, wrong) = count(bad, 40);
         assert!(wrong <= 8, "{wrong} false with {own:?}");
@@ -311,15 +308,11 @@ fn hinted(shared: f64, probed: u64) -> (f64, usize) {
     const SEEDS: u64 = 40;
     let plant = Plant {
         links: 6,
-        shared: (shared, 1.0),
+        shared: (shared.max(1e-9), 1.0),
         own: (0.002, 1.0),
         sharing: if shared > 0.0 { 2 } else { 0 },
         probed,
         ..PLANT
-    };
-    let plant = Plant {
-        shared: (shared.max(1e-9), 1.0),
-        ..plant
     };
     let hint = BTreeMap::from([(Hint::System(7), BTreeSet::from([link(0), link(1)]))]);
     let (mut mean, mut found) = (0.0, 0);

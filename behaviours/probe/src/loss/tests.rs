@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use rand::RngExt;
 
 use super::*;
+use crate::correlate::tests::Process;
 
 /// Pairs per second on an idle link.
 const PAIRS_PER_S: u64 = 4;
@@ -12,35 +13,20 @@ const PAIRS_PER_S: u64 = 4;
 /// A link with outages that last for `pairs` pairs on average.
 struct Link {
     loss: f64,
-    outage: f64,
-    pairs: f64,
-    out: bool,
+    outage: Process,
     rng: Rng,
 }
 
 impl Link {
     fn new(loss: f64, outage: f64, pairs: f64, seed: u64) -> Self {
         let rng = Seed::new(test_seed(5)).derive("link", seed).rng();
-        let out = false;
-        Self {
-            loss,
-            outage,
-            pairs,
-            out,
-            rng,
-        }
+        let outage = Process::new(outage, pairs);
+        Self { loss, outage, rng }
     }
 
     /// Whether each probe of the next pair arrives.
     fn pair(&mut self) -> (bool, bool) {
-        let ends = 1.0 / self.pairs;
-        let begins = self.outage / (1.0 - self.outage) * ends;
-        self.out = if self.out {
-            !self.rng.random_bool(ends)
-        } else {
-            self.rng.random_bool(begins.min(1.0))
-        };
-        let out = self.out;
+        let out = self.outage.step(&mut self.rng);
         let mut through = || !out && !self.rng.random_bool(self.loss);
         (through(), through())
     }

@@ -186,13 +186,7 @@ fn reports_and_caches_a_failed_dial() {
 #[test]
 fn reports_silent_peer_after_one_retry() {
     let mut net = net(2);
-    net.set_fault(|_, from, _, _| {
-        if from == id(1) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    net.lose_if(|_, from, _, _| from == id(1));
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(3));
     assert_eq!(answers(&net, 0), []);
@@ -256,13 +250,7 @@ fn ping_flood_is_limited_and_penalised() {
             coordinate: Coordinate::default().into(),
             rtt_us: 0,
         };
-        net.input(
-            id(0),
-            Input::Received {
-                from: id(1),
-                message,
-            },
-        );
+        net.receive(id(0), id(1), message);
     }
     let burst = u64::from(Config::default().replies_burst);
     assert_eq!(net.sent, burst);
@@ -282,13 +270,7 @@ fn ignores_unsolicited_pongs() {
     for nonce in 0..50 {
         let coordinate = Position([i32::MAX; 3], u32::MAX, 0);
         let message = Message::Pong { nonce, coordinate };
-        net.input(
-            id(0),
-            Input::Received {
-                from: id(1),
-                message,
-            },
-        );
+        net.receive(id(0), id(1), message);
     }
     assert_eq!(net.machine(id(0)).coordinate(), before);
     assert_eq!(net.machine(id(0)).paths(net.now()).count(), 0);

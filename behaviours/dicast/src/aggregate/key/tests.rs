@@ -14,36 +14,23 @@ fn load() -> KeySpec {
 
 #[test]
 fn rejects_invalid_specs_with_a_reason() {
-    let nan = KeySpec {
-        range: (f64::NAN, 1.0),
-        ..load()
+    let error = |change: fn(&mut KeySpec)| {
+        let mut spec = load();
+        change(&mut spec);
+        spec.checked().unwrap_err()
     };
-    assert_eq!(nan.checked(), Err(KeyError::RangeEnd));
-    let narrow = KeySpec {
-        range: (3.0, 3.0),
-        ..load()
-    };
-    assert_eq!(narrow.checked(), Err(KeyError::RangeNarrow));
-    let negative = KeySpec {
-        tolerance: Tolerance::Total(-0.1),
-        ..load()
-    };
-    assert_eq!(negative.checked(), Err(KeyError::Tolerance));
-    let long = KeySpec {
-        function: Function::TopK(17),
-        ..load()
-    };
-    assert_eq!(long.checked(), Err(KeyError::TopLength));
-    let share = KeySpec {
-        sibling: f32::NAN,
-        ..load()
-    };
-    assert_eq!(share.checked(), Err(KeyError::Sibling));
-    let old = KeySpec {
-        age_max: Duration::ZERO,
-        ..load()
-    };
-    assert_eq!(old.checked(), Err(KeyError::Age));
+    assert_eq!(error(|it| it.range = (f64::NAN, 1.0)), KeyError::RangeEnd);
+    assert_eq!(error(|it| it.range = (3.0, 3.0)), KeyError::RangeNarrow);
+    assert_eq!(
+        error(|it| it.tolerance = Tolerance::Total(-0.1)),
+        KeyError::Tolerance
+    );
+    assert_eq!(
+        error(|it| it.function = Function::TopK(17)),
+        KeyError::TopLength
+    );
+    assert_eq!(error(|it| it.sibling = f32::NAN), KeyError::Sibling);
+    assert_eq!(error(|it| it.age_max = Duration::ZERO), KeyError::Age);
     assert!(KeySpec::MEMBERS.checked().is_ok());
 }
 

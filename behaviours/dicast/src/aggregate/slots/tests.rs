@@ -10,6 +10,7 @@ use super::{
         report::{Item, ItemSource, Reporter},
         summary::Sample,
     },
+    ReportResult::{Fresh, Gap, Ignored, Partial},
     *,
 };
 
@@ -51,6 +52,10 @@ fn apply(slots: &mut Slots, ms: u64, report: &ValueReport) -> Outcome {
     slots.apply(0, now, Term::default(), report, MS, |_| Some(&spec))
 }
 
+fn result(slots: &mut Slots, ms: u64, report: &ValueReport) -> ReportResult {
+    apply(slots, ms, report).result
+}
+
 fn sum(slots: &Slots, ms: u64) -> Record {
     let now = Time::from_millis(ms);
     slots.record(KEY, now, &spec(), []).unwrap()
@@ -59,17 +64,11 @@ fn sum(slots: &Slots, ms: u64) -> Record {
 #[test]
 fn first_report_must_be_full() {
     let mut slots = table();
-    assert_eq!(
-        apply(&mut slots, 5, &report(1, 1, &[&[3.0]])).result,
-        ReportResult::Gap
-    );
+    assert_eq!(result(&mut slots, 5, &report(1, 1, &[&[3.0]])), Gap);
     let before = sum(&slots, 5);
     assert_eq!((before.count, before.missing), (0, 1));
     let outcome = apply(&mut slots, 6, &full(2, 1, &[3.0]));
-    assert_eq!(
-        (outcome.result, outcome.changed),
-        (ReportResult::Fresh, vec![KEY])
-    );
+    assert_eq!((outcome.result, outcome.changed), (Fresh, vec![KEY]));
     let after = sum(&slots, 16);
     assert_eq!(
         (after.summary, after.count, after.missing),
@@ -83,7 +82,7 @@ fn repeated_set_replaces_lost_one() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 3, &report(4, 4, &[&[6.0], &[5.0], &[4.0]]));
-    assert_eq!(outcome.result, ReportResult::Fresh);
+    assert_eq!(outcome.result, Fresh);
     assert_eq!(sum(&slots, 3).summary, Summary::Sum(6.0));
 }
 
@@ -92,18 +91,12 @@ fn gap_applies_values_without_refreshing_age() {
     let mut slots = table();
     apply(&mut slots, 1, &full(1, 1, &[3.0]));
     let outcome = apply(&mut slots, 100, &report(9, 5, &[&[6.0], &[], &[]]));
-    assert_eq!(outcome.result, ReportResult::Gap);
+    assert_eq!(outcome.result, Gap);
     let record = sum(&slots, 100);
     assert_eq!((record.summary, record.age), (Summary::Sum(6.0), 100 * MS));
     // The gap persists across empty reports until a full report arrives.
-    assert_eq!(
-        apply(&mut slots, 101, &report(10, 5, &[])).result,
-        ReportResult::Gap
-    );
-    assert_eq!(
-        apply(&mut slots, 102, &full(11, 6, &[6.0])).result,
-        ReportResult::Fresh
-    );
+    assert_eq!(result(&mut slots, 101, &report(10, 5, &[])), Gap);
+    assert_eq!(result(&mut slots, 102, &full(11, 6, &[6.0])), Fresh);
     assert_eq!(sum(&slots, 102).age, MS);
 }
 
@@ -115,7 +108,7 @@ fn report_after_gap_can_increase_age() {
         age: 900 * MS,
         ..report(9, 5, &[&[6.0]])
     };
-    assert_eq!(apply(&mut slots, 2, &old).result, ReportResult::Gap);
+    assert_eq!(result(&mut slots, 2, &old), Gap);
     assert_eq!(sum(&slots, 2).age, 901 * MS);
 }
 
@@ -129,7 +122,7 @@ fn ignores_old_and_duplicate_reports() {
         report(2, 2, &[&[9.0]]),
         full(1, 1, &[9.0]),
     ] {
-        assert_eq!(apply(&mut slots, 9, &old).result, ReportResult::Ignored);
+        assert_eq!(result(&mut slots, 9, &old), Ignored);
     }
     assert_eq!(sum(&slots, 2).summary, Summary::Sum(4.0));
 }
@@ -142,10 +135,7 @@ fn partial_report_does_not_refresh_age() {
         partial: true,
         ..report(2, 2, &[&[4.0]])
     };
-    assert_eq!(
-        apply(&mut slots, 50, &partial).result,
-        ReportResult::Partial
-    );
+    assert_eq!(result(&mut slots, 50, &partial), Partial);
     assert_eq!(sum(&slots, 50).age, 50 * MS);
 }
 
@@ -159,9 +149,9 @@ fn ignores_report_of_earlier_term() {
     slots.occupy(0, Time::ZERO, 7, Occupant::Leaf, term(2));
     let first = full(1, 1, &[3.0]);
     let old = slots.apply(0, Time::ZERO, term(1), &first, MS, |_| Some(&spec));
-    assert_eq!(old.result, ReportResult::Ignored);
+    assert_eq!(old.result, Ignored);
     let new = slots.apply(0, Time::ZERO, term(3), &first, MS, |_| Some(&spec));
-    assert_eq!((new.result, new.new_term), (ReportResult::Fresh, true));
+    assert_eq!((new.result, new.new_term), (Fresh, true));
 }
 
 #[test]
@@ -180,14 +170,9 @@ fn only_lost_members_are_missing_for_ten_minutes() {
 fn overflowing_departures_are_merged() {
     let mut slots = table();
     for second in 0..100 {
-        slots.occupy(
-            0,
-            Time::from_secs(second),
-            7,
-            Occupant::Cluster(3),
-            Term::default(),
-        );
-        slots.vacate(0, Time::from_secs(second), Departure::Lost);
+        let now = Time::from_secs(second);
+        slots.occupy(0, now, 7, Occupant::Cluster(3), Term::default());
+        slots.vacate(0, now, Departure::Lost);
     }
     assert_eq!(sum(&slots, 100_000).missing, 300);
 }

@@ -23,6 +23,11 @@ fn take(snapshots: &mut SnapshotLog, values: MemberValues) {
     snapshots.take(Time::ZERO, values, 7, Duration::ZERO);
 }
 
+/// Returns whether the member accepts the snapshot.
+fn receive(member: &mut ReceivedValues, snapshot: &Snapshot) -> bool {
+    member.take(Time::ZERO, snapshot, Duration::ZERO)
+}
+
 /// Encodes and decodes a snapshot.
 fn round_trip(snapshot: &Snapshot) -> Snapshot {
     pack::from_bytes(&pack::to_bytes(snapshot)).unwrap()
@@ -80,11 +85,7 @@ fn rejects_delta_without_its_base() {
         take(&mut snapshots, values(&[(0, f64::from(snapshot))]));
         if snapshot != 2 {
             let has = if snapshot == 1 { 0 } else { 2 };
-            let taken = member.take(
-                Time::ZERO,
-                &round_trip(&snapshots.since(Time::ZERO, has)),
-                Duration::ZERO,
-            );
+            let taken = receive(&mut member, &round_trip(&snapshots.since(Time::ZERO, has)));
             assert_eq!(taken, snapshot == 1);
         }
     }
@@ -107,7 +108,7 @@ fn restart_forces_complete_snapshots() {
     let mut snapshots = SnapshotLog::default();
     let mut member = ReceivedValues::default();
     take(&mut snapshots, values(&[(0, 1.0), (1, 2.0)]));
-    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
+    assert!(receive(&mut member, &snapshots.since(Time::ZERO, 0)));
     let has = snapshots.number();
     snapshots.restart();
     assert!(snapshots.is_empty());
@@ -121,8 +122,8 @@ fn restart_forces_complete_snapshots() {
     take(&mut snapshots, values(&[(0, 5.5)]));
     assert_eq!(snapshots.since(Time::ZERO, has).base, 0);
     let next = snapshots.since(Time::ZERO, snapshot.number);
-    assert!(!member.take(Time::ZERO, &next, Duration::ZERO), "{next:?}");
-    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
+    assert!(!receive(&mut member, &next), "{next:?}");
+    assert!(receive(&mut member, &snapshots.since(Time::ZERO, 0)));
     assert!(member.answer(Time::ZERO, KEY, 1, &spec()).is_none());
 }
 
@@ -131,7 +132,7 @@ fn key_change_drops_column_and_requires_complete_snapshot() {
     let mut snapshots = SnapshotLog::default();
     let mut member = ReceivedValues::default();
     take(&mut snapshots, values(&[(0, 1.0)]));
-    assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
+    assert!(receive(&mut member, &snapshots.since(Time::ZERO, 0)));
     member.forget(&[KeyId(9)]);
     assert_eq!(member.number(), 0);
     assert!(member.answer(Time::ZERO, KEY, 0, &spec()).is_some());
@@ -147,12 +148,12 @@ fn new_occupant_has_no_value_until_second_snapshot() {
     for round in 0..4_u8 {
         take(&mut snapshots, values(&[(0, 1.0), (1, 2.0)]));
         let snapshot = snapshots.since(Time::ZERO, round);
-        assert!(member.take(Time::ZERO, &snapshot, Duration::ZERO));
+        assert!(receive(&mut member, &snapshot));
         if round == 1 {
             member.on_changed(1);
         }
         // A repeated snapshot does not count.
-        assert!(member.take(Time::ZERO, &snapshots.since(Time::ZERO, 0), Duration::ZERO));
+        assert!(receive(&mut member, &snapshots.since(Time::ZERO, 0)));
         answers.push(member.answer(Time::ZERO, KEY, 1, &spec()).is_some());
         assert!(member.answer(Time::ZERO, KEY, 0, &spec()).is_some());
     }
@@ -172,7 +173,7 @@ fn rejects_malformed_columns() {
     // The valid column has no slots and a parameter: five bits in one byte. The invalid ones are
     // too short, have trailing bits, have a trailing byte, exceed the largest code, or exceed the
     // slot limit.
-    assert!(member.take(Time::ZERO, &snapshot(&[0b1]), Duration::ZERO));
+    assert!(receive(&mut member, &snapshot(&[0b1])));
     for bytes in [
         &[][..],
         &[0b1110_0001],
@@ -180,10 +181,7 @@ fn rejects_malformed_columns() {
         &[0b10, 0b11, 0xff, 0xff, 0xff],
         &[0xfe, 0],
     ] {
-        assert!(
-            !member.take(Time::ZERO, &snapshot(bytes), Duration::ZERO),
-            "{bytes:?}"
-        );
+        assert!(!receive(&mut member, &snapshot(bytes)), "{bytes:?}");
     }
 }
 
@@ -218,7 +216,7 @@ proptest! {
             if lost {
                 continue;
             }
-            let taken = member.take(Time::ZERO, &round_trip(&snapshot), Duration::ZERO);
+            let taken = receive(&mut member, &round_trip(&snapshot));
             lacks = member.number() == 0;
             prop_assert_eq!(taken, !lacks);
             if !taken {

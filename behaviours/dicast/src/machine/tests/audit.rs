@@ -9,7 +9,7 @@ use super::{
     world::World,
 };
 use crate::{
-    Command, Config, Event, Message,
+    Config, Event, Message,
     aggregate::KeyId,
     cluster::{EntryStatus, View, tests::entry},
     label::MemberFlags,
@@ -29,11 +29,7 @@ fn config(audit: Duration) -> Config {
 fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
     let mut world = World::with(nodes, config(audit), seed);
     world.start_all(Duration::from_millis(100));
-    let spec = values::load();
-    let (id, key) = (7, LOAD);
-    world
-        .net
-        .command(World::id(3), Command::Spec { id, key, spec });
+    world.define(3, LOAD, values::load());
     for node in world.alive() {
         let load = 10.0 + f64::from(node.index() % 7);
         values::set(&mut world, node, LOAD, load);
@@ -45,15 +41,7 @@ fn loaded(nodes: u32, audit: Duration, seed: u64) -> World {
 
 /// Returns a level-1 agent whose parent is another node, and its view.
 fn agent_below(world: &World) -> (NodeId, View) {
-    let roles = world.clusters();
-    let mut below = roles.values().filter(|(agent, view)| {
-        let above = world.net.machine(*agent).parent_view(1);
-        view.level == 1 && above.is_some_and(|(above, _)| above.agent.id != *agent)
-    });
-    below
-        .next()
-        .cloned()
-        .expect("a level-1 agent has another node as parent")
+    world.cluster_where(|agent, _| world.parent_of(agent).is_some_and(|above| above != agent))
 }
 
 /// Returns the removed agents with the times of removal.
@@ -78,7 +66,7 @@ fn removes_agent_that_misreports_to_parent_or_members() {
     ] {
         let mut world = loaded(60, Duration::from_secs(audit_s), 141);
         let (accused, view) = agent_below(&world);
-        world.net.machine(accused).ctx.misreport.set(misreport);
+        world.machine(accused).ctx.misreport.set(misreport);
         let began = world.net.now();
         world.run(within_s);
         let found = removed_agents(&world);
@@ -112,12 +100,8 @@ fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
     let (accused, view) = agent_below(&world);
     let other = view.roster.iter().find(|(_, entry)| entry.id() != accused);
-    world
-        .net
-        .machine(accused)
-        .ctx
-        .misreport
-        .set(Misreport::MemberEntry(other.unwrap().0));
+    let misreport = Misreport::MemberEntry(other.unwrap().0);
+    world.machine(accused).ctx.misreport.set(misreport);
     world.run(100);
     assert_eq!(
         removed_agents(&world),
@@ -131,12 +115,7 @@ fn root_cluster_removes_its_agent_without_a_parent() {
     let mut world = loaded(9, Duration::from_secs(20), 143);
     let accused = world.root();
     let before = world.clusters();
-    world
-        .net
-        .machine(accused)
-        .ctx
-        .misreport
-        .set(Misreport::Members);
+    world.machine(accused).ctx.misreport.set(Misreport::Members);
     world.run(30);
     let found: Vec<NodeId> = removed_agents(&world).iter().map(|it| it.1).collect();
     assert_eq!(found, [accused]);
@@ -173,7 +152,7 @@ fn honest_agents_survive_value_jumps_loss_stalls_and_crashes() {
     }
     assert_eq!(removed_agents(&world), []);
     let audits = world.alive().into_iter();
-    let turns = audits.map(|node| world.net.machine(node).audits.rounds_started());
+    let turns = audits.map(|node| world.machine(node).audits.rounds_started());
     assert!(turns.sum::<u32>() > 200, "too few audit rounds");
 }
 
@@ -190,8 +169,7 @@ impl ParentFixture {
     fn new() -> Self {
         let world = loaded(60, Duration::from_secs(20), 145);
         let (agent, view) = agent_below(&world);
-        let above = world.net.machine(agent).parent_view(1);
-        let parent = above.map(|(view, _)| view.agent.id).unwrap();
+        let parent = world.parent_of(agent).unwrap();
         let entries = view.roster.iter().map(|(_, entry)| entry.id());
         let members = entries.filter(|id| *id != agent && *id != parent);
         Self {
@@ -201,6 +179,11 @@ impl ParentFixture {
             parent,
             agent,
         }
+    }
+
+    fn parent_view(&self) -> &View {
+        let views = self.world.machine(self.parent).agent_views();
+        views.last().unwrap()
     }
 
     fn accuse(&mut self, from: NodeId, own: bool, rank: u8, fit: bool) -> usize {
@@ -215,9 +198,7 @@ impl ParentFixture {
             sure: true,
             entry,
         });
-        self.world
-            .net
-            .input(self.parent, Input::Received { from, message });
+        self.world.net.receive(self.parent, from, message);
         removed_agents(&self.world).len()
     }
 }
@@ -244,27 +225,18 @@ fn two_accusations_pass_role_to_first_fit_deputy() {
         "a sibling's agent is not a member"
     );
     assert_eq!(fixture.accuse(members[1], false, 0, false), 1);
-    let view = fixture
-        .world
-        .net
-        .machine(fixture.parent)
-        .agent_views()
-        .last()
-        .cloned();
-    let view = view.unwrap();
+    let view = fixture.parent_view();
     let next = view.roster.find_child(fixture.cluster.next()).unwrap();
     let follows = view.roster.get(next).unwrap().id();
     assert_eq!(follows, members[0], "the other accuser is unfit");
 }
 
 fn sibling_agent(fixture: &ParentFixture) -> NodeId {
-    let role = fixture
-        .world
-        .net
-        .machine(fixture.parent)
-        .agent_views()
-        .last();
-    let entries = role.unwrap().roster.iter().map(|(_, entry)| entry.id());
+    let entries = fixture
+        .parent_view()
+        .roster
+        .iter()
+        .map(|(_, entry)| entry.id());
     let mut others = entries.filter(|id| *id != fixture.agent && *id != fixture.parent);
     others.next().unwrap()
 }
@@ -298,7 +270,7 @@ fn audit_replies_need_cluster_name_and_are_rate_limited() {
             keys,
         });
         let from = fixture.members[0];
-        let mut machine = fixture.world.net.machine(fixture.parent).clone();
+        let mut machine = fixture.world.machine(fixture.parent).clone();
         let now = fixture.world.net.now();
         let mut answers = 0;
         for _ in 0..200 {

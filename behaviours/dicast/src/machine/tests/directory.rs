@@ -66,13 +66,8 @@ fn isolated_node_queries_directory_at_limited_rate() {
     directory.run(&mut world, 120);
     let first = directory.wanted.first().expect("it asks").0;
     let joined = |it: &&(Time, NodeId, Event)| matches!(it.2, Event::Joined(_));
-    let founded = world
-        .net
-        .events
-        .iter()
-        .find(joined)
-        .expect("it founds a tree")
-        .0;
+    let founded = world.net.events.iter().find(joined);
+    let founded = founded.expect("it founds a tree").0;
     assert!(first < founded, "asked at {first:?}, alone at {founded:?}");
     let apart = min_interval(&directory.wanted).expect("it asks again");
     assert!(apart >= world.config.discovery.query_interval, "{apart:?}");

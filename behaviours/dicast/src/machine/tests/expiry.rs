@@ -7,7 +7,7 @@ use super::{
     world::World,
 };
 use crate::{
-    Command, Config, Scope,
+    Command, Config,
     aggregate::{KeyId, Value},
 };
 
@@ -15,17 +15,10 @@ const KEY: KeyId = KeyId(70);
 /// A well-known key, which never expires.
 const KNOWN: KeyId = KeyId(5);
 
-fn define(world: &mut World, index: u32, key: KeyId) {
-    let (id, spec) = (1, mark());
-    world
-        .net
-        .command(World::id(index), Command::Spec { id, key, spec });
-}
-
 /// Counts the nodes that know the key.
 fn knowing(world: &World, key: KeyId) -> usize {
     let nodes = world.alive().into_iter();
-    let knows = nodes.filter(|node| world.net.machine(*node).spec(key).is_some());
+    let knows = nodes.filter(|node| world.machine(*node).spec(key).is_some());
     knows.count()
 }
 
@@ -39,8 +32,8 @@ fn unused_key_expires_everywhere_and_can_be_redefined() {
     let mut world = World::with(40, config, 71);
     world.start_all(Duration::from_millis(100));
     world.run(40);
-    define(&mut world, 3, KEY);
-    define(&mut world, 3, KNOWN);
+    world.define(3, KEY, mark());
+    world.define(3, KNOWN, mark());
     let one = World::id(9);
     set(&mut world, one, KEY, 2.0);
     world.run(45);
@@ -52,13 +45,12 @@ fn unused_key_expires_everywhere_and_can_be_redefined() {
     world.run(20);
     assert_eq!((knowing(&world, KEY), knowing(&world, KNOWN)), (0, 40));
     // Another may define it now.
-    define(&mut world, 12, KEY);
+    world.define(12, KEY, mark());
     set(&mut world, one, KEY, 3.0);
     world.run(10);
     assert_eq!(knowing(&world, KEY), 40);
     for node in world.alive() {
-        let machine = world.net.machine(node);
-        let answer = machine.view(world.net.now(), KEY, Scope::Root);
+        let answer = world.answer(node, KEY);
         let reported = answer.map(|answer| (answer.count, answer.value));
         assert_eq!(reported, Some((1, Value::Number(3.0))));
     }

@@ -1,23 +1,36 @@
 //! Tests of agent roles when few or no nodes are reachable, and of join searches that lead to
 //! unreachable agents.
 
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{
-    Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::LinkFault,
-};
+use opus_core::{Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few};
 use opus_model::OptionalPosition;
 
-use super::world::World;
+use super::world::{World, members_but};
 use crate::{Command, Config, Dicast, Event, Message, wire::Redirect};
 
-/// Builds one cluster in which only the `fit` nodes are reachable.
-fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
+/// Creates nodes of which only the `fit` ones are reachable.
+fn unstarted(nodes: u32, fit: &[u32], seed: u64) -> World {
     let mut world = World::new(nodes, 16, seed);
     for index in (0..nodes).filter(|index| !fit.contains(index)) {
         let unfit = Command::Reachable(false);
         world.net.command(World::id(index), unfit);
     }
+    world
+}
+
+/// Reports `peer` as a contact.
+fn found(peer: NodeId) -> Command {
+    Command::Found {
+        id: 1,
+        name: None,
+        contacts: vec![Contact::bare(peer)],
+    }
+}
+
+/// Builds one cluster in which only the `fit` nodes are reachable.
+fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
+    let mut world = unstarted(nodes, fit, seed);
     world.start_all(Duration::from_millis(100));
     world.run(10);
     world.assert_one_tree_within(10);
@@ -53,16 +66,12 @@ fn unfit_member_replaces_the_agent_without_a_fit_one() {
 /// Drops messages to these nodes from peers that they have not contacted, as home routers do.
 fn hide(world: &mut World, hidden: Vec<NodeId>, agent: NodeId) {
     let written = hidden.iter().map(|&node| (node, agent));
-    let written = Rc::new(RefCell::new(written.collect::<BTreeSet<_>>()));
-    world.net.set_fault(move |_, from, to, _: &Message| {
+    let mut written: BTreeSet<_> = written.collect();
+    world.net.lose_if(move |_, from, to, _| {
         if hidden.contains(&from) {
-            written.borrow_mut().insert((from, to));
+            written.insert((from, to));
         }
-        if hidden.contains(&to) && !written.borrow().contains(&(to, from)) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        hidden.contains(&to) && !written.contains(&(to, from))
     });
 }
 
@@ -80,8 +89,7 @@ fn members_that_cannot_be_dialled_find_their_new_agent() {
             "seed {seed}: {successor:?} cannot be dialled"
         );
         for node in world.alive() {
-            let leaf = world.net.machine(node).leaf();
-            let known = leaf.map(|(view, _)| view.agent.id);
+            let known = world.agent_of(node);
             assert_eq!(known, Some(successor), "seed {seed}: {node:?}");
         }
     }
@@ -93,18 +101,12 @@ fn members_move_when_their_only_fit_member_is_gone() {
         let mut world = World::new(60, 4, 230 + seed);
         world.start_all(Duration::from_millis(100));
         world.run(60);
-        let (root, roles) = (world.root(), world.clusters());
-        let below = |agent: NodeId| {
-            let above = world.net.machine(agent).parent_view(1);
-            above.is_some_and(|(parent, _)| parent.agent.id != agent)
-        };
-        let mut clusters = roles.values().filter(|(_, view)| view.level == 1);
-        let found = clusters.find(|(agent, view)| {
-            below(*agent) && *agent != root && view.roster.find(root).is_none()
+        let root = world.root();
+        let (agent, view) = world.cluster_where(|agent, view| {
+            let is_below = world.parent_of(agent).is_some_and(|above| above != agent);
+            is_below && agent != root && view.roster.find(root).is_none()
         });
-        let (agent, view) = found.cloned().expect("a matching cluster exists");
-        let members: Vec<NodeId> = view.roster.iter().map(|(_, entry)| entry.id()).collect();
-        let members: Vec<NodeId> = members.into_iter().filter(|id| *id != agent).collect();
+        let members = members_but(&view, agent);
         for &member in &members {
             world.net.command(member, Command::Reachable(false));
         }
@@ -112,15 +114,9 @@ fn members_move_when_their_only_fit_member_is_gone() {
         world.crash(agent.index());
         world.run(11);
         for member in members {
-            let leaf = world.net.machine(member).leaf();
-            let agent = leaf
-                .map(|(view, _)| view.agent.id)
-                .expect("it has joined a cluster");
+            let agent = world.agent_of(member).expect("it has joined a cluster");
             assert!(world.alive().contains(&agent), "seed {seed}: {member:?}");
-            assert!(
-                world.net.machine(agent).ctx.is_fit(),
-                "seed {seed}: {member:?}"
-            );
+            assert!(world.machine(agent).ctx.is_fit(), "seed {seed}: {member:?}");
         }
     }
 }
@@ -129,12 +125,7 @@ fn members_move_when_their_only_fit_member_is_gone() {
 #[test]
 fn unfit_root_merges_into_the_fit_one() {
     for seed in 0..4 {
-        let mut world = World::new(8, 16, 240 + seed);
-        for index in (0..8).filter(|index| *index != 6) {
-            world
-                .net
-                .command(World::id(index), Command::Reachable(false));
-        }
+        let mut world = unstarted(8, &[6], 240 + seed);
         world.start(0, &[]);
         world.start(6, &[]);
         world.run(1);
@@ -143,16 +134,11 @@ fn unfit_root_merges_into_the_fit_one() {
         }
         world.start(7, &[6]);
         world.run(5);
-        let (fit, other) = (World::id(6), Contact::bare(World::id(0)));
-        let found = Command::Found {
-            id: 1,
-            name: None,
-            contacts: vec![other],
-        };
-        world.net.command(fit, found);
+        let fit = World::id(6);
+        world.net.command(fit, found(World::id(0)));
         for _ in 0..200 {
             world.run_for(Duration::from_millis(100));
-            let holds = world.net.machine(fit).agent_views().next().is_some();
+            let holds = world.machine(fit).agent_views().next().is_some();
             assert!(holds, "seed {seed} at {:?}", world.net.now());
         }
         world.assert_one_tree();
@@ -162,11 +148,7 @@ fn unfit_root_merges_into_the_fit_one() {
 /// 40 nodes without a fit one, and 28 with one: the unfit root splits its cluster first.
 #[test]
 fn trees_that_do_not_fit_into_one_cluster_join() {
-    let mut world = World::new(68, 16, 260);
-    for index in (0..68).filter(|index| *index != 40) {
-        let unfit = Command::Reachable(false);
-        world.net.command(World::id(index), unfit);
-    }
+    let mut world = unstarted(68, &[40], 260);
     world.start(0, &[]);
     world.start(40, &[]);
     world.run(1);
@@ -177,12 +159,7 @@ fn trees_that_do_not_fit_into_one_cluster_join() {
         world.start(index, &[40]);
     }
     world.run(20);
-    let found = Command::Found {
-        id: 1,
-        name: None,
-        contacts: vec![Contact::bare(World::id(0))],
-    };
-    world.net.command(World::id(40), found);
+    world.net.command(World::id(40), found(World::id(0)));
     world.run(90);
     world.assert_one_tree();
 }
@@ -193,25 +170,16 @@ fn member_moves_if_only_its_parent_reaches_the_agent() {
     world.start_all(Duration::from_millis(100));
     world.run(60);
     let root = world.root();
-    let roles = world.clusters();
-    let mut clusters = roles.values().filter(|(_, view)| view.level == 1);
-    let found = clusters.find(|(agent, view)| {
-        *agent != root && view.roster.find(root).is_none() && view.roster.len() > 3
+    let (agent, view) = world.cluster_where(|agent, view| {
+        agent != root && view.roster.find(root).is_none() && view.roster.len() > 3
     });
-    let (agent, view) = found.expect("a matching cluster exists");
-    let (agent, first) = (*agent, view.deputies.0[0]);
+    let first = view.deputies.0[0];
     let member = view.roster.get(first).expect("it is a member").id();
-    world.net.set_fault(move |_, from, to, _: &Message| {
-        if (from, to) == (member, agent) || (from, to) == (agent, member) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+    world.net.lose_if(move |_, from, to, _| {
+        (from, to) == (member, agent) || (from, to) == (agent, member)
     });
     world.run(40);
-    let leaf = world.net.machine(member).leaf();
-    let now_at = leaf.map(|(view, _)| view.agent.id);
-    assert_ne!(now_at, Some(agent));
+    assert_ne!(world.agent_of(member), Some(agent));
 }
 
 #[test]
@@ -336,12 +304,7 @@ fn search_asks_connected_peers_after_the_first_dead_seed() {
     assert!(joiner.wants_seeds, "a search starts by requesting seeds");
     let peer = World::id(9);
     joiner.handle(Input::Connected(peer));
-    let found = Command::Found {
-        id: 2,
-        name: None,
-        contacts: vec![Contact::bare(peer)],
-    };
-    joiner.handle(Input::Command(found));
+    joiner.handle(Input::Command(found(peer)));
     joiner.wait(Duration::from_millis(2_100));
     assert_eq!(joiner.asked, [peer]);
 }

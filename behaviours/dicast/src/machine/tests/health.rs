@@ -44,27 +44,24 @@ fn tree(seed: u64) -> World {
 }
 
 fn levels(world: &World) -> Vec<u8> {
-    let level = |id| world.net.machine(id).ctx.health.level();
+    let level = |id| world.machine(id).ctx.health.level();
     world.alive().into_iter().map(level).collect()
 }
 
 /// Returns a level-1 agent other than the root's, its view, and a member without a role.
 fn cluster_below(world: &World) -> (NodeId, View, NodeId) {
     let root = world.root();
-    let roles = world.clusters();
-    let below = |agent, view: &View| view.level == 1 && agent != root;
-    let mut roles = roles.values();
-    let (agent, view) = roles.find(|(agent, view)| below(*agent, view)).unwrap();
+    let (agent, view) = world.cluster_where(|agent, _| agent != root);
     let member = view.deputies.0[0];
     let member = view.roster.get(member).unwrap().id();
-    assert!(world.net.machine(member).agent_views().next().is_none());
-    (*agent, view.clone(), member)
+    assert!(world.machine(member).agent_views().next().is_none());
+    (agent, view, member)
 }
 
 /// Returns a member without a role.
 fn member_without_role(world: &World, view: &View) -> NodeId {
     let mut members = view.roster.iter().map(|(_, entry)| entry.id());
-    let leaf = |id: &NodeId| world.net.machine(*id).agent_views().next().is_none();
+    let leaf = |id: &NodeId| world.machine(*id).agent_views().next().is_none();
     members.rfind(leaf).unwrap()
 }
 
@@ -86,7 +83,7 @@ fn stalled_member_suspects_no_peer_and_stays() {
             "{wake:?}"
         );
         world.run(5);
-        assert!(is_member_of(world.net.machine(member), &view), "{wake:?}");
+        assert!(is_member_of(world.machine(member), &view), "{wake:?}");
         world.assert_one_tree();
     }
 }
@@ -108,19 +105,15 @@ fn stalled_agent_suspects_no_member() {
 fn stalled_deputy_reads_queued_replies_before_claiming() {
     let mut world = tree(40);
     let (agent, view, deputy) = cluster_below(&world);
-    world.net.set_fault(move |_, from, to, _: &Message| {
-        if from == agent && to == deputy {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    world
+        .net
+        .lose_if(move |_, from, to, _| from == agent && to == deputy);
     // Wait until its last ping is in progress.
     let waits = |machine: &Dicast| {
         let mut pings = machine.requests.pings();
         pings.any(|ping| ping.purpose == PingPurpose::Agent(1) && ping.tries == 2)
     };
-    while !waits(world.net.machine(deputy)) {
+    while !waits(world.machine(deputy)) {
         world.run_for(Duration::from_millis(10));
     }
     assert!(!wakes_suspicious(
@@ -129,7 +122,7 @@ fn stalled_deputy_reads_queued_replies_before_claiming() {
         STALL,
         Wake::TimersFirst
     ));
-    assert!(is_member_of(world.net.machine(deputy), &view));
+    assert!(is_member_of(world.machine(deputy), &view));
 }
 
 /// Delays every timer of `slow` by 300 ms, for `seconds`.
@@ -149,7 +142,7 @@ fn chronically_late_agent_transfers_its_role() {
         let mut world = tree(50 + seed);
         let (slow, view, _) = cluster_below(&world);
         slow_down(&mut world, slow, 20);
-        let machine = world.net.machine(slow);
+        let machine = world.machine(slow);
         assert_eq!(machine.agent_views().count(), 0, "{seed}");
         let (successor, after) = world.clusters()[&view.cluster.next()].clone();
         assert_ne!(successor, slow);
@@ -158,9 +151,9 @@ fn chronically_late_agent_transfers_its_role() {
         // It gets no role while it is slow, even if its successor crashes.
         world.crash(successor.index());
         slow_down(&mut world, slow, 20);
-        assert_eq!(world.net.machine(slow).agent_views().count(), 0, "{seed}");
+        assert_eq!(world.machine(slow).agent_views().count(), 0, "{seed}");
         world.run(20);
-        assert_eq!(world.net.machine(slow).ctx.health.level(), 0);
+        assert_eq!(world.machine(slow).ctx.health.level(), 0);
         world.assert_one_tree();
     }
 }
@@ -176,15 +169,8 @@ fn late_agent_still_evicts_crashed_members() {
         slow_down(&mut world, agent, 1);
         world.run_for(Duration::from_millis(1_200));
     }
-    let roster = world
-        .net
-        .machine(agent)
-        .agent_views()
-        .next()
-        .unwrap()
-        .roster
-        .clone();
-    assert_eq!(roster.find(dead), None);
+    let role = world.machine(agent).agent_views().next().unwrap();
+    assert_eq!(role.roster.find(dead), None);
 }
 
 #[test]
@@ -193,21 +179,17 @@ fn indirectly_reachable_member_survives_one_stall() {
     let (agent, view, _) = cluster_below(&world);
     let member = member_without_role(&world, &view);
     // An indirect ping reaches the member after five to six seconds.
-    world.net.set_fault(move |_, from, to, _: &Message| {
-        if from == member && to == agent {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    world
+        .net
+        .lose_if(move |_, from, to, _| from == member && to == agent);
     world.run_for(Duration::from_millis(9_500));
     // The next suspicion falls within this stall.
     world.net.stall(member, STALL, Wake::InputsFirst);
     world.run(5);
     world.heal();
     world.run(2);
-    assert!(is_member_of(world.net.machine(member), &view));
-    let mut roles = world.net.machine(agent).agent_views();
+    assert!(is_member_of(world.machine(member), &view));
+    let mut roles = world.machine(agent).agent_views();
     assert!(roles.any(|role| role.roster.find(member).is_some()));
 }
 
@@ -222,12 +204,8 @@ fn survives(
     let mut world = tree(seed);
     let (agent, view, _) = cluster_below(&world);
     let member = member_without_role(&world, &view);
-    world.net.set_fault(move |_, from, to, message: &Message| {
-        if from == member && to == agent && is_lost(message) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+    world.net.lose_if(move |_, from, to, message: &Message| {
+        from == member && to == agent && is_lost(message)
     });
     world.run_for(before);
     world.net.stall(member, STALL, wake);
@@ -241,7 +219,7 @@ fn survives(
     }
     world.heal();
     world.run(2);
-    is_member_of(world.net.machine(member), &view)
+    is_member_of(world.machine(member), &view)
 }
 
 #[test]
@@ -280,7 +258,7 @@ fn message_loss_keeps_nodes_fit() {
     for _ in 0..60 {
         world.run(1);
         for id in world.alive() {
-            assert!(world.net.machine(id).ctx.health.is_fit());
+            assert!(world.machine(id).ctx.health.is_fit());
         }
     }
 }

@@ -17,13 +17,22 @@ use crate::{
     Command, Config, Dicast, Message,
     cluster::{EntryStatus, MemberEntry, SLOTS_MAX, View, tests::entry},
     label::MemberFlags,
-    requests::{PendingPing, PingPurpose},
+    requests::PingPurpose,
     testing,
     wire::{Fenced, IndirectPing, Join, Merge, RoleClaim, Takeover},
 };
 
 /// Random bytes per generated message. Longer messages are padded with zeros.
 const BYTES: usize = 600;
+
+/// Starts node 0 without seeds.
+fn started(config: Config, seed: Seed) -> Dicast {
+    let me = Contact::bare(NodeId::from_index(0));
+    let mut machine = Dicast::new(config, me, 1, seed.rng());
+    let seeds = Vec::new();
+    machine.handle(Time::ZERO, Input::Command(Command::Start { id: 1, seeds }));
+    machine
+}
 
 /// Drains the machine and returns the number of outputs.
 fn drain(machine: &mut Dicast) -> usize {
@@ -39,15 +48,9 @@ fn arbitrary_messages_cause_no_panic_or_output_flood() {
             size_min: 2,
             ..Config::default()
         };
-        let me = Contact::bare(NodeId::from_index(0));
-        let mut machine = Dicast::new(config, me, 1, seed.derive("machine", run).rng());
+        let mut machine = started(config, seed.derive("machine", run));
         let mut rng = seed.derive("liar", run).rng();
         let mut now = Time::ZERO;
-        let start = Command::Start {
-            id: 1,
-            seeds: Vec::new(),
-        };
-        machine.handle(now, Input::Command(start));
         drain(&mut machine);
         let mut bytes = [0; BYTES];
         for _ in 0..5_000 {
@@ -79,11 +82,7 @@ fn flooding_peer_is_penalised_and_later_served_again() {
         messages_burst: 30,
         ..Config::default()
     };
-    let me = Contact::bare(NodeId::from_index(0));
-    let mut machine = Dicast::new(config, me, 1, Seed::new(test_seed(6)).rng());
-    let seeds = Vec::new();
-    let start = Command::Start { id: 1, seeds };
-    machine.handle(Time::ZERO, Input::Command(start));
+    let mut machine = started(config, Seed::new(test_seed(6)));
     let (flood, quiet) = (NodeId::from_index(1), NodeId::from_index(2));
     for peer in [flood, quiet] {
         machine.handle(Time::ZERO, Input::Connected(peer));
@@ -219,13 +218,12 @@ fn non_member_cannot_take_over_or_claim_a_cluster() {
                 voluntary,
             }));
         }
-        if world.net.machine(agent).parent_view(view.level).is_some() {
+        if world.machine(agent).parent_view(view.level).is_some() {
             forged.push(Message::Merge(merge));
         }
         for to in world.alive() {
             for forgery in &forged {
-                let (from, message) = (outsider, forgery.clone());
-                world.net.input(to, Input::Received { from, message });
+                world.net.receive(to, outsider, forgery.clone());
             }
         }
     }
@@ -243,11 +241,7 @@ fn non_member_cannot_take_over_or_claim_a_cluster() {
 
 #[test]
 fn indirect_pings_leave_capacity_for_own_pings() {
-    let seed = Seed::new(test_seed(42));
-    let me = Contact::bare(NodeId::from_index(0));
-    let mut machine = Dicast::new(Config::default(), me, 1, seed.rng());
-    let (id, seeds) = (1, Vec::new());
-    machine.handle(Time::ZERO, Input::Command(Command::Start { id, seeds }));
+    let mut machine = started(Config::default(), Seed::new(test_seed(42)));
     let asker = entry(1);
     let (from, at) = (asker.id(), 0);
     let join = Join {
@@ -272,13 +266,9 @@ fn indirect_pings_leave_capacity_for_own_pings() {
         assert!(machine.requests.pings().count() <= usize::try_from(nonce / 2 + 1).unwrap());
     }
     let others = machine.requests.pings().count();
-    let ones_own = PendingPing {
-        of: Contact::bare(NodeId::from_index(2)),
-        purpose: PingPurpose::Agent(1),
-        tries: 1,
-    };
+    let peer = Contact::bare(NodeId::from_index(2));
     for _ in 0..=LEVELS_MAX {
-        let (of, purpose) = (ones_own.of.clone(), ones_own.purpose.clone());
+        let (of, purpose) = (peer.clone(), PingPurpose::Agent(1));
         machine
             .requests
             .ping(&mut machine.ctx, Time::ZERO, of, purpose);

@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{ClusterRef, Input, NodeId};
+use opus_core::{ClusterRef, NodeId};
 
 use super::{directory::Directory, world::World};
 use crate::{
     Command, DirectoryName, Event, Message, Refusal,
-    cluster::View,
     label::{Label, MemberFlags},
 };
 
@@ -45,7 +44,7 @@ fn clusters_of(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (u
         let entries = view.roster.iter().map(|(_, entry)| entry.id());
         let of = |id: NodeId| sites[id.index() as usize] == site;
         let (ours, others): (Vec<_>, Vec<_>) = entries.partition(|id| of(*id));
-        let above = world.net.machine(*agent).parent_view(1);
+        let above = world.machine(*agent).parent_view(1);
         let above = above.map_or(0, |(view, _)| view.cluster.id);
         if !ours.is_empty() {
             clusters_of.insert(*cluster, (ours.len(), others.len(), above));
@@ -93,11 +92,8 @@ fn dedicated_cluster_rejects_other_labels() {
     let agent = world.clusters()[cluster].0;
     let before = world.clusters()[cluster].1.roster.len();
     let stranger = World::id(60);
-    let entry = world
-        .net
-        .machine(stranger)
-        .ctx
-        .own_entry(world.net.now(), None, 1);
+    let now = world.net.now();
+    let entry = world.machine(stranger).ctx.own_entry(now, None, 1);
     world.crash(60);
     let join = |label| {
         let mut entry = entry.clone();
@@ -113,11 +109,9 @@ fn dedicated_cluster_rejects_other_labels() {
             entry,
         })
     };
-    let from = stranger;
     for (site, takes) in [(0, 0), (2, 0), (1, 1)] {
-        let message = join(label(site));
-        world.net.input(agent, Input::Received { from, message });
-        let after = world.net.machine(agent).ctx.tree.roles.get(&1).unwrap();
+        world.net.receive(agent, stranger, join(label(site)));
+        let after = world.machine(agent).ctx.tree.roles.get(&1).unwrap();
         assert_eq!(after.view.roster.len(), before + takes, "site {site}");
     }
 }
@@ -137,11 +131,11 @@ fn labelled_node_queries_directory_before_joining() {
     let asks = |it: &(_, NodeId, Event)| it.1 == World::id(1) && it.2 == wanted;
     assert!(world.net.events.iter().any(asks));
     assert!(
-        world.net.machine(World::id(1)).leaf().is_none(),
+        world.machine(World::id(1)).leaf().is_none(),
         "it waits for the directory"
     );
     world.run(3);
-    assert!(world.net.machine(World::id(1)).leaf().is_some());
+    assert!(world.machine(World::id(1)).leaf().is_some());
     // The label cannot change after the start.
     let other = Command::Label { id: 9, label: None };
     world.net.command(World::id(1), other);
@@ -158,25 +152,17 @@ fn ignores_unsolicited_label_count() {
     let cluster = home.keys().next().unwrap();
     let agent = world.clusters()[cluster].0;
     // The claimed target is an agent that could admit them.
-    let roles = world.clusters();
-    let other = |(at, view): &&(NodeId, View)| view.level == 1 && *at != agent;
-    let accusation = roles.values().find(other).unwrap().0;
+    let (accusation, _) = world.cluster_where(|other, _| other != agent);
     let count = crate::label::LabelCount {
         label: label(1).unwrap(),
         nodes: 1_000_000,
         cluster: ClusterRef { id: 1, epoch: 1 },
-        agent: world.net.machine(accusation).ctx.me.contact.clone(),
+        agent: world.machine(accusation).ctx.me.contact.clone(),
         parent: None,
         asks: false,
     };
     let message = Message::LabelCount(count);
-    world.net.input(
-        agent,
-        Input::Received {
-            from: accusation,
-            message,
-        },
-    );
+    world.net.receive(agent, accusation, message);
     world.run(5);
     assert_eq!(clusters_of(&world, &sites, 1), home);
 }

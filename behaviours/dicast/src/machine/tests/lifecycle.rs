@@ -5,9 +5,7 @@ use std::time::Duration;
 use opus_core::{Hint, NodeId};
 
 use super::world::World;
-use crate::{
-    Command, Config, Dicast, Event, MembershipConfig, Scope, aggregate::KeyId, cluster::View,
-};
+use crate::{Command, Config, Dicast, Event, MembershipConfig, aggregate::KeyId, cluster::View};
 
 #[test]
 fn nodes_that_wait_for_each_other_form_one_tree() {
@@ -40,7 +38,7 @@ fn new_address_propagates_to_all_contacts() {
     let mut world = World::new(40, 4, 90).settled();
     let root = world.root();
     let mut leaf = world.alive().into_iter();
-    let leaf = leaf.rfind(|id| world.net.machine(*id).agent_views().next().is_none());
+    let leaf = leaf.rfind(|id| world.machine(*id).agent_views().next().is_none());
     for id in [root, leaf.unwrap()] {
         let hint = Hint([7, 7].into());
         world.net.command(id, Command::Hint(hint.clone()));
@@ -48,7 +46,7 @@ fn new_address_propagates_to_all_contacts() {
         world.assert_one_tree();
         let stale = world.alive().into_iter();
         let stale: Vec<NodeId> = stale
-            .filter(|at| !knows_at(world.net.machine(*at), id, &hint))
+            .filter(|at| !knows_at(world.machine(*at), id, &hint))
             .collect();
         assert!(stale.is_empty(), "{stale:?} dial {id:?} at its old address");
     }
@@ -63,7 +61,7 @@ fn sole_member_leaves_immediately() {
     let id = World::id(0);
     let left = |(_, at, event): &(_, NodeId, Event)| *at == id && *event == Event::Left;
     assert!(world.net.events.iter().any(left));
-    assert!(world.net.machine(id).leaf().is_none());
+    assert!(world.machine(id).leaf().is_none());
 }
 
 #[test]
@@ -119,8 +117,7 @@ fn node_that_joined_without_coordinate_relocates() {
     assert!(own_us * 10 < nearest_us * 15, "{own_us}, {nearest_us} us");
     // Each node is counted once, including those that moved.
     for node in world.alive() {
-        let machine = world.net.machine(node);
-        let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
+        let members = world.answer(node, KeyId::MEMBERS);
         let members = members.expect("it is in the tree");
         assert_eq!((members.count, members.double_max), (80, 0), "{members:?}");
     }
@@ -142,7 +139,7 @@ fn role_moves_to_more_central_member() {
         .values()
         .filter(|(_, view)| view.level == 1)
     {
-        if world.net.machine(*agent).ctx.tree.roles[&1].transferred {
+        if world.machine(*agent).ctx.tree.roles[&1].transferred {
             // A transferred role stays for a long time, wherever the members move.
             given += 1;
             continue;

@@ -9,7 +9,7 @@ use super::{
     world::World,
 };
 use crate::{
-    Command, Message, Scope,
+    Message, Scope,
     aggregate::{AggregateAnswer, KeyId, Value},
     cluster::View,
 };
@@ -28,7 +28,7 @@ fn below(roles: &BTreeMap<ClusterRef, (NodeId, View)>, cluster: ClusterRef) -> V
 /// Returns the nodes of the sibling of `node` at this level and slot.
 fn sibling_nodes(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<NodeId> {
     let roles = world.clusters();
-    let machine = world.net.machine(node);
+    let machine = world.machine(node);
     let (leaf, _) = machine.leaf().unwrap();
     let above = machine.path().iter().map(|ancestor| ancestor.cluster);
     let clusters: Vec<_> = std::iter::once(leaf.cluster).chain(above).collect();
@@ -41,7 +41,7 @@ fn sibling_nodes(world: &World, node: NodeId, (level, slot): (u8, u8)) -> Vec<No
 }
 
 fn siblings(world: &World, node: NodeId, key: KeyId) -> BTreeMap<(u8, u8), AggregateAnswer> {
-    let machine = world.net.machine(node);
+    let machine = world.machine(node);
     machine.siblings(world.net.now(), key).into_iter().collect()
 }
 
@@ -58,27 +58,23 @@ fn every_node_knows_fellow_members_and_sibling_clusters() {
             continue;
         }
         for node in world.alive() {
-            let (leaf, _) = world.net.machine(node).leaf().unwrap();
+            let (leaf, _) = world.machine(node).leaf().unwrap();
             let (known, all) = (siblings(&world, node, LOAD), leaf.roster.len());
             let of_members = known.keys().filter(|(level, _)| *level == 0).count();
             assert!(of_members + 1 >= all, "{of_members} of {all} at {second} s");
             members += of_members;
             clusters += known.len() - of_members;
-            for (key_and_origin, answer) in known {
-                let nodes = sibling_nodes(&world, node, key_and_origin);
-                assert_eq!(
-                    answer.count,
-                    nodes.len() as u64,
-                    "{key_and_origin:?} {answer:?}"
-                );
+            for (sibling, answer) in known {
+                let nodes = sibling_nodes(&world, node, sibling);
+                assert_eq!(answer.count, nodes.len() as u64, "{sibling:?} {answer:?}");
                 walk.assert_holds(&world, &answer, &nodes);
                 let scope = Scope::Sibling {
-                    level: key_and_origin.0,
-                    slot: key_and_origin.1,
+                    level: sibling.0,
+                    slot: sibling.1,
                 };
-                let asked = world.net.machine(node).view(world.net.now(), LOAD, scope);
+                let asked = world.machine(node).view(world.net.now(), LOAD, scope);
                 assert_eq!(asked, Some(answer.clone()));
-                if key_and_origin.0 == 0 {
+                if sibling.0 == 0 {
                     oldest = oldest.max(answer.age);
                     assert!(answer.hi - answer.lo <= 0.05, "{answer:?}");
                 } else {
@@ -118,8 +114,7 @@ fn crashed_cluster_disappears_from_sibling_records() {
     let before = counted(&world);
     assert!(before > 0);
     for node in &dead {
-        let index = (0..90).find(|index| World::id(*index) == *node).unwrap();
-        world.crash(index);
+        world.crash(node.index());
     }
     world.run(60);
     assert!(
@@ -127,17 +122,10 @@ fn crashed_cluster_disappears_from_sibling_records() {
         "the surviving siblings are still reported"
     );
     for node in &others {
-        for (key_and_origin, answer) in siblings(&world, *node, MARK) {
-            let nodes = sibling_nodes(&world, *node, key_and_origin);
-            assert_eq!(
-                answer.count,
-                nodes.len() as u64,
-                "{key_and_origin:?} {answer:?}"
-            );
-            assert!(
-                nodes.iter().all(|node| !dead.contains(node)),
-                "{key_and_origin:?}"
-            );
+        for (sibling, answer) in siblings(&world, *node, MARK) {
+            let nodes = sibling_nodes(&world, *node, sibling);
+            assert_eq!(answer.count, nodes.len() as u64, "{sibling:?} {answer:?}");
+            assert!(nodes.iter().all(|node| !dead.contains(node)), "{sibling:?}");
         }
     }
 }
@@ -146,7 +134,6 @@ fn crashed_cluster_disappears_from_sibling_records() {
 #[test]
 fn repeated_key_changes_do_not_mix_up_values() {
     let mut world = tree(24, 63);
-    let owner = World::id(3);
     let everyone = world.alive();
     let value = |node: NodeId, series: u64| {
         let index = everyone.iter().position(|it| *it == node).unwrap();
@@ -164,14 +151,7 @@ fn repeated_key_changes_do_not_mix_up_values() {
         if series != last {
             let mut spec = load();
             spec.range.1 = 2_000.0 + series as f64;
-            world.net.command(
-                owner,
-                Command::Spec {
-                    id: 7,
-                    key: LOAD,
-                    spec,
-                },
-            );
+            world.define(3, LOAD, spec);
             last = series;
         }
         for &node in &everyone {
@@ -180,9 +160,8 @@ fn repeated_key_changes_do_not_mix_up_values() {
         world.run(1);
         for &node in &everyone {
             let known = siblings(&world, node, LOAD);
-            for (key_and_origin, answer) in known.into_iter().filter(|((level, _), _)| *level == 0)
-            {
-                let peer = sibling_nodes(&world, node, key_and_origin)[0];
+            for (sibling, answer) in known.into_iter().filter(|((level, _), _)| *level == 0) {
+                let peer = sibling_nodes(&world, node, sibling)[0];
                 let had = (0..=series).any(|it| {
                     let x = value(peer, it);
                     answer.lo <= x && x <= answer.hi
@@ -202,7 +181,7 @@ fn repeated_key_changes_do_not_mix_up_values() {
 fn rapid_key_changes_are_flooded_once_per_heartbeat() {
     let mut world = tree(12, 64);
     world.run(40);
-    let (owner, tables) = (World::id(3), Rc::new(Cell::new(0_u32)));
+    let tables = Rc::new(Cell::new(0_u32));
     let counted = Rc::clone(&tables);
     world.net.set_fault(move |_, _, _, message: &Message| {
         counted.set(counted.get() + u32::from(matches!(message, Message::Specs(_))));
@@ -211,20 +190,13 @@ fn rapid_key_changes_are_flooded_once_per_heartbeat() {
     for step in 0..200_u32 {
         let mut spec = load();
         spec.range.1 = 100.0 + f64::from(step);
-        world.net.command(
-            owner,
-            Command::Spec {
-                id: 7,
-                key: LOAD,
-                spec,
-            },
-        );
+        world.define(3, LOAD, spec);
         world.run_for(Duration::from_millis(20));
     }
     world.run(5);
     let pairs = 12 * 3;
     assert!(tables.get() < 6 * pairs, "{}", tables.get());
-    let known = |node| world.net.machine(node).spec(LOAD).map(|spec| spec.range.1);
+    let known = |node| world.machine(node).spec(LOAD).map(|spec| spec.range.1);
     assert!(
         world
             .alive()

@@ -1,10 +1,10 @@
 //! Tests of how quickly a cluster rejoins after it lost its parent or a grant.
 
-use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
-use opus_core::{ClusterRef, Contact, Input, NodeId, pack::Few, testing::LinkFault};
+use opus_core::{ClusterRef, Contact, NodeId, pack::Few, testing::LinkFault};
 
-use super::world::World;
+use super::world::{World, members_but};
 use crate::{
     Message, agent::roster, cluster::View, membership::takeover, tree::membership::AgentSuspicion,
     wire::Hello,
@@ -13,43 +13,27 @@ use crate::{
 /// Enough for three levels.
 const NODES: u32 = 160;
 
-type Clusters = BTreeMap<ClusterRef, (NodeId, View)>;
-
 fn tree(seed: u64) -> World {
     World::new(NODES, 4, seed).settled()
 }
 
 /// Returns the agent and view of a level-1 cluster whose parent is not the root.
-fn deep(world: &World, roles: &Clusters) -> (NodeId, View) {
+fn deep(world: &World) -> (NodeId, View) {
     let root = world.root();
-    let deep = |agent: NodeId| {
-        let above = world.net.machine(agent).parent_view(1);
-        let parent = above.map(|(parent, _)| parent);
-        parent.is_some_and(|parent| parent.agent.id != root && parent.agent.id != agent)
-    };
-    let mut leaves = roles.values().filter(|(_, view)| view.level == 1);
-    let found = leaves.find(|(agent, view)| {
-        deep(*agent) && {
-            let parent = world
-                .net
-                .machine(*agent)
-                .parent_view(1)
-                .map(|(parent, _)| parent.agent.id);
-            let apart = [Some(root), parent].into_iter().flatten();
-            apart.into_iter().all(|id| view.roster.find(id).is_none())
-        }
-    });
-    found.cloned().expect("the tree has three levels")
+    world.cluster_where(|agent, view| {
+        let is_outside = |id| view.roster.find(id).is_none();
+        world.parent_of(agent).is_some_and(|parent| {
+            parent != root && parent != agent && is_outside(root) && is_outside(parent)
+        })
+    })
 }
 
 #[test]
 fn welcome_from_parent_replaces_lost_grant() {
     for seed in 0..4 {
         let mut world = tree(100 + seed);
-        let roles = world.clusters();
-        let (agent, _) = deep(&world, &roles);
-        let index = (0..NODES).find(|index| World::id(*index) == agent).unwrap();
-        world.crash(index);
+        let (agent, _) = deep(&world);
+        world.crash(agent.index());
         let lost = Rc::new(Cell::new(None));
         let noted = Rc::clone(&lost);
         world.net.set_fault(move |_, _, _, message: &Message| {
@@ -75,9 +59,8 @@ fn welcome_from_parent_replaces_lost_grant() {
 fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
     for seed in 0..4 {
         let mut world = tree(110 + seed);
-        let roles = world.clusters();
-        let (agent, _) = deep(&world, &roles);
-        let (parent, _) = world.net.machine(agent).parent_view(1).unwrap();
+        let (agent, _) = deep(&world);
+        let (parent, _) = world.machine(agent).parent_view(1).unwrap();
         let (tag, from) = (parent.cluster.tag(), parent.agent.id);
         let above: Vec<NodeId> = parent.ancestor().contacts().map(|it| it.id).collect();
         let root = world.root();
@@ -86,11 +69,9 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
             .filter(|it| *it != agent && *it != root)
             .collect();
         world.mute(&dead);
-        let message = Message::NotMember(tag);
-        world.net.input(agent, Input::Received { from, message });
+        world.net.receive(agent, from, Message::NotMember(tag));
         world.run_for(Duration::from_millis(1_500));
-        let above = world.net.machine(agent).parent_view(1);
-        let found = above.map(|(parent, _)| parent.agent.id);
+        let found = world.parent_of(agent);
         assert!(
             found.is_some_and(|it| !dead.contains(&it)),
             "{seed}: {found:?} of {dead:?}"
@@ -102,27 +83,22 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
 #[test]
 fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let mut world = tree(120);
-    let roles = world.clusters();
-    let (agent, view) = deep(&world, &roles);
-    let (parent, slot) = world.net.machine(agent).parent_view(1).unwrap();
+    let (agent, view) = deep(&world);
+    let (parent, slot) = world.machine(agent).parent_view(1).unwrap();
     let (above, parent) = (parent.agent.id, parent.cluster);
-    let welcome = roster::welcome_for(&world.net.machine(above).ctx, 2, slot).unwrap();
+    let welcome = roster::welcome_for(&world.machine(above).ctx, 2, slot).unwrap();
     assert_eq!(welcome.view.cluster, parent);
-    let index = (0..NODES).find(|index| World::id(*index) == agent).unwrap();
-    world.crash(index);
+    world.crash(agent.index());
     let claims = |world: &World, id: NodeId| {
-        let leaf = world.net.machine(id).ctx.tree.leaf.as_ref();
+        let leaf = world.machine(id).ctx.tree.leaf.as_ref();
         leaf.is_some_and(|leaf| matches!(leaf.suspicion, AgentSuspicion::Claiming { tries: 1.. }))
     };
-    let members: Vec<NodeId> = view.roster.iter().map(|(_, entry)| entry.id()).collect();
-    let live = || members.iter().copied().filter(|id| *id != agent);
+    let members = members_but(&view, agent);
     let successor = (0..2_000).find_map(|_| {
         world.run_for(Duration::from_millis(5));
-        live().find(|id| claims(&world, *id))
+        members.iter().copied().find(|id| claims(&world, *id))
     });
-    let machine = world
-        .net
-        .machine(successor.expect("a member claims the role"));
+    let machine = world.machine(successor.expect("a member claims the role"));
     let granted = |child: ClusterRef| {
         let mut welcome = welcome.clone();
         let mut entry = welcome.view.roster.get(slot).unwrap().clone();
@@ -158,14 +134,13 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
 #[test]
 fn bogus_announcements_cannot_extend_a_search_forever() {
     let mut world = tree(130);
-    let roles = world.clusters();
-    let (agent, _) = deep(&world, &roles);
-    let (parent, _) = world.net.machine(agent).parent_view(1).unwrap();
+    let (agent, _) = deep(&world);
+    let (parent, _) = world.machine(agent).parent_view(1).unwrap();
     let (tag, from) = (parent.cluster.tag(), parent.agent.id);
     let message = Message::NotMember(tag);
     let everyone = world.alive();
     world.cut(move |id| id == agent);
-    world.net.input(agent, Input::Received { from, message });
+    world.net.receive(agent, from, message);
     for second in 0..30_u64 {
         for (at, outsider) in everyone.iter().take(8).enumerate() {
             let id = 1_000 + second * 8 + at as u64;
@@ -176,11 +151,10 @@ fn bogus_announcements_cannot_extend_a_search_forever() {
                 contacts: Few(vec![Contact::bare(*outsider)]),
                 relayed: false,
             };
-            let (from, message) = (*outsider, Message::Hello(hello));
-            world.net.input(agent, Input::Received { from, message });
+            world.net.receive(agent, *outsider, Message::Hello(hello));
         }
         world.run(1);
-        if world.net.machine(agent).ctx.tree.searches.is_empty() {
+        if world.machine(agent).ctx.tree.searches.is_empty() {
             assert!(second >= 5, "the search ended too early");
             return;
         }

@@ -6,7 +6,7 @@ use opus_core::{NodeId, Seed, seed::test_seed, testing::Wake};
 use rand::seq::IndexedRandom;
 
 use super::world::World;
-use crate::{Scope, aggregate::KeyId};
+use crate::aggregate::KeyId;
 
 const NODES: u32 = 60;
 
@@ -19,9 +19,8 @@ fn tree(seed: u64) -> World {
 
 /// Returns the highest guaranteed count and the highest missing count that any node reports.
 fn reported(world: &World) -> (f64, u64) {
-    let now = world.net.now();
-    let machines = world.alive().into_iter().map(|id| world.net.machine(id));
-    let answers = machines.filter_map(|it| it.view(now, KeyId::MEMBERS, Scope::Root));
+    let nodes = world.alive().into_iter();
+    let answers = nodes.filter_map(|id| world.answer(id, KeyId::MEMBERS));
     answers.fold((0.0, 0), |(count, missing), answer| {
         (count.max(answer.lo), missing.max(answer.missing_max))
     })
@@ -82,10 +81,8 @@ fn growing_partition_remembers_original_tree_size() {
     for index in old..NODES {
         world.start(index, &[0]);
         world.run(1);
-        let now = world.net.now();
         for id in (0..few).map(World::id) {
-            let machine = world.net.machine(id);
-            let Some(answer) = machine.view(now, KeyId::MEMBERS, Scope::Root) else {
+            let Some(answer) = world.answer(id, KeyId::MEMBERS) else {
                 continue;
             };
             let whole = answer.count + answer.missing_max;

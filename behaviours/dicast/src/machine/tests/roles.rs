@@ -124,7 +124,7 @@ fn two_clusters() -> (World, NodeId) {
     world.run(40);
     world.assert_one_tree();
     assert_eq!(world.root(), World::id(0));
-    let leaf = world.net.machine(World::id(0)).leaf();
+    let leaf = world.machine(World::id(0)).leaf();
     let (view, _) = leaf.expect("it is in the tree");
     assert_eq!((view.level, view.roster.len()), (1, 8));
     assert_ne!(view.agent.id, World::id(0));
@@ -149,7 +149,7 @@ fn root_agent_gets_no_lower_role_as_sole_deputy() {
         }
     }
     world.run(3);
-    let view = world.net.machine(agent).agent_views().next().cloned();
+    let view = world.machine(agent).agent_views().next().cloned();
     let view = view.expect("it holds the role");
     let deputies = view.deputies.0.iter();
     let deputies: Vec<_> = deputies

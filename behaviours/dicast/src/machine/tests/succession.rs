@@ -2,24 +2,19 @@
 
 use std::time::Duration;
 
-use opus_core::{ClusterRef, Contact, Input};
+use opus_core::{ClusterRef, Contact};
 
 use super::{
     values::{MARK, mark, set},
-    world::World,
+    world::{World, members_but},
 };
-use crate::{
-    Command, Config, LivenessConfig, Message, Scope, aggregate::KeyId, cluster::View,
-    wire::Takeover,
-};
+use crate::{Config, LivenessConfig, Message, aggregate::KeyId, cluster::View, wire::Takeover};
 
 /// Builds a tree whose members receive a message from their agent every second. Then silences the
 /// agent and deputies of a level-1 cluster that does not contain the root's agent.
 fn crash_agent_and_deputies(config: Config, seed: u64) -> (World, View) {
     let mut world = World::with(90, config, seed).settled();
-    let (key, spec) = (MARK, mark());
-    let spec = Command::Spec { id: 7, key, spec };
-    world.net.command(World::id(3), spec);
+    world.define(3, MARK, mark());
     for second in 0..10 {
         for node in world.alive() {
             set(&mut world, node, MARK, f64::from(second));
@@ -27,17 +22,13 @@ fn crash_agent_and_deputies(config: Config, seed: u64) -> (World, View) {
         world.run(1);
     }
     let root = world.root();
-    let roles = world.clusters();
     let apart = |agent, view: &View| agent != root && view.roster.find(root).is_none();
-    let (agent, view) = roles
-        .values()
-        .find(|(agent, view)| view.level == 1 && apart(*agent, view))
-        .unwrap();
+    let (agent, view) = world.cluster_where(apart);
     let deputies = view.deputies.0.iter();
     let deputies = deputies.map(|slot| view.roster.get(*slot).unwrap().id());
-    let dead: Vec<_> = deputies.chain([*agent]).collect();
+    let dead: Vec<_> = deputies.chain([agent]).collect();
     world.mute(&dead);
-    (world, view.clone())
+    (world, view)
 }
 
 fn config() -> Config {
@@ -87,15 +78,10 @@ fn successor_that_loses_its_parent_remembers_tree_size() {
     for seed in 0..4 {
         let mut world = World::with(90, config(), 90 + seed).settled();
         let root = world.root();
-        let roles = world.clusters();
-        let below = |agent, view: &View| view.level == 1 && agent != root;
-        let (agent, view) = roles
-            .values()
-            .find(|(agent, view)| below(*agent, view))
-            .unwrap();
-        let (parent, _) = world.net.machine(*agent).parent_view(1).unwrap();
+        let (agent, view) = world.cluster_where(|agent, _| agent != root);
+        let (parent, _) = world.machine(agent).parent_view(1).unwrap();
         let (tag, above) = (parent.cluster.tag(), parent.agent.id);
-        world.mute(&[*agent]);
+        world.mute(&[agent]);
         let successor = loop {
             world.run_for(Duration::from_millis(5));
             if let Some((successor, _)) = world.clusters().get(&view.cluster.next()) {
@@ -103,21 +89,15 @@ fn successor_that_loses_its_parent_remembers_tree_size() {
             }
         };
         let whole = |world: &World| {
-            let machine = world.net.machine(successor);
-            let reported = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
+            let reported = world.answer(successor, KeyId::MEMBERS);
             reported.map(|reported| reported.count + reported.missing_max)
         };
         let before = whole(&world).unwrap();
         // Its members, including itself, receive only their own cluster's records.
         world.mute(&[above]);
         world.run(1);
-        let message = Message::NotMember(tag);
-        let from = above;
-        world
-            .net
-            .input(successor, Input::Received { from, message });
-        let members = view.roster.iter().map(|(_, entry)| entry.id());
-        let members: Vec<_> = members.filter(|id| *id != *agent).collect();
+        world.net.receive(successor, above, Message::NotMember(tag));
+        let members = members_but(&view, agent);
         world.cut(move |id| members.contains(&id));
         let reported = (0..120).find_map(|_| {
             world.run(1);
@@ -146,11 +126,9 @@ fn merge_clears_deputies_of_absorbed_cluster() {
         agent: Contact::bare(*into),
         slot: 30,
     };
-    let (from, message) = (*from, Message::Takeover(takeover));
-    world
-        .net
-        .input(entry.id(), Input::Received { from, message });
-    let (leaf, _) = world.net.machine(entry.id()).leaf().unwrap();
+    let message = Message::Takeover(takeover);
+    world.net.receive(entry.id(), *from, message);
+    let (leaf, _) = world.machine(entry.id()).leaf().unwrap();
     assert_eq!(leaf.agent.id, *into);
     assert!(
         leaf.deputies.0.is_empty(),

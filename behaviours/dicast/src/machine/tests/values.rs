@@ -88,10 +88,8 @@ impl Walk {
 pub(super) fn tree(nodes: u32, seed: u64) -> World {
     let mut world = World::new(nodes, 4, seed);
     world.start_all(Duration::from_millis(100));
-    let (first, id) = (World::id(3), 7);
-    for (key, spec) in [(LOAD, load()), (MARK, mark())] {
-        world.net.command(first, Command::Spec { id, key, spec });
-    }
+    world.define(3, LOAD, load());
+    world.define(3, MARK, mark());
     world
 }
 
@@ -109,11 +107,10 @@ fn mean_stays_within_bounds_under_message_loss() {
         }
         let everyone = world.alive();
         for &node in &everyone {
-            let machine = world.net.machine(node);
-            let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
+            let members = world.answer(node, KeyId::MEMBERS);
             let members = members.expect("the count is known");
             assert_eq!((members.lo, members.hi), (60.0, 60.0), "{members:?}");
-            let answer = machine.view(world.net.now(), LOAD, Scope::Root);
+            let answer = world.answer(node, LOAD);
             let answer = answer.expect("the mean is known");
             assert_eq!((answer.count, answer.double_max), (60, 0), "{answer:?}");
             walk.assert_holds(&world, &answer, &everyone);
@@ -130,15 +127,7 @@ fn only_exact_keys_are_reported_between_heartbeats() {
         let mut world = tree(60, 53);
         world.run(60);
         let spec = KeySpec::new(Function::Sum, (0.0, 1e6), 0.0);
-        let (one, id) = (World::id(3), 7);
-        world.net.command(
-            one,
-            Command::Spec {
-                id,
-                key: EXACT,
-                spec,
-            },
-        );
+        world.define(3, EXACT, spec);
         world.run(5);
         let heartbeats = Rc::new(Cell::new(0));
         let noted = Rc::clone(&heartbeats);
@@ -148,11 +137,8 @@ fn only_exact_keys_are_reported_between_heartbeats() {
             noted.set(noted.get() + u32::from(of_cluster));
             LinkFault::Deliver
         });
-        let clusters = world
-            .clusters()
-            .values()
-            .filter(|(_, view)| view.level == 1)
-            .count();
+        let roles = world.clusters();
+        let clusters = roles.values().filter(|(_, view)| view.level == 1).count();
         for second in 0..20_u32 {
             for node in world.alive() {
                 set(&mut world, node, key, f64::from(second * 5));
@@ -172,13 +158,7 @@ fn only_exact_keys_are_reported_between_heartbeats() {
 fn eager_value_and_withdrawal_propagate_immediately() {
     let mut world = tree(60, 52);
     world.run(60);
-    let of = |world: &World, node: NodeId| {
-        let answer = world
-            .net
-            .machine(node)
-            .view(world.net.now(), MARK, Scope::Root);
-        answer.map(|answer| answer.value)
-    };
+    let of = |world: &World, node| world.answer(node, MARK).map(|answer| answer.value);
     for node in world.alive() {
         set(&mut world, node, MARK, 0.0);
     }
@@ -193,10 +173,7 @@ fn eager_value_and_withdrawal_propagate_immediately() {
     world.run_for(Duration::from_millis(700));
     for node in world.alive() {
         assert_eq!(of(&world, node), Some(Value::Number(0.0)), "{node:?}");
-        let answer = world
-            .net
-            .machine(node)
-            .view(world.net.now(), MARK, Scope::Root);
+        let answer = world.answer(node, MARK);
         assert_eq!(answer.unwrap().count, 59);
     }
 }
@@ -220,10 +197,8 @@ fn counts_stay_correct_when_agents_crash() {
     for second in 0..40 {
         walk.step(&mut world);
         world.run(1);
-        let now = world.net.now();
         for node in world.alive() {
-            let machine = world.net.machine(node);
-            let Some(members) = machine.view(now, KeyId::MEMBERS, Scope::Root) else {
+            let Some(members) = world.answer(node, KeyId::MEMBERS) else {
                 continue;
             };
             // Every surviving node is counted or reported as missing.
@@ -234,23 +209,17 @@ fn counts_stay_correct_when_agents_crash() {
     }
     world.assert_one_tree();
     for node in world.alive() {
-        let machine = world.net.machine(node);
-        let members = machine
-            .view(world.net.now(), KeyId::MEMBERS, Scope::Root)
-            .unwrap();
+        let members = world.answer(node, KeyId::MEMBERS).unwrap();
         assert_eq!((members.lo, members.hi), (58.0, 58.0), "{members:?}");
         // A crashed agent's record of missing nodes is lost.
         assert!(members.missing_max <= 4, "{members:?}");
-        let answer = machine.view(world.net.now(), LOAD, Scope::Root).unwrap();
+        let answer = world.answer(node, LOAD).unwrap();
         assert_eq!(answer.count, 58);
         walk.assert_holds(&world, &answer, &world.alive());
-        let own = machine.view(world.net.now(), LOAD, Scope::Own).unwrap();
+        let (machine, now) = (world.machine(node), world.net.now());
+        let own = machine.view(now, LOAD, Scope::Own).unwrap();
         assert!(own.hi - own.lo < 1e-6, "{own:?}");
-        assert!(
-            machine
-                .view(world.net.now(), LOAD, Scope::Cluster)
-                .is_some()
-        );
+        assert!(machine.view(now, LOAD, Scope::Cluster).is_some());
     }
 }
 
@@ -262,9 +231,7 @@ fn each_partition_reports_the_missing_nodes() {
     for second in 0..60 {
         world.run(1);
         for node in world.alive() {
-            let machine = world.net.machine(node);
-            let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
-            let Some(members) = members else {
+            let Some(members) = world.answer(node, KeyId::MEMBERS) else {
                 continue;
             };
             let known = members.count + members.missing_max;
@@ -272,8 +239,7 @@ fn each_partition_reports_the_missing_nodes() {
         }
     }
     let of = |world: &World, index| {
-        let machine = world.net.machine(World::id(index));
-        let members = machine.view(world.net.now(), KeyId::MEMBERS, Scope::Root);
+        let members = world.answer(World::id(index), KeyId::MEMBERS);
         members.map(|members| members.count)
     };
     for _ in 0..120 {
@@ -334,6 +300,6 @@ fn refuses_invalid_commands_with_a_reason() {
     world.net.command(mine, spec(LOAD, wider));
     world.run(2);
     for node in world.alive() {
-        assert_eq!(world.net.machine(node).spec(LOAD), Some(&wider), "{node:?}");
+        assert_eq!(world.machine(node).spec(LOAD), Some(&wider), "{node:?}");
     }
 }

@@ -3,14 +3,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{
-    ClusterRef, Contact, NodeId, Seed,
-    testing::{LinkFault, Net},
-};
+use opus_core::{ClusterRef, Contact, NodeId, Seed, testing::Net};
 use opus_model::Position;
 use rand::RngExt;
 
-use crate::{Command, Config, Dicast, Event, Message, cluster::View};
+use crate::{
+    Command, Config, Dicast, Event, Scope,
+    aggregate::{AggregateAnswer, KeyId, KeySpec},
+    cluster::View,
+};
 
 /// Interval at which measurement requests are served.
 const STEP: Duration = Duration::from_millis(50);
@@ -75,6 +76,38 @@ impl World {
         NodeId::from_index(index)
     }
 
+    pub(super) fn machine(&self, node: NodeId) -> &Dicast {
+        self.net.machine(node)
+    }
+
+    /// Returns the node's current answer for the whole tree.
+    pub(super) fn answer(&self, node: NodeId, key: KeyId) -> Option<AggregateAnswer> {
+        self.machine(node).view(self.net.now(), key, Scope::Root)
+    }
+
+    /// Returns the agent of the node's level-1 cluster, as the node knows it.
+    pub(super) fn agent_of(&self, node: NodeId) -> Option<NodeId> {
+        self.machine(node).leaf().map(|(view, _)| view.agent.id)
+    }
+
+    /// Returns the agent of the parent of a level-1 agent's cluster.
+    pub(super) fn parent_of(&self, agent: NodeId) -> Option<NodeId> {
+        let above = self.machine(agent).parent_view(1);
+        above.map(|(view, _)| view.agent.id)
+    }
+
+    /// Returns the agent and view of the first level-1 cluster for which `matches` holds.
+    pub(super) fn cluster_where(&self, matches: impl Fn(NodeId, &View) -> bool) -> (NodeId, View) {
+        let mut roles = self.clusters().into_values();
+        let found = roles.find(|(agent, view)| view.level == 1 && matches(*agent, view));
+        found.expect("a matching cluster exists")
+    }
+
+    pub(super) fn define(&mut self, index: u32, key: KeyId, spec: KeySpec) {
+        let command = Command::Spec { id: 7, key, spec };
+        self.net.command(Self::id(index), command);
+    }
+
     /// Starts the nodes one after another, with the first as the seed of all others.
     pub(super) fn start_all(&mut self, apart: Duration) {
         self.start(0, &[]);
@@ -127,42 +160,25 @@ impl World {
     pub(super) fn mute(&mut self, nodes: &[NodeId]) {
         self.crashed.extend(nodes);
         let mute = self.crashed.clone();
-        self.net.set_fault(move |_, from, to, _: &Message| {
-            if mute.contains(&from) || mute.contains(&to) {
-                LinkFault::Lose
-            } else {
-                LinkFault::Deliver
-            }
-        });
+        self.net
+            .lose_if(move |_, from, to, _| mute.contains(&from) || mute.contains(&to));
     }
 
     /// Drops this fraction of all messages from now on.
     pub(super) fn lose(&mut self, rate: f64) {
         let mut rng = self.seed.derive("loss", 0).rng();
-        self.net.set_fault(move |_, _, _, _: &Message| {
-            if rng.random_bool(rate) {
-                LinkFault::Lose
-            } else {
-                LinkFault::Deliver
-            }
-        });
+        self.net.lose_if(move |_, _, _, _| rng.random_bool(rate));
     }
 
     /// Partitions the nodes selected by `side` from the others.
     pub(super) fn cut(&mut self, side: impl Fn(NodeId) -> bool + 'static) {
-        self.net.set_fault(move |_, from, to, _: &Message| {
-            if side(from) == side(to) {
-                LinkFault::Deliver
-            } else {
-                LinkFault::Lose
-            }
-        });
+        self.net
+            .lose_if(move |_, from, to, _| side(from) != side(to));
     }
 
     /// Delivers everything again.
     pub(super) fn heal(&mut self) {
-        self.net
-            .set_fault(|_, _, _, _: &Message| LinkFault::Deliver);
+        self.net.lose_if(|_, _, _, _| false);
     }
 
     pub(super) fn leave(&mut self, index: u32) {
@@ -182,8 +198,7 @@ impl World {
         };
         let (mut own, mut nearest, mut leaves) = (0, 0, 0);
         for node in self.alive() {
-            let leaf = self.net.machine(node).leaf();
-            let Some(agent) = leaf.map(|(view, _)| view.agent.id).filter(|it| *it != node) else {
+            let Some(agent) = self.agent_of(node).filter(|it| *it != node) else {
                 continue;
             };
             own += us(node, agent);
@@ -244,7 +259,7 @@ impl World {
     pub(super) fn clusters(&self) -> BTreeMap<ClusterRef, (NodeId, View)> {
         let mut roles = BTreeMap::new();
         for id in self.alive() {
-            for view in self.net.machine(id).agent_views() {
+            for view in self.machine(id).agent_views() {
                 let other = roles.insert(view.cluster, (id, view.clone()));
                 let other = other.map(|(other, _)| other);
                 assert!(
@@ -263,7 +278,7 @@ impl World {
         let roles = self.clusters();
         let mut roots = Vec::new();
         for id in self.alive() {
-            let machine = self.net.machine(id);
+            let machine = self.machine(id);
             let Some((leaf, slot)) = machine.leaf() else {
                 faults.push(format!("{id:?} is in no cluster"));
                 continue;
@@ -279,7 +294,7 @@ impl World {
             }
         }
         for (agent, role) in roles.values() {
-            let machine = self.net.machine(*agent);
+            let machine = self.machine(*agent);
             let Some((above, slot)) = machine.parent_view(role.level) else {
                 roots.push((role.level, *agent));
                 continue;
@@ -299,17 +314,9 @@ impl World {
             }
             for (slot, entry) in role.roster.iter() {
                 let alive = self.alive().contains(&entry.id());
+                let is_here = |(leaf, at): (&View, u8)| leaf.cluster == role.cluster && at == slot;
                 let known = match entry.child() {
-                    None => {
-                        alive
-                            && self
-                                .net
-                                .machine(entry.id())
-                                .leaf()
-                                .is_some_and(|(leaf, at)| {
-                                    leaf.cluster == role.cluster && at == slot
-                                })
-                    }
+                    None => alive && self.machine(entry.id()).leaf().is_some_and(is_here),
                     Some(child) => roles.contains_key(&child),
                 };
                 if !known {
@@ -359,13 +366,9 @@ impl World {
 
     /// Asserts that clusters have d to 3d - 1 members; the root may have fewer.
     pub(super) fn assert_sizes(&self) {
-        let top = self
-            .clusters()
-            .values()
-            .map(|(_, role)| role.level)
-            .max()
-            .unwrap();
-        for (_, role) in self.clusters().values() {
+        let roles = self.clusters();
+        let top = roles.values().map(|(_, role)| role.level).max().unwrap();
+        for (_, role) in roles.values() {
             let lower = if role.level == top {
                 1
             } else {
@@ -382,6 +385,12 @@ impl World {
     }
 }
 
+/// Returns the members of a cluster other than `agent`.
+pub(super) fn members_but(view: &View, agent: NodeId) -> Vec<NodeId> {
+    let ids = view.roster.iter().map(|(_, entry)| entry.id());
+    ids.filter(|id| *id != agent).collect()
+}
+
 fn apart_us(a: (i32, i32), b: (i32, i32)) -> u32 {
     let (x, y) = (u64::from(a.0.abs_diff(b.0)), u64::from(a.1.abs_diff(b.1)));
     2_000 + u32::try_from((x * x + y * y).isqrt()).unwrap()
@@ -391,7 +400,7 @@ fn apart_us(a: (i32, i32), b: (i32, i32)) -> u32 {
 fn dump(world: &World, faults: &[String]) -> String {
     let mut lines = Vec::new();
     for id in world.alive() {
-        let machine = world.net.machine(id);
+        let machine = world.machine(id);
         for (level, role) in &machine.ctx.tree.roles {
             let named = format!("{:?}", role.view.cluster);
             if role.up.is_some() && !faults.iter().any(|fault| fault.contains(&named)) {

@@ -5,16 +5,12 @@ use super::*;
 /// A network that drops all datagrams to the nodes selected by `blocked`.
 fn net_blocking(nodes: u32, blocked: fn(u32) -> bool) -> Net<Probe> {
     let mut net = net_of(nodes, &Config::default());
-    net.set_fault(move |_, _, to, message| {
+    net.lose_if(move |_, _, to, message| {
         let is_datagram = matches!(
             message,
             Message::DatagramPing { .. } | Message::DatagramPong { .. }
         );
-        if is_datagram && blocked(to.index()) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        is_datagram && blocked(to.index())
     });
     net
 }
@@ -43,13 +39,9 @@ fn measured_peer_updates_its_coordinate_too() {
 fn retries_lost_datagram_without_dialling() {
     let mut net = net_blocking(2, |_| false);
     let mut count = 0;
-    net.set_fault(move |_, _, _, _| {
+    net.lose_if(move |_, _, _, _| {
         count += 1;
-        if count == 3 {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        count == 3
     });
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(2));
@@ -97,14 +89,7 @@ fn suspends_datagrams_when_all_peers_block_them() {
 
 #[test]
 fn disabled_datagrams_are_neither_sent_nor_answered() {
-    let config = Config {
-        datagram: crate::DatagramConfig {
-            enabled: false,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
-    let quiet = (id(1), probe(1, config));
+    let quiet = (id(1), probe(1, dialling()));
     let mut net = Net::new([(id(0), probe(0, Config::default())), quiet]);
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_millis(300));
@@ -128,11 +113,10 @@ fn datagram_flood_is_limited_but_not_penalised() {
             coordinate: Coordinate::default().into(),
             rtt_us: 1,
         };
-        let from = id(1);
-        net.input(id(0), Input::Received { from, message });
+        net.receive(id(0), id(1), message);
         let coordinate = Position([i32::MAX; 3], u32::MAX, 0);
         let message = Message::DatagramPong { nonce, coordinate };
-        net.input(id(0), Input::Received { from, message });
+        net.receive(id(0), id(1), message);
     }
     assert_eq!(net.sent, u64::from(Config::default().replies_burst));
     assert_eq!(net.penalties, []);

@@ -57,16 +57,11 @@ fn finds_outage_shared_by_links_of_two_nodes() {
     let slots = 5_000;
     let shared = outages(slots, 0.01, &mut rng);
     let own: Vec<_> = (0..14).map(|_| outages(slots, 0.005, &mut rng)).collect();
-    net.set_fault(move |now, from, to, _| {
+    net.lose_if(move |now, from, to, _| {
         let at = usize::try_from(slot(now)).unwrap();
         let (from, to) = (from.index() as usize, to.index() as usize);
         let in_group = matches!((from, to), (0, 3) | (1, 5));
-        let out = from < 2 && (own[7 * from + to][at] || (in_group && shared[at]));
-        if out {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        from < 2 && (own[7 * from + to][at] || (in_group && shared[at]))
     });
     net.run_until(Time::ZERO + SLOT * 4_999);
     let mut map = LinkMap::new(8_192, 100);
@@ -137,13 +132,8 @@ fn reports_link_states_every_one_to_six_seconds() {
     let hints = vec![Hint::System(0), Hint::System(7)];
     net.command(id(0), Command::Hints(hints));
     let mut rng = rng("told");
-    net.set_fault(move |now, _, to, _| {
-        let lost = to == id(2) && now > Time::from_secs(60) && rng.random_bool(0.3);
-        if lost {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+    net.lose_if(move |now, _, to, _| {
+        to == id(2) && now > Time::from_secs(60) && rng.random_bool(0.3)
     });
     net.run_for(Duration::from_secs(120));
     let reports = reports(&net, 0);
@@ -171,13 +161,9 @@ fn reports_link_states_every_one_to_six_seconds() {
 #[test]
 fn silent_link_becomes_suspect_then_down_then_recovers() {
     let mut net = monitoring(3);
-    net.set_fault(|now, _, to, _| {
+    net.lose_if(|now, _, to, _| {
         let out = (20..25).contains(&(now.as_micros() / 1_000_000));
-        if out && to == id(2) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        out && to == id(2)
     });
     net.run_for(Duration::from_secs(40));
     net.disconnect(id(0), id(2));
@@ -260,8 +246,7 @@ fn penalises_floods_of_probes_and_replies() {
     for message in flood {
         let mut net = monitoring(3);
         for _ in 0..probes_burst + 10 {
-            let from = id(2);
-            net.input(id(0), Input::Received { from, message });
+            net.receive(id(0), id(2), message);
         }
         assert!((9..=10).contains(&net.penalties.len()), "{message:?}");
         assert!(

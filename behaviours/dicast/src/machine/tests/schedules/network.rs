@@ -58,7 +58,7 @@ impl Scene {
         let to = index_of(to);
         if self.links.contains(&pair(from, to)) {
             let bytes = codec::encode(message).into();
-            self.enqueue(from, to, Payload::Message(bytes, kind_of(message)));
+            self.enqueue(from, to, Payload::Message(bytes, message.kind()));
         }
         Ok(())
     }
@@ -103,51 +103,4 @@ pub(super) fn is_apart(side: u8, a: u8, b: u8) -> bool {
 
 fn pair(a: u8, b: u8) -> (u8, u8) {
     (a.min(b), a.max(b))
-}
-
-/// The name of the variant.
-fn kind_of(message: &Message) -> &'static str {
-    match message {
-        Message::Heartbeat(_) => "Heartbeat",
-        Message::AgentHeartbeat(_) => "AgentHeartbeat",
-        Message::Ping(_) => "Ping",
-        Message::Pong(_) => "Pong",
-        Message::IndirectPing(_) => "IndirectPing",
-        Message::PingResult(_) => "PingResult",
-        Message::Join(_) => "Join",
-        Message::Redirect(_) => "Redirect",
-        Message::Welcome(_) => "Welcome",
-        Message::Busy(_) => "Busy",
-        Message::GetView(_) => "GetView",
-        Message::NotMember(_) => "NotMember",
-        Message::Leave(_) => "Leave",
-        Message::EntryUpdate(_) => "EntryUpdate",
-        Message::RoleClaim(_) => "RoleClaim",
-        Message::Grant(_) => "Grant",
-        Message::Fenced(_) => "Fenced",
-        Message::Takeover(_) => "Takeover",
-        Message::Reshape(_) => "Reshape",
-        Message::Reshaped(_) => "Reshaped",
-        Message::SplitProbe(_) => "SplitProbe",
-        Message::SplitDelays(_) => "SplitDelays",
-        Message::RoleTransfer(_) => "RoleTransfer",
-        Message::Merge(_) => "Merge",
-        Message::Merged(_) => "Merged",
-        Message::BecomeRoot(_) => "BecomeRoot",
-        Message::Hello(_) => "Hello",
-        Message::Push(_) => "Push",
-        Message::PushAck(_) => "PushAck",
-        Message::Widths(_) => "Widths",
-        Message::GetFullReport(_) => "GetFullReport",
-        Message::Specs(_) => "Specs",
-        Message::GetPath(_) => "GetPath",
-        Message::Path(_) => "Path",
-        Message::LabelCount(_) => "LabelCount",
-        Message::Colocate(_) => "Colocate",
-        Message::Audit(_) => "Audit",
-        Message::AuditReply(_) => "AuditReply",
-        Message::Accusation(_) => "Accusation",
-        Message::ViewDigest(_) => "ViewDigest",
-        Message::ViewDelta(_) => "ViewDelta",
-    }
 }

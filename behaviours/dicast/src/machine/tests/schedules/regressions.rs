@@ -50,16 +50,9 @@ fn announcement_is_forwarded_once_per_heartbeat() {
         let from = id_of(5);
         machine.handle(now, Input::Received { from, message });
         while let Some(output) = machine.poll_output() {
-            let hello = |it: &Output<_, _>| {
-                matches!(
-                    it,
-                    Output::Send {
-                        message: Message::Hello(_),
-                        ..
-                    }
-                )
-            };
-            passed += usize::from(hello(&output));
+            if let Output::Send { message, .. } = output {
+                passed += usize::from(matches!(message, Message::Hello(_)));
+            }
         }
     }
     assert_eq!(passed, 1);
