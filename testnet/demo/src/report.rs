@@ -3,7 +3,7 @@
 use opus_lab::TreeReport;
 use opus_report::{
     chart::{Line, chart},
-    console::put,
+    console::Append,
     picture,
 };
 
@@ -110,7 +110,7 @@ fn rows(figures: &DemoResult) -> Vec<(&'static str, String)> {
 pub(super) fn summary(figures: &DemoResult) -> String {
     let mut text = String::new();
     for (label, value) in rows(figures) {
-        put(&mut text, format_args!("\n{label:>20}  {value}"));
+        write!(text, "\n{label:>20}  {value}");
     }
     text.push('\n');
     text
@@ -120,10 +120,7 @@ pub(super) fn summary(figures: &DemoResult) -> String {
 pub(super) fn html(figures: &DemoResult) -> String {
     let mut table = String::new();
     for (label, value) in rows(figures) {
-        put(
-            &mut table,
-            format_args!("<tr><th>{label}</th><td>{value}</td></tr>"),
-        );
+        write!(table, "<tr><th>{label}</th><td>{value}</td></tr>");
     }
     let mut receivers = String::new();
     for outcome in &figures.outcomes {
@@ -133,12 +130,10 @@ pub(super) fn html(figures: &DemoResult) -> String {
             None => "INCOMPLETE".to_owned(),
         };
         let seen = &outcome.followed;
-        put(
-            &mut receivers,
-            format_args!(
-                "<tr><td>n{}</td><td>{}</td><td>{}</td><td>{}</td><td>{verdict}</td></tr>",
-                outcome.node, seen.ticks, seen.missing, seen.duplicates
-            ),
+        write!(
+            receivers,
+            "<tr><td>n{}</td><td>{}</td><td>{}</td><td>{}</td><td>{verdict}</td></tr>",
+            outcome.node, seen.ticks, seen.missing, seen.duplicates
         );
     }
     let (map, alpha) = (picture::Map::new(&figures.before), figures.alpha);
@@ -171,10 +166,7 @@ pub(super) fn html(figures: &DemoResult) -> String {
 fn competition(figures: &DemoResult, map: &picture::Map) -> String {
     let mut html = "<h2>Three applications share the slots</h2><p>".to_owned();
     for (name, colour) in APPS.iter().zip(picture::APPS) {
-        put(
-            &mut html,
-            format_args!("<b style=\"color:{colour}\">{name}</b> "),
-        );
+        write!(html, "<b style=\"color:{colour}\">{name}</b> ");
     }
     html.push_str("</p><div class=\"trees\">");
     let samples = &figures.samples;
@@ -185,13 +177,11 @@ fn competition(figures: &DemoResult, map: &picture::Map) -> String {
         ("During the flash crowd", full),
     ] {
         if let Some(sample) = sample {
-            put(
-                &mut html,
-                format_args!(
-                    "<figure>{}<figcaption>{what}, after {:.0} s</figcaption></figure>",
-                    picture::pies(map, &sample.slots),
-                    sample.at_s
-                ),
+            write!(
+                html,
+                "<figure>{}<figcaption>{what}, after {:.0} s</figcaption></figure>",
+                picture::pies(map, &sample.slots),
+                sample.at_s
             );
         }
     }

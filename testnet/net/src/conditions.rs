@@ -91,6 +91,14 @@ impl Default for Conditions {
 }
 
 impl Conditions {
+    /// A link that loses frames independently at `rate`, and is otherwise perfect.
+    pub fn lossy(rate: f64) -> Self {
+        Self {
+            loss: Loss::Bernoulli { rate },
+            ..Self::default()
+        }
+    }
+
     /// Returns the conditions if all values are in range.
     pub fn checked(self) -> Result<Self, BadConditions> {
         let rate = match self.loss {

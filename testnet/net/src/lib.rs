@@ -2,9 +2,9 @@
 //!
 //! A [`Topology`] gives the delay of every ordered pair of nodes. It comes from a matrix, a GT-ITM
 //! graph ([`alt`]), the [`transit_stub`] generator, or points in a plane ([`regions`]), which scale
-//! to 100,000 nodes. A [`EmulatedLink`] takes the current time and a frame size and returns the
-//! frame's [`Fate`]: delivered at some time, duplicated or lost. A [`Network`] combines both for
-//! `n` nodes. It adds crashes, cuts, degraded links ([`shape`]) and correlated outages ([`risk`]).
+//! to 100,000 nodes. A [`Network`] takes the current time and a frame size and returns the frame's
+//! [`Fate`]: delivered at some time, duplicated or lost. It models crashes, cuts, degraded links
+//! ([`shape`]) and correlated outages ([`risk`]).
 //!
 //! The emulator never sleeps, stores payloads or delivers frames. The caller, which is the
 //! simulator or the lab, keeps each frame and delivers it at the returned time. The same seed and
@@ -36,7 +36,7 @@ pub mod underlay;
 pub use crate::{
     conditions::{BadConditions, Conditions, Loss},
     fault::{CutId, Effect, FaultError},
-    link::{EmulatedLink, Fate},
+    link::Fate,
     network::{Network, NetworkCounts},
     regions::{BadRegions, Point, RegionParameters, Regions},
     risk::{Risk, RiskError},

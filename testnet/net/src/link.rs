@@ -1,16 +1,15 @@
 //! A directed link, which computes the arrival time of each frame.
 //!
-//! A frame waits for capacity, may be lost, and then takes the delay plus jitter. A datagram
-//! ([`EmulatedLink::send`]) can be lost, duplicated and reordered. On a stream
-//! ([`EmulatedLink::send_in_order`]), a loss costs one retransmission timeout and delays all later
-//! data.
+//! A frame waits for capacity, may be lost, and then takes the delay plus jitter. A datagram can be
+//! lost, duplicated and reordered. On a stream, a loss costs one retransmission timeout and delays
+//! all later data.
 
 use std::time::Duration;
 
 use opus_core::{Seed, Time};
 
 use crate::{
-    conditions::{BadConditions, Conditions, Loss},
+    conditions::{Conditions, Loss},
     draws::Draws,
 };
 
@@ -29,54 +28,6 @@ pub enum Fate {
     /// A cut holds the frame. The caller must keep it in order and resend it after the repair. Only
     /// a network returns this.
     Held,
-}
-
-/// A link with its delay and conditions. It takes about 120 bytes regardless of traffic.
-#[derive(Clone, Debug)]
-pub struct EmulatedLink {
-    delay: Duration,
-    conditions: Conditions,
-    state: LinkState,
-}
-
-impl EmulatedLink {
-    /// Creates an idle link with the one-way `delay`. Derive `seed` separately for each direction.
-    pub fn new(delay: Duration, conditions: Conditions, seed: Seed) -> Result<Self, BadConditions> {
-        Ok(Self {
-            delay,
-            conditions: conditions.checked()?,
-            state: LinkState::new(key(seed)),
-        })
-    }
-
-    /// Sends a datagram of `bytes`. `now` must not decrease.
-    pub fn send(&mut self, now: Time, bytes: usize) -> Fate {
-        self.state.send(now, bytes, self.delay, &self.conditions)
-    }
-
-    /// Sends `bytes` on a stream and returns their arrival time, which is after all earlier data.
-    ///
-    /// Nothing is dropped, even if the queue is full. Check [`EmulatedLink::backlog_bytes`] first
-    /// to apply back-pressure. `now` must not decrease.
-    pub fn send_in_order(&mut self, now: Time, bytes: usize) -> Time {
-        self.state
-            .send_in_order(now, bytes, self.delay, &self.conditions)
-    }
-
-    /// Bytes queued for transmission.
-    pub fn backlog_bytes(&self, now: Time) -> u64 {
-        self.state.backlog_bytes(now, &self.conditions)
-    }
-
-    /// One-way delay without jitter.
-    pub const fn delay(&self) -> Duration {
-        self.delay
-    }
-
-    /// The conditions of this link.
-    pub const fn conditions(&self) -> &Conditions {
-        &self.conditions
-    }
 }
 
 /// Derives the key of a link's random draws.

@@ -285,11 +285,6 @@ impl Network {
         &self.topology
     }
 
-    /// The default conditions, which apply to links without a shape.
-    pub const fn conditions(&self) -> &Conditions {
-        &self.conditions
-    }
-
     /// The conditions of one link.
     pub fn conditions_of(&self, from: usize, to: usize) -> Conditions {
         let shape = self.shapes.between(from, to);

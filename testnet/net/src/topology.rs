@@ -270,30 +270,13 @@ mod tests {
     fn members_that_cannot_be_drawn_are_refused() {
         let graph = Graph::new(3, &[(0, 1, 1.0)]).unwrap();
         let of = |members| Topology::of_graph(&graph, members, Seed::new(0)).unwrap_err();
-        assert_eq!(
-            of(1),
-            BadMembers::Number {
-                asked: 1,
-                places: 3
-            }
-        );
-        assert_eq!(
-            of(4),
-            BadMembers::Number {
-                asked: 4,
-                places: 3
-            }
-        );
+        let number = |asked, places| BadMembers::Number { asked, places };
+        assert_eq!(of(1), number(1, 3));
+        assert_eq!(of(4), number(4, 3));
         assert!(matches!(of(3), BadMembers::NotConnected { .. }));
         let network = TransitStub::new(&Parameters::default(), Seed::new(0)).unwrap();
         let too_many = Topology::of_transit_stub(network, 601, Seed::new(0)).unwrap_err();
-        assert_eq!(
-            too_many,
-            BadMembers::Number {
-                asked: 601,
-                places: 600
-            }
-        );
+        assert_eq!(too_many, number(601, 600));
     }
 
     #[test]

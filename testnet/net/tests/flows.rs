@@ -108,7 +108,7 @@ impl Table {
         table
     }
 
-    fn mean(&self, value: fn(&Row) -> f64) -> f64 {
+    fn mean(&self, value: impl Fn(&Row) -> f64) -> f64 {
         self.rows.iter().map(value).sum::<f64>() / self.rows.len() as f64
     }
 
@@ -118,12 +118,12 @@ impl Table {
     }
 
     /// Fraction closed of the reliability gap between a single path and flooding.
-    fn gap(&self, miss: fn(&Row) -> f64) -> f64 {
+    fn gap(&self, miss: impl Fn(&Row) -> f64) -> f64 {
         let single = self.mean(|row| row.single);
         (single - self.mean(miss)) / (single - self.mean(|row| row.flood))
     }
 
-    fn sends_of_two(&self, sends: fn(&Row) -> f64) -> f64 {
+    fn sends_of_two(&self, sends: impl Fn(&Row) -> f64) -> f64 {
         self.mean(sends) / self.mean(|row| row.two.sends)
     }
 
@@ -133,28 +133,16 @@ impl Table {
             "{target}, {} feasible flows: misses %, sends / two paths, gap %, met",
             rows.len()
         );
-        let line = |name: &str, of: fn(&Row) -> Scheme, gap: f64, sends: f64| {
-            let miss = 100.0 * rows.iter().map(|row| of(row).miss).sum::<f64>() / rows.len() as f64;
-            println!(
-                "  {name:<8}{miss:>9.4}{sends:>7.2}{:>7.1}{:>4}",
-                100.0 * gap,
-                self.met(of)
-            );
+        let line = |name: &str, of: fn(&Row) -> Scheme| {
+            let miss = 100.0 * self.mean(|row| of(row).miss);
+            let sends = self.sends_of_two(|row| of(row).sends);
+            let gap = 100.0 * self.gap(|row| of(row).miss);
+            let met = self.met(of);
+            println!("  {name:<8}{miss:>9.4}{sends:>7.2}{gap:>7.1}{met:>4}");
         };
-        let (two, spines, plan) = (
-            |row: &Row| row.two,
-            |row: &Row| row.spines,
-            |row: &Row| row.plan,
-        );
-        line("two", two, self.gap(|row| row.two.miss), 1.0);
-        let sends = self.sends_of_two(|row| row.spines.sends);
-        line("spines", spines, self.gap(|row| row.spines.miss), sends);
-        line(
-            "plan",
-            plan,
-            self.gap(|row| row.plan.miss),
-            self.sends_of_two(|row| row.plan.sends),
-        );
+        line("two", |row| row.two);
+        line("spines", |row| row.spines);
+        line("plan", |row| row.plan);
     }
 }
 

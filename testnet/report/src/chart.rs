@@ -1,6 +1,6 @@
 //! Time series charts as SVG.
 
-use crate::console::put;
+use crate::console::Append;
 
 /// Size of a chart.
 const WIDTH: f64 = 520.0;
@@ -22,25 +22,17 @@ pub fn chart(html: &mut String, title: &str, lines: &[Line<'_>]) {
     let values = points().filter_map(|point| point.1);
     let top = values.filter(|value| value.is_finite()).fold(0.0, f64::max);
     let end = points().map(|point| point.0).fold(1.0, f64::max);
-    put(
-        html,
-        format_args!("<p>{title}: 0 to {}, over {end:.0} s", figure(top)),
-    );
+    write!(html, "<p>{title}: 0 to {}, over {end:.0} s", figure(top));
     for (line, colour) in lines.iter().zip(COLOURS).filter(|_| lines.len() > 1) {
-        put(
-            html,
-            format_args!(" <b style=\"color:{colour}\">{}</b>", line.name),
-        );
+        write!(html, " <b style=\"color:{colour}\">{}</b>", line.name);
     }
-    put(
+    write!(
         html,
-        format_args!(
-            "<br><svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"-4 -4 {:.0} {:.0}\" \
-             width=\"{WIDTH}\" role=\"img\"><path d=\"M0 {HEIGHT}H{WIDTH}\" \
-             stroke=\"#9aa5b1\"/>",
-            WIDTH + 8.0,
-            HEIGHT + 8.0
-        ),
+        "<br><svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"-4 -4 {:.0} {:.0}\" \
+         width=\"{WIDTH}\" role=\"img\"><path d=\"M0 {HEIGHT}H{WIDTH}\" \
+         stroke=\"#9aa5b1\"/>",
+        WIDTH + 8.0,
+        HEIGHT + 8.0
     );
     for (line, colour) in lines.iter().zip(COLOURS) {
         let holds = |point: &(f64, Option<f64>)| point.1.is_some_and(f64::is_finite);
@@ -68,11 +60,11 @@ fn polyline(html: &mut String, points: &[(f64, Option<f64>)], most: (f64, f64), 
     for (at, value) in points {
         let x = WIDTH * at / most.0;
         let y = HEIGHT * (1.0 - value.unwrap_or_default() / most.1.max(1e-9));
-        put(html, format_args!("{x:.1},{y:.1} "));
+        write!(html, "{x:.1},{y:.1} ");
     }
-    put(
+    write!(
         html,
-        format_args!("\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"/>"),
+        "\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"/>"
     );
 }
 

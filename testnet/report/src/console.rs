@@ -4,9 +4,16 @@ use std::{fmt, io::Write};
 
 use tokio::time::Instant;
 
-/// Appends formatted text to a string.
-pub fn put(text: &mut String, what: fmt::Arguments<'_>) {
-    fmt::Write::write_fmt(text, what).expect("writing to memory cannot fail");
+/// Lets `write!` append to a string without an error to handle.
+pub trait Append {
+    /// Appends formatted text.
+    fn write_fmt(&mut self, what: fmt::Arguments<'_>);
+}
+
+impl Append for String {
+    fn write_fmt(&mut self, what: fmt::Arguments<'_>) {
+        fmt::Write::write_fmt(self, what).expect("writing to memory cannot fail");
+    }
 }
 
 /// Prints lines to standard output.

@@ -12,7 +12,7 @@ pub use self::{
     map::{Map, caption},
     pies::{APPS, pies},
 };
-use crate::console::put;
+use crate::console::Append;
 
 /// Half the side of the picture, and the radius of the farthest node.
 const HALF: f64 = 260.0;
@@ -35,12 +35,10 @@ pub fn tree(report: &TreeReport, marked: &[usize]) -> String {
     for (row, parent) in report.tree.parents().iter().enumerate() {
         if let Some(parent) = *parent {
             let ((x, y), (px, py)) = (places[row], places[parent]);
-            put(
-                &mut svg,
-                format_args!(
-                    "<line x1=\"{px:.1}\" y1=\"{py:.1}\" x2=\"{x:.1}\" y2=\"{y:.1}\" \
+            write!(
+                svg,
+                "<line x1=\"{px:.1}\" y1=\"{py:.1}\" x2=\"{x:.1}\" y2=\"{y:.1}\" \
                  stroke=\"#7a8899\" stroke-width=\"1.5\"/>"
-                ),
             );
         }
     }
@@ -53,17 +51,15 @@ pub fn tree(report: &TreeReport, marked: &[usize]) -> String {
             (_, false) => "#4c9f70",
         };
         let rdp = rdps[row].map_or_else(String::new, |rdp| format!(", RDP {rdp:.2}"));
-        put(
-            &mut svg,
-            format_args!(
-                "<g><title>n{node}: {delay:.1} ms over the tree{rdp}</title>\
+        write!(
+            svg,
+            "<g><title>n{node}: {delay:.1} ms over the tree{rdp}</title>\
              <circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\" fill=\"{colour}\" stroke=\"#fff\"/>\
              <text x=\"{tx:.1}\" y=\"{ty:.1}\" fill=\"#333\">n{node}</text></g>",
-                node = member.node,
-                delay = delays[row],
-                tx = x + 9.0,
-                ty = y + 4.0,
-            ),
+            node = member.node,
+            delay = delays[row],
+            tx = x + 9.0,
+            ty = y + 4.0,
         );
     }
     svg.push_str("</svg>");
@@ -79,13 +75,11 @@ fn rings(svg: &mut String, farthest: f64) {
     let mut delay = step;
     while delay <= farthest {
         let radius = RADIUS * delay / farthest;
-        put(
+        write!(
             svg,
-            format_args!(
-                "<circle r=\"{radius:.1}\" fill=\"none\" stroke=\"#e3e7ec\"/>\
+            "<circle r=\"{radius:.1}\" fill=\"none\" stroke=\"#e3e7ec\"/>\
              <text x=\"3\" y=\"{:.1}\" fill=\"#9aa5b1\">{delay:.0} ms</text>",
-                3.0 - radius
-            ),
+            3.0 - radius
         );
         delay += step;
     }

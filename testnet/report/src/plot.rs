@@ -3,7 +3,7 @@
 //! A point at infinity is drawn at the right, after an axis break. The segment that leads there is
 //! thin, because it contains no measurements.
 
-use crate::console::put;
+use crate::console::Append;
 
 /// Size of the plot without its legend.
 const WIDTH: f64 = 720.0;
@@ -166,13 +166,11 @@ impl Plot<'_> {
         let mut y = 74.0;
         for line in self.named_lines() {
             let PlotLine { colour, stroke, .. } = *line;
-            put(
+            writeln!(
                 svg,
-                format_args!(
-                    "<path d=\"M{LEFT} {:.1}h34\" stroke=\"{colour}\" stroke-width=\"2.2\"{}/>\n",
-                    y - 4.5,
-                    stroke.pattern()
-                ),
+                "<path d=\"M{LEFT} {:.1}h34\" stroke=\"{colour}\" stroke-width=\"2.2\"{}/>",
+                y - 4.5,
+                stroke.pattern()
             );
             text(svg, (LEFT + 44.0, y), "", &line.name);
             y += LEGEND;
@@ -204,23 +202,19 @@ impl PlotLine {
             .iter()
             .map(|(x, y)| format!("{x:.1},{y:.1}"))
             .collect();
-        put(
+        writeln!(
             svg,
-            format_args!(
-                "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2.2\" \
-                 stroke-linejoin=\"round\"{}/>\n",
-                joined.join(" "),
-                stroke.pattern()
-            ),
+            "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2.2\" \
+             stroke-linejoin=\"round\"{}/>",
+            joined.join(" "),
+            stroke.pattern()
         );
         let beyond = self.points.last().filter(|point| point.0.is_infinite());
         if let (Some((x, y)), Some((to_x, to_y))) = (places.last(), beyond.map(at)) {
-            put(
+            writeln!(
                 svg,
-                format_args!(
-                    "<path d=\"M{x:.1} {y:.1}L{to_x:.1} {to_y:.1}\" stroke=\"{colour}\" \
-                     stroke-width=\"1\" stroke-dasharray=\"1 3\"/>\n"
-                ),
+                "<path d=\"M{x:.1} {y:.1}L{to_x:.1} {to_y:.1}\" stroke=\"{colour}\" \
+                 stroke-width=\"1\" stroke-dasharray=\"1 3\"/>"
             );
         }
         for point in &self.points {
@@ -231,12 +225,12 @@ impl PlotLine {
                 Stroke::Solid => (3.6, colour, "#ffffff"),
                 Stroke::Rings => (8.0, "none", colour),
             };
-            let circle = format_args!(
+            writeln!(
+                svg,
                 "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" fill=\"{fill}\" \
                  stroke=\"{edge}\" stroke-width=\"1.2\"><title>{knob}: {value:.3}</title>\
-                 </circle>\n"
+                 </circle>"
             );
-            put(svg, circle);
         }
     }
 }
@@ -249,12 +243,10 @@ fn y_axis(svg: &mut String, scale: Scale, step: f64, label: &str) {
         let value = scale.y_from + mark * step;
         let y = scale.y(value);
         let colour = if mark > 0.0 { "#e3e7ec" } else { "#9aa5b1" };
-        put(
+        writeln!(
             svg,
-            format_args!(
-                "<path d=\"M{LEFT} {y:.1}H{:.1}\" stroke=\"{colour}\"/>\n",
-                scale.x(f64::INFINITY) + 14.0
-            ),
+            "<path d=\"M{LEFT} {y:.1}H{:.1}\" stroke=\"{colour}\"/>",
+            scale.x(f64::INFINITY) + 14.0
         );
         let style = format!("text-anchor=\"end\" fill=\"{GREY}\"");
         text(svg, (LEFT - 9.0, y + 4.5), &style, &decimal(value, step));
@@ -279,8 +271,7 @@ fn x_axis(svg: &mut String, scale: Scale, label: &str) {
 
 fn x_tick(svg: &mut String, scale: Scale, value: f64, name: &str) {
     let (x, y) = (scale.x(value), scale.bottom());
-    let tick = format_args!("<path d=\"M{x:.1} {y:.1}v5\" stroke=\"#9aa5b1\"/>\n");
-    put(svg, tick);
+    writeln!(svg, "<path d=\"M{x:.1} {y:.1}v5\" stroke=\"#9aa5b1\"/>");
     let style = format!("text-anchor=\"middle\" fill=\"{GREY}\"");
     text(svg, (x, y + 20.0), &style, name);
 }
@@ -290,25 +281,20 @@ fn axis_break(svg: &mut String, scale: Scale) {
     x_tick(svg, scale, f64::INFINITY, "\u{221e}");
     let bottom = scale.bottom();
     let gap = f64::midpoint(scale.x(scale.x_to), scale.x(f64::INFINITY));
-    put(
+    writeln!(
         svg,
-        format_args!(
-            "<path d=\"M{:.1} {:.1}l6 -10h5l-6 10z\" fill=\"#ffffff\"/>\
-             <path d=\"M{:.1} {:.1}l6 -10m5 0l-6 10\" stroke=\"#9aa5b1\"/>\n",
-            gap - 5.5,
-            bottom + 5.0,
-            gap - 5.5,
-            bottom + 5.0
-        ),
+        "<path d=\"M{:.1} {:.1}l6 -10h5l-6 10z\" fill=\"#ffffff\"/>\
+         <path d=\"M{:.1} {:.1}l6 -10m5 0l-6 10\" stroke=\"#9aa5b1\"/>",
+        gap - 5.5,
+        bottom + 5.0,
+        gap - 5.5,
+        bottom + 5.0
     );
 }
 
 /// Draws text. It never comes from user input, so it needs no escaping.
 fn text(svg: &mut String, (x, y): (f64, f64), style: &str, what: &str) {
-    put(
-        svg,
-        format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" {style}>{what}</text>\n"),
-    );
+    writeln!(svg, "<text x=\"{x:.1}\" y=\"{y:.1}\" {style}>{what}</text>");
 }
 
 /// Returns a round tick spacing that covers `span` with few ticks.

@@ -12,7 +12,7 @@ use std::{collections::VecDeque, env, fs, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Rng, Seed, Time};
-use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
 use opus_sim::{
     Driver, DriverOptions, Transport,
     driver::id_of,
@@ -233,8 +233,7 @@ fn main() {
     let topology = Topology::from(regions.expect("the default fits 2 to 2^24 nodes"));
     let conditions = Conditions {
         jitter: 0.1,
-        loss: Loss::Bernoulli { rate: 0.01 },
-        ..Conditions::default()
+        ..Conditions::lossy(0.01)
     };
     let network = Network::new(topology, conditions, seed).expect("the conditions are valid");
     let options = DriverOptions {

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
 use opus_dicast::{Command, Config, Event, Refusal, aggregate::KeyId, label::Label};
-use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
 use opus_probe as probe;
 use opus_stack::{DicastNode, NodeEvent};
 use rand::RngExt;
@@ -71,12 +71,9 @@ fn run(
         .map_err(|error| ScenarioError::new("nodes", error))?;
     let conditions = Conditions {
         jitter: scenario.jitter,
-        loss: Loss::Bernoulli {
-            rate: scenario.loss,
-        },
         duplicate: scenario.duplicate,
         reorder: scenario.reorder,
-        ..Conditions::default()
+        ..Conditions::lossy(scenario.loss)
     };
     let network = Network::new(Topology::from(regions.clone()), conditions, seed)
         .map_err(|error| ScenarioError::new("loss", error))?;

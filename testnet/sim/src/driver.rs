@@ -259,11 +259,6 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Time of the next event, if any.
-    pub fn next_at(&self) -> Option<Time> {
-        self.queue.first_at()
-    }
-
     /// Number of scheduled events: timers, messages in flight and dials.
     pub const fn pending(&self) -> usize {
         self.queue.len()

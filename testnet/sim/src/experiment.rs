@@ -21,13 +21,14 @@ mod prices;
 use self::{application::Application, prices::ProviderPrices};
 use crate::{
     checks::Violation,
-    driver::{Driver, DriverOptions, Transport, id_of},
+    driver::{Driver, DriverOptions, id_of},
     failure::Failure,
     host::Host,
     kind::{RunOptions, ScenarioError},
     outcome::Outcome,
     programs::{RETRY, Retry},
-    scenario::{self, Scenario},
+    rounding::to_count,
+    scenario::Scenario,
 };
 
 /// Deployment time of the application. Its source attaches shortly afterwards.
@@ -149,10 +150,7 @@ impl<'a> Experiment<'a> {
         let network = Network::new(topology, scenario.conditions, seed)
             .map_err(|error| ScenarioError::new("conditions", error))?;
         let options = DriverOptions {
-            transport: match scenario.transport {
-                scenario::Transport::Streams => Transport::Streams,
-                scenario::Transport::Datagrams => Transport::Datagrams,
-            },
+            transport: scenario.transport,
             encode: run_options.encode,
             record: run_options.record,
             circuits: scenario.homes.is_some(),
@@ -416,13 +414,8 @@ fn at(seconds: f64) -> Time {
 }
 
 /// Rounds down to a whole number. Negative values give zero.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a scenario sends at most 1e4 frames a second for a day"
-)]
 fn whole(value: f64) -> u64 {
-    (value + 1e-9).floor().max(0.0) as u64
+    to_count((value + 1e-9).floor().max(0.0)) as u64
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub mod outcome;
 mod programs;
 mod queue;
 mod relay;
+mod rounding;
 pub mod scenario;
 mod sink;
 pub mod spanner;

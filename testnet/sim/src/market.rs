@@ -31,8 +31,9 @@ mod shock;
 mod world;
 
 use opus_core::Seed;
+use opus_market::exchange::Config;
+use opus_optimum::instance::Instance;
 
-use self::phase::{PhaseResult, TradingPhase};
 pub use self::{
     baselines::Others,
     calm::Calm,
@@ -48,31 +49,53 @@ pub use self::{
     shock::Shock,
     world::MarketWorld,
 };
+use self::{
+    exchange::ExchangeConditions,
+    phase::{Allotment, PhaseResult, TradingPhase},
+};
 use crate::threads::Threads;
 
 /// Runs a valid scenario with one seed. Only trials with complete nodes use several threads.
 fn run(scenario: &Scenario, seed: u64, threads: Threads) -> Outcome {
     let conditions = scenario.weather.of_seed(seed);
-    let mut outcome = Outcome {
-        staleness: conditions.staleness,
-        ..Outcome::default()
+    let mut run = TrialRun {
+        seed: Seed::new(seed),
+        conditions,
+        out: Outcome::default(),
+        totals: RunTotals::default(),
     };
-    let (out, seed) = (&mut outcome, Seed::new(seed));
-    let totals = match (&scenario.trial, &scenario.world) {
-        (MarketTrial::Figure3(trial), _) => trial.run(seed, conditions, out),
-        (MarketTrial::Nodes(trial), _) => trial.run(seed, threads, out),
-        (MarketTrial::Day(trial), _) => trial.run(seed, threads, out),
-        (MarketTrial::Shock(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Crash(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Partition(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Drift(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Calm(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Misreport(trial), Some(world)) => trial.run(world, seed, conditions, out),
-        (MarketTrial::Others(trial), Some(world)) => trial.run(world, seed, conditions, out),
+    run.out.staleness = conditions.staleness;
+    match (&scenario.trial, &scenario.world) {
+        (MarketTrial::Figure3(trial), _) => trial.run(&mut run),
+        (MarketTrial::Nodes(trial), _) => run.totals = trial.run(run.seed, threads, &mut run.out),
+        (MarketTrial::Day(trial), _) => run.totals = trial.run(run.seed, threads, &mut run.out),
+        (MarketTrial::Shock(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Crash(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Partition(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Drift(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Calm(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Misreport(trial), Some(world)) => trial.run(world, &mut run),
+        (MarketTrial::Others(trial), Some(world)) => trial.run(world, &mut run),
         (_, None) => unreachable!("validation requires a world for this trial"),
-    };
-    totals.write_to(scenario, &mut outcome);
-    outcome
+    }
+    run.totals.write_to(scenario, &mut run.out);
+    run.out
+}
+
+/// The inputs of a trial, and its results so far.
+#[derive(Debug)]
+struct TrialRun {
+    seed: Seed,
+    conditions: ExchangeConditions,
+    out: Outcome,
+    totals: RunTotals,
+}
+
+impl TrialRun {
+    /// Creates agents with the default settings.
+    fn phase(&self, instance: &Instance, held: &Allotment, top: i128) -> TradingPhase {
+        TradingPhase::new(instance, held, top, &Config::default(), self.conditions)
+    }
 }
 
 /// Totals over all phases of a run.

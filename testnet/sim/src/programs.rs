@@ -15,6 +15,7 @@ use opus_stack::{MachineCommand, NodeEvent, OverlayNode};
 use crate::{
     checks::Violation,
     driver::Driver,
+    rounding::thousandths,
     scenario::{App, KNOB_MAX},
     sink::SinkTracker,
 };
@@ -133,20 +134,7 @@ impl Programs {
             NodeEvent::Site(Event::Attached { att, .. } | Event::Ended { att, .. }) => ours(*att),
             NodeEvent::Site(Event::Refused { id, .. }) => u32::try_from(*id).is_ok_and(ours),
             NodeEvent::Site(Event::Member { overlay, .. }) => *overlay == self.overlay,
-            NodeEvent::Site(
-                Event::Deployed { .. }
-                | Event::Members { .. }
-                | Event::Contact(_)
-                | Event::Replicas { .. }
-                | Event::ReplicaPage { .. }
-                | Event::Log { .. }
-                | Event::Probe(_)
-                | Event::Overlay(_)
-                | Event::Relay(_)
-                | Event::Help(_)
-                | Event::Access(_)
-                | Event::Plan(_),
-            )
+            NodeEvent::Site(_)
             | NodeEvent::Relay(_)
             | NodeEvent::Dicast(_)
             | NodeEvent::Trader(_) => false,
@@ -291,21 +279,7 @@ impl Programs {
             }
             NodeEvent::Site(Event::Refused { id, .. }) => self.on_refused(node, id),
             NodeEvent::Site(Event::Ended { att, .. }) => self.on_ended(node, att),
-            NodeEvent::Site(
-                Event::Member { .. }
-                | Event::Deployed { .. }
-                | Event::Members { .. }
-                | Event::Contact(_)
-                | Event::Replicas { .. }
-                | Event::ReplicaPage { .. }
-                | Event::Log { .. }
-                | Event::Probe(_)
-                | Event::Overlay(_)
-                | Event::Relay(_)
-                | Event::Help(_)
-                | Event::Access(_)
-                | Event::Plan(_),
-            )
+            NodeEvent::Site(_)
             | NodeEvent::Relay(_)
             | NodeEvent::Dicast(_)
             | NodeEvent::Trader(_) => None,
@@ -379,11 +353,6 @@ impl Programs {
 }
 
 /// Converts a knob to thousandths. Infinity becomes the largest valid knob.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a scenario's alpha is 1 or more"
-)]
 fn milli(factor: f64) -> u32 {
-    (factor.min(KNOB_MAX) * 1_000.0).round() as u32
+    thousandths(factor.min(KNOB_MAX))
 }

@@ -29,12 +29,11 @@
 
 mod fault;
 
-use std::fmt;
-
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 
 pub use self::fault::{FaultKind, ScheduledFault};
+pub use crate::driver::Transport;
 use crate::{
     ci::CiOverrides,
     expect::{Bound, Expect, field},
@@ -42,6 +41,7 @@ use crate::{
     file::DEFAULT_KIND,
     kind::{RunOptions, ScenarioError, ScenarioKind, ensure, within},
     outcome::Outcome,
+    rounding::to_count,
 };
 
 /// Maximum number of nodes.
@@ -110,8 +110,8 @@ pub struct Scenario {
 }
 
 /// The source of a scenario's delays.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
 pub enum Topology {
     /// A transit-stub topology generated from the seed and sized for the number of nodes.
     TransitStub,
@@ -119,17 +119,6 @@ pub enum Topology {
     Matrix(String),
     /// A GT-ITM graph. Nodes are placed at routers chosen by the seed.
     Ts600(String),
-}
-
-/// How messages travel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Transport {
-    /// Reliable and ordered. Loss shows up as delay.
-    #[default]
-    Streams,
-    /// Each message and frame is lost independently and does not block later ones.
-    Datagrams,
 }
 
 /// Nodes that cannot be dialled, including the sources. Only they run programs; public nodes relay.
@@ -302,13 +291,7 @@ impl App {
     /// The number of the first frame that counts as due.
     pub(crate) fn counted_from(&self) -> u64 {
         let before_s = (self.counted_s - self.publish_s.0).max(0.0);
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "at most a day of 10,000 frames a second"
-        )]
-        let before = (before_s * self.rate).ceil() as u64;
-        before
+        to_count((before_s * self.rate).ceil()) as u64
     }
 
     fn check(&self, duration_s: f64) -> Result<(), ScenarioError> {
@@ -350,22 +333,6 @@ impl TryFrom<String> for Topology {
             ("matrix", file) if !file.is_empty() => Ok(Self::Matrix(file.to_owned())),
             ("ts600", file) if !file.is_empty() => Ok(Self::Ts600(file.to_owned())),
             _ => Err("topology must be \"transit-stub\", \"matrix FILE\" or \"ts600 FILE\"".into()),
-        }
-    }
-}
-
-impl From<Topology> for String {
-    fn from(topology: Topology) -> Self {
-        topology.to_string()
-    }
-}
-
-impl fmt::Display for Topology {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TransitStub => f.write_str("transit-stub"),
-            Self::Matrix(file) => write!(f, "matrix {file}"),
-            Self::Ts600(file) => write!(f, "ts600 {file}"),
         }
     }
 }

@@ -179,10 +179,6 @@ impl Side for Dicast {
         let put_out = |&node: &usize| alive[node] && hierarchy.is_evicted(&self.driver, node);
         (0..self.world.nodes).filter(put_out).collect()
     }
-
-    fn suspected(&mut self, _alive: &[bool]) -> Option<Vec<usize>> {
-        None
-    }
 }
 
 /// The load of dicast-10k.

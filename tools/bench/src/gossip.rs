@@ -238,10 +238,6 @@ impl Side for Gossip {
         }
         wronged
     }
-
-    fn suspected(&mut self, _alive: &[bool]) -> Option<Vec<usize>> {
-        None
-    }
 }
 
 #[cfg(test)]

@@ -31,7 +31,9 @@ pub trait Side {
     /// Returns the live nodes that were declared dead since the last call.
     fn wronged(&mut self, alive: &[bool]) -> Vec<usize>;
     /// Returns the live nodes that are currently suspected, if the protocol exposes this.
-    fn suspected(&mut self, alive: &[bool]) -> Option<Vec<usize>>;
+    fn suspected(&mut self, _alive: &[bool]) -> Option<Vec<usize>> {
+        None
+    }
 }
 
 /// One node's view, compared with the truth.

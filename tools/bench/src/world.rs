@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Seed, Time};
-use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
 use rand::{RngExt, seq::SliceRandom};
 
 /// Maximum nodes per run. Foca and chitchat need memory quadratic in this number.
@@ -49,8 +49,7 @@ impl World {
     pub fn network(&self) -> Network {
         let conditions = Conditions {
             jitter: JITTER,
-            loss: Loss::Bernoulli { rate: self.loss },
-            ..Conditions::default()
+            ..Conditions::lossy(self.loss)
         };
         let topology = Topology::from(self.regions.clone());
         Network::new(topology, conditions, self.seed).expect("loss and jitter are valid")

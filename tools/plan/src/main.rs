@@ -20,6 +20,8 @@ use std::{fmt::Display, io::Write, process::ExitCode};
 
 use clap::{Parser, Subcommand};
 
+use crate::{allocate::protocol, overlay::knob};
+
 /// Exit code for an invalid argument or file.
 const USAGE: u8 = 2;
 
@@ -38,7 +40,7 @@ enum Command {
     /// Compute a LAST tree or k-spanner from a delay matrix
     Overlay(overlay::OverlayArgs),
     /// Find the best alpha for a tree at a given network price
-    Knob(overlay::knob::KnobArgs),
+    Knob(knob::KnobArgs),
     /// Compute the probability of on-time delivery when flooding all links
     Reliability(reliability::ReliabilityArgs),
     /// Choose the links that meet a reliability target with the fewest transmissions
@@ -49,51 +51,31 @@ enum Command {
 
 fn main() -> ExitCode {
     match Args::parse().command {
-        Command::Overlay(args) => {
-            let answer = overlay::answer(&args);
-            finish("opus-plan overlay", answer, |answer| {
-                overlay::write(&args, answer)
-            })
-        }
-        Command::Knob(args) => {
-            let answer = overlay::knob::answer(&args);
-            finish("opus-plan knob", answer, |answer| {
-                overlay::knob::write(&args, answer)
-            })
-        }
-        Command::Reliability(args) => {
-            let answer = reliability::answer(&args);
-            finish("opus-plan reliability", answer, |answer| {
-                reliability::write(&args, answer)
-            })
-        }
-        Command::Relay(args) => {
-            let answer = relay::answer(&args);
-            finish("opus-plan relay", answer, |answer| {
-                relay::write(&args, answer)
-            })
-        }
+        Command::Overlay(args) => run("opus-plan overlay", &args, overlay::answer, overlay::write),
+        Command::Knob(args) => run("opus-plan knob", &args, knob::answer, knob::write),
+        Command::Reliability(args) => run(
+            "opus-plan reliability",
+            &args,
+            reliability::answer,
+            reliability::write,
+        ),
+        Command::Relay(args) => run("opus-plan relay", &args, relay::answer, relay::write),
         Command::Allocate(args) if args.run.protocol => {
-            let run = allocate::protocol::answer(&args);
-            finish("error", run, |run| {
-                allocate::protocol::write(args.json.as_ref(), run)
-            })
+            run("error", &args, protocol::answer, protocol::write)
         }
-        Command::Allocate(args) => {
-            let answer = allocate::answer(&args);
-            finish("error", answer, |answer| allocate::write(&args, answer))
-        }
+        Command::Allocate(args) => run("error", &args, allocate::answer, allocate::write),
     }
 }
 
-/// Writes the result or prints the error, and returns the exit code.
-fn finish<A, E: Display>(
+/// Computes and writes the result or prints the error, and returns the exit code.
+fn run<O, A, E: Display>(
     prefix: &str,
-    answer: Result<A, E>,
-    write: impl FnOnce(&A) -> anyhow::Result<()>,
+    args: &O,
+    answer: fn(&O) -> Result<A, E>,
+    write: fn(&O, &A) -> anyhow::Result<()>,
 ) -> ExitCode {
-    let (code, why) = match answer {
-        Ok(answer) => match write(&answer) {
+    let (code, why) = match answer(args) {
+        Ok(answer) => match write(args, &answer) {
             Ok(()) => return ExitCode::SUCCESS,
             Err(error) => (ExitCode::FAILURE, format!("{error:#}")),
         },

@@ -10,7 +10,7 @@ use std::{fmt::Write, path::PathBuf};
 
 use clap::{Args, ValueEnum};
 use opus_model::{
-    Estimate, Method, Sampling,
+    Estimate, Sampling,
     flow::{Mode, Plan, Reach},
     plan::{Goal, plan},
     rule::{Prediction, predict},
@@ -20,6 +20,7 @@ use serde::Serialize;
 use crate::{
     graph::{self, FlowQuery, GraphArgs, GraphError},
     output::{self, Figure, rounded},
+    reliability::method_name,
 };
 
 /// Maximum width of the interval from `low` to `high`.
@@ -173,10 +174,7 @@ impl PlanJson {
                 low: Figure(prediction.low),
                 high: Figure(prediction.high),
                 tx_per_frame: Figure(prediction.sends),
-                method: match prediction.method {
-                    Method::Exact => "exact",
-                    Method::Strata => "strata",
-                },
+                method: method_name(prediction.method),
             },
         }
     }

@@ -75,7 +75,7 @@ impl EstimateJson {
     fn new(estimate: &Estimate, seed: u64) -> Self {
         Self {
             format: "opus-reliability/1",
-            method: name(estimate.method),
+            method: method_name(estimate.method),
             reliability: Figure(estimate.reliability),
             low: Figure(estimate.low),
             high: Figure(estimate.high),
@@ -90,7 +90,7 @@ impl EstimateJson {
     }
 }
 
-fn name(method: Method) -> &'static str {
+pub(crate) fn method_name(method: Method) -> &'static str {
     match method {
         Method::Exact => "exact",
         Method::Strata => "strata",

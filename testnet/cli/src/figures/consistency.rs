@@ -10,7 +10,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Context;
 use clap::Args;
 use opus_report::{
-    console::put,
+    console::Append,
     plot::{Plot, PlotLine, Stroke},
 };
 use opus_sim::{ConsistencyRow, ConsistencyScenario, ConsistencyWorld, RunOptions, ScenarioFile};
@@ -75,12 +75,10 @@ fn lines(rows: &[ConsistencyRow]) -> Vec<LevelSeries<'_>> {
 fn csv(rows: &[ConsistencyRow]) -> String {
     let mut csv = String::from("consistency,replicas,chosen,predicted,measured\n");
     for row in rows {
-        put(
-            &mut csv,
-            format_args!(
-                "{},{},{},{:.6},{:.6}\n",
-                row.consistency, row.replicas, row.chosen, row.predicted, row.measured
-            ),
+        writeln!(
+            csv,
+            "{},{},{},{:.6},{:.6}",
+            row.consistency, row.replicas, row.chosen, row.predicted, row.measured
         );
     }
     csv
@@ -99,15 +97,13 @@ fn table(lines: &[LevelSeries<'_>]) -> String {
     for line in lines {
         let best = line.rows.iter().copied();
         let best = best.max_by(|one, other| one.measured.total_cmp(&other.measured));
-        put(
-            &mut text,
-            format_args!(
-                "{:<14}{:>20}{:>20}{:>20}\n",
-                line.name,
-                of(best),
-                of(line.rows.last().copied()),
-                of(line.chosen)
-            ),
+        writeln!(
+            text,
+            "{:<14}{:>20}{:>20}{:>20}",
+            line.name,
+            of(best),
+            of(line.rows.last().copied()),
+            of(line.chosen)
         );
     }
     text

@@ -14,7 +14,7 @@ use std::{
 use clap::Args;
 use opus_model::last;
 use opus_report::{
-    console::put,
+    console::Append,
     plot::{Plot, PlotLine, Stroke},
 };
 
@@ -233,33 +233,26 @@ fn line(
 fn table(worlds: &Worlds, series: &[Series]) -> String {
     let mut text = format!("{}: {}\n", worlds.name, worlds.what);
     for Series { name, points } in series {
-        put(
-            &mut text,
-            format_args!(
-                "{name:>10}  alpha  cost/MST  cost/SPT  bound/MST  mean RDP  largest, mean  \
-                 of all\n"
-            ),
+        writeln!(
+            text,
+            "{name:>10}  alpha  cost/MST  cost/SPT  bound/MST  mean RDP  largest, mean  \
+             of all"
         );
         for point in points {
-            put(
-                &mut text,
-                format_args!(
-                    "{:>17}{:>10.3}{:>10.3}{:>11.3}{:>10.3}{:>15.3}{:>8.3}\n",
-                    point.alpha,
-                    point.cost_mst,
-                    point.cost_spt,
-                    point.bound_mst,
-                    point.rdp_mean,
-                    point.rdp_max_mean,
-                    point.rdp_max
-                ),
+            writeln!(
+                text,
+                "{:>17}{:>10.3}{:>10.3}{:>11.3}{:>10.3}{:>15.3}{:>8.3}",
+                point.alpha,
+                point.cost_mst,
+                point.cost_spt,
+                point.bound_mst,
+                point.rdp_mean,
+                point.rdp_max_mean,
+                point.rdp_max
             );
         }
         if let Some(point) = points.first() {
-            put(
-                &mut text,
-                format_args!("{:>17}{:>10.3}\n", "star", point.star_mst),
-            );
+            writeln!(text, "{:>17}{:>10.3}", "star", point.star_mst);
         }
     }
     text

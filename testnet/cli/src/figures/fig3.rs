@@ -15,7 +15,7 @@ use opus_model::{
     terms::{Part, Table, Terms},
 };
 use opus_report::{
-    console::put,
+    console::Append,
     plot::{Plot, PlotLine, Stroke},
 };
 use opus_sim::market::{CLIMBERS, Climber};
@@ -92,12 +92,10 @@ fn csv(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
     for (step, has) in path.iter().enumerate() {
         let [one, two] = [0, 1].map(|app| value(next(&tables[app], has[app]).into()));
         let total = worth(&tables[0], has[0]) + worth(&tables[1], has[1]);
-        put(
-            &mut csv,
-            format_args!(
-                "{step},{},{},{one:.6},{two:.6},{total:.6}\n",
-                has[0], has[1]
-            ),
+        writeln!(
+            csv,
+            "{step},{},{},{one:.6},{two:.6},{total:.6}",
+            has[0], has[1]
         );
     }
     csv
@@ -112,12 +110,10 @@ fn summary(tables: &[Table; 2], path: &[[usize; 2]]) -> String {
     for (name, has) in ends {
         let [one, two] = [0, 1].map(|app| value(next(&tables[app], has[app]).into()));
         let total = worth(&tables[0], has[0]) + worth(&tables[1], has[1]);
-        put(
-            &mut text,
-            format_args!(
-                "{name:<10}{:>8}{:>7}{one:>16.2}{two:>12.2}{total:>14.1}\n",
-                has[0], has[1]
-            ),
+        writeln!(
+            text,
+            "{name:<10}{:>8}{:>7}{one:>16.2}{two:>12.2}{total:>14.1}",
+            has[0], has[1]
         );
     }
     text

@@ -8,7 +8,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use opus_report::console::put;
+use opus_report::console::Append;
 use opus_sim::{Figure5, Figure5Row, RelayScenario, RelayTrial, RunOptions, ScenarioKind};
 
 use super::publish;
@@ -108,18 +108,16 @@ fn csv(pairs: &[(&Strategy, &Figure5Row)]) -> String {
         let paper = strategy
             .paper
             .map_or(String::new(), |paper| paper.to_string());
-        put(
-            &mut csv,
-            format_args!(
-                "{},{},{paper},{:.6},{:.6},{:.4},{:.4},{:.4}\n",
-                strategy.name,
-                row.offered,
-                strategy.on_time,
-                on_time(row),
-                strategy.sends,
-                row.join_tx_per_frame,
-                row.tx_per_frame
-            ),
+        writeln!(
+            csv,
+            "{},{},{paper},{:.6},{:.6},{:.4},{:.4},{:.4}",
+            strategy.name,
+            row.offered,
+            strategy.on_time,
+            on_time(row),
+            strategy.sends,
+            row.join_tx_per_frame,
+            row.tx_per_frame
         );
     }
     csv
@@ -140,16 +138,14 @@ fn table(pairs: &[(&Strategy, &Figure5Row)]) -> String {
     );
     for (strategy, row) in pairs {
         let paper = strategy.paper.map_or("-".to_owned(), percent);
-        put(
-            &mut text,
-            format_args!(
-                "{:<42}{paper:>7}{:>10.3}{:>10.3}{:>12.4}{:>10.4}\n",
-                strategy.what,
-                100.0 * strategy.on_time,
-                100.0 * on_time(row),
-                strategy.sends,
-                row.join_tx_per_frame
-            ),
+        writeln!(
+            text,
+            "{:<42}{paper:>7}{:>10.3}{:>10.3}{:>12.4}{:>10.4}",
+            strategy.what,
+            100.0 * strategy.on_time,
+            100.0 * on_time(row),
+            strategy.sends,
+            row.join_tx_per_frame
         );
     }
     text
@@ -187,28 +183,24 @@ fn svg(pairs: &[(&Strategy, &Figure5Row)]) -> String {
     let x = |share: f64| LEFT + (RIGHT - LEFT) * (share - LEAST) / (1.0 - LEAST);
     for mark in 0..=4 {
         let share = LEAST + 0.02 * f64::from(mark);
-        put(
-            &mut svg,
-            format_args!(
-                "<path d=\"M{0:.1} {1}V{2}\" stroke=\"#e3e7ec\"/><text x=\"{0:.1}\" y=\"{3}\" \
-                 text-anchor=\"middle\" fill=\"{GREY}\">{4:.0} %</text>\n",
-                x(share),
-                FIRST - 20.0,
-                bottom - 14.0,
-                bottom + 4.0,
-                100.0 * share
-            ),
+        writeln!(
+            svg,
+            "<path d=\"M{0:.1} {1}V{2}\" stroke=\"#e3e7ec\"/><text x=\"{0:.1}\" y=\"{3}\" \
+             text-anchor=\"middle\" fill=\"{GREY}\">{4:.0} %</text>",
+            x(share),
+            FIRST - 20.0,
+            bottom - 14.0,
+            bottom + 4.0,
+            100.0 * share
         );
     }
-    put(
-        &mut svg,
-        format_args!(
-            "<text x=\"{LEFT}\" y=\"{0}\" fill=\"{GREY}\">on time: measured <tspan \
-             fill=\"{BLUE}\">\u{25cf}</tspan>, in the paper <tspan fill=\"{RED}\">\u{25c7}</tspan>\
-             </text><text x=\"700\" y=\"{0}\" text-anchor=\"end\" fill=\"{GREY}\">sends, J to D\
-             </text>\n",
-            FIRST - 30.0
-        ),
+    writeln!(
+        svg,
+        "<text x=\"{LEFT}\" y=\"{0}\" fill=\"{GREY}\">on time: measured <tspan \
+         fill=\"{BLUE}\">\u{25cf}</tspan>, in the paper <tspan fill=\"{RED}\">\u{25c7}</tspan>\
+         </text><text x=\"700\" y=\"{0}\" text-anchor=\"end\" fill=\"{GREY}\">sends, J to D\
+         </text>",
+        FIRST - 30.0
     );
     let mut y = FIRST;
     for (strategy, row) in pairs {
@@ -226,29 +218,25 @@ fn row_of(
     x: impl Fn(f64) -> f64,
 ) {
     let measured = on_time(row);
-    put(
+    writeln!(
         svg,
-        format_args!(
-            "<text x=\"20\" y=\"{:.1}\">{}</text><circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"5\" \
-             fill=\"{BLUE}\"><title>measured {:.3} %</title></circle>\
-             <text x=\"700\" y=\"{:.1}\" text-anchor=\"end\">{:.3}</text>\n",
-            y + 4.5,
-            strategy.what,
-            x(measured),
-            100.0 * measured,
-            y + 4.5,
-            row.join_tx_per_frame
-        ),
+        "<text x=\"20\" y=\"{:.1}\">{}</text><circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"5\" \
+         fill=\"{BLUE}\"><title>measured {:.3} %</title></circle>\
+         <text x=\"700\" y=\"{:.1}\" text-anchor=\"end\">{:.3}</text>",
+        y + 4.5,
+        strategy.what,
+        x(measured),
+        100.0 * measured,
+        y + 4.5,
+        row.join_tx_per_frame
     );
     if let Some(paper) = strategy.paper {
-        put(
+        writeln!(
             svg,
-            format_args!(
-                "<path d=\"M{:.1} {y:.1}l7 -7l7 7l-7 7z\" fill=\"none\" stroke=\"{RED}\" \
-                 stroke-width=\"1.6\"><title>paper {} %</title></path>\n",
-                x(paper) - 7.0,
-                percent(paper)
-            ),
+            "<path d=\"M{:.1} {y:.1}l7 -7l7 7l-7 7z\" fill=\"none\" stroke=\"{RED}\" \
+             stroke-width=\"1.6\"><title>paper {} %</title></path>",
+            x(paper) - 7.0,
+            percent(paper)
         );
     }
 }
@@ -264,26 +252,22 @@ fn network(svg: &mut String) {
     ];
     for (from, to, loss) in [(0, 1, 3), (0, 2, 3), (1, 3, 3), (2, 3, 3), (3, 4, 1)] {
         let ((_, x, y), (_, to_x, to_y)) = (nodes[from], nodes[to]);
-        put(
+        writeln!(
             svg,
-            format_args!(
-                "<path d=\"M{x} {y}L{to_x} {to_y}\" stroke=\"#9aa5b1\" stroke-width=\"2\"/>\
-                 <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"middle\" fill=\"{GREY}\">{loss} % \
-                 lost</text>\n",
-                f64::midpoint(x, to_x),
-                f64::midpoint(y, to_y) - 12.0
-            ),
+            "<path d=\"M{x} {y}L{to_x} {to_y}\" stroke=\"#9aa5b1\" stroke-width=\"2\"/>\
+             <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"middle\" fill=\"{GREY}\">{loss} % \
+             lost</text>",
+            f64::midpoint(x, to_x),
+            f64::midpoint(y, to_y) - 12.0
         );
     }
     for (name, x, y) in nodes {
-        put(
+        writeln!(
             svg,
-            format_args!(
-                "<circle cx=\"{x}\" cy=\"{y}\" r=\"17\" fill=\"#ffffff\" stroke=\"{BLUE}\" \
-                 stroke-width=\"2\"/><text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" \
-                 font-weight=\"600\">{name}</text>\n",
-                y + 5.0
-            ),
+            "<circle cx=\"{x}\" cy=\"{y}\" r=\"17\" fill=\"#ffffff\" stroke=\"{BLUE}\" \
+             stroke-width=\"2\"/><text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" \
+             font-weight=\"600\">{name}</text>",
+            y + 5.0
         );
     }
 }

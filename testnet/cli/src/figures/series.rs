@@ -1,7 +1,7 @@
 //! The results of one tree-building algorithm across all worlds and knobs.
 
 use opus_model::{Stretch, Tree, lower_bound};
-use opus_report::console::put;
+use opus_report::console::Append;
 
 use super::worlds::World;
 
@@ -139,12 +139,9 @@ fn csv<const N: usize>(
     let mut csv = head.to_owned();
     for Series { name, points } in series {
         for point in points {
-            put(
-                &mut csv,
-                format_args!("{name},{},{}", point.alpha, point.draws),
-            );
+            write!(csv, "{name},{},{}", point.alpha, point.draws);
             for value in columns(point) {
-                put(&mut csv, format_args!(",{value:.6}"));
+                write!(csv, ",{value:.6}");
             }
             csv.push('\n');
         }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use opus_report::{
     chart::{Line, chart},
-    console::put,
+    console::Append,
 };
 use opus_sim::{DicastOutcome, DicastScenario, HistorySample, ScenarioRun, bytes_over_first};
 use serde_json::{Value, json};
@@ -108,26 +108,24 @@ fn history(runs: &Runs<DicastScenario>) -> String {
     );
     for run in runs {
         for row in &run.outcome.history {
-            put(
-                &mut csv,
-                format_args!(
-                    "{},{},{},{},{},{},{},{},{},{:.1},{}",
-                    run.outcome.nodes,
-                    run.seed,
-                    row.at_s,
-                    row.alive,
-                    row.covered,
-                    row.roots,
-                    row.dead_seats,
-                    row.unseated,
-                    row.seated_twice,
-                    row.sent_mean,
-                    row.traffic_max
-                ),
+            write!(
+                csv,
+                "{},{},{},{},{},{},{},{},{},{:.1},{}",
+                run.outcome.nodes,
+                run.seed,
+                row.at_s,
+                row.alive,
+                row.covered,
+                row.roots,
+                row.dead_seats,
+                row.unseated,
+                row.seated_twice,
+                row.sent_mean,
+                row.traffic_max
             );
             for pair in [row.age_s, row.half_width_over_eps, row.error_over_eps] {
                 match pair {
-                    Some((middle, most)) => put(&mut csv, format_args!(",{middle:.4},{most:.4}")),
+                    Some((middle, most)) => write!(csv, ",{middle:.4},{most:.4}"),
                     None => csv.push_str(",,"),
                 }
             }

@@ -7,7 +7,7 @@ use opus_lab::{TreeReport, TreeView};
 use opus_model::{Matrix, Stretch, Tree, last, mst};
 use opus_report::{
     chart::{Line, chart},
-    console::put,
+    console::Append,
     picture,
 };
 use opus_sim::{
@@ -172,8 +172,9 @@ fn history(runs: &Runs<Scenario>) -> String {
         "seed,tick,at_s,violators,unattached,cost_ms,rdp_max,rdp_mean,sent,delivered\n".to_owned();
     for ScenarioRun { seed, outcome, .. } in runs {
         for row in &outcome.history {
-            let line = format_args!(
-                "{seed},{},{},{},{},{},{},{},{},{}\n",
+            writeln!(
+                csv,
+                "{seed},{},{},{},{},{},{},{},{},{}",
                 row.tick,
                 row.at_s,
                 row.violators,
@@ -184,7 +185,6 @@ fn history(runs: &Runs<Scenario>) -> String {
                 row.sent,
                 row.delivered
             );
-            put(&mut csv, line);
         }
     }
     csv

@@ -21,13 +21,8 @@ fn build(args: &[&str]) -> Built {
     let mut command = Command::new(env!("CARGO_BIN_EXE_opus-testnet"));
     command
         .current_dir(folder.path())
-        .args([
-            "lab-overlay",
-            "--json",
-            "out.json",
-            "--dump-matrix",
-            "delays",
-        ])
+        .args(["lab-overlay", "--json", "out.json"])
+        .args(["--dump-matrix", "delays"])
         .args(args);
     let output = command.output().expect("the program was built");
     let code = output.status.code();

@@ -8,14 +8,22 @@ use tempfile::TempDir;
 const SCENARIO: &str = "name = 'small'\nclaim = 'small'\ntopology = 'transit-stub'\nnodes = 8\n\
                         duration_s = 30\nseeds = [1, 2]\n[expect]\nunattached_end = 0\n";
 
+/// Runs `scenario` in `folder`, asserts the exit `code`, and returns standard error.
+#[track_caller]
+fn exits_with(code: i32, folder: &Path, scenario: &str, args: &str) -> String {
+    let (actual, stderr) = run(folder, scenario, args);
+    assert_eq!(actual, Some(code), "{args}: {stderr}");
+    stderr
+}
+
 /// Runs `scenario` in `folder`, and returns the exit code and standard error.
-fn run(folder: &Path, scenario: &str, args: &[&str]) -> (Option<i32>, String) {
+fn run(folder: &Path, scenario: &str, args: &str) -> (Option<i32>, String) {
     fs::write(folder.join("small.toml"), scenario).expect("a temporary folder can be written");
     let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
         .current_dir(folder)
         .env_remove("OPUS_SEED")
         .args(["run", "small.toml"])
-        .args(args)
+        .args(args.split_whitespace())
         .output()
         .expect("the program was built");
     (
@@ -32,18 +40,8 @@ fn json(file: &Path) -> Value {
 #[test]
 fn passing_scenario_exits_with_0_and_writes_outputs() {
     let folder = TempDir::new().unwrap();
-    let args = [
-        "--seed",
-        "7",
-        "--json",
-        "r.json",
-        "--out",
-        "out",
-        "--dump-matrix",
-        "m.txt",
-    ];
-    let (code, stderr) = run(folder.path(), SCENARIO, &args);
-    assert_eq!(code, Some(0), "{stderr}");
+    let args = "--seed 7 --json r.json --out out --dump-matrix m.txt";
+    exits_with(0, folder.path(), SCENARIO, args);
     let result = json(&folder.path().join("r.json"));
     assert_eq!((&result["seed"], &result["nodes"]), (&7.into(), &8.into()));
     assert_eq!(result["expect_failed"], Value::Array(Vec::new()));
@@ -58,17 +56,8 @@ fn passing_scenario_exits_with_0_and_writes_outputs() {
         7,
         "expected a header and one row per 5 of the 30 seconds"
     );
-    let again = [
-        "--seed",
-        "7",
-        "--json",
-        "again.json",
-        "--matrix",
-        "m.txt",
-        "--encode",
-    ];
-    let (code, stderr) = run(folder.path(), SCENARIO, &again);
-    assert_eq!(code, Some(0), "{stderr}");
+    let again = "--seed 7 --json again.json --matrix m.txt --encode";
+    exits_with(0, folder.path(), SCENARIO, again);
     let again = json(&folder.path().join("again.json"));
     assert_eq!(
         again["trace_hash"], result["trace_hash"],
@@ -80,8 +69,7 @@ fn passing_scenario_exits_with_0_and_writes_outputs() {
 fn failed_expectation_is_named_and_exits_with_1() {
     let folder = TempDir::new().unwrap();
     let text = format!("{SCENARIO}rdp_max = 0.5\n");
-    let (code, stderr) = run(folder.path(), &text, &["--json", "r.json"]);
-    assert_eq!(code, Some(1), "{stderr}");
+    exits_with(1, folder.path(), &text, "--json r.json");
     let result = json(&folder.path().join("r.json"));
     assert_eq!(result["expect_failed"], Value::from(vec!["rdp_max"]));
     assert_eq!(result["runs"].as_array().map(Vec::len), Some(2));
@@ -91,16 +79,15 @@ fn failed_expectation_is_named_and_exits_with_1() {
 fn invalid_input_is_explained_and_exits_with_2() {
     let folder = TempDir::new().unwrap();
     let unknown = SCENARIO.replace("duration_s", "durations");
-    let cases: [(&str, &[&str], &str); 4] = [
-        (&unknown, &[], "line 5"),
-        (SCENARIO, &["--alpha", "0.9"], "alpha must be 1 to 16"),
-        (SCENARIO, &["--matrix", "none.txt"], "cannot read none.txt"),
-        (SCENARIO, &["--bogus"], "--bogus"),
+    let cases = [
+        (unknown.as_str(), "", "line 5"),
+        (SCENARIO, "--alpha 0.9", "alpha must be 1 to 16"),
+        (SCENARIO, "--matrix none.txt", "cannot read none.txt"),
+        (SCENARIO, "--bogus", "--bogus"),
     ];
     for (text, args, message) in cases {
-        let (code, stderr) = run(folder.path(), text, args);
-        assert_eq!(code, Some(2), "{args:?}: {stderr}");
-        assert!(stderr.contains(message), "{args:?}: {stderr}");
+        let stderr = exits_with(2, folder.path(), text, args);
+        assert!(stderr.contains(message), "{args}: {stderr}");
     }
 }
 
@@ -112,9 +99,8 @@ const HIERARCHY: &str = "kind = 'dicast'\nname = 'small'\nclaim = 'small'\nnodes
 #[test]
 fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
     let folder = TempDir::new().unwrap();
-    let args = ["--ci", "--out", "out", "--json", "r.json"];
-    let (code, stderr) = run(folder.path(), HIERARCHY, &args);
-    assert_eq!(code, Some(0), "{stderr}");
+    let args = "--ci --out out --json r.json";
+    let stderr = exits_with(0, folder.path(), HIERARCHY, args);
     let notice =
         "small: reduced for CI: sizes [30, 40] instead of [60, 90]; formed_s_max not checked";
     assert!(stderr.contains(notice), "{stderr}");
@@ -129,12 +115,7 @@ fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
     );
     let csv = fs::read_to_string(folder.path().join("out/history.csv")).unwrap();
     assert_eq!(csv.lines().count(), 1 + 2 * 66);
-    let (code, stderr) = run(
-        folder.path(),
-        HIERARCHY,
-        &["--nodes", "30", "--json", "r.json"],
-    );
-    assert_eq!(code, Some(1), "{stderr}");
+    exits_with(1, folder.path(), HIERARCHY, "--nodes 30 --json r.json");
     let result = json(&folder.path().join("r.json"));
     assert_eq!(result["expect_failed"], Value::from(vec!["formed_s"]));
 }
@@ -143,7 +124,7 @@ fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
 fn sizes_report_cpu_time_and_threads_keep_the_trace() {
     let folder = TempDir::new().unwrap();
     let runs = ["1", "2"].map(|threads| {
-        let args = ["--sizes", "20,40", "--threads", threads, "--json", "r.json"];
+        let args = format!("--sizes 20,40 --threads {threads} --json r.json");
         let (code, stderr) = run(folder.path(), HIERARCHY, &args);
         assert!(matches!(code, Some(0 | 1)), "{stderr}");
         json(&folder.path().join("r.json"))["runs"][1].clone()
@@ -151,10 +132,9 @@ fn sizes_report_cpu_time_and_threads_keep_the_trace() {
     assert_eq!(runs[0]["nodes"], 40);
     assert!(runs[0]["cpu_s"].as_f64() > Some(0.0));
     assert_eq!(runs[0]["trace_hash"], runs[1]["trace_hash"]);
-    for flag in [["--sizes", "20,40"], ["--threads", "0"]] {
-        let (code, stderr) = run(folder.path(), SCENARIO, &flag);
-        assert_eq!(code, Some(2), "{stderr}");
-        assert!(stderr.contains(flag[0]), "{stderr}");
+    for (flag, value) in [("--sizes", "20,40"), ("--threads", "0")] {
+        let stderr = exits_with(2, folder.path(), SCENARIO, &format!("{flag} {value}"));
+        assert!(stderr.contains(flag), "{stderr}");
     }
 }
 
@@ -164,7 +144,7 @@ fn market_scenario_is_checked_per_seed_and_by_median() {
     let scenario = "kind = 'market'\nname = 'small'\nclaim = 'small'\nseeds = [1, 2]\n\
                     [trial.figure3]\nslots = 24\nrounds = 5\n\
                     [expect]\nslots_off_max = 0\nrounds_to_99_median_max = 0\n";
-    let (code, stderr) = run(folder.path(), scenario, &["--json", "r.json"]);
+    let (code, stderr) = run(folder.path(), scenario, "--json r.json");
     assert_eq!(
         code,
         Some(1),
@@ -176,8 +156,7 @@ fn market_scenario_is_checked_per_seed_and_by_median() {
     assert_eq!(runs[1]["expect_failed"], Value::Array(Vec::new()));
     assert_eq!(runs[1]["path"][0], serde_json::json!([12, 12]));
     assert_eq!(runs[1]["ledger_error"], 0, "cells charge what regions pay");
-    let (code, stderr) = run(folder.path(), scenario, &["--nodes", "9"]);
-    assert_eq!(code, Some(2), "{stderr}");
+    let stderr = exits_with(2, folder.path(), scenario, "--nodes 9");
     assert!(stderr.contains("nodes"), "{stderr}");
 }
 
@@ -185,16 +164,14 @@ fn market_scenario_is_checked_per_seed_and_by_median() {
 fn seed_range_replaces_the_listed_seeds() {
     let folder = TempDir::new().unwrap();
     for (range, seeds) in [("4..7", vec![4, 5, 6]), ("4..=5", vec![4, 5])] {
-        let args = ["--seeds", range, "--json", "r.json"];
-        let (code, stderr) = run(folder.path(), SCENARIO, &args);
-        assert_eq!(code, Some(0), "{stderr}");
+        let args = format!("--seeds {range} --json r.json");
+        exits_with(0, folder.path(), SCENARIO, &args);
         let result = json(&folder.path().join("r.json"));
         assert_eq!(result["runs"][1]["seed"], 5);
         assert_eq!(result["seeds"], Value::from(seeds));
     }
     for range in ["4", "7..4", "4..4", "0..9999999999"] {
-        let (code, stderr) = run(folder.path(), SCENARIO, &["--seeds", range]);
-        assert_eq!(code, Some(2), "{range}: {stderr}");
+        exits_with(2, folder.path(), SCENARIO, &format!("--seeds {range}"));
     }
 }
 
@@ -208,7 +185,7 @@ fn known_miss_is_printed_and_fails_when_it_changes() {
         ("aim = 8, value = 9", 1),
     ] {
         let text = format!("{SCENARIO}[known]\nnodes_max = [{{ seed = 2, {miss} }}]");
-        let (code, stderr) = run(folder.path(), &text, &["--json", "-"]);
+        let (code, stderr) = run(folder.path(), &text, "--json -");
         assert_eq!(code, Some(expected), "{miss}: {stderr}");
         assert_eq!(stderr.lines().any(|it| it == line), expected == 0);
     }

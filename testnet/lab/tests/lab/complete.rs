@@ -8,7 +8,7 @@ use opus_ipc::{
     message::As,
 };
 use opus_lab::{LabConfig, SLACK_MS, joined};
-use opus_net::{Conditions, Loss};
+use opus_net::Conditions;
 use opus_samples::ticker::{self, Market};
 
 use crate::common::TestApp;
@@ -66,8 +66,7 @@ async fn delivers_all_ticks_despite_loss_and_jitter() {
     let mut config = LabConfig::wide_area(15, Seed::new(seed)).unwrap();
     config.conditions = Conditions {
         jitter: 0.2,
-        loss: Loss::Bernoulli { rate: 0.02 },
-        ..Conditions::default()
+        ..Conditions::lossy(0.02)
     };
     let fixture = TestApp::of(config, seed, &ticker::spec().unwrap()).await;
     let (source, followers) = fixture.join_all().await;

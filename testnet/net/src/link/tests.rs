@@ -6,13 +6,35 @@ use super::*;
 
 const DELAY: Duration = Duration::from_millis(40);
 
-fn link(conditions: Conditions) -> EmulatedLink {
-    EmulatedLink::new(DELAY, conditions, Seed::new(opus_seed()).derive("link", 0)).unwrap()
+/// The statistical bounds fail for about one seed in several thousand, so the seed is fixed.
+const SEED: u64 = 11;
+
+/// A link with the one-way delay [`DELAY`].
+struct TestLink {
+    conditions: Conditions,
+    state: LinkState,
 }
 
-/// The statistical bounds fail for about one seed in several thousand, so the seed is fixed.
-const fn opus_seed() -> u64 {
-    11
+impl TestLink {
+    fn send(&mut self, now: Time, bytes: usize) -> Fate {
+        self.state.send(now, bytes, DELAY, &self.conditions)
+    }
+
+    fn send_in_order(&mut self, now: Time, bytes: usize) -> Time {
+        self.state
+            .send_in_order(now, bytes, DELAY, &self.conditions)
+    }
+
+    fn backlog_bytes(&self, now: Time) -> u64 {
+        self.state.backlog_bytes(now, &self.conditions)
+    }
+}
+
+fn link(conditions: Conditions) -> TestLink {
+    TestLink {
+        conditions: conditions.checked().unwrap(),
+        state: LinkState::new(key(Seed::new(SEED).derive("link", 0))),
+    }
 }
 
 /// Fates of `frames` frames, one every 10 ms.
@@ -38,13 +60,11 @@ fn a_perfect_link_delays_and_nothing_else() {
 #[test]
 fn loss_rate_and_burst_length_match_the_model() {
     let lost = |loss| {
-        let fates = fates(
-            Conditions {
-                loss,
-                ..Conditions::default()
-            },
-            40_000,
-        );
+        let conditions = Conditions {
+            loss,
+            ..Conditions::default()
+        };
+        let fates = fates(conditions, 40_000);
         let lost: Vec<bool> = fates.iter().map(|(_, fate)| *fate == Fate::Lost).collect();
         let bursts = lost.windows(2).filter(|pair| !pair[0] && pair[1]).count();
         let losses = lost.iter().filter(|&&lost| lost).count();
@@ -68,14 +88,12 @@ fn loss_rate_and_burst_length_match_the_model() {
 
 #[test]
 fn duplication_rate_matches_the_conditions() {
-    let fates = fates(
-        Conditions {
-            duplicate: 0.1,
-            jitter: 0.5,
-            ..Conditions::default()
-        },
-        40_000,
-    );
+    let conditions = Conditions {
+        duplicate: 0.1,
+        jitter: 0.5,
+        ..Conditions::default()
+    };
+    let fates = fates(conditions, 40_000);
     let doubled = share(&fates, |fate| matches!(fate, Fate::Twice(..)));
     assert!((doubled - 0.1).abs() < 0.006, "{doubled}");
     for (sent, fate) in fates {
@@ -90,13 +108,11 @@ fn duplication_rate_matches_the_conditions() {
 
 #[test]
 fn jitter_spreads_evenly_above_the_delay() {
-    let fates = fates(
-        Conditions {
-            jitter: 0.2,
-            ..Conditions::default()
-        },
-        20_000,
-    );
+    let conditions = Conditions {
+        jitter: 0.2,
+        ..Conditions::default()
+    };
+    let fates = fates(conditions, 20_000);
     let mut mean_ms = 0.0;
     for (sent, fate) in &fates {
         let Fate::Deliver(at) = *fate else {
@@ -113,13 +129,11 @@ fn jitter_spreads_evenly_above_the_delay() {
 #[test]
 fn reordered_frames_are_overtaken() {
     let overtaken = |reorder| {
-        let fates = fates(
-            Conditions {
-                reorder,
-                ..Conditions::default()
-            },
-            10_000,
-        );
+        let conditions = Conditions {
+            reorder,
+            ..Conditions::default()
+        };
+        let fates = fates(conditions, 10_000);
         let arrival = |fate: &Fate| match fate {
             Fate::Deliver(at) => *at,
             Fate::Lost | Fate::Twice(..) | Fate::Held => panic!("{fate:?}"),
@@ -190,20 +204,14 @@ fn full_queue_drops_but_idle_link_accepts_any_size() {
 
 #[test]
 fn stream_loss_costs_one_timeout_and_blocks_later_data() {
-    let mut stream = link(Conditions {
-        loss: Loss::Bernoulli { rate: 1.0 },
-        ..Conditions::default()
-    });
+    let mut stream = link(Conditions::lossy(1.0));
     let timeout = DELAY * 2 + RTO_MIN;
     assert_eq!(
         stream.send_in_order(Time::ZERO, 10),
         Time::ZERO + timeout + DELAY
     );
 
-    let mut stream = link(Conditions {
-        loss: Loss::Bernoulli { rate: 0.1 },
-        ..Conditions::default()
-    });
+    let mut stream = link(Conditions::lossy(0.1));
     let mut last = Time::ZERO;
     let mut late = 0;
     for frame in 0..20_000 {
@@ -221,15 +229,14 @@ fn stream_loss_costs_one_timeout_and_blocks_later_data() {
 fn equal_seeds_give_equal_fates_and_others_do_not() {
     let rough = Conditions {
         jitter: 0.3,
-        loss: Loss::Bernoulli { rate: 0.2 },
         duplicate: 0.1,
         reorder: 0.1,
-        ..Conditions::default()
+        ..Conditions::lossy(0.2)
     };
     let of = |seed| {
-        let mut link = EmulatedLink::new(DELAY, rough, Seed::new(seed)).unwrap();
+        let mut link = LinkState::new(key(Seed::new(seed)));
         (0..500)
-            .map(|frame| link.send(Time::from_millis(frame), 9))
+            .map(|frame| link.send(Time::from_millis(frame), 9, DELAY, &rough))
             .collect::<Vec<_>>()
     };
     assert_eq!(of(1), of(1));

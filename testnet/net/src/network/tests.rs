@@ -224,10 +224,7 @@ fn a_stream_keeps_its_order_when_conditions_change() {
 #[test]
 fn shape_overrides_only_the_selected_links() {
     let mut network = network(4, Conditions::default());
-    let all_lost = Conditions {
-        loss: Loss::Bernoulli { rate: 1.0 },
-        ..Conditions::default()
-    };
+    let all_lost = Conditions::lossy(1.0);
     let shape = Shape {
         conditions: all_lost,
         ..Shape::default()

@@ -7,7 +7,7 @@ use opus_lab::TreeReport;
 use opus_model::{Stretch, lower_bound};
 
 use super::places::Places;
-use crate::console::put;
+use crate::console::Append;
 
 /// Half the side length of the picture, and of the area that holds the nodes.
 const HALF: f64 = 320.0;
@@ -67,12 +67,10 @@ impl Map {
         for (row, parent) in report.tree.parents().iter().enumerate() {
             if let Some(parent) = *parent {
                 let ((x, y), (px, py)) = (points[row], points[parent]);
-                put(
-                    &mut svg,
-                    format_args!(
-                        "<line x1=\"{px:.1}\" y1=\"{py:.1}\" x2=\"{x:.1}\" y2=\"{y:.1}\" \
-                         stroke=\"#8795a5\" stroke-width=\"{width}\"/>"
-                    ),
+                write!(
+                    svg,
+                    "<line x1=\"{px:.1}\" y1=\"{py:.1}\" x2=\"{x:.1}\" y2=\"{y:.1}\" \
+                     stroke=\"#8795a5\" stroke-width=\"{width}\"/>"
                 );
             }
         }
@@ -112,14 +110,12 @@ impl Map {
         let y = HALF + 12.0;
         let mut x = -HALF + 12.0;
         let mut entry = |svg: &mut String, colour: &str, text: &str| {
-            put(
+            write!(
                 svg,
-                format_args!(
-                    "<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"5\" fill=\"{colour}\"/><text \
-                     x=\"{:.0}\" y=\"{:.0}\" fill=\"#333\">{text}</text>",
-                    x + 9.0,
-                    y + 4.0
-                ),
+                "<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"5\" fill=\"{colour}\"/><text \
+                 x=\"{:.0}\" y=\"{:.0}\" fill=\"#333\">{text}</text>",
+                x + 9.0,
+                y + 4.0
             );
             x += 84.0;
         };
@@ -138,17 +134,15 @@ impl Map {
         let fits = |ms: &&f64| **ms * self.scale >= 40.0;
         let ms = bar.iter().find(fits).copied().unwrap_or(1_000.0);
         let (from, below) = (-HALF + 8.0, y + 22.0);
-        put(
+        write!(
             svg,
-            format_args!(
-                "<path d=\"M{from:.0} {below:.0}h{:.1}\" stroke=\"#333\" stroke-width=\"2\"/>\
-                 <text x=\"{:.1}\" y=\"{:.0}\" fill=\"#333\">{ms:.0} ms; distances are round \
-                 trips, {:.0} % off</text>",
-                ms * self.scale,
-                from + ms * self.scale + 8.0,
-                below + 4.0,
-                self.places.error * 100.0
-            ),
+            "<path d=\"M{from:.0} {below:.0}h{:.1}\" stroke=\"#333\" stroke-width=\"2\"/>\
+             <text x=\"{:.1}\" y=\"{:.0}\" fill=\"#333\">{ms:.0} ms; distances are round \
+             trips, {:.0} % off</text>",
+            ms * self.scale,
+            from + ms * self.scale + 8.0,
+            below + 4.0,
+            self.places.error * 100.0
         );
     }
 }
@@ -174,41 +168,33 @@ fn nodes(
         let node = report.members[row].node;
         let struck = marked.contains(&node);
         let label = rdps[row].map_or_else(|| ", root".to_owned(), |rdp| format!(", RDP {rdp:.3}"));
-        put(
+        write!(
             svg,
-            format_args!(
-                "<g><title>n{node}: {:.1} ms over the tree{label}</title>",
-                delays[row]
-            ),
+            "<g><title>n{node}: {:.1} ms over the tree{label}</title>",
+            delays[row]
         );
         match rdps[row] {
-            Some(rdp) => put(
+            Some(rdp) => write!(
                 svg,
-                format_args!(
-                    "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" fill=\"{}\" \
-                     stroke=\"{}\" stroke-width=\"{}\"/>",
-                    colour(rdp, alpha),
-                    if struck { OVER } else { "#fff" },
-                    if struck { 3.0 } else { 0.6 },
-                ),
+                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" fill=\"{}\" \
+                 stroke=\"{}\" stroke-width=\"{}\"/>",
+                colour(rdp, alpha),
+                if struck { OVER } else { "#fff" },
+                if struck { 3.0 } else { 0.6 },
             ),
-            None => put(
+            None => write!(
                 svg,
-                format_args!(
-                    "<path d=\"M{:.1} {:.1}h16v16h-16z\" fill=\"#111\" stroke=\"#fff\"/>",
-                    x - 8.0,
-                    y - 8.0
-                ),
+                "<path d=\"M{:.1} {:.1}h16v16h-16z\" fill=\"#111\" stroke=\"#fff\"/>",
+                x - 8.0,
+                y - 8.0
             ),
         }
         if count <= NAMED_MAX || rdps[row].is_none() || struck {
-            put(
+            write!(
                 svg,
-                format_args!(
-                    "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"#333\">n{node}</text>",
-                    x + radius + 3.0,
-                    y + 4.0
-                ),
+                "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"#333\">n{node}</text>",
+                x + radius + 3.0,
+                y + 4.0
             );
         }
         svg.push_str("</g>");

@@ -3,7 +3,7 @@
 use std::f64::consts::TAU;
 
 use super::Map;
-use crate::console::put;
+use crate::console::Append;
 
 /// Colours of applications, in their order; the rest of a pie is idle.
 pub const APPS: [&str; 3] = ["#1f5f99", "#c0392b", "#4c9f70"];
@@ -32,13 +32,11 @@ pub fn pies(map: &Map, slots: &[Option<([u32; 3], u32)>]) -> String {
 fn pie(svg: &mut String, node: usize, (x, y): (f64, f64), slots: Option<([u32; 3], u32)>) {
     let (apps, all) = slots.unwrap_or_default();
     let ground = if slots.is_some() { IDLE } else { DEAD };
-    put(
+    write!(
         svg,
-        format_args!(
-            "<g><title>n{node}: {} of {all} slots</title><circle cx=\"{x:.1}\" cy=\"{y:.1}\" \
-             r=\"{RADIUS}\" fill=\"{ground}\" stroke=\"#7a8899\"/>",
-            apps.iter().sum::<u32>()
-        ),
+        "<g><title>n{node}: {} of {all} slots</title><circle cx=\"{x:.1}\" cy=\"{y:.1}\" \
+         r=\"{RADIUS}\" fill=\"{ground}\" stroke=\"#7a8899\"/>",
+        apps.iter().sum::<u32>()
     );
     let mut from = 0.0;
     for (slots, colour) in apps.into_iter().zip(APPS).filter(|(slots, _)| *slots > 0) {
@@ -46,22 +44,20 @@ fn pie(svg: &mut String, node: usize, (x, y): (f64, f64), slots: Option<([u32; 3
         slice(svg, (x, y), (from, to), colour);
         from = to;
     }
-    put(
+    write!(
         svg,
-        format_args!(
-            "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"#333\">n{node}</text></g>",
-            x + RADIUS + 2.0,
-            y + 4.0
-        ),
+        "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"#333\">n{node}</text></g>",
+        x + RADIUS + 2.0,
+        y + 4.0
     );
 }
 
 /// Draws a slice between two fractions of the circle, clockwise from the top.
 fn slice(svg: &mut String, (x, y): (f64, f64), (from, to): (f64, f64), colour: &str) {
     if to - from >= 1.0 {
-        put(
+        write!(
             svg,
-            format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{RADIUS}\" fill=\"{colour}\"/>"),
+            "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{RADIUS}\" fill=\"{colour}\"/>"
         );
         return;
     }
@@ -71,12 +67,10 @@ fn slice(svg: &mut String, (x, y): (f64, f64), (from, to): (f64, f64), colour: &
     };
     let ((ax, ay), (bx, by)) = (at(from), at(to));
     let large = u8::from(to - from > 0.5);
-    put(
+    write!(
         svg,
-        format_args!(
-            "<path d=\"M{x:.1} {y:.1}L{ax:.1} {ay:.1}A{RADIUS} {RADIUS} 0 {large} 1 {bx:.1} \
-             {by:.1}Z\" fill=\"{colour}\"/>"
-        ),
+        "<path d=\"M{x:.1} {y:.1}L{ax:.1} {ay:.1}A{RADIUS} {RADIUS} 0 {large} 1 {bx:.1} \
+         {by:.1}Z\" fill=\"{colour}\"/>"
     );
 }
 

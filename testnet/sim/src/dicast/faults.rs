@@ -17,6 +17,7 @@ use crate::{
     churn::{Churn, ChurnEvent},
     driver::{Driver, Wake, id_of},
     kind::ScenarioError,
+    rounding::to_count,
 };
 
 /// A leaving node is stopped after this time, even if it has not finished leaving.
@@ -379,11 +380,6 @@ const fn found(name: Option<DirectoryName>, contacts: Vec<Contact>) -> Command {
 }
 
 /// Converts a fraction between 0 and 1 of `all` to a count.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a fraction of a node count fits in usize"
-)]
 fn share_of(all: usize, share: f64) -> usize {
-    ((all as f64 * share).round() as usize).min(all)
+    to_count((all as f64 * share).round()).min(all)
 }

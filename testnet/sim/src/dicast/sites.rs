@@ -6,6 +6,7 @@ use opus_net::Regions;
 use rand::{RngExt, seq::SliceRandom};
 
 use super::scenario::Sites;
+use crate::rounding::to_count;
 
 /// Maximum percentage of nodes that belong to a site.
 const LABELLED_PERCENT: usize = 60;
@@ -25,12 +26,7 @@ pub(super) fn draw(
         let exponent: f64 = rng.random_range(0.0..=1.0);
         let (min, max) = (sites.least as f64, sites.most as f64);
         let size = min * (max / min).powf(exponent);
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "between two numbers of nodes"
-        )]
-        let size = (size.round() as usize).min(left);
+        let size = to_count(size.round()).min(left);
         left -= size;
         let scattered = rng.random_bool(sites.scattered);
         let centre = rng.random_range(0..regions.centres().len());

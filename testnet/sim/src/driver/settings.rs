@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use opus_core::Time;
+use serde::{Deserialize, Serialize};
 
 use crate::trace::RECENT_MAX;
 
 /// How messages travel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Transport {
     /// Reliable and ordered, as on a connection. Loss shows up as delay.
     #[default]

@@ -1,9 +1,11 @@
 //! Tests of the driver with a scripted host that executes commands and records its inputs.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, Output, Seed};
 use opus_model::Matrix;
-use opus_net::{Conditions, Loss};
+use opus_net::Conditions;
 
 use super::*;
 use crate::host::Tally;
@@ -49,6 +51,20 @@ fn index(id: NodeId) -> usize {
 }
 
 impl ScriptedHost {
+    fn execute(&mut self, script: Script) {
+        match script {
+            Script::Dial(peer) => self.outputs.push_back(Output::Dial(id_of(peer))),
+            Script::Release(peer) => self.outputs.push_back(Output::Release(id_of(peer))),
+            Script::Send(peer, message) => self.send(peer, message, Lane::Control),
+            Script::SendDatagram(peer, message) => self.send(peer, message, Lane::Datagram),
+            Script::Frames(peer, count) => {
+                self.frames.entry(id_of(peer)).or_default().extend(0..count);
+                self.woken.push_back(id_of(peer));
+            }
+            Script::Alarm(at) => self.alarm = Some(at),
+        }
+    }
+
     fn send(&mut self, peer: usize, message: u64, lane: Lane) {
         let to = id_of(peer);
         self.outputs.push_back(Output::Send { to, message, lane });
@@ -61,38 +77,14 @@ impl Host for ScriptedHost {
     type Event = Observed;
 
     fn handle(&mut self, _now: Time, input: Input<Script, u64>) {
-        let events = match input {
-            Input::Command(Script::Dial(peer)) => {
-                self.outputs.push_back(Output::Dial(id_of(peer)));
-                return;
-            }
-            Input::Command(Script::Release(peer)) => {
-                self.outputs.push_back(Output::Release(id_of(peer)));
-                return;
-            }
-            Input::Command(Script::Send(peer, message)) => {
-                self.send(peer, message, Lane::Control);
-                return;
-            }
-            Input::Command(Script::SendDatagram(peer, message)) => {
-                self.send(peer, message, Lane::Datagram);
-                return;
-            }
-            Input::Command(Script::Frames(peer, count)) => {
-                self.frames.entry(id_of(peer)).or_default().extend(0..count);
-                self.woken.push_back(id_of(peer));
-                return;
-            }
-            Input::Command(Script::Alarm(at)) => {
-                self.alarm = Some(at);
-                return;
-            }
+        let observed = match input {
+            Input::Command(script) => return self.execute(script),
             Input::Connected(peer) => Observed::Up(index(peer)),
             Input::Disconnected(peer) => Observed::Down(index(peer)),
             Input::DialFailed(peer) => Observed::Failed(index(peer)),
             Input::Received { from, message } => Observed::Message(index(from), message),
         };
-        self.outputs.push_back(Output::Event(events));
+        self.outputs.push_back(Output::Event(observed));
     }
 
     fn handle_timeout(&mut self, now: Time) {
@@ -181,12 +173,50 @@ fn events_until(driver: &mut Driver<ScriptedHost>, ms: u64) -> Vec<(u64, usize, 
     events
 }
 
-fn connected(conditions: Conditions) -> Driver<ScriptedHost> {
-    let mut driver = driver_with(conditions, DriverOptions::default());
+/// Runs until `ms`, and returns what the nodes observed.
+fn observed_until(driver: &mut Driver<ScriptedHost>, ms: u64) -> Vec<Observed> {
+    let events = events_until(driver, ms);
+    events.into_iter().map(|(.., what)| what).collect()
+}
+
+/// Node 0 has dialled node 1, and 100 ms have passed.
+fn dialled(conditions: Conditions, options: DriverOptions) -> Driver<ScriptedHost> {
+    let mut driver = driver_with(conditions, options);
     driver.command(0, Script::Dial(1));
     events_until(&mut driver, 100);
+    driver
+}
+
+fn connected() -> Driver<ScriptedHost> {
+    let driver = dialled(Conditions::default(), DriverOptions::default());
     assert!(driver.is_connected(0, 1) && driver.is_connected(1, 0));
     driver
+}
+
+fn over_datagrams() -> DriverOptions {
+    DriverOptions {
+        transport: Transport::Datagrams,
+        ..DriverOptions::default()
+    }
+}
+
+fn messages(events: &[(u64, usize, Observed)], receiver: usize) -> Vec<u64> {
+    let message = |&(_, node, what): &(u64, usize, Observed)| match what {
+        Observed::Message(_, number) if node == receiver => Some(number),
+        Observed::Message(..)
+        | Observed::Up(_)
+        | Observed::Down(_)
+        | Observed::Failed(_)
+        | Observed::Frame(..)
+        | Observed::Alarm => None,
+    };
+    events.iter().filter_map(message).collect()
+}
+
+fn send_all(driver: &mut Driver<ScriptedHost>, from: usize, to: usize, numbers: Range<u64>) {
+    for number in numbers {
+        assert!(driver.command(from, Script::Send(to, number)));
+    }
 }
 
 #[test]
@@ -208,7 +238,7 @@ fn dial_takes_a_round_trip_and_message_takes_half() {
 #[test]
 fn crash_closes_connection_and_power_failure_times_out() {
     for (silent, at) in [(false, 110), (true, 10_100)] {
-        let mut driver = connected(Conditions::default());
+        let mut driver = connected();
         driver.crash(1, silent);
         assert_eq!(
             events_until(&mut driver, 20_000),
@@ -232,7 +262,7 @@ fn dial_to_crashed_node_is_refused_or_times_out() {
 
 #[test]
 fn messages_in_flight_do_not_reach_next_incarnation() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     driver.command(0, Script::Send(1, 7));
     driver.crash(1, false);
     driver.restart(1, ScriptedHost::default());
@@ -253,18 +283,13 @@ fn messages_in_flight_do_not_reach_next_incarnation() {
 
 #[test]
 fn short_cut_delays_messages_and_long_cut_disconnects() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     let cut = driver.partition(&[1]).unwrap();
-    for number in 0..3 {
-        driver.command(0, Script::Send(1, number));
-    }
+    send_all(&mut driver, 0, 1, 0..3);
     driver.command(0, Script::Frames(1, 2));
     assert!(events_until(&mut driver, 5_000).is_empty());
     driver.repair(cut);
-    let late: Vec<Observed> = events_until(&mut driver, 6_000)
-        .into_iter()
-        .map(|(.., what)| what)
-        .collect();
+    let late: Vec<Observed> = observed_until(&mut driver, 6_000);
     let order = [
         Observed::Message(0, 0),
         Observed::Message(0, 1),
@@ -303,7 +328,7 @@ fn redials_bootstrap_contact_until_connected() {
 
 #[test]
 fn idle_connection_closes_after_a_minute() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     assert!(
         events_until(&mut driver, 120_000).is_empty(),
         "the connection is still needed"
@@ -318,40 +343,15 @@ fn idle_connection_closes_after_a_minute() {
 
 #[test]
 fn loss_delays_streams_and_drops_datagrams() {
-    let conditions = Conditions {
-        loss: Loss::Bernoulli { rate: 0.3 },
-        ..Conditions::default()
+    let conditions = Conditions::lossy(0.3);
+    let arrived = |options| {
+        let mut driver = dialled(conditions, options);
+        send_all(&mut driver, 0, 1, 0..200);
+        messages(&events_until(&mut driver, 60_000), 1)
     };
-    let arrived = |transport| {
-        let options = DriverOptions {
-            transport,
-            ..DriverOptions::default()
-        };
-        let mut driver = driver_with(conditions, options);
-        driver.command(0, Script::Dial(1));
-        events_until(&mut driver, 100);
-        for number in 0..200 {
-            driver.command(0, Script::Send(1, number));
-        }
-        let all = events_until(&mut driver, 60_000);
-        all.into_iter()
-            .filter(|(.., what)| matches!(what, Observed::Message(..)))
-            .collect::<Vec<_>>()
-    };
-    let streamed = arrived(Transport::Streams);
-    let numbers: Vec<u64> = streamed
-        .iter()
-        .filter_map(|(.., what)| match what {
-            Observed::Message(_, number) => Some(*number),
-            Observed::Up(_)
-            | Observed::Down(_)
-            | Observed::Failed(_)
-            | Observed::Frame(..)
-            | Observed::Alarm => None,
-        })
-        .collect();
-    assert_eq!(numbers, (0..200).collect::<Vec<_>>());
-    let lost = 200 - arrived(Transport::Datagrams).len();
+    let streamed = arrived(DriverOptions::default());
+    assert_eq!(streamed, (0..200).collect::<Vec<_>>());
+    let lost = 200 - arrived(over_datagrams()).len();
     assert!((30..=90).contains(&lost), "{lost} of 200 lost at 30 %");
 }
 
@@ -361,7 +361,8 @@ fn slow_link_applies_back_pressure_to_frames() {
         bytes_per_s: Some(100_000),
         ..Conditions::default()
     };
-    let mut driver = connected(conditions);
+    let mut driver = dialled(conditions, DriverOptions::default());
+    assert!(driver.is_connected(0, 1) && driver.is_connected(1, 0));
     driver.command(0, Script::Frames(1, 1_000));
     events_until(&mut driver, 1_100);
     let waiting = driver.host(0).unwrap().frames[&id_of(1)].len();
@@ -369,11 +370,8 @@ fn slow_link_applies_back_pressure_to_frames() {
         (700..=900).contains(&waiting),
         "{waiting} of 1000 frames of 1 KiB after 1 s"
     );
-    let all = events_until(&mut driver, 30_000);
-    assert_eq!(
-        all.last().map(|(.., what)| *what),
-        Some(Observed::Frame(0, 999))
-    );
+    let all = observed_until(&mut driver, 30_000);
+    assert_eq!(all.last(), Some(&Observed::Frame(0, 999)));
 }
 
 #[test]
@@ -394,7 +392,7 @@ fn timer_fires_once_and_spinning_is_a_defect() {
 
 #[test]
 fn pings_close_together_are_one_measurement() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     for _ in 0..4 {
         driver.command(0, Script::Send(1, 0));
     }

@@ -10,6 +10,7 @@ use super::{Action, Experiment, application::Application, at, measure};
 use crate::{
     kind::ScenarioError,
     programs::RETRY,
+    rounding::to_count,
     scenario::{FaultKind, ScheduledFault},
     tree,
 };
@@ -211,13 +212,8 @@ impl Experiment<'_> {
 }
 
 /// Converts a fraction of `all` to a count, rounding up.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a share of some thousand nodes"
-)]
 fn count(share: f64, all: usize) -> usize {
-    (share * all as f64 - 1e-9).ceil().max(0.0) as usize
+    to_count((share * all as f64 - 1e-9).ceil().max(0.0))
 }
 
 fn invalid(cause: impl Display) -> ScenarioError {

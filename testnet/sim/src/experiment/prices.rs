@@ -6,7 +6,10 @@ use opus_net::Topology;
 use opus_overlay::{Command, Provider};
 use rand::RngExt;
 
-use crate::scenario::{self, ScheduledFault};
+use crate::{
+    rounding::thousandths,
+    scenario::{self, ScheduledFault},
+};
 
 /// The current provider prices.
 #[derive(Clone, Debug)]
@@ -88,15 +91,6 @@ impl ProviderPrices {
 
 fn index(provider: u32) -> usize {
     usize::try_from(provider).unwrap_or(usize::MAX)
-}
-
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "the scenario was checked"
-)]
-fn thousandths(value: f64) -> u32 {
-    (value * 1e3).round() as u32
 }
 
 #[cfg(test)]

@@ -14,22 +14,18 @@ mod admm;
 mod heuristics;
 
 use opus_core::Seed;
-use opus_market::exchange::Config;
 use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals, Shock,
-    outcome::{Outcome, PolicyResult},
-    phase::{TradingPhase, fraction, reached, solve},
+    MarketWorld, Shock, TrialRun,
+    outcome::PolicyResult,
+    phase::{fraction, reached, solve},
 };
 use crate::{
     kind::{ScenarioError, within},
-    market::{
-        exchange::ExchangeConditions,
-        replay::{Replay, Scene},
-    },
+    market::replay::{Replay, Scene},
 };
 
 /// Number of subproblems that POP solves independently.
@@ -48,30 +44,19 @@ impl Others {
         within("rounds", self.rounds, 1..=1_000)
     }
 
-    pub(super) fn run(
-        self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let before = world.draw(seed);
+    pub(super) fn run(self, world: &MarketWorld, run: &mut TrialRun) {
+        let before = world.draw(run.seed);
         let (held, _) = solve(&before);
         let (mut after, mut initial) = (before.clone(), held);
-        let crowd = Shock {
-            crowd_cells: 2,
-            crowd_times: 10.0,
-            ..Shock::default()
-        };
-        crowd.apply(&mut after, &mut initial, &mut seed.derive("shock", 0).rng());
+        let mut rng = run.seed.derive("shock", 0).rng();
+        Shock::flash_crowd().apply(&mut after, &mut initial, &mut rng);
         let (exact, top) = solve(&after);
-        let mut phase = TradingPhase::new(&after, &initial, top, &Config::default(), conditions);
+        let mut phase = run.phase(&after, &initial, top);
         let result = phase.run(self.rounds);
-        result.write_to(&phase, out);
-        let mut totals = RunTotals::default();
-        totals.add(&phase, &result);
+        result.write_to(&phase, &mut run.out);
+        run.totals.add(&phase, &result);
 
-        let age = conditions.staleness as usize + 1;
+        let age = run.conditions.staleness as usize + 1;
         let rounds = self.rounds as usize;
         let worth = |rows: &[AllotmentRow]| worth(&after, rows);
         let two = |old: &[AllotmentRow], new: &[AllotmentRow], age: usize| {
@@ -86,10 +71,10 @@ impl Others {
             ("nearest free", heuristics::nearest),
         ];
         for (name, policy) in policies {
-            let [old, new] = [&before, &after].map(|of| policy(of, seed));
+            let [old, new] = [&before, &after].map(|of| policy(of, run.seed));
             rows.push(row(name, &two(&old, &new, 1), top));
         }
-        let [old, new] = [&before, &after].map(|of| pop(of, seed));
+        let [old, new] = [&before, &after].map(|of| pop(of, run.seed));
         rows.push(row("POP, 10 parts", &two(&old, &new, age), top));
         rows.push(row(
             "one solver for all",
@@ -103,8 +88,7 @@ impl Others {
             let utility = admm::best_of(&scene, &phase.scene, pace, rounds);
             rows.push(row(name, &utility, top));
         }
-        out.others = Some(rows);
-        totals
+        run.out.others = Some(rows);
     }
 }
 

@@ -1,18 +1,12 @@
 //! Checks that slots stop moving under constant input, and that a new cell is then discovered.
 
-use opus_core::Seed;
-use opus_market::exchange::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals, Shock,
-    outcome::Outcome,
-    phase::{PhaseResult, TradingPhase, solve},
+    MarketWorld, Shock, TrialRun,
+    phase::{PhaseResult, solve},
 };
-use crate::{
-    kind::{ScenarioError, within},
-    market::exchange::ExchangeConditions,
-};
+use crate::kind::{ScenarioError, within};
 
 /// Settings of the constant-input trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,43 +27,31 @@ impl Calm {
         within("rounds_after", self.rounds_after, 1..=10_000)
     }
 
-    pub(super) fn run(
-        self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let mut instance = world.draw(seed);
+    pub(super) fn run(self, world: &MarketWorld, run: &mut TrialRun) {
+        let mut instance = world.draw(run.seed);
         let new = instance.cells.len() / 2;
         let slots = std::mem::take(&mut instance.cells[new].slots);
         let (mut held, _) = solve(&instance);
         // Start away from the optimum. At the optimum no trade is possible, so the test would be
         // trivial.
-        let crowd = Shock {
-            crowd_cells: 2,
-            crowd_times: 10.0,
-            ..Shock::default()
-        };
-        crowd.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
+        let mut rng = run.seed.derive("shock", 0).rng();
+        Shock::flash_crowd().apply(&mut instance, &mut held, &mut rng);
         let (_, top) = solve(&instance);
-        let mut totals = RunTotals::default();
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         let result = phase.run(self.settle + self.rounds);
-        totals.add(&phase, &result);
-        out.calm_moves = Some(result.moves.iter().skip(self.settle as usize).sum());
+        run.totals.add(&phase, &result);
+        run.out.calm_moves = Some(result.moves.iter().skip(self.settle as usize).sum());
         held = phase.held();
 
         instance.cells[new].slots = slots;
         let (after, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         let result = phase.run(self.rounds_after);
-        totals.add(&phase, &result);
-        result.write_to(&phase, out);
+        run.totals.add(&phase, &result);
+        result.write_to(&phase, &mut run.out);
         let optimal = after.rows.iter().filter(|row| row.cell == new);
         let optimal: u32 = optimal.map(|row| row.slots).sum();
-        out.new_cell_rounds = used(&result, new, optimal * 9 / 10);
-        totals
+        run.out.new_cell_rounds = used(&result, new, optimal * 9 / 10);
     }
 }
 

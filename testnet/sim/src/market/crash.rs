@@ -5,19 +5,16 @@
 
 use std::time::Duration;
 
-use opus_core::Seed;
-use opus_market::exchange::Config;
 use rand::{RngExt, seq::index};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals, Shock,
-    outcome::Outcome,
-    phase::{TradingPhase, disputed_slots, fraction, reached, solve},
+    MarketWorld, Shock, TrialRun,
+    phase::{disputed_slots, fraction, reached, solve},
 };
 use crate::{
     kind::{ScenarioError, below_one, within},
-    market::exchange::ExchangeConditions,
+    rounding::to_count,
 };
 
 /// Rounds until another node takes over the agent role.
@@ -41,34 +38,18 @@ impl Crash {
         within("rounds", self.rounds, VACANT_ROUNDS..=10_000)
     }
 
-    pub(super) fn run(
-        &self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let mut instance = world.draw(seed);
-        let mut rng = seed.derive("crash", 0).rng();
+    pub(super) fn run(&self, world: &MarketWorld, run: &mut TrialRun) {
+        let mut instance = world.draw(run.seed);
+        let mut rng = run.seed.derive("crash", 0).rng();
         let (mut held, _) = solve(&instance);
-        let crowd = Shock {
-            crowd_cells: 2,
-            crowd_times: 10.0,
-            ..Shock::default()
-        };
-        crowd.apply(&mut instance, &mut held, &mut rng);
+        Shock::flash_crowd().apply(&mut instance, &mut held, &mut rng);
         let (_, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         let begun = phase.network.now() + Duration::from_millis(rng.random_range(BUSY_MS));
         phase.network.run_until(begun);
 
         let cells = instance.cells.len();
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a fraction of the cell count"
-        )]
-        let count = (self.share * cells as f64).ceil() as usize;
+        let count = to_count((self.share * cells as f64).ceil());
         let dead = index::sample(&mut rng, cells, count).into_vec();
         let mut leases = phase.network.books();
         leases.retain(|(_, cell, _)| dead.contains(cell));
@@ -86,21 +67,19 @@ impl Crash {
             let mut books = phase.network.books();
             books.extend(&leases);
             utility.push(phase.worth(books));
-            oversold += phase.round(|_| {});
+            oversold += phase.round();
         }
         phase.network.finish();
         utility.push(phase.worth(phase.network.books()));
-        out.start = Some(fraction(utility[0], top));
-        out.rounds_to_99 = reached(&utility, top, 0.99);
-        out.rounds_to_999 = reached(&utility, top, 0.999);
-        out.end = utility.last().map(|&end| fraction(end, top));
-        out.oversold = Some(oversold);
-        out.crashes = Some(count as u64);
-        out.torn = Some(phase.network.torn() as u64);
+        run.out.start = Some(fraction(utility[0], top));
+        run.out.rounds_to_99 = reached(&utility, top, 0.99);
+        run.out.rounds_to_999 = reached(&utility, top, 0.999);
+        run.out.end = utility.last().map(|&end| fraction(end, top));
+        run.out.oversold = Some(oversold);
+        run.out.crashes = Some(count as u64);
+        run.out.torn = Some(phase.network.torn() as u64);
         let differ = disputed_slots(&phase.network);
-        (out.leases_lost, out.ledger_error) = (Some(differ), Some(differ));
-        let mut totals = RunTotals::default();
-        totals.count(&phase, self.rounds);
-        totals
+        (run.out.leases_lost, run.out.ledger_error) = (Some(differ), Some(differ));
+        run.totals.count(&phase, self.rounds);
     }
 }

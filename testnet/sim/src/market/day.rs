@@ -17,6 +17,7 @@ use super::{
 use crate::{
     driver::Driver,
     kind::{ScenarioError, below_one, ensure, within},
+    rounding::to_count,
     threads::Threads,
 };
 
@@ -243,12 +244,7 @@ impl Day {
         crisis: &Crisis,
         regions: &Regions,
     ) -> impl Iterator<Item = usize> + use<> {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a fraction of the node count"
-        )]
-        let count = (self.nodes as f64 * crisis.share) as usize;
+        let count = to_count(self.nodes as f64 * crisis.share);
         regions.by_distance(crisis.place).into_iter().take(count)
     }
 

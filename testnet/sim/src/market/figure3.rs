@@ -1,7 +1,6 @@
 //! Figure 3 of the paper: two applications share a cell and climb along their utility curves.
 
-use opus_core::Seed;
-use opus_market::{Money, exchange::Config};
+use opus_market::Money;
 use opus_model::{
     service::Service,
     terms::{Terms, Worth},
@@ -14,14 +13,10 @@ use opus_optimum::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    RunTotals,
-    outcome::Outcome,
-    phase::{Allotment, TradingPhase, solve},
+    TrialRun,
+    phase::{Allotment, solve},
 };
-use crate::{
-    kind::{ScenarioError, within},
-    market::exchange::ExchangeConditions,
-};
+use crate::kind::{ScenarioError, within};
 
 /// The two applications. The paper's curves have no numbers, so these values are our own.
 pub const CLIMBERS: [Climber; 2] = [
@@ -73,12 +68,7 @@ impl Figure3 {
         within("rounds", self.rounds, 1..=10_000)
     }
 
-    pub(super) fn run(
-        self,
-        _: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
+    pub(super) fn run(self, run: &mut TrialRun) {
         let instance = self.instance();
         let (after, top) = solve(&instance);
         let even = [self.slots.div_ceil(2), self.slots / 2];
@@ -92,9 +82,9 @@ impl Figure3 {
             rows: (0..).zip(even).map(row).collect(),
             prices: vec![Money::ZERO],
         };
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         let result = phase.run(self.rounds);
-        result.write_to(&phase, out);
+        result.write_to(&phase, &mut run.out);
         let (mut has, mut path) = (even, vec![even]);
         for trade in &result.trades {
             for &(pair, from, to, slots) in &trade.moves {
@@ -105,11 +95,9 @@ impl Figure3 {
         }
         let optimal = after.rows.iter().filter(|row| row.app == 0);
         let optimal: u32 = optimal.map(|row| row.slots).sum();
-        out.slots_off = Some(has[0].abs_diff(optimal));
-        out.path = Some(path);
-        let mut totals = RunTotals::default();
-        totals.add(&phase, &result);
-        totals
+        run.out.slots_off = Some(has[0].abs_diff(optimal));
+        run.out.path = Some(path);
+        run.totals.add(&phase, &result);
     }
 
     /// Both applications and the cell.

@@ -1,20 +1,15 @@
 //! Measures what an application gains by overstating or understating its utility.
 
-use opus_core::Seed;
-use opus_market::{Money, exchange::Config};
+use opus_market::Money;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals,
-    outcome::Outcome,
-    phase::{Allotment, TradingPhase, solve},
+    MarketWorld, TrialRun,
+    phase::{Allotment, solve},
 };
 use crate::{
     kind::{ScenarioError, within},
-    market::{
-        exchange::ExchangeConditions,
-        replay::{Demand, Scene},
-    },
+    market::replay::{Demand, Scene},
 };
 
 /// Factors by which an application scales its reported utility.
@@ -36,21 +31,13 @@ impl Misreport {
         within("rounds", self.rounds, 1..=10_000)
     }
 
-    pub(super) fn run(
-        self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let truth = world.draw(seed);
+    pub(super) fn run(self, world: &MarketWorld, run: &mut TrialRun) {
+        let truth = world.draw(run.seed);
         let (held, top) = solve(&truth);
-        let config = Config::default();
-        let mut totals = RunTotals::default();
-        let mut phase = TradingPhase::new(&truth, &held, top, &config, conditions);
+        let mut phase = run.phase(&truth, &held, top);
         let result = phase.run(self.rounds);
-        result.write_to(&phase, out);
-        totals.add(&phase, &result);
+        result.write_to(&phase, &mut run.out);
+        run.totals.add(&phase, &result);
         let (honest, scene) = (phase.held(), phase.scene);
         let mut gain_max = f64::NEG_INFINITY;
         for misreporter in 0..self.liars {
@@ -59,14 +46,13 @@ impl Misreport {
                 let mut reported = truth.clone();
                 reported.apps[misreporter].worth.curve.scale *= times;
                 let (_, top) = solve(&reported);
-                let mut phase = TradingPhase::new(&reported, &honest, top, &config, conditions);
+                let mut phase = run.phase(&reported, &honest, top);
                 let result = phase.run(self.rounds);
-                totals.add(&phase, &result);
+                run.totals.add(&phase, &result);
                 gain_max = gain_max.max(surplus(&scene, &phase.held(), misreporter) / fair - 1.0);
             }
         }
-        out.surplus = Some(gain_max);
-        totals
+        run.out.surplus = Some(gain_max);
     }
 }
 

@@ -1,19 +1,14 @@
 //! Partitions the network and repairs it. In between, each side is a separate market.
 
-use opus_core::Seed;
-use opus_market::exchange::Config;
 use opus_optimum::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals,
-    outcome::{Outcome, PartitionSide},
-    phase::{TradingPhase, disputed_slots, fraction, reached, solve},
+    MarketWorld, TrialRun,
+    outcome::PartitionSide,
+    phase::{disputed_slots, fraction, reached, solve},
 };
-use crate::{
-    kind::{ScenarioError, within},
-    market::exchange::ExchangeConditions,
-};
+use crate::kind::{ScenarioError, within};
 
 /// Settings of the partition trial.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,16 +29,10 @@ impl Partition {
         within("healed", self.healed, 1..=10_000)
     }
 
-    pub(super) fn run(
-        &self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let instance = world.draw(seed);
+    pub(super) fn run(&self, world: &MarketWorld, run: &mut TrialRun) {
+        let instance = world.draw(run.seed);
         let (held, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         // Cells are ordered by position, so each side is contiguous.
         let cells = instance.cells.len();
         let few = self.share * cells as f64;
@@ -60,7 +49,7 @@ impl Partition {
                 });
                 worth.push(phase.worth(own));
             }
-            oversold += phase.round(|_| {});
+            oversold += phase.round();
         }
         let found = (0..).zip(&worth).map(|(side, worth)| {
             let (_, top) = solve(&restrict_to_side(&instance, &sides, side));
@@ -71,25 +60,23 @@ impl Partition {
                 end: worth.last().map_or(0.0, |&end| fraction(end, top)),
             }
         });
-        out.sides = Some(found.collect());
+        run.out.sides = Some(found.collect());
 
         phase.network.partition(vec![0; cells]);
         let mut utility = vec![phase.worth(phase.network.books())];
         for _ in 0..self.healed {
-            oversold += phase.round(|_| {});
+            oversold += phase.round();
             utility.push(phase.worth(phase.network.books()));
         }
         phase.network.finish();
-        out.start = Some(fraction(utility[0], top));
-        out.rounds_to_99 = reached(&utility, top, 0.99);
-        out.rounds_to_999 = reached(&utility, top, 0.999);
-        out.end = Some(fraction(phase.worth(phase.network.books()), top));
-        out.oversold = Some(oversold);
+        run.out.start = Some(fraction(utility[0], top));
+        run.out.rounds_to_99 = reached(&utility, top, 0.99);
+        run.out.rounds_to_999 = reached(&utility, top, 0.999);
+        run.out.end = Some(fraction(phase.worth(phase.network.books()), top));
+        run.out.oversold = Some(oversold);
         let differ = disputed_slots(&phase.network);
-        (out.leases_lost, out.ledger_error) = (Some(differ), Some(differ));
-        let mut totals = RunTotals::default();
-        totals.count(&phase, self.parted + self.healed);
-        totals
+        (run.out.leases_lost, run.out.ledger_error) = (Some(differ), Some(differ));
+        run.totals.count(&phase, self.parted + self.healed);
     }
 }
 

@@ -101,7 +101,7 @@ impl TradingPhase {
     pub(super) fn run(&mut self, rounds: u32) -> PhaseResult {
         let mut result = PhaseResult::default();
         for _ in 0..rounds {
-            result.oversold += self.round(|_| {});
+            result.oversold += self.round();
         }
         let (end, counts) = (self.network.now(), self.network.counts());
         self.network.finish();
@@ -112,9 +112,8 @@ impl TradingPhase {
         result
     }
 
-    /// Runs one round and calls `observe` at each sample of the books. Returns the number of
-    /// oversold cells observed.
-    pub(super) fn round(&mut self, mut observe: impl FnMut(&ExchangeNetwork)) -> u64 {
+    /// Runs one round. Returns the number of oversold cells in its samples of the books.
+    pub(super) fn round(&mut self) -> u64 {
         let mut oversold = 0;
         for _ in 0..SAMPLES_PER_ROUND {
             let round = Config::default().round;
@@ -126,7 +125,6 @@ impl TradingPhase {
             }
             let cells = used.iter().zip(&self.scene.cells);
             oversold += cells.filter(|(used, (slots, _))| *used > slots).count() as u64;
-            observe(&self.network);
         }
         oversold
     }
@@ -218,17 +216,12 @@ impl TradingPhase {
 }
 
 impl PhaseResult {
-    /// Returns the first round after which utility reaches the fraction `share` of `top`.
-    pub(super) fn reached(&self, top: i128, share: f64) -> Option<u32> {
-        reached(&self.utility, top, share)
-    }
-
     /// Writes the figures that all trials report.
     pub(super) fn write_to(&self, phase: &TradingPhase, out: &mut Outcome) {
         out.start = Some(fraction(self.utility[0], phase.top));
         out.end = self.utility.last().map(|&end| fraction(end, phase.top));
-        out.rounds_to_99 = self.reached(phase.top, 0.99);
-        out.rounds_to_999 = self.reached(phase.top, 0.999);
+        out.rounds_to_99 = reached(&self.utility, phase.top, 0.99);
+        out.rounds_to_999 = reached(&self.utility, phase.top, 0.999);
         out.drops = Some(self.drops);
         out.negative_trades = Some(self.negative);
         out.oversold = Some(self.oversold);

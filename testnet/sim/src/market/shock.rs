@@ -1,19 +1,18 @@
 //! Applies a sudden change to a market in equilibrium and measures the recovery.
 
-use opus_core::{Rng, Seed};
-use opus_market::{Money, exchange::Config};
+use opus_core::Rng;
+use opus_market::Money;
 use opus_optimum::instance::Instance;
 use rand::seq::index;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MarketWorld, RunTotals,
-    outcome::Outcome,
-    phase::{Allotment, TradingPhase, solve},
+    MarketWorld, TrialRun,
+    phase::{Allotment, solve},
 };
 use crate::{
     kind::{ScenarioError, below_one, ensure, within},
-    market::exchange::ExchangeConditions,
+    rounding::to_count,
 };
 
 /// Floor of each application that has one, as a fraction of all slots.
@@ -58,6 +57,15 @@ impl Default for Shock {
 }
 
 impl Shock {
+    /// Ten times the demand in two regions.
+    pub(super) fn flash_crowd() -> Self {
+        Self {
+            crowd_cells: 2,
+            crowd_times: 10.0,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn check(&self, world: &MarketWorld) -> Result<(), ScenarioError> {
         within("rounds", self.rounds, 1..=ROUNDS_MAX)?;
         within("crowd_cells", self.crowd_cells, 0..=world.cells())?;
@@ -70,27 +78,23 @@ impl Shock {
         ensure(fit, "floors", "must be at most 49")
     }
 
-    pub(super) fn run(
-        &self,
-        world: &MarketWorld,
-        seed: Seed,
-        conditions: ExchangeConditions,
-        out: &mut Outcome,
-    ) -> RunTotals {
-        let mut instance = world.draw(seed);
+    pub(super) fn run(&self, world: &MarketWorld, run: &mut TrialRun) {
+        let mut instance = world.draw(run.seed);
         let (mut held, _) = solve(&instance);
-        self.apply(&mut instance, &mut held, &mut seed.derive("shock", 0).rng());
+        self.apply(
+            &mut instance,
+            &mut held,
+            &mut run.seed.derive("shock", 0).rng(),
+        );
         let (_, top) = solve(&instance);
-        let mut phase = TradingPhase::new(&instance, &held, top, &Config::default(), conditions);
+        let mut phase = run.phase(&instance, &held, top);
         let result = phase.run(self.rounds);
-        result.write_to(&phase, out);
+        result.write_to(&phase, &mut run.out);
         if self.floors > 0 {
             let late = result.short.iter().skip(FLOOR_ROUNDS - 1);
-            out.floor_misses = Some(late.sum());
+            run.out.floor_misses = Some(late.sum());
         }
-        let mut totals = RunTotals::default();
-        totals.add(&phase, &result);
-        totals
+        run.totals.add(&phase, &result);
     }
 
     /// Applies the shock to the instance and clears the holdings and prices of emptied cells.
@@ -107,12 +111,7 @@ impl Shock {
                 *demand *= crowd * self.demand_times;
             }
         }
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a fraction of the cell count"
-        )]
-        let lost = (self.lost * cells as f64).ceil() as usize;
+        let lost = to_count((self.lost * cells as f64).ceil());
         for cell in index::sample(rng, cells, lost) {
             instance.cells[cell].slots = 0;
         }
@@ -122,13 +121,7 @@ impl Shock {
         }
         let slots: u64 = instance.cells.iter().map(|cell| cell.slots).sum();
         for app in instance.apps.iter_mut().take(self.floors) {
-            #[expect(
-                clippy::cast_possible_truncation,
-                clippy::cast_sign_loss,
-                reason = "a fraction of the slot count"
-            )]
-            let floor = (slots as f64 * FLOOR_SHARE) as u64;
-            app.terms.floor = floor;
+            app.terms.floor = to_count(slots as f64 * FLOOR_SHARE) as u64;
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use opus_apps::{AppKind, Spec};
 use opus_core::{NodeId, Seed, Time};
 use opus_model::Matrix;
-use opus_net::{Conditions, Loss, Shape, Topology};
+use opus_net::{Conditions, Shape, Topology};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -107,8 +107,7 @@ impl Drift {
 fn conditions(loss: f64) -> Conditions {
     Conditions {
         jitter: 0.02,
-        loss: Loss::Bernoulli { rate: loss },
-        ..Conditions::default()
+        ..Conditions::lossy(loss)
     }
 }
 

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use opus_apps::{AppKind, Spec};
 use opus_core::Seed;
-use opus_net::{Conditions, Loss, Parameters, Topology, TransitStub};
+use opus_net::{Conditions, Parameters, Topology, TransitStub};
 use serde::{Deserialize, Serialize};
 
 use super::{Totals, node_network::NodeNetwork, outcome::SinkRow};
-use crate::kind::{ScenarioError, ensure, within};
+use crate::{
+    kind::{ScenarioError, ensure, within},
+    rounding::thousandths,
+};
 
 /// Settings of the multi-sender trial. All nodes receive, and the first `senders` nodes send.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,20 +60,13 @@ impl Many {
         let topology = Topology::of_transit_stub(routers, self.nodes, members);
         let conditions = Conditions {
             jitter: 0.1,
-            loss: Loss::Bernoulli { rate: self.loss },
-            ..Conditions::default()
+            ..Conditions::lossy(self.loss)
         };
         let mut spec = Spec::new("many", AppKind::MultiSender, 1).expect("the name is valid");
         spec.sla.reliability = self.target;
         spec.sla.deadline_ms = self.deadline_ms;
         spec.sla.latency_ms = spec.sla.latency_ms.min(self.deadline_ms);
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "1 to 16"
-        )]
-        let knob_milli = (self.k * 1_000.0).round() as u32;
-        spec.sla.knob_milli = Some(knob_milli);
+        spec.sla.knob_milli = Some(thousandths(self.k));
         let senders = (0..self.senders).collect();
         let topology = topology.expect("as many places as members");
         let mut network = NodeNetwork::new(topology, conditions, (&spec, senders), seed);

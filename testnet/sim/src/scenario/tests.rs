@@ -78,7 +78,7 @@ fn rejects_out_of_range_value_with_line_and_range() {
 fn parses_topology_kind_and_optional_file() {
     let of = |text: &str| Topology::try_from(text.to_owned());
     assert_eq!(of("matrix a b.txt"), Ok(Topology::Matrix("a b.txt".into())));
-    assert_eq!(of("ts600 g.alt").unwrap().to_string(), "ts600 g.alt");
+    assert_eq!(of("ts600 g.alt"), Ok(Topology::Ts600("g.alt".into())));
     assert!(of("ts600").is_err());
     assert!(of("torus").is_err());
     assert!(of("transit-stub x").is_err());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use opus_core::{Contact, Rng, Seed, Time, testing::test_seed};
 use opus_dicast as dicast;
-use opus_net::{Conditions, Loss, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
 use opus_probe as probe;
 use opus_sim::{Census, Driver, DriverOptions, Hierarchy, Transport, driver::id_of};
 use opus_stack::{DicastNode, NodeEvent};
@@ -31,8 +31,7 @@ impl Testbed {
         let topology = Topology::from(regions.expect("the default fits"));
         let conditions = Conditions {
             jitter: 0.1,
-            loss: Loss::Bernoulli { rate: 0.01 },
-            ..Conditions::default()
+            ..Conditions::lossy(0.01)
         };
         let network = Network::new(topology, conditions, seeds).expect("the conditions are valid");
         let options = DriverOptions {

@@ -24,14 +24,10 @@ fn world(seed: u64) -> World {
 }
 
 fn dicast(world: &World) -> (Mean, Members) {
+    let fresh = |values| Dicast::new(world, values);
     (
-        mean(
-            &mut Dicast::new(world, true),
-            world,
-            PLAN,
-            PublishPolicy::EACH,
-        ),
-        members(&mut Dicast::new(world, false), world, PLAN),
+        mean(&mut fresh(true), world, PLAN, PublishPolicy::EACH),
+        members(&mut fresh(false), world, PLAN),
     )
 }
 

@@ -4,13 +4,13 @@
 //! every trade, and the output is the result of that replay. The JSON keys and their order are
 //! stable.
 
-use std::{fmt::Write, path::PathBuf};
+use std::fmt::Write;
 
 use clap::Args;
 use opus_market::{Money, exchange::Config};
 use opus_model::money::{micro, value};
 use opus_sim::market::{
-    exchange::{ExchangeConditions, ExchangeCounts, ExchangeNetwork},
+    exchange::{ExchangeConditions, ExchangeNetwork},
     replay::{Replay, ReplayError, Scene, TradeRecord},
 };
 use serde::Serialize;
@@ -189,12 +189,6 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Repl
             let round = epoch * config.epoch_rounds;
             certificate((epoch, round), (utility, bound), &prices)
         });
-    let ExchangeCounts {
-        prices: price,
-        trades: trade,
-        lost,
-        ..
-    } = counts;
     Ok(Run {
         format: FORMAT,
         seed,
@@ -203,7 +197,11 @@ fn run(args: &AllocateArgs, scene: &Scene, prices: &[Money]) -> Result<Run, Repl
         trades,
         z: rows(scene, &replay),
         certificates: certificates.collect(),
-        messages: Messages { price, trade, lost },
+        messages: Messages {
+            price: counts.prices,
+            trade: counts.trades,
+            lost: counts.lost,
+        },
     })
 }
 
@@ -257,8 +255,8 @@ fn trade(scene: &Scene, deed: &TradeRecord) -> Trade {
 }
 
 /// Writes the run to the requested outputs.
-pub(crate) fn write(json: Option<&PathBuf>, run: &Run) -> anyhow::Result<()> {
-    output::write(json.map(PathBuf::as_path), run, || text(run))
+pub(crate) fn write(args: &AllocateArgs, run: &Run) -> anyhow::Result<()> {
+    output::write(args.json.as_deref(), run, || text(run))
 }
 
 /// Formats the run as text.

@@ -26,6 +26,12 @@ fn asked(text: &str, options: &str) -> Result<FlowQuery, String> {
     query(file, &args.graph).map_err(|error| error.to_string())
 }
 
+/// The source, destination and deadline.
+fn flow(query: &FlowQuery) -> (usize, usize, f64) {
+    let flow = query.flow;
+    (flow.source, flow.destination, flow.deadline_ms)
+}
+
 fn refused(old: &str, new: &str) -> String {
     assert!(GRAPH.contains(old), "{old}");
     asked(&GRAPH.replace(old, new), "").unwrap_err()
@@ -47,40 +53,19 @@ fn maps_ids_to_indices_and_applies_defaults() {
         (0.03, 2.5, 4.0)
     );
     assert_eq!((links[2].from, links[2].to, links[2].outage), (1, 2, 0.5));
-    assert_eq!(
-        (
-            query.flow.source,
-            query.flow.destination,
-            query.flow.deadline_ms
-        ),
-        (0, 2, 100.0)
-    );
+    assert_eq!(flow(&query), (0, 2, 100.0));
 }
 
 #[test]
 fn options_override_graph_fields() {
     let query = asked(GRAPH, "--from 1 --to 0 --deadline-ms 7.5").unwrap();
-    assert_eq!(
-        (
-            query.flow.source,
-            query.flow.destination,
-            query.flow.deadline_ms
-        ),
-        (1, 0, 7.5)
-    );
+    assert_eq!(flow(&query), (1, 0, 7.5));
     let without = GRAPH.replace(
         r#""source": 0, "destination": 2, "deadline_ms": 100.0"#,
         r#""x": 1"#,
     );
     let query = asked(&without, "--from 2 --to 1").unwrap();
-    assert_eq!(
-        (
-            query.flow.source,
-            query.flow.destination,
-            query.flow.deadline_ms
-        ),
-        (2, 1, f64::INFINITY)
-    );
+    assert_eq!(flow(&query), (2, 1, f64::INFINITY));
     let missing = asked(&without, "--from 2").unwrap_err();
     assert_eq!(
         missing,

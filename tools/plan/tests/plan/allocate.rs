@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::common::{self, Run};
+use crate::common::{self, Run, assert_contains};
 
 const EXAMPLE: &str = r#"{"format":"opus-market/1",
     "apps":[{"name":"web","utility":{"curve":"log","a":6,"cap":1.5},"delay_cost":0.004},
@@ -41,10 +41,7 @@ fn earlier(dir: &Path, answer: &str) -> String {
 
 #[test]
 fn example_output_matches_exactly() {
-    let run = run(EXAMPLE, "--json -");
-    assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
-    let expected: String = ALLOTMENT.split_whitespace().collect();
-    assert_eq!(run.stdout, expected + "\n");
+    run(EXAMPLE, "--json -").assert_prints(ALLOTMENT);
 }
 
 #[test]
@@ -52,22 +49,16 @@ fn incremental_run_moves_only_affected_slots() {
     let dir = tempfile::tempdir().unwrap();
     let args = earlier(dir.path(), ALLOTMENT);
     let same = answer(EXAMPLE, &args);
-    assert_eq!(
-        (&same["moves"], &same["utility"]),
-        (&json!(0), &json!(9.446_091))
-    );
+    assert_eq!(same["moves"], json!(0));
+    assert_eq!(same["utility"], json!(9.446_091));
     let more = with("[3.0,1.0]", "[9.0,1.0]");
     let moved = answer(&more, &args);
-    assert_eq!(
-        (&moved["moves"], &moved["utility"]),
-        (&json!(2), &json!(11.086_005))
-    );
+    assert_eq!(moved["moves"], json!(2));
+    assert_eq!(moved["utility"], json!(11.086_005));
     // The move gains 0.202351.
     let kept = answer(&more, &format!("{args} --eps 0.21"));
-    assert_eq!(
-        (&kept["moves"], &kept["utility"]),
-        (&json!(0), &json!(10.883_654))
-    );
+    assert_eq!(kept["moves"], json!(0));
+    assert_eq!(kept["utility"], json!(10.883_654));
     assert!(kept["gap"].as_f64() > Some(0.01), "{kept}");
     let costly = more.replace("\"cap\":1.5}", "\"cap\":1.5},\"move_cost\":126");
     assert_eq!(answer(&costly, &args)["moves"], json!(0));
@@ -127,10 +118,8 @@ fn meets_floors_first_and_reports_shortfalls() {
     assert_eq!(met["gap"], json!(0.0));
     let short = answer(&floor(7), "");
     assert_eq!(short["floors"], json!([{"app": 1, "asked": 7, "met": 6}]));
-    assert_eq!(
-        (&short["upper_bound"], &short["gap"]),
-        (&json!(null), &json!(null))
-    );
+    assert_eq!(short["upper_bound"], json!(null));
+    assert_eq!(short["gap"], json!(null));
 }
 
 #[test]
@@ -138,13 +127,7 @@ fn empty_instance_gives_empty_allotment() {
     let empty = r#"{"format":"opus-market/1","apps":[],"regions":[],"delay_ms":[],"cells":[]}"#;
     let expected = r#"{"format":"opus-allotment/1","z":[],"utility":0.0,"upper_bound":0.0,
         "gap":0.0,"prices":[],"moves":0,"floors":[]}"#;
-    let expected: String = expected.split_whitespace().collect();
-    assert_eq!(
-        run(empty, "--json -").stdout,
-        expected
-            + "
-"
-    );
+    assert_eq!(run(empty, "--json -").stdout, common::one_line(expected));
 }
 
 /// The text to replace in the example, its replacement, and the expected error.
@@ -243,9 +226,7 @@ fn rejects_allotment_of_another_instance() {
         ),
     ] {
         let args = earlier(dir.path(), &ALLOTMENT.replace(old, new));
-        let run = run(EXAMPLE, &args);
-        assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{new}");
-        assert!(run.stderr.contains(message), "{new}: {}", run.stderr);
+        run(EXAMPLE, &args).assert_refused(message);
     }
 }
 
@@ -257,15 +238,7 @@ fn prints_warnings_alongside_the_result() {
     );
     let run = run(&hull, "");
     assert_eq!(run.code, Some(0));
-    assert!(
-        run.stderr.contains("warning: a utility has \"colour\""),
-        "{}",
-        run.stderr
-    );
-    assert!(
-        run.stderr.contains("app \"db\": points were replaced"),
-        "{}",
-        run.stderr
-    );
+    assert_contains(&run.stderr, "warning: a utility has \"colour\"");
+    assert_contains(&run.stderr, "app \"db\": points were replaced");
     assert!(run.stdout.starts_with("Utility "), "{}", run.stdout);
 }

@@ -2,8 +2,10 @@
 
 use std::{env, fs, path::PathBuf, process::Command};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::common::{Run, assert_contains, one_line};
 
 const FOUR: &str = "0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0\n";
 
@@ -19,12 +21,6 @@ const SPANNER: &str = r#"{"kind":"spanner","n":4,"k":1.5,"edges":[[2,3],[0,1],[1
 const GRAPH: &str = "GRAPH (#nodes #edges id):\n4 10 transtub\n\nVERTICES (index name):\n0 a\n1 b\n\
                      2 c\n3 d\n\nEDGES (from-node to-node length):\n0 1 10\n1 2 0.5\n2 3 30\n\
                      0 3 7\n0 1 25\n";
-
-struct Run {
-    code: Option<i32>,
-    stdout: String,
-    stderr: String,
-}
 
 /// A folder with `FOUR` as `m`, `GRAPH` as `g`, and `other` as `o`.
 fn folder(other: &str) -> TempDir {
@@ -47,47 +43,32 @@ fn run_subcommand(folder: &TempDir, subcommand: &str, args: &str) -> Run {
         .args(args.split(' '))
         .output()
         .expect("the program was built");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("it writes text");
-    Run {
-        code: output.status.code(),
-        stdout: text(output.stdout),
-        stderr: text(output.stderr),
-    }
+    output.into()
 }
 
 fn run(other: &str, args: &str) -> Run {
     run_in(&folder(other), args)
 }
 
-fn json(other: &str, args: &str) -> Value {
-    let run = run(other, args);
-    assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
-    serde_json::from_str(&run.stdout).expect("it is JSON")
-}
-
-fn without_space(text: &str) -> String {
-    text.split_whitespace().collect()
+fn answer(other: &str, args: &str) -> Value {
+    run(other, &format!("{args} --json -")).json()
 }
 
 #[test]
 fn four_node_examples_match_exactly() {
-    let last = run("", "--matrix m --kind last --alpha 1.1 --root 0 --json -");
-    assert_eq!((last.code, last.stderr.as_str()), (Some(0), ""));
-    assert_eq!(last.stdout, without_space(LAST) + "\n");
-    let spanner = run("", "--matrix m --kind spanner --k 1.5 --json -");
-    assert_eq!((spanner.code, spanner.stderr.as_str()), (Some(0), ""));
-    assert_eq!(spanner.stdout, without_space(SPANNER) + "\n");
+    run("", "--matrix m --kind last --alpha 1.1 --root 0 --json -").assert_prints(LAST);
+    run("", "--matrix m --kind spanner --k 1.5 --json -").assert_prints(SPANNER);
 }
 
 #[test]
 fn infinite_knob_gives_minimum_spanning_tree() {
-    let last = json("", "--matrix m --kind last --alpha inf --root 3 --json -");
+    let last = answer("", "--matrix m --kind last --alpha inf --root 3");
     assert_eq!(last["alpha"], Value::Null);
     assert_eq!(last["root"], 3);
-    assert_eq!(last["parent"], serde_json::json!([1, 2, 3, null]));
+    assert_eq!(last["parent"], json!([1, 2, 3, null]));
     assert_eq!(last["cost"], last["mst_cost"]);
     assert_eq!(last["lower_bound"], last["mst_cost"]);
-    let spanner = json("", "--matrix m --kind spanner --k inf --json -");
+    let spanner = answer("", "--matrix m --kind spanner --k inf");
     assert_eq!(spanner["k"], Value::Null);
     assert_eq!(spanner["cost"], spanner["mst_cost"]);
 }
@@ -100,26 +81,18 @@ fn prints_table_and_writes_json_to_file() {
         "--matrix m --kind last --alpha 1.1 --json out.json",
     );
     assert_eq!(table.code, Some(0), "{}", table.stderr);
-    assert!(
-        table
-            .stdout
-            .contains("LAST of 4 nodes from row 0, alpha 1.1")
-    );
-    assert!(table.stdout.contains("at most 1.229 times the optimum"));
+    assert_contains(&table.stdout, "LAST of 4 nodes from row 0, alpha 1.1");
+    assert_contains(&table.stdout, "at most 1.229 times the optimum");
     assert!(
         table
             .stdout
             .ends_with("         3         0       22.000     1.000\n")
     );
     let written = fs::read_to_string(folder.path().join("out.json")).unwrap();
-    assert_eq!(written, without_space(LAST) + "\n");
+    assert_eq!(written, one_line(LAST));
     let table = run("", "--matrix m --kind spanner --k 2");
-    assert!(table.stdout.contains("Spanner of 4 nodes, k 2"));
-    assert!(
-        table
-            .stdout
-            .contains("1.000 times the minimum spanning tree")
-    );
+    assert_contains(&table.stdout, "Spanner of 4 nodes, k 2");
+    assert_contains(&table.stdout, "1.000 times the minimum spanning tree");
 }
 
 #[test]
@@ -136,40 +109,33 @@ fn output_uses_the_names_of_a_sheet() {
     );
     let last = run_in(&folder, &format!("{options} --json -")).stdout;
     let last: Value = serde_json::from_str(&last).unwrap();
-    assert_eq!(
-        last["names"],
-        serde_json::json!(["Oslo", "New York", "Rom"])
-    );
+    assert_eq!(last["names"], json!(["Oslo", "New York", "Rom"]));
     assert_eq!(last["cost"], 3.0);
     let edges = run_in(&folder, "--matrix o --kind spanner --k 2").stdout;
     assert!(edges.contains("0      Oslo       Rom\n"), "{edges}");
     let unknown = run_in(&folder, "--matrix o --kind last --alpha 2 --root Bern");
-    assert_refused(&unknown, "no node has this name");
+    unknown.assert_refused("no node has this name");
 }
 
 #[test]
 fn symmetrises_matrix_and_raises_zero_delays() {
     let other = "9 10 0\n30 5 8\n\n0 8 7\n";
-    let last = json(other, "--matrix o --kind last --alpha 1 --json -");
-    assert_eq!(last["delay_ms"], serde_json::json!([0, 8.001, 0.001]));
+    let last = answer(other, "--matrix o --kind last --alpha 1");
+    assert_eq!(last["delay_ms"], json!([0, 8.001, 0.001]));
     assert_eq!(last["star_cost"], 20.001);
 }
 
 #[test]
 fn samples_routers_by_seed_and_lists_them() {
     let members = |seed: u32| {
-        let args =
-            format!("--topology ts600:g --members 3 --seed {seed} --kind last --alpha 2 --json -");
-        let answer = json("", &args);
-        assert_eq!(answer["n"], 3);
-        answer["members"].clone()
+        let args = format!("--topology ts600:g --members 3 --seed {seed} --kind last --alpha 2");
+        let tree = answer("", &args);
+        assert_eq!(tree["n"], 3);
+        tree["members"].clone()
     };
     assert_eq!(members(1), members(1));
     assert!((2..30).any(|seed| members(seed) != members(1)));
-    let all = json(
-        "",
-        "--topology ts600:g --members 4 --kind last --alpha 1 --json -",
-    );
+    let all = answer("", "--topology ts600:g --members 4 --kind last --alpha 1");
     let routers = all["members"].as_array().unwrap();
     let row = |router: u64| {
         routers
@@ -179,17 +145,14 @@ fn samples_routers_by_seed_and_lists_them() {
     };
     // Lengths of 0.5 are lifted to 1, of parallel links the shortest counts: from router 0.
     let args = format!(
-        "--topology ts600:g --members 4 --kind last --alpha 1 --root {} --json -",
+        "--topology ts600:g --members 4 --kind last --alpha 1 --root {}",
         row(0)
     );
-    let from_zero = json("", &args);
+    let from_zero = answer("", &args);
     for (router, delay) in [(0, 0), (1, 10), (2, 11), (3, 7)] {
         assert_eq!(from_zero["delay_ms"][row(router)], delay);
     }
-    let spanner = json(
-        "",
-        "--topology ts600:g --members 4 --kind spanner --k 2 --json -",
-    );
+    let spanner = answer("", "--topology ts600:g --members 4 --kind spanner --k 2");
     assert_eq!(spanner["members"], all["members"]);
 }
 
@@ -198,31 +161,18 @@ fn separate_costs_are_minimised_within_delay_bound() {
     // The direct link to the far node is fast but expensive, and the detour is cheap and within the
     // bound.
     let costs = "0 1 50 50\n1 0 1 50\n50 1 0 1\n50 50 1 0\n";
-    let last = json(
-        costs,
-        "--matrix m --cost o --kind last --alpha 1.2 --json -",
-    );
-    assert_eq!(last["parent"], serde_json::json!([null, 0, 1, 2]));
-    assert_eq!(last["delay_ms"], serde_json::json!([0, 10, 21, 26]));
+    let last = answer(costs, "--matrix m --cost o --kind last --alpha 1.2");
+    assert_eq!(last["parent"], json!([null, 0, 1, 2]));
+    assert_eq!(last["delay_ms"], json!([0, 10, 21, 26]));
     assert_eq!(
         (&last["cost"], &last["mst_cost"]),
         (&3.0.into(), &3.0.into())
     );
     assert_eq!(last["star_cost"], 101.0);
-    let spanner = json(costs, "--matrix m --cost o --kind spanner --k 1.5 --json -");
+    let spanner = answer(costs, "--matrix m --cost o --kind spanner --k 1.5");
     assert_eq!(spanner["cost"], 3.0);
     let refused = run("0 1\n1 0\n", "--matrix m --cost o --kind last --alpha 2");
-    assert_refused(&refused, "costs of 2 nodes where the delays are of 4");
-}
-
-fn assert_refused(run: &Run, why: &str) {
-    assert_eq!(
-        (run.code, run.stdout.as_str()),
-        (Some(2), ""),
-        "{}",
-        run.stderr
-    );
-    assert!(run.stderr.contains(why), "{why} is not in: {}", run.stderr);
+    refused.assert_refused("costs of 2 nodes where the delays are of 4");
 }
 
 #[test]
@@ -247,19 +197,15 @@ fn bad_matrices_are_refused_with_the_line() {
     for (text, why) in cases {
         for options in ["last --alpha 2", "spanner --k 2"] {
             let refused = run(text, &format!("--matrix o --json - --kind {options}"));
-            assert_refused(&refused, why);
-            assert!(
-                refused
-                    .stderr
-                    .contains("expected a square matrix of milliseconds")
-            );
+            refused.assert_refused(why);
+            assert_contains(&refused.stderr, "expected a square matrix of milliseconds");
         }
     }
     let wide = "1 ".repeat(12_001);
     let refused = run(&wide, "--matrix o --kind last --alpha 2 --json -");
-    assert_refused(&refused, "a matrix has at most 12000");
+    refused.assert_refused("a matrix has at most 12000");
     let refused = run("", "--matrix missing --kind last --alpha 2 --json -");
-    assert_refused(&refused, "cannot read missing");
+    refused.assert_refused("cannot read missing");
 }
 
 #[test]
@@ -299,71 +245,44 @@ fn bad_knobs_and_roots_are_refused() {
         ),
     ];
     for (options, why) in cases {
-        assert_refused(&run("", &format!("--matrix m --json - {options}")), why);
+        run("", &format!("--matrix m --json - {options}")).assert_refused(why);
     }
-    assert_refused(&run("", "--kind last --alpha 2 --json -"), "--matrix");
+    run("", "--kind last --alpha 2 --json -").assert_refused("--matrix");
 }
 
 #[test]
 fn bad_graphs_and_members_are_refused() {
     let apart = GRAPH.replace("1 2 0.5", "0 1 3").replace("2 3 30", "0 3 3");
-    let cases = [
-        (apart.as_str(), "ts600:o", 2, "the graph is not connected"),
-        (
-            &GRAPH.replace("1 2 0.5", "1 2 -5"),
-            "ts600:o",
-            2,
-            "line 12: a length is not",
-        ),
-        (
-            &GRAPH.replace("1 2 0.5", "1 2"),
-            "ts600:o",
-            2,
-            "line 12: missing or invalid length",
-        ),
-        (
-            &GRAPH.replace("1 2 0.5", "1 4 5"),
-            "ts600:o",
-            2,
-            "line 12: node 4 is out of order or not below 4",
-        ),
-        ("nothing", "ts600:o", 2, "not a GT-ITM graph"),
-        (
-            GRAPH,
-            "ts600:o",
-            5,
-            "cannot place 5 members; the number must be between 2 and 4",
-        ),
-        (
-            GRAPH,
-            "ts600:o",
-            1,
-            "cannot place 1 members; the number must be between 2 and 4",
-        ),
-        (
-            GRAPH,
-            "ts600:o",
-            0,
-            "cannot place 0 members; the number must be between 2 and 4",
-        ),
-        (GRAPH, "o", 2, "unknown topology \"o\"; expected ts600:FILE"),
-        (GRAPH, "ts600:missing", 2, "cannot read missing"),
-    ];
-    for (text, topology, members, why) in cases {
+    let refuses = |graph: &str, topology: &str, members: u32, why: &str| {
         let options = format!("--topology {topology} --members {members} --kind last --alpha 2");
-        assert_refused(&run(text, &format!("{options} --json -")), why);
+        run(graph, &format!("{options} --json -")).assert_refused(why);
+    };
+    refuses(&apart, "ts600:o", 2, "the graph is not connected");
+    for (edge, why) in [
+        ("1 2 -5", "line 12: a length is not"),
+        ("1 2", "line 12: missing or invalid length"),
+        ("1 4 5", "line 12: node 4 is out of order or not below 4"),
+    ] {
+        refuses(&GRAPH.replace("1 2 0.5", edge), "ts600:o", 2, why);
     }
+    refuses("nothing", "ts600:o", 2, "not a GT-ITM graph");
+    for members in [5, 1, 0] {
+        let why = format!("cannot place {members} members; the number must be between 2 and 4");
+        refuses(GRAPH, "ts600:o", members, &why);
+    }
+    refuses(GRAPH, "o", 2, "unknown topology \"o\"; expected ts600:FILE");
+    refuses(GRAPH, "ts600:missing", 2, "cannot read missing");
     let root = "--topology ts600:g --members 3 --kind last --alpha 2 --root 3 --json -";
-    assert_refused(&run("", root), "--root 3 is out of range; expected 0 to 2");
+    run("", root).assert_refused("--root 3 is out of range; expected 0 to 2");
     let none = run("", "--topology ts600:g --kind last --alpha 2 --json -");
-    assert_refused(&none, "--members");
+    none.assert_refused("--members");
 }
 
 #[test]
 fn write_failure_exits_with_1() {
     let run = run("", "--matrix m --kind last --alpha 2 --json nowhere/at/all");
     assert_eq!(run.code, Some(1));
-    assert!(run.stderr.contains("cannot write nowhere/at/all"));
+    assert_contains(&run.stderr, "cannot write nowhere/at/all");
 }
 
 #[test]
@@ -375,7 +294,7 @@ fn figures_of_planetlab_are_exact() {
             return;
         }
     };
-    let of = |options: &str| json("", &format!("--matrix {file} --json - {options}"));
+    let of = |options: &str| answer("", &format!("--matrix {file} {options}"));
     let thousandths = |figure: &Value| format!("{:.3}", figure.as_f64().unwrap());
     let last = of("--kind last --alpha 1.25");
     assert_eq!(thousandths(&last["mst_cost"]), "3344.603");
@@ -434,8 +353,6 @@ fn higher_price_selects_a_lighter_tree() {
         ),
         ("--matrix m --price 1", "--latency-ms"),
     ] {
-        let refused = knob(options);
-        assert_eq!((refused.code, refused.stdout.as_str()), (Some(2), ""));
-        assert!(refused.stderr.contains(why), "{}", refused.stderr);
+        knob(options).assert_refused(why);
     }
 }

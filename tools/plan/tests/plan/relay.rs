@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::common::{self, Run};
+use crate::common::{self, Run, assert_contains};
 
 /// Figure 5 of the paper, with ids that differ from their indices.
 const FIGURE_5: &str = include_str!("common/figure5.json");
@@ -24,13 +24,8 @@ fn answer(graph: &str, args: &str) -> Value {
 
 #[test]
 fn figure_5_without_recovery_matches_exactly() {
-    let run = run(
-        FIGURE_5,
-        "--target .98 --deadline-ms 35 --recovery off --json -",
-    );
-    assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
-    let expected: String = TIGHT.split_whitespace().collect();
-    assert_eq!(run.stdout, expected + "\n");
+    let args = "--target .98 --deadline-ms 35 --recovery off --json -";
+    run(FIGURE_5, args).assert_prints(TIGHT);
 }
 
 #[test]
@@ -54,16 +49,12 @@ fn infeasible_target_is_reported_with_best_effort_plan() {
         "{late}"
     );
     let never = answer(FIGURE_5, "--target .5 --deadline-ms 29");
-    assert_eq!(
-        (&never["feasible"], &never["hot"]),
-        (&json!(false), &json!([]))
-    );
+    assert_eq!(never["feasible"], json!(false));
+    assert_eq!(never["hot"], json!([]));
     assert_eq!(never["predicted"]["reliability"], json!(0.0));
     let home = answer(FIGURE_5, "--target 1 --to 0");
-    assert_eq!(
-        (&home["feasible"], &home["hot"]),
-        (&json!(true), &json!([]))
-    );
+    assert_eq!(home["feasible"], json!(true));
+    assert_eq!(home["hot"], json!([]));
 }
 
 #[test]
@@ -75,7 +66,7 @@ fn text_output_lists_links_and_predictions() {
         "link 14: 3 to 4, eager",
         "sends/frame",
     ] {
-        assert!(run.stdout.contains(part), "{part} is not in {}", run.stdout);
+        assert_contains(&run.stdout, part);
     }
 }
 
@@ -83,7 +74,7 @@ fn text_output_lists_links_and_predictions() {
 fn text_output_lists_retransmitting_nodes() {
     let run = run(FIGURE_5, "--target .98");
     let again = "standby  at node 3: the same link again";
-    assert!(run.stdout.contains(again), "{}", run.stdout);
+    assert_contains(&run.stdout, again);
 }
 
 #[test]

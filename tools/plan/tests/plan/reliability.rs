@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::common::{self, Run};
+use crate::common::{self, Run, assert_contains};
 
 /// Figure 5 of the paper, with ids that differ from their indices.
 const FIGURE_5: &str = include_str!("common/figure5.json");
@@ -52,10 +52,7 @@ fn ladder(steps: usize, loss: f64) -> String {
 
 #[test]
 fn figure_5_matches_exactly() {
-    let run = run(FIGURE_5, "--json -");
-    assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""));
-    let answer: String = ANSWER.split_whitespace().collect();
-    assert_eq!(run.stdout, answer + "\n");
+    run(FIGURE_5, "--json -").assert_prints(ANSWER);
 }
 
 #[test]
@@ -74,10 +71,8 @@ fn large_networks_are_sampled_reproducibly() {
     let graph = ladder(10, 0.2);
     let drawn = answer(&graph, "--seed 7 --confidence 0.99 --scenarios 70000");
     assert_eq!(drawn["method"], "strata");
-    assert_eq!(
-        (&drawn["seed"], &drawn["confidence"]),
-        (&json!(7), &json!(0.99))
-    );
+    assert_eq!(drawn["seed"], json!(7));
+    assert_eq!(drawn["confidence"], json!(0.99));
     assert_eq!(drawn["scenarios"], json!(73_728));
     let figure = |of: &Value, key: &str| of[key].as_f64().expect("it is a number");
     assert!(figure(&drawn, "high") - figure(&drawn, "low") <= 0.004);
@@ -93,49 +88,32 @@ fn large_networks_are_sampled_reproducibly() {
 fn prints_a_table_by_default() {
     let run = run(FIGURE_5, "");
     assert_eq!(run.code, Some(0));
-    assert!(
-        run.stdout.contains("within 100 ms, over 5 links"),
-        "{}",
-        run.stdout
-    );
-    assert!(run.stdout.contains("0.9865421181  exact"), "{}", run.stdout);
+    assert_contains(&run.stdout, "within 100 ms, over 5 links");
+    assert_contains(&run.stdout, "0.9865421181  exact");
 }
 
 #[test]
 fn invalid_input_is_explained_and_exits_with_2() {
-    for (old, new, args, why) in [
-        ("", "", "--to 9", "destination 9 does not exist"),
-        ("", "", "--deadline-ms nan", "deadline NaN ms"),
-        ("", "", "--confidence 1", "must be a probability"),
-        ("", "", "--scenarios=-1", "--scenarios"),
+    for (args, why) in [
+        ("--to 9", "destination 9 does not exist"),
+        ("--deadline-ms nan", "deadline NaN ms"),
+        ("--confidence 1", "must be a probability"),
+        ("--scenarios=-1", "--scenarios"),
+    ] {
+        run(FIGURE_5, args).assert_refused(why);
+    }
+    let loss = "\"loss\": 0.01";
+    for (old, new, why) in [
         (
             "\"to\": 4",
             "\"to\": 3",
-            "",
             "link 14 leads from node 3 to itself",
         ),
-        (
-            "\"loss\": 0.01",
-            "\"loss\": NaN",
-            "",
-            "is not a valid graph",
-        ),
-        (
-            "\"loss\": 0.01",
-            "\"loss\": 1.01",
-            "",
-            "link 14 has loss 1.01",
-        ),
-        (
-            "\"loss\": 0.01",
-            "\"groups\": [1]",
-            "",
-            "link 14 is in group 1",
-        ),
-        ("]", "", "", "is not a valid graph"),
+        (loss, "\"loss\": NaN", "is not a valid graph"),
+        (loss, "\"loss\": 1.01", "link 14 has loss 1.01"),
+        (loss, "\"groups\": [1]", "link 14 is in group 1"),
+        ("]", "", "is not a valid graph"),
     ] {
-        let run = run(&FIGURE_5.replace(old, new), args);
-        assert_eq!((run.code, run.stdout.as_str()), (Some(2), ""), "{why}");
-        assert!(run.stderr.contains(why), "{}", run.stderr);
+        run(&FIGURE_5.replace(old, new), "").assert_refused(why);
     }
 }

@@ -71,12 +71,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 fn check_rust(file: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !text.starts_with("//!") {
-        findings.push(Finding::new(
-            file,
-            1,
-            &MODULE_DOC,
-            "the file does not begin with `//!`",
-        ));
+        let what = "the file does not begin with `//!`";
+        findings.push(Finding::new(file, 1, &MODULE_DOC, what));
     }
     if !lex::has_code(text) {
         findings.push(Finding::new(file, 0, &EMPTY, "the file holds no code"));
@@ -133,12 +129,8 @@ pub(super) fn check_manifests(tree: &Tree, members: &BTreeMap<String, Member>) -
     for member in members.values() {
         let manifest = format!("{}/Cargo.toml", member.dir);
         if !tree.get(&manifest).is_some_and(has_workspace_lints) {
-            findings.push(Finding::new(
-                &manifest,
-                0,
-                &LINTS,
-                "no `[lints] workspace = true`",
-            ));
+            let what = "no `[lints] workspace = true`";
+            findings.push(Finding::new(&manifest, 0, &LINTS, what));
         }
         let sources = format!("{}/src/", member.dir);
         let content = tree

@@ -169,19 +169,13 @@ mod tests {
 
     #[test]
     fn finds_broken_links_and_paths() {
-        let gone = |path: &str| vec![(format!("`{path}`"), 1)];
-        assert_eq!(
-            broken("README.md", "see [a](docs/gone.md)"),
-            gone("docs/gone.md")
-        );
-        assert_eq!(
-            broken("docs/a.md", "see [a](../gone.md#x)"),
-            gone("gone.md")
-        );
-        assert_eq!(
-            broken("docs/a.md", "`node/src/gone.rs`"),
-            gone("node/src/gone.rs")
-        );
+        for (page, line, path) in [
+            ("README.md", "see [a](docs/gone.md)", "docs/gone.md"),
+            ("docs/a.md", "see [a](../gone.md#x)", "gone.md"),
+            ("docs/a.md", "`node/src/gone.rs`", "node/src/gone.rs"),
+        ] {
+            assert_eq!(broken(page, line), [(format!("`{path}`"), 1)]);
+        }
     }
 
     #[test]

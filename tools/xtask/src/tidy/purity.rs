@@ -39,14 +39,14 @@ const UNSAFE: Rule = Rule {
     fix: "begin lib.rs, after the module doc, with `#![forbid(unsafe_code)]`",
 };
 
-/// Forbidden modules of the standard library, each with its rule.
-const FORBIDDEN: [(&str, &Rule); 6] = [
-    ("std::net", &SYSTEM),
-    ("std::fs", &SYSTEM),
-    ("std::thread", &SYSTEM),
-    ("std::process", &SYSTEM),
-    ("std::env", &SYSTEM),
-    ("std::os", &SYSTEM),
+/// Forbidden modules of the standard library.
+const FORBIDDEN: [&str; 6] = [
+    "std::net",
+    "std::fs",
+    "std::thread",
+    "std::process",
+    "std::env",
+    "std::os",
 ];
 
 /// The forbidden modules that tests may use to read data files. Tests are `tests.rs`, files below
@@ -93,12 +93,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             .get(&lib)
             .is_some_and(|text| !text.contains("#![forbid(unsafe_code)]"))
         {
-            findings.push(Finding::new(
-                &lib,
-                0,
-                &UNSAFE,
-                "no `#![forbid(unsafe_code)]`",
-            ));
+            let what = "no `#![forbid(unsafe_code)]`";
+            findings.push(Finding::new(&lib, 0, &UNSAFE, what));
         }
         let inside = format!("{}/", room.dir);
         for (file, text) in tree.with_extension("rs") {
@@ -159,9 +155,9 @@ fn breach(path: &Path, in_tests: bool) -> Option<&'static Rule> {
     if parts.len() > 1 && CLOCK_NAMES.contains(&first) {
         return Some(&CLOCK);
     }
-    for (closed, rule) in FORBIDDEN {
+    for closed in FORBIDDEN {
         if path.begins_with(closed) && !(in_tests && OPEN_IN_TESTS.contains(&closed)) {
-            return Some(rule);
+            return Some(&SYSTEM);
         }
     }
     let random = whole == "rand::rng" || whole.starts_with("rand::random");

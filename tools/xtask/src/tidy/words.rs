@@ -51,23 +51,15 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                 .filter(|path| !is_allowed(file, path))
                 .find(|path| stands_alone(line, path));
             if let Some(path) = path {
-                findings.push(Finding::new(
-                    file,
-                    index + 1,
-                    &MACHINE_PATH,
-                    format!("`{path}`"),
-                ));
+                let what = format!("`{path}`");
+                findings.push(Finding::new(file, index + 1, &MACHINE_PATH, what));
             }
             if let Some(word) = UNFINISHED_WORDS
                 .iter()
                 .find(|word| stands_alone(line, word))
             {
-                findings.push(Finding::new(
-                    file,
-                    index + 1,
-                    &UNFINISHED,
-                    format!("`{word}`"),
-                ));
+                let what = format!("`{word}`");
+                findings.push(Finding::new(file, index + 1, &UNFINISHED, what));
             }
         }
     }
@@ -136,18 +128,10 @@ mod tests {
 
     #[test]
     fn an_allowance_is_for_one_directory_and_one_root() {
-        assert_eq!(
-            broken("node/config/src/config/tests.rs", "\"/home/a/.config\""),
-            [""; 0]
-        );
-        assert_eq!(
-            broken("node/config/src/config/tests.rs", "\"/root/.config\""),
-            ["machine-path"]
-        );
-        assert_eq!(
-            broken("node/src/main.rs", "\"/home/a/.config\""),
-            ["machine-path"]
-        );
+        let (allowed, home) = ("node/config/src/config/tests.rs", "\"/home/a/.config\"");
+        assert_eq!(broken(allowed, home), [""; 0]);
+        assert_eq!(broken(allowed, "\"/root/.config\""), ["machine-path"]);
+        assert_eq!(broken("node/src/main.rs", home), ["machine-path"]);
     }
 
     #[test]

@@ -7,9 +7,7 @@ use crate::driver::account::{DIAL_BYTES, wire_bytes};
 
 #[test]
 fn counts_dial_and_message_bytes_at_both_ends() {
-    let mut driver = driver();
-    driver.command(0, Script::Dial(1));
-    events_until(&mut driver, 100);
+    let mut driver = connected();
     let dialled = Traffic {
         sent: DIAL_BYTES,
         received: DIAL_BYTES,
@@ -56,19 +54,14 @@ fn failed_dial_costs_only_the_sent_bytes() {
 
 #[test]
 fn counts_lost_message_as_sent_and_duplicate_twice() {
-    let options = DriverOptions {
-        transport: Transport::Datagrams,
-        ..DriverOptions::default()
-    };
-    let mut driver = driver_with(Conditions::default(), options);
+    let mut driver = driver_with(Conditions::default(), over_datagrams());
     driver.command(0, Script::Dial(1));
     driver.command(0, Script::Dial(2));
     events_until(&mut driver, 100);
     for (to, loss, duplicate) in [(1, 1.0, 0.0), (2, 0.0, 1.0)] {
         let conditions = Conditions {
-            loss: Loss::Bernoulli { rate: loss },
             duplicate,
-            ..Conditions::default()
+            ..Conditions::lossy(loss)
         };
         let shape = Shape {
             conditions,
@@ -105,9 +98,7 @@ fn without_a_history_the_trace_is_the_same() {
             recent,
             ..DriverOptions::default()
         };
-        let mut driver = driver_with(Conditions::default(), options);
-        driver.command(0, Script::Dial(1));
-        events_until(&mut driver, 100);
+        let mut driver = dialled(Conditions::default(), options);
         driver.command(0, Script::Send(1, 7));
         events_until(&mut driver, 200);
         let recent = driver.trace.recent(1, |bytes| format!("{bytes:?}"));

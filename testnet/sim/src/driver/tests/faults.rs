@@ -6,39 +6,10 @@ use opus_net::Shape;
 
 use super::*;
 
-const DATAGRAMS: fn() -> DriverOptions = || DriverOptions {
-    transport: Transport::Datagrams,
-    ..DriverOptions::default()
-};
-
-fn messages(events: &[(u64, usize, Observed)], receiver: usize) -> Vec<u64> {
-    let message = |&(_, node, what): &(u64, usize, Observed)| match what {
-        Observed::Message(_, number) if node == receiver => Some(number),
-        Observed::Message(..)
-        | Observed::Up(_)
-        | Observed::Down(_)
-        | Observed::Failed(_)
-        | Observed::Frame(..)
-        | Observed::Alarm => None,
-    };
-    events.iter().filter_map(message).collect()
-}
-
-fn send_all(
-    driver: &mut Driver<ScriptedHost>,
-    from: usize,
-    to: usize,
-    numbers: std::ops::Range<u64>,
-) {
-    for number in numbers {
-        assert!(driver.command(from, Script::Send(to, number)));
-    }
-}
-
 #[test]
 fn resumed_node_handles_inputs_and_timers_in_wake_order() {
     for wake in [Wake::InputsFirst, Wake::TimersFirst] {
-        let mut driver = connected(Conditions::default());
+        let mut driver = connected();
         driver.command(1, Script::Alarm(Time::from_millis(1_500)));
         assert!(driver.pause(1, Duration::from_secs(3), wake));
         assert!(
@@ -49,10 +20,7 @@ fn resumed_node_handles_inputs_and_timers_in_wake_order() {
         driver.command(1, Script::Send(0, 7));
         assert!(events_until(&mut driver, 3_099).is_empty());
         assert_eq!(driver.waiting_at(1), 4);
-        let late: Vec<Observed> = events_until(&mut driver, 3_105)
-            .into_iter()
-            .map(|h| h.2)
-            .collect();
+        let late: Vec<Observed> = observed_until(&mut driver, 3_105);
         let mut order: Vec<Observed> = (0..3).map(|number| Observed::Message(0, number)).collect();
         match wake {
             Wake::InputsFirst => order.push(Observed::Alarm),
@@ -71,7 +39,7 @@ fn resumed_node_handles_inputs_and_timers_in_wake_order() {
 
 #[test]
 fn full_stall_buffer_drops_and_counts_inputs() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     driver.pause(1, Duration::from_secs(3), Wake::InputsFirst);
     send_all(&mut driver, 0, 1, 0..5_000);
     let events = events_until(&mut driver, 5_000);
@@ -83,7 +51,7 @@ fn full_stall_buffer_drops_and_counts_inputs() {
 
 #[test]
 fn stall_breaks_connections_only_after_silence_timeout() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     driver.pause(1, Duration::from_secs(5), Wake::InputsFirst);
     assert!(events_until(&mut driver, 30_000).is_empty());
     driver.pause(1, Duration::from_secs(11), Wake::InputsFirst);
@@ -112,7 +80,7 @@ fn dial_to_stalled_node_completes_late_or_times_out() {
 
 #[test]
 fn crash_drops_inputs_buffered_during_a_stall() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     driver.pause(1, Duration::from_secs(3), Wake::InputsFirst);
     send_all(&mut driver, 0, 1, 0..9);
     driver.command(2, Script::Dial(1));
@@ -173,15 +141,13 @@ fn only_datagrams_are_duplicated_and_reordered() {
         ..Conditions::default()
     };
     let arrived = |options| {
-        let mut driver = driver_with(conditions, options);
-        driver.command(0, Script::Dial(1));
-        events_until(&mut driver, 100);
+        let mut driver = dialled(conditions, options);
         send_all(&mut driver, 0, 1, 0..1_000);
         let events = events_until(&mut driver, 5_000);
         assert_eq!(driver.packets.len(), 0);
         messages(&events, 1)
     };
-    let alone = arrived(DATAGRAMS());
+    let alone = arrived(over_datagrams());
     // Four standard deviations of Binomial(1000, 0.2) are 51.
     assert!((1_149..=1_251).contains(&alone.len()), "{}", alone.len());
     assert!(!alone.is_sorted());
@@ -193,10 +159,7 @@ fn only_datagrams_are_duplicated_and_reordered() {
 /// on a stream.
 #[test]
 fn lost_frame_blocks_later_frames_only_on_streams() {
-    let conditions = Conditions {
-        loss: Loss::Bernoulli { rate: 0.3 },
-        ..Conditions::default()
-    };
+    let conditions = Conditions::lossy(0.3);
     let arrived = |options| {
         let mut driver = driver_with(conditions, options);
         driver.command(0, Script::Dial(1));
@@ -214,7 +177,7 @@ fn lost_frame_blocks_later_frames_only_on_streams() {
         });
         frames.collect::<Vec<_>>()
     };
-    let alone = arrived(DATAGRAMS());
+    let alone = arrived(over_datagrams());
     // Four standard deviations of Binomial(1000, 0.3) are 58.
     assert!((642..=758).contains(&alone.len()), "{}", alone.len());
     assert!(alone.iter().all(|&(ms, _)| ms == 10), "none waits");
@@ -226,9 +189,7 @@ fn lost_frame_blocks_later_frames_only_on_streams() {
 
 #[test]
 fn a_one_way_cut_loses_datagrams_one_way() {
-    let mut driver = driver_with(Conditions::default(), DATAGRAMS());
-    driver.command(0, Script::Dial(1));
-    events_until(&mut driver, 100);
+    let mut driver = dialled(Conditions::default(), over_datagrams());
     let cut = driver.cut_one_way(&[0], &[1]).unwrap();
     send_all(&mut driver, 0, 1, 0..3);
     send_all(&mut driver, 1, 0, 10..13);
@@ -242,7 +203,7 @@ fn a_one_way_cut_loses_datagrams_one_way() {
 
 #[test]
 fn cutting_directed_links_leaves_other_links_open() {
-    let mut driver = driver_with(Conditions::default(), DATAGRAMS());
+    let mut driver = driver_with(Conditions::default(), over_datagrams());
     for peer in [1, 2] {
         driver.command(0, Script::Dial(peer));
     }
@@ -282,9 +243,7 @@ fn tampering_changes_only_messages_of_that_node() {
         encode: true,
         ..DriverOptions::default()
     };
-    let mut driver = driver_with(Conditions::default(), options);
-    driver.command(0, Script::Dial(1));
-    events_until(&mut driver, 100);
+    let mut driver = dialled(Conditions::default(), options);
     driver.tamper(0, |number, _| *number += 100, Seed::new(1).rng());
     send_all(&mut driver, 0, 1, 1..3);
     send_all(&mut driver, 1, 0, 1..2);
@@ -297,9 +256,7 @@ fn tampering_changes_only_messages_of_that_node() {
 #[test]
 fn hold_delays_datagrams_and_partition_drops_them() {
     for (clogs, expected) in [(true, vec![0, 1, 2, 3]), (false, vec![3])] {
-        let mut driver = driver_with(Conditions::default(), DATAGRAMS());
-        driver.command(0, Script::Dial(1));
-        events_until(&mut driver, 100);
+        let mut driver = dialled(Conditions::default(), over_datagrams());
         let cut = if clogs {
             driver.hold(&[1])
         } else {
@@ -316,15 +273,12 @@ fn hold_delays_datagrams_and_partition_drops_them() {
 
 #[test]
 fn shape_affects_only_the_selected_link() {
-    let mut driver = driver_with(Conditions::default(), DATAGRAMS());
+    let mut driver = driver_with(Conditions::default(), over_datagrams());
     driver.command(0, Script::Dial(1));
     driver.command(0, Script::Dial(2));
     events_until(&mut driver, 100);
     let shape = Shape {
-        conditions: Conditions {
-            loss: Loss::Bernoulli { rate: 0.5 },
-            ..Conditions::default()
-        },
+        conditions: Conditions::lossy(0.5),
         delay: Duration::from_millis(40),
         both_ways: false,
     };
@@ -349,7 +303,7 @@ fn shape_affects_only_the_selected_link() {
 
 #[test]
 fn crash_frees_held_messages() {
-    let mut driver = connected(Conditions::default());
+    let mut driver = connected();
     driver.partition(&[1]).unwrap();
     send_all(&mut driver, 0, 1, 0..5_000);
     send_all(&mut driver, 1, 0, 0..5);
@@ -366,14 +320,13 @@ fn equal_seeds_give_equal_traces_through_all_faults() {
     let run = |seed| {
         let conditions = Conditions {
             jitter: 0.1,
-            loss: Loss::Bernoulli { rate: 0.1 },
             duplicate: 0.1,
             reorder: 0.1,
-            ..Conditions::default()
+            ..Conditions::lossy(0.1)
         };
         let matrix = Matrix::parse("0 20 20\n20 0 20\n20 20 0").unwrap();
         let network = Network::new(matrix.into(), conditions, Seed::new(seed)).unwrap();
-        let mut driver = Driver::new(network, DATAGRAMS());
+        let mut driver = Driver::new(network, over_datagrams());
         for node in 0..3 {
             driver.start(node, ScriptedHost::default());
         }

@@ -109,9 +109,8 @@ fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
     };
     let conditions = Conditions {
         jitter: spread / 10.0,
-        loss: Loss::Bernoulli { rate: 0.01 },
         duplicate: 0.01,
-        ..Conditions::default()
+        ..Conditions::lossy(0.01)
     };
     let regions = Regions::new(&parameters, NODES, seed).unwrap();
     let options = DriverOptions {

@@ -5,6 +5,8 @@ use opus_model::terms::split;
 use opus_optimum::{allocate::AllotmentRow, instance::Instance};
 use rand::seq::SliceRandom;
 
+use crate::rounding::to_count;
+
 /// Computes an allotment. Equal seeds give equal results.
 pub(super) type Policy = fn(&Instance, Seed) -> Vec<AllotmentRow>;
 
@@ -54,12 +56,7 @@ fn pairs(instance: &Instance) -> Vec<(usize, usize, u64)> {
     let regions = instance.regions.iter().enumerate();
     let pairs = regions.flat_map(|(at, region)| {
         let demand = region.demand.iter().enumerate();
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "drawn, and far below 2^53"
-        )]
-        demand.map(move |(app, demand)| (app, at, demand.ceil() as u64))
+        demand.map(move |(app, demand)| (app, at, to_count(demand.ceil()) as u64))
     });
     pairs.collect()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::exchange::common::{best, difference, scene, worth};
+use crate::exchange::common::{agents, best, difference, scene, worth};
 use opus_core::OverlayId;
 use opus_market::{
     Bidder, Cell, Region,
@@ -14,13 +14,12 @@ use opus_sim::market::{
 };
 
 fn network(scene: &Scene, seed: u64) -> ExchangeNetwork {
-    let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
     let conditions = ExchangeConditions {
         seed,
         loss: 0.02,
         ..ExchangeConditions::default()
     };
-    ExchangeNetwork::new(scene, &prices, &Config::default(), conditions)
+    agents(scene, conditions)
 }
 
 /// Runs the network and checks ten times per second that no cell is oversold.

@@ -41,6 +41,14 @@ fn begin(scene: &Scene, config: &Config) -> ExchangeNetwork {
     ExchangeNetwork::new(scene, &prices, config, ExchangeConditions::default())
 }
 
+/// Runs `rounds` rounds with default settings, and lets the trades in progress finish.
+fn after_rounds(scene: &Scene, rounds: u32) -> ExchangeNetwork {
+    let mut network = begin(scene, &Config::default());
+    network.run(rounds);
+    network.finish();
+    network
+}
+
 /// The utility of the allotment after each round.
 fn utilities(network: &ExchangeNetwork, scene: &Scene, rounds: usize) -> Vec<i128> {
     let mut replay = Replay::new(scene).expect("the scene is feasible");
@@ -75,9 +83,7 @@ fn bidders_swap_cells_without_a_free_slot() {
         pair(1, 2, &[900_000; 4], 200_000),
     ];
     let scene = scene(&[4; 2], pairs, &[(0, 1, 4), (1, 0, 4)]);
-    let mut network = begin(&scene, &Config::default());
-    network.run(4);
-    network.finish();
+    let network = after_rounds(&scene, 4);
     assert_eq!(network.held(), [(0, 0, 4), (1, 1, 4)]);
     assert_eq!(network.held(), network.books());
 }
@@ -90,9 +96,7 @@ fn holder_of_two_cells_cannot_starve_a_buyer() {
         pair(2, 3, &[2_000_000; 5], 50_000),
     ];
     let scene = scene(&[8, 8, 0], pairs, &[(0, 0, 8), (0, 1, 8)]);
-    let mut network = begin(&scene, &Config::default());
-    network.run(2);
-    network.finish();
+    let network = after_rounds(&scene, 2);
     let bought: u32 = network
         .held()
         .iter()
@@ -164,9 +168,7 @@ fn local_bidders_do_not_compete_for_one_free_slot() {
         pair.app = app;
     }
     let scene = scene(&[0, 1], pairs, &[]);
-    let mut network = begin(&scene, &Config::default());
-    network.run(20);
-    network.finish();
+    let network = after_rounds(&scene, 20);
     assert_eq!(network.held().len(), 1);
     let bids = network.counts().kinds[1];
     assert!(bids <= 3, "{bids} bids for one slot");
@@ -205,9 +207,7 @@ fn floor_takes_priority_and_move_cost_prevents_displacement() {
     (calm.app, calm.toll) = (99, Money(600_000));
     let eager = pair(0, 1, &[900_000; 6], 0);
     let scene = scene(&[8], vec![floor, calm, eager], &[(1, 0, 8)]);
-    let mut network = begin(&scene, &Config::default());
-    network.run(4);
-    network.finish();
+    let network = after_rounds(&scene, 4);
     assert_eq!(
         network.held(),
         [(0, 0, 3), (1, 0, 5)],
@@ -222,9 +222,7 @@ fn explanation_lists_next_price_and_displaced_holder() {
         pair(1, 3, &[700_000, 350_000], 10_000),
     ];
     let scene = scene(&[1, 2, 0], pairs, &[(0, 0, 1), (0, 1, 1), (1, 1, 1)]);
-    let mut network = begin(&scene, &Config::default());
-    network.run(6);
-    network.finish();
+    let network = after_rounds(&scene, 6);
     let why = network.explain(&scene, 0).expect("the bidder is known");
     assert_eq!((why.slots, why.next), (2, Money(300_000)));
     let rows = why.offers.iter();

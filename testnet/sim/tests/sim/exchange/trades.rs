@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::exchange::common::{best, cycles::optimum, difference, scene};
+use crate::exchange::common::{agents, best, cycles::optimum, difference, scene};
 use crate::exchange::crowd::flash;
-use opus_market::{Money, exchange::Config};
+use opus_market::Money;
 use opus_sim::market::{
     exchange::{ExchangeConditions, ExchangeNetwork},
     replay::{Replay, Scene},
@@ -12,8 +12,7 @@ use opus_sim::market::{
 
 /// Runs from the scene's allotment and replays the trades. Panics on an invalid trade.
 fn trade(scene: &Scene, conditions: ExchangeConditions) -> (i128, ExchangeNetwork) {
-    let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-    let mut network = ExchangeNetwork::new(scene, &prices, &Config::default(), conditions);
+    let mut network = agents(scene, conditions);
     network.run(20);
     network.finish();
     let mut replay = Replay::new(scene).expect("the scene is feasible");
@@ -93,13 +92,7 @@ fn slots_arrive_only_in_cells_announced_as_coming() {
     // With one application, no two bidders of an agent swap cells directly.
     for seed in 0..4 {
         let scene = scene(seed, 10, 1);
-        let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
-        let mut network = ExchangeNetwork::new(
-            &scene,
-            &prices,
-            &Config::default(),
-            ExchangeConditions::default(),
-        );
+        let mut network = agents(&scene, ExchangeConditions::default());
         let away = |&(pair, cell, _): &(usize, usize, u32)| {
             (scene.pairs[pair].home != cell).then_some((pair, cell))
         };

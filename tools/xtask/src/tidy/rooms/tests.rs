@@ -2,10 +2,11 @@
 
 use super::*;
 
-fn member(name: &str, dir: &str, normal: &[&str], dev: &[&str], reached: &[&str]) -> Member {
+/// The crate `opus-NAME` in `dir`, which ends in `NAME`.
+fn member(dir: &str, normal: &[&str], dev: &[&str], reached: &[&str]) -> Member {
     let set = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
     Member {
-        name: name.to_owned(),
+        name: format!("opus-{}", dir.rsplit('/').next().unwrap()),
         dir: dir.to_owned(),
         lib: true,
         normal: set(normal),
@@ -26,19 +27,13 @@ fn broken(member: Member) -> Vec<(&'static str, String)> {
 fn a_protocol_may_know_core_and_model() {
     let normal = ["opus-core", "opus-model", "serde"];
     let dev = ["opus-core", "proptest"];
-    let probe = member("opus-probe", "behaviours/probe", &normal, &dev, &normal);
+    let probe = member("behaviours/probe", &normal, &dev, &normal);
     assert_eq!(broken(probe), []);
 }
 
 #[test]
 fn rejects_sibling_dependency_even_in_tests() {
-    let probe = member(
-        "opus-probe",
-        "behaviours/probe",
-        &["opus-overlay"],
-        &["opus-site"],
-        &[],
-    );
+    let probe = member("behaviours/probe", &["opus-overlay"], &["opus-site"], &[]);
     assert_eq!(
         broken(probe),
         [
@@ -53,21 +48,15 @@ fn rejects_sibling_dependency_even_in_tests() {
 
 #[test]
 fn model_depends_on_core_but_on_no_protocol() {
-    let model = member("opus-model", "behaviours/model", &["opus-core"], &[], &[]);
+    let model = member("behaviours/model", &["opus-core"], &[], &[]);
     assert!(broken(model).is_empty());
-    let model = member("opus-model", "behaviours/model", &["opus-probe"], &[], &[]);
+    let model = member("behaviours/model", &["opus-probe"], &[], &[]);
     assert_eq!(broken(model)[0].0, "direction");
 }
 
 #[test]
 fn a_pure_crate_must_not_name_a_runtime() {
-    let site = member(
-        "opus-site",
-        "behaviours/site",
-        &["tokio"],
-        &["futures"],
-        &[],
-    );
+    let site = member("behaviours/site", &["tokio"], &["futures"], &[]);
     assert_eq!(
         broken(site),
         [
@@ -82,20 +71,13 @@ fn a_pure_crate_must_not_name_a_runtime() {
 
 #[test]
 fn rejects_transitive_runtime_in_pure_crate() {
-    let sim = member(
-        "opus-sim",
-        "testnet/sim",
-        &["serde"],
-        &[],
-        &["serde", "mio"],
-    );
+    let sim = member("testnet/sim", &["serde"], &[], &["serde", "mio"]);
     assert_eq!(broken(sim)[0].0, "pure-dependency");
 }
 
 #[test]
 fn an_application_must_not_reach_libp2p() {
     let samples = member(
-        "opus-samples",
         "tools/samples",
         &["opus-ipc"],
         &[],
@@ -109,9 +91,9 @@ fn an_application_must_not_reach_libp2p() {
 
 #[test]
 fn reports_unknown_or_misplaced_crate() {
-    let stray = member("opus-common", "behaviours/common", &[], &[], &[]);
+    let stray = member("behaviours/common", &[], &[], &[]);
     assert_eq!(broken(stray)[0].0, "room");
-    let moved = member("opus-core", "core", &[], &[], &[]);
+    let moved = member("core", &[], &[], &[]);
     assert_eq!(
         broken(moved),
         [("room", "opus-core belongs in behaviours/core".to_owned())]

@@ -1,7 +1,10 @@
 //! Generated markets and their optimal allotments.
 
-use opus_market::Money;
-use opus_sim::market::replay::{Demand, Replay, Scene};
+use opus_market::{Money, exchange::Config};
+use opus_sim::market::{
+    exchange::{ExchangeConditions, ExchangeNetwork},
+    replay::{Demand, Replay, Scene},
+};
 use rand::RngExt;
 
 pub(crate) mod cycles;
@@ -43,6 +46,12 @@ pub(crate) fn scene(seed: u64, cells: usize, apps: usize) -> Scene {
         pairs,
         held: Vec::new(),
     }
+}
+
+/// Agents with default settings, whose prices start at the cells' reserves.
+pub(crate) fn agents(scene: &Scene, conditions: ExchangeConditions) -> ExchangeNetwork {
+    let prices: Vec<_> = scene.cells.iter().map(|&(_, reserve)| reserve).collect();
+    ExchangeNetwork::new(scene, &prices, &Config::default(), conditions)
 }
 
 /// The utility of an allotment, in millionths.
