@@ -96,10 +96,8 @@ mod tests {
             let found = ceiling(&format!("1:cpu:/\n0::/{unit}{below}\n"), root.path());
             found.map(|found| (found.bytes, found.scope))
         };
-        let (system, user) = (
-            "system.slice/opus-node.service",
-            "user.slice/a/opus-node.service",
-        );
+        let system = "system.slice/opus-node.service";
+        let user = "user.slice/a/opus-node.service";
         assert_eq!(ceiling_of(system, "/node", "7\n"), Some((7, Scope::System)));
         assert_eq!(ceiling_of(user, "", "8\n"), Some((8, Scope::User)));
         assert_eq!(ceiling_of(system, "", "max\n"), None);

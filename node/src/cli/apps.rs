@@ -12,7 +12,7 @@ use opus_apps::{AppRef, GrantClaim, PermitRole, SignedApp, SignedGrant, Spec, ov
 use opus_config::{identity::Identity, wall_clock::since_1970};
 use opus_ipc::{
     Raw,
-    message::{AppDeploy, AppLine, AppList, AppRetire, AppShow, AppUpdate},
+    message::{AppDeploy, AppLine, AppList, AppRetire, AppUpdate},
 };
 use opus_runtime::service::clock;
 use serde_json::json;
@@ -21,7 +21,7 @@ use super::{
     app_args::{AppArgs, AppCommand, AppKind, GrantArgs, SignedArgs},
     args::Global,
     components,
-    connect::{connect, network},
+    connect::{connect, network, view_of},
     deploy::{current_spec, deployed, sign_next, unreadable},
     executor::blocking,
     exit::{Exit, Failure},
@@ -248,11 +248,7 @@ async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
 
 async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    let view = client
-        .call(&AppShow {
-            app: app.to_owned(),
-        })
-        .await?;
+    let view = view_of(&client, app).await?;
     let document = opus_ipc::json::from_raw(&Raw::of(&view)).map_err(unreadable)?;
     output.result(&document, |to| show::view(to, &view))?;
     Ok(Exit::Done)
@@ -262,9 +258,7 @@ fn show_list(to: &mut dyn Write, apps: &[AppLine]) -> io::Result<()> {
     if apps.is_empty() {
         return writeln!(to, "no applications");
     }
-    let head = ["APP", "KIND", "VERSION", "SLOTS HERE", "STATE"]
-        .map(str::to_owned)
-        .to_vec();
+    let head = ["APP", "KIND", "VERSION", "SLOTS HERE", "STATE"];
     let rows = apps.iter().map(|line| {
         let kind = kind_name(line.kind);
         vec![
@@ -275,8 +269,7 @@ fn show_list(to: &mut dyn Write, apps: &[AppLine]) -> io::Result<()> {
             line.state.clone(),
         ]
     });
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 fn kind_name(kind: opus_ipc::message::Kind) -> &'static str {
@@ -292,20 +285,16 @@ fn signed(file: &Path) -> Result<Vec<u8>, Failure> {
     let bytes = fs::read(file).map_err(|error| failed("read", file, &error))?;
     // Validate here, where the error can name the file.
     SignedApp::decode(&bytes).map_err(|error| {
-        Failure::new(
-            Exit::Failed,
-            format!("{} is not a signed spec: {error}", file.display()),
-        )
-        .help("opus-node app sign SPEC --key owner.key --out FILE")
+        let message = format!("{} is not a signed spec: {error}", file.display());
+        Failure::new(Exit::Failed, message)
+            .help("opus-node app sign SPEC --key owner.key --out FILE")
     })?;
     Ok(bytes)
 }
 
 fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(
-        Exit::Failed,
-        format!("cannot {action} {}: {error}", path.display()),
-    )
+    let message = format!("cannot {action} {}: {error}", path.display());
+    Failure::new(Exit::Failed, message)
 }
 
 #[cfg(test)]

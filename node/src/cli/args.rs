@@ -7,26 +7,14 @@ use clap::{Args, Subcommand, ValueEnum};
 /// Options of all subcommands.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Global {
-    #[arg(
-        help = "Unix socket of the node [env: OPUS_SOCKET]",
-        long,
-        global = true,
-        value_name = "PATH"
-    )]
+    #[arg(help = "Unix socket of the node [env: OPUS_SOCKET]")]
+    #[arg(long, global = true, value_name = "PATH")]
     pub(super) socket: Option<String>,
-    #[arg(
-        help = "Name of the network [env: OPUS_NETWORK] [default: main]",
-        long,
-        global = true,
-        value_name = "NAME"
-    )]
+    #[arg(help = "Name of the network [env: OPUS_NETWORK] [default: main]")]
+    #[arg(long, global = true, value_name = "NAME")]
     pub(super) network: Option<String>,
-    #[arg(
-        help = "Directory with the node's identity and state [env: OPUS_DATA_DIR]",
-        long,
-        global = true,
-        value_name = "DIR"
-    )]
+    #[arg(help = "Directory with the node's identity and state [env: OPUS_DATA_DIR]")]
+    #[arg(long, global = true, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
     /// Additional configuration file; overrides the default files
     #[arg(long, global = true, value_name = "FILE")]
@@ -74,11 +62,8 @@ pub(super) struct RunArgs {
     /// Key file of a private network
     #[arg(long, value_name = "FILE")]
     pub(super) psk_file: Option<PathBuf>,
-    #[arg(
-        help = "Log filter, such as info,opus_overlay=debug",
-        long,
-        value_name = "FILTER"
-    )]
+    #[arg(help = "Log filter, such as info,opus_overlay=debug")]
+    #[arg(long, value_name = "FILTER")]
     pub(super) log: Option<String>,
     /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]

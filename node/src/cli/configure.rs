@@ -15,7 +15,7 @@ use super::{
     connect::{connect, is_for_next_start, names_node},
     executor::blocking,
     exit::{Exit, Failure},
-    output::{Output, table},
+    output::{Output, columns},
     sources::{load_config, run_flags},
 };
 
@@ -46,15 +46,12 @@ fn show(
         merged.settings()
     };
     let entry = |it: &Setting| {
-        let with_origin = json!({"value": it.value, "origin": it.origin});
-        (
-            it.key.clone(),
-            if origin {
-                with_origin
-            } else {
-                it.value.clone()
-            },
-        )
+        let value = if origin {
+            json!({"value": it.value, "origin": it.origin})
+        } else {
+            it.value.clone()
+        };
+        (it.key.clone(), value)
     };
     let document: Map<String, Value> = settings.iter().map(entry).collect();
     output.result(&document, |to| {
@@ -119,23 +116,15 @@ fn warn(merged: &MergedConfig) {
 
 /// Lists each environment variable with its description and current value.
 pub(super) fn env(output: &mut Output) -> Result<Exit, Failure> {
-    let value = |name: &str| std::env::var(name).ok();
-    let variables: Vec<Value> = KEYS
-        .iter()
-        .map(|key| {
-            let name = key.variable();
-            json!({"name": name, "key": key.name, "doc": key.doc, "value": value(&name)})
-        })
-        .collect();
-    let rows: Vec<Vec<String>> = KEYS
-        .iter()
-        .map(|key| {
-            let name = key.variable();
-            let set = value(&name).map_or_else(String::new, |value| format!("= {value}"));
-            vec![name, key.doc.to_owned(), set]
-        })
-        .collect();
-    output.result(&variables, |to| table(to, &rows))?;
+    let (mut variables, mut rows) = (Vec::new(), Vec::new());
+    for key in KEYS {
+        let name = key.variable();
+        let value = std::env::var(&name).ok();
+        variables.push(json!({"name": name, "key": key.name, "doc": key.doc, "value": value}));
+        let set = value.map_or_else(String::new, |value| format!("= {value}"));
+        rows.push(vec![name, key.doc.to_owned(), set]);
+    }
+    output.result(&variables, |to| columns(to, &rows))?;
     Ok(Exit::Done)
 }
 

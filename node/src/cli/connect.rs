@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use opus_apps::Spec;
+use opus_apps::{Spec, SpecError};
 use opus_core::codec;
-use opus_ipc::{client::Client, message::AppShow};
+use opus_ipc::{
+    client::{CallError, Client},
+    message::{AppShow, AppView},
+};
 
 use super::{
     args::Global,
@@ -25,11 +28,19 @@ pub(super) async fn connect_with_retry(
     SocketSearch::new(global)?.connect(patience).await
 }
 
+/// The node's view of `app`.
+pub(super) async fn view_of(client: &Client, app: &str) -> Result<AppView, CallError> {
+    let app = app.to_owned();
+    client.call(&AppShow { app }).await
+}
+
+pub(super) fn spec_in(view: &AppView) -> Result<Spec, SpecError> {
+    Spec::from_cbor(&codec::encode(&view.spec))
+}
+
 /// The spec of `app` that is in force, if the node shows it to this program.
 pub(super) async fn spec_of(client: &Client, app: &str) -> Option<Spec> {
-    let app = app.to_owned();
-    let view = client.call(&AppShow { app }).await.ok()?;
-    Spec::from_cbor(&codec::encode(&view.spec)).ok()
+    spec_in(&view_of(client, app).await.ok()?).ok()
 }
 
 /// Whether several sources of `app` may send at once. Assumes one if the spec is not readable.

@@ -4,13 +4,10 @@ use std::path::Path;
 
 use opus_apps::{AppRef, SignedApp, Spec};
 use opus_config::identity::Identity;
-use opus_core::codec;
-use opus_ipc::{
-    client::Client,
-    message::{AppShow, Deployed},
-};
+use opus_ipc::{client::Client, message::Deployed};
 
 use super::{
+    connect::{spec_in, view_of},
     exit::{Exit, Failure},
     output::Output,
 };
@@ -23,9 +20,8 @@ pub(super) async fn current_spec(
     owner: &Identity,
     key: &Path,
 ) -> Result<Spec, Failure> {
-    let app = app.to_owned();
-    let view = client.call(&AppShow { app }).await?;
-    let spec = Spec::from_cbor(&codec::encode(&view.spec)).map_err(unreadable)?;
+    let view = view_of(client, app).await?;
+    let spec = spec_in(&view).map_err(unreadable)?;
     let full = AppRef::new(&spec.name, *owner.public()).to_string();
     if full != view.app {
         let message = format!("{} is not owned by the key in {}", view.app, key.display());
@@ -82,8 +78,6 @@ pub(super) fn deployed(
 }
 
 pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        Exit::Failed,
-        format!("cannot decode the spec from the node: {error}"),
-    )
+    let message = format!("cannot decode the spec from the node: {error}");
+    Failure::new(Exit::Failed, message)
 }

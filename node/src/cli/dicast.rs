@@ -107,7 +107,7 @@ fn show_tree(to: &mut dyn Write, tree: &Tree) -> io::Result<()> {
 }
 
 fn show_members(to: &mut dyn Write, members: &[SeatLine]) -> io::Result<()> {
-    let head = ["INDEX", "ROLE", "DIALLED", "SITE", "PEER"].map(str::to_owned);
+    let head = ["INDEX", "ROLE", "DIALLED", "SITE", "PEER"];
     let rows = members.iter().map(|member| {
         let dialled = if member.fit { "yes" } else { "no" };
         // A prefix of the label is enough to tell sites apart.
@@ -120,12 +120,11 @@ fn show_members(to: &mut dyn Write, members: &[SeatLine]) -> io::Result<()> {
             member.peer.clone(),
         ]
     });
-    let rows: Vec<Vec<String>> = std::iter::once(head.to_vec()).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 fn show_path(to: &mut dyn Write, path: &[ClusterLine]) -> io::Result<()> {
-    let head = ["LEVEL", "CLUSTER", "EPOCH", "AGENT"].map(str::to_owned);
+    let head = ["LEVEL", "CLUSTER", "EPOCH", "AGENT"];
     let rows = path.iter().map(|above| {
         vec![
             above.level.to_string(),
@@ -134,8 +133,7 @@ fn show_path(to: &mut dyn Write, path: &[ClusterLine]) -> io::Result<()> {
             above.agent.clone(),
         ]
     });
-    let rows: Vec<Vec<String>> = std::iter::once(head.to_vec()).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 fn show_keys(to: &mut dyn Write, keys: &[KeyLine]) -> io::Result<()> {
@@ -164,9 +162,7 @@ fn show_keys(to: &mut dyn Write, keys: &[KeyLine]) -> io::Result<()> {
         row.push(maybe(line.own));
         row
     });
-    let head = head.map(str::to_owned).to_vec();
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 fn show_view(to: &mut dyn Write, view: &View) -> io::Result<()> {
@@ -223,9 +219,7 @@ fn show_parts(to: &mut dyn Write, parts: &[PartLine]) -> io::Result<()> {
             part.peer.clone().unwrap_or_else(|| "-".to_owned()),
         ]
     });
-    let head = head.map(str::to_owned).to_vec();
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 fn name_of(key: u16, name: Option<&str>) -> String {
@@ -241,6 +235,7 @@ fn number(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::rendered;
 
     const ANSWER: Answer = Answer {
         v: 0.25,
@@ -301,9 +296,7 @@ mod tests {
     }
 
     fn shown(view: &View) -> String {
-        let mut text = Vec::new();
-        show_view(&mut text, view).unwrap();
-        String::from_utf8(text).unwrap()
+        rendered(|to| show_view(to, view))
     }
 
     #[test]
@@ -348,11 +341,7 @@ mod tests {
             posts: Vec::new(),
             keys: Vec::new(),
         };
-        let mut text = Vec::new();
-        show_tree(&mut text, &tree).unwrap();
-        assert_eq!(
-            String::from_utf8(text).unwrap(),
-            "not a member of any cluster yet\n"
-        );
+        let text = rendered(|to| show_tree(to, &tree));
+        assert_eq!(text, "not a member of any cluster yet\n");
     }
 }

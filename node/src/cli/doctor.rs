@@ -1,15 +1,13 @@
 //! `doctor`: the checks of the running node, or else the conditions for starting one.
 
-use std::{
-    io::{self, Write},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::io::{self, Write};
 
 use opus_config::{
     Config, Sources,
     identity::{self, Identity},
     layers::Values,
     preflight::{self, check},
+    wall_clock::since_1970,
 };
 use opus_ipc::{
     Code,
@@ -96,32 +94,21 @@ fn before_start(sources: &Sources) -> Vec<Check> {
     checks
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this checks the system's clock itself"
-)]
 fn unset_clock() -> Option<String> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let seconds = now.map_or(0, |now| now.as_secs());
-    (seconds < clock::BUILT_S).then(clock::before_build)
+    (since_1970().as_secs() < clock::BUILT_S).then(clock::before_build)
 }
 
 fn show(to: &mut dyn Write, checks: &[Check]) -> io::Result<()> {
-    for Check {
-        name,
-        ok,
-        cause,
-        fix,
-    } in checks
-    {
-        if *ok && cause.is_none() {
+    for check in checks {
+        let name = &check.name;
+        if check.ok && check.cause.is_none() {
             writeln!(to, "ok    {name}")?;
             continue;
         }
-        let cause = cause.as_deref().unwrap_or("check failed");
-        let label = if *ok { "note" } else { "FAIL" };
+        let cause = check.cause.as_deref().unwrap_or("check failed");
+        let label = if check.ok { "note" } else { "FAIL" };
         writeln!(to, "{label}  {name}: {cause}")?;
-        if let Some(fix) = fix.as_deref().filter(|fix| !fix.is_empty()) {
+        if let Some(fix) = check.fix.as_deref().filter(|fix| !fix.is_empty()) {
             writeln!(to, "        try: {fix}")?;
         }
     }

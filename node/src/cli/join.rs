@@ -24,10 +24,8 @@ struct NodePaths {
 ///
 /// Errors: that node runs already, and nothing has changed; or a file cannot be written.
 pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<PathBuf, Failure> {
-    let (old, new) = (
-        NodePaths::of(sources, None),
-        NodePaths::of(sources, Some(invite)),
-    );
+    let old = NodePaths::of(sources, None);
+    let new = NodePaths::of(sources, Some(invite));
     // A piped configuration may set other paths, but it can be read only once.
     if !sources.has_pipe() && new.is_in_use() {
         let message = format!(

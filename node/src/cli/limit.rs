@@ -14,7 +14,7 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
-    output::{Output, table, warn},
+    output::{Output, columns, warn},
 };
 
 /// Options of `limit`.
@@ -196,5 +196,5 @@ fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], carry: [&str; 4]) -> io::Resu
         ]));
     }
     lines.push(cells(carry));
-    table(to, &lines)
+    columns(to, &lines)
 }

@@ -87,12 +87,9 @@ async fn want(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let app = app.to_owned();
-    client
-        .call(&MarketWant {
-            app: app.clone(),
-            slots,
-        })
-        .await?;
+    let want = MarketWant { app, slots };
+    client.call(&want).await?;
+    let app = want.app;
     output.result(&json!({"app": app, "slots": slots}), |to| {
         writeln!(
             to,
@@ -138,7 +135,7 @@ fn show(to: &mut dyn Write, view: &MarketView) -> io::Result<()> {
     }
     if !view.leases.is_empty() {
         writeln!(to)?;
-        let head = ["LEASE", "SLOTS", "PRICE", "FOR USERS OF", "APP"].map(str::to_owned);
+        let head = ["LEASE", "SLOTS", "PRICE", "FOR USERS OF", "APP"];
         let rows = view.leases.iter().map(|lease| {
             vec![
                 lease.id.to_string(),
@@ -148,12 +145,11 @@ fn show(to: &mut dyn Write, view: &MarketView) -> io::Result<()> {
                 lease.app.clone(),
             ]
         });
-        let rows: Vec<_> = std::iter::once(head.to_vec()).chain(rows).collect();
-        table(to, &rows)?;
+        table(to, &head, rows)?;
     }
     if !view.cells.is_empty() {
         writeln!(to)?;
-        let head = ["OTHER CELL", "PRICE", "RESERVE", "AGENT"].map(str::to_owned);
+        let head = ["OTHER CELL", "PRICE", "RESERVE", "AGENT"];
         let rows = view.cells.iter().map(|cell| {
             let price = cell
                 .price
@@ -165,21 +161,14 @@ fn show(to: &mut dyn Write, view: &MarketView) -> io::Result<()> {
                 cell.agent.clone(),
             ]
         });
-        let rows: Vec<_> = std::iter::once(head.to_vec()).chain(rows).collect();
-        table(to, &rows)?;
+        table(to, &head, rows)?;
     }
     Ok(())
 }
 
 fn distance(certified: &Certified) -> String {
-    let Certified {
-        utility,
-        gap,
-        cells,
-        of,
-        ..
-    } = certified;
-    match gap {
+    let (utility, cells, of) = (certified.utility, certified.cells, certified.of);
+    match certified.gap {
         Some(gap) => format!(
             "{utility:.3} per second over {of} cells, at most {:.3} % below the optimum",
             gap * 100.0

@@ -64,7 +64,5 @@ fn show(to: &mut dyn Write, pins: &[NameLine]) -> io::Result<()> {
         let retired = if pin.retired { " (retired)" } else { "" };
         vec![pin.name.clone(), format!("{}{retired}", pin.app)]
     });
-    let head = ["NAME", "APPLICATION"].map(str::to_owned).to_vec();
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &["NAME", "APPLICATION"], rows)
 }

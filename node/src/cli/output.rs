@@ -14,14 +14,6 @@ pub(super) struct Output {
     to: Box<dyn Write>,
 }
 
-impl std::fmt::Debug for Output {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Output")
-            .field("json", &self.json)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Output {
     /// Writes to `to`.
     pub(super) fn new(json: bool, to: Box<dyn Write>) -> Self {
@@ -72,14 +64,25 @@ impl Output {
     }
 }
 
-/// Writes aligned columns, two spaces apart. The first row is the header.
-pub(super) fn table(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
-    let columns = rows.first().map_or(0, Vec::len);
+/// Writes `rows` as [`columns`] below a header.
+pub(super) fn table(
+    to: &mut dyn Write,
+    head: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> io::Result<()> {
+    let mut all = vec![head.iter().map(ToString::to_string).collect()];
+    all.extend(rows);
+    columns(to, &all)
+}
+
+/// Writes aligned columns, two spaces apart. The first row sets their number.
+pub(super) fn columns(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
+    let count = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
+    let widths: Vec<usize> = (0..count).map(width).collect();
     for row in rows {
         let cells = row.iter().zip(&widths);
         let padded: Vec<String> = cells
@@ -104,11 +107,8 @@ pub(super) fn duration(ms: u64) -> String {
 
 /// Writes one line to standard error, ignoring write errors.
 pub(super) fn print_error(text: &str) {
-    write_stderr(
-        Level::ERROR,
-        &format!("opus-node: {text}"),
-        &json!({"message": text}),
-    );
+    let line = format!("opus-node: {text}");
+    write_stderr(Level::ERROR, &line, &json!({"message": text}));
 }
 
 /// Writes a warning to standard error.
@@ -122,6 +122,14 @@ pub(super) fn note(text: &str) {
     write_stderr(Level::INFO, text, &json!({"message": text}));
 }
 
+/// The text that `write` produces.
+#[cfg(test)]
+pub(super) fn rendered(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> String {
+    let mut text = Vec::new();
+    write(&mut text).unwrap();
+    String::from_utf8(text).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,9 +137,8 @@ mod tests {
     #[test]
     fn columns_are_aligned_and_lines_not_padded() {
         let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
-        let mut text = Vec::new();
-        table(&mut text, &[row(["a", "b"]), row(["long", ""])]).unwrap();
-        assert_eq!(String::from_utf8(text).unwrap(), "a     b\nlong\n");
+        let text = rendered(|to| columns(to, &[row(["a", "b"]), row(["long", ""])]));
+        assert_eq!(text, "a     b\nlong\n");
     }
 
     #[test]

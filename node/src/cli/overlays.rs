@@ -80,9 +80,7 @@ fn list(to: &mut dyn Write, lines: &[OverlayLine]) -> io::Result<()> {
             sums.probes.to_string(),
         ]
     };
-    let head = head.map(str::to_owned).to_vec();
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(lines.iter().map(row)).collect();
-    table(to, &rows)
+    table(to, &head, lines.iter().map(row))
 }
 
 fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
@@ -189,6 +187,7 @@ mod tests {
     use opus_ipc::message::{ChildLine, Place};
 
     use super::*;
+    use crate::cli::output::rendered;
 
     fn view() -> OverlayView {
         let sums = OverlaySums {
@@ -231,15 +230,9 @@ mod tests {
         }
     }
 
-    fn text(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> String {
-        let mut text = Vec::new();
-        write(&mut text).unwrap();
-        String::from_utf8(text).unwrap()
-    }
-
     #[test]
     fn shows_coverage_and_age() {
-        let shown = text(|to| show(to, &view()));
+        let shown = rendered(|to| show(to, &view()));
         assert!(
             shown.contains("of the whole: 200 members, at most 9.2 s old; 1 unattached\n"),
             "{shown}"
@@ -249,7 +242,7 @@ mod tests {
             shown.contains("12D3child  12.5 ms, 199 in its branch"),
             "{shown}"
         );
-        let listed = text(|to| list(to, &[view().line]));
+        let listed = rendered(|to| list(to, &[view().line]));
         let row = listed.lines().nth(1).unwrap();
         assert!(
             row.starts_with("ticker.abcdef  tree  1.5   whole  200"),
@@ -266,7 +259,7 @@ mod tests {
         let mut branch = view();
         branch.line.sums.whole = false;
         branch.line.sums.unattached = None;
-        let shown = text(|to| show(to, &branch));
+        let shown = rendered(|to| show(to, &branch));
         assert!(
             shown.contains("of the branch: 200 members, at most 9.2 s old\n"),
             "{shown}"
@@ -284,14 +277,14 @@ mod tests {
             late: 1,
             stretch_max: Some(2.125),
         });
-        let shown = text(|to| show(to, &spanner));
+        let shown = rendered(|to| show(to, &spanner));
         for expected in [
             "211 edges, 580.2 ms; maximum degree 16\n",
             "max 2.125; 1 of 9120 measured pairs over the bound\n",
         ] {
             assert!(shown.contains(expected), "{expected}: {shown}");
         }
-        let listed = text(|to| list(to, &[spanner.line]));
+        let listed = rendered(|to| list(to, &[spanner.line]));
         let row = listed.lines().nth(1).unwrap();
         assert!(row.contains("580.2 ms") && !row.contains("best"), "{row}");
     }
@@ -299,7 +292,7 @@ mod tests {
     #[test]
     fn reports_empty_overlay_list() {
         assert_eq!(
-            text(|to| list(to, &[])),
+            rendered(|to| list(to, &[])),
             "this node is not a member of any overlay\n"
         );
     }

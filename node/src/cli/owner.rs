@@ -6,16 +6,16 @@ use std::{
 };
 
 use opus_apps::{AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec};
-use opus_core::codec;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::{AppDeploy, AppShow, AppUpdate, NodeStatus},
+    message::{AppDeploy, AppUpdate, NodeStatus},
 };
 use opus_keys::{Key, default_owner_key};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    connect::{spec_in, view_of},
     deploy::unreadable,
     exit::{Exit, Failure},
     output::note,
@@ -135,23 +135,13 @@ impl Owner {
             return Ok(OwnedApp { app, spec });
         }
         // The name may belong to another owner, which `app` reports as denied.
-        let app = name.to_owned();
-        self.app(&client.call(&AppShow { app }).await?.app)?;
+        self.app(&view_of(client, name).await?.app)?;
         let message = format!("{name} is not known at this node");
         Err(Failure::new(Exit::Failed, message).help("opus-node app list"))
     }
 
     /// Signs a permit without expiry for the client's node, as `app.attach` takes it.
-    #[expect(
-        clippy::unnecessary_wraps,
-        reason = "callers chain it with the steps that can fail"
-    )]
-    pub(super) fn permit(
-        &self,
-        client: &Client,
-        app: &OwnedApp,
-        role: PermitRole,
-    ) -> Result<Vec<u8>, Failure> {
+    pub(super) fn permit(&self, client: &Client, app: &OwnedApp, role: PermitRole) -> Vec<u8> {
         let welcome = client.welcome();
         let claim = PermitClaim {
             node: welcome.id,
@@ -159,7 +149,7 @@ impl Owner {
             serial: app.spec.serial(),
             until_s: None,
         };
-        Ok(self.sign(claim, &app.spec.name, &welcome.network).encode())
+        self.sign(claim, &app.spec.name, &welcome.network).encode()
     }
 
     /// Signs `claim` for the owner's application `name`.
@@ -197,15 +187,9 @@ fn default_key() -> Result<PathBuf, Failure> {
 /// Returns the spec in force, or `None` if the node does not know `app` within `patience`.
 async fn fetch(client: &Client, app: &str, patience: Duration) -> Result<Option<Spec>, Failure> {
     let deadline = Instant::now() + patience;
-    let request = AppShow {
-        app: app.to_owned(),
-    };
     loop {
-        match client.call(&request).await {
-            Ok(view) => {
-                let spec = Spec::from_cbor(&codec::encode(&view.spec));
-                return spec.map(Some).map_err(unreadable);
-            }
+        match view_of(client, app).await {
+            Ok(view) => return spec_in(&view).map(Some).map_err(unreadable),
             Err(CallError::Fault(fault)) if fault.code == Code::NotFound => {}
             Err(error) => return Err(error.into()),
         }

@@ -9,7 +9,7 @@ use super::{
     args::{Global, finite},
     connect::connect,
     exit::{Exit, Failure},
-    output::{Output, table},
+    output::{Output, columns},
 };
 
 /// Options of `prices`.
@@ -117,7 +117,7 @@ fn show(to: &mut dyn Write, view: &PricesView) -> io::Result<()> {
             rows.push(vec![name.clone(), "none".to_owned(), remark]);
         }
     }
-    table(to, &rows)?;
+    columns(to, &rows)?;
     if view.now != view.start {
         writeln!(
             to,
@@ -145,11 +145,10 @@ fn lines(prices: &LinkPrices) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::rendered;
 
     fn text(view: &PricesView) -> String {
-        let mut text = Vec::new();
-        show(&mut text, view).unwrap();
-        String::from_utf8(text).unwrap()
+        rendered(|to| show(to, view))
     }
 
     #[test]

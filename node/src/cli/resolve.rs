@@ -81,9 +81,7 @@ fn show(to: &mut dyn Write, routes: &Resolved) -> io::Result<()> {
             node.why.clone(),
         ]
     });
-    let head = ["AT", "SHARE", "NODE", "WHY"].map(str::to_owned).to_vec();
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &["AT", "SHARE", "NODE", "WHY"], rows)
 }
 
 fn show_all(to: &mut dyn Write, replicas: &[ListedReplica]) -> io::Result<()> {
@@ -99,11 +97,7 @@ fn show_all(to: &mut dyn Write, replicas: &[ListedReplica]) -> io::Result<()> {
             it.node.clone(),
         ]
     });
-    let head = ["AT", "CAPACITY", "LOAD", "NODE"]
-        .map(str::to_owned)
-        .to_vec();
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    table(to, &rows)
+    table(to, &["AT", "CAPACITY", "LOAD", "NODE"], rows)
 }
 
 fn addresses(url: Option<&String>, at: &[String]) -> String {

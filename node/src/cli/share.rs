@@ -185,7 +185,7 @@ async fn choose_service(
     spec.access = Some(Access::OWNER_ONLY);
     let deployed = owner.deploy_unless_deployed(client, spec).await?;
     Ok(Service {
-        permit: Some(owner.permit(client, &deployed, PermitRole::Serve)?),
+        permit: Some(owner.permit(client, &deployed, PermitRole::Serve)),
         permit_command: Some(owner.permit_command(&deployed, PermitRole::Serve)),
         app: deployed.app,
     })
@@ -296,14 +296,12 @@ fn instructions(service: &Service, ports: &[PortMap]) -> String {
         lines.push(format!(
             "{app}: port {client}{suffix} is served from 127.0.0.1:{target}"
         ));
-        let is_privileged = client < UNPRIVILEGED_MIN;
+        let offset = match client {
+            0..UNPRIVILEGED_MIN => UNPRIVILEGED_OFFSET,
+            _ => 0,
+        };
         let remote = PortMap {
-            client: client
-                + if is_privileged {
-                    UNPRIVILEGED_OFFSET
-                } else {
-                    0
-                },
+            client: client + offset,
             target: client,
             ..port
         };

@@ -135,12 +135,7 @@ mod tests {
     use opus_ipc::message::Value;
 
     use super::*;
-
-    fn render(show: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
-        let mut text = Vec::new();
-        show(&mut text).unwrap();
-        String::from_utf8(text).unwrap()
-    }
+    use crate::cli::output::rendered;
 
     #[test]
     fn unreachable_target_shows_the_attainable_fraction() {
@@ -173,7 +168,7 @@ mod tests {
             flows: Vec::new(),
             plan: Some(plan),
         };
-        let text = render(|to| super::view(to, &view));
+        let text = rendered(|to| super::view(to, &view));
         assert!(text.contains("a 99.95 % in time, 2 paths\n"), "{text}");
         let short = "b may miss the target of 99.9 % in time: the plan predicts 98.5 %, all links \
              together at most 98.75 %; measured 99.2 %\n";
@@ -183,10 +178,8 @@ mod tests {
     #[test]
     fn percentages_never_round_up_to_100() {
         assert_eq!(percent(0.999_999_9), "99.999 %");
-        assert_eq!(
-            (percent(1.0), percent(0.999)),
-            ("100 %".into(), "99.9 %".into())
-        );
+        assert_eq!(percent(1.0), "100 %");
+        assert_eq!(percent(0.999), "99.9 %");
         let of = Availability {
             last_10s: None,
             last_1h: Some(0.5),

@@ -165,7 +165,7 @@ fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
     if peers.is_empty() {
         return writeln!(to, "no connected peers");
     }
-    let head = ["PEER", "VIA", "RTT", "LOSS", "VERSION", "ADDRESS"].map(str::to_owned);
+    let head = ["PEER", "VIA", "RTT", "LOSS", "VERSION", "ADDRESS"];
     let rows = peers.iter().map(|line| {
         let via = match line.via {
             Via::Direct => "direct",
@@ -182,8 +182,7 @@ fn show_peers(to: &mut dyn Write, peers: &[PeerLine]) -> io::Result<()> {
             line.addr.clone(),
         ]
     });
-    let rows: Vec<Vec<String>> = std::iter::once(head.to_vec()).chain(rows).collect();
-    table(to, &rows)
+    table(to, &head, rows)
 }
 
 #[cfg(test)]
@@ -191,11 +190,10 @@ mod tests {
     use opus_runtime::page::sample::{self, NOW_S};
 
     use super::*;
+    use crate::cli::output::rendered;
 
     fn shown(status: &Status) -> String {
-        let mut text = Vec::new();
-        show_status(&mut text, status, NOW_S).unwrap();
-        String::from_utf8(text).unwrap()
+        rendered(|to| show_status(to, status, NOW_S))
     }
 
     #[test]
@@ -268,9 +266,7 @@ mod tests {
             loss: Some(0.5),
             version: "0.1.0".to_owned(),
         };
-        let mut text = Vec::new();
-        show_peers(&mut text, &[line]).unwrap();
-        let text = String::from_utf8(text).unwrap();
+        let text = rendered(|to| show_peers(to, &[line]));
         assert!(
             text.ends_with("12D3  direct  -    50.0 %  0.1.0    /a\n"),
             "{text}"

@@ -69,8 +69,7 @@ fn show_months(to: &mut dyn Write, lines: &[TrafficLine]) -> io::Result<()> {
         return writeln!(to, "this node has sent no payload for any application");
     }
     let head = ["MONTH", "APP", "WHY", "OWN", "CARRIED", "TO"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(lines.iter().map(|line| {
+    let rows = lines.iter().map(|line| {
         let app = if line.app.is_empty() { "-" } else { &line.app };
         vec![
             line.month.clone(),
@@ -80,8 +79,8 @@ fn show_months(to: &mut dyn Write, lines: &[TrafficLine]) -> io::Result<()> {
             units::about(line.carried),
             line.to.to_string(),
         ]
-    }));
-    table(to, &rows)
+    });
+    table(to, &head, rows)
 }
 
 fn show(to: &mut dyn Write, by: Option<UsageBy>, lines: &[UsageLine]) -> io::Result<()> {
@@ -89,26 +88,21 @@ fn show(to: &mut dyn Write, by: Option<UsageBy>, lines: &[UsageLine]) -> io::Res
         return writeln!(to, "no application has used a slot of this node");
     }
     let head = ["APP", "SLOT S", "CREDITS", "REFUNDED", "IN TIME", "BYTES"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(lines.iter().map(row));
-    if let Some(by) = by {
-        let part = |line: &UsageLine| match by {
+    let Some(by) = by else {
+        return table(to, &head, lines.iter().map(row));
+    };
+    let first = match by {
+        UsageBy::Epoch => "EPOCH",
+        UsageBy::Region => "REGION",
+    };
+    let rows = lines.iter().map(|line| {
+        let part = match by {
             UsageBy::Epoch => line.epoch.map(|epoch| epoch.to_string()),
             UsageBy::Region => line.region.clone(),
         };
-        let parts = lines
-            .iter()
-            .map(|line| part(line).unwrap_or_else(|| "-".to_owned()));
-        let head = match by {
-            UsageBy::Epoch => "EPOCH",
-            UsageBy::Region => "REGION",
-        };
-        let column = std::iter::once(head.to_owned()).chain(parts);
-        for (row, cell) in rows.iter_mut().zip(column) {
-            row.insert(0, cell);
-        }
-    }
-    table(to, &rows)
+        [vec![part.unwrap_or_else(|| "-".to_owned())], row(line)].concat()
+    });
+    table(to, &[&[first], &head[..]].concat(), rows)
 }
 
 fn row(line: &UsageLine) -> Vec<String> {
@@ -130,11 +124,10 @@ fn row(line: &UsageLine) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::rendered;
 
     fn shown(by: Option<UsageBy>, lines: &[UsageLine]) -> String {
-        let mut text = Vec::new();
-        show(&mut text, by, lines).unwrap();
-        String::from_utf8(text).unwrap()
+        rendered(|to| show(to, by, lines))
     }
 
     #[test]

@@ -42,10 +42,8 @@ pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Opt
 /// `home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month`, and any exemption.
 fn limits(config: &Config) -> String {
     let limits = &config.limits;
-    let (up, down) = (
-        limits.up_bits_per_s.map(show_rate),
-        limits.down_bits_per_s.map(show_rate),
-    );
+    let up = limits.up_bits_per_s.map(show_rate);
+    let down = limits.down_bits_per_s.map(show_rate);
     let unit = up
         .as_deref()
         .and_then(|up| up.find(' ').map(|at| &up[at..]));

@@ -158,13 +158,9 @@ mod tests {
             (Port::from(80), vec![public, loopback]),
         ];
         let host = |is_local| Host::new(String::new(), &ports, is_local).unwrap();
-        assert_eq!(
-            (host(true).ips, host(true).ports),
-            (vec![loopback], vec![81, 80])
-        );
-        assert_eq!(
-            (host(false).ips, host(false).ports),
-            (vec![public], vec![80])
-        );
+        assert_eq!(host(true).ips, vec![loopback]);
+        assert_eq!(host(true).ports, vec![81, 80]);
+        assert_eq!(host(false).ips, vec![public]);
+        assert_eq!(host(false).ports, vec![80]);
     }
 }

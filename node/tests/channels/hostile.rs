@@ -14,8 +14,8 @@ use opus_swarm::frames::{Plane, Wake};
 use opus_transport::data::Data;
 
 use crate::{
-    node::{Edges, Node, Over, Start},
-    time::{keep_pace, until},
+    node::{Node, Over, on_loopback},
+    time::until,
 };
 
 /// Data frames that passed the relay, with their length prefixes.
@@ -111,35 +111,29 @@ impl Plane for Replayer {
 
 async fn assert_only_genuine_frames_arrive(over: Over, class: Class) {
     const FRAMES: usize = 1_000;
-    let clock = keep_pace();
-    let start = |index, dial| Start {
-        index,
-        over,
-        clock,
-        dial,
-    };
+    let link = on_loopback(over);
     let seen = Seen::default();
-    let source = Node::start(start(0, &[]), |data| data).await;
-    let sink = Node::start(start(1, &[]), |data| data).await;
+    let source = Node::start(link, 0, &[], |data| data).await;
+    let sink = Node::start(link, 1, &[], |data| data).await;
     let dial = [&source, &sink].map(|node| (node.id, node.address.clone()));
     let tampering = |data| {
         let seen = Arc::clone(&seen);
         Arc::new(TamperingRelay { data, seen })
     };
-    let relay = Node::start(start(2, &dial), tampering).await;
+    let relay = Node::start(link, 2, &dial, tampering).await;
     let replayer = Arc::new(Replayer {
         seen: Arc::clone(&seen),
         wakes: Mutex::default(),
         replayed: Mutex::default(),
     });
-    let other = Node::start(start(3, &dial[1..]), |_| Arc::clone(&replayer)).await;
+    let other = Node::start(link, 3, &dial[1..], |_| Arc::clone(&replayer)).await;
     for node in [&source, &sink] {
         node.until_up(relay.id).await;
     }
     sink.until_up(other.id).await;
-    source.join_tree(class, source.id, Edges::new(None, &[relay.id]));
-    relay.join_tree(class, source.id, Edges::new(Some(source.id), &[sink.id]));
-    sink.join_tree(class, source.id, Edges::new(Some(relay.id), &[]));
+    source.join_tree(class, source.id, None, &[relay.id]);
+    relay.join_tree(class, source.id, Some(source.id), &[sink.id]);
+    sink.join_tree(class, source.id, Some(relay.id), &[]);
     let received = sink.receive();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for number in 0..FRAMES {

@@ -20,8 +20,8 @@ use tokio::{
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::{
-    loss::{DELAY, DROP_RATE, Link, RATES, Remedies, compare},
-    node::Over,
+    loss::{DELAY, DROP_RATE, RATES, Remedies, compare},
+    node::{Link, Over},
     wire::{Wire, socket_addr},
 };
 
@@ -69,7 +69,6 @@ fn reflector() -> Wire {
     let wire = Wire {
         address: Multiaddr::empty(),
         lossy: Arc::default(),
-        lost: Arc::default(),
     };
     let (line, mut packets) = mpsc::channel(16_384);
     tokio::spawn(take(Arc::clone(&device), line, wire.clone()));
@@ -88,9 +87,8 @@ async fn take(device: Arc<AsyncDevice>, line: mpsc::Sender<(Instant, Vec<u8>)>, 
     while let Ok(length) = device.recv(&mut buffer).await {
         let mut packet = buffer[..length].to_vec();
         let is_ipv4 = packet[0] >> 4 == 4;
-        if wire.lossy.load(Relaxed) && rng.random_bool(DROP_RATE) {
-            wire.lost.fetch_add(1, Relaxed);
-        } else if is_ipv4 {
+        let is_lost = wire.lossy.load(Relaxed) && rng.random_bool(DROP_RATE);
+        if is_ipv4 && !is_lost {
             packet[12..20].rotate_left(4);
             line.send((Instant::now() + DELAY, packet)).await.unwrap();
         }

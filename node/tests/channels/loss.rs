@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    net::Ipv4Addr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -23,9 +22,8 @@ use opus_transport::data::Data;
 use tokio::time::{interval, sleep};
 
 use crate::{
-    node::{Arrived, Edges, Node, Over, Received, Start},
+    node::{Arrived, Link, Node, Over, Received, on_loopback},
     stream_wire,
-    time::keep_pace,
     wire::Wire,
 };
 
@@ -37,16 +35,6 @@ const FRAMES: u64 = 5_000;
 
 /// The rates of docs/performance.md: the interval in milliseconds, and the payload in bytes.
 pub(crate) const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)];
-
-/// How two nodes are connected.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Link {
-    pub(crate) over: Over,
-    pub(crate) ip: Ipv4Addr,
-    pub(crate) clock: Clock,
-    /// Whether the source dials the sink, instead of the reverse.
-    pub(crate) source_dials: bool,
-}
 
 /// The remedies that a link may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,31 +109,18 @@ struct Fate {
 
 impl Pair {
     async fn start(link: Link, remedies: Remedies, wire: impl AsyncFn(&Multiaddr) -> Wire) -> Self {
-        let Link {
-            over, ip, clock, ..
-        } = link;
         let start = async |index, dial: &[(NodeId, Multiaddr)]| {
             let mut plane = None;
             let watched = |data| {
                 Arc::clone(plane.insert(Arc::new(Watched {
                     data,
-                    clock,
+                    clock: link.clock,
                     remedies,
                     punctual: Mutex::default(),
                     arrived: AtomicU64::default(),
                 })))
             };
-            let node = Node::start_at(
-                ip,
-                Start {
-                    index,
-                    over,
-                    clock,
-                    dial,
-                },
-                watched,
-            )
-            .await;
+            let node = Node::start(link, index, dial, watched).await;
             (node, plane.unwrap())
         };
         let listener = start(0, &[]).await;
@@ -162,8 +137,8 @@ impl Pair {
         source.measured(sink.id, DELAY);
         sink.measured(source.id, DELAY);
         let class = Class::Timed { deadline: DEADLINE };
-        source.join_tree(class, source.id, Edges::new(None, &[sink.id]));
-        sink.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
+        source.join_tree(class, source.id, None, &[sink.id]);
+        sink.join_tree(class, source.id, Some(source.id), &[]);
         Self {
             source,
             sink: plane,
@@ -241,15 +216,6 @@ pub(crate) async fn compare(
     let late_min = if rate == RATES[0] { 4.0 } else { 5.0 };
     assert!(percent(one.late) > late_min, "losses must delay frames");
     (remedy.late as f64 / one.late as f64).max(remedy.missed as f64 / one.missed as f64)
-}
-
-fn on_loopback(over: Over) -> Link {
-    Link {
-        over,
-        ip: Ipv4Addr::LOCALHOST,
-        clock: keep_pace(),
-        source_dials: false,
-    }
 }
 
 /// A lossy wire for the transport of `listener`.

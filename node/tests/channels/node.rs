@@ -23,10 +23,11 @@ use opus_swarm::{
 use opus_transport::{
     data::{Data, SendBatch},
     net::{Guard, addr::Policy, transport},
+    traffic::Traffic,
 };
 use tokio::sync::Notify;
 
-use crate::time::until;
+use crate::time::{keep_pace, until};
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
@@ -42,14 +43,23 @@ pub(crate) enum Over {
     Quic,
 }
 
-/// Parameters of a new node.
+/// How the nodes of a test are connected.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Start<'a> {
-    pub(crate) index: u8,
+pub(crate) struct Link {
     pub(crate) over: Over,
-    /// Shared by all nodes of a test.
+    pub(crate) ip: Ipv4Addr,
     pub(crate) clock: Clock,
-    pub(crate) dial: &'a [(NodeId, Multiaddr)],
+    /// Whether the source of a pair dials the sink, instead of the reverse.
+    pub(crate) source_dials: bool,
+}
+
+pub(crate) fn on_loopback(over: Over) -> Link {
+    Link {
+        over,
+        ip: Ipv4Addr::LOCALHOST,
+        clock: keep_pace(),
+        source_dials: false,
+    }
 }
 
 pub(crate) struct Node {
@@ -64,34 +74,24 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node. `plane` can wrap its data plane to intercept frames.
     pub(crate) async fn start<P: Plane>(
-        start: Start<'_>,
+        link: Link,
+        index: u8,
+        dial: &[(NodeId, Multiaddr)],
         plane: impl FnOnce(Arc<Data>) -> Arc<P>,
     ) -> Self {
-        Self::start_at(Ipv4Addr::LOCALHOST, start, plane).await
-    }
-
-    /// Like [`Node::start`], for a node that listens at `ip`.
-    pub(crate) async fn start_at<P: Plane>(
-        ip: Ipv4Addr,
-        start: Start<'_>,
-        plane: impl FnOnce(Arc<Data>) -> Arc<P>,
-    ) -> Self {
-        let keypair = Keypair::ed25519_from_bytes([start.index + 1; 32]).unwrap();
+        let keypair = Keypair::ed25519_from_bytes([index + 1; 32]).unwrap();
         let peer = keypair.public().to_peer_id();
         let id = opus_swarm::node_id(&peer).unwrap();
         let core = Forward::new(Config::default(), id);
-        let data = Arc::new(Data::new(
-            core,
-            start.clock,
-            opus_transport::traffic::Traffic::default(),
-        ));
+        let data = Arc::new(Data::new(core, link.clock, Traffic::default()));
         let guard = Guard::new(Policy::Any, &[]);
         let (transport, _) = transport::real(&keypair, None, false, guard).unwrap();
         // Without an executor, stopping the swarm also stops all reads.
         let config = swarm::Config::without_executor().with_idle_connection_timeout(IDLE);
         let behaviour = Behaviour::new(plane(Arc::clone(&data)), id);
         let mut swarm = Swarm::new(transport, behaviour, peer, config);
-        let listen = match start.over {
+        let ip = link.ip;
+        let listen = match link.over {
             Over::Tcp => format!("/ip4/{ip}/tcp/0"),
             Over::Quic => format!("/ip4/{ip}/udp/0/quic-v1"),
         };
@@ -101,7 +101,7 @@ impl Node {
                 break address;
             }
         };
-        for (to, address) in start.dial {
+        for (to, address) in dial {
             let to = DialOpts::peer_id(opus_swarm::peer_id(to));
             swarm
                 .dial(to.addresses(vec![address.clone()]).build())
@@ -121,7 +121,7 @@ impl Node {
         tokio::spawn(async move { timers.run().await });
         Self {
             id,
-            clock: start.clock,
+            clock: link.clock,
             data,
             address,
             freeze,
@@ -129,7 +129,13 @@ impl Node {
     }
 
     /// Sets the node's position in the tree of an overlay of `class` with source `source`.
-    pub(crate) fn join_tree(&self, class: Class, source: NodeId, edges: Edges<'_>) {
+    pub(crate) fn join_tree(
+        &self,
+        class: Class,
+        source: NodeId,
+        parent: Option<NodeId>,
+        children: &[NodeId],
+    ) {
         let overlay = OVERLAY;
         let open = Command::Open {
             overlay,
@@ -139,8 +145,8 @@ impl Node {
         let mut commands = vec![open, Command::Root { overlay, source }];
         commands.push(Command::Edges {
             overlay,
-            parent: edges.parent,
-            children: edges.children.to_vec(),
+            parent,
+            children: children.to_vec(),
         });
         if source == self.id {
             commands.push(Command::Source {
@@ -190,19 +196,6 @@ impl Node {
         let frame = [payload(number, self.clock.now(), length)];
         let sent = self.data.send(OVERLAY, 0, SendBatch::of(&frame)).await;
         assert_eq!(sent.unwrap().n, 1);
-    }
-}
-
-/// Neighbours in the tree.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Edges<'a> {
-    parent: Option<NodeId>,
-    children: &'a [NodeId],
-}
-
-impl<'a> Edges<'a> {
-    pub(crate) const fn new(parent: Option<NodeId>, children: &'a [NodeId]) -> Self {
-        Self { parent, children }
     }
 }
 

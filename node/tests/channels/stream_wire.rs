@@ -35,7 +35,6 @@ pub(crate) async fn to(listener: &Multiaddr, delay: Duration, drop_rate: f64, se
     let wire = Wire {
         address: Multiaddr::from(at.ip()).with(Protocol::Tcp(at.port())),
         lossy: Arc::default(),
-        lost: Arc::default(),
     };
     let shared = wire.clone();
     tokio::spawn(async move {
@@ -68,7 +67,6 @@ async fn take(
     let mut packet = [0; 1_448];
     while let Ok(length @ 1..) = from.read(&mut packet).await {
         let is_lost = wire.lossy.load(Relaxed) && rng.random_bool(drop_rate);
-        wire.lost.fetch_add(is_lost.into(), Relaxed);
         let due = Instant::now() + delay + repair * u32::from(is_lost);
         if line.send((due, packet[..length].to_vec())).await.is_err() {
             return;

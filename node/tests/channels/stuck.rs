@@ -5,8 +5,8 @@ use std::time::Duration;
 use opus_model::Class;
 
 use crate::{
-    node::{Arrived, Edges, Node, Over, Received, Start},
-    time::{STEP, keep_pace},
+    node::{Arrived, Node, Over, Received, on_loopback},
+    time::STEP,
 };
 
 const EVERY: Duration = Duration::from_millis(2);
@@ -25,26 +25,20 @@ struct Star {
 
 impl Star {
     async fn start(over: Over) -> Self {
-        let clock = keep_pace();
-        let start = |index, dial| Start {
-            index,
-            over,
-            clock,
-            dial,
-        };
-        let source = Node::start(start(0, &[]), |data| data).await;
+        let link = on_loopback(over);
+        let source = Node::start(link, 0, &[], |data| data).await;
         let dial = [(source.id, source.address.clone())];
         let children = [
-            Node::start(start(1, &dial), |data| data).await,
-            Node::start(start(2, &dial), |data| data).await,
+            Node::start(link, 1, &dial, |data| data).await,
+            Node::start(link, 2, &dial, |data| data).await,
         ];
         let class = Class::Timed { deadline: DEADLINE };
         let ids = [children[0].id, children[1].id];
         for child in &children {
             source.until_up(child.id).await;
-            child.join_tree(class, source.id, Edges::new(Some(source.id), &[]));
+            child.join_tree(class, source.id, Some(source.id), &[]);
         }
-        source.join_tree(class, source.id, Edges::new(None, &ids));
+        source.join_tree(class, source.id, None, &ids);
         let received = children[0].receive();
         children[1].receive();
         Self {

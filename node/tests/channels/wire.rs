@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -27,8 +27,6 @@ pub(crate) struct Wire {
     pub(crate) address: Multiaddr,
     /// Enables packet loss.
     pub(crate) lossy: Arc<AtomicBool>,
-    /// Number of dropped packets.
-    pub(crate) lost: Arc<AtomicU64>,
 }
 
 /// Delays and drops the datagrams of all connections, in both directions.
@@ -64,7 +62,6 @@ impl Wire {
                 .with(Protocol::Udp(at.port()))
                 .with(Protocol::QuicV1),
             lossy: Arc::default(),
-            lost: Arc::default(),
         };
         let (in_flight, datagrams) = mpsc::channel(16_384);
         let line = Arc::new(Line {
@@ -106,7 +103,6 @@ impl Line {
 
     fn send(&self, from: &Arc<UdpSocket>, to: SocketAddr, bytes: Vec<u8>) {
         if self.wire.lossy.load(Relaxed) && self.rng.lock().unwrap().random_bool(self.drop_rate) {
-            self.wire.lost.fetch_add(1, Relaxed);
             return;
         }
         let (due, from) = (Instant::now() + self.delay, Arc::clone(from));
@@ -122,15 +118,10 @@ impl Line {
 }
 
 async fn deliver(mut datagrams: mpsc::Receiver<Datagram>) {
-    while let Some(Datagram {
-        due,
-        from,
-        to,
-        bytes,
-    }) = datagrams.recv().await
-    {
-        sleep_until(due).await;
-        from.send_to(&bytes, to).await.unwrap();
+    while let Some(datagram) = datagrams.recv().await {
+        sleep_until(datagram.due).await;
+        let sent = datagram.from.send_to(&datagram.bytes, datagram.to);
+        sent.await.unwrap();
     }
 }
 

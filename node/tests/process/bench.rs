@@ -1,8 +1,18 @@
 //! The harness, with the `opus-node` of this build.
 
-use std::ops::{Deref, DerefMut};
+use std::{
+    fs, io,
+    net::{SocketAddr, TcpListener},
+    ops::{Deref, DerefMut},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
 
 pub(crate) use opus_harness::*;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::{TcpStream, ToSocketAddrs},
+};
 
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-node");
@@ -28,4 +38,28 @@ impl DerefMut for Bench {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
     }
+}
+
+/// A TCP address on loopback that was free a moment ago.
+pub(crate) fn free_address() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.local_addr().unwrap()
+}
+
+pub(crate) fn chmod(path: impl AsRef<Path>, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// Sends one line on a new connection, and returns the first line of the reply, with its end.
+pub(crate) async fn ask_line(at: impl ToSocketAddrs, line: &str) -> io::Result<String> {
+    let mut stream = BufReader::new(TcpStream::connect(at).await?);
+    stream.write_all(format!("{line}\n").as_bytes()).await?;
+    let mut answer = String::new();
+    stream.read_line(&mut answer).await?;
+    Ok(answer)
+}
+
+#[track_caller]
+pub(crate) fn assert_has(text: &str, words: &str) {
+    assert!(text.contains(words), "{words:?} is missing in: {text}");
 }

@@ -5,7 +5,10 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use opus_apps::SignedApp;
 use serde_json::Value;
 
-use super::bench::{Bench, code, errors, printed};
+use super::{
+    bench::{Bench, assert_has, chmod, code, errors, printed},
+    settings::configure,
+};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -28,9 +31,7 @@ async fn creates_a_key_once_and_shows_it() {
 #[tokio::test]
 async fn id_show_fails_before_the_first_start() {
     let bench = Bench::new();
-    let shown = bench.run("id show").await;
-    assert_eq!(code(&shown), 1);
-    assert!(errors(&shown).contains("opus-node run"));
+    let shown = bench.fails("id show", 1, "opus-node run").await;
     assert!(printed(&shown).is_empty());
 }
 
@@ -58,12 +59,8 @@ async fn errors_name_the_invalid_spec_or_key() {
     let sign = "app sign a.toml --key owner.key --out a.app";
     bench.fails(sign, 1, "a.toml: version is missing").await;
     assert!(!bench.path("a.app").exists());
-    fs::set_permissions(bench.path("owner.key"), fs::Permissions::from_mode(0o644)).unwrap();
-    fs::write(
-        bench.path("a.toml"),
-        "name = \"a\"\nkind = \"multicast\"\nversion = 1",
-    )
-    .unwrap();
+    chmod(bench.path("owner.key"), 0o644);
+    bench.replace("a.toml", "name = \"a\"\nkind = \"multicast\"\nversion = 1");
     bench.fails(sign, 1, "chmod 600").await;
     fs::write(bench.path("x.app"), b"junk").unwrap();
     bench
@@ -97,9 +94,8 @@ async fn subcommands_exit_with_3_without_a_node() {
 #[tokio::test]
 async fn each_value_is_shown_with_its_origin() {
     let bench = Bench::new();
-    fs::create_dir_all(bench.path(".config/opus")).unwrap();
+    configure(&bench, "mdns = false\n[limits]\nmemory = \"1 GiB\"");
     let file = bench.path(".config/opus/opus.toml");
-    fs::write(&file, "mdns = false\n[limits]\nmemory = \"1 GiB\"").unwrap();
     let output = bench
         .command("config show --origin --network lab --json")
         .env("OPUS_LIMITS_MEMORY", "3 GiB")
@@ -122,23 +118,18 @@ async fn each_value_is_shown_with_its_origin() {
 async fn config_check_reports_warnings_and_errors() {
     let bench = Bench::new();
     fs::write(bench.path("a.toml"), "[limits]\nmemroy = \"1 GiB\"").unwrap();
+    let misspelt = "config check --config a.toml";
     bench
-        .fails(
-            "config check --config a.toml",
-            0,
-            "did you mean limits.memory?",
-        )
+        .fails(misspelt, 0, "did you mean limits.memory?")
         .await;
-    assert_eq!(
-        code(&bench.run("config check --config a.toml --strict").await),
-        1
-    );
-    assert_eq!(
-        code(&bench.run("config check --config absent.toml").await),
-        1
-    );
-    assert_eq!(code(&bench.run("config check --listen nonsense").await), 2);
-    assert_eq!(code(&bench.run("run --profile cloud").await), 2);
+    for (line, exit) in [
+        ("config check --config a.toml --strict", 1),
+        ("config check --config absent.toml", 1),
+        ("config check --listen nonsense", 2),
+        ("run --profile cloud", 2),
+    ] {
+        assert_eq!(code(&bench.run(line).await), exit, "{line}");
+    }
 }
 
 #[tokio::test]
@@ -165,12 +156,8 @@ async fn usage_errors_exit_with_2() {
 async fn lists_variables_and_prints_completions() {
     let bench = Bench::new();
     let variables = bench.json("env").await;
-    let names = variables.as_array().unwrap().iter();
-    assert!(
-        names
-            .map(|row| &row["name"])
-            .any(|name| name == "OPUS_LIMITS_MEMORY")
-    );
+    let mut rows = variables.as_array().unwrap().iter();
+    assert!(rows.any(|row| row["name"] == "OPUS_LIMITS_MEMORY"));
     for shell in ["bash", "zsh", "fish"] {
         let script = bench.run(&format!("completions {shell}")).await;
         assert!(printed(&script).contains("subscribe"), "{shell}");
@@ -182,8 +169,8 @@ async fn doctor_runs_local_checks_without_a_node() {
     let bench = Bench::new();
     fs::create_dir_all(bench.path("data")).unwrap();
     fs::write(bench.path("data/identity.key"), b"broken").unwrap();
-    let line = "doctor --data-dir data --socket data/s.sock --json";
-    let output = bench.run(line).await;
+    let line = "doctor --data-dir data --socket data/s.sock";
+    let output = bench.run(&format!("{line} --json")).await;
     assert_eq!(code(&output), 3);
     let checks: Value = serde_json::from_slice(&output.stdout).unwrap();
     let find = |name: &str| {
@@ -194,13 +181,7 @@ async fn doctor_runs_local_checks_without_a_node() {
     assert_eq!(find("data_dir")["ok"], true);
     assert_eq!(find("identity")["ok"], false);
     assert_eq!(find("node")["fix"], "opus-node run");
-    let shown = printed(
-        &bench
-            .run("doctor --data-dir data --socket data/s.sock")
-            .await,
-    );
-    assert!(
-        shown.contains("FAIL  identity: ") && shown.contains("ok    clock\n"),
-        "{shown}"
-    );
+    let shown = printed(&bench.run(line).await);
+    assert_has(&shown, "FAIL  identity: ");
+    assert_has(&shown, "ok    clock\n");
 }

@@ -3,7 +3,6 @@
 use std::{
     fmt::Write as _,
     fs,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -13,10 +12,10 @@ use opus_ipc::{
     client::Client,
     message::{AppDeploy, AppLogs, As, LogItem},
 };
-use tokio::io::AsyncReadExt as _;
+use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
 use super::{
-    bench::{Bench, Node, PROGRAM, attachment, ends, eventually, until},
+    bench::{Bench, Node, PROGRAM, attachment, chmod, ends, eventually, until},
     market::users,
 };
 
@@ -79,7 +78,7 @@ impl<'a> Approved<'a> {
     async fn script(&mut self, name: &str, key: u8, lines: &str) -> String {
         let path = self.bench.path(name);
         fs::write(&path, format!("#!/bin/sh\n{lines}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
+        chmod(&path, 0o700);
         self.program(name, key, &[]).await
     }
 
@@ -181,14 +180,13 @@ pub(crate) async fn serves(node: &Node, app: &str) {
 async fn component_reaches_only_its_own_application() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
-    let program = PROGRAM;
     let (good, main) = (app_ref("good", 1), bench.path("a/s"));
     let digest = approved
-        .program(program, 1, &["subscribe", &good, "--lines"])
+        .program(PROGRAM, 1, &["subscribe", &good, "--lines"])
         .await;
     // Another owner's component tries to reach the node through the operator's socket.
     let spying = ["--socket", main.to_str().unwrap(), "peers", "--json"];
-    approved.program(program, 2, &spying).await;
+    approved.program(PROGRAM, 2, &spying).await;
     let mut node = approved.node().await;
     let good = deploy(&node, "good", 1, &digest).await;
     let spy = deploy(&node, "spy", 2, &digest).await;
@@ -230,9 +228,8 @@ async fn misbehaving_components_do_not_affect_others() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
     let good = app_ref("good", 1);
-    let program = PROGRAM;
     let subscriber = approved
-        .program(program, 1, &["subscribe", &good, "--lines"])
+        .program(PROGRAM, 1, &["subscribe", &good, "--lines"])
         .await;
     let grow = "x=0123456789abcdef; while [ ${#x} -lt";
     let bad = [
@@ -319,9 +316,7 @@ async fn service_answers_until_its_lease_ends() {
     let node = approved.node().await;
     let app = deploy_as(&node, ("service", 0.25), "door", 1, &digest).await;
     let port = port(&node, &app.name).await;
-    let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
-        .await
-        .unwrap();
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let mut answer = String::new();
     ends("an answer", stream.read_to_string(&mut answer))
         .await

@@ -4,7 +4,7 @@
 //! unaffected. Timings are printed but not asserted; `docs/performance.md` has the figures.
 
 use std::{
-    fs, io,
+    fs,
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -16,14 +16,12 @@ use opus_ipc::{
     message::{MarketShow, MarketWant, RouteResolve},
 };
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
 
 use super::{
-    bench::{Bench, Node, PROGRAM, eventually, scaled, skip},
+    bench::{Bench, Node, PROGRAM, ask_line, eventually, scaled, skip},
     market::users_node,
 };
 
@@ -194,20 +192,12 @@ async fn request(program: &Client, app: &str) -> Result<(), String> {
     let routes = routes.map_err(|error| error.to_string())?;
     let mut failed = Vec::new();
     for at in routes.nodes.iter().flat_map(|node| &node.at) {
-        match timeout(scaled(Duration::from_secs(1)), ask(at)).await {
+        match timeout(scaled(Duration::from_secs(1)), ask_line(at, "GET colour")).await {
             Ok(Ok(answer)) if answer == "NONE\n" => return Ok(()),
             other => failed.push(format!("{at}: {other:?}")),
         }
     }
     Err(failed.join("; "))
-}
-
-async fn ask(at: &str) -> io::Result<String> {
-    let mut stream = BufReader::new(TcpStream::connect(at).await?);
-    stream.write_all(b"GET colour\n").await?;
-    let mut answer = String::new();
-    stream.read_line(&mut answer).await?;
-    Ok(answer)
 }
 
 /// A task that keeps sending requests to a service.

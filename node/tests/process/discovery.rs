@@ -8,7 +8,7 @@ use std::{
 
 use tokio::process::{Child, Command};
 
-use super::bench::{Bench, Namespaces, Node, PROGRAM, QUIC, TCP, eventually, skip};
+use super::bench::{Bench, Namespaces, Node, PROGRAM, QUIC, TCP, skip, until};
 
 /// Runs one node in each of two network namespaces, linked by a veth pair. The script stops both
 /// nodes when its standard input closes. They share its PID namespace, so killing it kills them
@@ -107,9 +107,8 @@ async fn two_nodes_find_each_other_by_mdns_alone() {
         "both nodes run in the bench: {started:?}"
     );
     drop(hosts);
-    eventually("all processes of the test have exited", async || {
-        let mut pids = started.iter();
-        pids.all(|pid| !is_running(*pid)).then_some(())
+    until("all processes of the test have exited", async || {
+        !started.iter().copied().any(is_running)
     })
     .await;
 }
@@ -134,16 +133,14 @@ fn is_running(pid: u32) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_bootstrap_address_finds_all_nodes() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set kademlia=server");
-    let hub = bench.node("hub", &flags).await;
+    let flags = "--set kademlia=server";
+    let hub = bench.local("hub", flags).await;
     let address = hub.address("/tcp/").await;
     let (nameless, _) = address.split_once("/p2p/").unwrap();
     let a = bench
-        .node("a", &format!("{flags} --bootstrap {nameless}"))
+        .local("a", &format!("{flags} --bootstrap {nameless}"))
         .await;
-    let b = bench
-        .node("b", &format!("{flags} --bootstrap {address}"))
-        .await;
+    let b = bench.join("b", &hub, flags).await;
     a.knows(&hub.id().await).await;
     b.knows(&hub.id().await).await;
     a.knows(&b.id().await).await;

@@ -1,16 +1,12 @@
 //! `limits.disk`, a full disk, and the checks of `doctor` on the data directory.
 
-use std::{
-    fs,
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::Path,
-};
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 use opus_ipc::message::{AppProgram, Verdict};
 use rustix::process::Signal;
 
 use super::{
-    bench::{Bench, Namespaces, Node, TCP, ask, code, eventually, noise, until},
+    bench::{Bench, Namespaces, Node, TCP, ask, chmod, code, eventually, noise, until},
     restart::{apps, deploy},
     system::{mount, unmount},
 };
@@ -127,11 +123,10 @@ async fn doctor_checks_the_files_of_the_node_that_answers() {
     let bench = Bench::new();
     let node = bench.local("n", "").await;
     let key = node.dir.join("d/identity.key");
-    let chmod = |mode| fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
-    chmod(0o644);
+    chmod(&key, 0o644);
     fails(&node, "identity", "mode 644").await;
     assert_eq!(code(&bench.run("--socket n/s doctor").await), 5);
-    chmod(0o600);
+    chmod(&key, 0o600);
     recovers(&node).await;
     fs::remove_file(&key).unwrap();
     fails(&node, "identity", "is gone").await;

@@ -8,7 +8,15 @@ mod subscribe;
 
 use std::fs;
 
-use opus_harness::{Bench, COMPLETE, eventually};
+use crate::bench::{Bench, COMPLETE, Node, eventually};
+
+/// Connected nodes, and the complete application `feed` of this kind, deployed at node `a`.
+async fn network<const N: usize>(names: [&str; N], kind: &str) -> (Bench, [Node; N]) {
+    let bench = Bench::new();
+    let nodes = bench.nodes(names, "").await;
+    bench.deploy("a", "feed", kind, COMPLETE).await;
+    (bench, nodes)
+}
 
 /// Waits until the file `name` has exactly this content.
 async fn file_becomes(bench: &Bench, name: &str, content: &str) {

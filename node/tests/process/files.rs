@@ -11,7 +11,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::bench::{Bench, Node, PROGRAM, QUIC, TCP, ends};
+use super::bench::{Bench, Node, PROGRAM, QUIC, ends};
 
 /// The test file is the executable itself, truncated to this size.
 const FILE_BYTES_MAX: u64 = 40 << 20;
@@ -31,11 +31,7 @@ impl Chain {
     async fn new() -> Self {
         let bench = Bench::new();
         let a = bench.local("a", "").await;
-        let bootstrap = a.address("/tcp/").await;
-        let listen = format!("--listen {TCP} --listen {QUIC} --no-mdns");
-        let b = bench
-            .node("b", &format!("{listen} --bootstrap {bootstrap}"))
-            .await;
+        let b = bench.join("b", &a, &format!("--listen {QUIC}")).await;
         let bootstrap = b.address("/quic-v1").await;
         let listen = format!("--listen {QUIC} --no-mdns");
         let c = bench
@@ -46,11 +42,8 @@ impl Chain {
         c.knows(&id).await;
         let file = bench.path("file");
         let program = File::open(PROGRAM).unwrap();
-        std::io::copy(
-            &mut program.take(FILE_BYTES_MAX),
-            &mut File::create(&file).unwrap(),
-        )
-        .unwrap();
+        let mut copy = File::create(&file).unwrap();
+        std::io::copy(&mut program.take(FILE_BYTES_MAX), &mut copy).unwrap();
         bench.deploy_film("a").await;
         Self {
             nodes: [a, b, c],
@@ -84,11 +77,8 @@ fn digest(path: &Path) -> [u8; 32] {
 /// Checks that each frame arrived exactly once.
 fn assert_whole(received: &Value, sent: &Value) {
     assert_eq!(received["ended"], true, "{received}");
-    assert_eq!(
-        (&received["gaps"], &received["missing"]),
-        (&0.into(), &0.into()),
-        "{received}"
-    );
+    assert_eq!(received["gaps"], 0, "{received}");
+    assert_eq!(received["missing"], 0, "{received}");
     for key in ["frames", "bytes", "seq", "last_seq"] {
         assert_eq!(received[key], sent[key], "{key}: {received} {sent}");
     }

@@ -31,9 +31,9 @@ struct Pair {
 }
 
 impl Pair {
-    async fn new(flags: &str) -> Self {
+    async fn new() -> Self {
         Self::by(Bench::new(), |bench, name, line| {
-            bench.unstarted(name, &format!("{line} {flags}"))
+            bench.unstarted(name, line)
         })
         .await
     }
@@ -101,10 +101,8 @@ impl Server {
 }
 
 async fn serve(node: &Node, ports: Vec<ServedPort>) -> (Client, Attachment) {
-    let (program, mut params) = (
-        node.connect("test").await,
-        AttachParams::new("web", As::Replica),
-    );
+    let program = node.connect("test").await;
+    let mut params = AttachParams::new("web", As::Replica);
     params.ports = ports;
     let attach = async || program.attach_with(params.clone()).await.ok();
     let attachment = eventually("the spec is known", attach).await;
@@ -129,7 +127,7 @@ async fn assert_reset(what: &str, mut socket: impl AsyncRead + Unpin) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_cut_ends_with_a_reset() {
-    let mut pair = Pair::new("").await;
+    let mut pair = Pair::new().await;
     let mut server = Server::new(1);
     let attached = replica(&pair.back, "web", server.port).await;
 
@@ -205,11 +203,9 @@ async fn only_the_settings_limit_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tunnels_reach_requested_tcp_and_udp_ports() {
-    let pair = Pair::new("").await;
-    let (greeter, udp) = (
-        Server::new(7),
-        UdpSocket::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let pair = Pair::new().await;
+    let greeter = Server::new(7);
+    let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let ports = vec![
         ServedPort::new(Proto::Tcp, greeter.port, 80),
         ServedPort::new(Proto::Tcp, echo().await, 7),
@@ -248,7 +244,7 @@ async fn tunnels_reach_requested_tcp_and_udp_ports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_refuses_no_client_and_keeps_connected_ones() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     let mut servers = [0, 1, 2].map(Server::new);
     let (old, attachment) = replica(&pair.back, "web", servers[0].port).await;
     let (mut kept, _) = pair.greeted().await;
@@ -277,7 +273,7 @@ async fn rolling_restart_refuses_no_client_and_keeps_connected_ones() {
 /// `--nocapture` shows the delay, which should stay below 2 s.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_fail_over_from_a_frozen_node() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     let servers = [0, 1].map(Server::new);
     let _near = replica(&pair.front, "web", servers[0].port).await;
     let _far = replica(&pair.back, "web", servers[1].port).await;

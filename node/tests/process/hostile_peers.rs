@@ -19,7 +19,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::bench::{Bench, Node, TCP, ends, noise};
+use super::bench::{Bench, Node, ends, noise};
 
 /// Maximum memory growth of the node under all attacks, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
@@ -203,12 +203,9 @@ struct Pair {
 impl Pair {
     async fn new() -> Self {
         let bench = Bench::new();
-        let flags = format!("--listen {TCP} --no-mdns --set kademlia=server");
-        let target = bench.node("target", &flags).await;
-        let bootstrap = target.address("/tcp/").await;
-        let honest = bench
-            .node("honest", &format!("{flags} --bootstrap {bootstrap}"))
-            .await;
+        let flags = "--set kademlia=server";
+        let target = bench.local("target", flags).await;
+        let honest = bench.join("honest", &target, flags).await;
         honest.knows(&target.id().await).await;
         fs::write(bench.path("file"), vec![7; 12 << 20]).unwrap();
         bench.deploy_film("target").await;
@@ -227,10 +224,8 @@ impl Pair {
         let publish = "--socket target/s publish film --file file --sinks 1";
         let sent = ends("publish", self.bench.start(publish)).await.unwrap();
         let received = ends("subscribe", receiving).await.unwrap();
-        assert_eq!(
-            (&received["frames"], &received["gaps"]),
-            (&sent["frames"], &0.into())
-        );
+        assert_eq!(received["frames"], sent["frames"]);
+        assert_eq!(received["gaps"], 0);
         let copy = fs::read(self.bench.path("out")).unwrap();
         assert!(copy == fs::read(self.bench.path("file")).unwrap());
     }

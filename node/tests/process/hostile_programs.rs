@@ -20,7 +20,7 @@ use tokio::{
     },
 };
 
-use super::bench::{Bench, Node, attachment, ends, noise};
+use super::bench::{Bench, attachment, ends, noise};
 
 /// Maximum memory growth of the node during a test, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
@@ -46,19 +46,15 @@ struct RawClient {
 }
 
 impl RawClient {
-    async fn connect(socket: &Path) -> Self {
+    /// Connects, and if it `greets`, completes the HELLO and WELCOME handshake.
+    async fn connect(socket: &Path, greets: bool) -> Self {
         let (read, write) = UnixStream::connect(socket).await.unwrap().into_split();
-        Self {
-            reader: Reader::new(read, FRAME_MAX),
-            write,
+        let reader = Reader::new(read, FRAME_MAX);
+        let mut raw = Self { reader, write };
+        if greets {
+            raw.send(&encode::unhex(HELLO).unwrap()).await;
+            assert!(matches!(raw.frame().await, Some(FromNode::Welcome(_))));
         }
-    }
-
-    /// Connects, and completes the HELLO and WELCOME handshake.
-    async fn open(socket: &Path) -> Self {
-        let mut raw = Self::connect(socket).await;
-        raw.send(&encode::unhex(HELLO).unwrap()).await;
-        assert!(matches!(raw.frame().await, Some(FromNode::Welcome(_))));
         raw
     }
 
@@ -87,12 +83,8 @@ impl RawClient {
             panic!("no RES")
         };
         let att = result.get::<Attached>().unwrap().att;
-        self.ask(
-            2,
-            Method::FramesRecv,
-            &json!({"att": att, "credit": credit}),
-        )
-        .await;
+        let params = json!({"att": att, "credit": credit});
+        self.ask(2, Method::FramesRecv, &params).await;
     }
 
     /// The next frame; `None` when the node closed.
@@ -105,14 +97,10 @@ impl RawClient {
     }
 }
 
-async fn one_node(bench: &Bench) -> Node {
-    bench.local("n", "").await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_frames_are_refused_with_their_code() {
     let bench = Bench::new();
-    let node = one_node(&bench).await;
+    let node = bench.local("n", "").await;
     let before = node.rss();
     let table: Vec<Malformed> = serde_json::from_str(MALFORMED).unwrap();
     assert!(table.len() > 40);
@@ -121,12 +109,7 @@ async fn malformed_frames_are_refused_with_their_code() {
         if case.name == "an admin's method" {
             continue;
         }
-        let socket = &node.socket;
-        let mut raw = if case.after_hello {
-            RawClient::open(socket).await
-        } else {
-            RawClient::connect(socket).await
-        };
+        let mut raw = RawClient::connect(&node.socket, case.after_hello).await;
         raw.send(&encode::unhex(&case.hex).unwrap()).await;
         match raw.frame().await {
             Some(FromNode::Err { call, fault }) => {
@@ -150,7 +133,7 @@ async fn malformed_frames_are_refused_with_their_code() {
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_and_partial_frames_use_bounded_memory() {
     let bench = Bench::new();
-    let node = one_node(&bench).await;
+    let node = bench.local("n", "").await;
     let before = node.rss();
     // A length of 2^31, followed by a large body.
     let mut long = 0x8000_0000_u32.to_be_bytes().to_vec();
@@ -163,12 +146,7 @@ async fn garbage_and_partial_frames_use_bounded_memory() {
     };
     for bytes in [long, item(0x81), item(0x9b), item(0xa1), noise(1 << 20)] {
         for greeted in [false, true] {
-            let socket = &node.socket;
-            let mut raw = if greeted {
-                RawClient::open(socket).await
-            } else {
-                RawClient::connect(socket).await
-            };
+            let mut raw = RawClient::connect(&node.socket, greeted).await;
             raw.send(&bytes).await;
             let answer = raw.frame().await;
             assert!(
@@ -180,7 +158,7 @@ async fn garbage_and_partial_frames_use_bounded_memory() {
     // An incomplete frame may cost only the bytes sent so far.
     let mut halves = Vec::new();
     for _ in 0..64 {
-        let mut raw = RawClient::open(&node.socket).await;
+        let mut raw = RawClient::connect(&node.socket, true).await;
         raw.send(&item(0x40)[..FRAME_MAX / 2]).await;
         halves.push(raw);
     }
@@ -194,7 +172,7 @@ async fn garbage_and_partial_frames_use_bounded_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_consumer_is_disconnected_without_affecting_others() {
     let bench = Bench::new();
-    let node = one_node(&bench).await;
+    let node = bench.local("n", "").await;
     fs::write(bench.path("file"), vec![7; 16 << 20]).unwrap();
     // With the table `[delivery]`, a slow consumer would only be left behind.
     let mut spec = Spec::new("film", AppKind::Multicast, 1).unwrap();
@@ -206,9 +184,9 @@ async fn slow_consumer_is_disconnected_without_affecting_others() {
     let mut events = watcher.watch(&NodeEvents::default()).await.unwrap();
     let before = node.rss();
     // One client does not read its socket; the other reads but grants no credit.
-    let mut not_reading = RawClient::open(&node.socket).await;
+    let mut not_reading = RawClient::connect(&node.socket, true).await;
     not_reading.receive("film", 4_096).await;
-    let mut without_credit = RawClient::open(&node.socket).await;
+    let mut without_credit = RawClient::connect(&node.socket, true).await;
     without_credit.receive("film", 1).await;
     let reader = node.connect("reader").await;
     let sink = reader.attach(attachment("film", As::Sink)).await.unwrap();

@@ -44,15 +44,11 @@ async fn proposals_that_lend_more_need_consent() {
     configure(&guest, "site = \"mine\"");
     let mut node = join(&guest, &line, "y\n", &member).await;
     let shown = guest.json("--socket g/s config show").await;
-    assert_eq!(
-        (&shown["network"], &shown["site"]),
-        (&"lab".into(), &"mine".into())
-    );
+    assert_eq!(shown["network"], "lab");
+    assert_eq!(shown["site"], "mine");
     assert_eq!(shown["market.authority"], authority);
-    assert_eq!(
-        (&shown["limits.up"], &shown["limits.disk"]),
-        (&"10 Mbit/s".into(), &"5 MB".into())
-    );
+    assert_eq!(shown["limits.up"], "10 Mbit/s");
+    assert_eq!(shown["limits.disk"], "5 MB");
     node.kill().await;
 
     let wrapped = format!("{} {} --yes", &line[..60], line[60..].to_uppercase());
@@ -109,13 +105,8 @@ async fn join_keeps_the_limits_and_reports_its_failures() {
     let mut earlier = Node::new(command, guest.path("g")).started().await;
     guest.json("--socket g/s limit --up 1Mbit/s").await;
 
-    guest
-        .fails(
-            &format!("join {line} --socket g/s"),
-            1,
-            "nothing has changed",
-        )
-        .await;
+    let command = format!("join {line} --socket g/s");
+    guest.fails(&command, 1, "nothing has changed").await;
     assert!(!guest.path(".config").exists());
     earlier.kill().await;
 

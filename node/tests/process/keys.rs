@@ -9,7 +9,7 @@ use opus_ipc::{
 };
 use rustix::process::Signal;
 
-use super::bench::{Bench, Node, Running, TCP, ask, code, errors, eventually};
+use super::bench::{Bench, Node, Running, ask, eventually, free_address};
 
 /// Default limit on the custom keys of one node.
 const NODE_KEYS_MAX: u16 = 16;
@@ -36,6 +36,14 @@ fn value(key: &str, value: f64) -> DicastSet {
         key: key.to_owned(),
         value,
         weight: None,
+    }
+}
+
+fn own_view(key: &str) -> DicastView {
+    DicastView {
+        key: Some(KeyName::Name(key.to_owned())),
+        scope: Some(Scope::Own),
+        ..DicastView::default()
     }
 }
 
@@ -102,26 +110,19 @@ async fn custom_key_is_visible_at_another_node() {
     let nodes = together(&bench, ["a", "b"]).await;
     let [a, b] = &nodes;
     let gauge = a.connect("gauge").await;
-    refused(
-        gauge.call(&value("demo.queue", 10.0)).await,
-        Code::NotFound,
-        "define it first",
-    );
+    let undefined = gauge.call(&value("demo.queue", 10.0)).await;
+    refused(undefined, Code::NotFound, "define it first");
     let defined = gauge.call(&definition("demo.queue", "sum")).await.unwrap();
     assert!(defined.new && defined.key >= 1_024, "{defined:?}");
-    gauge.call(&definition("demo.load", "mean")).await.unwrap();
-    gauge
-        .call(&definition("demo.worst", "top-2"))
-        .await
-        .unwrap();
+    for (name, function) in [("demo.load", "mean"), ("demo.worst", "top-2")] {
+        gauge.call(&definition(name, function)).await.unwrap();
+    }
     for key in ["demo.queue", "demo.load", "demo.worst"] {
         gauge.call(&value(key, 10.0)).await.unwrap();
     }
     let view = aggregates(b, "demo.queue", 1, 10.0).await;
-    assert_eq!(
-        (view.key, view.name.as_deref()),
-        (defined.key, Some("demo.queue"))
-    );
+    assert_eq!(view.key, defined.key);
+    assert_eq!(view.name.as_deref(), Some("demo.queue"));
     aggregates(b, "demo.load", 1, 10.0).await;
 
     let other = b.connect("other").await;
@@ -149,11 +150,8 @@ async fn custom_key_is_visible_at_another_node() {
         key: "demo.load".to_owned(),
     };
     other.call(&unset).await.unwrap();
-    refused(
-        other.call(&unset).await,
-        Code::NotFound,
-        "has no value of demo.load",
-    );
+    let again = other.call(&unset).await;
+    refused(again, Code::NotFound, "has no value of demo.load");
     eventually("no node has a value", async || {
         view_is_gone(a, "demo.load").await
     })
@@ -199,11 +197,7 @@ async fn only_the_holding_connection_may_change_a_value() {
     let [a, b, c, d] = &values;
     let all = tokio::join!(first.call(a), first.call(b), first.call(c), first.call(d));
     assert!(all.0.is_ok() && all.1.is_ok() && all.2.is_ok() && all.3.is_ok());
-    let own = DicastView {
-        key: Some(KeyName::Name("t".to_owned())),
-        scope: Some(Scope::Own),
-        ..DicastView::default()
-    };
+    let own = own_view("t");
     assert_eq!(
         first.call(&own).await.unwrap().answer.v.to_bits(),
         8_f64.to_bits()
@@ -261,13 +255,10 @@ async fn subcommands_define_a_key_and_hold_a_value() {
     let bench = Bench::new();
     let node = bench.local("n", "").await;
     let define = "--socket n/s dicast define demo.t --function weighted-mean --min -40 --max 60";
-    let defined = bench.run(define).await;
-    assert_eq!(code(&defined), 0, "{}", errors(&defined));
+    bench.text(define).await;
     let again = bench.json(define).await;
-    assert_eq!(
-        (&again["new"], &again["name"]),
-        (&false.into(), &"demo.t".into())
-    );
+    assert_eq!(again["new"], false);
+    assert_eq!(again["name"], "demo.t");
     let text = bench.text("--socket n/s dicast set demo.t -3.5").await;
     assert_eq!(
         text,
@@ -279,13 +270,8 @@ async fn subcommands_define_a_key_and_hold_a_value() {
     aggregates(&node, "demo.t", 1, -3.5).await;
     let text = bench.text("--socket n/s dicast demo.t").await;
     assert!(text.starts_with("demo.t of the network: -3.5\n"), "{text}");
-    bench
-        .fails(
-            "--socket n/s dicast set demo.t 1",
-            1,
-            "held by another connection",
-        )
-        .await;
+    let command = "--socket n/s dicast set demo.t 1";
+    bench.fails(command, 1, "held by another connection").await;
     held.signal(Signal::INT);
     held.child.wait().await.unwrap();
     eventually("its expiry", async || view_is_gone(&node, "demo.t").await).await;
@@ -323,16 +309,12 @@ async fn subcommands_define_a_key_and_hold_a_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_definition_withdraws_the_losing_values() {
     let bench = Bench::new();
-    let port = {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        free.local_addr().unwrap().port()
-    };
+    let port = free_address().port();
     let listen = format!("--listen /ip4/127.0.0.1/tcp/{port} --no-mdns");
     let mut a = bench.node("a", &listen).await;
     let address = a.address("tcp").await;
     a.kill().await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {address}");
-    let b = bench.node("b", &flags).await;
+    let b = bench.local("b", &format!("--bootstrap {address}")).await;
     let at_b = b.connect("at b").await;
     at_b.call(&definition("t", "sum")).await.unwrap();
     at_b.call(&value("t", 20.0)).await.unwrap();
@@ -343,11 +325,7 @@ async fn conflicting_definition_withdraws_the_losing_values() {
     at_a.call(&definition("t", "mean")).await.unwrap();
     at_a.call(&value("t", 20.0)).await.unwrap();
     b.signal(Signal::CONT);
-    let own = DicastView {
-        key: Some(KeyName::Name("t".to_owned())),
-        scope: Some(Scope::Own),
-        ..DicastView::default()
-    };
+    let own = own_view("t");
     let lost = eventually("one of the values is withdrawn", async || {
         for program in [&at_a, &at_b] {
             let error = program.call(&own).await.err();
@@ -359,11 +337,8 @@ async fn conflicting_definition_withdraws_the_losing_values() {
         None
     })
     .await;
-    refused(
-        lost.call(&value("t", 20.0)).await,
-        Code::Exists,
-        "define it alike",
-    );
+    let again = lost.call(&value("t", 20.0)).await;
+    refused(again, Code::Exists, "define it alike");
     for node in [&a, &b] {
         aggregates(node, "t", 1, 20.0).await;
     }

@@ -1,10 +1,10 @@
 //! Start, drain, signals, exit codes.
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::fs;
 
 use rustix::process::Signal;
 
-use super::bench::{Bench, TCP, code, errors};
+use super::bench::{Bench, TCP, chmod, code, errors};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_signal_drains_and_exits_with_0() {
@@ -31,11 +31,8 @@ async fn config_show_prints_the_origin_of_each_value() {
     fs::write(bench.path("more.toml"), "relay_server = true\n").unwrap();
     let mut command =
         bench.command("config show --origin --json --config more.toml --profile server --no-mdns");
-    let shown = command
-        .env("OPUS_LIMITS_CONNECTIONS", "77")
-        .output()
-        .await
-        .unwrap();
+    command.env("OPUS_LIMITS_CONNECTIONS", "77");
+    let shown = command.output().await.unwrap();
     assert_eq!(code(&shown), 0, "{}", errors(&shown));
     let shown = String::from_utf8(shown.stdout).unwrap();
     for part in [
@@ -84,7 +81,7 @@ async fn readable_identity_is_rejected_with_a_remedy() {
     let mut node = bench.local("n", "").await;
     node.kill().await;
     let key = node.dir.join("d/identity.key");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
+    chmod(&key, 0o640);
     let line = format!("run --data-dir n/d --socket n/s --listen {TCP}");
     let errors = errors(&bench.fails(&line, 1, "chmod 600").await);
     assert!(errors.contains("n/d/identity.key"), "{errors}");

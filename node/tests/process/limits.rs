@@ -58,10 +58,8 @@ async fn payload_is_accounted_exactly_and_survives_a_crash() {
     a.kill().await;
     a.start().await;
     let months = bench.json("--socket a/s usage film --by month").await;
-    assert_eq!(
-        (&months[0]["own"], &months[0]["app"]),
-        (&BYTES.into(), &sent.app.into())
-    );
+    assert_eq!(months[0]["own"], BYTES);
+    assert_eq!(months[0]["app"], sent.app);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use opus_ipc::{
     message::{AppWhy, As, LeaseItem, LeaseState, MarketShow, MarketView, MarketWant},
 };
 
-use super::bench::{Bench, Node, TCP, ask, attachment, eventually};
+use super::bench::{Bench, Node, ask, attachment, eventually};
 
 /// Signs and deploys a service with a utility of `scale` for each slot of demand.
 async fn deploy(bench: &Bench, name: &str, scale: f64) -> String {
@@ -144,8 +144,8 @@ async fn apps_only_reserves_a_node_for_one_application() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dry_run_quotes_a_spec_and_honours_its_grant() {
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set market.slots=8");
-    let node = bench.node("a", &flags).await;
+    let flags = "--set market.slots=8";
+    let node = bench.local("a", flags).await;
     eventually("a cell", async || market(&node).await?.cell).await;
     let spec = "name = \"web\"\nkind = \"service\"\nversion = 1\n\
                 regions = [{ name = \"eu\", rate = 300 }]\n[sla]\nscale = 5.0\nfloor = 2\n";
@@ -173,7 +173,7 @@ async fn dry_run_quotes_a_spec_and_honours_its_grant() {
         .await;
     let authority = grant["authority"].as_str().unwrap();
     let flags = format!("{flags} --set market.authority={authority}");
-    let other = bench.node("b", &flags).await;
+    let other = bench.local("b", &flags).await;
     eventually("a cell", async || market(&other).await?.cell).await;
     let dry_run = bench
         .json("--socket b/s app deploy web.app --dry-run")

@@ -21,10 +21,8 @@ async fn deploy(bench: &Bench, node: &str, owner: &str, name: &str) -> String {
     let sign = format!("app sign spec.toml --key {owner} --out {signed}");
     bench.json(&sign).await;
     let deploy = format!("--socket {node}/s app deploy {signed}");
-    bench.json(&deploy).await["app"]
-        .as_str()
-        .unwrap()
-        .to_owned()
+    let deployed = bench.json(&deploy).await;
+    deployed["app"].as_str().unwrap().to_owned()
 }
 
 /// Waits until node `a` lists `app`. Listing uses no name.

@@ -1,15 +1,13 @@
 //! Tuning the knob of a running application, and overlay statistics in the command line, the IPC
 //! API and the metrics.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use opus_ipc::message::{As, OverlayShow, OverlayView};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
 
 use super::{
-    bench::{Bench, Node, TCP, ask, eventually},
-    page::assert_valid,
+    bench::{Bench, Node, ask, assert_has, eventually, free_address},
+    page::{assert_valid, exchange},
 };
 
 /// Waits until the overlay's view at `node` satisfies `expected`.
@@ -88,35 +86,25 @@ async fn reports_empty_overlay_list() {
         .await;
 }
 
-/// The response to `GET /metrics` at `port`, with the Host header `host`.
-async fn scrape(port: u16, host: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+/// The response to `GET /metrics` at `at`, with the Host header `host`.
+async fn scrape(at: SocketAddr, host: &str) -> String {
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {host}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    exchange(Ipv4Addr::LOCALHOST, at, &request).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_include_overlays_and_refuse_foreign_hosts() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = free.local_addr().unwrap().port();
-    drop(free);
+    let at = free_address();
     let bench = Bench::new();
-    let flags = format!("--listen {TCP} --no-mdns --set metrics=127.0.0.1:{port}");
-    let node = bench.node("n", &flags).await;
+    let node = bench.local("n", &format!("--set metrics={at}")).await;
     bench.deploy_film("n").await;
     let _source = node.attach("film", As::Source).await;
     shows(&node, "the root alone", |view| view.line.sums.covered == 1).await;
-    let answer = scrape(port, &format!("localhost:{port}")).await;
+    let answer = scrape(at, &format!("localhost:{}", at.port())).await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    assert!(
-        answer.contains("opus_overlay_members{app=\"film."),
-        "{answer}"
-    );
+    assert_has(&answer, "opus_overlay_members{app=\"film.");
     assert!(answer.ends_with("# EOF\n"), "{answer}");
     assert_valid(answer.split_once("\r\n\r\n").unwrap().1).await;
-    let misled = scrape(port, "evil.example").await;
+    let misled = scrape(at, "evil.example").await;
     assert!(misled.starts_with("HTTP/1.1 421 "), "{misled}");
 }

@@ -60,7 +60,7 @@ async fn send_film(bench: &Bench, a: &Node) -> Node {
 }
 
 /// Sends `request` from the address `from`, and returns the whole response.
-async fn exchange(from: Ipv4Addr, to: SocketAddr, request: &str) -> String {
+pub(crate) async fn exchange(from: Ipv4Addr, to: SocketAddr, request: &str) -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((from, 0).into()).unwrap();
     let mut stream = socket.connect(to).await.unwrap();

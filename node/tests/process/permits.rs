@@ -7,7 +7,9 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, Release, Running, TCP, code, ends, errors, eventually},
+    bench::{
+        Bench, Node, Release, Running, TCP, assert_has, code, ends, errors, eventually, printed,
+    },
     services::replica,
 };
 
@@ -31,20 +33,15 @@ impl Network {
         let bench = Bench::new();
         let mut flags = format!("--listen {TCP} --no-mdns");
         let mut nodes = Vec::new();
+        let node_of = |release: Release| release.is_available().then(|| release.node());
         for (index, version) in versions.chars().enumerate() {
             let program = match version {
-                'r' => Release::FIRST
-                    .is_available()
-                    .then(|| Release::FIRST.node())?,
-                'p' => Release::SECOND
-                    .is_available()
-                    .then(|| Release::SECOND.node())?,
+                'r' => node_of(Release::FIRST)?,
+                'p' => node_of(Release::SECOND)?,
                 _ => bench.program.clone(),
             };
-            let node = bench
-                .unstarted_by(&program, &index.to_string(), &flags)
-                .started()
-                .await;
+            let node = bench.unstarted_by(&program, &index.to_string(), &flags);
+            let node = node.started().await;
             if index == 0 {
                 flags = format!("{flags} --bootstrap {}", node.address("/tcp/").await);
             }
@@ -142,10 +139,8 @@ async fn permit_is_stored_until_the_serial_rises() {
         (1, "--role receive"),
         (1, "--role send --until 2020-01-01"),
     ] {
-        let publish = format!(
-            "publish news --permit {}",
-            network.permit(node, flags).await
-        );
+        let permit = network.permit(node, flags).await;
+        let publish = format!("publish news --permit {permit}");
         assert_eq!(network.exit_code(1, &publish).await, DENIED, "{flags}");
     }
     let permit = network.permit(1, "--role send --until 2200-01-01").await;
@@ -182,10 +177,7 @@ async fn tables_survive_tuning_and_released_tools() {
     let tune = "--socket 0/s app tune news --key owner.key --alpha";
     let mut released = bench.command_of(&Release::FIRST.node(), &format!("{tune} 3"));
     let refused = ends("app tune", released.output()).await.unwrap();
-    assert!(
-        errors(&refused).contains("[access] is missing"),
-        "{refused:?}"
-    );
+    assert_has(&errors(&refused), "[access] is missing");
     bench.json(&format!("{tune} 2")).await;
     let spec = &bench.json("--socket 0/s app show news").await["spec"];
     assert_eq!(spec["version"], 2);
@@ -293,10 +285,8 @@ async fn clients_reach_only_permitted_replicas() {
     }
     let ports = [0, 1, 2].map(|index| servers[index].local_addr().unwrap().port());
     let _stranger = replica(&network.nodes[0], "news", ports[0]).await;
-    let _owner = network.spawn(
-        1,
-        &format!("share 80:{} --name news --key owner.key", ports[1]),
-    );
+    let share = format!("share 80:{} --name news --key owner.key", ports[1]);
+    let _owner = network.spawn(1, &share);
     let [wrong, right] = [
         network.permit(1, "--role serve").await,
         network.permit(2, "--role serve").await,
@@ -308,11 +298,8 @@ async fn clients_reach_only_permitted_replicas() {
     );
     let _guest = network.spawn(2, &format!("{share} {right}"));
     eventually("both permitted replicas are resolved", async || {
-        let resolved = network
-            .bench
-            .run("--socket 3/s resolve news --count 8")
-            .await;
-        let resolved = String::from_utf8(resolved.stdout).unwrap();
+        let line = "--socket 3/s resolve news --count 8";
+        let resolved = printed(&network.bench.run(line).await);
         let [stranger, owner, guest] = ports.map(|port| resolved.contains(&format!(":{port}")));
         assert!(!stranger, "{resolved}");
         (owner && guest).then_some(())

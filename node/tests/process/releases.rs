@@ -128,15 +128,10 @@ async fn released_codes_and_permits_are_valid() {
         ("invitation.txt", "joined.toml"),
         ("invitation-private.txt", "joined-private.toml"),
     ] {
-        let line = format!(
-            "join {} --yes --socket j/s --listen {TCP}",
-            stored(&bench, code)
-        );
-        Node::new(bench.command(&line), bench.path("j"))
-            .started()
-            .await
-            .stop()
-            .await;
+        let code = stored(&bench, code);
+        let line = format!("join {code} --yes --socket j/s --listen {TCP}");
+        let node = Node::new(bench.command(&line), bench.path("j"));
+        node.started().await.stop().await;
         let joined = stored(&bench, ".config/opus/joined.toml");
         assert_eq!(joined.replace(&home, "~/"), stored(&bench, file));
     }
@@ -152,16 +147,10 @@ async fn released_codes_and_permits_are_valid() {
     let _node = resume(&bench, "node-2", "2", "").await;
     let subscribe = "--socket 2/s subscribe news --count 0";
     bench.fails(subscribe, 4, "permit").await;
-    bench
-        .text(&format!(
-            "{subscribe} --permit {}",
-            stored(&bench, "permit.txt")
-        ))
-        .await;
-    let share = format!(
-        "share 1 --check none --permit {}",
-        stored(&bench, "permit-until.txt")
-    );
+    let permit = stored(&bench, "permit.txt");
+    bench.text(&format!("{subscribe} --permit {permit}")).await;
+    let permit = stored(&bench, "permit-until.txt");
+    let share = format!("share 1 --check none --permit {permit}");
     Running::ready(&bench, "2", &share).await;
 }
 
@@ -176,26 +165,24 @@ async fn released_settings_and_specs_are_valid() {
             Release::FIRST => &["kv", "news", "game"],
             _ => &["news", "chat", "web", "hello", "empty"],
         };
+        let sign = async |app: &str| {
+            let line = format!("app sign {app}.toml --key owner.key --out again.app");
+            bench.json(&line).await;
+        };
+        let deploy = async |name: &str| {
+            let line = format!("--socket n/s app deploy {name}.app");
+            bench.json(&line).await;
+        };
         for app in apps {
-            let sign = format!("app sign {app}.toml --key owner.key --out again.app");
-            bench.json(&sign).await;
-            for signed in [&format!("{app}.app"), "again.app"] {
-                bench
-                    .json(&format!("--socket n/s app deploy {signed}"))
-                    .await;
-            }
+            sign(app).await;
+            deploy(app).await;
+            deploy("again").await;
         }
         if release == Release::SECOND {
             for app in ["hall", "gone"] {
-                bench
-                    .json(&format!(
-                        "app sign {app}.toml --key owner.key --out again.app"
-                    ))
-                    .await;
-                bench.json("--socket n/s app deploy again.app").await;
-                bench
-                    .json(&format!("--socket n/s app deploy {app}.app"))
-                    .await;
+                sign(app).await;
+                deploy("again").await;
+                deploy(app).await;
             }
         }
     }

@@ -20,18 +20,12 @@ fn signed(name: &str, version: u64, retired: bool) -> AppDeploy {
 }
 
 pub(crate) async fn deploy(node: &Node, name: &str, version: u64, retired: bool) {
-    ask(&node.socket, &signed(name, version, retired))
-        .await
-        .unwrap();
+    node.ask(&signed(name, version, retired)).await;
 }
 
 /// Name and version of each known application, and whether it is retired.
 pub(crate) async fn apps(node: &Node) -> Vec<(String, u64, bool)> {
-    let list = AppList {
-        after: None,
-        max: None,
-    };
-    let lines = node.ask(&list).await.into_iter();
+    let lines = node.ask(&AppList::default()).await.into_iter();
     let name = |app: &str| app.split('.').next().unwrap().to_owned();
     lines
         .map(|line| (name(&line.app), line.version, line.state == "retired"))
@@ -83,11 +77,8 @@ async fn identity_survives_twenty_kills() {
         let again = node.start().await;
         assert_eq!(again.peer_id, first.peer_id);
         assert_ne!(again.pid, first.pid);
-        assert!(
-            node.doctor().await.iter().all(|check| check.ok),
-            "{:?}",
-            node.doctor().await
-        );
+        let checks = node.doctor().await;
+        assert!(checks.iter().all(|check| check.ok), "{checks:?}");
     }
 }
 

@@ -13,13 +13,13 @@ use opus_ipc::{
 
 use opus_samples::kv::{self, serve::Options};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
     task::JoinHandle,
     time::{Instant, timeout},
 };
 
-use super::bench::{Bench, Node, TCP, ask, attachment, ends, eventually, noise, until};
+use super::bench::{Bench, Node, ask, ask_line, attachment, ends, eventually, noise, until};
 
 mod offers;
 
@@ -147,13 +147,7 @@ async fn store(node: &Node) -> JoinHandle<()> {
 
 /// Sends one line to the store, and returns the reply if there is one.
 async fn request(at: SocketAddr, line: &str) -> Option<String> {
-    let mut stream = BufReader::new(TcpStream::connect(at).await.ok()?);
-    stream
-        .write_all(format!("{line}\n").as_bytes())
-        .await
-        .ok()?;
-    let mut answer = String::new();
-    stream.read_line(&mut answer).await.ok()?;
+    let answer = ask_line(at, line).await.ok()?;
     (!answer.is_empty()).then(|| answer.trim_end().to_owned())
 }
 
@@ -198,10 +192,8 @@ async fn gateway_and_dns_survive_a_replica_crash() {
     }
     bench.sign("kv", kv::APP_TOML).await;
     bench.json("--socket a/s app deploy kv.app").await;
-    let (gate, names) = (
-        logged_address(&nodes[0], "clients of kv").await,
-        logged_address(&nodes[0], "names in opus.").await,
-    );
+    let gate = logged_address(&nodes[0], "clients of kv").await;
+    let names = logged_address(&nodes[0], "names in opus.").await;
     eventually("the others know the service", async || {
         for name in ["b", "c"] {
             let list = bench.json(&format!("--socket {name}/s app list")).await;
@@ -330,9 +322,7 @@ fn established(port: u16) -> usize {
 async fn gateway_multiplexes_clients_over_one_connection() {
     let bench = Bench::new();
     let gate = "--set gateway=echo=127.0.0.1:0";
-    let front = bench
-        .node("a", &format!("--listen {TCP} --no-mdns {gate}"))
-        .await;
+    let front = bench.local("a", gate).await;
     let first = front.address("tcp").await;
     let back = bench.join("b", &front, "").await;
     bench.deploy("a", "echo", "service", "").await;

@@ -4,14 +4,16 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::{TcpListener, TcpStream},
-    os::unix::fs::PermissionsExt,
     process::Stdio,
 };
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::bench::{Bench, Node, TCP, code, ends, errors, eventually, printed, until};
+use super::bench::{
+    Bench, Node, TCP, assert_has, chmod, code, ends, errors, eventually, free_address, printed,
+    until,
+};
 
 /// Writes the user's configuration file.
 pub(crate) fn configure(bench: &Bench, text: &str) {
@@ -161,24 +163,14 @@ async fn commands_find_and_describe_the_named_node() {
     }
     // A copy of the directory names the same socket, but no node runs in it.
     fs::create_dir(bench.path("copy")).unwrap();
-    fs::copy(
-        bench.path("a/d/socket.path"),
-        bench.path("copy/socket.path"),
-    )
-    .unwrap();
+    let [original, copy] = ["a/d", "copy"].map(|dir| bench.path(dir).join("socket.path"));
+    fs::copy(original, copy).unwrap();
     assert_eq!(code(&bench.run("drain --data-dir copy").await), 3);
+    let command = "config show --socket nowhere";
     bench
-        .fails(
-            "config show --socket nowhere",
-            0,
-            "no node answers at that socket",
-        )
+        .fails(command, 0, "no node answers at that socket")
         .await;
-    fs::set_permissions(
-        bench.path("a/d/identity.key"),
-        fs::Permissions::from_mode(0o644),
-    )
-    .unwrap();
+    chmod(bench.path("a/d/identity.key"), 0o644);
     eventually("doctor reports the key", async || {
         let doctor = bench.run("--socket a/s doctor").await;
         let is_named = printed(&doctor).contains("FAIL  identity");
@@ -193,14 +185,11 @@ async fn first_start_explains_the_lending_without_a_warning() {
     let node = start(&bench, "").await;
     node.logs("  ready     a/s").await;
     let log = node.log();
-    assert!(
-        log.contains("home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month"),
-        "{log}"
+    assert_has(
+        &log,
+        "home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month",
     );
-    assert!(
-        log.contains("To lend less: opus-node limit --carry attached"),
-        "{log}"
-    );
+    assert_has(&log, "To lend less: opus-node limit --carry attached");
     assert!(!log.to_lowercase().contains("warn"), "{log}");
 }
 
@@ -233,11 +222,7 @@ async fn log_changes_live_and_rejects_invalid_levels() {
     let refused = bench
         .run("--socket a/s call node.log_set {\"filter\":\"inof\"}")
         .await;
-    assert!(
-        errors(&refused).contains("not a log level"),
-        "{}",
-        errors(&refused)
-    );
+    assert_has(&errors(&refused), "not a log level");
     configure(&bench, "log.filter = \"info\"\nlog.format = \"json\"");
     eventually("a JSON line of level info", async || {
         bench.json("--socket a/s reload").await;
@@ -259,10 +244,7 @@ async fn log_filter_selects_the_events_of_one_machine() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_reload_leaves_a_gateway_open() {
     let bench = Bench::new();
-    let free = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let free = free_address();
     configure(&bench, &format!("gateway = 'kv={free}'"));
     let _node = start(&bench, "").await;
     let absent = format!("kv=192.0.2.9:{}", free.port());

@@ -96,10 +96,8 @@ async fn each_port_leads_to_its_server_and_datagrams_to_their_client() {
 async fn unhealthy_replica_gets_no_clients_until_it_recovers() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a"], "").await;
-    let (good, sick) = (
-        WebServer::start("good").await,
-        WebServer::start("sick").await,
-    );
+    let good = WebServer::start("good").await;
+    let sick = WebServer::start("sick").await;
     let line = |port| format!("share 80:{port} --name web --check http:/health");
     let _good = Running::ready(&bench, "a", &line(good.port)).await;
     let (_forward, at) = start_forward(&bench, "a", "web 0:80").await;
@@ -253,12 +251,8 @@ async fn wrong_name_or_released_node_fails_before_creating_a_key() {
     };
     let foreign = opus_apps::AppRef::new("web", [1; 32]);
     fails("--socket a/s share 1 --key k --name B_d", 2, "--name").await;
-    fails(
-        &format!("--socket a/s share 1 --key k --name {foreign}"),
-        1,
-        "k",
-    )
-    .await;
+    let line = format!("--socket a/s share 1 --key k --name {foreign}");
+    fails(&line, 1, "k").await;
     // Later releases have the features.
     if Release::FIRST.is_available() {
         let flags = format!("--listen {TCP} --no-mdns");

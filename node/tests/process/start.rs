@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::bench::{Bench, QUIC, TCP, code, errors, eventually};
+use super::bench::{Bench, QUIC, TCP, assert_has, errors, eventually, free_address};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_never_share_a_port() {
@@ -11,21 +11,14 @@ async fn two_nodes_never_share_a_port() {
     let address = first.address("/tcp/").await;
     let (address, _) = address.split_once("/p2p/").unwrap();
     let line = format!("run --data-dir b/d --socket b/s --no-mdns --listen {address}");
-    let second = bench.run(&line).await;
-    assert_eq!(code(&second), 1);
-    let message = errors(&second);
-    assert!(
-        message.contains(address) && message.contains("in use"),
-        "{message}"
-    );
+    let second = bench.fails(&line, 1, "in use").await;
+    assert_has(&errors(&second), address);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_simultaneous_nodes_gets_the_port() {
     let bench = Bench::new();
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = format!("/ip4/127.0.0.1/tcp/{}", free.local_addr().unwrap().port());
-    drop(free);
+    let address = format!("/ip4/127.0.0.1/tcp/{}", free_address().port());
     let mut nodes = ["a", "b"].map(|name| {
         let flags = format!("--listen {address} --no-mdns");
         let mut node = bench.unstarted(name, &flags);
@@ -64,14 +57,11 @@ async fn nodes_with_one_psk_form_a_private_network() {
     let bench = Bench::new();
     let made = bench.json("id new --psk --out psk").await;
     assert_eq!(made["fingerprint"].as_str().map(str::len), Some(32));
-    let again = bench.run("id new --psk --out psk").await;
-    assert_eq!(code(&again), 1);
-    let flags = format!("--listen {TCP} --no-mdns");
-    let a = bench.node("a", &format!("{flags} --psk-file psk")).await;
-    let to_a = format!("{flags} --bootstrap {}", a.address("/tcp/").await);
-    let b = bench.node("b", &format!("{to_a} --psk-file psk")).await;
+    bench.fails("id new --psk --out psk", 1, "").await;
+    let a = bench.local("a", "--psk-file psk").await;
+    let b = bench.join("b", &a, "--psk-file psk").await;
     b.knows(&a.id().await).await;
-    let outsider = bench.node("c", &to_a).await;
+    let outsider = bench.join("c", &a, "").await;
     eventually("the node without the key reports a failure", async || {
         let cause = outsider.status().await.cause?;
         cause.contains("does not answer").then_some(())

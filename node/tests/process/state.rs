@@ -33,7 +33,7 @@ async fn starts_with_corrupt_state_and_reports_it() {
     let bench = Bench::new();
     let mut node = used_node(&bench).await;
     let identity = fs::read(node.dir.join("d/identity.key")).unwrap();
-    for name in ["boots", "anchors"] {
+    for (name, term_in_log) in [("boots", "boot count"), ("anchors", "anchors")] {
         let path = node.dir.join("d").join(name);
         let whole = fs::read(&path).unwrap();
         for variant in corruptions(&whole) {
@@ -41,7 +41,7 @@ async fn starts_with_corrupt_state_and_reports_it() {
             let logged = node.log().len();
             node.start().await;
             let log = node.log().split_off(logged);
-            assert!(log.contains(name_of(name)), "{name}, {variant:x?}: {log}");
+            assert!(log.contains(term_in_log), "{name}, {variant:x?}: {log}");
             let checks = node.doctor().await;
             assert!(
                 checks.iter().all(|check| check.ok || check.name == "peers"),
@@ -53,15 +53,6 @@ async fn starts_with_corrupt_state_and_reports_it() {
     }
     assert_eq!(fs::read(node.dir.join("d/identity.key")).unwrap(), identity);
     assert!(corrupt(&node).iter().any(|path| path.ends_with("boots.1")));
-}
-
-/// The term by which the log refers to the file.
-fn name_of(file: &str) -> &str {
-    if file == "boots" {
-        "boot count"
-    } else {
-        "anchors"
-    }
 }
 
 fn corrupt(node: &Node) -> Vec<PathBuf> {

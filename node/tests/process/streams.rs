@@ -18,7 +18,7 @@ use opus_ipc::{
     Code, Fault,
     message::{
         AppAttach, As, Attached, Check, Empty, EventItem, EventLine, Frame, Lease, MemberItem,
-        MemberState, Resume, Sent, Status, Verdict,
+        MemberState, Resume, Sent, Status,
     },
     serve::{About, Conn, Request, Roles, Server, Service, Sink},
 };
@@ -31,7 +31,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::bench::{Bench, code, ends, errors};
+use super::bench::{Bench, code, ends, errors, printed};
 
 /// First sequence number of the mock's source.
 const FIRST: u64 = 1 << 40 | 1;
@@ -95,6 +95,7 @@ impl MockNode {
 struct MockService(Arc<MockNode>);
 
 impl Service for MockService {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are refused")]
     fn call(&self, _: &Arc<Conn>, request: Request) {
         match request {
             Request::NodeStatus(_, reply) => reply.ok(&degraded()),
@@ -116,42 +117,9 @@ impl Service for MockService {
             Request::MembershipWatch(_, sink) => {
                 drop(tokio::spawn(stream_members(Arc::clone(&self.0), sink)));
             }
-            other @ (Request::NodePeers(..)
-            | Request::NodeDrain(..)
-            | Request::NodeLogSet(..)
-            | Request::NodeUsage(..)
-            | Request::NodeConfig(..)
-            | Request::NodeConfigCheck(..)
-            | Request::NodeReload(..)
-            | Request::NodeLimitSet(..)
-            | Request::NodeTraffic(..)
-            | Request::AppDeploy(..)
-            | Request::AppUpdate(..)
-            | Request::AppRetire(..)
-            | Request::AppProgram(..)
-            | Request::AppList(..)
-            | Request::AppShow(..)
-            | Request::LeaseWatch(..)
-            | Request::OverlayList(..)
-            | Request::OverlayShow(..)
-            | Request::OverlayPrices(..)
-            | Request::OverlayPriceSet(..)
-            | Request::DicastShow(..)
-            | Request::DicastView(..)
-            | Request::DicastDefine(..)
-            | Request::DicastSet(..)
-            | Request::DicastUnset(..)
-            | Request::MarketShow(..)
-            | Request::MarketWatch(..)
-            | Request::MarketWant(..)
-            | Request::AppWhy(..)
-            | Request::AppLogs(..)
-            | Request::AppReport(..)
-            | Request::RouteResolve(..)
-            | Request::RouteWatch(..)) => {
-                other.refuse(
-                    Fault::new(Code::Denied, "not supported by the mock").help("ask another"),
-                );
+            other => {
+                let fault = Fault::new(Code::Denied, "not supported by the mock");
+                other.refuse(fault.help("ask another"));
             }
         }
     }
@@ -182,11 +150,8 @@ async fn stream_frames(mock: Arc<MockNode>, sink: Sink<Frame>) {
 async fn stream_members(mock: Arc<MockNode>, sink: Sink<MemberItem>) {
     let mut joined = mock.joined.subscribe();
     for index in 1..=u8::MAX {
-        if joined
-            .wait_for(|&joined| joined >= u64::from(index))
-            .await
-            .is_err()
-        {
+        let has_joined = |&joined: &u64| joined >= u64::from(index);
+        if joined.wait_for(has_joined).await.is_err() {
             return;
         }
         let member = MemberItem::Member {
@@ -217,31 +182,13 @@ async fn stream_events(sink: Sink<EventItem>) {
 }
 
 fn degraded() -> Status {
-    Status {
-        peer_id: "12D3KooWboard".to_owned(),
-        listen: Vec::new(),
-        peers: 0,
-        verdict: Verdict::Degraded,
-        cause: Some("full".to_owned()),
-        fix: Some("rm junk".to_owned()),
-        version: "0.1.0".to_owned(),
-        network: "main".to_owned(),
-        profile: "isolated".to_owned(),
-        socket: "s".to_owned(),
-        pid: 1,
-        uptime_ms: 1,
-        reach: "unknown".to_owned(),
-        draining: false,
-        peers_relayed: None,
-        carry: None,
-        page: None,
-        traffic: None,
-        limits: None,
-        resources: None,
-        apps: None,
-        checks: None,
-        nodes: None,
-    }
+    let status = serde_json::json!({
+        "peer_id": "12D3KooWboard", "listen": [], "peers": 0,
+        "verdict": "degraded", "cause": "full", "fix": "rm junk",
+        "version": "0.1.0", "network": "main", "profile": "isolated", "socket": "s", "pid": 1,
+        "uptime_ms": 1, "reach": "unknown", "draining": false,
+    });
+    serde_json::from_value(status).unwrap()
 }
 
 /// A temporary directory, a mock node and its socket.
@@ -326,20 +273,16 @@ async fn file_arrives_unchanged() {
     assert_eq!(code(&sent), 0, "{sent:?}");
     let frames = file.len().div_ceil(48 << 10);
     let sent = json(&sent);
-    assert_eq!(
-        (&sent["frames"], &sent["sinks"]),
-        (&frames.into(), &2.into())
-    );
+    assert_eq!(sent["frames"], frames);
+    assert_eq!(sent["sinks"], 2);
     for (n, receiving) in (1..).zip(receiving) {
         let received = receiving.await.unwrap();
         assert_eq!(code(&received), 0, "{received:?}");
         assert!(fs::read(bench.path(&format!("out{n}"))).unwrap() == file);
         let received = json(&received);
         assert_eq!(received["frames"], sent["frames"]);
-        assert_eq!(
-            (&received["ended"], &received["missing"]),
-            (&true.into(), &0.into())
-        );
+        assert_eq!(received["ended"], true);
+        assert_eq!(received["missing"], 0);
         assert_eq!(received["last_seq"], sent["last_seq"]);
     }
 }
@@ -377,10 +320,8 @@ async fn gap_is_reported_and_fails_a_file() {
     let received = receiving.await.unwrap();
     assert_eq!(code(&received), 1);
     let summary = json(&received);
-    assert_eq!(
-        (&summary["gaps"], &summary["missing"]),
-        (&2.into(), &3.into())
-    );
+    assert_eq!(summary["gaps"], 2);
+    assert_eq!(summary["missing"], 3);
     assert!(errors(&received).contains("gap: 2 frames before"));
 }
 
@@ -433,10 +374,8 @@ async fn waiting_for_sinks_times_out() {
 async fn exit_codes_reflect_the_reply_of_the_node() {
     let bench = Mocked::new(MockNode::default());
     let status = bench.run("status").await;
-    assert_eq!(
-        (code(&status), &json(&status)["verdict"]),
-        (0, &"degraded".into())
-    );
+    assert_eq!(code(&status), 0);
+    assert_eq!(json(&status)["verdict"], "degraded");
     assert_eq!(code(&bench.run("status --check").await), 5);
     assert_eq!(code(&bench.run("doctor --data-dir .").await), 5);
     let denied = bench.run("drain").await;
@@ -451,8 +390,7 @@ async fn any_method_can_be_called_by_name() {
     let status = bench.run("call node.status").await;
     assert_eq!(json(&status)["peer_id"], "12D3KooWboard");
     let events = bench.run("call node.events --count 2").await;
-    let lines: Vec<Value> = String::from_utf8(events.stdout)
-        .unwrap()
+    let lines: Vec<Value> = printed(&events)
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();

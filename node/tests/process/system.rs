@@ -7,7 +7,8 @@ use rustix::process::Signal;
 use tokio::{net::UnixDatagram, process::Command};
 
 use super::bench::{
-    Bench, Namespaces, PROGRAM, Process, TCP, ask, code, ends, errors, eventually, has_programs,
+    Bench, Namespaces, PROGRAM, Process, TCP, ask, assert_has, chmod, code, ends, errors,
+    eventually, has_programs,
 };
 
 pub(crate) fn unmount(at: &Path) {
@@ -47,19 +48,17 @@ async fn groups_of_a_system_service_have_their_roles() {
         return;
     }
     let bench = Bench::new();
-    fs::set_permissions(bench.path(""), fs::Permissions::from_mode(0o755)).unwrap();
+    chmod(bench.path(""), 0o755);
     fs::write(bench.path("group"), "opus:x:4242:\nopus-admin:x:4243:\n").unwrap();
-    mount(
-        &["--bind", bench.path("group").to_str().unwrap()],
-        "/etc/group".as_ref(),
-    );
+    let group = bench.path("group");
+    mount(&["--bind", group.to_str().unwrap()], "/etc/group".as_ref());
     // The build directory may be closed to other users.
     let program = bench.path("opus-node");
     fs::write(&program, "").unwrap();
     mount(&["--bind", PROGRAM], &program);
     for dir in ["state", "run"].map(|name| bench.path(name)) {
         fs::create_dir(&dir).unwrap();
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o750)).unwrap();
+        chmod(&dir, 0o750);
         std::os::unix::fs::chown(dir, Some(4241), Some(4242)).unwrap();
     }
     let as_user = |uid: u32, gid: u32, groups: &str, line: &str| {
@@ -82,19 +81,10 @@ async fn groups_of_a_system_service_have_their_roles() {
         ("4243", "drain", 0),
     ];
     for (groups, command, exit) in cases {
-        let mut client = as_user(
-            4250,
-            4250,
-            groups,
-            &format!("--socket run/main.sock {command}"),
-        );
+        let line = format!("--socket run/main.sock {command}");
+        let mut client = as_user(4250, 4250, groups, &line);
         let output = ends(command, client.output()).await.unwrap();
-        assert_eq!(
-            code(&output),
-            exit,
-            "{groups} {command}: {}",
-            errors(&output)
-        );
+        assert_eq!(code(&output), exit, "{groups} {command}: {output:?}");
     }
     node.succeeds().await;
     unmount(&program);
@@ -161,12 +151,7 @@ async fn units_are_valid_and_hardened() {
     for unit in [&printed, include_str!("../../package/opus-node.service")] {
         let args = ["security", "--offline=yes", "--threshold=20"];
         let rated = analyze(&args, unit).await.unwrap();
-        assert_eq!(
-            code(&rated),
-            0,
-            "{}",
-            String::from_utf8_lossy(&rated.stdout)
-        );
+        assert_eq!(code(&rated), 0, "{}", opus_harness::printed(&rated));
     }
     for unit in [printed, unit(&bench, "--user").await] {
         let verified = analyze(&["verify"], &unit).await.unwrap();
@@ -198,10 +183,7 @@ async fn users_unit_keeps_the_shells_directories_and_rejects_flags() {
     let mut install = bench.command("service install --user --dry-run");
     let printed = install.env("XDG_DATA_HOME", "/srv/my data").output().await;
     let printed = String::from_utf8(printed.unwrap().stdout).unwrap();
-    assert!(
-        printed.contains("\nEnvironment=\"XDG_DATA_HOME=/srv/my data\"\n"),
-        "{printed}"
-    );
+    assert_has(&printed, "\nEnvironment=\"XDG_DATA_HOME=/srv/my data\"\n");
     for flag in ["--data-dir", "--socket", "--config", "--network"] {
         bench
             .fails(&format!("service install --dry-run {flag} x"), 2, flag)

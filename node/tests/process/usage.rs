@@ -13,7 +13,7 @@ use opus_market::{
 };
 use opus_runtime::ledger::Ledger;
 
-use super::bench::{Bench, Node, code, errors};
+use super::bench::{Bench, Node, assert_has, code, errors};
 
 /// Two slots for a whole epoch at 0.25 per second.
 fn used(app: OverlayId, lease: u64, epoch: u64) -> LeaseUsage {
@@ -94,10 +94,8 @@ async fn usage_survives_restart_and_corruption_is_reported() {
         (&film.into(), &15.0.into())
     );
     let shown = bench.text("--socket n/s usage film --by region").await;
-    assert!(
-        shown.contains("ab.0") && shown.contains("15.000000"),
-        "{shown}"
-    );
+    assert_has(&shown, "ab.0");
+    assert_has(&shown, "15.000000");
     let refused = bench.run("--socket n/s usage nobody").await;
     assert_eq!(code(&refused), 1, "{}", errors(&refused));
 
@@ -109,10 +107,7 @@ async fn usage_survives_restart_and_corruption_is_reported() {
     fs::write(&path, bytes).unwrap();
     node.start().await;
     let log = node.log();
-    assert!(
-        log.contains("the ledger was corrupt after record 6"),
-        "{log}"
-    );
+    assert_has(&log, "the ledger was corrupt after record 6");
     let all = bench.json("--socket n/s usage").await;
     assert_eq!(all.as_array().map(Vec::len), Some(2));
 }

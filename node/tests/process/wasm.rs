@@ -2,13 +2,8 @@
 
 use std::{fs, path::Path};
 
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
-};
-
 use super::{
-    bench::{Bench, Node, PROGRAM, ends, eventually, skip, until},
+    bench::{Bench, Node, PROGRAM, ask_line, ends, eventually, skip, until},
     components::{log, port, serves, wait_for_log},
     market::users,
 };
@@ -59,11 +54,8 @@ async fn deploy(
     kind: &str,
     text: &str,
 ) -> (String, impl Sized) {
-    fs::write(
-        bench.path(&format!("{name}.wasm")),
-        wat::parse_str(text).unwrap(),
-    )
-    .unwrap();
+    let program = wat::parse_str(text).unwrap();
+    fs::write(bench.path(&format!("{name}.wasm")), program).unwrap();
     let output = bench.json(&format!("app digest {name}.wasm")).await;
     assert_eq!(output["start"], "wasm");
     let spec = format!(
@@ -92,16 +84,8 @@ async fn program_is_fetched_and_runs_in_its_slots() {
     let (echo, _users) = deploy(&bench, &b, "echo", "service", ECHO).await;
     let port = port(&b, &echo).await;
     let ask = async |line: &str| {
-        let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
-        stream
-            .write_all(format!("{line}\n").as_bytes())
-            .await
-            .unwrap();
-        let mut answer = String::new();
-        ends("an answer", stream.read_line(&mut answer))
-            .await
-            .unwrap();
-        answer
+        let answer = ask_line(("127.0.0.1", port), line);
+        ends("an answer", answer).await.unwrap()
     };
     until("a client is answered", async || {
         ask("first").await == "first\n"
@@ -112,10 +96,7 @@ async fn program_is_fetched_and_runs_in_its_slots() {
     wait_for_log(&b, &echo, "exited unexpectedly").await;
     eventually("the state is restored", async || {
         let lines = log(&b, &echo).await?;
-        lines
-            .iter()
-            .any(|line| line.starts_with("!last"))
-            .then_some(())
+        lines.into_iter().find(|line| line.starts_with("!last"))
     })
     .await;
 
@@ -151,11 +132,6 @@ async fn rejects_program_that_the_spec_does_not_name() {
     let _node = bench.local("a", "").await;
     bench.deploy_film("a").await;
     fs::write(bench.path("other.wasm"), wat::parse_str(ENDLESS).unwrap()).unwrap();
-    bench
-        .fails(
-            "--socket a/s app deploy film.app --program other.wasm",
-            2,
-            "does not name",
-        )
-        .await;
+    let command = "--socket a/s app deploy film.app --program other.wasm";
+    bench.fails(command, 2, "does not name").await;
 }

@@ -198,9 +198,8 @@ mod tests {
         assert!(successor(&other, &wanted).is_err());
         other.retired = true;
         let revived = successor(&other, &wanted).unwrap();
-        assert_eq!(
-            (revived.version, revived.serial(), revived.retired),
-            (5, 2, false)
-        );
+        assert_eq!(revived.version, 5);
+        assert_eq!(revived.serial(), 2);
+        assert!(!revived.retired);
     }
 }

@@ -245,10 +245,8 @@ fn limits(merged: &MergedConfig) -> Limits {
 }
 
 fn apps(merged: &MergedConfig) -> Result<Apps, ConfigError> {
-    let (first, last) = (
-        merged.of(&keys::APPS_PORT_FIRST),
-        merged.of(&keys::APPS_PORT_LAST),
-    );
+    let first = merged.of(&keys::APPS_PORT_FIRST);
+    let last = merged.of(&keys::APPS_PORT_LAST);
     let last = if last == 0 { first } else { last };
     if last < first || (first == 0 && last > 0) {
         let problem = format!("{last} is not a valid last port for a range that begins at {first}");

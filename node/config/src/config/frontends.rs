@@ -86,10 +86,8 @@ mod tests {
     #[test]
     fn parses_service_and_listen_address() {
         let gate: Gate = "kv=127.0.0.1:80".parse().unwrap();
-        assert_eq!(
-            (gate.app.to_string().as_str(), gate.listen.port()),
-            ("kv", 80)
-        );
+        assert_eq!(gate.app.to_string(), "kv");
+        assert_eq!(gate.listen.port(), 80);
         for wrong in ["kv", "kv=80", "K=127.0.0.1:80"] {
             assert!(wrong.parse::<Gate>().is_err(), "{wrong}");
         }

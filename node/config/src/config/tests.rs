@@ -65,17 +65,13 @@ fn default_profile_is_home() {
 fn profiles_have_their_documented_values() {
     let of = |name: &str| of_flags(&[(&keys::PROFILE, name.into())]).unwrap().0;
     let server = of("server");
-    assert_eq!(
-        (server.limits.connections, server.net.kademlia),
-        (500, Kademlia::Server)
-    );
+    assert_eq!(server.limits.connections, 500);
+    assert_eq!(server.net.kademlia, Kademlia::Server);
     assert_eq!(server.net.private_addresses, PrivateAddresses::Never);
     assert!(!server.net.mdns && server.net.nat.autonat_server && server.net.nat.relay_server);
     let isolated = of("isolated");
-    assert_eq!(
-        (isolated.limits.up_bits_per_s, isolated.net.kademlia),
-        (None, Kademlia::Off)
-    );
+    assert_eq!(isolated.limits.up_bits_per_s, None);
+    assert_eq!(isolated.net.kademlia, Kademlia::Off);
     assert_eq!(isolated.net.private_addresses, PrivateAddresses::Any);
     assert!(!(isolated.net.nat.autonat_server || isolated.net.nat.relay_server));
 }

@@ -1,5 +1,6 @@
 //! A status for the tests of its renderings.
 
+use opus_config::preflight;
 use opus_ipc::message::{AppTraffic, Check, NodeLimits, Resources, Status, Traffic, Verdict};
 
 /// 26 December 2026, 00:00 UTC.
@@ -68,10 +69,6 @@ pub fn app(name: &str, why: &str, carried: u64) -> AppTraffic {
 
 /// A check that fails if there is a `problem`, which is both its cause and its fix.
 pub fn check(name: &str, problem: Option<&str>) -> Check {
-    Check {
-        name: name.to_owned(),
-        ok: problem.is_none(),
-        cause: problem.map(str::to_owned),
-        fix: problem.map(str::to_owned),
-    }
+    let fix = problem.unwrap_or_default();
+    preflight::check(name, problem.map(str::to_owned), fix)
 }

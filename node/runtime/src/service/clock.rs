@@ -4,6 +4,7 @@
 //! clock differs from it by more than a minute signs records that others take as expired or as
 //! postdated.
 
+use opus_config::preflight;
 use opus_ipc::message::Check;
 
 use super::ctx::ServiceCtx;
@@ -27,12 +28,7 @@ pub(super) async fn check(ctx: &ServiceCtx) -> Result<Option<Check>, Stopped> {
     let read = |core: &mut Core| (core.now_s(), core.trader().ahead_ms());
     let (now_s, ahead_ms) = ctx.handle.ask(read).await?;
     let cause = cause(now_s, ahead_ms.unwrap_or(0));
-    Ok(Some(Check {
-        name: "time".to_owned(),
-        ok: cause.is_none(),
-        fix: cause.as_ref().map(|_| FIX.to_owned()),
-        cause,
-    }))
+    Ok(Some(preflight::check("time", cause, FIX)))
 }
 
 /// The problem with a clock that shows `now_s`, if the network's clock is `ahead_ms` ahead.

@@ -203,10 +203,8 @@ mod tests {
         assert!(owned.msg.contains(&peer), "{}", owned.msg);
         let (sender, receiver) = oneshot::channel::<DicastRefusal>();
         let silence = await_refusal(receiver).await;
-        assert_eq!(
-            (silence.code, silence.retry_ms),
-            (Code::Unavailable, Some(RETRY_MS))
-        );
+        assert_eq!(silence.code, Code::Unavailable);
+        assert_eq!(silence.retry_ms, Some(RETRY_MS));
         drop(sender);
     }
 
@@ -230,14 +228,10 @@ mod tests {
         params.statistical = Some(true);
         params.age_ms = Some(500);
         let spec = spec_of(&params).unwrap();
-        assert_eq!(
-            (spec.urgency, spec.mode),
-            (Urgency::Eager, Mode::Statistical)
-        );
-        assert_eq!(
-            (spec.exact_in_cluster, spec.age_max.as_millis()),
-            (false, 500)
-        );
+        assert_eq!(spec.urgency, Urgency::Eager);
+        assert_eq!(spec.mode, Mode::Statistical);
+        assert!(!spec.exact_in_cluster);
+        assert_eq!(spec.age_max.as_millis(), 500);
         params.function = "average".to_owned();
         assert_eq!(spec_of(&params).unwrap_err().code, Code::BadRequest);
     }

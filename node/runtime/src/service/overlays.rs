@@ -200,10 +200,9 @@ mod tests {
             ..BranchSums::default()
         };
         let alone = sums(&alone, Some(0));
-        assert_eq!(
-            (alone.times, alone.rdp_max, alone.rdp_mean),
-            (None, None, None)
-        );
+        assert_eq!(alone.times, None);
+        assert_eq!(alone.rdp_max, None);
+        assert_eq!(alone.rdp_mean, None);
         assert_eq!(alone.unattached, Some(0));
     }
 }

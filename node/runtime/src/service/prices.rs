@@ -147,10 +147,9 @@ mod tests {
             ..link(far, Some(40.0))
         };
         let new = changed(&prices, &reset).unwrap();
-        assert_eq!(
-            (new.half_us, new.provider, new.links.len()),
-            (2_500, None, 1)
-        );
+        assert_eq!(new.half_us, 2_500);
+        assert_eq!(new.provider, None);
+        assert_eq!(new.links.len(), 1);
     }
 
     #[test]

@@ -13,17 +13,11 @@ use crate::cli::session::SessionArgs;
 pub(in crate::cli) struct BridgeArgs {
     /// Application, as name or name.owner; --in deploys it if necessary
     pub(super) app: String,
-    #[arg(
-        help = "Listen at udp://IP:PORT or tcp://IP:PORT, and send what arrives",
-        long = "in",
-        value_name = "ADDRESS"
-    )]
+    #[arg(help = "Listen at udp://IP:PORT or tcp://IP:PORT, and send what arrives")]
+    #[arg(long = "in", value_name = "ADDRESS")]
     pub(super) input: Option<Address>,
-    #[arg(
-        help = "Send frames to udp://IP:PORT, or to each client that connects to tcp://IP:PORT",
-        long,
-        value_name = "ADDRESS"
-    )]
+    #[arg(help = "Send frames to udp://IP:PORT, or to each client that connects to tcp://IP:PORT")]
+    #[arg(long, value_name = "ADDRESS")]
     pub(super) out: Option<Address>,
     /// Also carry replies, as SRT needs, between one --in and one --out
     #[arg(long)]

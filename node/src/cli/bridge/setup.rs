@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use opus_apps::{Access, AppKind, PermitRole, Spec, SpecError};
-use opus_ipc::{client::Client, message::AppShow};
+use opus_ipc::client::Client;
 
 use super::{address::Address, args::BridgeArgs};
 use crate::cli::{
+    connect::view_of,
     exit::{Exit, Failure},
     owner::{OwnedApp, Owner, parse_permit},
 };
@@ -57,7 +58,7 @@ impl Setup {
                 PermitRole::Receive
             };
             if deployed.spec.access.is_some() {
-                setup.permit = Some(owner.permit(client, &deployed, role)?);
+                setup.permit = Some(owner.permit(client, &deployed, role));
             }
             if deployed.spec.requires(PermitRole::Send) {
                 setup.permit_command = Some(owner.permit_command(&deployed, PermitRole::Send));
@@ -107,10 +108,7 @@ async fn find_with_default_key(client: &Client, app: &str) -> Option<(Owner, Own
     let owner = Owner::load_default().ok()??;
     let full = owner.app(app).ok()?.to_string();
     // A short name means what the node resolves it to, which may be another owner's application.
-    let show = AppShow {
-        app: app.to_owned(),
-    };
-    if app != full && client.call(&show).await.ok()?.app != full {
+    if app != full && view_of(client, app).await.ok()?.app != full {
         return None;
     }
     let deployed = owner.find(client, &full).await.ok()?;

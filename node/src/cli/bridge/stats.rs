@@ -4,11 +4,7 @@ use std::{convert::Infallible, time::Duration};
 
 use opus_apps::Spec;
 use opus_config::units;
-use opus_core::codec;
-use opus_ipc::{
-    client::Client,
-    message::{AppShow, AppView},
-};
+use opus_ipc::{client::Client, message::AppView};
 use opus_model::Class;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
@@ -17,7 +13,10 @@ use super::{
     pump::{Carried, STREAM_FLOW},
     socket::Socket,
 };
-use crate::cli::session::Session;
+use crate::cli::{
+    connect::{spec_in, view_of},
+    session::Session,
+};
 
 /// Time between two events.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -36,17 +35,11 @@ pub(super) async fn report(
 ) -> Infallible {
     let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let show = AppShow {
-        app: app.to_owned(),
-    };
     loop {
         ticks.tick().await;
-        let view = timeout(SHOW_TIMEOUT, client.call(&show)).await;
+        let view = timeout(SHOW_TIMEOUT, view_of(client, app)).await;
         let view = view.ok().and_then(Result::ok);
-        if let Some(Ok(current)) = view
-            .as_ref()
-            .map(|it| Spec::from_cbor(&codec::encode(&it.spec)))
-        {
+        if let Some(Ok(current)) = view.as_ref().map(spec_in) {
             spec = current;
         }
         let in_time = view.as_ref().and_then(in_time);

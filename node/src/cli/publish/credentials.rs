@@ -51,7 +51,7 @@ impl Credentials {
             };
             // Released nodes accept no permits, so pass one only where it counts.
             if deployed.spec.access.is_some() {
-                params.permit = Some(owner.permit(client, &deployed, needed)?);
+                params.permit = Some(owner.permit(client, &deployed, needed));
             }
             params.app = deployed.app;
         }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, AppRef, Permit, Spec, overlay_of};
-use opus_core::codec;
+use opus_apps::{AppKind, AppRef, Permit, overlay_of};
 use opus_ipc::{
     client::{Client, retry},
-    message::{AppList, AppShow, RouteResolve},
+    message::{AppList, RouteResolve},
 };
 
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{
+    connect::{spec_in, spec_of, view_of},
     deploy::unreadable,
     exit::{Exit, Failure},
 };
@@ -64,14 +64,9 @@ pub(super) async fn find_permitted(client: &Client, permit: &[u8]) -> Result<Str
 
 /// Waits until the owner retires `app`, and returns that as an error.
 pub(in crate::cli) async fn retirement(client: &Client, app: &str) -> Failure {
-    let show = AppShow {
-        app: app.to_owned(),
-    };
     loop {
         sleep(RETIREMENT_INTERVAL).await;
-        if let Ok(view) = client.call(&show).await
-            && Spec::from_cbor(&codec::encode(&view.spec)).is_ok_and(|spec| spec.retired)
-        {
+        if spec_of(client, app).await.is_some_and(|spec| spec.retired) {
             return retired(app);
         }
     }
@@ -81,16 +76,13 @@ pub(in crate::cli) async fn retirement(client: &Client, app: &str) -> Failure {
 ///
 /// Errors: it is unknown, ambiguous or retired, or it is not a service.
 pub(in crate::cli) async fn find_service(client: &Client, app: &str) -> Result<String, Failure> {
-    let show = AppShow {
-        app: app.to_owned(),
-    };
-    let view = match retry(SPEC_TIMEOUT, || client.call(&show)).await {
+    let view = match retry(SPEC_TIMEOUT, || view_of(client, app)).await {
         Ok(view) => view,
         // A node without room for the spec can still find replicas by the full name.
-        Err(_) if app.contains('.') && has_replica(client, app).await => return Ok(show.app),
+        Err(_) if app.contains('.') && has_replica(client, app).await => return Ok(app.to_owned()),
         Err(error) => return Err(error.into()),
     };
-    let spec = Spec::from_cbor(&codec::encode(&view.spec)).map_err(unreadable)?;
+    let spec = spec_in(&view).map_err(unreadable)?;
     if spec.retired {
         return Err(retired(&view.app));
     }

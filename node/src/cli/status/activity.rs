@@ -72,11 +72,10 @@ fn show_apps(to: &mut dyn Write, status: &Status) -> io::Result<()> {
         return Ok(());
     }
     apps.sort_by_key(|app| (app.to == 0, Reverse(app.carried.saturating_add(app.own))));
-    let head = ["APP", "WHY", "CARRIED", "OWN", "TO", "DROPPED"].map(str::to_owned);
+    let head = ["APP", "WHY", "CARRIED", "OWN", "TO", "DROPPED"];
     let rows = apps.iter().take(ROWS_MAX).map(|app| row(app));
-    let rows: Vec<_> = std::iter::once(head.to_vec()).chain(rows).collect();
     writeln!(to)?;
-    table(to, &rows)?;
+    table(to, &head, rows)?;
     if apps.len() > ROWS_MAX {
         let more = apps.len() - ROWS_MAX;
         writeln!(to, "and {more} more: opus-node status --json lists all")?;

@@ -3,7 +3,6 @@
 use std::{
     env,
     fs::{self, File},
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -11,7 +10,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
-use crate::bench::{Bench, PROGRAM, assert_no_panic, skip, wait_timeout};
+use crate::bench::{Bench, PROGRAM, assert_no_panic, chmod, skip, wait_timeout};
 
 /// The root of the repository.
 const SRC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -101,7 +100,7 @@ fn wrapper(bench: &Bench) -> PathBuf {
     let path = bench.path("bin/opus-node");
     fs::create_dir_all(bench.path("bin")).unwrap();
     fs::write(&path, script).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    chmod(&path, 0o755);
     bench.path("bin")
 }
 

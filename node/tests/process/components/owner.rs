@@ -4,11 +4,22 @@ use std::{fs, net::Ipv4Addr};
 
 use rustix::process::Signal;
 
-use super::{Approved, PYTHON, deploy, deploy_as, has_python, log, port, process, wait_for_log};
+use super::{
+    App, Approved, PYTHON, deploy, deploy_as, has_python, log, port, process, wait_for_log,
+};
 use crate::{
-    bench::{Bench, Namespaces, eventually, until},
+    bench::{Bench, Namespaces, Node, eventually, until},
     disk::bytes_below,
 };
+
+/// Starts a node with `settings`, and deploys an application whose component runs `script`.
+async fn run(bench: &Bench, name: &str, script: &str, settings: &str) -> (Node, App) {
+    let mut approved = Approved::new(bench);
+    let digest = approved.script(name, 1, script).await;
+    let node = approved.node_with(settings).await;
+    let app = deploy(&node, name, 1, &digest).await;
+    (node, app)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_threads_fit_and_further_memory_does_not() {
@@ -28,11 +39,8 @@ async fn documented_threads_fit_and_further_memory_does_not() {
                    for it in threading.enumerate()[1:]: it.join()\n\
                    more = b'x' * (150 << 20); time.sleep(99)\n";
     let bench = Bench::new();
-    let mut approved = Approved::new(&bench);
     let script = format!("exec {PYTHON} -u -c \"{program}\"");
-    let digest = approved.script("many", 1, &script).await;
-    let node = approved.node_with("market.slots = 1").await;
-    let app = deploy(&node, "many", 1, &digest).await;
+    let (node, app) = run(&bench, "many", &script, "market.slots = 1").await;
     wait_for_log(&node, &app.name, "threads 65 ['c']").await;
     let stack = rustix::process::getrlimit(rustix::process::Resource::Stack).current;
     let stack = stack.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
@@ -43,11 +51,8 @@ async fn documented_threads_fit_and_further_memory_does_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn why_shows_the_last_line_of_a_failing_program() {
     let bench = Bench::new();
-    let mut approved = Approved::new(&bench);
     let script = r"echo first; printf 'no \033[2Jtable\n\n'; exit 3";
-    let digest = approved.script("crash", 1, script).await;
-    let node = approved.node().await;
-    let _app = deploy(&node, "crash", 1, &digest).await;
+    let (_node, _app) = run(&bench, "crash", script, "market.slots = 8").await;
     let output = eventually("app why reports the failures", async || {
         let output = bench.run("--socket a/s app why crash").await;
         Some(String::from_utf8(output.stdout).unwrap()).filter(|it| it.contains("keeps failing"))
@@ -77,11 +82,8 @@ async fn approval_and_slots_change_while_the_node_runs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn component_gets_at_most_half_of_the_disk_limit() {
     let bench = Bench::new();
-    let mut approved = Approved::new(&bench);
     let script = "exec dd if=/dev/zero of=data bs=64k count=100";
-    let digest = approved.script("hog", 1, script).await;
-    let node = approved.node_with("limits.disk = \"2 MiB\"").await;
-    let app = deploy(&node, "hog", 1, &digest).await;
+    let (node, app) = run(&bench, "hog", script, "limits.disk = \"2 MiB\"").await;
     eventually("the component is stopped", async || {
         assert!(bytes_below(&node.dir.join("d")) <= 2 << 20);
         let lines = log(&node, &app.name).await?;
@@ -96,11 +98,8 @@ async fn component_gets_at_most_half_of_the_disk_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn component_with_too_many_bytes_gets_the_longest_pause() {
     let bench = Bench::new();
-    let mut approved = Approved::new(&bench);
     let script = "for i in 1 2 3 4 5 6; do printf %300000s >$i; done; exec sleep 99";
-    let digest = approved.script("hog", 1, script).await;
-    let node = approved.node_with("limits.disk = \"2 MiB\"").await;
-    let app = deploy(&node, "hog", 1, &digest).await;
+    let (node, app) = run(&bench, "hog", script, "limits.disk = \"2 MiB\"").await;
     wait_for_log(&node, &app.name, "were removed; restarting in 60 s").await;
     assert!(bytes_below(&node.dir.join("d/apps")) < 100_000);
 }

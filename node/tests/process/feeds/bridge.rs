@@ -27,7 +27,7 @@ pub(super) async fn bridge(bench: &Bench, at: &str, flags: &str) -> (Running, So
     (bridge, ready["at"].as_str().unwrap().parse().unwrap())
 }
 
-async fn udp() -> (UdpSocket, SocketAddr) {
+pub(super) async fn udp() -> (UdpSocket, SocketAddr) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
     (socket, at)
@@ -68,12 +68,8 @@ async fn datagrams_of_all_sizes_and_their_replies_arrive() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a", "b"], "").await;
     let ((caller, _), (listener, target)) = (udp().await, udp().await);
-    let (_in, entry) = bridge(
-        &bench,
-        "a",
-        &format!("--in udp://127.0.0.1:0 --both {LENIENT}"),
-    )
-    .await;
+    let flags = format!("--in udp://127.0.0.1:0 --both {LENIENT}");
+    let (_in, entry) = bridge(&bench, "a", &flags).await;
     let (_out, _) = bridge(&bench, "b", &format!("--out udp://{target} --both")).await;
     let exit = connect(&caller, entry, &listener, "probe").await;
     assert_eq!(connect(&listener, exit, &caller, "probe back").await, entry);

@@ -3,7 +3,7 @@
 //! The direct link between the encoder's and the player's node is expensive, so the stream crosses
 //! one of two other members. The test kills the one that feeds the player's node.
 
-use std::{net::UdpSocket, time::Duration};
+use std::time::Duration;
 
 use opus_ipc::message::{AppShow, OverlayShow};
 use tokio::{
@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::bridge::bridge;
+use super::bridge::{bridge, udp};
 use crate::bench::{Bench, Node, Running, ask, eventually, skip, wait_timeout};
 
 /// A loose delay bound lets prices shape the overlay. Without a plan, frames have only one path.
@@ -56,10 +56,7 @@ async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
         bridge(&bench, "m1", "--out tcp://127.0.0.1:0").await,
         bridge(&bench, "m2", "--out tcp://127.0.0.1:0").await,
     ];
-    let target = UdpSocket::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let (_, target) = udp().await;
     let mut player = ffmpeg(&format!(
         "-probesize 32768 -analyzeduration 200000 -f mpegts -i {scheme}://{target}{} \
          -flush_packets 1 -f framecrc -",
@@ -73,10 +70,8 @@ async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
     ));
     let ids = [middle[0].id().await, middle[1].id().await];
     let (relay, at_kill) = eventually("a node in the middle feeds the player's", async || {
-        let (feeder, before) = (
-            parent(&c).await?,
-            [copies(&middle[0]).await, copies(&middle[1]).await],
-        );
+        let feeder = parent(&c).await?;
+        let before = [copies(&middle[0]).await, copies(&middle[1]).await];
         let (number, _) = watch(&mut player, RATE).await;
         let relay = ids.iter().position(|id| *id == feeder)?;
         let forwarded = copies(&middle[relay]).await.saturating_sub(before[relay]);

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use rustix::process::Signal;
 use tokio::{io::AsyncReadExt, time::Instant};
 
+use super::network;
 use crate::bench::{Bench, COMPLETE, Running, code, ends, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_bytes_arrive_before_the_input_ends() {
-    let bench = Bench::new();
-    let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a]) = network(["a"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed");
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
     for length in [1, 2_500, 100_000, 1] {
@@ -29,20 +28,13 @@ async fn live_bytes_arrive_before_the_input_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_lines_arrive_whole_and_longer_ones_fail() {
-    let bench = Bench::new();
-    let _nodes = bench.nodes(["a", "b"], "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, _nodes) = network(["a", "b"], "multicast").await;
     let lengths = [65_536, 65_537, 0, 1 << 20, (1 << 20) + 1, 3];
     let lines = lengths.map(|length| "x".repeat(length));
     std::fs::write(bench.path("in"), lines.join("\n")).unwrap();
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --out out");
-    bench
-        .fails(
-            "--socket a/s publish feed --lines --file in --sinks 1",
-            1,
-            "line 5 is longer",
-        )
-        .await;
+    let command = "--socket a/s publish feed --lines --file in --sinks 1";
+    bench.fails(command, 1, "line 5 is longer").await;
     assert_eq!(sink.exit().await, 0);
     let out = std::fs::read_to_string(bench.path("out")).unwrap();
     let received: Vec<usize> = out.lines().map(str::len).collect();
@@ -78,9 +70,7 @@ async fn no_line_is_lost_when_the_own_node_crashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_publisher_gives_up_on_a_node_that_stays_away() {
-    let bench = Bench::new();
-    let mut a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [mut a]) = network(["a"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed --lines --patience 1");
     let line = "--socket a/s publish feed --lines --sinks 1 --patience 1";
     let mut source = Running::start(&bench, line);
@@ -93,9 +83,7 @@ async fn idle_publisher_gives_up_on_a_node_that_stays_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_takes_over_without_its_old_input() {
-    let bench = Bench::new();
-    let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a]) = network(["a"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket a/s subscribe feed --lines --follow");
     let mut first = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     first.write("first\n").await;
@@ -120,15 +108,11 @@ async fn standby_takes_over_without_its_old_input() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn several_publishers_share_a_group() {
-    let bench = Bench::new();
-    let _nodes = bench.nodes(["a", "b"], "").await;
-    bench.deploy("a", "feed", "multi-sender", COMPLETE).await;
+    let (bench, _nodes) = network(["a", "b"], "multi-sender").await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --count 4");
     let start = |at| {
-        Running::start(
-            &bench,
-            &format!("--socket {at}/s publish feed --lines --sinks 1"),
-        )
+        let line = format!("--socket {at}/s publish feed --lines --sinks 1");
+        Running::start(&bench, &line)
     };
     let mut sources = [start("a"), start("b")];
     for (source, letter) in sources.iter_mut().zip(["a", "b"]) {

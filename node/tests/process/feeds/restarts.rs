@@ -6,19 +6,13 @@ use opus_ipc::{
 };
 use rustix::process::Signal;
 
-use super::file_becomes;
-use crate::bench::{Bench, COMPLETE, Node, Running, ends};
+use super::{file_becomes, network};
+use crate::bench::{Bench, Running, ends};
 
 const FOLLOW: &str = "--socket b/s subscribe feed --lines --follow --out log";
 const PUBLISH: &str = "--socket a/s publish feed --lines";
-
-/// The nodes `a` and `b`, which find each other again through a third one.
-async fn network(kind: &str) -> (Bench, [Node; 3]) {
-    let bench = Bench::new();
-    let nodes = bench.nodes(["c", "a", "b"], "").await;
-    bench.deploy("a", "feed", kind, COMPLETE).await;
-    (bench, nodes)
-}
+/// The nodes `a` and `b` find each other again through a third one.
+const NODES: [&str; 3] = ["c", "a", "b"];
 
 async fn publish(bench: &Bench, command: &str, lines: &str) {
     let mut source = Running::start(bench, command);
@@ -34,7 +28,7 @@ async fn stop(mut sink: Running) -> i32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_publisher_reveals_only_lines_that_were_missed() {
     for is_missed in [false, true] {
-        let (bench, [_c, mut a, mut b]) = network("multicast").await;
+        let (bench, [_c, mut a, mut b]) = network(NODES, "multicast").await;
         let sink = Running::start(&bench, FOLLOW);
         publish(&bench, &format!("{PUBLISH} --sinks 1"), "1\n").await;
         file_becomes(&bench, "log", "1\n").await;
@@ -53,7 +47,7 @@ async fn new_publisher_reveals_only_lines_that_were_missed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_that_is_lost_during_an_absence_fails() {
-    let (bench, [_c, mut a, mut b]) = network("multicast").await;
+    let (bench, [_c, mut a, mut b]) = network(NODES, "multicast").await;
     let sink = Running::start(&bench, FOLLOW);
     let mut source = Running::start(&bench, &format!("{PUBLISH} --sinks 1"));
     source.write("1\n").await;
@@ -71,7 +65,7 @@ async fn end_that_is_lost_during_an_absence_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_root_still_lists_an_ended_sender() {
-    let (bench, [_c, mut a, mut b]) = network("multi-sender").await;
+    let (bench, [_c, mut a, mut b]) = network(NODES, "multi-sender").await;
     let sink = Running::start(&bench, FOLLOW);
     let mut root = Running::start(&bench, &format!("{PUBLISH} --sinks 1"));
     root.write("1\n").await;
@@ -89,7 +83,7 @@ async fn restarted_root_still_lists_an_ended_sender() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_programs_survive_crashes_and_report_only_real_gaps() {
-    let (_bench, [_c, mut a, mut b]) = network("multicast").await;
+    let (_bench, [_c, mut a, mut b]) = network(NODES, "multicast").await;
     let params = |role| AttachParams::new("feed", role);
     let sink = Receiver::attach(b.connect("sink").await, params(As::Sink), 0);
     let mut sink = sink.await.unwrap();
@@ -125,7 +119,7 @@ async fn rust_programs_survive_crashes_and_report_only_real_gaps() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retirement_is_not_taken_for_a_restart() {
-    let (bench, _nodes) = network("multicast").await;
+    let (bench, _nodes) = network(NODES, "multicast").await;
     let mut sink = Running::start(&bench, FOLLOW);
     publish(&bench, &format!("{PUBLISH} --sinks 1"), "1\n").await;
     let retire = "--socket a/s app retire feed --key owner.key";

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::{COMPLETE, file_becomes};
+use super::{COMPLETE, file_becomes, network};
 use crate::bench::{Bench, Running, code, eventually, noise};
 
 async fn publish_line(bench: &Bench, flags: &str, line: &str) {
@@ -15,9 +15,7 @@ async fn publish_line(bench: &Bench, flags: &str, line: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_appends_each_source_until_a_signal() {
-    let bench = Bench::new();
-    let _nodes = bench.nodes(["a", "b"], "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, _nodes) = network(["a", "b"], "multicast").await;
     fs::write(bench.path("log"), "old\n").unwrap();
     let line = "--socket b/s subscribe feed --lines --follow --out log --append";
     let mut sink = Running::start(&bench, line);
@@ -35,9 +33,7 @@ async fn follow_appends_each_source_until_a_signal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn late_subscriber_starts_with_kept_lines() {
-    let bench = Bench::new();
-    let _nodes = bench.nodes(["a", "b"], "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, _nodes) = network(["a", "b"], "multicast").await;
     publish_line(&bench, "", "1\n2\n3\n").await;
     let late = bench
         .run("--socket b/s subscribe feed --lines --last 2")
@@ -47,9 +43,7 @@ async fn late_subscriber_starts_with_kept_lines() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_stream_is_written_but_no_success() {
-    let bench = Bench::new();
-    let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a]) = network(["a"], "multicast").await;
     let stops = [(Signal::INT, 1), (Signal::TERM, 143), (Signal::ALARM, 142)];
     let start = |exit| Running::start(&bench, &format!("--socket a/s subscribe feed --out {exit}"));
     let sinks = stops.map(|(_, exit)| start(exit));
@@ -68,9 +62,7 @@ async fn unfinished_stream_is_written_but_no_success() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_is_untouched_without_a_frame() {
-    let bench = Bench::new();
-    let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a]) = network(["a"], "multicast").await;
     fs::write(bench.path("copy"), "precious").unwrap();
     for (line, exit) in [
         ("--socket a/s subscribe fede --out copy --patience 0", 1),
@@ -93,19 +85,12 @@ async fn file_is_untouched_without_a_frame() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_outputs_fail_instead_of_hanging() {
-    let bench = Bench::new();
-    let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a]) = network(["a"], "multicast").await;
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
     source.write("x").await;
     if cfg!(target_os = "linux") {
-        bench
-            .fails(
-                "--socket a/s subscribe feed --last 1 --out /dev/full",
-                1,
-                "cannot write /dev/full",
-            )
-            .await;
+        let command = "--socket a/s subscribe feed --last 1 --out /dev/full";
+        bench.fails(command, 1, "cannot write /dev/full").await;
     }
     let mut blocked = Running::start(&bench, "--socket a/s subscribe feed --last 1 --follow");
     source.write("\n").await;

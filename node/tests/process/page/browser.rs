@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::send_film;
-use crate::bench::{Bench, Chromium, Namespaces, eventually, has_programs};
+use crate::bench::{Bench, Chromium, Namespaces, assert_has, eventually, has_programs};
 
 const URL: &str = "http://127.0.0.1:4880/";
 
@@ -254,10 +254,8 @@ async fn findings_are_legible_text_without_addresses() {
     updated(&mut page).await;
     let text = page.eval("document.body.innerText").await;
     let text = text.as_str().unwrap();
-    assert!(
-        text.contains("needs attention") && text.contains("[address]"),
-        "{text}"
-    );
+    assert_has(text, "needs attention");
+    assert_has(text, "[address]");
     assert!(text.contains("&amp;<img/src=x/onerror=alert(1)>"), "{text}");
     assert_eq!(
         page.eval("document.querySelector('b, img')").await,

@@ -393,6 +393,14 @@ mod tests {
         behaviour.admit(ConnectionId::new_unchecked(id), &at(ip))
     }
 
+    /// Admits one connection from each of these hosts of one block.
+    #[track_caller]
+    fn assert_admits_hosts(behaviour: &mut Behaviour, hosts: std::ops::Range<usize>) {
+        for id in hosts {
+            assert_eq!(admit(behaviour, id, &format!("203.0.113.{id}")), Ok(()));
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn denies_fifth_connection_per_address_until_one_closes() {
         let mut behaviour = Behaviour::new(SMALL, Lists::default(), Clock::new());
@@ -438,27 +446,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_block_is_limited_in_rate_and_in_number() {
         let mut behaviour = Behaviour::new(SMALL, Lists::default(), Clock::new());
-        for id in 0..10 {
-            assert_eq!(
-                admit(&mut behaviour, id, &format!("203.0.113.{id}")),
-                Ok(())
-            );
-        }
-        assert!(matches!(
-            admit(&mut behaviour, 10, "203.0.113.99"),
-            Err(Denied::Rate(_))
-        ));
+        assert_admits_hosts(&mut behaviour, 0..10);
+        let denied = admit(&mut behaviour, 10, "203.0.113.99");
+        assert!(matches!(denied, Err(Denied::Rate(_))));
         tokio::time::advance(Duration::from_secs(2)).await;
-        for id in 10..16 {
-            assert_eq!(
-                admit(&mut behaviour, id, &format!("203.0.113.{id}")),
-                Ok(())
-            );
-        }
-        assert!(matches!(
-            admit(&mut behaviour, 16, "203.0.113.99"),
-            Err(Denied::Block(_))
-        ));
+        assert_admits_hosts(&mut behaviour, 10..16);
+        let denied = admit(&mut behaviour, 16, "203.0.113.99");
+        assert!(matches!(denied, Err(Denied::Block(_))));
         assert_eq!(admit(&mut behaviour, 17, "203.0.114.1"), Ok(()));
     }
 
@@ -477,12 +471,7 @@ mod tests {
         let ip = "203.0.113.0".parse().unwrap();
         let fifth = admit(&mut behaviour, 50, "203.0.113.0");
         assert_eq!(fifth, Err(Denied::Address(ip)));
-        for id in 100..110 {
-            assert_eq!(
-                admit(&mut behaviour, id, &format!("203.0.113.{id}")),
-                Ok(())
-            );
-        }
+        assert_admits_hosts(&mut behaviour, 100..110);
         let outsider = admit(&mut behaviour, 110, "203.0.113.110");
         assert!(matches!(outsider, Err(Denied::Rate(_))));
         behaviour.forget(&members[1]);

@@ -48,10 +48,8 @@ impl Studio {
     }
 
     fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        let (path, fresh) = (
-            self.directory.path().join(name),
-            self.directory.path().join("new"),
-        );
+        let path = self.directory.path().join(name);
+        let fresh = self.directory.path().join("new");
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&fresh, content).unwrap();
         fs::rename(fresh, path).unwrap();
@@ -207,10 +205,8 @@ async fn reads_byte_ranges_and_initialization_segments() {
             format!("#EXTM3U\n{map}\n#EXTINF:1,\n#EXT-X-BYTERANGE:3@4\nv.mp4\n"),
         );
         let (_, chunk) = studio.chunk().await;
-        assert_eq!(
-            (&chunk.data[..], &chunk.init.unwrap()[..]),
-            (&b"ONE"[..], &b"init"[..])
-        );
+        assert_eq!(chunk.data[..], b"ONE"[..]);
+        assert_eq!(chunk.init.unwrap()[..], b"init"[..]);
         assert_eq!(chunk.container, Container::Fmp4);
     }
 }

@@ -156,11 +156,9 @@ impl Air {
 
     /// Takes in all inputs, and changes the role if necessary. Returns the stream's edge.
     fn decide(&mut self, members: &Members) -> Option<Edge> {
-        let (now, me, snapshot) = (
-            Instant::now(),
-            self.sender.link.id(),
-            self.sender.snapshot(),
-        );
+        let now = Instant::now();
+        let me = self.sender.link.id();
+        let snapshot = self.sender.snapshot();
         while let Ok(update) = self.inputs.updates.try_recv() {
             self.sequencer.handle(update);
         }

@@ -61,16 +61,12 @@ fn relay_waits_for_the_event_and_serves_every_path() {
 fn status_shows_source_standby_relays_and_viewers() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
-        let (studio, backup) = (
-            network.machine("studio").await,
-            network.machine("backup").await,
-        );
+        let studio = network.machine("studio").await;
+        let backup = network.machine("backup").await;
         let source = studio.source(&encoder.url).await;
         let (one, mut two) = (network.machine("one").await, network.machine("two").await);
-        let (stays, mut dies) = (
-            one.relay(&source.app, "").await,
-            two.relay(&source.app, "").await,
-        );
+        let stays = one.relay(&source.app, "").await;
+        let mut dies = two.relay(&source.app, "").await;
         let _standby = backup.standby(&encoder.url).await;
         let _viewer = Viewer::at(&stays.url, "hi");
         let mut team = [&studio.peer_id, &backup.peer_id];
@@ -119,10 +115,8 @@ fn closed_event_accepts_only_admitted_relays() {
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let studio = network.machine("studio").await;
         let source = studio.source(&format!("{} --closed", encoder.url)).await;
-        let (guest, stranger) = (
-            network.machine("guest").await,
-            network.machine("stranger").await,
-        );
+        let guest = network.machine("guest").await;
+        let stranger = network.machine("stranger").await;
         let admit = format!("admit hall1 {} --key owner.key", guest.peer_id);
         let permit = format!("--permit {}", studio.live(&admit).succeeds().await);
         for flags in ["", &permit] {
@@ -189,10 +183,8 @@ fn released_programs_mix_with_new_ones_in_every_role() {
         };
         let mut studio = machine("studio", false, true).await;
         let mut source = studio.source(&encoder.url).await;
-        let (old, new) = (
-            machine("old", true, true).await,
-            machine("new", false, false).await,
-        );
+        let old = machine("old", true, true).await;
+        let new = machine("new", false, false).await;
         let relays = [
             old.relay(&source.app, "").await,
             new.relay(&source.app, "").await,

@@ -130,10 +130,8 @@ fn killed_relay_returns_with_the_whole_window() {
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
-        let (other, mut machine) = (
-            network.machine("other").await,
-            network.machine("back").await,
-        );
+        let other = network.machine("other").await;
+        let mut machine = network.machine("back").await;
         let witness = other.relay(&source.app, "").await;
         let mut relay = machine.relay(&source.app, "").await;
         // The encoder runs faster than real time, as fast as the relay follows.
@@ -247,10 +245,8 @@ fn relay_rejects_segments_that_another_relay_altered() {
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
-        let (honest, liar) = (
-            network.machine("honest").await,
-            network.machine("liar").await,
-        );
+        let honest = network.machine("honest").await;
+        let liar = network.machine("liar").await;
         let relay = honest.relay(&source.app, "").await;
         let altered = Arc::new(AtomicUsize::new(0));
         let (base, count) = (relay.url.replace("/hall1", ""), Arc::clone(&altered));

@@ -230,10 +230,8 @@ fn none_removes_a_limit_of_the_profile() {
         .unwrap()
         .0
         .limits;
-    assert_eq!(
-        (limits.up_bits_per_s, limits.memory_bytes),
-        (None, u64::MAX)
-    );
+    assert_eq!(limits.up_bits_per_s, None);
+    assert_eq!(limits.memory_bytes, u64::MAX);
     assert!(limits.from_profile.down && !limits.from_profile.up);
 }
 

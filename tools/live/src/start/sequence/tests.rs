@@ -160,10 +160,8 @@ fn restarted_encoder_continues_aligned_after_a_discontinuity() {
     team.add("lo", 0);
     assert_eq!(team.send(), "lo:3|0");
     for info in &team.sent[team.sent.len() - 2..] {
-        assert_eq!(
-            (info.discontinuity_sequence, info.wall_ms),
-            (1, NOON_MS + 33_000)
-        );
+        assert_eq!(info.discontinuity_sequence, 1);
+        assert_eq!(info.wall_ms, NOON_MS + 33_000);
     }
 }
 

@@ -73,10 +73,8 @@ fn lists_each_obtainable_segment_once_and_as_signed() {
         let mut rng = Seed::new(seed).rng();
         let memory = rng.random_range(12..40) * LENGTH as u64;
         let mut relay = Relay::new(rng.random_range(24..60), memory).started();
-        let (lost, outage) = (
-            rng.random_range(1..SEGMENTS),
-            rng.random_range(1..SEGMENTS - 5),
-        );
+        let lost = rng.random_range(1..SEGMENTS);
+        let outage = rng.random_range(1..SEGMENTS - 5);
         let (mut seen, mut available) = (Seen::new(), Vec::new());
         for number in 1..SEGMENTS + 6 {
             let is_online = !(outage..outage + 4).contains(&number);

@@ -84,10 +84,8 @@ fn playlist_waits_6_s_and_never_revises_a_gap() {
     relay.wait(5_299);
     assert_eq!(relay.listed(), [0]);
     relay.wait(1);
-    assert_eq!(
-        (relay.listed(), relay.snapshot.counts.missing),
-        (vec![0, -1, 2], 1)
-    );
+    assert_eq!(relay.listed(), vec![0, -1, 2]);
+    assert_eq!(relay.snapshot.counts.missing, 1);
     relay.list(&[segment(1)]);
     relay.fetch(&segment(1));
     assert_eq!(relay.listed(), [0, -1, 2]);
