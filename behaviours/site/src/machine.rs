@@ -23,7 +23,9 @@ use crate::{
     config::Config,
     ctx::Ctx,
     measurements::Measurements,
-    membership::{JoinRequest, Membership, Memberships, SenderList, Welcome, census},
+    membership::{
+        JoinRequest, Membership, Memberships, SenderList, Welcome, census, takeover::Concessions,
+    },
     plans::{Assignments, Plans},
     routes::{Router, Services},
     timer::Timer,
@@ -49,6 +51,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Site {
     ctx: Ctx,
     memberships: Memberships,
+    concessions: Concessions,
     assignments: Assignments,
     upload: Upload,
     services: Services,
@@ -64,6 +67,7 @@ impl Site {
     pub fn new(config: Config, me: Contact, boots: u64, seed: Seed) -> Self {
         Self {
             memberships: Memberships::new(config.overlays_max),
+            concessions: Concessions::default(),
             assignments: Assignments::default(),
             upload: Upload::default(),
             services: Services::new(config.routes_max),

@@ -47,7 +47,7 @@ mod report;
 mod report_queue;
 pub(crate) mod senders;
 mod table;
-mod takeover;
+pub(crate) mod takeover;
 
 /// This node's state in one overlay.
 #[derive(Debug)]

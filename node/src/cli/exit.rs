@@ -4,7 +4,7 @@ use std::{fmt, io, process::ExitCode};
 
 use opus_config::{ConfigError, Origin, identity::IdentityError};
 use opus_ipc::{
-    Code, Fault, Method,
+    Code, Fault,
     client::{CallError, ConnectError},
     wire::ReadError,
 };
@@ -110,15 +110,18 @@ impl From<Fault> for Failure {
             | Code::Unavailable
             | Code::Internal => Exit::Failed,
         };
-        // After an upgrade, the running node is older than this command. Such a node names
-        // the method that it lacks only in its text.
-        let is_named = |method: &Method| fault.msg.contains(&format!("{:?}", method.name()));
-        let is_older = fault.code == Code::Unsupported && Method::ALL.iter().any(is_named);
-        let upgrade = is_older.then(|| "restart the node; it runs an older version".to_owned());
+        let message = fault.to_string();
+        // After an upgrade, the running node may lack a method that this command calls. Nodes add
+        // help to `unsupported` only in that case.
+        let restart = "restart the node if it runs an older version";
+        let help = match fault.help {
+            Some(help) if fault.code == Code::Unsupported => Some(format!("{help}; {restart}")),
+            help => help,
+        };
         Self {
             exit,
-            message: fault.to_string(),
-            help: upgrade.or(fault.help),
+            message,
+            help,
         }
     }
 }
@@ -227,6 +230,13 @@ mod tests {
         let failure = Failure::from(fault);
         assert_eq!(failure.exit, Exit::Denied);
         assert_eq!(failure.to_string(), "not yours (denied)\n  try: sudo");
+    }
+
+    #[test]
+    fn unsupported_call_suggests_a_restart_whatever_its_text() {
+        let failure = Failure::from(Fault::new(Code::Unsupported, "").help("look"));
+        let help = "look; restart the node if it runs an older version";
+        assert_eq!(failure.help.unwrap(), help);
     }
 
     #[test]

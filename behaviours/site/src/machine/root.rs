@@ -5,7 +5,8 @@
 //! asks that node whether its source is alive. A positive reply refuses the new source as busy. A
 //! negative reply, a failed dial or a timeout lets it take over with a higher epoch. A root that
 //! learns of a higher announcement also starts a claim before it yields, so a dead node's
-//! announcement never displaces a live source.
+//! announcement never displaces a live source. A rival that cannot be dialled shows that it is alive
+//! by outbidding this node a second time, which counts as a positive reply.
 //!
 //! In an application with many senders, the first source's node is the root, and further
 //! sources join as members. The root stays after its own source has left, for as long as it has
@@ -396,6 +397,7 @@ impl Site {
             takeover.former = former.filter(|it| it.source == from);
         }
         membership.takeover.forget_override(from);
+        self.concessions.forget(from);
         if membership.takeover.on_alive(from) {
             census::distribute(membership, &mut self.ctx);
         }
@@ -421,20 +423,26 @@ impl Site {
         }
     }
 
-    /// Wins the pending claim, because the other root is dead or unreachable.
+    /// Wins the pending claim, unless the other root is known to be alive and only unreachable.
     pub(super) fn on_claim_unanswered(&mut self, now: Time, overlay: OverlayId) {
-        if let Some(membership) = self.memberships.get_mut(overlay) {
-            let against = membership.takeover.claim().map(|claim| claim.against);
-            if !membership.is_rooted() {
-                membership.takeover.lost = against;
-            } else if let Some(rival) = against
-                && self.ctx.directory.has_many_senders(overlay)
-            {
-                // A rival that outbids this node again is alive, and only cannot be dialled.
-                membership.takeover.record_override(now, rival);
-            }
-        }
-        self.settle_claim(now, overlay, false);
+        let Some(membership) = self.memberships.get_mut(overlay) else {
+            return;
+        };
+        let Some(rival) = membership.takeover.claim().map(|claim| claim.against) else {
+            return;
+        };
+        let has_one_source = !self.ctx.directory.has_many_senders(overlay);
+        let held = if !membership.is_rooted() {
+            membership.takeover.lost = Some(rival);
+            has_one_source && self.concessions.blocks_source(now, overlay, rival)
+        } else if has_one_source && membership.takeover.is_contesting(now, rival) {
+            self.concessions.record(now, overlay, rival);
+            true
+        } else {
+            membership.takeover.record_override(now, rival);
+            false
+        };
+        self.settle_claim(now, overlay, held);
     }
 
     /// Concludes the pending claim. `held` is whether the other root confirmed that it stays.

@@ -143,8 +143,9 @@ pub(super) fn on_disconnected(site: &mut Site, now: Time, peer: NodeId) {
 /// Replaces a root that does not answer, unless this node overrode it before. That root is alive,
 /// and only this node cannot reach it.
 fn on_root_silent(site: &mut Site, now: Time, overlay: OverlayId, root: NodeId) {
+    let has_conceded = site.concessions.blocks_standby(now, overlay, root);
     let (membership, ctx) = site.membership(overlay);
-    let may_replace = is_waiting(membership) || membership.has_source();
+    let may_replace = (is_waiting(membership) && !has_conceded) || membership.has_source();
     membership.takeover.lost = Some(root);
     if !may_replace || membership.takeover.has_overridden(now, root) {
         ctx.emit(Event::Members { overlay });

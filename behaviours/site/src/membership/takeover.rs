@@ -2,7 +2,7 @@
 //!
 //! In a *claim*, a local source asks the known root whether it is alive before replacing it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
 
@@ -15,6 +15,9 @@ use crate::{
 /// Time for which this node does not override the same root again, unless the tree reports it as
 /// lost. Otherwise two senders that cannot reach each other would alternate as the root forever.
 const OVERRIDE_BACKOFF: Duration = Duration::from_secs(600);
+/// Time after an override in which the same root's return proves that it is alive. It covers one
+/// unanswered claim of each node, three times over.
+const CONTEST_TIME: Duration = Duration::from_secs(30);
 /// Minimum interval between two notices to the children that the root is lost. A notice could
 /// otherwise loop in a changing tree.
 const LOSS_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
@@ -132,7 +135,42 @@ impl Takeover {
     /// Returns whether this node recently overrode `root`. If that node is the root again, it is
     /// alive and only this node cannot reach it.
     pub(crate) fn has_overridden(&self, now: Time, root: NodeId) -> bool {
-        self.overridden
-            .is_some_and(|(id, at)| id == root && now.since(at) < OVERRIDE_BACKOFF)
+        is_recent(self.overridden, now, root, OVERRIDE_BACKOFF)
     }
+
+    /// Returns whether this node overrode `root` within [`CONTEST_TIME`].
+    pub(crate) fn is_contesting(&self, now: Time, root: NodeId) -> bool {
+        is_recent(self.overridden, now, root, CONTEST_TIME)
+    }
+}
+
+/// The unreachable roots to which a local source has lost, and when. They outlive the memberships,
+/// because the program attaches again. Each entry ends a source, and old ones are dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Concessions(BTreeMap<OverlayId, (NodeId, Time)>);
+
+impl Concessions {
+    pub(crate) fn record(&mut self, now: Time, overlay: OverlayId, root: NodeId) {
+        self.0.retain(|_, it| now.since(it.1) < OVERRIDE_BACKOFF);
+        self.0.insert(overlay, (root, now));
+    }
+
+    /// Allows overriding `root` again, because it has answered this node.
+    pub(crate) fn forget(&mut self, root: NodeId) {
+        self.0.retain(|_, it| it.0 != root);
+    }
+
+    /// Returns whether a new source is refused. That ends soon, because `root` may have died.
+    pub(crate) fn blocks_source(&self, now: Time, overlay: OverlayId, root: NodeId) -> bool {
+        is_recent(self.0.get(&overlay).copied(), now, root, CONTEST_TIME)
+    }
+
+    /// Returns whether a standby source keeps waiting, although `root` is silent.
+    pub(crate) fn blocks_standby(&self, now: Time, overlay: OverlayId, root: NodeId) -> bool {
+        is_recent(self.0.get(&overlay).copied(), now, root, OVERRIDE_BACKOFF)
+    }
+}
+
+fn is_recent(record: Option<(NodeId, Time)>, now: Time, root: NodeId, age_max: Duration) -> bool {
+    record.is_some_and(|(id, at)| id == root && now.since(at) < age_max)
 }

@@ -9,10 +9,18 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use opus_harness::scaled;
 use opus_ipc::message::DicastShow;
+use tokio::time::{Instant, sleep};
 
 use super::MB;
-use crate::{Bed, Home, Line, Nat::SamePort, Start, bed::ask, run::Missing};
+use crate::{
+    Bed, Home, Line,
+    Nat::SamePort,
+    Start,
+    bed::{POLL_INTERVAL, ask},
+    run::Missing,
+};
 
 /// Path below the folder of releases.
 const PACKED: &str = "a2768d6/opus-node.xz";
@@ -31,10 +39,7 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     }
     bed.spawn("a1", Start::default())?;
     bed.spawn("b1", old)?;
-    let took = match bed.agree(limit).await {
-        Err(_) if is_led_by(bed, "b1").await? => without_other_home(bed, limit).await?,
-        agreed => agreed?,
-    };
+    let took = agree_or_known_miss(bed, limit).await?;
     bed.deploy("p1").await?;
     for (from, to) in [("p1", ["p2", "a1"]), ("p2", ["p1", "b1"])] {
         bed.send(from, &to, MB, limit).await?;
@@ -44,23 +49,38 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     Ok(took)
 }
 
+/// Returns the time until all nodes count each other, or all but `a1` in the known miss: a released
+/// node behind a router that founds the tree stays its agent, although other homes cannot dial it
+/// (docs/dicast.md).
+async fn agree_or_known_miss(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let begun = Instant::now();
+    loop {
+        // With a limit of zero, each wait fails as soon as its state does not hold.
+        let took = begun.elapsed();
+        let Err(error) = bed.agree(Duration::ZERO).await else {
+            return Ok(took);
+        };
+        let without_a1 = bed.settles(Duration::ZERO, |host, status| {
+            let count = status.nodes.map_or(0, |nodes| nodes.count);
+            let is_wrong = if host == "a1" { count > 3 } else { count < 3 };
+            is_wrong.then(|| format!("counts {count} nodes"))
+        });
+        if without_a1.await.is_ok() && is_led_by(bed, "b1").await? {
+            bed.known("nodes outside the tree of a released agent at home", 1, 1)?;
+            return Ok(took);
+        }
+        if begun.elapsed() > scaled(limit) {
+            return Err(error.context(format!("no agreement in {:?}", scaled(limit))));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Whether the node on `host` is the agent of the new public node.
 async fn is_led_by(bed: &mut Bed, host: &str) -> anyhow::Result<bool> {
     let id = bed.status(host).await.context("no answer")?.peer_id;
     let tree = ask("p2", &DicastShow {}).await?;
     Ok(tree.cluster.is_some_and(|cluster| cluster.agent == id))
-}
-
-/// A released node behind a router that founds the tree stays its agent, although other homes
-/// cannot dial it (docs/dicast.md). Returns the time until all other nodes count each other.
-async fn without_other_home(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let settled = bed.settles(limit, |host, status| {
-        let count = status.nodes.map_or(0, |nodes| nodes.count);
-        (host != "a1" && count < 3).then(|| format!("counts {count} nodes"))
-    });
-    let took = settled.await?;
-    bed.known("nodes outside the tree of a released agent at home", 1, 1)?;
-    Ok(took)
 }
 
 /// Unpacks the released program, and returns its path.

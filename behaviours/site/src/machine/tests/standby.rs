@@ -130,3 +130,29 @@ fn next_source_waits_briefly_for_a_root_known_to_be_dead() {
     net.run_for(SECOND);
     assert_eq!(attached(&net, 1), [2]);
 }
+
+#[test]
+fn one_of_two_sources_yields_although_neither_can_dial() {
+    let mut net = net(3);
+    net.dials_connect = false;
+    for at in 0..2 {
+        net.connect(node(at), node(2));
+        deploy(&mut net, at, &spec("a", 1));
+        attach(&mut net, at, 1, Role::Source);
+        net.run_for(20 * SECOND);
+    }
+    // Node 1 attached before it knew of node 0, which therefore overrode first.
+    assert_eq!((ended(&net, 0), ended(&net, 1)), (vec![1], vec![]));
+
+    attach(&mut net, 0, 2, Role::Source);
+    net.run_for(10 * SECOND);
+    assert!(matches!(refusals(&net, 0)[..], [Refusal::Busy(_)]));
+    stand_by(&mut net, 0, 3);
+    net.run_for(300 * SECOND);
+    assert_eq!((attached(&net, 0), ended(&net, 1)), (vec![1], vec![]));
+
+    net.crash(node(1));
+    attach(&mut net, 0, 4, Role::Source);
+    net.run_for(10 * SECOND);
+    assert_eq!(attached(&net, 0), [1, 4]);
+}
