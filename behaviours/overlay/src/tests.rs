@@ -20,12 +20,13 @@ use std::{
 };
 
 use opus_core::{
-    Contact, Hint, Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time, testing::Net,
+    Contact, Hint, Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time,
+    testing::{LinkFault, Net, test_seed},
 };
 use opus_model::{Coordinate, Matrix, Stretch, Tree, last, mst};
 use rand::RngExt;
 
-use crate::{Command, Config, Event, Message, Overlay, OverlayKind, Status};
+use crate::{Command, Config, Event, Message, Overlay, OverlayKind, Status, wire::Body};
 
 /// The overlay of most tests.
 const OVERLAY: OverlayId = OverlayId(7);
@@ -73,6 +74,23 @@ fn join_tree() -> Command {
     }
 }
 
+fn set_knob(id: u64, alpha_milli: u32) -> Command {
+    Command::SetKnob {
+        id,
+        overlay: OVERLAY,
+        alpha_milli,
+    }
+}
+
+/// A message of the overlay's first epoch.
+fn enveloped(body: Body) -> Message {
+    Message {
+        overlay: OVERLAY,
+        epoch: 1,
+        body,
+    }
+}
+
 /// Metric delays: clustered sites on a plane of 80 by 40 ms, each with its own access link.
 fn metric(seed: Seed, nodes: usize) -> Matrix {
     let mut rng = seed.derive("metric", 0).rng();
@@ -113,6 +131,15 @@ impl World {
         let seed = Seed::new(seed);
         let matrix = Rc::new(metric(seed, nodes));
         Self::on(seed, matrix)
+    }
+
+    /// A tree with `cap` child slots per member, a minute after the last join.
+    fn settled(seed: u64, nodes: usize, cap: u8) -> Self {
+        let mut world = Self::new(test_seed(seed), nodes);
+        world.cap = cap;
+        world.join_all(Duration::from_secs(1));
+        world.run_secs(60);
+        world
     }
 
     /// Like `new`, with all delays multiplied by `factor`.
@@ -164,8 +191,7 @@ impl World {
         let kind = self
             .k_milli
             .map_or(tree, |k_milli| OverlayKind::Spanner { k_milli });
-        self.net
-            .command(id(index), Command::Hint(contact(index).hint));
+        self.command(index, Command::Hint(contact(index).hint));
         let join = Command::Join {
             id: 1,
             overlay: OVERLAY,
@@ -190,6 +216,21 @@ impl World {
             near: false,
         };
         self.net.command(id(index), introduce);
+    }
+
+    fn command(&mut self, index: usize, command: Command) {
+        self.net.command(id(index), command);
+    }
+
+    /// Loses each message for which `is_lost(from, to, body)` holds.
+    fn lose(&mut self, is_lost: impl Fn(NodeId, NodeId, &Body) -> bool + 'static) {
+        self.net.set_fault(move |_, from, to, message| {
+            if is_lost(from, to, &message.body) {
+                LinkFault::Lose
+            } else {
+                LinkFault::Deliver
+            }
+        });
     }
 
     fn run_for(&mut self, duration: Duration) {

@@ -86,6 +86,13 @@ impl TestMesh {
         }
     }
 
+    fn drop_longest(&mut self, index: u32, drops_left: u8) {
+        self.act(index, |mesh, cx| {
+            mesh.drops_left = drops_left;
+            mesh.drop_longest(cx);
+        });
+    }
+
     /// Delivers the oldest message. Returns `false` if the queue is empty.
     fn deliver(&mut self) -> bool {
         let Some((from, to, message)) = self.in_flight.pop_front() else {
@@ -136,10 +143,7 @@ fn concurrent_drops() -> TestMesh {
         ],
     );
     for index in [2, 1] {
-        net.act(index, |mesh, cx| {
-            mesh.drops_left = 1;
-            mesh.drop_longest(cx);
-        });
+        net.drop_longest(index, 1);
     }
     assert_eq!(net.in_flight.len(), 2, "two walks are in flight");
     net
@@ -148,10 +152,7 @@ fn concurrent_drops() -> TestMesh {
 #[test]
 fn drops_edge_with_a_detour_at_both_ends() {
     let mut net = TestMesh::new(2_000, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    net.act(1, |mesh, cx| {
-        mesh.drops_left = 1;
-        mesh.drop_longest(cx);
-    });
+    net.drop_longest(1, 1);
     net.settle();
     assert_eq!(net.path_us(1, 3), Some(100_000));
     assert!(!net.parts[&id(3)].1.involves(id(1)));
@@ -163,10 +164,7 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
     // With three members 40 ms apart, any two edges provide a detour for the third pair.
     let mut net = TestMesh::new(2_000, &[(1, 2, 40_000), (2, 3, 40_000), (1, 3, 40_000)]);
     for index in [1, 2, 3, 1, 2, 3] {
-        net.act(index, |mesh, cx| {
-            mesh.drops_left = 4;
-            mesh.drop_longest(cx);
-        });
+        net.drop_longest(index, 4);
         net.settle();
     }
     let edges: usize = net
@@ -190,10 +188,7 @@ fn breaks_ties_between_pairs_with_equal_rtt() {
 #[test]
 fn keeps_edge_without_a_detour() {
     let mut net = TestMesh::new(1_050, &[(1, 2, 50_000), (2, 3, 50_000), (1, 3, 90_000)]);
-    net.act(1, |mesh, cx| {
-        mesh.drops_left = 4;
-        mesh.drop_longest(cx);
-    });
+    net.drop_longest(1, 4);
     assert!(net.in_flight.is_empty());
     assert_eq!(net.path_us(1, 3), Some(90_000));
 }
@@ -416,16 +411,8 @@ fn row_with_highest_sequence_number_wins() {
         table.learn(now, 2, row(1, 400, &[])),
         "the own row from before a restart has a higher number"
     );
-    assert_eq!(
-        table
-            .update_for(9, 0)
-            .rows
-            .iter()
-            .find(|r| r.id == 1)
-            .unwrap()
-            .seq,
-        401
-    );
+    let rows = table.update_for(9, 0).rows;
+    assert_eq!(rows.iter().find(|row| row.id == 1).unwrap().seq, 401);
     assert_eq!(table.paths().us(3), Some(20));
 }
 

@@ -105,10 +105,7 @@ fn reported_delays_and_sums_match_the_matrix() {
 
 #[test]
 fn last_edges_event_matches_the_status() {
-    let mut world = World::new(test_seed(4), 40);
-    world.cap = 4;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let world = World::settled(4, 40, 4);
     let mut reported: BTreeMap<NodeId, _> = BTreeMap::new();
     for (_, node, event) in &world.net.events {
         if let Event::Edges {

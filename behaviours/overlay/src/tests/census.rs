@@ -5,11 +5,11 @@ use std::time::Duration;
 use opus_core::testing::test_seed;
 use opus_model::{Stretch, lower_bound};
 
-use super::{OVERLAY, World, id};
-use crate::Command;
+use super::{World, id, set_knob};
 
-fn built(seed: u64, nodes: usize) -> World {
+fn built(seed: u64, nodes: usize, alpha_milli: u32) -> World {
     let mut world = World::new(test_seed(seed), nodes);
+    world.alpha_milli = alpha_milli;
     world.join_all(Duration::from_secs(2));
     world.run_secs(240);
     world
@@ -18,10 +18,7 @@ fn built(seed: u64, nodes: usize) -> World {
 #[test]
 fn floor_is_near_the_exact_bound_and_below_cost() {
     for (seed, alpha_milli) in [(1, 1_250), (2, 1_500), (3, 2_000)] {
-        let mut world = World::new(test_seed(seed), 120);
-        world.alpha_milli = alpha_milli;
-        world.join_all(Duration::from_secs(2));
-        world.run_secs(240);
+        let world = built(seed, 120, alpha_milli);
         let sums = world.status(0).unwrap().sums;
         let (matrix, _) = world.tree();
         let alpha = Stretch::new(f64::from(alpha_milli) / 1e3).unwrap();
@@ -35,7 +32,7 @@ fn floor_is_near_the_exact_bound_and_below_cost() {
 
 #[test]
 fn branch_sizes_add_up_at_every_member() {
-    let world = built(4, 60);
+    let world = built(4, 60, 1_500);
     let root = world.status(0).unwrap();
     assert_eq!(root.branches.iter().sum::<u32>() + 1, 60);
     assert_eq!((root.slack_us, root.direct_us), (None, Some(0)));
@@ -81,15 +78,11 @@ fn counts_switches_and_probes_of_the_last_minute() {
 
 #[test]
 fn setting_the_same_knob_keeps_the_epoch() {
-    let mut world = built(6, 20);
+    let mut world = built(6, 20, 1_500);
     let before = world.status(0).unwrap().epoch;
-    let turn = |alpha_milli| Command::SetKnob {
-        id: 2,
-        overlay: OVERLAY,
-        alpha_milli,
-    };
-    world.net.command(id(0), turn(world.alpha_milli));
+
+    world.net.command(id(0), set_knob(2, world.alpha_milli));
     assert_eq!(world.status(0).unwrap().epoch, before);
-    world.net.command(id(0), turn(1_200));
+    world.net.command(id(0), set_knob(2, 1_200));
     assert_eq!(world.status(0).unwrap().epoch, before + 1);
 }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use opus_core::testing::LinkFault;
-
 use super::{OVERLAY, World, id};
 use crate::{Capacity, Command, Shape};
 
@@ -32,9 +30,7 @@ fn join_shaped(world: &mut World, index: usize) {
         ..Capacity::unlimited(5)
     };
     let overlay = OVERLAY;
-    world
-        .net
-        .command(id(index), Command::Cap { overlay, capacity });
+    world.command(index, Command::Cap { overlay, capacity });
     world.join(index);
     world.introduce(index, NODES);
     world.run_for(Duration::from_millis(300));
@@ -46,7 +42,7 @@ fn report_silent(world: &mut World, at: usize, peer: usize, is_silent: bool) {
         peer: id(peer),
         is_silent,
     };
-    world.net.command(id(at), command);
+    world.command(at, command);
 }
 
 fn children_of(world: &World, parent: usize) -> Vec<usize> {
@@ -66,13 +62,7 @@ fn leaf_reaches_a_backup_in_one_round_trip() {
     let ancestors = world.status(leaf).unwrap().path;
     // An ordinary search would wait for its ancestors.
     let silent = ancestors.clone();
-    world.net.set_fault(move |_, from, _, _| {
-        if silent.contains(&from) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    world.lose(move |from, _, _| silent.contains(&from));
     report_silent(&mut world, leaf, parents[&leaf].unwrap(), true);
     let longest_us = (0..NODES).map(|it| world.rtt_us(id(leaf), id(it))).max();
     world.run_for(Duration::from_micros(longest_us.unwrap().into()));

@@ -9,7 +9,7 @@ use opus_core::{
 use proptest::prelude::*;
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::{OVERLAY, World, id, machine};
+use super::{OVERLAY, World, id, machine, set_knob};
 use crate::{Command, Event};
 
 /// Longer than three missed heartbeats plus a short parent search.
@@ -27,10 +27,7 @@ fn inner_node(world: &World) -> usize {
 
 #[test]
 fn orphans_reattach_within_two_seconds_of_a_crash() {
-    let mut world = World::new(test_seed(2), 30);
-    world.cap = 4;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(2, 30, 4);
     let inner = inner_node(&world);
     world.net.crash(id(inner));
     world.run_secs(2);
@@ -39,33 +36,17 @@ fn orphans_reattach_within_two_seconds_of_a_crash() {
 
 #[test]
 fn leaves_silent_parent_after_three_heartbeats() {
-    let mut world = World::new(test_seed(3), 30);
-    world.cap = 4;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(3, 30, 4);
     let inner = inner_node(&world);
-    let mute = id(inner);
-    world.net.set_fault(move |_, from, _, _| {
-        if from == mute {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    world.lose(move |from, _, _| from == id(inner));
     world.run_secs(DETECTION_SECS);
-    let orphans = world
-        .parents()
-        .values()
-        .filter(|&&p| p == Some(inner))
-        .count();
+    let orphans = world.children_of(|parent| parent == inner);
     assert_eq!(orphans, 0, "the silent node has lost all its children");
 }
 
 #[test]
 fn tree_recovers_from_cascading_crashes() {
-    let mut world = World::new(test_seed(4), 60);
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(4, 60, 12);
     for _ in 0..10 {
         let inner = inner_node(&world);
         world.net.crash(id(inner));
@@ -80,16 +61,13 @@ fn tree_recovers_from_cascading_crashes() {
 
 #[test]
 fn leaving_member_refers_children_to_its_parent() {
-    let mut world = World::new(test_seed(5), 30);
-    world.cap = 4;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(5, 30, 4);
     let inner = inner_node(&world);
     let leave = Command::Leave {
         id: 9,
         overlay: OVERLAY,
     };
-    world.net.command(id(inner), leave);
+    world.command(inner, leave);
     assert_eq!(world.status(inner), None);
     world.run_secs(1);
     assert_eq!(world.attached(), 28);
@@ -97,10 +75,7 @@ fn leaving_member_refers_children_to_its_parent() {
 
 #[test]
 fn a_restarted_root_gets_its_tree_back() {
-    let mut world = World::new(test_seed(6), 40);
-    world.cap = 8;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(6, 40, 8);
     world.net.crash(id(0));
     world.run_secs(20);
     let lost = |(_, _, event): &&(_, _, Event)| matches!(event, Event::RootLost { .. });
@@ -129,16 +104,13 @@ fn orphans_join_restarted_root_when_it_connects() {
 
 #[test]
 fn tree_follows_a_new_root() {
-    let mut world = World::new(test_seed(7), 40);
-    world.cap = 8;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
+    let mut world = World::settled(7, 40, 8);
     for index in 0..40 {
         let reroot = Command::Reroot {
             overlay: OVERLAY,
             root: super::contact(20),
         };
-        world.net.command(id(index), reroot);
+        world.command(index, reroot);
         world.run_for(Duration::from_millis(20));
     }
     world.run_secs(90);
@@ -156,12 +128,7 @@ fn all_members_adopt_and_meet_a_new_knob() {
     let loose = world.status(0).unwrap().sums.cost_us;
     for (alpha_milli, secs) in [(1_100, 30), (2_000, 90)] {
         world.alpha_milli = alpha_milli;
-        let turn = Command::SetKnob {
-            id: 2,
-            overlay: OVERLAY,
-            alpha_milli,
-        };
-        world.net.command(id(0), turn);
+        world.command(0, set_knob(2, alpha_milli));
         world.run_secs(secs);
         world.report("turned");
         assert_eq!(world.violators(), 0, "at {alpha_milli}");

@@ -11,7 +11,7 @@ use opus_model::Coordinate;
 use proptest::prelude::*;
 use rand::RngExt;
 
-use super::{OVERLAY, World, feed, fire_due, id, machine};
+use super::{OVERLAY, World, enveloped, feed, fire_due, id, machine};
 use crate::{
     Capacity, Command, Config, Message, OverlayKind, Shape,
     testing::{self, down, standing, up},
@@ -177,11 +177,7 @@ fn accept(serial: u32) -> Input<Command, Message> {
     };
     Input::Received {
         from: id(0),
-        message: Message {
-            overlay: OVERLAY,
-            epoch: 1,
-            body: Body::Verdict(Box::new(verdict)),
-        },
+        message: enveloped(Body::Verdict(Box::new(verdict))),
     }
 }
 
@@ -235,32 +231,19 @@ fn clamps_sums_when_a_child_overstates_its_branch() {
     feed(&mut root, Time::ZERO, Input::Command(join));
     feed(&mut root, Time::ZERO, Input::Connected(id(1)));
     let mut deliver = |body| {
-        let mut message = Message {
-            overlay: OVERLAY,
-            epoch: 1,
-            body,
-        };
+        let mut message = enveloped(body);
         message.check().unwrap();
         let from = id(1);
         feed(&mut root, Time::ZERO, Input::Received { from, message });
         root.status(OVERLAY).unwrap()
     };
     let offer = ParentOffer {
-        cap: None,
-        full: false,
-        moving: false,
-        urgent: false,
-        failed: None,
         serial: 1,
-        kind: OfferKind::Orphan,
-        leaf: true,
         rtt_us: Some(1_000),
         slack_us: 0,
         seen_us: 0,
         hint: Hint::default(),
-        position: None,
-        lends: false,
-        applicant: None,
+        ..super::switch::parent_offer(OfferKind::Orphan, true)
     };
     let attached = deliver(Body::Offer(Box::new(offer)));
     assert_eq!(attached.children.len(), 1);

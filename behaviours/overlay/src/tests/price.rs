@@ -5,9 +5,9 @@ use std::{rc::Rc, time::Duration};
 use opus_core::{Input, Machine as _, Seed, Wire as _, testing::test_seed};
 use opus_model::{Matrix, Stretch, Weights, last};
 
-use super::{OVERLAY, World, contact, feed, id, machine};
+use super::{OVERLAY, World, contact, enveloped, feed, id, machine};
 use crate::{
-    Command, Message, Provider,
+    Command, Provider,
     price::{COST_US_MAX, HALF_US_MAX, Price},
     wire::{Body, GossipEntry, Heartbeat},
 };
@@ -24,7 +24,7 @@ impl World {
 
     fn set_all(&mut self, command: impl Fn(usize) -> Command) {
         for index in 0..self.matrix.len() {
-            self.net.command(id(index), command(index));
+            self.command(index, command(index));
         }
     }
 
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// Number of members whose parent satisfies `picked`.
-    fn children_of(&self, picked: impl Fn(usize) -> bool) -> usize {
+    pub(super) fn children_of(&self, picked: impl Fn(usize) -> bool) -> usize {
         let parents = self.parents();
         parents.values().flatten().filter(|&&p| picked(p)).count()
     }
@@ -136,11 +136,11 @@ fn both_ends_apply_an_override_from_either_end() {
             peer: id(1 - setter),
             cost_us,
         };
-        world.net.command(id(setter), set(Some(77)));
+        world.command(setter, set(Some(77)));
         world.run_secs(5);
         assert_eq!(world.status(1).unwrap().parent_edge.cost_us, 77);
         assert_eq!(world.status(0).unwrap().sums.cost_us, 77);
-        world.net.command(id(setter), set(None));
+        world.command(setter, set(None));
         world.run_secs(5);
         let status = world.status(1).unwrap();
         assert_eq!(status.parent_edge.cost_us, status.parent_edge.rtt_us);
@@ -187,11 +187,7 @@ fn clamps_received_prices_and_strips_relayed_overrides() {
         price: Some(wild),
     }];
     let checked = |body| {
-        let mut message = Message {
-            overlay: OVERLAY,
-            epoch: 1,
-            body,
-        };
+        let mut message = enveloped(body);
         message.check().unwrap();
         message.body
     };

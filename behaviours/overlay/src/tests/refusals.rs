@@ -15,18 +15,14 @@ fn refusals_carry_the_command_id_and_reason() {
         kind: OverlayKind::Last { alpha_milli },
         cap: 4,
     };
-    let knob = |id| Command::SetKnob {
-        id,
-        overlay: OVERLAY,
-        alpha_milli: 1_200,
-    };
+    let knob = super::set_knob(5, 1_200);
     let leave = Command::Leave {
         id: 1,
         overlay: OVERLAY,
     };
     let mut machine = machine(seed, 1, 0);
     let mut refusals = Vec::new();
-    for command in [leave, join(2, 900), join(3, 1_500), join(4, 1_500), knob(5)] {
+    for command in [leave, join(2, 900), join(3, 1_500), join(4, 1_500), knob] {
         for output in feed(&mut machine, Time::ZERO, Input::Command(command)) {
             if let Output::Event(Event::Refused { id, reason }) = output {
                 refusals.push((id, reason));

@@ -1,20 +1,9 @@
 //! Tests of `Command::Suspect` and `Command::Retire`.
 
-use std::time::Duration;
-
-use opus_core::testing::{LinkFault, test_seed};
+use opus_core::testing::LinkFault;
 
 use super::{OVERLAY, World, id};
 use crate::Command;
-
-/// A converged tree.
-fn settled(seed: u64, nodes: usize) -> World {
-    let mut world = World::new(test_seed(seed), nodes);
-    world.cap = 4;
-    world.join_all(Duration::from_secs(1));
-    world.run_secs(60);
-    world
-}
 
 /// An inner node other than the root, and one of its children.
 fn edge(world: &World) -> (usize, usize) {
@@ -44,21 +33,17 @@ fn non_neighbours(world: &World) -> (usize, usize) {
 
 /// Drops all messages from `from` to `to`, or to all nodes if `to` is `None`.
 fn mute(world: &mut World, from: usize, to: Option<usize>) {
-    world.net.set_fault(move |_, sender, receiver, _| {
-        if sender == id(from) && to.is_none_or(|to| receiver == id(to)) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+    world.lose(move |sender, receiver, _| {
+        sender == id(from) && to.is_none_or(|to| receiver == id(to))
     });
 }
 
 #[test]
 fn replaces_retired_parent_within_two_seconds() {
-    let mut world = settled(21, 30);
+    let mut world = World::settled(21, 30, 4);
     let (parent, child) = edge(&world);
     mute(&mut world, parent, None);
-    world.net.command(id(child), Command::Retire(id(parent)));
+    world.command(child, Command::Retire(id(parent)));
     assert_eq!(world.status(child).unwrap().parent, None);
     assert!(!world.net.machine(id(child)).knows(OVERLAY, id(parent)));
     world.run_secs(2);
@@ -68,30 +53,30 @@ fn replaces_retired_parent_within_two_seconds() {
 
 #[test]
 fn a_retired_child_frees_its_slot_at_once() {
-    let mut world = settled(22, 30);
+    let mut world = World::settled(22, 30, 4);
     let (parent, child) = edge(&world);
     let retire = Command::Retire(id(child));
-    world.net.command(id(parent), retire);
+    world.command(parent, retire);
     let children = world.status(parent).unwrap().children;
     assert!(children.iter().all(|&(node, _)| node != id(child)));
 }
 
 #[test]
 fn wrongly_retired_node_reattaches() {
-    let mut world = settled(23, 30);
+    let mut world = World::settled(23, 30, 4);
     let (parent, child) = edge(&world);
-    world.net.command(id(parent), Command::Retire(id(child)));
-    world.net.command(id(child), Command::Retire(id(parent)));
+    world.command(parent, Command::Retire(id(child)));
+    world.command(child, Command::Retire(id(parent)));
     world.run_secs(10);
     assert_eq!(world.attached(), 29);
 }
 
 #[test]
 fn suspected_neighbour_keeps_its_edge() {
-    let mut world = settled(24, 30);
+    let mut world = World::settled(24, 30, 4);
     let (parent, child) = edge(&world);
     for (at, suspect) in [(child, parent), (parent, child), (child, 0)] {
-        world.net.command(id(at), Command::Suspect(id(suspect)));
+        world.command(at, Command::Suspect(id(suspect)));
     }
     assert_eq!(world.status(child).unwrap().parent, Some(id(parent)));
     let children = world.status(parent).unwrap().children;
@@ -100,7 +85,7 @@ fn suspected_neighbour_keeps_its_edge() {
 
 #[test]
 fn suspect_stays_out_of_view_until_it_sends() {
-    let mut world = settled(25, 12);
+    let mut world = World::settled(25, 12, 4);
     let (observer, suspect) = non_neighbours(&world);
     let knows = |world: &World| {
         let machine = world.net.machine(id(observer));
@@ -108,7 +93,7 @@ fn suspect_stays_out_of_view_until_it_sends() {
     };
     mute(&mut world, suspect, Some(observer));
     let command = Command::Suspect(id(suspect));
-    world.net.command(id(observer), command);
+    world.command(observer, command);
     assert!(!knows(&world));
     for _ in 0..40 {
         world.run_secs(1);

@@ -67,8 +67,7 @@ impl World {
 
     fn limit(&mut self, index: usize, capacity: Capacity) {
         let overlay = OVERLAY;
-        self.net
-            .command(id(index), Command::Cap { overlay, capacity });
+        self.command(index, Command::Cap { overlay, capacity });
     }
 
     /// The highest number of neighbours that a member has ever reported, from event `since` on.
@@ -294,9 +293,7 @@ fn standby_takes_over_the_whole_tree_and_the_old_root_becomes_a_leaf() {
     let before = world.parents();
     for index in 0..20 {
         let (overlay, root) = (OVERLAY, contact(1));
-        world
-            .net
-            .command(id(index), Command::Reroot { overlay, root });
+        world.command(index, Command::Reroot { overlay, root });
     }
     world.run_secs(3);
     world.assert_is_tree();
@@ -308,14 +305,7 @@ fn standby_takes_over_the_whole_tree_and_the_old_root_becomes_a_leaf() {
 #[test]
 fn stranded_member_replaces_a_child_that_it_cannot_reach() {
     let mut world = World::shaped(8, 3, 1);
-    world.net.set_fault(|_, _, to, message| {
-        let is_blocked = to == id(1) && matches!(message.body, Body::Offer(_));
-        if is_blocked {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    world.lose(|_, to, body| to == id(1) && matches!(body, Body::Offer(_)));
     world.join_as(1, relay(20));
     world.join_as(2, relay(20));
     world.run_secs(15);
@@ -331,14 +321,12 @@ fn members_of_an_earlier_release_end_up_below_current_ones() {
     let mut world = World::shaped(9, 8, 1);
     for index in 1..8 {
         // Without a shape, a member behaves like a release that ignores the new fields.
-        world.join_as(
-            index,
-            if index % 2 == 1 {
-                Capacity::unlimited(12)
-            } else {
-                relay(20)
-            },
-        );
+        let capacity = if index % 2 == 1 {
+            Capacity::unlimited(12)
+        } else {
+            relay(20)
+        };
+        world.join_as(index, capacity);
     }
     world.run_secs(30);
     world.assert_is_tree();

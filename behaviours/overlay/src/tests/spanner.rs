@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use opus_core::testing::test_seed;
 use proptest::prelude::*;
 
-use super::{OVERLAY, World, faults::storm, id};
+use super::{OVERLAY, World, faults::storm, id, set_knob};
 use crate::Command;
 
 /// Tolerance for rounding in the path lengths.
@@ -31,13 +31,15 @@ impl World {
         edges.iter().map(|(id, _)| id.index() as usize).collect()
     }
 
+    /// Each live member with each neighbour that it reports.
+    fn reported_edges(&self) -> impl Iterator<Item = (usize, usize)> {
+        let living = self.living().into_iter();
+        living.flat_map(|a| self.neighbours_of(a).into_iter().map(move |b| (a, b)))
+    }
+
     /// Edges that only one end reports.
     fn one_sided(&self) -> Vec<(usize, usize)> {
-        let living = self.living();
-        let reported = living
-            .iter()
-            .flat_map(|&a| self.neighbours_of(a).into_iter().map(move |b| (a, b)));
-        reported
+        self.reported_edges()
             .filter(|&(a, b)| !self.neighbours_of(b).contains(&a))
             .collect()
     }
@@ -83,11 +85,7 @@ impl World {
     }
 
     fn mesh_cost_us(&self) -> u32 {
-        let living = self.living();
-        let reported = living
-            .iter()
-            .flat_map(|&a| self.neighbours_of(a).into_iter().map(move |b| (a, b)));
-        reported
+        self.reported_edges()
             .filter(|(a, b)| a < b)
             .map(|(a, b)| self.rtt_us(id(a), id(b)))
             .sum()
@@ -167,19 +165,15 @@ fn mesh_adapts_to_a_new_knob() {
     world.join_all(Duration::from_secs(1));
     world.run_secs(200);
     let loose_us = world.mesh_cost_us();
-    let turn = |alpha_milli| Command::SetKnob {
-        id: 9,
-        overlay: OVERLAY,
-        alpha_milli,
-    };
-    world.net.command(id(0), turn(1_200));
+
+    world.net.command(id(0), set_knob(9, 1_200));
     world.k_milli = Some(1_200);
     world.run_secs(240);
     assert!((0..30).all(|index| world.status(index).unwrap().alpha_milli == 1_200));
     assert_eq!(world.late_pairs(), []);
     let tight_us = world.mesh_cost_us();
     assert!(tight_us > loose_us, "{tight_us} {loose_us}");
-    world.net.command(id(0), turn(3_000));
+    world.net.command(id(0), set_knob(9, 3_000));
     world.k_milli = Some(3_000);
     world.run_secs(120);
     assert_eq!(world.late_pairs(), []);

@@ -71,14 +71,9 @@ impl Bench {
 
     /// Delivers a message from `peer`, and returns the messages sent in response.
     fn from(&mut self, peer: usize, body: Body) -> Vec<(NodeId, Body)> {
-        let message = Message {
-            overlay: OVERLAY,
-            epoch: 1,
-            body,
-        };
         let received = Input::Received {
             from: id(peer),
-            message,
+            message: super::enveloped(body),
         };
         let sent = |output: Output<Message, Event>| match output {
             Output::Send { to, message, .. } => Some((to, message.body)),
@@ -132,7 +127,11 @@ pub(super) fn down(delay_us: u32, path: &[usize]) -> Down {
 }
 
 fn offer(kind: OfferKind, leaf: bool) -> Body {
-    Body::Offer(Box::new(ParentOffer {
+    Body::Offer(Box::new(parent_offer(kind, leaf)))
+}
+
+pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
+    ParentOffer {
         serial: 7,
         kind,
         leaf,
@@ -148,7 +147,7 @@ fn offer(kind: OfferKind, leaf: bool) -> Body {
         urgent: false,
         failed: None,
         applicant: None,
-    }))
+    }
 }
 
 fn claim(of: usize) -> Body {
@@ -212,41 +211,27 @@ fn forwards_claim_up_and_its_reply_down() {
         panic!("{sent:?}");
     };
     assert_eq!((*to, passed.of, passed.seen_us), (id(0), id(9), 0));
-    assert_eq!(
-        bench.from(7, verdict(9, 3, SwitchDecision::Clear)),
-        [],
-        "not from the parent"
-    );
-    let sent = bench.from(0, verdict(9, 3, SwitchDecision::Clear));
-    assert_eq!(sent, [(id(2), verdict(9, 3, SwitchDecision::Clear))]);
-    assert_eq!(
-        bench.from(0, verdict(9, 3, SwitchDecision::Clear)),
-        [],
-        "only once"
-    );
+    let clear = verdict(9, 3, SwitchDecision::Clear);
+    assert_eq!(bench.from(7, clear.clone()), [], "not from the parent");
+    assert_eq!(bench.from(0, clear.clone()), [(id(2), clear.clone())]);
+    assert_eq!(bench.from(0, clear), [], "only once");
 }
 
 #[test]
 fn refuses_claim_as_busy_during_own_switch() {
     let mut bench = Bench::new();
     bench.begin_move();
-    assert_eq!(
-        refusal(&bench.from(2, claim(9))),
-        Some((id(2), Reason::Busy))
-    );
+    let sent = bench.from(2, claim(9));
+    assert_eq!(refusal(&sent), Some((id(2), Reason::Busy)));
 }
 
 #[test]
 fn refuses_claim_of_self_or_ancestor_as_loop() {
     let mut bench = Bench::new();
-    assert_eq!(
-        refusal(&bench.from(2, claim(1))),
-        Some((id(2), Reason::Loop))
-    );
-    assert_eq!(
-        refusal(&bench.from(2, claim(0))),
-        Some((id(2), Reason::Loop))
-    );
+    for of in [1, 0] {
+        let sent = bench.from(2, claim(of));
+        assert_eq!(refusal(&sent), Some((id(2), Reason::Loop)));
+    }
 }
 
 #[test]

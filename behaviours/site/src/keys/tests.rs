@@ -43,6 +43,11 @@ impl Fixture {
         self.dicast.handle(NOW, Input::Command(command));
     }
 
+    /// Defines a key in dicast alone, as another node would.
+    fn define_elsewhere(&mut self, key: KeyId, spec: KeySpec) {
+        self.command(Command::Spec { id: 1, key, spec });
+    }
+
     fn define(&mut self, name: &str, spec: KeySpec) -> Result<KeyId, Refusal> {
         let (key, change) = self.programs.define(name, spec, &self.dicast)?;
         if let Some(change) = change {
@@ -226,11 +231,7 @@ fn only_defining_node_redefines_unused_key() {
     fixture.set(1, "t", 1.0).unwrap();
     let in_use = Refusal::InUse("t".to_owned());
     assert_eq!(fixture.define("t", TEMPERATURE), Err(in_use));
-    fixture.command(Command::Spec {
-        id: 1,
-        key: number_of("foreign").unwrap(),
-        spec: TEMPERATURE,
-    });
+    fixture.define_elsewhere(number_of("foreign").unwrap(), TEMPERATURE);
     let refused = fixture.define("foreign", finer).unwrap_err().to_string();
     assert!(
         refused.starts_with("another key has this number: foreign is "),
@@ -249,7 +250,7 @@ fn overridden_definition_rejects_values() {
     let mut fixture = Fixture::new();
     let key = fixture.define("t", TEMPERATURE).unwrap();
     let spec = KeySpec::new(Function::Sum, (0.0, 1.0), 0.0);
-    fixture.command(Command::Spec { id: 1, key, spec });
+    fixture.define_elsewhere(key, spec);
     let refused = fixture.set(1, "t", 0.5);
     assert!(
         matches!(refused, Err(Refusal::Differs { .. })),
@@ -265,18 +266,14 @@ fn withdraws_value_when_function_changes() {
     let key = fixture.define("t", TEMPERATURE).unwrap();
     fixture.set(1, "t", 20.0).unwrap();
     let finer = KeySpec::new(Function::Mean, (-40.0, 60.0), 0.25);
-    fixture.command(Command::Spec {
-        id: 1,
-        key,
-        spec: finer,
-    });
+    fixture.define_elsewhere(key, finer);
     assert_eq!(
         fixture.programs.reconcile(&fixture.dicast),
         [],
         "the value still fits the key"
     );
     let spec = KeySpec::new(Function::Sum, (-40.0, 60.0), 0.25);
-    fixture.command(Command::Spec { id: 1, key, spec });
+    fixture.define_elsewhere(key, spec);
     let withdrawn = [(key, "t".to_owned())];
     assert_eq!(fixture.programs.reconcile(&fixture.dicast), withdrawn);
     assert_eq!(fixture.programs.reconcile(&fixture.dicast), []);
@@ -306,11 +303,7 @@ fn limits_keys_per_node() {
     for n in 1..KEYS_MAX {
         fixture.define(&format!("key-{n}"), TEMPERATURE).unwrap();
     }
-    fixture.command(Command::Spec {
-        id: 1,
-        key: number_of("foreign").unwrap(),
-        spec: TEMPERATURE,
-    });
+    fixture.define_elsewhere(number_of("foreign").unwrap(), TEMPERATURE);
     fixture.set(1, "foreign", 1.0).unwrap();
     assert_eq!(
         fixture.define("more", TEMPERATURE),
@@ -340,11 +333,7 @@ fn rejects_invalid_definition_with_reason() {
 fn change_refused_by_dicast_is_not_applied() {
     let mut fixture = Fixture::new();
     for key in 1..opus_dicast::aggregate::KEYS_MAX {
-        fixture.command(Command::Spec {
-            id: 1,
-            key: KeyId(u16::try_from(key).unwrap()),
-            spec: TEMPERATURE,
-        });
+        fixture.define_elsewhere(KeyId(u16::try_from(key).unwrap()), TEMPERATURE);
     }
     let (_, change) = fixture
         .programs

@@ -24,13 +24,6 @@ fn frame(index: u64) -> Bytes {
     bytes.into()
 }
 
-async fn until_received(node: &Node, count: usize) {
-    let what = format!("{count} frames arrived");
-    node.swarm
-        .until(&what, async || node.plane.state().received.len() >= count)
-        .await;
-}
-
 /// Both nodes send `count` frames, optionally from separate threads, and must receive them in
 /// order.
 async fn both_ways(over: Over, count: u64, threads: bool) {
@@ -45,7 +38,7 @@ async fn both_ways(over: Over, count: u64, threads: bool) {
         }
     }
     for (node, other) in [(&a, &b), (&b, &a)] {
-        until_received(node, usize::try_from(count).unwrap()).await;
+        node.until_frames(usize::try_from(count).unwrap()).await;
         let state = node.plane.state();
         for (index, (from, bytes)) in (0..).zip(&state.received) {
             assert_eq!(*from, other.id());
@@ -82,7 +75,7 @@ async fn the_largest_frame_passes() {
         b.id(),
         [large.clone(), Bytes::from_static(b"x"), large.clone()],
     );
-    until_received(&b, 3).await;
+    b.until_frames(3).await;
     assert_eq!(b.plane.state().received[2].1, large);
 }
 
@@ -92,7 +85,7 @@ async fn frames_keep_no_connection_alive() {
     a.swarm.dial(b.swarm.address.clone()).await;
     a.until_event(Event::Connected(b.id())).await;
     a.plane.send(b.id(), [frame(1)]);
-    until_received(&b, 1).await;
+    b.until_frames(1).await;
     a.until_event(Event::Disconnected(b.id())).await;
     a.swarm.until("down", async || !a.plane.is_up(b.id())).await;
     assert_eq!(a.plane.state().channels, [(b.id(), true), (b.id(), false)]);
@@ -102,10 +95,10 @@ async fn frames_keep_no_connection_alive() {
 async fn wanted_connection_carries_frames_after_idling() {
     let (a, b) = Node::connected_pair(Over::Memory).await;
     a.plane.send(b.id(), [frame(1)]);
-    until_received(&b, 1).await;
+    b.until_frames(1).await;
     tokio::time::sleep(IDLE * 10).await;
     a.plane.send(b.id(), [frame(2)]);
-    until_received(&b, 2).await;
+    b.until_frames(2).await;
     assert_eq!(a.plane.state().channels, [(b.id(), true)]);
 }
 
@@ -116,31 +109,20 @@ async fn a_new_connection_brings_a_new_channel() {
     b.until_event(Event::Disconnected(a.id())).await;
     a.plane.send(b.id(), [frame(1)]);
     a.command(Command::Dial(b.id())).await;
-    until_received(&b, 1).await;
+    b.until_frames(1).await;
     let up_down_up = [true, false, true].map(|up| (b.id(), up));
     assert_eq!(a.plane.state().channels, up_down_up);
 }
 
 #[tokio::test(start_paused = true)]
 async fn channel_fails_over_to_the_second_connection() {
-    let (a, b) = Node::pair(Over::Memory).await;
-    a.swarm.dial(b.swarm.address.clone()).await;
-    b.swarm.dial(a.swarm.address.clone()).await;
-    a.swarm
-        .until("two connections exist", async || {
-            a.swarm.connections().await == 2
-        })
-        .await;
-    b.swarm
-        .until("two connections exist", async || {
-            b.swarm.connections().await == 2
-        })
-        .await;
+    let (a, b) = Node::doubly_connected_pair().await;
+    b.swarm.until_connections(2).await;
     a.command(Command::Dial(b.id())).await;
     a.plane.send(b.id(), [frame(0)]);
     b.plane.send(a.id(), [frame(0)]);
-    until_received(&b, 1).await;
-    until_received(&a, 1).await;
+    b.until_frames(1).await;
+    a.until_frames(1).await;
     let downs = |node: &Node| {
         let state = node.plane.state();
         state.channels.iter().filter(|(_, up)| !up).count()
@@ -157,8 +139,8 @@ async fn channel_fails_over_to_the_second_connection() {
         .await;
     a.plane.send(b.id(), [frame(1)]);
     b.plane.send(a.id(), [frame(1)]);
-    until_received(&b, 2).await;
-    until_received(&a, 2).await;
+    b.until_frames(2).await;
+    a.until_frames(2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,11 +167,7 @@ async fn invalid_length_or_rejected_frame_breaks_the_channel() {
         let peer = hostile.swarm.id;
         node.plane.strict.store(true, Relaxed);
         let mut stream = hostile.write(&node, FRAMES, bytes).await;
-        node.swarm
-            .until("a violation is reported", async || {
-                !node.violations().is_empty()
-            })
-            .await;
+        node.until_violation().await;
         let up_down_up = [true, false, true].map(|up| (peer, up));
         assert_eq!(node.plane.state().channels, up_down_up);
         node.plane.strict.store(false, Relaxed);
@@ -210,9 +188,9 @@ async fn a_second_substream_is_a_new_channel() {
     put_frame(&mut bytes, b"whole");
     bytes.extend_from_slice(&[9, 0, 0, 0, 1, 2]);
     let _first = hostile.write(&node, FRAMES, &bytes).await;
-    until_received(&node, 1).await;
+    node.until_frames(1).await;
     let _second = hostile.write(&node, FRAMES, &bytes).await;
-    until_received(&node, 2).await;
+    node.until_frames(2).await;
     let up_down_up = [true, false, true].map(|up| (peer, up));
     assert_eq!(node.plane.state().channels, up_down_up);
 }
@@ -221,11 +199,7 @@ async fn a_second_substream_is_a_new_channel() {
 async fn reports_a_flood_of_frame_substreams() {
     let (node, hostile) = Hostile::and_node(FRAMES, Accepts::AndHolds).await;
     hostile.request(&node, FRAMES, 1_000).await;
-    node.swarm
-        .until("a violation is reported", async || {
-            !node.violations().is_empty()
-        })
-        .await;
+    node.until_violation().await;
     let flood = frames::Event::Violated {
         peer: hostile.swarm.id,
         what: "too many substreams",

@@ -5,20 +5,19 @@ use std::sync::Arc;
 use futures::StreamExt;
 use libp2p::{
     Multiaddr, Swarm, Transport,
-    core::{muxing::StreamMuxerBox, transport::MemoryTransport, upgrade::Version},
+    core::transport::MemoryTransport,
     multiaddr::Protocol,
-    noise, relay,
+    relay,
     swarm::{
         self, NetworkBehaviour, SwarmEvent,
         dial_opts::{DialOpts, PeerCondition},
     },
-    yamux,
 };
 use opus_core::{Lane, NodeId};
 use tokio::sync::watch;
 
 use super::{
-    lab::{IDLE, keypair},
+    lab::{IDLE, keypair, secured},
     plane::TestPlane,
     toy::{Command, Event, Toy, message},
 };
@@ -66,13 +65,7 @@ impl Node {
         let peer = keypair.public().to_peer_id();
         let id = node_id(&peer).unwrap();
         let (circuits, client) = relay::client::new(peer);
-        let transport = circuits
-            .or_transport(MemoryTransport::default())
-            .upgrade(Version::V1)
-            .authenticate(noise::Config::new(&keypair).unwrap())
-            .multiplex(yamux::Config::default())
-            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-            .boxed();
+        let transport = secured(circuits.or_transport(MemoryTransport::default()), &keypair);
         let plane = Arc::new(TestPlane::new(watch::channel(0).0));
         let config = Config::new(id);
         let behaviour = Home {
@@ -125,11 +118,7 @@ impl Node {
 async fn network() -> ([Node; 2], Swarm<relay::Behaviour>, Multiaddr) {
     let keypair = keypair(RELAY);
     let peer = keypair.public().to_peer_id();
-    let transport = MemoryTransport::default()
-        .upgrade(Version::V1)
-        .authenticate(noise::Config::new(&keypair).unwrap())
-        .multiplex(yamux::Config::default())
-        .boxed();
+    let transport = secured(MemoryTransport::default(), &keypair);
     let behaviour = relay::Behaviour::new(peer, relay::Config::default());
     let config = swarm::Config::with_tokio_executor().with_idle_connection_timeout(IDLE);
     let mut relay = Swarm::new(transport, behaviour, peer, config);

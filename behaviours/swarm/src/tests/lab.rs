@@ -135,7 +135,7 @@ where
     }
 }
 
-fn secured<T>(transport: T, keypair: &Keypair) -> Boxed<(PeerId, StreamMuxerBox)>
+pub(super) fn secured<T>(transport: T, keypair: &Keypair) -> Boxed<(PeerId, StreamMuxerBox)>
 where
     T: Transport<
             Output: AsyncRead + AsyncWrite + Send + Unpin,
@@ -186,6 +186,12 @@ impl<B: NetworkBehaviour> Running<B> {
     pub(super) async fn connections(&self) -> u32 {
         self.with(|swarm| swarm.network_info().connection_counters().num_established())
             .await
+    }
+
+    pub(super) async fn until_connections(&self, count: u32) {
+        let what = format!("{count} connections exist");
+        let holds = async || self.connections().await == count;
+        self.until(&what, holds).await;
     }
 
     pub(super) async fn dial(&self, address: Multiaddr) {
@@ -254,6 +260,15 @@ impl Node {
         (a, b)
     }
 
+    /// Two nodes that have dialled each other at once. The first sees both connections.
+    pub(super) async fn doubly_connected_pair() -> (Self, Self) {
+        let (a, b) = Self::pair(Over::Memory).await;
+        a.swarm.dial(b.swarm.address.clone()).await;
+        b.swarm.dial(a.swarm.address.clone()).await;
+        a.swarm.until_connections(2).await;
+        (a, b)
+    }
+
     pub(super) fn id(&self) -> NodeId {
         self.swarm.id
     }
@@ -314,6 +329,17 @@ impl Node {
         self.swarm
             .until(&what, async || self.count(&event) >= count)
             .await;
+    }
+
+    pub(super) async fn until_frames(&self, count: usize) {
+        let what = format!("{count} frames arrived");
+        let holds = async || self.plane.state().received.len() >= count;
+        self.swarm.until(&what, holds).await;
+    }
+
+    pub(super) async fn until_violation(&self) {
+        let holds = async || !self.violations().is_empty();
+        self.swarm.until("a violation is reported", holds).await;
     }
 
     pub(super) async fn stats(&self) -> Stats {

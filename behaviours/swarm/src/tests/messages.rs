@@ -130,23 +130,12 @@ async fn unwanted_connection_closes_when_idle() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_dials_converge_on_one_connection() {
-    let (a, b) = Node::pair(Over::Memory).await;
-    a.swarm.dial(b.swarm.address.clone()).await;
-    b.swarm.dial(a.swarm.address.clone()).await;
-    a.swarm
-        .until("two connections exist", async || {
-            a.swarm.connections().await == 2
-        })
-        .await;
+    let (a, b) = Node::doubly_connected_pair().await;
     a.command(Command::Dial(b.id())).await;
     b.command(Command::Dial(a.id())).await;
     send_numbers(&a, &b, 0..20).await;
     send_numbers(&b, &a, 20..40).await;
-    a.swarm
-        .until("the spare one closed", async || {
-            a.swarm.connections().await == 1
-        })
-        .await;
+    a.swarm.until_connections(1).await;
     send_numbers(&a, &b, 40..60).await;
     b.until_event(Event::Received(a.id(), 59)).await;
     assert_eq!(
@@ -161,14 +150,7 @@ async fn simultaneous_dials_converge_on_one_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn failover_to_second_connection_is_transparent() {
-    let (a, b) = Node::pair(Over::Memory).await;
-    a.swarm.dial(b.swarm.address.clone()).await;
-    b.swarm.dial(a.swarm.address.clone()).await;
-    a.swarm
-        .until("two connections exist", async || {
-            a.swarm.connections().await == 2
-        })
-        .await;
+    let (a, b) = Node::doubly_connected_pair().await;
     a.command(Command::Dial(b.id())).await;
     send_numbers(&a, &b, 0..1).await;
     b.until_event(Event::Received(a.id(), 0)).await;
@@ -178,9 +160,7 @@ async fn failover_to_second_connection_is_transparent() {
             .with(move |swarm| swarm.close_connection(used))
             .await
     );
-    a.swarm
-        .until("one is left", async || a.swarm.connections().await == 1)
-        .await;
+    a.swarm.until_connections(1).await;
     send_numbers(&a, &b, 1..2).await;
     b.until_event(Event::Received(a.id(), 1)).await;
     assert_eq!(a.count(&Event::Disconnected(b.id())), 0);
@@ -212,12 +192,13 @@ async fn disconnects_after_five_failed_reopenings() {
     assert_eq!(node.stats().await.broken, 6);
 }
 
+fn framed(body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(body.len()).unwrap();
+    [&length.to_be_bytes(), body].concat()
+}
+
 /// Invalid byte sequences for the test protocol.
 fn malformed() -> Vec<Vec<u8>> {
-    let framed = |body: &[u8]| {
-        let length = u32::try_from(body.len()).unwrap();
-        [&length.to_be_bytes(), body].concat()
-    };
     let mut trailing = codec::encode(&message(1));
     trailing.push(0);
     vec![
@@ -249,12 +230,7 @@ async fn bans_peer_after_four_malformed_substreams() {
         assert_eq!(scores, expected);
         assert_eq!(node.stats().await.malformed, 4);
         assert_eq!(node.received_numbers(), [0; 0]);
-        hostile
-            .swarm
-            .until("it is disconnected", async || {
-                hostile.swarm.connections().await == 0
-            })
-            .await;
+        hostile.swarm.until_connections(0).await;
         hostile.swarm.dial(node.swarm.address.clone()).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(hostile.swarm.connections().await, 0, "it is refused");
@@ -304,8 +280,7 @@ async fn a_thousand_substreams_are_a_flood() {
 #[tokio::test(start_paused = true)]
 async fn a_second_substream_replaces_the_first() {
     let (node, mut hostile) = Hostile::and_node(NEITHER, Accepts::AndHolds).await;
-    let body = codec::encode(&message(5));
-    let bytes = [&u32::try_from(body.len()).unwrap().to_be_bytes(), &body[..]].concat();
+    let bytes = framed(&codec::encode(&message(5)));
     let (half, rest) = bytes.split_at(bytes.len() / 2);
     let _first = hostile.write(&node, TOY, half).await;
     let _second = hostile.write(&node, TOY, &bytes).await;
@@ -360,8 +335,7 @@ async fn does_not_send_oversized_message() {
 async fn invalid_frames_do_not_affect_messages() {
     let (node, mut hostile) = Hostile::and_node(FRAMES, Accepts::AndHolds).await;
     let _bad = hostile.write(&node, FRAMES, &[0xff; 100]).await;
-    let body = codec::encode(&message(5));
-    let bytes = [&u32::try_from(body.len()).unwrap().to_be_bytes(), &body[..]].concat();
+    let bytes = framed(&codec::encode(&message(5)));
     let _good = hostile.write(&node, TOY, &bytes).await;
     node.until_event(Event::Received(hostile.swarm.id, 5)).await;
 }

@@ -44,6 +44,15 @@ async fn node(
     (running, inbound)
 }
 
+/// Starts a node with "/test/1" and one with `protocol`, and returns the inbound substreams of
+/// the second.
+async fn pair(protocol: &'static str) -> (Running<Plain>, Running<Plain>, Inbound) {
+    let (changed, _) = watch::channel(0);
+    let (a, _) = node(0, "/test/1", &changed).await;
+    let (b, inbound) = node(1, protocol, &changed).await;
+    (a, b, inbound)
+}
+
 /// Adds the address of `to` to the address book of `from`.
 async fn introduce(from: &Running<Plain>, to: &Running<Plain>) {
     let (peer, address) = (peer_id(&to.id), to.address.clone());
@@ -62,9 +71,7 @@ async fn open(from: &Running<Plain>, to: NodeId) -> Option<Stream> {
 
 #[tokio::test(start_paused = true)]
 async fn substream_carries_bytes_both_ways_until_dropped() {
-    let (changed, _) = watch::channel(0);
-    let (a, _) = node(0, "/test/1", &changed).await;
-    let (b, mut opened) = node(1, "/test/1", &changed).await;
+    let (a, b, mut opened) = pair("/test/1").await;
     introduce(&a, &b).await;
     let mut ours = open(&a, b.id).await.expect("a dial and a substream");
     ours.write_all(b"hello").await.unwrap();
@@ -85,15 +92,12 @@ async fn substream_carries_bytes_both_ways_until_dropped() {
     assert_eq!(a.connections().await, 1);
 
     drop((ours, theirs, second, opened));
-    a.until("the connection closes", async || a.connections().await == 0)
-        .await;
+    a.until_connections(0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn open_fails_without_address_or_protocol() {
-    let (changed, _) = watch::channel(0);
-    let (a, _) = node(0, "/test/1", &changed).await;
-    let (b, _) = node(1, "/test/2", &changed).await;
+    let (a, b, _) = pair("/test/2").await;
     assert!(open(&a, b.id).await.is_none(), "address unknown");
     introduce(&a, &b).await;
     assert!(open(&a, b.id).await.is_none(), "protocol unsupported");
@@ -101,9 +105,7 @@ async fn open_fails_without_address_or_protocol() {
 
 #[tokio::test(start_paused = true)]
 async fn open_uses_a_connection_from_the_peer() {
-    let (changed, _) = watch::channel(0);
-    let (a, _) = node(0, "/test/1", &changed).await;
-    let (b, _opened) = node(1, "/test/1", &changed).await;
+    let (a, b, _opened) = pair("/test/1").await;
     let (id, address) = (b.id, a.address.clone());
     let opened = a.with(move |swarm| swarm.behaviour_mut().streams.open(id));
     let opened = opened.await;
@@ -114,9 +116,7 @@ async fn open_uses_a_connection_from_the_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn open_dials_during_a_dial_back() {
-    let (changed, _) = watch::channel(0);
-    let (a, _) = node(0, "/test/1", &changed).await;
-    let (b, _opened) = node(1, "/test/1", &changed).await;
+    let (a, b, _opened) = pair("/test/1").await;
     introduce(&a, &b).await;
     let (id, dial_back) = (b.id, super::dials::dial_back(b.id, b.address.clone()));
     let opened = a.with(move |swarm| {
@@ -129,9 +129,7 @@ async fn open_dials_during_a_dial_back() {
 
 #[tokio::test(start_paused = true)]
 async fn inbound_substreams_are_rate_limited() {
-    let (changed, _) = watch::channel(0);
-    let (a, _) = node(0, "/test/1", &changed).await;
-    let (b, mut opened) = node(1, "/test/1", &changed).await;
+    let (a, b, mut opened) = pair("/test/1").await;
     introduce(&a, &b).await;
     let mut kept = Vec::new();
     for _ in 0..100 {

@@ -18,14 +18,6 @@ fn frames(numbers: std::ops::Range<u64>) -> impl Iterator<Item = Bytes> {
     numbers.map(|number| Bytes::from(number.to_le_bytes().repeat(20)))
 }
 
-async fn until_received(node: &Node, count: usize) {
-    node.swarm
-        .until("all frames arrived", async || {
-            node.plane.state().received.len() >= count
-        })
-        .await;
-}
-
 /// The numbers of the received frames, in arrival order.
 fn numbers(node: &Node) -> Vec<u64> {
     let state = node.plane.state();
@@ -45,9 +37,10 @@ async fn quic_uses_eight_stripes_and_preserves_ordered_frames() {
             .send_loose(b.id(), frames(turn * 50..turn * 50 + 50));
         a.plane
             .send(b.id(), frames(10_000 + turn * 50..10_050 + turn * 50));
-        until_received(&b, usize::try_from(turn * 100 + 50).unwrap()).await;
+        b.until_frames(usize::try_from(turn * 100 + 50).unwrap())
+            .await;
     }
-    until_received(&b, 10_000).await;
+    b.until_frames(10_000).await;
     let numbers = numbers(&b);
     let (loose, ordered): (Vec<u64>, Vec<u64>) = numbers.iter().partition(|&&n| n < 10_000);
     assert_eq!(ordered, (10_000..15_000).collect::<Vec<u64>>());
@@ -63,7 +56,7 @@ async fn stripes_drain_while_main_substream_is_blocked() {
     a.plane.stripes_only.store(true, Relaxed);
     // A single wake for many more frames than one fill takes.
     a.plane.send_loose(b.id(), frames(0..500));
-    until_received(&b, 500).await;
+    b.until_frames(500).await;
     assert_eq!(BTreeSet::from_iter(numbers(&b)), (0..500).collect());
 }
 
@@ -73,7 +66,7 @@ async fn over_tcp_all_frames_share_one_substream() {
     for number in 0..100 {
         a.plane.send_loose(b.id(), frames(number..number + 1));
     }
-    until_received(&b, 100).await;
+    b.until_frames(100).await;
     assert_eq!(numbers(&b), (0..100).collect::<Vec<u64>>());
     assert_eq!(a.plane.state().stripes, 0);
 }
@@ -109,7 +102,7 @@ async fn channel_survives_closed_stripe_but_not_invalid_length() {
     let first = hostile.write(&node, FRAMES, &whole).await;
     for count in 2..6 {
         let stripe = hostile.write(&node, STRIPE, &whole).await;
-        until_received(&node, count).await;
+        node.until_frames(count).await;
         drop(stripe);
     }
     assert_eq!(node.plane.state().channels, [(peer, true)]);

@@ -153,10 +153,7 @@ fn departed_member_is_not_introduced() {
 #[test]
 fn ignores_non_members_and_unsolicited_replies() {
     let (mut net, overlay) = two_sinks();
-    let from = |from: u32, message| Input::Received {
-        from: node(from),
-        message,
-    };
+
     form_cell(&mut net, &[1, 3], 3);
     let since = net.events.len();
     // Node 2 is not in the cell of 3.
@@ -164,17 +161,17 @@ fn ignores_non_members_and_unsolicited_replies() {
         place: None,
         overlays: vec![overlay],
     };
-    net.input(node(3), from(2, carry));
+    plans::receive(&mut net, 3, 2, carry);
     net.run_for(Duration::from_secs(1));
     assert_eq!(introduced(&net, 1, since), Vec::<Vec<NodeId>>::new());
     let mates = Message::Mates {
         overlay,
         members: vec![Contact::bare(node(2))],
     };
-    net.input(node(1), from(2, mates.clone()));
+    plans::receive(&mut net, 1, 2, mates.clone());
     assert_eq!(introduced(&net, 1, since), Vec::<Vec<NodeId>>::new());
     for _ in 0..3 {
-        net.input(node(1), from(3, mates.clone()));
+        plans::receive(&mut net, 1, 3, mates.clone());
     }
     assert_eq!(
         introduced(&net, 1, since),

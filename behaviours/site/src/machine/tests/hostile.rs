@@ -322,15 +322,9 @@ fn run(seed: u64, kind: AppKind) -> Net<Site> {
     let spec = signed(&other);
     for _ in 0..2_000 {
         let mut message = wild_message(&mut rng, overlay, &spec);
-        let to = node(rng.random_range(0..6));
+        let to = rng.random_range(0..6);
         if message.check().is_ok() {
-            net.input(
-                to,
-                Input::Received {
-                    from: node(9),
-                    message,
-                },
-            );
+            plans::receive(&mut net, to, 9, message);
         }
         net.run_for(Duration::from_millis(rng.random_range(0..200)));
     }
@@ -421,6 +415,11 @@ fn validation_rejects_oversized_lists_and_numbers() {
     assert!(twice.check().is_err());
 }
 
+fn longest_contact(id: NodeId) -> Contact {
+    let hint = Hint(vec![255; Hint::BYTES_MAX].into());
+    Contact { id, hint }
+}
+
 fn largest_replica() -> Replica {
     let port = Port {
         udp: true,
@@ -432,10 +431,7 @@ fn largest_replica() -> Replica {
         load: Some(1.0),
         ..Serving::default()
     };
-    let contact = Contact {
-        id: NodeId([255; 32]),
-        hint: Hint(vec![255; Hint::BYTES_MAX].into()),
-    };
+    let contact = longest_contact(NodeId([255; 32]));
     let place = Position([i32::MIN; 3], u32::MAX, u16::MAX).clamped();
     Replica::new(contact, Some(place), &serving)
 }
@@ -443,10 +439,7 @@ fn largest_replica() -> Replica {
 #[test]
 fn largest_valid_messages_fit_limits() {
     let overlay = OverlayId(u64::MAX);
-    let contact = Contact {
-        id: NodeId([255; 32]),
-        hint: Hint(vec![255; Hint::BYTES_MAX].into()),
-    };
+    let contact = longest_contact(NodeId([255; 32]));
     let row = MemberRow {
         member: contact.id,
         role: Role::Source,
@@ -514,10 +507,7 @@ fn largest_valid_messages_fit_limits() {
 /// Returns a full sender list in which each sender has its own node, a long hint and `name`.
 fn full_list(name: &str) -> Message {
     let row = |at: u32| SenderRow {
-        node: Contact {
-            id: node(at),
-            hint: Hint(vec![255; Hint::BYTES_MAX].into()),
-        },
+        node: longest_contact(node(at)),
         program: Program {
             index: u16::MAX,
             name: Some(name.to_owned()),
@@ -555,11 +545,8 @@ fn full_census_fits_limits_with_names_of_any_length() {
 #[test]
 fn validation_rejects_bad_names_and_borrowed_ids() {
     assert!(full_list("two\nlines").check().is_err());
-    assert!(
-        full_list(&"n".repeat(crate::NAME_BYTES_MAX + 1))
-            .check()
-            .is_err()
-    );
+    let too_long = "n".repeat(crate::NAME_BYTES_MAX + 1);
+    assert!(full_list(&too_long).check().is_err());
     let mut message = full_list("alice");
     if let Message::Senders { senders, .. } = &mut message {
         senders[0] = node(1);

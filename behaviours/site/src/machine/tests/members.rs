@@ -196,8 +196,8 @@ fn sink_at_root_is_listed_as_member() {
 fn rejects_forged_join_and_report_from_non_child() {
     let (mut net, overlay) = tree();
     let join = plans::plain_join(77, overlay, Role::Sink, 1);
-    let received = |from, message| Input::Received { from, message };
-    net.input(node(0), received(node(2), join));
+
+    plans::receive(&mut net, 0, 2, join);
     assert_eq!(net.penalties.last().unwrap().3, Offence::Forged);
     let gone = MemberRow {
         member: node(1),
@@ -212,8 +212,15 @@ fn rejects_forged_join_and_report_from_non_child() {
         senders: Edition::default(),
         rows: vec![gone],
     };
-    net.input(node(0), received(node(2), report));
+    plans::receive(&mut net, 0, 2, report);
     assert_eq!(listed(&net, overlay).len(), 2);
+}
+
+fn attach_source_and_two_sinks(net: &mut Net<Site>) {
+    for (at, role) in [(0, Role::Source), (1, Role::Sink), (2, Role::Sink)] {
+        attach(net, at, at + 1, role);
+        net.run_for(Duration::from_secs(1));
+    }
 }
 
 #[test]
@@ -227,12 +234,7 @@ fn full_root_refuses_join_and_attachment_ends() {
     }));
     net.connect_all();
     deploy(&mut net, 0, &spec("a", 1));
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
-    attach(&mut net, 2, 3, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    attach_source_and_two_sinks(&mut net);
     assert!(ended(&net, 1).is_empty());
     assert_eq!(ended(&net, 2), [3]);
 }
@@ -244,12 +246,7 @@ fn unicast_accepts_one_sink() {
     let mut unicast = spec("a", 1);
     unicast.kind = AppKind::Unicast;
     deploy(&mut net, 0, &unicast);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
-    attach(&mut net, 2, 3, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    attach_source_and_two_sinks(&mut net);
     assert_eq!((ended(&net, 1), ended(&net, 2)), (vec![], vec![3]));
 }
 

@@ -257,22 +257,34 @@ fn job(net: &mut Net<Site>, overlay: OverlayId) -> Job {
     panic!("the root emitted no planning job");
 }
 
-#[test]
-fn ignores_acknowledgement_for_another_source() {
-    let (mut net, overlay) = with_sink(0.999);
-    let job = job(&mut net, overlay);
-    net.command(node(0), job.answer());
-    let part = events(&net, 0, |event| match event {
-        Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
+/// Returns the plan parts that node `at` passed to its relay.
+fn parts(net: &Net<Site>, at: u32) -> Vec<opus_relay::Install> {
+    events(net, at, |event| match event {
+        Event::Relay(opus_relay::Command::Install { part, .. }) => {
+            Some(opus_relay::Install::clone(part))
+        }
         _ => None,
-    });
-    let (flow, epoch) = (part[0].flow, part[0].epoch);
+    })
+}
+
+/// Computes a plan, which the root's own relay confirms. Returns its flow and epoch.
+fn install_at_root(net: &mut Net<Site>, overlay: OverlayId) -> (FlowId, u64) {
+    let job = job(net, overlay);
+    net.command(node(0), job.answer());
+    let opus_relay::Install { flow, epoch, .. } = parts(net, 0)[0];
     let own = opus_relay::Event::Installed {
         flow,
         epoch,
         refused: None,
     };
     net.command(node(0), Command::Relay(own));
+    (flow, epoch)
+}
+
+#[test]
+fn ignores_acknowledgement_for_another_source() {
+    let (mut net, overlay) = with_sink(0.999);
+    let (flow, epoch) = install_at_root(&mut net, overlay);
     let followed = |net: &Net<Site>| {
         events(net, 0, |event| match event {
             Event::Relay(opus_relay::Command::Follow { flow, .. }) => Some(flow.source),
@@ -290,49 +302,24 @@ fn ignores_acknowledgement_for_another_source() {
 #[test]
 fn replans_when_own_relay_loses_plan() {
     let (mut net, overlay) = with_sink(0.999);
-    let first = job(&mut net, overlay);
-    net.command(node(0), first.answer());
-    let parts = |net: &Net<Site>| {
-        events(net, 0, |event| match event {
-            Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
-            _ => None,
-        })
-    };
-    let (flow, epoch) = (parts(&net)[0].flow, parts(&net)[0].epoch);
-    let own = |net: &mut Net<Site>, refused| {
-        let emitted = opus_relay::Event::Installed {
-            flow,
-            epoch,
-            refused,
-        };
-        net.command(node(0), Command::Relay(emitted));
-    };
-    own(&mut net, None);
+    let (flow, epoch) = install_at_root(&mut net, overlay);
     receive(&mut net, 0, 1, Message::Installed { flow, epoch });
-    own(&mut net, Some(opus_relay::InstallError::NoFlow));
+    let refused = Some(opus_relay::InstallError::NoFlow);
+    let lost = opus_relay::Event::Installed {
+        flow,
+        epoch,
+        refused,
+    };
+    net.command(node(0), Command::Relay(lost));
     let later = job(&mut net, overlay);
     net.command(node(0), later.answer());
-    assert!(parts(&net).iter().any(|part| part.epoch > epoch));
+    assert!(parts(&net, 0).iter().any(|part| part.epoch > epoch));
 }
 
 #[test]
 fn restarted_relay_node_receives_its_part_again() {
     let (mut net, overlay) = with_sink(0.999);
-    let job = job(&mut net, overlay);
-    net.command(node(0), job.answer());
-    let parts = |net: &Net<Site>, at| {
-        events(net, at, |event| match event {
-            Event::Relay(opus_relay::Command::Install { part, .. }) => Some(part.clone()),
-            _ => None,
-        })
-    };
-    let (flow, epoch) = (parts(&net, 0)[0].flow, parts(&net, 0)[0].epoch);
-    let own = opus_relay::Event::Installed {
-        flow,
-        epoch,
-        refused: None,
-    };
-    net.command(node(0), Command::Relay(own));
+    let (flow, epoch) = install_at_root(&mut net, overlay);
     receive(&mut net, 0, 1, Message::Installed { flow, epoch });
     net.crash(node(1));
     net.run_for(Duration::from_millis(500));

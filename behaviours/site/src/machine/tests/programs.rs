@@ -12,17 +12,11 @@ use crate::wire::{Edition, JoinRefusal, SENDERS_MAX};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn join(net: &mut Net<Site>, at: u32, att: u32, name: &str) {
-    let name = Some(name.to_owned());
-    attach_with(
-        net,
-        at,
-        att,
-        Role::Peer,
-        AttachOptions {
-            name,
-            ..AttachOptions::default()
-        },
-    );
+    let options = AttachOptions {
+        name: Some(name.to_owned()),
+        ..AttachOptions::default()
+    };
+    attach_with(net, at, att, Role::Peer, options);
 }
 
 fn id(net: &Net<Site>, at: u32, att: u32) -> NodeId {
@@ -200,19 +194,15 @@ fn second_program_takes_over_from_an_old_root() {
         digest: 0,
     };
     let senders = vec![node(0), node(1)];
-    receive(
-        &mut net,
-        1,
-        0,
-        Message::Senders {
-            overlay,
-            edition,
-            senders,
-            twice: false,
-            permits: Vec::new(),
-            census: None,
-        },
-    );
+    let list = Message::Senders {
+        overlay,
+        edition,
+        senders,
+        twice: false,
+        permits: Vec::new(),
+        census: None,
+    };
+    receive(&mut net, 1, 0, list);
     net.run_for(20 * SECOND);
     assert_eq!(state(&net, 1, overlay), AppState::Joined);
     assert_eq!(net.machine(node(1)).member_list(overlay).senders.len(), 2);
@@ -290,26 +280,11 @@ fn late_notice_about_a_replaced_root_hides_no_sender() {
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(2 * SECOND);
     edges(&mut net, overlay, 1, Some(2), &[]);
-    receive(
-        &mut net,
-        1,
-        2,
-        Message::Lost {
-            overlay,
-            root: Some(node(9)),
-        },
-    );
-    assert_eq!(names(&net, 1, overlay), ["alice"]);
-    receive(
-        &mut net,
-        1,
-        2,
-        Message::Lost {
-            overlay,
-            root: Some(node(0)),
-        },
-    );
-    assert_eq!(names(&net, 1, overlay), [""; 0]);
+    for (lost, listed) in [(9, vec!["alice"]), (0, vec![])] {
+        let root = Some(node(lost));
+        receive(&mut net, 1, 2, Message::Lost { overlay, root });
+        assert_eq!(names(&net, 1, overlay), listed);
+    }
 }
 
 #[test]

@@ -62,6 +62,23 @@ fn replicas(net: &Net<Site>, at: u32) -> Vec<NodeId> {
     known(net, at).map_or_else(Vec::new, |(ids, _)| ids)
 }
 
+/// Returns the subscribers at node 0.
+fn subscribers(net: &Net<Site>, overlay: OverlayId) -> Vec<NodeId> {
+    let routes = net.machine(node(0)).services.routes();
+    let subscribers = routes.get(&overlay).unwrap().subscribers();
+    subscribers.map(|(id, _)| id).collect()
+}
+
+/// Puts nodes 3 and 4 into one cell.
+fn form_cell(net: &mut Net<Site>, agent: u32) {
+    for at in [3, 4] {
+        let other = Contact::bare(node(7 - at));
+        net.command(node(at), Command::Cell(CellEvent::Up(other)));
+        let agent = Contact::bare(node(agent));
+        net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
+    }
+}
+
 #[test]
 fn subscriber_learns_of_new_and_crashed_replicas() {
     let (mut net, overlay) = service(5, &[0, 1]);
@@ -80,23 +97,12 @@ fn subscriber_learns_of_new_and_crashed_replicas() {
 #[test]
 fn agent_subscribes_for_cell_and_forwards_departures() {
     let (mut net, overlay) = service(5, &[0, 1]);
-    for at in [3, 4] {
-        let other = Contact::bare(node(7 - at));
-        net.command(node(at), Command::Cell(CellEvent::Up(other)));
-        let agent = Contact::bare(node(3));
-        net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
-    }
+    form_cell(&mut net, 3);
     subscribe(&mut net, overlay, 4, 1.0);
     net.run_for(Duration::from_secs(1));
     assert_eq!(replicas(&net, 4), [node(0), node(1)]);
-    let root = net
-        .machine(node(0))
-        .services
-        .routes()
-        .get(&overlay)
-        .unwrap();
     assert_eq!(
-        root.subscribers().map(|(id, _)| id).collect::<Vec<_>>(),
+        subscribers(&net, overlay),
         [node(3)],
         "only the agent subscribes at the root"
     );
@@ -186,27 +192,16 @@ fn demand_estimate_falls_only_without_overload() {
 #[test]
 fn lookups_count_once_after_agent_change() {
     let (mut net, overlay) = service(5, &[0]);
-    let set_agent = |net: &mut Net<Site>, agent: u32| {
-        for at in [3, 4] {
-            let other = Contact::bare(node(7 - at));
-            net.command(node(at), Command::Cell(CellEvent::Up(other)));
-            let agent = Contact::bare(node(agent));
-            net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
-        }
-        net.run_for(Duration::from_secs(5));
-    };
+
     let asks = |net: &Net<Site>| {
-        net.machine(node(0))
-            .services
-            .routes()
-            .get(&overlay)
-            .unwrap()
-            .lookups_per_s()
+        let routes = net.machine(node(0)).services.routes();
+        routes.get(&overlay).unwrap().lookups_per_s()
     };
     subscribe(&mut net, overlay, 3, 10.0);
     subscribe(&mut net, overlay, 4, 5.0);
     for agent in [3, 4, 3] {
-        set_agent(&mut net, agent);
+        form_cell(&mut net, agent);
+        net.run_for(Duration::from_secs(5));
         assert!((asks(&net) - 15.0).abs() < 1e-3, "{}", asks(&net));
     }
 }
@@ -216,25 +211,11 @@ fn idle_subscription_expires() {
     let (mut net, overlay) = service(3, &[0]);
     subscribe(&mut net, overlay, 2, 1.0);
     net.run_for(Duration::from_secs(1));
-    assert!(
-        net.machine(node(2))
-            .services
-            .routes()
-            .contains_key(&overlay)
-    );
+    let routes = net.machine(node(2)).services.routes();
+    assert!(routes.contains_key(&overlay));
     net.run_for(Duration::from_secs(120));
     assert!(net.machine(node(2)).services.routes().is_empty());
-    assert_eq!(
-        net.machine(node(0))
-            .services
-            .routes()
-            .get(&overlay)
-            .unwrap()
-            .subscribers()
-            .map(|(id, _)| id)
-            .collect::<Vec<_>>(),
-        []
-    );
+    assert_eq!(subscribers(&net, overlay), []);
 }
 
 #[test]
@@ -277,15 +258,10 @@ fn ignores_dial_back_request_from_non_subscriber() {
             replica: node(replica),
             guest: Contact::bare(node(3)),
         };
-        let message = Message::Route { overlay, word };
-        let from = node(2);
-        net.input(node(to), Input::Received { from, message });
+        plans::receive(&mut net, to, 2, Message::Route { overlay, word });
         net.run_for(Duration::from_secs(1));
-        assert_eq!(
-            net.machine(node(replica)).services.dial_backs().len(),
-            0,
-            "{to}"
-        );
+        let dial_backs = net.machine(node(replica)).services.dial_backs();
+        assert_eq!(dial_backs.len(), 0, "{to}");
     }
 }
 
@@ -371,8 +347,7 @@ fn ignores_page_that_does_not_advance_or_is_not_the_roots() {
             settled: false,
             page: Some(Page { after: low, next }),
         };
-        let (from, message) = (node(from), Message::Route { overlay, word });
-        net.input(node(2), Input::Received { from, message });
+        plans::receive(&mut net, 2, from, Message::Route { overlay, word });
         let is_page = |event: &Event| matches!(event, Event::ReplicaPage { .. }).then_some(());
         assert_eq!(events(&net, 2, is_page).len(), usize::from(is_taken));
     }

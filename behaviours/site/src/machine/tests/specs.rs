@@ -92,16 +92,13 @@ fn refuses_invalid_attachments_with_reason() {
     service.kind = AppKind::Service;
     deploy(&mut net, 0, &service);
     let mut attach_to = |att, name: &str, role| {
-        let app = name.parse().unwrap();
-        net.command(
-            node(0),
-            Command::Attach {
-                att,
-                app,
-                role,
-                options: AttachOptions::default(),
-            },
-        );
+        let attach = Command::Attach {
+            att,
+            app: name.parse().unwrap(),
+            role,
+            options: AttachOptions::default(),
+        };
+        net.command(node(0), attach);
     };
     attach_to(1, "nobody", Role::Sink);
     attach_to(2, "svc", Role::Sink);
@@ -255,20 +252,9 @@ fn drops_root_announcement_of_unknown_app() {
         signed: None,
         root: Some(note),
     };
-    net.input(
-        node(0),
-        Input::Received {
-            from: node(1),
-            message,
-        },
-    );
-    assert!(
-        net.machine(node(0))
-            .ctx
-            .directory
-            .root(OverlayId(99))
-            .is_none()
-    );
+    plans::receive(&mut net, 0, 1, message);
+    let directory = &net.machine(node(0)).ctx.directory;
+    assert!(directory.root(OverlayId(99)).is_none());
 }
 
 fn knob_changes(net: &Net<Site>, at: u32) -> Vec<u32> {

@@ -16,6 +16,7 @@ mod scenarios;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -56,13 +57,8 @@ enum TestCommand {
     Machine(MachineCommand),
     /// Sends one frame of a local program.
     Say(opus_relay::FlowId, Bytes),
-    /// Calls [`OverlayNode::publish`].
-    Publish {
-        overlay: OverlayId,
-        flow: u8,
-        frames: Vec<Bytes>,
-        last: bool,
-    },
+    /// Calls [`OverlayNode::publish`] for flow 0.
+    Publish(OverlayId, Vec<Bytes>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -140,13 +136,8 @@ impl Machine for TestNode {
         self.now = now;
         let input = match input {
             Input::Command(TestCommand::Machine(command)) => Input::Command(command),
-            Input::Command(TestCommand::Publish {
-                overlay,
-                flow,
-                frames,
-                last,
-            }) => {
-                self.published = Some(self.peer.publish(now, overlay, flow, &frames, last));
+            Input::Command(TestCommand::Publish(overlay, frames)) => {
+                self.published = Some(self.peer.publish(now, overlay, 0, &frames, false));
                 return;
             }
             Input::Command(TestCommand::Say(flow, frame)) => {
@@ -222,6 +213,13 @@ fn one_copy(spec: &mut Spec) {
         sender_copies: Some(1),
         ..opus_apps::Delivery::default_for(spec.class())
     });
+}
+
+fn resuming(resume: Option<(NodeId, u64)>) -> AttachOptions {
+    AttachOptions {
+        resume,
+        ..AttachOptions::default()
+    }
 }
 
 fn test_node(index: u32, boots: u64, seed: &Seed) -> TestNode {
@@ -314,10 +312,8 @@ impl World {
     }
 
     fn site(&mut self, at: u32, command: Command) {
-        self.net.command(
-            node(at),
-            TestCommand::Machine(MachineCommand::Site(command)),
-        );
+        let command = TestCommand::Machine(MachineCommand::Site(command));
+        self.net.command(node(at), command);
     }
 
     /// Crashes a node, and restarts it without state after `secs`.
@@ -336,6 +332,15 @@ impl World {
         self.attach(0, Role::Source);
     }
 
+    /// Starts the source, and attaches `sinks` two seconds later.
+    fn start(&mut self, sinks: Range<u32>) {
+        self.start_source();
+        self.run(2);
+        for at in sinks {
+            self.attach(at, Role::Sink);
+        }
+    }
+
     /// Deploys the application at node 0, after `adjust` has changed its spec.
     fn deploy(&mut self, adjust: impl FnOnce(&mut Spec)) {
         let mut spec = Spec::new("a", self.kind, 1).unwrap();
@@ -344,14 +349,12 @@ impl World {
         spec.sla.deadline_ms = self.deadline_ms;
         adjust(&mut spec);
         let signed = SignedApp::sign(&spec, "main", &OWNER).unwrap().encode();
-        self.site(
-            0,
-            Command::Deploy {
-                id: 1,
-                signed,
-                dry_run: false,
-            },
-        );
+        let deploy = Command::Deploy {
+            id: 1,
+            signed,
+            dry_run: false,
+        };
+        self.site(0, deploy);
     }
 
     fn attach(&mut self, at: u32, role: Role) {
@@ -359,40 +362,31 @@ impl World {
     }
 
     fn attach_resuming(&mut self, at: u32, role: Role, resume: Option<(NodeId, u64)>) {
-        let app = AppRef::new("a", owner_of(&OWNER));
         let att = match role {
             Role::Sink => 1,
             Role::Source => 2,
             Role::Peer => 3,
         };
-        self.site(
-            at,
-            Command::Attach {
-                att,
-                app,
-                role,
-                options: AttachOptions {
-                    resume,
-                    ..AttachOptions::default()
-                },
-            },
-        );
+        programs::attach(self, (at, att), role, resuming(resume));
     }
 
     /// A world in which the source and all sinks have joined the tree.
     fn settled(nodes: u32, seed: u64) -> Self {
         let mut world = Self::new(nodes, seed);
-        world.start_source();
-        world.run(2);
-        for at in 1..nodes {
-            world.attach(at, Role::Sink);
-        }
+        world.start(1..nodes);
         world.run(20);
         world
     }
 
     fn run(&mut self, secs: u64) {
         self.net.run_for(Duration::from_secs(secs));
+    }
+
+    fn publish_at(&mut self, at: u32, frames: Vec<Bytes>) -> Result<SentBatch, SendError> {
+        let publish = TestCommand::Publish(self.overlay, frames);
+        self.net.command(node(at), publish);
+        let result = self.net.machine(node(at)).published;
+        result.expect("publish returns immediately")
     }
 
     /// Sends `count` frames, 10 every 20 ms, waiting when the window is full.
@@ -405,17 +399,7 @@ impl World {
             let frames: Vec<Bytes> = (0..left.min(10))
                 .map(|i| Bytes::from(vec![i.to_le_bytes()[0]; 100]))
                 .collect();
-            self.net.command(
-                node(self.source),
-                TestCommand::Publish {
-                    overlay: self.overlay,
-                    flow: 0,
-                    frames,
-                    last: false,
-                },
-            );
-            let result = self.net.machine(node(self.source)).published;
-            match result.expect("publish returns immediately") {
+            match self.publish_at(self.source, frames) {
                 Ok(sent) => {
                     left -= sent.n;
                     self.sent.push(sent);
@@ -447,9 +431,20 @@ impl World {
         delivered
     }
 
+    /// Asserts that each sink that received anything received all frames, in order.
+    fn assert_sinks_are_complete(&self) {
+        let sent = self.sequences();
+        for (at, got) in self.delivered() {
+            assert_eq!(got, sent, "{at:?}");
+        }
+    }
+
+    fn peer(&self, at: u32) -> &OverlayNode {
+        &self.net.machine(node(at)).peer
+    }
+
     fn joined(&self) -> Vec<NodeId> {
-        let root = self.net.machine(node(self.source));
-        let members = root.peer.site().members(self.overlay);
+        let members = self.peer(self.source).site().members(self.overlay);
         let joined = members
             .into_iter()
             .filter(|member| member.state == MemberState::Joined);
@@ -459,7 +454,7 @@ impl World {
     /// A node with children that is not the root.
     fn inner_node(&self) -> u32 {
         let children = |&at: &u32| {
-            let edges = self.net.machine(node(at)).peer.site().edges(self.overlay);
+            let edges = self.peer(at).site().edges(self.overlay);
             edges.map_or(0, |(_, children)| children.len())
         };
         (1..self.nodes)

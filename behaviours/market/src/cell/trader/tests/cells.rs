@@ -44,6 +44,15 @@ impl Cells {
         Self { net, epoch: 1 }
     }
 
+    /// Starts the nodes of `clusters`, and runs them in this hierarchy for `ms`.
+    pub(super) fn formed(clusters: &[Cluster<'_>], hub: Option<u32>, ms: u64) -> Self {
+        let nodes: usize = clusters.iter().map(|(_, nodes)| nodes.len()).sum();
+        let mut cells = Self::start(u32::try_from(nodes).unwrap(), &Config::default());
+        cells.set_hierarchy(clusters, hub);
+        cells.run_ms(ms);
+        cells
+    }
+
     /// Sends each node its position. `hub` is the agent of the parent cluster of all `cells`.
     pub(super) fn set_hierarchy(&mut self, cells: &[Cluster<'_>], hub: Option<u32>) {
         self.epoch += 1;
@@ -165,10 +174,8 @@ fn idle_applications_make_room_for_new_ones() {
 
 #[test]
 fn hub_change_or_outage_loses_no_slot() {
-    let mut cells = Cells::start(4, &Config::default());
     let both: [Cluster<'_>; 2] = [(1, &[0, 1]), (2, &[2, 3])];
-    cells.set_hierarchy(&both, Some(0));
-    cells.run_ms(20_000);
+    let mut cells = Cells::formed(&both, Some(0), 20_000);
     cells.set_demand(1, 1, 13.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 13);
@@ -180,12 +187,8 @@ fn hub_change_or_outage_loses_no_slot() {
 
 #[test]
 fn merged_cell_hands_all_slots_to_successor() {
-    let mut cells = Cells::start(9, &Config::default());
-    cells.set_hierarchy(
-        &[(1, &[0, 1, 2]), (2, &[3, 4]), (3, &[5, 6, 7, 8])],
-        Some(0),
-    );
-    cells.run_ms(20_000);
+    let three: [Cluster<'_>; 3] = [(1, &[0, 1, 2]), (2, &[3, 4]), (3, &[5, 6, 7, 8])];
+    let mut cells = Cells::formed(&three, Some(0), 20_000);
     // The demand exceeds the local cell, so the rest is bought in the other cells.
     cells.set_demand(4, 1, 20.0);
     cells.run_ms(10_000);
@@ -220,10 +223,8 @@ fn slots_of_failed_cell_are_replaced_within_seconds() {
 
 #[test]
 fn agent_keeps_leases_after_briefly_losing_its_role() {
-    let mut cells = Cells::start(4, &Config::default());
     let both: [Cluster<'_>; 2] = [(1, &[0, 1, 2]), (2, &[3])];
-    cells.set_hierarchy(&both, Some(3));
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&both, Some(3), 10_000);
     cells.set_demand(1, 1, 9.0);
     cells.run_ms(5_000);
     let name = cells.trader(0).cell();
@@ -304,9 +305,7 @@ fn introductions_cannot_fill_the_cell_list() {
 
 #[test]
 fn unanswered_queries_do_not_block_new_ones() {
-    let mut cells = Cells::start(2, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&[(1, &[0, 1])], None, 10_000);
     let ask = |cells: &mut Cells, number| {
         let app = OverlayId(1);
         cells.net.command(id(1), Command::Ask { id: number, app });
@@ -338,13 +337,11 @@ fn unanswered_queries_do_not_block_new_ones() {
 
 #[test]
 fn unused_slots_are_released_with_zero_reserve() {
-    let mut cells = Cells::start(
-        1,
-        &Config {
-            reserve: Money(0),
-            ..Config::default()
-        },
-    );
+    let config = Config {
+        reserve: Money(0),
+        ..Config::default()
+    };
+    let mut cells = Cells::start(1, &config);
     cells.set_hierarchy(&[(1, &[0])], None);
     cells.run_ms(10_000);
     cells.set_demand(0, 1, 3.0);
@@ -419,10 +416,8 @@ fn leases_after_a_restart_have_new_numbers() {
 
 #[test]
 fn restarted_hub_receives_all_prices() {
-    let mut cells = Cells::start(5, &Config::default());
     let three: [Cluster<'_>; 3] = [(1, &[0, 1]), (2, &[2, 3]), (3, &[4])];
-    cells.set_hierarchy(&three, Some(4));
-    cells.run_ms(30_000);
+    let mut cells = Cells::formed(&three, Some(4), 30_000);
     assert_eq!(cells.trader(0).listed().count(), 2);
     // The other nodes do not notice.
     cells.place(4, HierarchyPosition::default());
@@ -436,9 +431,7 @@ fn restarted_hub_receives_all_prices() {
 
 #[test]
 fn seals_epoch_for_member_with_slightly_fast_clock() {
-    let mut cells = Cells::start(2, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&[(1, &[0, 1])], None, 10_000);
     cells.set_ahead(1, 400);
     cells.run_ms(10_000);
     let clock_ms = |cells: &Cells| cells.net.now().as_micros() / 1_000 + 400;
@@ -459,9 +452,7 @@ fn seals_epoch_for_member_with_slightly_fast_clock() {
 
 #[test]
 fn clock_jump_keeps_tenants() {
-    let mut cells = Cells::start(5, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1]), (2, &[2, 3]), (3, &[4])], Some(4));
-    cells.run_ms(20_000);
+    let mut cells = Cells::formed(&[(1, &[0, 1]), (2, &[2, 3]), (3, &[4])], Some(4), 20_000);
     cells.set_demand(0, 1, 7.0);
     cells.run_ms(12_000);
     assert_eq!(cells.has(1), 7);
@@ -477,9 +468,7 @@ fn clock_jump_keeps_tenants() {
 
 #[test]
 fn members_learn_cell_id_promptly() {
-    let mut cells = Cells::start(4, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1, 2, 3])], None);
-    cells.run_ms(2_000);
+    let cells = Cells::formed(&[(1, &[0, 1, 2, 3])], None, 2_000);
     for node in 0..4 {
         assert!(cells.trader(node).cell().is_some(), "node {node}");
         assert_eq!(
@@ -504,9 +493,7 @@ fn cell_ids_stay_unique_after_growth_and_split() {
 
 #[test]
 fn frequent_offers_are_valued_once_per_round() {
-    let mut cells = Cells::start(2, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&[(1, &[0, 1])], None, 10_000);
     cells.set_demand(1, 1, 1.0);
     cells.run_ms(1_500);
     let mut tables = BTreeSet::new();

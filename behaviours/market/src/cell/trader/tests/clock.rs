@@ -37,9 +37,7 @@ fn corrected_clock_of_the_top_agent_reaches_all() {
 
 #[test]
 fn corrected_clock_of_a_member_leaves_the_shared_one() {
-    let mut cells = Cells::start(2, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&[(1, &[0, 1])], None, 10_000);
     let before = shared_ms(&cells, 1);
     cells.net.command(id(1), Command::Clock(1_800_000_000_000));
     assert_eq!(shared_ms(&cells, 1), before);

@@ -24,9 +24,7 @@ fn member_learns_cell_id_despite_lost_assignment() {
 
 #[test]
 fn members_receive_first_price_promptly() {
-    let mut cells = Cells::start(4, &Config::default());
-    cells.set_hierarchy(&[(1, &[0, 1, 2, 3])], None);
-    cells.run_ms(5_000);
+    let cells = Cells::formed(&[(1, &[0, 1, 2, 3])], None, 5_000);
     for node in 0..4 {
         assert!(cells.trader(node).price() > Money::ZERO, "node {node}");
     }

@@ -7,9 +7,7 @@ use super::{
 
 #[test]
 fn consistent_replicas_share_one_cell_and_survive_its_failure() {
-    let mut cells = Cells::start(3, &Config::default());
-    cells.set_hierarchy(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
-    cells.run_ms(20_000);
+    let mut cells = Cells::formed(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2), 20_000);
     for (app, consistency) in [(1, Consistency::None), (2, Consistency::All)] {
         cells.deploy(app, consistency);
         for node in 0..3 {
@@ -53,9 +51,7 @@ fn consistent_replicas_share_one_cell_and_survive_its_failure() {
 
 #[test]
 fn consistent_replicas_use_second_cell_when_first_is_full() {
-    let mut cells = Cells::start(3, &Config::default());
-    cells.set_hierarchy(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2));
-    cells.run_ms(20_000);
+    let mut cells = Cells::formed(&[(1, &[0]), (2, &[1]), (3, &[2])], Some(2), 20_000);
     cells.deploy(1, Consistency::All);
     let (app, slots) = (OverlayId(1), 2.0);
     for node in 0..3 {

@@ -1,7 +1,7 @@
 //! Complete delivery from a single source that sends little, changes or restarts.
 
 use super::{
-    programs::{attach, deployed, detach, heard, join, say},
+    programs::{attach, deployed, detach, heard, join, last_frame, say},
     *,
 };
 
@@ -75,24 +75,8 @@ fn late_sinks_get_kept_frames_only_on_request() {
     world.run(40);
     let resume = Some((node(0), last_seq - 2));
     attach(&mut world, (1, 1), Role::Sink, AttachOptions::default());
-    attach(
-        &mut world,
-        (2, 1),
-        Role::Sink,
-        AttachOptions {
-            last: 1,
-            ..AttachOptions::default()
-        },
-    );
-    attach(
-        &mut world,
-        (3, 1),
-        Role::Sink,
-        AttachOptions {
-            resume,
-            ..AttachOptions::default()
-        },
-    );
+    attach(&mut world, (2, 1), Role::Sink, last_frame());
+    attach(&mut world, (3, 1), Role::Sink, resuming(resume));
     world.run(3);
     assert_eq!(heard(&world, (1, 1)), [""; 0]);
     assert_eq!(heard(&world, (2, 1)), ["c"]);
@@ -112,19 +96,11 @@ fn returning_sink_gets_the_frames_of_the_previous_source() {
     cron_job(&mut world, 1, 12, "c");
     world.run(20);
     let resume = Some((node(0), seq));
-    attach(
-        &mut world,
-        (5, 2),
-        Role::Sink,
-        AttachOptions {
-            resume,
-            ..AttachOptions::default()
-        },
-    );
+    attach(&mut world, (5, 2), Role::Sink, resuming(resume));
     world.run(5);
     assert!(heard(&world, (5, 2)).contains(&"b".to_owned()));
     assert_eq!(heard(&world, (4, 1)), ["a", "b", "c"]);
-    let root = world.net.machine(node(1)).peer.site();
+    let root = world.peer(1).site();
     assert_eq!(root.members(world.overlay).len(), 4, "node 0 is no sink");
     assert_eq!(root.member_list(world.overlay).sinks, Some(4));
 }

@@ -1,7 +1,5 @@
 //! Streams with `sender_copies` while forwarding nodes and the root freeze or crash.
 
-use opus_apps::Delivery;
-
 use super::*;
 
 const NODES: u32 = 30;
@@ -14,12 +12,7 @@ const FROZEN: Duration = Duration::from_secs(20);
 fn streaming(seed: u64) -> World {
     let mut world = World::new(NODES, seed);
     (world.kind, world.reliability, world.deadline_ms) = (AppKind::MultiSender, 0.0, 8_000);
-    world.deploy(|spec| {
-        spec.delivery = Some(Delivery {
-            sender_copies: Some(1),
-            ..Delivery::default_for(spec.class())
-        });
-    });
+    world.deploy(one_copy);
     world.attach(0, Role::Peer);
     world.run(2);
     for at in 2..NODES {
@@ -36,12 +29,10 @@ fn streaming(seed: u64) -> World {
 fn longest_delay(world: &mut World, sender: u32, secs: usize, absent: Option<u32>) -> Duration {
     let (first, began) = (world.net.events.len(), world.net.now());
     for _ in 0..secs * 20 {
-        let publish = TestCommand::Publish {
-            overlay: world.overlay,
-            flow: 0,
-            frames: vec![Bytes::from(world.net.now().0.to_le_bytes().to_vec())],
-            last: false,
-        };
+        let publish = TestCommand::Publish(
+            world.overlay,
+            vec![Bytes::from(world.net.now().0.to_le_bytes().to_vec())],
+        );
         world.net.command(node(sender), publish);
         world.net.run_for(PERIOD);
     }
@@ -64,8 +55,7 @@ fn longest_delay(world: &mut World, sender: u32, secs: usize, absent: Option<u32
 }
 
 fn parent_of(world: &World, at: u32) -> Option<NodeId> {
-    let site = world.net.machine(node(at)).peer.site();
-    site.edges(world.overlay)?.0
+    world.peer(at).site().edges(world.overlay)?.0
 }
 
 /// The root's child, and the member with the most children among the others.

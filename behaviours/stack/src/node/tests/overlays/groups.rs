@@ -1,7 +1,7 @@
 //! Groups with several programs per node: frames, member lists and reliable delivery.
 
 use super::{
-    programs::{Program, attach, deployed, detach, heard, join, say},
+    programs::{Program, attach, deployed, detach, heard, join, last_frame, say},
     *,
 };
 
@@ -20,7 +20,7 @@ fn group(nodes: u32, players: &[Program], reliability: f64, seed: u64) -> World 
 }
 
 /// Lets each player send the words "NODE.ATT ROUND", 20 a second.
-fn talk(world: &mut World, players: &[Program], rounds: std::ops::Range<u32>) {
+fn talk(world: &mut World, players: &[Program], rounds: Range<u32>) {
     for round in rounds {
         for &(at, att) in players {
             say(world, (at, att), &format!("{at}.{att} {round}"));
@@ -56,12 +56,7 @@ fn assert_listed(
         .map(|(at, att)| format!("{at}.{att}"))
         .collect();
     for at in nodes {
-        let list = world
-            .net
-            .machine(node(at))
-            .peer
-            .site()
-            .member_list(world.overlay);
+        let list = world.peer(at).site().member_list(world.overlay);
         assert!(
             list.senders
                 .iter()
@@ -170,20 +165,12 @@ fn late_member_gets_the_last_word_of_an_ended_sender() {
     say(&mut world, (1, 1), "last");
     detach(&mut world, (1, 1));
     world.run(30);
-    attach(
-        &mut world,
-        (3, 1),
-        Role::Sink,
-        AttachOptions {
-            last: 1,
-            ..AttachOptions::default()
-        },
-    );
+    attach(&mut world, (3, 1), Role::Sink, last_frame());
     world.run(3);
     assert_eq!(heard(&world, (0, 1)), ["first", "last"]);
     assert_eq!(heard(&world, (3, 1)), ["last"]);
     world.run(40);
-    let state = world.net.machine(node(1)).peer.site().state(world.overlay);
+    let state = world.peer(1).site().state(world.overlay);
     assert_eq!(state, opus_site::AppState::Unattached);
 }
 

@@ -28,34 +28,25 @@ impl World {
     /// The same with a source at node 0, and sinks at the other homes.
     fn at_home(homes: u32, helpers: u32, overlays_max: usize, informed: &[u32]) -> Self {
         let mut world = Self::with_helpers(homes, helpers, overlays_max, informed);
-        world.start_source();
-        world.run(2);
-        for at in 1..homes {
-            world.attach(at, Role::Sink);
-        }
+        world.start(1..homes);
         world
     }
 
     fn help(&mut self, at: u32, command: help::Command) {
-        self.net.command(
-            node(at),
-            TestCommand::Machine(MachineCommand::Help(command)),
-        );
+        let command = TestCommand::Machine(MachineCommand::Help(command));
+        self.net.command(node(at), command);
     }
 
     fn overlays_at(&self, at: u32) -> usize {
-        self.net.machine(node(at)).peer.overlay().overlays().count()
+        self.peer(at).overlay().overlays().count()
     }
 
     fn assert_all_delivered(&mut self, sinks: usize) {
         assert_eq!(self.joined().len(), sinks, "helpers are not members");
         self.publish(300);
         self.run(5);
-        let (sent, delivered) = (self.sequences(), self.delivered());
-        assert_eq!(delivered.len(), sinks);
-        for (at, got) in delivered {
-            assert_eq!(got, sent, "{at:?}");
-        }
+        assert_eq!(self.delivered().len(), sinks);
+        self.assert_sinks_are_complete();
     }
 }
 
@@ -71,7 +62,7 @@ fn root_behind_a_router_names_its_helper_to_sinks() {
     let mut world = World::at_home(2, 1, 4, &[0]);
     world.run(4);
     world.assert_all_delivered(1);
-    let helper = world.net.machine(node(2)).peer.site();
+    let helper = world.peer(2).site();
     assert_eq!(helper.state(world.overlay), AppState::Unattached);
 }
 
@@ -104,7 +95,7 @@ fn source_with_one_copy_reaches_all_homes_over_helpers() {
         }
         world.run(60);
         world.assert_all_delivered(19);
-        let root = world.net.machine(node(source)).peer.site();
+        let root = world.peer(source).site();
         assert_eq!(root.edges(world.overlay).unwrap().1.len(), 1);
     }
 }
@@ -125,11 +116,7 @@ fn lease_ends_a_minute_after_the_last_child() {
 fn many_senders_behind_routers_receive_from_each_other() {
     let mut world = World::with_helpers(6, 2, 4, &(0..8).collect::<Vec<_>>());
     (world.kind, world.reliability) = (AppKind::MultiSender, 0.99);
-    world.start_source();
-    world.run(2);
-    for at in 0..6 {
-        world.attach(at, Role::Sink);
-    }
+    world.start(0..6);
     world.attach(3, Role::Source);
     world.run(30);
     many::send(&mut world, &[0, 3], 50);

@@ -87,7 +87,7 @@ impl LimitedWorld {
         self.sent = self.sending.take();
         for (at, mut lending) in self.lendings.clone() {
             lending.up_used += self.sent_by(at);
-            let traffic = Traffic::of(self.world.net.machine(node(at)).peer.relay());
+            let traffic = Traffic::of(self.world.peer(at).relay());
             let lending = Box::new(lending);
             self.world.site(at, Command::Lend { lending, traffic });
         }
@@ -105,12 +105,10 @@ impl LimitedWorld {
         let mut peak = BTreeMap::new();
         for _ in 0..secs {
             for _ in 0..FRAMES_PER_S {
-                let publish = TestCommand::Publish {
-                    overlay: self.world.overlay,
-                    flow: 0,
-                    frames: vec![Bytes::from_static(&[7; PAYLOAD])],
-                    last: false,
-                };
+                let publish = TestCommand::Publish(
+                    self.world.overlay,
+                    vec![Bytes::from_static(&[7; PAYLOAD])],
+                );
                 self.world.net.command(node(0), publish);
                 self.frames += 1;
                 let pause = Duration::from_millis(1_000 / FRAMES_PER_S);
@@ -130,7 +128,7 @@ impl LimitedWorld {
     }
 
     fn site(&self, at: u32) -> &Site {
-        self.world.net.machine(node(at)).peer.site()
+        self.world.peer(at).site()
     }
 
     fn children(&self, at: u32) -> usize {
@@ -397,7 +395,7 @@ fn member_that_carries_nothing_has_one_neighbour_in_a_spanner() {
     limited.join(1..10, Duration::ZERO);
     limited.idle(130);
     for at in (0..10).filter(|&at| strict(at)) {
-        let overlay = limited.world.net.machine(node(at)).peer.overlay();
+        let overlay = limited.world.peer(at).overlay();
         let status = overlay.status(limited.world.overlay).unwrap();
         let mesh = status.mesh.into_iter().flat_map(|mesh| mesh.edges);
         let below = status

@@ -7,11 +7,7 @@ use super::*;
 fn world(nodes: u32, senders: &[u32], seed: u64) -> World {
     let mut world = World::new(nodes, seed);
     (world.kind, world.reliability) = (AppKind::MultiSender, 0.99);
-    world.start_source();
-    world.run(2);
-    for at in 0..nodes {
-        world.attach(at, Role::Sink);
-    }
+    world.start(0..nodes);
     for &at in senders {
         world.attach(at, Role::Source);
     }
@@ -23,15 +19,8 @@ fn world(nodes: u32, senders: &[u32], seed: u64) -> World {
 pub(super) fn send(world: &mut World, senders: &[u32], count: u32) {
     for _ in 0..count {
         for &at in senders {
-            let publish = TestCommand::Publish {
-                overlay: world.overlay,
-                flow: 0,
-                frames: vec![Bytes::from(at.to_le_bytes().to_vec())],
-                last: false,
-            };
-            world.net.command(node(at), publish);
-            let result = world.net.machine(node(at)).published;
-            assert!(matches!(result, Some(Ok(_))), "{at} failed to publish");
+            let result = world.publish_at(at, vec![Bytes::from(at.to_le_bytes().to_vec())]);
+            assert!(result.is_ok(), "{at} failed to publish");
         }
         world.net.run_for(Duration::from_millis(20));
     }

@@ -1,7 +1,5 @@
 //! Timed flows over lossy links, where a plan lets sinks reach their reliability target.
 
-use std::collections::BTreeSet;
-
 use opus_core::testing::LinkFault;
 
 use super::*;
@@ -28,12 +26,7 @@ fn lose(world: &mut World, loss: f64) {
 /// Sends 200 frames per second.
 fn stream(world: &mut World, secs: u64) {
     for _ in 0..secs * 200 {
-        let publish = TestCommand::Publish {
-            overlay: world.overlay,
-            flow: 0,
-            frames: vec![Bytes::from_static(&[7; 100])],
-            last: false,
-        };
+        let publish = TestCommand::Publish(world.overlay, vec![Bytes::from_static(&[7; 100])]);
         world.net.command(node(world.source), publish);
         world.net.run_for(Duration::from_millis(5));
     }
@@ -55,11 +48,7 @@ fn timed(nodes: u32, seed: u64, reliability: f64) -> World {
     let mut world = World::new(nodes, seed);
     world.reliability = reliability;
     world.deadline_ms = 300;
-    world.start_source();
-    world.run(2);
-    for at in 1..nodes {
-        world.attach(at, Role::Sink);
-    }
+    world.start(1..nodes);
     world.run(20);
     world
 }
@@ -77,7 +66,7 @@ fn sinks_reach_the_target_over_lossy_links() {
     let by_tree = fractions(&world, before, 600);
     assert!(minimum(&by_tree) < 0.985, "{by_tree:?}");
     stream(&mut world, 12);
-    let root = world.net.machine(node(0)).peer.site();
+    let root = world.peer(0).site();
     let plan = root.plan(world.overlay).expect("a plan");
     assert!(plan.followed, "{plan:?}");
     let before = world.net.events.len();
@@ -107,7 +96,7 @@ fn tree_is_kept_until_a_sink_complains() {
     let mut world = timed(6, 12, 0.99);
     stream(&mut world, 10);
     let overlay = world.overlay;
-    let plan = |world: &World| world.net.machine(node(0)).peer.site().plan(overlay);
+    let plan = |world: &World| world.peer(0).site().plan(overlay);
     assert_eq!(plan(&world), None);
     lose(&mut world, 0.05);
     stream(&mut world, 20);
@@ -121,7 +110,7 @@ fn tree_is_kept_until_a_sink_complains() {
     world.run(100);
     assert_eq!(plan(&world), None);
     for at in 0..6 {
-        let states = world.net.machine(node(at)).peer.probe();
+        let states = world.peer(at).probe();
         assert_eq!(states.link_states(world.net.now()).links.0.len(), 0, "{at}");
     }
 }
@@ -131,9 +120,7 @@ fn single_sink_is_served_through_relay_nodes() {
     let mut world = World::new(7, 13);
     world.reliability = 0.999;
     world.deadline_ms = 300;
-    world.start_source();
-    world.run(2);
-    world.attach(1, Role::Sink);
+    world.start(1..2);
     for mate in 2..7 {
         let up = CellEvent::Up(Contact::bare(node(mate)));
         world.site(0, Command::Cell(up));
@@ -147,7 +134,7 @@ fn single_sink_is_served_through_relay_nodes() {
     let fractions = fractions(&world, before, 4_000);
     assert_eq!(fractions.len(), 1, "no other node receives them");
     assert!(minimum(&fractions) >= 0.997, "{fractions:?}");
-    let root = world.net.machine(node(0)).peer.site();
+    let root = world.peer(0).site();
     let plan = root.plan(world.overlay).expect("a plan");
     assert_eq!(plan.carriers, 7);
 }
@@ -156,11 +143,7 @@ fn single_sink_is_served_through_relay_nodes() {
 fn new_spec_version_changes_the_delivery_class() {
     let mut world = World::new(6, 14);
     (world.reliability, world.deadline_ms) = (0.9, 300);
-    world.start_source();
-    world.run(2);
-    for at in 1..5 {
-        world.attach(at, Role::Sink);
-    }
+    world.start(1..5);
     world.run(20);
     stream(&mut world, 2);
     let mut spec = Spec::new("a", AppKind::Multicast, 2).unwrap();

@@ -18,29 +18,30 @@ pub(super) fn deployed(nodes: u32, kind: AppKind, reliability: f64, seed: u64) -
 
 pub(super) fn attach(world: &mut World, (at, att): Program, role: Role, options: AttachOptions) {
     let app = AppRef::new("a", owner_of(&OWNER));
-    world.site(
-        at,
-        Command::Attach {
-            att,
-            app,
-            role,
-            options,
-        },
-    );
+    let attach = Command::Attach {
+        att,
+        app,
+        role,
+        options,
+    };
+    world.site(at, attach);
 }
 
 /// Attaches a program under the name "NODE.ATT".
 pub(super) fn join(world: &mut World, program: Program, role: Role) {
-    let name = Some(format!("{}.{}", program.0, program.1));
-    attach(
-        world,
-        program,
-        role,
-        AttachOptions {
-            name,
-            ..AttachOptions::default()
-        },
-    );
+    let options = AttachOptions {
+        name: Some(format!("{}.{}", program.0, program.1)),
+        ..AttachOptions::default()
+    };
+    attach(world, program, role, options);
+}
+
+/// Options that ask for the last kept frame.
+pub(super) fn last_frame() -> AttachOptions {
+    AttachOptions {
+        last: 1,
+        ..AttachOptions::default()
+    }
 }
 
 pub(super) fn detach(world: &mut World, (at, att): Program) {
@@ -50,13 +51,7 @@ pub(super) fn detach(world: &mut World, (at, att): Program) {
 /// Sends one word as soon as the program may send.
 pub(super) fn say(world: &mut World, (at, att): Program, text: &str) {
     for _ in 0..1_000 {
-        let source = world
-            .net
-            .machine(node(at))
-            .peer
-            .site()
-            .program_id(att)
-            .unwrap();
+        let source = world.peer(at).site().program_id(att).unwrap();
         let flow = FlowId {
             overlay: world.overlay,
             source,

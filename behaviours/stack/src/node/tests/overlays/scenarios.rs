@@ -8,12 +8,9 @@ fn assert_all_nodes_receive_all_frames(nodes: u32) {
     assert_eq!(world.joined().len(), sinks);
     world.publish(500);
     world.run(5);
-    let (sent, delivered) = (world.sequences(), world.delivered());
-    assert_eq!(sent.len(), 500);
-    assert_eq!(delivered.len(), sinks);
-    for (at, got) in delivered {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    assert_eq!(world.sequences().len(), 500);
+    assert_eq!(world.delivered().len(), sinks);
+    world.assert_sinks_are_complete();
 }
 
 #[test]
@@ -64,11 +61,7 @@ fn detaching_inner_node_hands_its_children_over() {
 #[test]
 fn late_sink_gets_every_frame_since_joining() {
     let mut world = World::new(12, 4);
-    world.start_source();
-    world.run(2);
-    for at in 1..11 {
-        world.attach(at, Role::Sink);
-    }
+    world.start(1..11);
     world.run(10);
     world.publish(200);
     world.attach(11, Role::Sink);
@@ -96,11 +89,8 @@ fn restarted_source_finds_its_sinks_again() {
     assert_eq!(world.joined().len(), 11);
     world.publish(100);
     world.run(5);
-    let sent = world.sequences();
-    assert_eq!(sent[100] >> 40, 2);
-    for (at, got) in world.delivered() {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    assert_eq!(world.sequences()[100] >> 40, 2);
+    world.assert_sinks_are_complete();
 }
 
 #[test]
@@ -133,16 +123,8 @@ fn sinks_survive_source_absence_beyond_the_drain_time() {
     world.publish(20);
     world.site(0, Command::Detach { att: 2 });
     world.run(30);
-    assert_eq!(
-        world
-            .net
-            .machine(node(3))
-            .peer
-            .site()
-            .state(world.overlay)
-            .text(),
-        "waiting for a source"
-    );
+    let state = world.peer(3).site().state(world.overlay);
+    assert_eq!(state.text(), "waiting for a source");
     world.attach(0, Role::Source);
     world.run(15);
     assert_eq!(world.joined().len(), 7);
@@ -153,28 +135,19 @@ fn sinks_survive_source_absence_beyond_the_drain_time() {
         sent.windows(2).all(|pair| pair[0] < pair[1]),
         "sequence numbers never decrease"
     );
-    for (at, got) in world.delivered() {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    world.assert_sinks_are_complete();
 }
 
 #[test]
 fn timed_application_delivers_in_time_and_in_order() {
     let mut world = World::new(12, 10);
     world.reliability = 0.99;
-    world.start_source();
-    world.run(2);
-    for at in 1..12 {
-        world.attach(at, Role::Sink);
-    }
+    world.start(1..12);
     world.run(20);
     world.publish(200);
     world.run(2);
-    let sent = world.sequences();
     assert_eq!(world.delivered().len(), 11);
-    for (at, got) in world.delivered() {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    world.assert_sinks_are_complete();
 }
 
 #[test]
@@ -188,10 +161,7 @@ fn restarted_inner_node_resumes_without_gap_or_duplicate() {
     world.attach_resuming(victim, Role::Sink, Some((node(0), last)));
     world.publish(300);
     world.run(10);
-    let sent = world.sequences();
-    for (at, got) in world.delivered() {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    world.assert_sinks_are_complete();
 }
 
 #[test]
@@ -228,7 +198,7 @@ fn equal_seeds_give_equal_runs() {
 
 /// A node whose parent is the root, and which has children.
 fn child_of_the_root(world: &World) -> u32 {
-    let edges = |at| world.net.machine(node(at)).peer.site().edges(world.overlay);
+    let edges = |at| world.peer(at).site().edges(world.overlay);
     let (_, children) = edges(0).expect("the root is in the overlay");
     let inner = children.iter().map(NodeId::index);
     let mut inner = inner.filter(|&at| edges(at).is_some_and(|(_, below)| !below.is_empty()));
@@ -248,7 +218,7 @@ fn node_evicted_by_its_cell_is_removed_within_five_seconds() {
     world.run(5);
     assert!(!world.joined().contains(&node(silent)));
     for at in (0..30).filter(|&at| at != silent) {
-        let site = world.net.machine(node(at)).peer.site();
+        let site = world.peer(at).site();
         let (parent, children) = site.edges(world.overlay).unwrap();
         assert!(parent != Some(node(silent)) && !children.contains(&node(silent)));
     }
@@ -259,7 +229,7 @@ fn changing_cells_keeps_tree_position_and_frames() {
     let mut world = World::settled(30, 13);
     let left = child_of_the_root(&world);
     let edges = |world: &World| {
-        let site = world.net.machine(node(left)).peer.site();
+        let site = world.peer(left).site();
         let (parent, children) = site.edges(world.overlay).unwrap();
         (parent, children.to_vec())
     };
@@ -272,8 +242,5 @@ fn changing_cells_keeps_tree_position_and_frames() {
     world.run(5);
     assert_eq!(edges(&world), before);
     assert_eq!(world.joined().len(), 29);
-    let sent = world.sequences();
-    for (at, got) in world.delivered() {
-        assert_eq!(got, sent, "{at:?}");
-    }
+    world.assert_sinks_are_complete();
 }
