@@ -1,4 +1,4 @@
-//! What a restarted source states about the frames that it sent before.
+//! The statement in which a restarted source names the end of its previous incarnation.
 //!
 //! Sequence numbers jump at a restart, so they cannot show whether a sink has missed the end of the
 //! previous incarnation. The source therefore states that end, and each node repeats the statement

@@ -55,7 +55,7 @@ pub struct SendOptions {
 pub(crate) struct LocalSource {
     /// First sequence number of each flow.
     pub(crate) first: [u64; Config::FLOWS as usize],
-    /// Where flow 0 ended before the node restarted.
+    /// The end of flow 0 before the node restarted.
     pub(crate) statement: Option<Statement>,
     /// For each flow, whether its next frame continues a message.
     pub(crate) continues: [bool; Config::FLOWS as usize],

@@ -13,7 +13,7 @@ use crate::{flow::FlowId, predecessor::Statement};
 /// id is forgotten.
 const FLOWS_MAX: usize = 4_096;
 
-/// Where the flows of local sources ended.
+/// The end positions of the flows of local sources.
 #[derive(Debug, Default)]
 pub(crate) struct UsedSequences {
     /// Next unused sequence number for each closed flow.

@@ -64,7 +64,7 @@ pub enum Observation {
         /// Whether a live replica answered.
         is_served: bool,
     },
-    /// A node reported the version of a spec, or confirmed its deployment.
+    /// A node reported the version of a spec.
     Version {
         /// The application.
         app: App,

@@ -202,11 +202,8 @@ impl fmt::Display for Plan {
             write!(f, "  {:?} ({class} class): ", stream.app)?;
             writeln!(f, "from {:?} to {:?}", stream.senders, stream.receivers)?;
         }
-        write!(
-            f,
-            "  Service: at {:?} for {:?}",
-            self.replicas, self.clients
-        )?;
+        write!(f, "  Service: at {:?}", self.replicas)?;
+        write!(f, " for {:?}", self.clients)?;
         self.schedule.iter().try_for_each(|it| write!(f, "\n{it}"))
     }
 }

@@ -7,7 +7,7 @@ mod programs;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_chaos::{
     App, Breach, DEADLINE, Disturbance, Fault, FaultEdge, Observation, Plan, StreamPlan,
@@ -19,7 +19,7 @@ use opus_ipc::{
 };
 use tokio::{
     net::TcpListener,
-    task::{AbortHandle, JoinSet},
+    task::{AbortHandle, JoinError, JoinSet},
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -67,8 +67,8 @@ pub struct ChaosOutcome {
     pub recovered_after: Duration,
 }
 
-/// Executes a plan and judges its history. Fails only if the testbed does, or a node refuses its
-/// owner's request.
+/// Executes a plan and judges its history. Errors: the testbed fails, a program panics, or a node
+/// refuses its owner's request.
 pub async fn run(
     plan: &Plan,
     testbed: &mut impl Testbed,
@@ -93,11 +93,11 @@ pub async fn run(
         }
         outcome = run.recover(tolerance.recovery).await;
     }
-    let history = run.recorder.history();
-    outcome
-        .breaches
-        .extend(check_safety(plan, &history, tolerance.slack));
+    let breaches = check_safety(plan, &run.recorder.history(), tolerance.slack);
+    outcome.breaches.extend(breaches);
     while let Some(ended) = run.programs.try_join_next() {
+        let has_panicked = ended.as_ref().is_err_and(JoinError::is_panic);
+        ensure!(!has_panicked, "a program panicked; see its message");
         outcome.breaches.extend(ended.ok());
     }
     outcome.breaches.sort_by_key(|breach| breach.at);

@@ -1,4 +1,4 @@
-//! The addresses of this node, and what it publishes about the addresses of its replicas.
+//! The addresses of this node, and the published addresses of its replicas.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeSet;
@@ -8,10 +8,10 @@ use super::listing::Port;
 /// The ports and addresses at which a program has accepted clients.
 pub type Accepted = BTreeSet<(Port, IpAddr)>;
 
-/// Which addresses of a replica are published.
+/// The published addresses of a replica.
 #[derive(Debug)]
 pub enum Exposure {
-    /// Those that accept connections; `None` before the first test.
+    /// The addresses that accept connections; `None` before the first test.
     Tested(Option<Accepted>),
     /// These ports at all addresses of the node, without a test.
     Untested(Vec<Port>),
@@ -24,18 +24,18 @@ pub struct ProbeAddress {
     pub port: Port,
     /// An address of the node.
     pub ip: IpAddr,
-    /// Whether the address is not this machine's own, but that of a router in front of it.
+    /// Whether the address belongs to a router in front of this machine.
     pub is_external: bool,
 }
 
 /// The IP addresses of this node.
 #[derive(Debug, Default)]
 pub struct NodeAddresses {
-    /// Those that other nodes learn.
+    /// Addresses advertised to other nodes.
     pub advertised: Vec<IpAddr>,
-    /// Those of its listeners.
+    /// Addresses of the node's listeners.
     pub listening: Vec<IpAddr>,
-    /// Those of `listening` that are private.
+    /// The private addresses among `listening`.
     pub private: Vec<IpAddr>,
 }
 

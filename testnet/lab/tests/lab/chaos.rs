@@ -40,6 +40,8 @@ const UNSUPPORTED: [FaultKind; 5] = [
 fn drawn_faults_break_no_promise() {
     let seeds = std::env::var("OPUS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
     let (from, to) = seeds.split_once("..").expect("OPUS_SEEDS is FROM..TO");
+    let range = from.parse::<u64>().unwrap()..to.parse().unwrap();
+    assert!(!range.is_empty(), "OPUS_SEEDS={seeds} contains no seed");
     let mut kinds = FaultKind::ALL.to_vec();
     kinds.retain(|kind| !UNSUPPORTED.contains(kind));
     let bounds = PlanBounds {
@@ -48,7 +50,7 @@ fn drawn_faults_break_no_promise() {
         kinds,
     };
     let mut failed = Vec::new();
-    for seed in from.parse().unwrap()..to.parse().unwrap() {
+    for seed in range {
         let plan = Plan::draw(seed, &bounds);
         let found = breaches(&plan);
         let Some(breach) = found.first() else {
