@@ -21,7 +21,7 @@ use std::{
 
 use opus_core::{
     Contact, Hint, Input, Machine, NodeId, Output, OverlayId, Rng, Seed, Time,
-    testing::{LinkFault, Net, test_seed},
+    testing::{Net, test_seed},
 };
 use opus_model::{Coordinate, Matrix, Stretch, Tree, last, mst};
 use rand::RngExt;
@@ -224,13 +224,8 @@ impl World {
 
     /// Loses each message for which `is_lost(from, to, body)` holds.
     fn lose(&mut self, is_lost: impl Fn(NodeId, NodeId, &Body) -> bool + 'static) {
-        self.net.set_fault(move |_, from, to, message| {
-            if is_lost(from, to, &message.body) {
-                LinkFault::Lose
-            } else {
-                LinkFault::Deliver
-            }
-        });
+        self.net
+            .lose_if(move |_, from, to, message| is_lost(from, to, &message.body));
     }
 
     fn run_for(&mut self, duration: Duration) {

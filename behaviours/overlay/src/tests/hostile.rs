@@ -213,11 +213,7 @@ fn ignores_flood_and_penalises_it_once() {
     };
     let most = u64::from(Config::default().peers.messages_per_tick_max);
     for _ in 0..2 * most {
-        let input = Input::Received {
-            from: id(1),
-            message: ask.clone(),
-        };
-        world.net.input(id(0), input);
+        world.net.receive(id(0), id(1), ask.clone());
     }
     assert_eq!(world.net.sent, most);
     let offences: Vec<_> = world.net.penalties.iter().map(|p| (p.2, p.3)).collect();

@@ -7,16 +7,14 @@ use opus_model::Class;
 use opus_relay::{Behind, Command, Config, Event, Policy};
 
 use crate::net::{
-    self, BOOT, Faults, LOSSLESS, Net, OVERLAY, id,
+    self, BOOT, CUT, LOSSLESS, Net, OVERLAY,
+    commands::root,
+    id,
     programs::{ms, policy, range, sized},
 };
 
 /// Payload of a frame of live video.
 const FRAME_BYTES: usize = 60_000;
-const CUT: Faults = Faults {
-    loss: 1.0,
-    ..LOSSLESS
-};
 
 fn plain() -> Policy {
     policy(Behind::Skip, 0)
@@ -122,7 +120,7 @@ fn reopened_channel_catches_up() {
     burst(&mut net, 0, 0..5, 100);
     net.disconnect(1, 3);
     burst(&mut net, 0, 5..20, 2_000);
-    net.reconnect(1, 3);
+    net.connect(1, 3);
     net.run_for(ms(200));
     assert_eq!(net.numbers(4), range(0..20));
     assert_eq!(net.sends[&(1, 3)], 20);
@@ -145,8 +143,7 @@ fn newcomer_gets_only_the_newest_frame_of_the_past() {
     burst(&mut net, 0, 0..13, 1_000);
     net.restart(4);
     net.policy(plain().with_failover());
-    let (overlay, source) = (OVERLAY, id(0));
-    net.command(4, Command::Root { overlay, source });
+    net.command(4, root(0));
     net.sink(4, None);
     net.attach(4, 2);
     net.run_for(ms(200));

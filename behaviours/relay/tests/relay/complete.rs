@@ -7,11 +7,13 @@ use opus_core::{NodeId, Time};
 use opus_model::Class;
 use opus_relay::{Command, Config, Event, Forward};
 
-use crate::net::{BOOT, Faults, KEY, LOSSLESS, Net, OVERLAY, att, id, payload};
-
-fn all(range: std::ops::Range<u64>) -> Vec<u64> {
-    range.collect()
-}
+use crate::net::{
+    BOOT, CUT, Faults, KEY, LOSSLESS, Net, OVERLAY, att,
+    commands::{START_SOURCE, open, root, sink_gone},
+    id, payload,
+    programs::{range, sized},
+    window_of,
+};
 
 /// 0 - 1 - {2, 3}, 3 - 4.
 const TREE: [Option<usize>; 5] = [None, Some(0), Some(1), Some(1), Some(3)];
@@ -33,7 +35,7 @@ fn lossless_links_deliver_in_order_without_retransmission() {
     net.stream(0, 0, 3_000, Duration::from_micros(200));
     net.run_for(Duration::from_secs(2));
     for node in 1..5 {
-        assert_eq!(net.numbers(node), all(0..3_000), "sink {node}");
+        assert_eq!(net.numbers(node), range(0..3_000), "sink {node}");
         let stats = net.stats(node, 0);
         assert_eq!((stats.resent, stats.duplicates, stats.repaired), (0, 0, 0));
         assert_eq!(stats.progress.stable, BOOT + 3_000);
@@ -49,14 +51,8 @@ fn lossless_links_deliver_in_order_without_retransmission() {
         flow: 0,
         seq: BOOT + 3_000,
     };
-    assert_eq!(
-        net.nodes[0]
-            .events
-            .iter()
-            .rev()
-            .find(|e| matches!(e, Event::Stable { .. })),
-        Some(&stable)
-    );
+    let is_stable = |event: &&Event| matches!(event, Event::Stable { .. });
+    assert_eq!(net.nodes[0].events.iter().rfind(is_stable), Some(&stable));
     let latency = net.stats(4, 0).latency;
     assert_eq!(latency.count(), 3_000);
 }
@@ -76,7 +72,7 @@ fn stable_after_a_move(announced: bool) -> u64 {
     }
     net.stream(0, 200, 600, Duration::from_millis(1));
     net.run_for(Duration::from_secs(4));
-    assert_eq!(net.numbers(4), all(0..800), "the switch loses no frames");
+    assert_eq!(net.numbers(4), range(0..800), "the switch loses no frames");
     net.stats(0, 0).progress.stable
 }
 
@@ -111,7 +107,7 @@ fn delivers_in_order_despite_loss_reordering_and_duplicates() {
     net.stream(0, 0, 5_000, Duration::from_millis(1));
     net.run_for(Duration::from_secs(5));
     for node in 1..5 {
-        assert_eq!(net.numbers(node), all(0..5_000), "sink {node}");
+        assert_eq!(net.numbers(node), range(0..5_000), "sink {node}");
     }
     let sent: u64 = (0..5).map(|node| net.stats(node, 0).copies).sum();
     // Four links lose 10 % of all sends, including retransmissions, so the minimum is 1 / 0.9.
@@ -126,13 +122,7 @@ fn delivers_in_order_despite_loss_reordering_and_duplicates() {
 fn crash_of_an_inner_node_loses_no_frames() {
     let mut net = net(LOSSLESS);
     // Remove its sink, or the source would wait for it once the window is full.
-    net.command(
-        1,
-        Command::SinkGone {
-            overlay: OVERLAY,
-            att: att(1),
-        },
-    );
+    net.command(1, sink_gone(att(1)));
     net.stream(0, 0, 500, Duration::from_millis(1));
     net.kill(1);
     net.edges(0);
@@ -141,7 +131,7 @@ fn crash_of_an_inner_node_loses_no_frames() {
     net.stream(0, 800, 1_200, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
     for node in 2..5 {
-        assert_eq!(net.numbers(node), all(0..2_000), "sink {node}");
+        assert_eq!(net.numbers(node), range(0..2_000), "sink {node}");
     }
     let got = &net.nodes[4].got[&att(4)];
     let stall = got.windows(2).map(|two| two[1].0 - two[0].0).max().unwrap();
@@ -156,31 +146,18 @@ fn restarted_sink_resumes_without_gap_or_duplicate() {
     net.kill(3);
     net.edges(1);
     net.stream(0, 400, 400, Duration::from_millis(1));
-    let resume = net.nodes[3].got[&att(3)]
-        .last()
-        .map(|(_, delivery)| delivery.seq);
+    let resume = net.deliveries(3).last().map(|got| got.seq);
     net.restart(3);
     net.tree(&TREE);
-    net.command(
-        3,
-        Command::Root {
-            overlay: OVERLAY,
-            source: id(0),
-        },
-    );
+    net.command(3, root(0));
     net.run_for(Duration::from_millis(300));
     net.sink(3, resume);
     net.stream(0, 800, 400, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
     for node in [1, 2, 3, 4] {
-        assert_eq!(net.numbers(node), all(0..1_200), "sink {node}");
+        assert_eq!(net.numbers(node), range(0..1_200), "sink {node}");
     }
-    assert!(
-        net.nodes[3]
-            .events
-            .iter()
-            .all(|event| !matches!(event, Event::Lost { .. }))
-    );
+    assert_eq!(net.losses(3), 0);
 }
 
 #[test]
@@ -195,7 +172,7 @@ fn sink_receives_every_frame_after_attaching() {
     net.stream(0, 100, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(1));
     let got = net.numbers(2);
-    assert_eq!(got, all(got[0]..200));
+    assert_eq!(got, range(got[0]..200));
     assert!(
         got[0] <= 100,
         "the first frame after the attachment is due: {}",
@@ -217,11 +194,8 @@ fn restarted_source_continues_with_a_new_incarnation() {
     net.stream(0, 300, 300, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
     for node in 1..5 {
-        assert_eq!(net.numbers(node), all(0..600), "sink {node}");
-        let seqs: Vec<u64> = net.nodes[node].got[&att(node)]
-            .iter()
-            .map(|(_, d)| d.seq)
-            .collect();
+        assert_eq!(net.numbers(node), range(0..600), "sink {node}");
+        let seqs: Vec<u64> = net.deliveries(node).map(|got| got.seq).collect();
         assert_eq!((seqs[299], seqs[300]), (BOOT + 300, 2 * BOOT + 1));
     }
     assert!(net.send(0, &[payload(600)]).is_ok());
@@ -231,33 +205,11 @@ fn restarted_source_continues_with_a_new_incarnation() {
 fn reopened_overlay_does_not_reuse_sequence_numbers() {
     let mut forward = Forward::new(Config::default(), NodeId::from_index(0));
     let begin = |forward: &mut Forward| {
-        let (overlay, class, key) = (OVERLAY, Class::Complete, KEY);
-        forward.command(
-            Time::ZERO,
-            Command::Open {
-                overlay,
-                class,
-                key,
-            },
-        );
-        forward.command(
-            Time::ZERO,
-            Command::Source {
-                overlay,
-                seq_first: BOOT + 1,
-            },
-        );
-        forward
-            .send(
-                Time::ZERO,
-                OVERLAY,
-                0,
-                &[payload(0), payload(1)],
-                false,
-                false,
-            )
-            .unwrap()
-            .seq
+        forward.command(Time::ZERO, open(Class::Complete, KEY));
+        forward.command(Time::ZERO, START_SOURCE);
+        let frames = [payload(0), payload(1)];
+        let sent = forward.send(Time::ZERO, OVERLAY, 0, &frames, false, false);
+        sent.unwrap().seq
     };
     assert_eq!(begin(&mut forward), BOOT + 1);
     forward.command(Time::ZERO, Command::Close { overlay: OVERLAY });
@@ -271,7 +223,7 @@ fn former_source_frames_arrive_after_a_source_change() {
     // The former source's channel is down, so its last frames have not left it.
     net.disconnect(0, 1);
     net.stream(0, 0, 50, Duration::from_millis(1));
-    net.reconnect(0, 1);
+    net.connect(0, 1);
     net.command(0, Command::SourceGone { overlay: OVERLAY });
     // Node 3 is the new root, and 0 a leaf below 1.
     net.tree(&[Some(1), Some(3), Some(1), None, Some(3)]);
@@ -282,24 +234,15 @@ fn former_source_frames_arrive_after_a_source_change() {
         let mut got = net.numbers(node);
         let of_new: Vec<u64> = got.iter().copied().filter(|&n| n >= 1_000).collect();
         got.retain(|&n| n < 1_000);
-        assert_eq!(got, all(0..50), "former source, at {node}");
-        assert_eq!(of_new, all(1_000..1_050), "new source, at {node}");
+        assert_eq!(got, range(0..50), "former source, at {node}");
+        assert_eq!(of_new, range(1_000..1_050), "new source, at {node}");
     }
 }
 
 #[test]
 fn stalled_sink_is_cut_off_after_30_s() {
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 64,
-            ..Default::default()
-        },
-        sink: opus_relay::SinkConfig {
-            unconsumed_frames: 16,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
+    let mut config = window_of(64);
+    config.sink.unconsumed_frames = 16;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(1)]);
     net.source(0, BOOT | 1);
@@ -309,11 +252,9 @@ fn stalled_sink_is_cut_off_after_30_s() {
     net.run_for(Duration::from_secs(1));
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
-    assert_eq!(net.numbers(1), all(0..200));
-    assert!(net.nodes[2].events.contains(&Event::SlowSink {
-        overlay: OVERLAY,
-        att: att(2)
-    }));
+    assert_eq!(net.numbers(1), range(0..200));
+    let (overlay, att) = (OVERLAY, att(2));
+    assert!(net.has_event(2, &Event::SlowSink { overlay, att }));
     let cut = |event: &Event| matches!(event, Event::SlowBranch { .. });
     assert!(
         !net.nodes.iter().any(|node| node.events.iter().any(cut)),
@@ -324,14 +265,7 @@ fn stalled_sink_is_cut_off_after_30_s() {
 
 #[test]
 fn silent_branch_is_cut_off_after_30_s() {
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 64,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
-    let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
+    let mut net = Net::new(3, Class::Complete, window_of(64), 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -341,30 +275,23 @@ fn silent_branch_is_cut_off_after_30_s() {
     net.disconnect(0, 2);
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
-    assert_eq!(net.numbers(1), all(0..200));
+    assert_eq!(net.numbers(1), range(0..200));
     let cut = Event::SlowBranch {
         overlay: OVERLAY,
         child: id(2),
     };
-    assert!(net.nodes[0].events.contains(&cut));
+    assert!(net.has_event(0, &cut));
     // After reconnecting, it skips the evicted frames and receives the rest in order.
-    net.reconnect(0, 2);
+    net.connect(0, 2);
     net.stream(0, 200, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
     let got = net.numbers(2);
-    assert_eq!(got, all(got[0]..300));
+    assert_eq!(got, range(got[0]..300));
 }
 
 #[test]
 fn back_pressure_keeps_the_source_within_its_window() {
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 32,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
-    let mut net = Net::new(2, Class::Complete, config, 1, LOSSLESS);
+    let mut net = Net::new(2, Class::Complete, window_of(32), 1, LOSSLESS);
     net.tree(&[None, Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -374,11 +301,7 @@ fn back_pressure_keeps_the_source_within_its_window() {
     assert!(net.send(0, &batch).is_err());
     assert_eq!(net.stats(0, 0).refused, 32);
     net.run_for(Duration::from_secs(1));
-    assert!(
-        net.nodes[0]
-            .events
-            .contains(&Event::WindowOpen { overlay: OVERLAY })
-    );
+    assert!(net.has_event(0, &Event::WindowOpen { overlay: OVERLAY }));
     assert_eq!(net.send(0, &batch).unwrap().seq, BOOT + 33);
 }
 
@@ -388,10 +311,10 @@ fn recovers_from_partition_within_two_digest_intervals() {
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.disconnect(1, 3);
     net.stream(0, 200, 500, Duration::from_millis(10));
-    net.reconnect(1, 3);
+    net.connect(1, 3);
     net.run_for(Duration::from_millis(420));
     for node in [3, 4] {
-        assert_eq!(net.numbers(node), all(0..700), "sink {node}");
+        assert_eq!(net.numbers(node), range(0..700), "sink {node}");
     }
 }
 
@@ -407,32 +330,26 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
     let mut heals = None;
     for n in 0..20_000_u64 {
         if let Some(announced) = cut.filter(|_| n == 10_000) {
-            let dead = Faults {
-                loss: 1.0,
-                ..LOSSLESS
-            };
-            net.others.extend([((0, 1), dead), ((1, 0), dead)]);
+            net.others.extend([((0, 1), CUT), ((1, 0), CUT)]);
             heals = Some(net.now + Duration::from_secs(5));
             if announced {
                 net.disconnect(0, 1);
             }
         }
-        let mut frame = n.to_le_bytes().to_vec();
-        frame.resize(1_024, 0);
-        let frame = [Bytes::from(frame)];
+        let frame = [sized(n, 1_024)];
         // The source blocks when it is a window ahead.
         while net.send(0, &frame).is_err() {
             net.run_for(Duration::from_millis(1));
             if heals.take_if(|at| *at <= net.now).is_some() {
                 net.others.clear();
-                net.reconnect(0, 1);
+                net.connect(0, 1);
             }
         }
         net.run_for(Duration::from_millis(1));
     }
     assert!(heals.is_none(), "the window spans less than the partition");
     net.run_for(Duration::from_secs(5));
-    assert_eq!(net.numbers(2), all(0..20_000));
+    assert_eq!(net.numbers(2), range(0..20_000));
     net.bytes_sent
 }
 
@@ -448,17 +365,8 @@ fn loss_and_partition_add_at_most_15_percent_traffic() {
 
 #[test]
 fn skips_unrecoverable_frames() {
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 16,
-            ..Default::default()
-        },
-        buffers: opus_relay::BufferConfig {
-            tail_bytes: 0,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
+    let mut config = window_of(16);
+    config.buffers.tail_bytes = 0;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(0)]);
     net.source(0, BOOT | 1);
@@ -470,7 +378,7 @@ fn skips_unrecoverable_frames() {
     net.stream(0, 10, 100, Duration::from_millis(1));
     net.run_for(Duration::from_secs(2));
     // Node 2 returns after being cut off. Its frames were evicted, and no new frame reveals that.
-    net.reconnect(0, 2);
+    net.connect(0, 2);
     net.run_for(Duration::from_secs(2));
     assert_eq!(net.stats(0, 0).progress.acked, BOOT + 110);
     let batch: Vec<_> = (110..126).map(payload).collect();
@@ -482,19 +390,8 @@ fn skips_unrecoverable_frames() {
     net.run_for(Duration::from_secs(2));
     let got = net.numbers(2);
     assert_eq!(got.last(), Some(&125));
-    let lost = |event: &Event| matches!(event, Event::Lost { .. });
-    assert_eq!(
-        net.nodes[2]
-            .events
-            .iter()
-            .filter(|event| lost(event))
-            .count(),
-        1
-    );
-    let flagged = net.nodes[2].got[&att(2)]
-        .iter()
-        .filter(|(_, d)| d.flags & 2 != 0);
-    assert_eq!(flagged.count(), 1, "the sink sees the loss flag");
+    assert_eq!(net.losses(2), 1);
+    assert_eq!(net.gaps(2), 1, "the sink sees the loss flag");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use opus_model::flow::Plan;
 use opus_relay::Config;
 
 use crate::net::{
-    Faults, LOSSLESS, Net, att, id, number,
+    CUT, Net, att, id, number,
     plans::{diamond, planned, reach, with_standby},
 };
 
@@ -37,12 +37,8 @@ fn missed(plan: &Plan, deadline_ms: f64, fault: impl FnOnce(&mut Net)) -> (Vec<u
 
 /// Drops all frames between two nodes. With `closed`, their channel closes too.
 fn cut(net: &mut Net, (a, b): (usize, usize), closed: bool) {
-    let dead = Faults {
-        loss: 1.0,
-        ..LOSSLESS
-    };
-    net.others.insert((a, b), dead);
-    net.others.insert((b, a), dead);
+    net.others.insert((a, b), CUT);
+    net.others.insert((b, a), CUT);
     if closed {
         net.disconnect(a, b);
     }

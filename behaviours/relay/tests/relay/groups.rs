@@ -6,7 +6,9 @@ use opus_relay::{Behind, Command, Config, Event, FlowId, SendOptions, program_id
 use rand::{RngExt, seq::IndexedRandom};
 
 use crate::net::{
-    BOOT, Faults, LOSSLESS, Net, OVERLAY, id, payload,
+    BOOT, Faults, LOSSLESS, Net, OVERLAY,
+    commands::open,
+    id, payload,
     programs::{ms, policy, range},
 };
 
@@ -39,14 +41,7 @@ impl Group {
         for node in 0..nodes {
             let is_edge =
                 |&other: &usize| parents[node] == Some(other) || parents[other] == Some(node);
-            let (overlay, neighbours) = (OVERLAY, (0..nodes).filter(is_edge).map(id).collect());
-            group.net.command(
-                node,
-                Command::Mesh {
-                    overlay,
-                    neighbours,
-                },
-            );
+            group.net.mesh(node, (0..nodes).filter(is_edge));
             group.net.sink_with_last(node, 0);
         }
         group.net.run_for(ms(1));
@@ -274,38 +269,15 @@ fn late_member_gets_the_last_messages_of_a_sender_that_has_left() {
         // The group changes its key, and the newcomer knows only the new one.
         net.restart(4);
         for node in 0..5 {
-            let (overlay, key) = (OVERLAY, [9; 32]);
-            net.command(
-                node,
-                Command::Open {
-                    overlay,
-                    class,
-                    key: [8; 32],
-                },
-            );
-            net.command(
-                node,
-                Command::Open {
-                    overlay,
-                    class,
-                    key,
-                },
-            );
+            net.command(node, open(class, [8; 32]));
+            net.command(node, open(class, [9; 32]));
         }
         net.policy(policy(Behind::Wait, 8_192));
         net.list(4, &[id(1), id(2)]);
         net.sink_with_last(4, 2);
         net.attach(4, 3);
-        for (node, neighbours) in [(3, vec![id(1), id(4)]), (4, vec![id(3)])] {
-            let overlay = OVERLAY;
-            net.command(
-                node,
-                Command::Mesh {
-                    overlay,
-                    neighbours,
-                },
-            );
-        }
+        net.mesh(3, [1, 4]);
+        net.mesh(4, [3]);
         net.run_for(ms(3_000));
         for sender in [1, 2] {
             assert_eq!(

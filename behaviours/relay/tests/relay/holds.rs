@@ -5,18 +5,11 @@ use std::time::Duration;
 use opus_model::Class;
 use opus_relay::{Command, Config, Event};
 
-use crate::net::{BOOT, LOSSLESS, Net, OVERLAY, att, id, payload};
+use crate::net::{BOOT, LOSSLESS, Net, OVERLAY, att, commands::root, id, payload, window_of};
 
 #[test]
 fn lost_child_blocks_the_source_for_30_s() {
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 64,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
-    let mut net = Net::new(2, Class::Complete, config, 1, LOSSLESS);
+    let mut net = Net::new(2, Class::Complete, window_of(64), 1, LOSSLESS);
     net.tree(&[None, Some(0)]);
     net.source(0, BOOT | 1);
     net.sink(1, None);
@@ -31,11 +24,7 @@ fn lost_child_blocks_the_source_for_30_s() {
     net.run_for(Duration::from_secs(29));
     assert!(net.send(0, &[payload(74)]).is_err());
     net.run_for(Duration::from_millis(1_500));
-    assert!(
-        net.nodes[0]
-            .events
-            .contains(&Event::WindowOpen { overlay: OVERLAY })
-    );
+    assert!(net.has_event(0, &Event::WindowOpen { overlay: OVERLAY }));
     assert!(net.send(0, &[payload(74)]).is_ok());
 }
 
@@ -75,13 +64,8 @@ fn departed_branch_does_not_block_the_source() {
 /// Kills node 1 while 2 is its child or is switching to it. Node 1 restarts at once with its sink.
 /// Node 2 notices 8 s later and attaches to 0.
 fn late_orphan(moving: bool) -> Net {
-    let config = Config {
-        buffers: opus_relay::BufferConfig {
-            tail_bytes: 0,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
+    let mut config = Config::default();
+    config.buffers.tail_bytes = 0;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
     net.tree(&[None, Some(0), Some(usize::from(!moving))]);
     net.source(0, BOOT | 1);
@@ -106,8 +90,7 @@ fn late_orphan(moving: bool) -> Net {
     net.set_parent(1, 0);
     net.edges(0);
     net.edges(1);
-    let (overlay, source) = (OVERLAY, id(0));
-    net.command(1, Command::Root { overlay, source });
+    net.command(1, root(0));
     net.sink(1, seq);
     net.stream(0, 300, 500, Duration::from_millis(1));
     net.run_for(Duration::from_secs(8));

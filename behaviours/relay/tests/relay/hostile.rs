@@ -12,7 +12,11 @@ use opus_relay::{
 };
 use rand::RngExt;
 
-use crate::net::{BOOT, KEY, OVERLAY, id, payload};
+use crate::net::{
+    BOOT, KEY, OVERLAY,
+    commands::{START_SOURCE, edges, open, root, sink, sink_gone},
+    id, payload, window_of,
+};
 
 const TIMED: Class = Class::Timed {
     deadline: Duration::from_millis(400),
@@ -22,40 +26,13 @@ const TIMED: Class = Class::Timed {
 fn node(class: Class) -> Forward {
     let mut forward = Forward::new(Config::default(), id(1));
     let now = Time(1);
-    forward.command(
-        now,
-        Command::Open {
-            overlay: OVERLAY,
-            class,
-            key: KEY,
-        },
-    );
-    forward.command(
-        now,
-        Command::Root {
-            overlay: OVERLAY,
-            source: id(0),
-        },
-    );
+    forward.command(now, open(class, KEY));
+    forward.command(now, root(0));
     for peer in [0, 2, 3] {
         forward.link_up(now, id(peer));
     }
-    forward.command(
-        now,
-        Command::Edges {
-            overlay: OVERLAY,
-            parent: Some(id(0)),
-            children: vec![id(2)],
-        },
-    );
-    forward.command(
-        now,
-        Command::Sink {
-            overlay: OVERLAY,
-            att: 1,
-            resume: None,
-        },
-    );
+    forward.command(now, edges(Some(id(0)), vec![id(2)]));
+    forward.command(now, sink(1, None));
     forward
 }
 
@@ -63,30 +40,10 @@ fn node(class: Class) -> Forward {
 fn genuine(class: Class, count: u64) -> Vec<Bytes> {
     let mut source = Forward::new(Config::default(), id(0));
     let now = Time(1);
-    source.command(
-        now,
-        Command::Open {
-            overlay: OVERLAY,
-            class,
-            key: KEY,
-        },
-    );
-    source.command(
-        now,
-        Command::Source {
-            overlay: OVERLAY,
-            seq_first: BOOT | 1,
-        },
-    );
+    source.command(now, open(class, KEY));
+    source.command(now, START_SOURCE);
     source.link_up(now, id(1));
-    source.command(
-        now,
-        Command::Edges {
-            overlay: OVERLAY,
-            parent: None,
-            children: vec![id(1)],
-        },
-    );
+    source.command(now, edges(None, vec![id(1)]));
     let mut frames = fetch(&mut source, now, 1);
     if class == Class::Complete {
         // Data flows only after the child's first digest.
@@ -109,13 +66,7 @@ fn genuine(class: Class, count: u64) -> Vec<Bytes> {
 fn fetch(forward: &mut Forward, now: Time, peer: usize) -> Vec<Bytes> {
     let mut out = BytesMut::new();
     while forward.poll_send(now, id(peer), &mut out, usize::MAX) {}
-    let mut rest = out.freeze();
-    let mut frames = Vec::new();
-    while !rest.is_empty() {
-        let len = u32::from_le_bytes(rest[..4].try_into().expect("four bytes")) as usize;
-        frames.push(rest.split_to(4 + len).slice(4..));
-    }
-    frames
+    crate::net::frames(&mut out)
 }
 
 fn data(frames: &[Bytes]) -> Vec<Bytes> {
@@ -257,36 +208,24 @@ fn drops_stray_frames_and_reports_persistent_senders() {
     let frames = genuine(TIMED, 10);
     let mut forward = node(TIMED);
     for frame in &frames {
-        assert_eq!(
-            forward.on_frame(Time(2), id(3), frame.clone()),
-            FrameResult::Dropped
-        );
-        assert_eq!(
-            forward.on_frame(Time(2), id(2), frame.clone()),
-            FrameResult::Dropped,
-            "a child"
-        );
-        assert_eq!(
-            forward.on_frame(Time(2), id(9), frame.clone()),
-            FrameResult::Dropped,
-            "no channel"
-        );
+        let verdict = forward.on_frame(Time(2), id(3), frame.clone());
+        assert_eq!(verdict, FrameResult::Dropped);
+        let verdict = forward.on_frame(Time(2), id(2), frame.clone());
+        assert_eq!(verdict, FrameResult::Dropped, "a child");
+        let verdict = forward.on_frame(Time(2), id(9), frame.clone());
+        assert_eq!(verdict, FrameResult::Dropped, "no channel");
     }
     assert_eq!(delivered(&mut forward), 0);
     assert_eq!(offences(&mut forward), [], "its edge may be new");
     // Occasional stray frames are tolerated, but two continuous seconds are an offence.
     for millis in [3_000, 5_000, 5_800, 6_600] {
         let at = Time::from_millis(millis);
-        assert_eq!(
-            forward.on_frame(at, id(3), frames[0].clone()),
-            FrameResult::Dropped
-        );
+        let verdict = forward.on_frame(at, id(3), frames[0].clone());
+        assert_eq!(verdict, FrameResult::Dropped);
     }
     let later = Time::from_millis(7_400);
-    assert_eq!(
-        forward.on_frame(later, id(3), frames[0].clone()),
-        FrameResult::Offence
-    );
+    let verdict = forward.on_frame(later, id(3), frames[0].clone());
+    assert_eq!(verdict, FrameResult::Offence);
     assert_eq!(offences(&mut forward), [(3, Offence::Protocol)]);
 }
 
@@ -294,22 +233,13 @@ fn drops_stray_frames_and_reports_persistent_senders() {
 fn former_parent_may_send_for_two_seconds() {
     let frames = genuine(TIMED, 10);
     let mut forward = node(TIMED);
-    let edges = Command::Edges {
-        overlay: OVERLAY,
-        parent: Some(id(3)),
-        children: vec![],
-    };
-    forward.command(Time::from_secs(1), edges);
+    forward.command(Time::from_secs(1), edges(Some(id(3)), vec![]));
     let late = Time::from_millis(2_900);
-    assert_eq!(
-        forward.on_frame(late, id(0), frames[0].clone()),
-        FrameResult::Accepted
-    );
+    let verdict = forward.on_frame(late, id(0), frames[0].clone());
+    assert_eq!(verdict, FrameResult::Accepted);
     let too_late = Time::from_millis(3_001);
-    assert_eq!(
-        forward.on_frame(too_late, id(0), frames[1].clone()),
-        FrameResult::Dropped
-    );
+    let verdict = forward.on_frame(too_late, id(0), frames[1].clone());
+    assert_eq!(verdict, FrameResult::Dropped);
 }
 
 #[test]
@@ -317,13 +247,7 @@ fn sequence_jump_requires_an_authentic_frame() {
     for class in [TIMED, Class::Complete] {
         // Without a sink, the node verifies only frames that jump.
         let mut forward = node(class);
-        forward.command(
-            Time(1),
-            Command::SinkGone {
-                overlay: OVERLAY,
-                att: 1,
-            },
-        );
+        forward.command(Time(1), sink_gone(1));
         let frames = genuine(class, 20);
         for frame in &frames[..frames.len() - 10] {
             forward.on_frame(Time(2), id(0), frame.clone());
@@ -336,10 +260,8 @@ fn sequence_jump_requires_an_authentic_frame() {
             );
         }
         for frame in &frames[frames.len() - 10..] {
-            assert_eq!(
-                forward.on_frame(Time(3), id(0), frame.clone()),
-                FrameResult::Accepted
-            );
+            let verdict = forward.on_frame(Time(3), id(0), frame.clone());
+            assert_eq!(verdict, FrameResult::Accepted);
         }
     }
 }
@@ -399,22 +321,10 @@ fn false_tops_and_digests_do_not_move_the_flow() {
 #[test]
 fn memory_is_bounded_whatever_the_parent_sends() {
     // The parent sends large frames, skips every other one, and never fills the gaps.
-    let config = Config {
-        complete: opus_relay::CompleteConfig {
-            window_frames: 1_024,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
+    let config = window_of(1_024);
     let bound = 2 * config.complete.window_bytes + (128 << 10);
     let mut forward = node(Class::Complete);
-    forward.command(
-        Time(1),
-        Command::SinkGone {
-            overlay: OVERLAY,
-            att: 1,
-        },
-    );
+    forward.command(Time(1), sink_gone(1));
     for frame in genuine(Class::Complete, 1) {
         forward.on_frame(Time(2), id(0), frame);
     }
@@ -429,13 +339,7 @@ fn memory_is_bounded_whatever_the_parent_sends() {
     assert!(forward.ring_bytes() <= bound, "{}", forward.ring_bytes());
     // The child never reads from a timed flow.
     let mut timed = node(TIMED);
-    timed.command(
-        Time(1),
-        Command::SinkGone {
-            overlay: OVERLAY,
-            att: 1,
-        },
-    );
+    timed.command(Time(1), sink_gone(1));
     for frame in genuine(TIMED, 1) {
         timed.on_frame(Time(2), id(0), frame);
     }
@@ -473,14 +377,7 @@ fn exceeding_a_limit_emits_refused() {
     };
     let mut forward = Forward::new(config, id(1));
     let now = Time(1);
-    forward.command(
-        now,
-        Command::Open {
-            overlay: OVERLAY,
-            class: TIMED,
-            key: KEY,
-        },
-    );
+    forward.command(now, open(TIMED, KEY));
     let other = opus_core::OverlayId(5);
     forward.command(
         now,
@@ -494,14 +391,7 @@ fn exceeding_a_limit_emits_refused() {
         matches!(forward.poll_event(), Some(Event::Refused { overlay, .. }) if overlay == other)
     );
     for att in 1..=2 {
-        forward.command(
-            now,
-            Command::Sink {
-                overlay: OVERLAY,
-                att,
-                resume: None,
-            },
-        );
+        forward.command(now, sink(att, None));
     }
     assert!(matches!(forward.poll_event(), Some(Event::Refused { .. })));
     assert_eq!(forward.poll_event(), None);

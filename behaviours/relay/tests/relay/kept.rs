@@ -5,7 +5,9 @@ use opus_model::Class;
 use opus_relay::{Behind, Command, Config, SendOptions, SinkStart};
 
 use crate::net::{
-    self, BOOT, Faults, KEY, LOSSLESS, Net, OVERLAY, att, id, payload,
+    self, BOOT, Faults, KEY, LOSSLESS, Net, OVERLAY, att,
+    commands::{open, root},
+    id, payload,
     programs::{GAP, KEEP_FOR, ms, policy, range, sized},
 };
 
@@ -182,7 +184,7 @@ fn kept_frames_expire() {
         join(&mut net);
         assert_eq!(net.numbers(3), [5, 6, 7], "{class:?}");
         net.run_for(KEEP_FOR / 2);
-        assert!(net.nodes.iter().all(|node| node.forward.ring_bytes() == 0));
+        assert_eq!(net.ring_bytes_max(), 0);
     }
 }
 
@@ -200,8 +202,7 @@ fn restarted_node_resumes_from_kept_frames_or_sees_a_gap() {
             net.feed(100..9_000, 100);
             net.restart(3);
             net.policy(policy(Behind::Wait, keep_kib));
-            let (overlay, source) = (OVERLAY, id(0));
-            net.command(3, Command::Root { overlay, source });
+            net.command(3, root(0));
             net.sink_from(3, net.resumption(3));
             join(&mut net);
             net.assert_gaps_are_reported(3, 8_999);
@@ -245,14 +246,7 @@ fn sink_gets_no_frame_twice_after_its_overlay_was_reopened() {
         net.command(3, Command::Close { overlay });
         net.feed(10..20, 8);
         net.run_for(ms(1_000));
-        net.command(
-            3,
-            Command::Open {
-                overlay,
-                class,
-                key,
-            },
-        );
+        net.command(3, open(class, key));
         net.policy(policy(Behind::Wait, 64));
         net.command(3, Command::Root { overlay, source });
         net.sink_from(3, start);
@@ -277,14 +271,7 @@ fn newcomer_accepts_frames_that_were_kept_under_an_earlier_key() {
             if node != 1 {
                 net.command(node, Command::Close { overlay });
             }
-            net.command(
-                node,
-                Command::Open {
-                    overlay,
-                    class,
-                    key,
-                },
-            );
+            net.command(node, open(class, key));
         }
         net.policy(policy(Behind::Wait, 64));
         net.source(0, (2 * BOOT) | 1);

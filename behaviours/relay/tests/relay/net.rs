@@ -1,6 +1,7 @@
 //! A deterministic network of forwarding cores in virtual time. Links have delay, jitter, loss and
 //! duplication. Local sinks consume their deliveries immediately.
 
+pub(crate) mod commands;
 pub(crate) mod plans;
 pub(crate) mod programs;
 
@@ -17,6 +18,8 @@ use opus_relay::{
     SendError, SentBatch,
 };
 use rand::RngExt;
+
+use self::commands::{edges, open, root, sink};
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(77);
 pub(crate) const KEY: [u8; 32] = [3; 32];
@@ -37,6 +40,11 @@ pub(crate) const LOSSLESS: Faults = Faults {
     jitter: Duration::ZERO,
     loss: 0.0,
     copies: 0.0,
+};
+
+pub(crate) const CUT: Faults = Faults {
+    loss: 1.0,
+    ..LOSSLESS
 };
 
 /// Socket buffer of a rate-limited link, as transmission time.
@@ -116,6 +124,24 @@ pub(crate) fn number(data: &[u8]) -> u64 {
     u64::from_le_bytes(data[..8].try_into().expect("eight bytes"))
 }
 
+/// Splits the output of a channel into frames, without their length fields.
+pub(crate) fn frames(out: &mut BytesMut) -> Vec<Bytes> {
+    let mut rest = out.split().freeze();
+    let mut frames = Vec::new();
+    while !rest.is_empty() {
+        let len = u32::from_le_bytes(rest[..4].try_into().expect("four bytes")) as usize;
+        frames.push(rest.split_to(4 + len).slice(4..));
+    }
+    frames
+}
+
+/// The default configuration with a window of `frames` for complete flows.
+pub(crate) fn window_of(frames: usize) -> Config {
+    let mut config = Config::default();
+    config.complete.window_frames = frames;
+    config
+}
+
 impl Net {
     pub(crate) fn new(n: usize, class: Class, config: Config, seed: u64, faults: Faults) -> Self {
         let mut net = Self {
@@ -157,27 +183,14 @@ impl Net {
 
     fn fresh(&self, node: usize) -> Forward {
         let mut forward = Forward::new(self.config.clone(), id(node));
-        forward.command(
-            self.now,
-            Command::Open {
-                overlay: OVERLAY,
-                class: self.class,
-                key: KEY,
-            },
-        );
+        forward.command(self.now, open(self.class, KEY));
         forward
     }
 
     /// Announces the source to all nodes and attaches its application.
     pub(crate) fn source(&mut self, node: usize, seq_first: u64) {
         for other in 0..self.nodes.len() {
-            self.command(
-                other,
-                Command::Root {
-                    overlay: OVERLAY,
-                    source: id(node),
-                },
-            );
+            self.command(other, root(node));
         }
         self.command(
             node,
@@ -189,14 +202,7 @@ impl Net {
     }
 
     pub(crate) fn sink(&mut self, node: usize, resume: Option<u64>) {
-        self.command(
-            node,
-            Command::Sink {
-                overlay: OVERLAY,
-                att: att(node),
-                resume,
-            },
-        );
+        self.command(node, sink(att(node), resume));
     }
 
     pub(crate) fn command(&mut self, node: usize, command: Command) {
@@ -234,14 +240,7 @@ impl Net {
             .filter(is_alive)
             .map(id)
             .collect();
-        self.command(
-            node,
-            Command::Edges {
-                overlay: OVERLAY,
-                parent,
-                children,
-            },
-        );
+        self.command(node, edges(parent, children));
     }
 
     pub(crate) fn connect(&mut self, a: usize, b: usize) {
@@ -267,8 +266,13 @@ impl Net {
         }
     }
 
-    pub(crate) fn reconnect(&mut self, a: usize, b: usize) {
-        self.connect(a, b);
+    /// Sets the mesh neighbours of `node`.
+    pub(crate) fn mesh(&mut self, node: usize, neighbours: impl IntoIterator<Item = usize>) {
+        let command = Command::Mesh {
+            overlay: OVERLAY,
+            neighbours: neighbours.into_iter().map(id).collect(),
+        };
+        self.command(node, command);
     }
 
     /// Crashes a node. Its neighbours see their channels close immediately.
@@ -423,11 +427,7 @@ impl Net {
             let budget = if self.rate.is_some() { 256 } else { 16 << 10 };
             let forward = &mut self.nodes[from].forward;
             let more = forward.poll_send(self.now, id(to), &mut out, budget);
-            let mut rest = out.freeze();
-            while !rest.is_empty() {
-                let len = u32::from_le_bytes(rest[..4].try_into().expect("four bytes")) as usize;
-                let mut frame = rest.split_to(4 + len);
-                let frame = frame.split_off(4);
+            for frame in frames(&mut out) {
                 self.transmit(from, to, &frame);
             }
             if !more {

@@ -10,7 +10,7 @@ use opus_model::{
 use opus_relay::{Config, FrameKind, FrameResult, Header, Purpose};
 
 use crate::net::{
-    Net, OVERLAY, id,
+    Net, OVERLAY, frames, id,
     plans::{planned, reach},
 };
 
@@ -33,16 +33,6 @@ fn send(net: &mut Net, frames: usize) {
         .forward
         .send(now, OVERLAY, 0, &batch, false, false);
     assert_eq!(sent.unwrap().n, frames);
-}
-
-fn frames(out: &mut BytesMut) -> Vec<Bytes> {
-    let mut rest = out.split().freeze();
-    let mut frames = Vec::new();
-    while !rest.is_empty() {
-        let length = u32::from_le_bytes(rest[..4].try_into().unwrap()) as usize;
-        frames.push(rest.split_to(4 + length).slice(4..));
-    }
-    frames
 }
 
 /// Drains node 0's frames for node 1, per parallel stream.

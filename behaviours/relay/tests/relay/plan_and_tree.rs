@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use opus_core::NodeId;
-use opus_model::{
-    Class, Flow, Link, Network,
-    flow::{Plan, Reach},
-};
+use opus_model::{Class, Link, Network, flow::Plan};
 use opus_relay::{Command, Config, Event, PlanParams, split_plan};
 
-use crate::net::{BOOT, LOSSLESS, Net, OVERLAY, flow_of, id};
+use crate::net::{BOOT, LOSSLESS, Net, commands::root, flow_of, id, plans::reach};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);
@@ -41,12 +38,7 @@ fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
     let both = ends.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
     let links: Vec<Link> = both.map(|(from, to)| Link::new(from, to, 10.0)).collect();
     let network = Network::new(4, links, vec![]).expect("a network");
-    let flow = Flow {
-        source: 0,
-        destination: 3,
-        deadline_ms: 200.0,
-    };
-    let reach = Reach::new(&network, flow);
+    let reach = reach(&network, 3, 200.0);
     let names: Vec<NodeId> = (0..4).map(id).collect();
     let terms = PlanParams {
         flow: flow_of(0),
@@ -87,12 +79,7 @@ fn plan_and_tree_together_deliver_every_frame() {
         let late = 20;
         assert!(net.sends[&link] - before <= sends + late, "{link:?}");
     }
-    let is_offence = |event: &Event| matches!(event, Event::Offence { .. });
-    assert!(
-        !net.nodes
-            .iter()
-            .any(|node| node.events.iter().any(is_offence))
-    );
+    net.assert_no_offence();
 }
 
 #[test]
@@ -104,8 +91,7 @@ fn tree_serves_a_node_that_lost_its_plan() {
     net.kill(3);
     net.restart(3);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(3)]);
-    let (overlay, source) = (OVERLAY, id(0));
-    net.command(3, Command::Root { overlay, source });
+    net.command(3, root(0));
     net.sink(3, None);
     let before = net.numbers(3).len();
     net.stream(0, 100, 100, PERIOD);
@@ -131,8 +117,7 @@ fn frames_of_a_forgotten_plan_are_no_offence() {
     net.restart(3);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(3)]);
     net.connect(2, 3);
-    let (overlay, source) = (OVERLAY, id(0));
-    net.command(3, Command::Root { overlay, source });
+    net.command(3, root(0));
     net.sink(3, None);
     net.stream(0, 0, 5_000, PERIOD);
     let is_offence = |event: &&Event| matches!(event, Event::Offence { .. });

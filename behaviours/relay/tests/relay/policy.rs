@@ -117,11 +117,7 @@ fn implied_policy_waits_30_s_for_a_stalled_sink_and_detaches_it() {
     net.nodes[3].stuck.push(att(3));
     assert!(net.feed(0..3_000, 8) > ms(28_000));
     let (overlay, att) = (OVERLAY, att(3));
-    assert!(
-        net.nodes[3]
-            .events
-            .contains(&Event::SlowSink { overlay, att })
-    );
+    assert!(net.has_event(3, &Event::SlowSink { overlay, att }));
     net.kill(2);
     assert!(net.feed(3_000..6_000, 8) < PATIENCE);
 }
@@ -132,11 +128,7 @@ fn skipping_source_never_waits_and_slow_sinks_see_gaps() {
     net.nodes[1].stuck.push(att(1));
     net.unread.insert((2, 3));
     assert_eq!(net.feed(0..1_500, 16 << 10), ms(0));
-    assert!(
-        net.nodes
-            .iter()
-            .all(|node| node.forward.ring_bytes() < 9 << 20)
-    );
+    assert!(net.ring_bytes_max() < 9 << 20);
     net.unstick(1);
     net.read_again(2, 3);
     assert_eq!(net.feed(1_500..2_000, 16 << 10), ms(0));
@@ -171,11 +163,7 @@ fn kept_frames_stay_within_the_memory_of_the_node() {
         }
         for round in 0..15 {
             net.feed(round * 1_000..(round + 1) * 1_000, bytes);
-            assert!(
-                net.nodes
-                    .iter()
-                    .all(|node| node.forward.ring_bytes() <= TOTAL)
-            );
+            assert!(net.ring_bytes_max() <= TOTAL);
         }
         net.run_for(ms(2_000));
         assert_eq!(net.numbers(3), range(0..15_000));
@@ -184,7 +172,7 @@ fn kept_frames_stay_within_the_memory_of_the_node() {
             "it keeps what fits"
         );
         net.run_for(KEEP_FOR);
-        assert!(net.nodes.iter().all(|node| node.forward.ring_bytes() == 0));
+        assert_eq!(net.ring_bytes_max(), 0);
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use opus_core::{Rng, Seed};
 use opus_model::Class;
-use opus_relay::{Command, Config, Event, Policy};
+use opus_relay::Policy;
 use proptest::prelude::*;
 use rand::RngExt;
 
-use crate::net::{BOOT, Faults, Net, OVERLAY, att, id, payload};
+use crate::net::{BOOT, Faults, Net, att, commands::root, payload, window_of};
 
 #[derive(Clone, Debug)]
 struct Schedule {
@@ -65,14 +65,8 @@ impl World {
             loss: schedule.loss,
             copies: 0.02,
         };
-        let config = Config {
-            complete: opus_relay::CompleteConfig {
-                window_frames: schedule.window,
-                hold: Duration::from_secs(5),
-                ..Default::default()
-            },
-            ..Config::default()
-        };
+        let mut config = window_of(schedule.window);
+        config.complete.hold = Duration::from_secs(5);
         let mut rng = Seed::new(schedule.seed).derive("schedule", 0).rng();
         let parents: Vec<Option<usize>> = (0..schedule.nodes)
             .map(|n| (n > 0).then(|| rng.random_range(0..n)))
@@ -194,11 +188,7 @@ impl World {
         let children: Vec<usize> = (0..self.parents.len())
             .filter(|&other| self.parents[other] == Some(node))
             .collect();
-        let resume = self.net.nodes[node]
-            .got
-            .get(&att(node))
-            .and_then(|got| got.last());
-        let resume = resume.map(|(_, delivery)| delivery.seq);
+        let resume = self.net.deliveries(node).last().map(|got| got.seq);
         self.net.kill(node);
         for &other in children.iter().chain([&parent]) {
             self.net.edges(other);
@@ -209,13 +199,7 @@ impl World {
         if let Some(policy) = self.policy {
             self.net.policy(policy);
         }
-        self.net.command(
-            node,
-            Command::Root {
-                overlay: OVERLAY,
-                source: id(0),
-            },
-        );
+        self.net.command(node, root(0));
         self.net.sink(node, resume);
         self.attach(node, parent);
         for child in children {
@@ -247,7 +231,7 @@ impl World {
                         self.sent += 1;
                     }
                     self.net.run_for(Duration::from_millis(300));
-                    self.net.reconnect(node, parent);
+                    self.net.connect(node, parent);
                 }
             }
             _ => {
@@ -268,22 +252,13 @@ fn check(schedule: &Schedule) {
     world.net.run_for(Duration::from_secs(20));
     let due: Vec<u64> = (0..world.sent).collect();
     for node in 1..schedule.nodes {
-        let here = &world.net.nodes[node];
-        if here.alive {
+        if world.net.nodes[node].alive {
             assert_eq!(world.net.numbers(node), due.clone(), "sink {node}");
-            let lost = here
-                .events
-                .iter()
-                .any(|event| matches!(event, Event::Lost { .. }));
-            assert!(!lost);
+            assert_eq!(world.net.losses(node), 0);
             assert_eq!(world.net.stats(node, 0).progress.stable, BOOT + world.sent);
         }
-        let is_offence = here
-            .events
-            .iter()
-            .find(|event| matches!(event, Event::Offence { .. }));
-        assert_eq!(is_offence, None);
     }
+    world.net.assert_no_offence();
     let before = world.net.bytes_sent;
     world.net.run_for(Duration::from_secs(20));
     assert_eq!(

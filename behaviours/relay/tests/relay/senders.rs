@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use opus_core::NodeId;
 use opus_model::Class;
-use opus_relay::{Command, Config, Event, SendOptions, program_id};
+use opus_relay::{Command, Config, SendOptions, program_id};
 
-use crate::net::{self, BOOT, Faults, LOSSLESS, Net, OVERLAY, att, id, payload};
+use crate::net::{self, Faults, LOSSLESS, Net, OVERLAY, att, commands::START_SOURCE, id, payload};
 
 const DEADLINE: Duration = Duration::from_millis(300);
 const SENDERS: [usize; 3] = [0, 3, 7];
@@ -25,21 +25,14 @@ fn net(copies: usize, loss: f64) -> Net {
     }
     for node in 0..10 {
         let ends = edges.iter().filter_map(|&(a, b)| match node {
-            _ if a == node => Some(id(b)),
-            _ if b == node => Some(id(a)),
+            _ if a == node => Some(b),
+            _ if b == node => Some(a),
             _ => None,
         });
-        let (overlay, neighbours) = (OVERLAY, ends.collect());
-        net.command(
-            node,
-            Command::Mesh {
-                overlay,
-                neighbours,
-            },
-        );
+        net.mesh(node, ends);
         let senders: Vec<NodeId> = SENDERS.iter().map(|&node| id(node)).collect();
         let command = Command::Senders {
-            overlay,
+            overlay: OVERLAY,
             senders,
             copies,
         };
@@ -47,8 +40,7 @@ fn net(copies: usize, loss: f64) -> Net {
         net.sink(node, None);
     }
     for sender in SENDERS {
-        let (overlay, seq_first) = (OVERLAY, BOOT | 1);
-        net.command(sender, Command::Source { overlay, seq_first });
+        net.command(sender, START_SOURCE);
     }
     net
 }
@@ -83,12 +75,7 @@ fn pruning_leaves_one_tree_per_sender() {
     assert_eq!(got(&net), [990; 10]);
     assert!(first > 12.0, "floods all edges at first: {first}");
     assert!(later < 9.5, "nine sends reach nine others: {later}");
-    let is_offence = |event: &Event| matches!(event, Event::Offence { .. });
-    assert!(
-        !net.nodes
-            .iter()
-            .any(|node| node.events.iter().any(is_offence))
-    );
+    net.assert_no_offence();
 }
 
 #[test]
@@ -128,24 +115,13 @@ fn relisted_sender_continues_its_sequence() {
     let mut net = net(1, 0.0);
     stream(&mut net, 50);
     net.run_for(Duration::from_secs(1));
-    let list = |net: &mut Net, node: usize, senders: &[usize]| {
-        let senders = senders.iter().map(|&node| id(node)).collect();
-        let command = Command::Senders {
-            overlay: OVERLAY,
-            senders,
-            copies: 1,
-        };
-        net.command(node, command);
-    };
+    let senders = SENDERS.map(id);
     // Node 5 misses the list that omits sender 0.
-    (0..10).for_each(|node| {
-        if node != 5 {
-            list(&mut net, node, &SENDERS[1..]);
-        }
-    });
-    (0..10).for_each(|node| list(&mut net, node, &SENDERS));
-    let (overlay, seq_first) = (OVERLAY, BOOT | 1);
-    net.command(0, Command::Source { overlay, seq_first });
+    for node in (0..10).filter(|&node| node != 5) {
+        net.list(node, &senders[1..]);
+    }
+    (0..10).for_each(|node| net.list(node, &senders));
+    net.command(0, START_SOURCE);
     stream(&mut net, 50);
     net.run_for(Duration::from_secs(1));
     assert_eq!(got(&net), [300; 10]);
@@ -158,14 +134,7 @@ fn repeated_mesh_command_keeps_the_grace_period() {
     let dropped = |net: &Net| net.nodes[1].verdicts.get("dropped").copied();
     let before = dropped(&net);
     for _ in 0..3 {
-        let (overlay, neighbours) = (OVERLAY, vec![id(2)]);
-        net.command(
-            1,
-            Command::Mesh {
-                overlay,
-                neighbours,
-            },
-        );
+        net.mesh(1, [2]);
     }
     stream(&mut net, 5);
     assert_eq!(dropped(&net), before);
@@ -174,24 +143,15 @@ fn repeated_mesh_command_keeps_the_grace_period() {
 #[test]
 fn buffers_frames_until_their_sender_is_listed() {
     let mut net = net(1, 0.0);
-    let announce = |node: usize, net: &mut Net| {
-        let senders = SENDERS.iter().chain(&[5]).map(|&node| id(node)).collect();
-        let command = Command::Senders {
-            overlay: OVERLAY,
-            senders,
-            copies: 1,
-        };
-        net.command(node, command);
-    };
-    announce(5, &mut net);
-    let (overlay, seq_first) = (OVERLAY, BOOT | 1);
-    net.command(5, Command::Source { overlay, seq_first });
+    let senders: Vec<NodeId> = SENDERS.into_iter().chain([5]).map(id).collect();
+    net.list(5, &senders);
+    net.command(5, START_SOURCE);
     // The frames overtake the updated sender list.
     for node in [4, 6, 0, 3, 7, 8, 9, 1, 2] {
         net.send(5, &[payload(1)])
             .expect("the node is a listed sender");
         net.run_for(Duration::from_millis(15));
-        announce(node, &mut net);
+        net.list(node, &senders);
     }
     net.run_for(Duration::from_secs(1));
     assert_eq!(got(&net), [9; 10]);
@@ -202,17 +162,8 @@ fn sender_ignores_own_frames_from_a_new_neighbour() {
     let mut net = net(1, 0.0);
     stream(&mut net, 20);
     net.connect(0, 6);
-    for (node, neighbours) in [(0, [1, 9, 5, 6]), (6, [5, 7, 0, 0])] {
-        let neighbours = neighbours.into_iter().map(id).collect();
-        let overlay = OVERLAY;
-        net.command(
-            node,
-            Command::Mesh {
-                overlay,
-                neighbours,
-            },
-        );
-    }
+    net.mesh(0, [1, 9, 5, 6]);
+    net.mesh(6, [5, 7, 0, 0]);
     net.run_for(Duration::from_secs(1));
     assert_eq!(got(&net), [60; 10]);
 }
@@ -228,27 +179,12 @@ fn mesh_is_pruned_again_after_a_lossy_period() {
     let mut net = Net::new(5, class, Config::default(), 9, faults);
     let pairs = (0..5).flat_map(|a| (a + 1..5).map(move |b| (a, b)));
     pairs.for_each(|(a, b)| net.connect(a, b));
-    let overlay = OVERLAY;
     for node in 0..5 {
-        let neighbours = (0..5).filter(|&other| other != node).map(id).collect();
-        net.command(
-            node,
-            Command::Mesh {
-                overlay,
-                neighbours,
-            },
-        );
-        let senders = vec![id(0)];
-        let command = Command::Senders {
-            overlay,
-            senders,
-            copies: 1,
-        };
-        net.command(node, command);
+        net.mesh(node, (0..5).filter(|&other| other != node));
+        net.list(node, &[id(0)]);
         net.sink(node, None);
     }
-    let seq_first = BOOT | 1;
-    net.command(0, Command::Source { overlay, seq_first });
+    net.command(0, START_SOURCE);
     let mut sends_of = |frames: u64, loss| {
         net.faults.loss = loss;
         let before: u64 = net.sends.values().sum();
@@ -311,27 +247,17 @@ fn frames_of_an_outage_arrive_once_the_mesh_is_connected_again() {
     };
     let mut net = Net::new(3, class, Config::default(), 9, LOSSLESS);
     let programs: Vec<NodeId> = (0..8).map(|index| program_id(id(0), index)).collect();
-    let mesh = |net: &mut Net, node: usize, neighbours: &[usize]| {
-        let (overlay, neighbours) = (OVERLAY, neighbours.iter().copied().map(id).collect());
-        net.command(
-            node,
-            Command::Mesh {
-                overlay,
-                neighbours,
-            },
-        );
-    };
     for (node, neighbours) in [(0, &[1][..]), (1, &[0, 2]), (2, &[1])] {
         net.connect(node, (node + 1) % 3);
         net.list(node, &programs);
-        mesh(&mut net, node, neighbours);
+        net.mesh(node, neighbours.iter().copied());
     }
     net.sink(2, None);
     for frame in 0..80 {
         match frame {
             30 => net.kill(1),
-            48 => mesh(&mut net, 0, &[2]),
-            49 => mesh(&mut net, 2, &[0]),
+            48 => net.mesh(0, [2]),
+            49 => net.mesh(2, [0]),
             _ => {}
         }
         for &source in &programs {

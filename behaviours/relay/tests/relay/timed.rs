@@ -7,7 +7,7 @@ use opus_core::Time;
 use opus_model::Class;
 use opus_relay::{Command, Config, Event, FrameResult};
 
-use crate::net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, id, number, payload};
+use crate::net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, commands::edges, id, number, payload};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);
@@ -150,14 +150,9 @@ fn top_reveals_frames_lost_at_the_end() {
 
 #[test]
 fn stalled_sink_keeps_the_latest_frames() {
-    let config = Config {
-        sink: opus_relay::SinkConfig {
-            unconsumed_frames: 8,
-            buffer_bytes: 160,
-            ..Default::default()
-        },
-        ..Config::default()
-    };
+    let mut config = Config::default();
+    config.sink.unconsumed_frames = 8;
+    config.sink.buffer_bytes = 160;
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(2, class, config, 1, LOSSLESS);
     net.tree(&[None, Some(0)]);
@@ -236,10 +231,7 @@ fn the_last_frame_of_a_stream_is_marked() {
         .unwrap();
     net.drain(0);
     net.run_for(Duration::from_secs(1));
-    let flags: Vec<u8> = net.nodes[4].got[&att(4)]
-        .iter()
-        .map(|(_, d)| d.flags)
-        .collect();
+    let flags: Vec<u8> = net.deliveries(4).map(|got| got.flags).collect();
     assert_eq!(flags, [0, 0, 4]);
 }
 
@@ -307,19 +299,9 @@ fn early_frames_from_a_non_parent_are_never_delivered() {
     net.set_parent(2, 0);
     net.edges(0);
     net.edges(2);
-    let command = Command::Edges {
-        overlay: OVERLAY,
-        parent: Some(id(0)),
-        children: vec![id(1)],
-    };
-    net.command(2, command);
+    net.command(2, edges(Some(id(0)), vec![id(1)]));
     net.stream(0, 0, 200, PERIOD);
-    let command = Command::Edges {
-        overlay: OVERLAY,
-        parent: Some(id(0)),
-        children: vec![],
-    };
-    net.command(1, command);
+    net.command(1, edges(Some(id(0)), vec![]));
     net.run_for(Duration::from_secs(1));
     assert_eq!(net.numbers(1), [0; 0]);
 }

@@ -189,6 +189,22 @@ impl Net {
         assert_eq!(next, last + 1, "node {node}");
     }
 
+    pub(crate) fn has_event(&self, node: usize, event: &Event) -> bool {
+        self.nodes[node].events.contains(event)
+    }
+
+    /// The number of losses that `node` has reported.
+    pub(crate) fn losses(&self, node: usize) -> usize {
+        let is_loss = |event: &&Event| matches!(event, Event::Lost { .. });
+        self.nodes[node].events.iter().filter(is_loss).count()
+    }
+
+    /// The most bytes that any node holds in its rings.
+    pub(crate) fn ring_bytes_max(&self) -> usize {
+        let held = self.nodes.iter().map(|node| node.forward.ring_bytes());
+        held.max().expect("a network has nodes")
+    }
+
     pub(crate) fn assert_no_offence(&self) {
         let events = self.nodes.iter().flat_map(|node| &node.events);
         let mut offences = events.filter(|event| matches!(event, Event::Offence { .. }));

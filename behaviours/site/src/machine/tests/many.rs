@@ -89,10 +89,7 @@ fn sink_becomes_sender_despite_lost_join() {
 #[test]
 fn next_report_recovers_lost_sender_list() {
     let (mut net, overlay) = chain(3);
-    net.set_fault(|_, _, _, message| match message {
-        Message::Senders { .. } => LinkFault::Lose,
-        _ => LinkFault::Deliver,
-    });
+    net.lose_if(|_, _, _, message| matches!(message, Message::Senders { .. }));
     attach(&mut net, 1, 2, Role::Source);
     net.run_for(Duration::from_secs(1));
     assert_eq!(senders(&net, 2, overlay), [node(0)]);
@@ -175,10 +172,7 @@ fn new_parent_corrects_forged_sender_list() {
 #[test]
 fn accepts_older_list_only_if_parent_repeats_it() {
     let (mut net, overlay) = chain(3);
-    net.set_fault(|_, _, _, message| match message {
-        Message::Senders { .. } => LinkFault::Lose,
-        _ => LinkFault::Deliver,
-    });
+    net.lose_if(|_, _, _, message| matches!(message, Message::Senders { .. }));
     let number = |net: &Net<Site>| {
         let member = net.machine(node(2)).memberships.get(overlay).unwrap();
         member.senders().list().edition().number
@@ -196,13 +190,7 @@ fn accepts_older_list_only_if_parent_repeats_it() {
 #[test]
 fn root_survives_short_outage() {
     let (mut net, overlay) = timed(3, AppKind::MultiSender);
-    net.set_fault(|_, from, to, _| {
-        if [from, to].contains(&node(2)) {
-            LinkFault::Deliver
-        } else {
-            LinkFault::Lose
-        }
-    });
+    net.lose_if(|_, from, to, _| ![from, to].contains(&node(2)));
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_millis(4_500));
     net.set_fault(|_, _, _, _| LinkFault::Deliver);
@@ -221,18 +209,14 @@ fn disconnected_senders_do_not_alternate_as_root() {
     let notes = Rc::new(RefCell::new(BTreeSet::new()));
     let seen = Rc::clone(&notes);
     let pair = [node(0), node(1)];
-    net.set_fault(move |_, from, to, message| {
+    net.lose_if(move |_, from, to, message| {
         if let Message::Have {
             root: Some(note), ..
         } = message
         {
             seen.borrow_mut().insert((note.epoch, note.root.id));
         }
-        if pair.contains(&from) && pair.contains(&to) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        pair.contains(&from) && pair.contains(&to)
     });
     attach(&mut net, 1, 1, Role::Source);
     net.run_for(Duration::from_secs(500));
@@ -305,13 +289,7 @@ fn list_of_winning_root_prevails_at_equal_epochs() {
     attach(&mut net, 1, 1, Role::Source);
     attach(&mut net, 2, 1, Role::Source);
     net.run_for(Duration::from_secs(2));
-    net.set_fault(|_, from, to, _| {
-        if [from, to].contains(&node(1)) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    net.lose_if(|_, from, to, _| [from, to].contains(&node(1)));
     net.crash(node(0));
     for at in [1, 2] {
         let lost = opus_overlay::Event::RootLost { overlay };

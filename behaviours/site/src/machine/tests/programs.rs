@@ -143,10 +143,9 @@ fn member_below_an_old_parent_gets_the_census_from_the_root() {
     attach(&mut net, 1, 1, Role::Sink);
     attach(&mut net, 2, 1, Role::Sink);
     net.run_for(SECOND);
-    net.set_fault(|_, from, _, message| match message {
-        Message::Senders { .. } if from == node(1) => LinkFault::Lose,
-        _ => LinkFault::Deliver,
-    });
+    net.lose_if(
+        |_, from, _, message| matches!(message, Message::Senders { .. } if from == node(1)),
+    );
     edges(&mut net, overlay, 0, None, &[1]);
     edges(&mut net, overlay, 1, Some(0), &[2]);
     edges(&mut net, overlay, 2, Some(1), &[]);

@@ -63,13 +63,7 @@ fn unresponsive_root_is_overridden_after_timeout() {
     let (mut net, overlay) = net_with_app(3);
     attach(&mut net, 0, 1, Role::Source);
     net.run_for(Duration::from_secs(1));
-    net.set_fault(|_, from, _, _| {
-        if from == node(0) {
-            opus_core::testing::LinkFault::Lose
-        } else {
-            opus_core::testing::LinkFault::Deliver
-        }
-    });
+    net.lose_if(|_, from, _, _| from == node(0));
     attach(&mut net, 2, 2, Role::Source);
     net.run_for(config().join.claim_timeout + Duration::from_secs(1));
     assert_eq!(state(&net, 2, overlay), AppState::Rooted);

@@ -49,13 +49,7 @@ fn late_node_pulls_all_specs() {
 #[test]
 fn next_digest_recovers_lost_push() {
     let mut net = chain();
-    net.set_fault(|now, _, _, _| {
-        if now < Time::from_secs(1) {
-            opus_core::testing::LinkFault::Lose
-        } else {
-            opus_core::testing::LinkFault::Deliver
-        }
-    });
+    net.lose_if(|now, _, _, _| now < Time::from_secs(1));
     deploy(&mut net, 0, &spec("a", 1));
     net.run_for(Duration::from_secs(1));
     assert_eq!(versions(&net)[1], None);

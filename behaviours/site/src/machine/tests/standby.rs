@@ -54,14 +54,7 @@ fn one_standby_replaces_a_crashed_or_silent_root() {
         if closes {
             net.crash(node(0));
         } else {
-            let is_cut = |from, to| from == node(0) || to == node(0);
-            net.set_fault(move |_, from, to, _| {
-                if is_cut(from, to) {
-                    LinkFault::Lose
-                } else {
-                    LinkFault::Deliver
-                }
-            });
+            net.lose_if(|_, from, to, _| from == node(0) || to == node(0));
         }
         net.run_for(Duration::from_millis(4_200));
         assert_eq!(winners(&net).len(), 1, "{closes}");

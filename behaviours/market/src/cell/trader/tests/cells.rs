@@ -310,13 +310,9 @@ fn unanswered_queries_do_not_block_new_ones() {
         let app = OverlayId(1);
         cells.net.command(id(1), Command::Ask { id: number, app });
     };
-    cells.net.set_fault(|_, _, _, message| {
-        if matches!(message, Message::Ask { .. }) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
-    });
+    cells
+        .net
+        .lose_if(|_, _, _, message| matches!(message, Message::Ask { .. }));
     for number in 0..100 {
         ask(&mut cells, number);
     }

@@ -1,19 +1,13 @@
 //! Tests with lost or early messages.
 
-use opus_core::testing::LinkFault;
-
 use super::{cells::Cells, *};
 
 #[test]
 fn member_learns_cell_id_despite_lost_assignment() {
     let mut cells = Cells::start(4, &Config::default());
     let mut missed = BTreeSet::new();
-    cells.net.set_fault(move |_, _, to, message| {
-        if matches!(message, Message::Tenants(_)) && missed.insert(to) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+    cells.net.lose_if(move |_, _, to, message| {
+        matches!(message, Message::Tenants(_)) && missed.insert(to)
     });
     cells.set_hierarchy(&[(1, &[0, 1, 2, 3])], None);
     cells.run_ms(5_000);

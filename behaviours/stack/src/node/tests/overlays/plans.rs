@@ -1,13 +1,11 @@
 //! Timed flows over lossy links, where a plan lets sinks reach their reliability target.
 
-use opus_core::testing::LinkFault;
-
 use super::*;
 
 /// Makes all links lose this fraction of frames and link probes.
 fn lose(world: &mut World, loss: f64) {
     let mut rng = world.seed.derive("loss", 0).rng();
-    world.net.set_fault(move |_, _, _, message| {
+    world.net.lose_if(move |_, _, _, message| {
         let may_be_lost = match message {
             TestMessage::Frames(_) => true,
             TestMessage::Control(OverlayEnvelope::Probe(message)) => {
@@ -15,11 +13,7 @@ fn lose(world: &mut World, loss: f64) {
             }
             TestMessage::Control(_) => false,
         };
-        if may_be_lost && rng.random_bool(loss) {
-            LinkFault::Lose
-        } else {
-            LinkFault::Deliver
-        }
+        may_be_lost && rng.random_bool(loss)
     });
 }
 
