@@ -78,6 +78,7 @@ pub use self::{
     counters::Stats,
     handler::{FromHandler, Handler, ToHandler},
     plane::Plane,
+    reader::{BadLength, Reader},
     wake::Wake,
     wire::{COPY_PROTOCOL, FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
 };

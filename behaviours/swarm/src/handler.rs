@@ -4,7 +4,7 @@
 //! failed reopenings in a row, the connection is unusable for this machine. A new inbound substream
 //! replaces the previous one. Malformed bytes close the inbound substream.
 
-mod inbound;
+pub(crate) mod inbound;
 mod outbound;
 
 use std::{

@@ -50,7 +50,7 @@ pub use crate::{
     connections::is_dial_back,
     counters::Stats,
     dials::Dials,
-    handler::{FromHandler, Handler},
+    handler::{FromHandler, Handler, inbound::parse as parse_message},
     identity::{node_id, peer_id},
     quiet::{Panicked, Quiet, QuietHandler},
 };

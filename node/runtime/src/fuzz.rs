@@ -1,7 +1,9 @@
 //! Fuzz targets for the bytes that peers send outside the machines. `testnet/fuzz` runs them.
 
+use bytes::BytesMut;
 use opus_core::{Hint, OverlayId};
 use opus_dicast::DirectoryName;
+use opus_swarm::frames::{Reader, put_frame};
 use opus_transport::net::{addr, endpoint, record};
 
 /// A target's name, and its function, which returns whether the input was valid.
@@ -11,6 +13,7 @@ type Target = (&'static str, fn(&[u8]) -> bool);
 pub const TARGETS: &[Target] = &[
     ("direct_wire", crate::direct::fuzz::records),
     ("kademlia_records", records),
+    ("length_prefixes", length_prefixes),
     ("tunnel_frames", crate::tunnel::fuzz::frames),
 ];
 
@@ -34,6 +37,29 @@ fn records(bytes: &[u8]) -> bool {
     let addresses = addr::addresses_of(&hint);
     assert!(addr::datagram_addresses_of(&hint).len() <= addresses.len());
     root.is_some() || service.is_some() || !addresses.is_empty()
+}
+
+/// Reads the input as a substream of frames, and as one of messages. It arrives in small pieces.
+fn length_prefixes(bytes: &[u8]) -> bool {
+    let mut reader = Reader::default();
+    let mut frames = Vec::new();
+    for piece in bytes.chunks(7) {
+        reader.spare_mut()[..piece.len()].copy_from_slice(piece);
+        if reader.advance(piece.len(), &mut frames).is_err() {
+            break;
+        }
+    }
+    let mut again = BytesMut::new();
+    for frame in &frames {
+        put_frame(&mut again, frame);
+    }
+    assert!(bytes.starts_with(&again));
+
+    let mut buffer = bytes.to_vec();
+    while let Ok(Some(_)) = opus_swarm::parse_message::<opus_probe::Message>(&mut buffer) {
+        assert!(bytes.ends_with(&buffer));
+    }
+    !frames.is_empty() || buffer.len() < bytes.len()
 }
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ const ROOM_MIN: usize = 2 << 10;
 
 /// The peer sent a frame length of 0 or above [`FRAME_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BadLength(pub(super) usize);
+pub struct BadLength(pub(super) usize);
 
 /// A read buffer of up to [`CHUNK_BYTES`], which is given up when the substream is idle.
 #[derive(Debug, Default)]
-pub(super) struct Reader {
+pub struct Reader {
     /// Fully initialised. `..filled` holds bytes that were read but not yet delivered.
     chunk: BytesMut,
     filled: usize,
@@ -26,7 +26,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Returns the buffer for the next read, which is never empty.
-    pub(super) fn spare_mut(&mut self) -> &mut [u8] {
+    pub fn spare_mut(&mut self) -> &mut [u8] {
         let needed = self.frame_needs().max(self.filled + ROOM_MIN);
         if self.chunk.len() < needed {
             let mut chunk = scratch::take_chunk();
@@ -38,12 +38,9 @@ impl Reader {
 
     /// Records a read of `count` bytes and appends the complete frames to `frames`.
     ///
-    /// Fails on an invalid length. Earlier frames are still appended, and later bytes are lost.
-    pub(super) fn advance(
-        &mut self,
-        count: usize,
-        frames: &mut Vec<Bytes>,
-    ) -> Result<(), BadLength> {
+    /// # Errors
+    /// An invalid length. Earlier frames are still appended, and later bytes are lost.
+    pub fn advance(&mut self, count: usize, frames: &mut Vec<Bytes>) -> Result<(), BadLength> {
         self.filled += count;
         debug_assert!(self.filled <= self.chunk.len());
         let (end, bad) = walk(&self.chunk[..self.filled], |_| {});

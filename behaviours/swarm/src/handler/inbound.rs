@@ -70,8 +70,9 @@ impl Inbound {
 
 /// Removes and decodes the first message. Returns `None` if it is incomplete.
 ///
-/// An excessive length is rejected before the body arrives.
-fn parse<T: Wire>(buffer: &mut Vec<u8>) -> Result<Option<T>, Malformed> {
+/// # Errors
+/// The message is malformed. An excessive length is rejected before the body arrives.
+pub fn parse<T: Wire>(buffer: &mut Vec<u8>) -> Result<Option<T>, Malformed> {
     let Some((prefix, rest)) = buffer.split_first_chunk::<PREFIX>() else {
         return Ok(None);
     };
