@@ -1,6 +1,7 @@
 //! Judges a history by the promises of the documentation.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt,
     ops::Range,
@@ -13,6 +14,9 @@ use crate::{
     history::{DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, Plan, StreamPlan},
 };
+
+/// Time for which a frame may be on its way in the calm.
+const TRANSIT: Duration = Duration::from_secs(3);
 
 /// A broken promise. Drivers add their own, such as `panic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +60,7 @@ impl fmt::Display for Breach {
 /// | `duplicate`, `reordered` | a repeated or overtaken frame that its sender did not resend |
 /// | `silent-gap` | frames of the complete class are missing, and no gap was reported |
 /// | `lost-within-keep` | a reported gap, although the sender's node still kept the frames |
+/// | `false-gap` | a reported gap in the complete class, although no frame is missing |
 /// | `late` | a timed frame arrived after its deadline |
 /// | `spec-regressed` | a node went back to an older version of a spec |
 pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Breach> {
@@ -79,19 +84,37 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
     }
     for receiver in &facts.receivers {
         for stream in plan.streams.iter().filter(|it| it.app == receiver.app) {
-            for &sender in &stream.senders {
-                let flow = Flow {
-                    facts: &facts,
-                    stream,
-                    receiver,
-                    sender,
-                    slack,
-                };
+            let flows = facts.flows(stream, receiver, slack);
+            for flow in &flows {
                 flow.check(&mut breaches);
+            }
+            // The senders return and name their last frame, so no predecessor is unknown.
+            for &(at, sender) in receiver.gaps.iter().filter(|_| stream.is_complete) {
+                let is_named = |flow: &&Flow<'_>| sender.is_none_or(|it| it == flow.sender);
+                if !flows.iter().filter(is_named).any(|it| it.lacks_frame(at)) {
+                    let evidence = format!("{:?} from {sender:?} lacks no frame", stream.app);
+                    breaches.push(Breach::new("false-gap", at, receiver.node, evidence));
+                }
             }
         }
     }
     breaches.sort_by_key(|breach| breach.at);
+    breaches
+}
+
+/// Returns a `silent-tail` for each receiver of the complete class that has neither the last frames
+/// of a sender nor a report of their loss. It must become empty while the senders are silent.
+pub fn check_tails(plan: &Plan, history: &History, slack: Duration) -> Vec<Breach> {
+    let facts = Facts::of(history);
+    let mut breaches = Vec::new();
+    for stream in plan.streams.iter().filter(|it| it.is_complete) {
+        let receivers = facts.receivers.iter().filter(|it| it.app == stream.app);
+        let newest: BTreeMap<_, _> = receivers.map(|it| (it.node, it)).collect();
+        for receiver in newest.into_values() {
+            let flows = facts.flows(stream, receiver, slack);
+            breaches.extend(flows.iter().filter_map(Flow::check_tail));
+        }
+    }
     breaches
 }
 
@@ -101,18 +124,24 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
 /// | promise | breach |
 /// |---|---|
 /// | `count` | a live node did not report the number of live nodes |
-/// | `spec-spread` | a live node lacks the newest version that another one has |
-/// | `flows` | a receiver got at most half of the frames that a sender sent in the window |
+/// | `spec-spread` | a live node lacks the newest version that was deployed or that another has |
+/// | `flows` | a receiver lacks a frame of the window that is over 3 s old, or half of all |
 /// | `served` | a client was not served, or made no request |
 pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach> {
     let mut live: BTreeSet<usize> = (0..plan.nodes.len()).collect();
+    let mut deployed = BTreeMap::new();
     for (_, record) in history {
         if let Observation::Down(node) = *record {
             live.remove(&node);
+            // The node may have neither stored nor spread its specs yet.
+            deployed.retain(|_, at| *at != node);
+        } else if let Observation::Deployed { app, node, version } = *record {
+            deployed.insert((app, version), node);
         } else if let Observation::Up(node) = *record {
             live.insert(node);
         }
     }
+    let end = history.last().map_or(since, |&(at, _)| at);
     let window = RecoveryWindow::of(&history[history.partition_point(|(at, _)| *at < since)..]);
     let mut breaches = Vec::new();
     let mut report = |promise, node, text| breaches.push(Breach::new(promise, since, node, text));
@@ -123,7 +152,8 @@ pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach
         }
         for app in App::ALL {
             let version = |node: &usize| window.versions.get(&(app, *node)).copied().unwrap_or(0);
-            let newest = live.iter().map(version).max().unwrap_or(0).max(1);
+            let due = deployed.keys().filter(|it| it.0 == app).map(|it| it.1);
+            let newest = live.iter().map(version).chain(due).fold(1, u64::max);
             if version(&node) < newest {
                 report("spec-spread", node, format!("lacks {app:?} {newest}"));
             }
@@ -133,11 +163,12 @@ pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach
         let app = stream.app;
         for &sender in &stream.senders {
             let mut sent = window.sent.clone();
-            sent.retain(|frame| frame.app == app && frame.sender == sender);
+            sent.retain(|frame, _| frame.app == app && frame.sender == sender);
             for &node in &stream.receivers {
-                let has = |frame: &&FrameId| window.received.contains(&(node, **frame));
-                let (got, due) = (sent.iter().filter(has).count(), sent.len());
-                if 2 * got <= due {
+                let has = |frame: &FrameId| window.received.contains(&(node, *frame));
+                let (got, due) = (sent.keys().filter(|it| has(it)).count(), sent.len());
+                let is_overdue = sent.iter().any(|(it, &at)| !has(it) && at + TRANSIT < end);
+                if is_overdue || 2 * got <= due {
                     let evidence = format!("{got} of {due} new frames of {app:?} from {sender}");
                     report("flows", node, evidence);
                 }
@@ -170,6 +201,8 @@ struct ReceiverLog {
     frames: Vec<(Time, FrameId)>,
     /// Reported gaps, with their sender if it is known.
     gaps: Vec<(Time, Option<usize>)>,
+    /// The times at which it was told that its last frames may be missing.
+    doubts: Vec<Time>,
 }
 
 /// A period in which a node did not run.
@@ -191,6 +224,7 @@ impl Facts {
                     attached: at,
                     frames: Vec::new(),
                     gaps: Vec::new(),
+                    doubts: Vec::new(),
                 }),
                 Observation::Received { app, node, frame } => {
                     let frames = &mut facts.receiver(app, node).frames;
@@ -199,6 +233,7 @@ impl Facts {
                 Observation::Gap { app, node, sender } => {
                     facts.receiver(app, node).gaps.push((at, sender));
                 }
+                Observation::Unconfirmed { app, node } => facts.receiver(app, node).doubts.push(at),
                 Observation::Down(node) | Observation::Paused(node) => facts.outages.push(Outage {
                     node,
                     during: at..Time::MAX,
@@ -210,11 +245,28 @@ impl Facts {
                     }
                 }
                 Observation::Request { .. }
+                | Observation::Deployed { .. }
                 | Observation::Version { .. }
                 | Observation::Count { .. } => {}
             }
         }
         facts
+    }
+
+    fn flows<'a>(
+        &'a self,
+        stream: &'a StreamPlan,
+        receiver: &'a ReceiverLog,
+        slack: Duration,
+    ) -> Vec<Flow<'a>> {
+        let flow = |&sender| Flow {
+            facts: self,
+            stream,
+            receiver,
+            sender,
+            slack,
+        };
+        stream.senders.iter().map(flow).collect()
     }
 
     fn receiver(&mut self, app: App, node: usize) -> &mut ReceiverLog {
@@ -235,13 +287,11 @@ struct Flow<'a> {
 
 impl Flow<'_> {
     fn check(&self, breaches: &mut Vec<Breach>) {
-        let mut arrivals = self.receiver.frames.clone();
-        arrivals.retain(|(_, it)| it.sender == self.sender && !self.sent(it.number).is_empty());
-        let all: BTreeSet<u64> = arrivals.iter().map(|(_, frame)| frame.number).collect();
+        let all: BTreeSet<u64> = self.arrivals().map(|(_, frame)| frame.number).collect();
         let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
         // The frame after the highest one so far, and the time since which it is awaited.
         let (mut next, mut awaited) = (0, self.receiver.attached);
-        for (at, FrameId { app, number, .. }) in arrivals {
+        for (at, FrameId { app, number, .. }) in self.arrivals() {
             let mut report = |promise, what: String| {
                 let evidence = format!("{app:?} from {}: {what}", self.sender);
                 breaches.push(Breach::new(promise, at, self.receiver.node, evidence));
@@ -273,13 +323,43 @@ impl Flow<'_> {
         }
     }
 
+    fn check_tail(&self) -> Option<Breach> {
+        let highest = self.arrivals().min_by_key(|(_, it)| Reverse(it.number));
+        let next = highest.map_or(0, |(_, it)| it.number + 1);
+        let awaited = highest.map_or(self.receiver.attached, |(at, _)| at);
+        let first = self.sent_from(next).find(|&it| self.is_owed(it))?;
+        let (app, sent) = (self.stream.app, self.sent(first)[0]);
+        let evidence = format!("{app:?} from {}: frames from {first} on", self.sender);
+        let breach = Breach::new("silent-tail", sent, self.receiver.node, evidence);
+        (!self.is_reported(awaited..Time::MAX)).then_some(breach)
+    }
+
+    /// Whether a gap that is reported at `at` can refer to a frame that never arrives.
+    fn lacks_frame(&self, at: Time) -> bool {
+        let earlier = self.arrivals().filter(|&(then, _)| then + self.slack < at);
+        let next = earlier.map(|(_, frame)| frame.number + 1).max();
+        // Before its first frame, a receiver misses nothing that is older than itself.
+        let is_due = |&sent: &Time| next.is_some() || sent + self.slack >= self.receiver.attached;
+        self.sent_from(next.unwrap_or(0)).any(|number| {
+            let sent = self.sent(number);
+            let has_arrived = self.arrivals().any(|(_, it)| it.number == number);
+            !has_arrived && sent[0] <= at && sent.iter().any(is_due)
+        })
+    }
+
+    fn is_reported(&self, awaited: Range<Time>) -> bool {
+        let doubts = self.receiver.doubts.iter().map(|&at| (at, None));
+        let mut reports = self.receiver.gaps.iter().copied().chain(doubts);
+        reports.any(|(at, sender)| {
+            let is_meanwhile =
+                awaited.start.since(at) <= self.slack && at.since(awaited.end) <= self.slack;
+            is_meanwhile && sender.is_none_or(|it| it == self.sender)
+        })
+    }
+
     /// The promise that missing frames break, if any. The receiver waited for them in `awaited`.
     fn judge_gap(&self, first: u64, last: u64, awaited: Range<Time>) -> Option<&'static str> {
-        let is_reported = self.receiver.gaps.iter().any(|&(at, sender)| {
-            let is_meanwhile = awaited.start <= at + self.slack && at <= awaited.end + self.slack;
-            is_meanwhile && sender.is_none_or(|it| it == self.sender)
-        });
-        if !is_reported {
+        if !self.is_reported(awaited.clone()) {
             return Some("silent-gap");
         }
         // Kept frames are in memory, so a restart of their sender's node may lose them.
@@ -298,6 +378,16 @@ impl Flow<'_> {
     fn is_owed(&self, number: u64) -> bool {
         let sent = self.sent(number).first();
         sent.is_some_and(|&at| at > self.receiver.attached + self.slack)
+    }
+
+    fn arrivals(&self) -> impl Iterator<Item = (Time, FrameId)> {
+        let frames = self.receiver.frames.iter().copied();
+        frames.filter(|(_, it)| it.sender == self.sender && !self.sent(it.number).is_empty())
+    }
+
+    /// The numbers of the sent frames, from `first` on.
+    fn sent_from(&self, first: u64) -> impl Iterator<Item = u64> {
+        (first..u64::MAX).take_while(|&it| !self.sent(it).is_empty())
     }
 
     fn sent(&self, number: u64) -> &[Time] {
@@ -320,7 +410,7 @@ impl Flow<'_> {
 /// The end of a history, indexed for the checks of recovery.
 #[derive(Default)]
 struct RecoveryWindow {
-    sent: BTreeSet<FrameId>,
+    sent: BTreeMap<FrameId, Time>,
     /// Frames with the node that received them.
     received: BTreeSet<(usize, FrameId)>,
     /// The different results at each client.
@@ -333,9 +423,9 @@ struct RecoveryWindow {
 impl RecoveryWindow {
     fn of(history: &History) -> Self {
         let mut window = Self::default();
-        for (_, record) in history {
+        for (at, record) in history {
             match *record {
-                Observation::Sent(frame) => window.sent.extend([frame]),
+                Observation::Sent(frame) => window.sent.extend([(frame, *at)]),
                 Observation::Received { node, frame, .. } => {
                     window.received.extend(frame.map(|frame| (node, frame)));
                 }
@@ -350,6 +440,8 @@ impl RecoveryWindow {
                 }
                 Observation::Attached { .. }
                 | Observation::Gap { .. }
+                | Observation::Unconfirmed { .. }
+                | Observation::Deployed { .. }
                 | Observation::Down(_)
                 | Observation::Paused(_)
                 | Observation::Up(_) => {}

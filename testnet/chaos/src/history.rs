@@ -48,7 +48,7 @@ pub enum Observation {
         /// The result of [`FrameId::parse`].
         frame: Option<FrameId>,
     },
-    /// A receiver was told that it may have missed frames.
+    /// A receiver was told that it has missed frames.
     Gap {
         /// The application.
         app: App,
@@ -56,6 +56,22 @@ pub enum Observation {
         node: usize,
         /// The node whose frames are missing, if the report names it.
         sender: Option<usize>,
+    },
+    /// A receiver has not reached a sender since its own node restarted, and may lack frames.
+    Unconfirmed {
+        /// The application.
+        app: App,
+        /// The receiver's node.
+        node: usize,
+    },
+    /// The owner deployed a spec.
+    Deployed {
+        /// The application.
+        app: App,
+        /// The node that got it.
+        node: usize,
+        /// Its version.
+        version: u64,
     },
     /// A request of a client ended.
     Request {

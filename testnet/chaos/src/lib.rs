@@ -9,8 +9,8 @@
 //! This crate runs nothing and knows no protocol. A seed fixes the plan, but only the simulator
 //! also repeats the run exactly.
 //!
-//! Weakness: the checker notices missing frames only when a later one arrives. A flow that stops
-//! is found by [`check_recovery`].
+//! [`check_safety`] notices missing frames only when a later one arrives. [`check_tails`] finds
+//! the others, if the driver silences its senders.
 
 #![forbid(unsafe_code)]
 
@@ -21,7 +21,7 @@ mod plan;
 mod shrink;
 
 pub use crate::{
-    check::{Breach, check_recovery, check_safety},
+    check::{Breach, check_recovery, check_safety, check_tails},
     fault::{Disturbance, Fault, FaultKind, Shutdown},
     history::{DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, FaultEdge, NodePlan, Plan, PlanBounds, StreamPlan},

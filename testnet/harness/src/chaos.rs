@@ -1,7 +1,8 @@
 //! Runs the workloads and faults of an [`opus_chaos::Plan`] on nodes that speak `opus-ipc/1`.
 //!
 //! The lab and the network namespaces each implement [`Testbed`]. A run has three phases: a warm-up
-//! until everything works, the faults, and a calm until everything works again.
+//! until everything works, the faults, and a calm until everything works again. The calm begins
+//! with silent senders of the complete class, until each receiver has their frames or a gap.
 
 mod programs;
 
@@ -11,7 +12,7 @@ use anyhow::{Context, ensure};
 use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_chaos::{
     App, Breach, DEADLINE, Disturbance, Fault, FaultEdge, Observation, Plan, StreamPlan,
-    check_recovery, check_safety,
+    check_recovery, check_safety, check_tails,
 };
 use opus_ipc::{
     client::{Client, Config, Dial},
@@ -19,11 +20,12 @@ use opus_ipc::{
 };
 use tokio::{
     net::TcpListener,
+    sync::watch,
     task::{AbortHandle, JoinError, JoinSet},
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::programs::{Recorder, WorkloadProgram};
+use self::programs::{Pace, Recorder, WorkloadProgram};
 
 /// Secret key of the owner of all applications.
 const OWNER: [u8; 32] = [7; 32];
@@ -78,6 +80,7 @@ pub async fn run(
         plan,
         testbed,
         recorder: Recorder::new(),
+        pace: watch::Sender::new(Pace::Steady),
         programs: JoinSet::new(),
         receivers: BTreeMap::new(),
         versions: BTreeMap::new(),
@@ -85,13 +88,21 @@ pub async fn run(
     run.start_workloads().await?;
     let mut outcome = run.recover(tolerance.recovery).await;
     if outcome.breaches.is_empty() {
+        run.pace.send_replace(Pace::UntilRestart);
         let begun = Instant::now();
         for edge in plan.edges() {
             sleep_until(begun + edge.at).await;
             let applied = run.apply(edge).await;
             applied.with_context(|| format!("fault {}", edge.fault))?;
         }
-        outcome = run.recover(tolerance.recovery).await;
+        let calm = Instant::now();
+        let tails = run.await_tails(tolerance).await;
+        let silence = calm.elapsed();
+        outcome = run
+            .recover(tolerance.recovery.saturating_sub(silence))
+            .await;
+        outcome.recovered_after += silence;
+        outcome.breaches.extend(tails);
     }
     let breaches = check_safety(plan, &run.recorder.history(), tolerance.slack);
     outcome.breaches.extend(breaches);
@@ -108,6 +119,7 @@ struct ChaosRun<'a, T> {
     plan: &'a Plan,
     testbed: &'a mut T,
     recorder: Recorder,
+    pace: watch::Sender<Pace>,
     /// A program runs until it is aborted, so its end is a breach.
     programs: JoinSet<Breach>,
     receivers: BTreeMap<(App, usize), AbortHandle>,
@@ -128,14 +140,15 @@ impl<T: Testbed> ChaosRun<'_, T> {
             app,
             ref senders,
             ref receivers,
-            ..
+            is_complete,
         } in &plan.streams
         {
             for &node in receivers {
                 self.start_receiver(app, node).await?;
             }
             for &node in senders {
-                self.spawn(node, |program| program.send(app)).await?;
+                let pace = is_complete.then(|| self.pace.subscribe());
+                self.spawn(node, |program| program.send(app, pace)).await?;
             }
         }
         for &node in &plan.replicas {
@@ -148,6 +161,20 @@ impl<T: Testbed> ChaosRun<'_, T> {
             self.spawn(node, WorkloadProgram::request).await?;
         }
         Ok(())
+    }
+
+    /// Silences the senders of the complete class until no receiver lacks frames unknowingly.
+    async fn await_tails(&self, tolerance: Tolerance) -> Vec<Breach> {
+        self.pace.send_replace(Pace::Silent);
+        let limit = Instant::now() + tolerance.recovery;
+        loop {
+            let breaches = check_tails(self.plan, &self.recorder.history(), tolerance.slack);
+            if breaches.is_empty() || Instant::now() >= limit {
+                self.pace.send_replace(Pace::Steady);
+                return breaches;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Waits until everything has worked for [`WINDOW`], which must begin within `limit`.
@@ -218,6 +245,8 @@ impl<T: Testbed> ChaosRun<'_, T> {
         } else {
             timeout(CALL_LIMIT, client.call(&AppUpdate { signed, dry_run })).await??;
         }
+        self.recorder
+            .record(Observation::Deployed { app, node, version });
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     net::IpAddr,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -211,13 +211,13 @@ impl Bed {
     /// Ends a node as its operator does, and waits for its end.
     pub async fn stop(&mut self, host: &str) -> anyhow::Result<()> {
         self.signal(host, Signal::TERM)?;
-        self.ended(host).await
+        self.ended(host).await.map(drop)
     }
 
     /// Ends a node without a warning, as a power cut does.
     pub async fn crash(&mut self, host: &str) -> anyhow::Result<()> {
         self.signal(host, Signal::KILL)?;
-        self.ended(host).await
+        self.ended(host).await.map(drop)
     }
 
     pub(crate) fn signal(&self, host: &str, signal: Signal) -> anyhow::Result<()> {
@@ -226,11 +226,10 @@ impl Bed {
     }
 
     /// Waits for the end of a node that has received a signal.
-    pub(crate) async fn ended(&mut self, host: &str) -> anyhow::Result<()> {
+    pub(crate) async fn ended(&mut self, host: &str) -> anyhow::Result<ExitStatus> {
         let mut process = self.node(host)?.process.take().context("it does not run")?;
         let ended = timeout(scaled(PATIENCE), process.wait()).await;
-        ended.with_context(|| format!("{host}: the node does not end"))??;
-        Ok(())
+        Ok(ended.with_context(|| format!("{host}: the node does not end"))??)
     }
 
     pub(crate) fn process_id(&self, host: &str) -> anyhow::Result<u32> {

@@ -10,7 +10,8 @@
 //! A failing seed runs again with fewer faults, to find the shortest schedule that still fails.
 //!
 //! Limits: the neighbour mesh is fixed, and there is no Kademlia. A client reaches a replica in no
-//! time. Senders do not resend frames after a restart of their node.
+//! time. Senders do not resend frames after a restart of their node. They never fall silent,
+//! because the nodes pass on no notices of gaps.
 
 mod faults;
 mod invariants;
@@ -19,7 +20,7 @@ mod run;
 mod service;
 mod streams;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_chaos::{Breach, FaultKind, Plan, PlanBounds, shrink};
 use opus_core::Seed;
@@ -65,6 +66,8 @@ pub struct WholeOutcome {
     pub trace_hash: String,
     /// Number of different promises that the run broke.
     pub violations: usize,
+    /// Number of breaches of each of them. `breaches.PROMISE` is a figure.
+    pub breaches: BTreeMap<&'static str, u32>,
     /// For each of them, the shortest schedule that breaks it, and the first breach there.
     pub failures: Vec<String>,
 }
@@ -122,8 +125,11 @@ impl ScenarioKind for Scenario {
             ..Variant::default()
         };
         let (mut outcome, mut breaches) = self.play(&plan, variant);
-        let mut broken = BTreeSet::new();
-        breaches.retain(|breach| broken.insert(breach.promise));
+        breaches.retain(|breach| {
+            let count = outcome.breaches.entry(breach.promise).or_default();
+            *count += 1;
+            *count == 1
+        });
         outcome.violations = breaches.len();
         for breach in breaches {
             outcome.failures.push(self.explain(&plan, variant, breach));
@@ -134,6 +140,11 @@ impl ScenarioKind for Scenario {
     fn resize(&mut self, nodes: usize) -> bool {
         self.nodes = [nodes; 2];
         true
+    }
+
+    fn figure(&self, outcome: &WholeOutcome, name: &str) -> Option<Vec<f64>> {
+        let count = outcome.breaches.get(name.strip_prefix("breaches.")?);
+        Some(vec![count.map_or(0.0, |&it| f64::from(it))])
     }
 
     fn violations(outcome: &WholeOutcome) -> Vec<String> {

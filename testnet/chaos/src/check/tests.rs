@@ -49,6 +49,7 @@ fn history(app: App, text: &str) -> Vec<(Time, Observation)> {
                 sender: Some(index),
             },
             "version" => Observation::Version { app, node, version },
+            "deployed" => Observation::Deployed { app, node, version },
             "down" => Observation::Down(index),
             "paused" => Observation::Paused(index),
             _ => Observation::Up(index),
@@ -72,8 +73,18 @@ fn judges_each_history_by_the_promise_that_it_breaks() {
         (App::Complete, "4:got=0 5:sent=0 5:got=0", ""),
         (App::Complete, "4:got=1 4:got=0", "reordered"),
         (App::Complete, "4:got=1", "silent-gap"),
-        (App::Complete, "4:got=0 70:gap=3 70:got=2", "silent-gap"),
+        (
+            App::Complete,
+            "4:got=0 70:gap=3 70:got=2",
+            "false-gap silent-gap",
+        ),
         (App::Complete, "4:gap=0 5:got=0 70:got=2", "silent-gap"),
+        (
+            App::Complete,
+            "4:got=0 5:gap=0 5:got=1 5:got=2",
+            "false-gap",
+        ),
+        (App::Complete, "4:got=2 9:gap=0", "false-gap silent-gap"),
         (App::Complete, "4:got=0 70:gap=0 70:got=2", ""),
         (App::Complete, "4:got=0 9:gap=0 9:got=2", "lost-within-keep"),
         (
@@ -90,6 +101,20 @@ fn judges_each_history_by_the_promise_that_it_breaks() {
     for (app, text, expected) in cases {
         let history = history(app, &format!("1:sent=0 2:sent=1 3:sent=2 {text}"));
         let breaches = check_safety(&plan(app), &history, Duration::ZERO);
+        assert_eq!(promises(&breaches), expected, "{text}");
+    }
+}
+
+#[test]
+fn last_frames_arrive_or_are_reported() {
+    for (text, expected) in [
+        ("3:got=0 3:got=1", ""),
+        ("3:got=0 9:gap=0", ""),
+        ("3:got=0", "silent-tail"),
+        ("3:gap=0 4:got=0", "silent-tail"),
+    ] {
+        let history = history(App::Complete, &format!("1:sent=0 2:sent=1 {text}"));
+        let breaches = check_tails(&plan(App::Complete), &history, Duration::ZERO);
         assert_eq!(promises(&breaches), expected, "{text}");
     }
 }
@@ -112,6 +137,15 @@ fn recovery_needs_every_kind_of_record() {
     let check = |history: &History| promises(&check_recovery(&plan(App::Timed), history, now));
     assert_eq!(check(&healthy), "");
     assert_eq!(check(&healthy[..2]), "count flows served spec-spread");
+    for (text, expected) in [
+        ("5:deployed=3", "spec-spread"),
+        ("5:deployed=3 5:down=1 5:up=1", ""),
+        ("5:sent=1 8:sent=2 8:got=2", ""),
+        ("5:sent=1 9:sent=2 9:got=2", "flows"),
+    ] {
+        let later = &history(App::Timed, text)[1..];
+        assert_eq!(check(&[&healthy, later].concat()), expected, "{text}");
+    }
 
     let (app, node) = (App::Timed, RECEIVER);
     for (record, expected) in [

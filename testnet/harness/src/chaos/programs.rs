@@ -14,6 +14,7 @@ use opus_ipc::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
+    sync::watch,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
@@ -59,6 +60,15 @@ impl Recorder {
     }
 }
 
+/// When the senders of the complete class send.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Pace {
+    Steady,
+    /// About every second restart of its node silences a sender, so that no frame reveals a gap.
+    UntilRestart,
+    Silent,
+}
+
 /// A program at a node. Each of its roles runs until it fails.
 #[derive(Debug)]
 pub(super) struct WorkloadProgram {
@@ -68,8 +78,12 @@ pub(super) struct WorkloadProgram {
 }
 
 impl WorkloadProgram {
-    /// Sends numbered frames at a fixed rate.
-    pub(super) async fn send(self, app: App) -> anyhow::Result<()> {
+    /// Sends numbered frames at a fixed rate, while `pace` allows it.
+    pub(super) async fn send(
+        self,
+        app: App,
+        pace: Option<watch::Receiver<Pace>>,
+    ) -> anyhow::Result<()> {
         let frame = |number| FrameId {
             app,
             sender: self.node,
@@ -79,10 +93,16 @@ impl WorkloadProgram {
         let mut sender = Sender::attach(self.client, params, 0).await?;
         let mut ticks = interval(FRAME_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_silenced = false;
         loop {
             let mut step = tokio::select! {
                 step = sender.progress() => step,
                 _ = ticks.tick(), if sender.has_room() => {
+                    match pace.as_ref().map_or(Pace::Steady, |it| *it.borrow()) {
+                        Pace::Silent => continue,
+                        Pace::UntilRestart if is_silenced => continue,
+                        Pace::Steady | Pace::UntilRestart => {}
+                    }
                     let next = frame(sender.totals().frames);
                     self.recorder.record(Observation::Sent(next));
                     sender.send(Batch::of_bytes(next.payload().as_bytes(), false)).await
@@ -91,6 +111,7 @@ impl WorkloadProgram {
             while let Err(error) = step {
                 sender.reattach(error).await?;
                 let before = sender.totals();
+                is_silenced |= before.frames.is_multiple_of(2);
                 step = sender.resend().await.map(drop);
                 let resent = sender.totals().resent - before.resent;
                 for number in before.frames - resent..before.frames {
@@ -109,10 +130,13 @@ impl WorkloadProgram {
         loop {
             let arrival = receiver.next().await?;
             let frame = arrival.message.map(|it| FrameId::parse(&it.data));
-            let is_gap = |warning: &Warning| !matches!(warning, Warning::Restarted(_));
-            if arrival.warnings.iter().any(is_gap) {
-                let sender = frame.flatten().map(|frame| frame.sender);
-                self.recorder.record(Observation::Gap { app, node, sender });
+            let sender = frame.flatten().map(|frame| frame.sender);
+            for warning in arrival.warnings {
+                if warning == Warning::Unconfirmed {
+                    self.recorder.record(Observation::Unconfirmed { app, node });
+                } else if !matches!(warning, Warning::Restarted(_)) {
+                    self.recorder.record(Observation::Gap { app, node, sender });
+                }
             }
             if let Some(frame) = frame {
                 self.recorder

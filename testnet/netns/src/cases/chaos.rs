@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use opus_chaos::{Disturbance, Fault, FaultKind, Plan, PlanBounds, Shutdown};
 use opus_harness::{
     chaos::{self, Testbed, Tolerance},
@@ -130,8 +130,10 @@ impl Testbed for Namespaces<'_> {
         for host in fault.nodes.iter().map(|&node| &self.hosts[node]) {
             if fault.what == Disturbance::Pause {
                 self.bed.signal(host, Signal::CONT)?;
-            } else if matches!(fault.what, Disturbance::Restart(_)) {
-                self.bed.ended(host).await?;
+            } else if let Disturbance::Restart(how) = fault.what {
+                let status = self.bed.ended(host).await?;
+                let is_expected = status.success() || how != Shutdown::Graceful;
+                ensure!(is_expected, "{host}: {status} after SIGTERM");
                 self.bed.restart(host).await?;
             }
         }

@@ -161,6 +161,7 @@ impl<'a> WholeNetwork<'a> {
             dry_run: false,
         };
         self.command(node, deploy);
+        self.record(Observation::Deployed { app, node, version });
     }
 
     /// Requests an attachment, and returns its id.
