@@ -60,7 +60,7 @@ impl fmt::Display for Breach {
 /// | `duplicate`, `reordered` | a repeated or overtaken frame that its sender did not resend |
 /// | `silent-gap` | frames of the complete class are missing, and no gap was reported |
 /// | `lost-within-keep` | a reported gap, although the sender's node still kept the frames |
-/// | `false-gap` | a reported gap in the complete class, although no frame is missing |
+/// | `false-gap` | a reported gap in the complete class, although no frame is missing or in doubt |
 /// | `late` | a timed frame arrived after its deadline |
 /// | `spec-regressed` | a node went back to an older version of a spec |
 pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Breach> {
@@ -88,10 +88,10 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
             for flow in &flows {
                 flow.check(&mut breaches);
             }
-            // The senders return and name their last frame, so no predecessor is unknown.
             for &(at, sender) in receiver.gaps.iter().filter(|_| stream.is_complete) {
                 let is_named = |flow: &&Flow<'_>| sender.is_none_or(|it| it == flow.sender);
-                if !flows.iter().filter(is_named).any(|it| it.lacks_frame(at)) {
+                let mut named = flows.iter().filter(is_named);
+                if !named.any(|it| it.lacks_frame(at) || it.has_unknown_end(at)) {
                     let evidence = format!("{:?} from {sender:?} lacks no frame", stream.app);
                     breaches.push(Breach::new("false-gap", at, receiver.node, evidence));
                 }
@@ -345,6 +345,15 @@ impl Flow<'_> {
             let has_arrived = self.arrivals().any(|(_, it)| it.number == number);
             !has_arrived && sent[0] <= at && sent.iter().any(is_due)
         })
+    }
+
+    /// Whether the sender's node has restarted twice since the last frame that arrived before `at`.
+    /// A source names only the end of its previous incarnation, so the receiver must assume a gap.
+    fn has_unknown_end(&self, at: Time) -> bool {
+        let last = self.arrivals().filter(|&(then, _)| then < at).last();
+        let since = last.map_or(self.receiver.attached, |(_, it)| self.sent(it.number)[0]);
+        let outages = self.outages(self.sender, since..at);
+        outages.filter(|it| it.is_restart).count() >= 2
     }
 
     fn is_reported(&self, awaited: Range<Time>) -> bool {

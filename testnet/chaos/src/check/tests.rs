@@ -84,7 +84,16 @@ fn judges_each_history_by_the_promise_that_it_breaks() {
             "4:got=0 5:gap=0 5:got=1 5:got=2",
             "false-gap",
         ),
-        (App::Complete, "4:got=2 9:gap=0", "false-gap silent-gap"),
+        (
+            App::Complete,
+            "4:got=2 5:down=0 6:up=0 9:gap=0",
+            "false-gap silent-gap",
+        ),
+        (
+            App::Complete,
+            "4:got=2 5:down=0 6:up=0 7:down=0 8:up=0 9:gap=0",
+            "silent-gap",
+        ),
         (App::Complete, "4:got=0 70:gap=0 70:got=2", ""),
         (App::Complete, "4:got=0 9:gap=0 9:got=2", "lost-within-keep"),
         (
