@@ -16,7 +16,7 @@ use opus_model::{grant::Grant, terms::TIER_MAX};
 
 use crate::{
     SpecError,
-    signed::{is_signed, sign},
+    signature::{is_signed, sign},
 };
 
 /// Domain separator of grant signatures.

@@ -19,6 +19,7 @@ mod document;
 mod error;
 mod grant;
 mod permit;
+mod signature;
 mod signed;
 mod spec;
 
@@ -32,7 +33,8 @@ pub use self::{
     error::SpecError,
     grant::{GrantClaim, SignedGrant},
     permit::{EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, Proof},
-    signed::{App, SignedApp, SignedError, owner_of},
+    signature::owner_of,
+    signed::{App, SignedApp, SignedError},
     spec::{
         AppKind, Component, DEADLINE_MS_DEFAULT, KNOB_MILLI_DEFAULT, KNOB_MILLI_MULTI_SENDER,
         LATENCY_MS_DEFAULT, ROWS_MAX, Region, Sla, Spec,

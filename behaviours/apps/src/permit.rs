@@ -25,7 +25,8 @@ use serde_bytes::{ByteArray, ByteBuf};
 use crate::{
     access::PermitRole,
     appref::overlay_of,
-    signed::{App, is_signed, owner_of, sign},
+    signature::{is_signed, owner_of, sign},
+    signed::App,
 };
 
 /// Time for which verifiers accept an expired permit, in seconds, because clocks differ.

@@ -1,6 +1,5 @@
 //! Signed specs and their verification.
 
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::{Limits, Malformed, OverlayId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
@@ -9,6 +8,7 @@ use super::{
     SPEC_BYTES_MAX, Spec,
     appref::{AppRef, overlay_of},
     error::SpecError,
+    signature::{is_signed, owner_of, sign},
 };
 
 const FORMAT: &str = "opus-app";
@@ -127,20 +127,6 @@ impl SignedApp {
     pub const fn owner(&self) -> &[u8; 32] {
         &self.owner
     }
-}
-
-/// Returns the public key for an owner's 32-byte secret.
-pub fn owner_of(secret: &[u8; 32]) -> [u8; 32] {
-    SigningKey::from_bytes(secret).verifying_key().to_bytes()
-}
-
-pub(crate) fn sign(secret: &[u8; 32], message: &[u8]) -> [u8; 64] {
-    SigningKey::from_bytes(secret).sign(message).to_bytes()
-}
-
-pub(crate) fn is_signed(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let signature = Signature::from_bytes(signature);
-    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
 }
 
 #[derive(Serialize, Deserialize)]

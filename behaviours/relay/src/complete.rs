@@ -135,6 +135,15 @@ struct GapState {
     stuck: (u64, u32),
 }
 
+/// What the source has announced about the ends of its streams.
+#[derive(Debug, Default)]
+struct SourceEnds {
+    /// The statement of the latest incarnation that has made one.
+    statement: Option<Statement>,
+    /// The source's next sequence number when its program last stopped. A crash leaves it unset.
+    stopped_at: Option<u64>,
+}
+
 /// State of one complete flow at this node.
 #[derive(Debug)]
 pub(crate) struct Complete {
@@ -151,10 +160,7 @@ pub(crate) struct Complete {
     /// Earliest start that any parent has promised while the flow has no position. A later parent
     /// must honour it.
     promised: Option<u64>,
-    /// The statement of the latest incarnation that has made one.
-    statement: Option<Statement>,
-    /// The source's next sequence number when its program last stopped. A crash leaves it unset.
-    stopped_at: Option<u64>,
+    ends: SourceEnds,
     gap: GapState,
     pub(crate) role: Role,
     window: SourceWindow,
@@ -175,8 +181,7 @@ impl Complete {
             upstreams: Vec::new(),
             last_digest: LastDigest::default(),
             promised: None,
-            statement: None,
-            stopped_at: None,
+            ends: SourceEnds::default(),
             gap: GapState::default(),
             role: Role::Relay,
             window: SourceWindow::default(),

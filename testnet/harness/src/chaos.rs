@@ -25,7 +25,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use self::programs::{Pace, Recorder, WorkloadProgram};
+use self::programs::{Recorder, SenderPace, WorkloadProgram};
 
 /// Secret key of the owner of all applications.
 const OWNER: [u8; 32] = [7; 32];
@@ -80,7 +80,7 @@ pub async fn run(
         plan,
         testbed,
         recorder: Recorder::new(),
-        pace: watch::Sender::new(Pace::Steady),
+        pace: watch::Sender::new(SenderPace::Steady),
         programs: JoinSet::new(),
         receivers: BTreeMap::new(),
         versions: BTreeMap::new(),
@@ -88,7 +88,7 @@ pub async fn run(
     run.start_workloads().await?;
     let mut outcome = run.recover(tolerance.recovery).await;
     if outcome.breaches.is_empty() {
-        run.pace.send_replace(Pace::UntilRestart);
+        run.pace.send_replace(SenderPace::UntilRestart);
         let begun = Instant::now();
         for edge in plan.edges() {
             sleep_until(begun + edge.at).await;
@@ -119,7 +119,7 @@ struct ChaosRun<'a, T> {
     plan: &'a Plan,
     testbed: &'a mut T,
     recorder: Recorder,
-    pace: watch::Sender<Pace>,
+    pace: watch::Sender<SenderPace>,
     /// A program runs until it is aborted, so its end is a breach.
     programs: JoinSet<Breach>,
     receivers: BTreeMap<(App, usize), AbortHandle>,
@@ -165,12 +165,12 @@ impl<T: Testbed> ChaosRun<'_, T> {
 
     /// Silences the senders of the complete class until no receiver lacks frames unknowingly.
     async fn await_tails(&self, tolerance: Tolerance) -> Vec<Breach> {
-        self.pace.send_replace(Pace::Silent);
+        self.pace.send_replace(SenderPace::Silent);
         let limit = Instant::now() + tolerance.recovery;
         loop {
             let breaches = check_tails(self.plan, &self.recorder.history(), tolerance.slack);
             if breaches.is_empty() || Instant::now() >= limit {
-                self.pace.send_replace(Pace::Steady);
+                self.pace.send_replace(SenderPace::Steady);
                 return breaches;
             }
             sleep(CHECK_INTERVAL).await;

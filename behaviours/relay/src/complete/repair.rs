@@ -87,13 +87,13 @@ impl Complete {
             self.promised = promised;
             self.queue_tops(ctx);
         }
-        let known = self.statement.map_or(0, |it| it.incarnation);
+        let known = self.ends.statement.map_or(0, |it| it.incarnation);
         if top.statement.is_some_and(|it| it.incarnation > known) && self.role != Role::Source {
-            self.statement = top.statement;
+            self.ends.statement = top.statement;
             self.queue_tops(ctx);
         }
-        if header.flags & FLAG_STOPPED != 0 && Some(header.seq) > self.stopped_at {
-            self.stopped_at = Some(header.seq);
+        if header.flags & FLAG_STOPPED != 0 && Some(header.seq) > self.ends.stopped_at {
+            self.ends.stopped_at = Some(header.seq);
             self.queue_tops(ctx);
         }
         if header.flags & FLAG_ACK_NOW != 0 {
@@ -224,14 +224,14 @@ impl Complete {
                 .or(self.promised),
             heard: link.position,
             segments: self.ring.segments().starting_at(link.window.floor),
-            statement: self.statement,
+            statement: self.ends.statement,
         };
         let mut control = ControlHeader {
             kind: FrameKind::Top,
             flags: FLAG_COMPLETE | if needs_digest { FLAG_ACK_NOW } else { 0 },
-            seq: self.stopped_at.or(self.ring.position()).unwrap_or(0),
+            seq: self.ends.stopped_at.or(self.ring.position()).unwrap_or(0),
         };
-        control.flags |= self.stopped_at.map_or(0, |_| FLAG_STOPPED);
+        control.flags |= self.ends.stopped_at.map_or(0, |_| FLAG_STOPPED);
         control.flags |= top.statement.map_or(0, |_| FLAG_PREDECESSOR);
         let body = out.len() + 4;
         ctx.write_control(peer, self.name.tag, control, &top.encode(), out);

@@ -286,7 +286,7 @@ impl Complete {
         if incarnation(seq) == incarnation(next) || seq > incarnation_start(seq) {
             return true;
         }
-        match self.statement {
+        match self.ends.statement {
             Some(statement) if statement.incarnation >= incarnation(seq) => statement.reaches(next),
             // A released node hides the end, which a sink that has been away may have missed.
             Some(_) | None => cursor.is_returning,
@@ -296,7 +296,7 @@ impl Complete {
     /// Whether a `cursor` that still searches for its first frame, and finds it at `seq`, has
     /// missed frames of an earlier incarnation.
     fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
-        let (Some(statement), Some(seek)) = (self.statement, &cursor.seek) else {
+        let (Some(statement), Some(seek)) = (self.ends.statement, &cursor.seek) else {
             return false;
         };
         // At the source, a sink without a position is the sending program itself, or a new one.
@@ -310,9 +310,9 @@ impl Complete {
     fn lacks_end(&self, cursor: &Cursor) -> bool {
         let is_waiting = cursor.next.is_some_and(|it| self.ring.get(it).is_none());
         let has_end = if cursor.has_ended {
-            self.stopped_at <= cursor.next
+            self.ends.stopped_at <= cursor.next
         } else {
-            self.stopped_at == cursor.next
+            self.ends.stopped_at == cursor.next
         };
         self.role == Role::Former && cursor.handed > 0 && is_waiting && !has_end
     }
@@ -359,7 +359,7 @@ impl Complete {
         };
         let resume = offered.resumes_after(next).unwrap_or(next);
         // The upstream neighbour may lack the same frames, and still be in the old incarnation.
-        let is_cut_off = end <= next && self.statement.is_some_and(|it| it.reaches(next));
+        let is_cut_off = end <= next && self.ends.statement.is_some_and(|it| it.reaches(next));
         let is_behind = self.stable >= resume && incarnation(self.stable) == incarnation(resume);
         if self.ring.get(next).is_some() {
             Outlook::Unknown

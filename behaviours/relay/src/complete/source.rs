@@ -19,7 +19,9 @@ use crate::{
 impl Complete {
     /// Attaches the local source. It starts at `seq_first`, or continues after the ring's frames.
     pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64, stated: Option<Statement>) {
-        self.statement = stated.and_then(|it| it.by(seq_first)).or(self.statement);
+        self.ends.statement = stated
+            .and_then(|it| it.by(seq_first))
+            .or(self.ends.statement);
         if std::mem::replace(&mut self.role, Role::Source) != Role::Source {
             self.window = SourceWindow {
                 opening: Opening::new(ctx),
@@ -42,7 +44,7 @@ impl Complete {
     /// source replaces it.
     pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>) {
         if self.role == Role::Source {
-            self.stopped_at = self.ring.position();
+            self.ends.stopped_at = self.ring.position();
             self.queue_tops(ctx);
         }
     }

@@ -5,8 +5,8 @@
 //! asks that node whether its source is alive. A positive reply refuses the new source as busy. A
 //! negative reply, a failed dial or a timeout lets it take over with a higher epoch. A root that
 //! learns of a higher announcement also starts a claim before it yields, so a dead node's
-//! announcement never displaces a live source. A rival that cannot be dialled shows that it is alive
-//! by outbidding this node a second time, which counts as a positive reply.
+//! announcement never displaces a live source. A rival that cannot be dialled shows that it is
+//! alive by outbidding this node a second time, which counts as a positive reply.
 //!
 //! In an application with many senders, the first source's node is the root, and further
 //! sources join as members. The root stays after its own source has left, for as long as it has

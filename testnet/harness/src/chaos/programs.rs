@@ -62,7 +62,7 @@ impl Recorder {
 
 /// When the senders of the complete class send.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Pace {
+pub(super) enum SenderPace {
     Steady,
     /// About every second restart of its node silences a sender, so that no frame reveals a gap.
     UntilRestart,
@@ -82,7 +82,7 @@ impl WorkloadProgram {
     pub(super) async fn send(
         self,
         app: App,
-        pace: Option<watch::Receiver<Pace>>,
+        pace: Option<watch::Receiver<SenderPace>>,
     ) -> anyhow::Result<()> {
         let frame = |number| FrameId {
             app,
@@ -98,10 +98,10 @@ impl WorkloadProgram {
             let mut step = tokio::select! {
                 step = sender.progress() => step,
                 _ = ticks.tick(), if sender.has_room() => {
-                    match pace.as_ref().map_or(Pace::Steady, |it| *it.borrow()) {
-                        Pace::Silent => continue,
-                        Pace::UntilRestart if is_silenced => continue,
-                        Pace::Steady | Pace::UntilRestart => {}
+                    match pace.as_ref().map_or(SenderPace::Steady, |it| *it.borrow()) {
+                        SenderPace::Silent => continue,
+                        SenderPace::UntilRestart if is_silenced => continue,
+                        SenderPace::Steady | SenderPace::UntilRestart => {}
                     }
                     let next = frame(sender.totals().frames);
                     self.recorder.record(Observation::Sent(next));

@@ -15,6 +15,9 @@ use crate::{
 
 /// Pause between two requests for addresses.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A public node relays after two reachability tests, 4 s and 14 s after its start. A test that a
+/// busy server refuses adds 10 s, and this allows for two.
+const RELAY_WAIT_MAX: Duration = Duration::from_secs(35);
 
 /// A replica runs at `a1`; each node has a gateway.
 async fn served(bed: &mut Bed, homes: &[Home]) -> anyhow::Result<Replica> {
@@ -32,6 +35,19 @@ async fn served(bed: &mut Bed, homes: &[Home]) -> anyhow::Result<Replica> {
     bed.serve("a1").await
 }
 
+/// Returns the time until a host is reachable through a relay, or a time above the known one.
+async fn until_relayed(bed: &mut Bed, host: &str) -> Duration {
+    let begun = Instant::now();
+    while begun.elapsed().as_secs() <= scaled(RELAY_WAIT_MAX).as_secs() {
+        let status = bed.status(host).await;
+        if status.is_some_and(|it| it.reach == "relayed") {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    begun.elapsed()
+}
+
 pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let homes = [
         Home::new("a", SamePort, 2),
@@ -39,6 +55,9 @@ pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
         Home::new("c", RandomPort, 1),
     ];
     let _replica = served(bed, &homes).await?;
+    let waited = until_relayed(bed, "a1").await;
+    let figure = "seconds for which a new network had no relay";
+    bed.known(figure, waited.as_secs(), scaled(RELAY_WAIT_MAX).as_secs())?;
     let mut slowest = Duration::ZERO;
     for host in ["a2", "p1", "p2", "b1", "c1"] {
         slowest = slowest.max(bed.greets(host, limit).await?);
