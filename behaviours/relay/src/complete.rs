@@ -133,6 +133,9 @@ struct GapState {
     digest_due: bool,
     /// The position at the last tick, and for how many ticks a gap has kept it there.
     stuck: (u64, u32),
+    /// Whether the way upstream ends at a [`Role::Origin`]. The ring then skips what the tree
+    /// lacks, so that new sinks are served, but a sink that misses those frames awaits them.
+    is_detached: bool,
 }
 
 /// What the source has announced about the ends of its streams.

@@ -66,6 +66,8 @@ pub(crate) const FLAG_CONTINUED: u16 = 128;
 pub(crate) const FLAG_PREDECESSOR: u16 = 256;
 /// The sequence number of a top is the one at which the source's program stopped sending.
 pub(crate) const FLAG_STOPPED: u16 = 512;
+/// The sender of a top has no way to the source, which may keep more frames than the top offers.
+pub(crate) const FLAG_DETACHED: u16 = 1024;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;

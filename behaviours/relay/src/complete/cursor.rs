@@ -19,6 +19,8 @@ pub(super) struct Cursor {
     pub(super) live: u64,
     /// Whether the next delivery follows a gap.
     pub(super) has_gap: bool,
+    /// Whether the sink waits for frames that only an unreachable source may have.
+    pub(super) is_awaiting: bool,
     /// Ticks for which frames have seemed lost.
     pub(super) lost_ticks: u32,
     /// Whether a notice has reported a gap since the last delivery.

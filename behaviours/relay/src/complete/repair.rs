@@ -13,7 +13,8 @@ use crate::{
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     header::{
-        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_PREDECESSOR, FLAG_STOPPED, FrameKind, Header, TAG_FIELD,
+        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_DETACHED, FLAG_PREDECESSOR, FLAG_STOPPED, FrameKind,
+        Header, TAG_FIELD,
     },
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
@@ -111,6 +112,7 @@ impl Complete {
                 }
             }
         }
+        self.set_detached(ctx, header.flags & FLAG_DETACHED != 0);
         self.start_seeks(ctx);
         if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
@@ -119,6 +121,24 @@ impl Complete {
         }
         ctx.arm_tick();
         FrameResult::Accepted
+    }
+
+    /// Records whether the source is out of reach. Once it is back, fetches the skipped frames that
+    /// sinks and children still lack, before any top tells a child that they are gone.
+    fn set_detached(&mut self, ctx: &mut Ctx<'_>, is_detached: bool) {
+        if std::mem::replace(&mut self.gap.is_detached, is_detached) == is_detached {
+            return;
+        }
+        if !is_detached {
+            self.rewind_min = 0;
+            let links = self.links.iter().filter(|link| link.peer().is_some());
+            let sinks = self.cursors.iter().filter_map(|cursor| cursor.next);
+            let needed: Vec<_> = links.filter_map(|it| it.position).chain(sinks).collect();
+            for seq in needed {
+                self.rewind(ctx, seq);
+            }
+        }
+        self.queue_tops(ctx);
     }
 
     fn digest(&self, ctx: &Ctx<'_>, up: PeerIndex) -> Digest {
@@ -233,6 +253,9 @@ impl Complete {
         };
         control.flags |= self.ends.stopped_at.map_or(0, |_| FLAG_STOPPED);
         control.flags |= top.statement.map_or(0, |_| FLAG_PREDECESSOR);
+        if self.gap.is_detached && self.role != Role::Source {
+            control.flags |= FLAG_DETACHED;
+        }
         let body = out.len() + 4;
         ctx.write_control(peer, self.name.tag, control, &top.encode(), out);
         if let Some(statement) = top.statement {
@@ -340,6 +363,7 @@ impl Complete {
     /// whether another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
         let mut busy = self.tick_gap(ctx, sinks);
+        busy |= self.tick_awaited(ctx, sinks);
         busy |= self.tick_notices(ctx);
         let held = self.links.len();
         self.expire_holds(ctx);
@@ -497,6 +521,7 @@ impl Complete {
         let upstream = upstream.filter(|_| self.role != Role::Source);
         if self.role != Role::Source {
             self.role = upstream.map_or(Role::Origin, |_| Role::Relay);
+            self.gap.is_detached |= upstream.is_none();
         }
         let (upstreams, downstreams): (Vec<_>, Vec<_>) = neighbours
             .iter()

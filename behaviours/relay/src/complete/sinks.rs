@@ -165,6 +165,10 @@ impl Complete {
         let Some(mut next) = self.cursors[index].next else {
             return;
         };
+        self.cursors[index].is_awaiting = self.awaits(ctx, next);
+        if self.cursors[index].is_awaiting {
+            return ctx.arm_tick();
+        }
         while sink.has_space(ctx.config) {
             next = self.skip_evicted(ctx, index, next);
             if !self.hand_over(ctx, index, next, sink) {
@@ -175,6 +179,30 @@ impl Complete {
         let cursor = &mut self.cursors[index];
         cursor.next = Some(next);
         cursor.settle();
+    }
+
+    /// Whether a sink at `next` lacks frames that an unreachable source may still keep. They are
+    /// older than the first frame held, so the wait ends when that one expires.
+    fn awaits(&self, ctx: &Ctx<'_>, next: u64) -> bool {
+        if !self.gap.is_detached || self.role == Role::Source {
+            return false;
+        }
+        let seq = self.ring.available_from(next);
+        let held = self.ring.get(seq);
+        let held = held.or_else(|| self.ring.get(self.ring.after_gap()?));
+        // The flow of a delisted sender must not close before its frames are delivered.
+        let age_max = ctx.policy.keep_for().min(ctx.policy.linger(ctx.config));
+        seq > next.max(incarnation_start(seq))
+            && self.ring.payload() < ctx.policy.keep_bytes
+            && held.is_some_and(|entry| entry.age(ctx.now) < age_max)
+    }
+
+    /// Serves the sinks that have awaited frames in vain. Returns whether any still waits.
+    pub(super) fn tick_awaited(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
+        if self.cursors.iter().any(|cursor| cursor.is_awaiting) {
+            self.distribute(ctx, sinks);
+        }
+        self.cursors.iter().any(|cursor| cursor.is_awaiting)
     }
 
     /// Returns the first frame from `next` on that the ring may hold, and reports any gap.
@@ -361,7 +389,7 @@ impl Complete {
         // The upstream neighbour may lack the same frames, and still be in the old incarnation.
         let is_cut_off = end <= next && self.ends.statement.is_some_and(|it| it.reaches(next));
         let is_behind = self.stable >= resume && incarnation(self.stable) == incarnation(resume);
-        if self.ring.get(next).is_some() {
+        if self.ring.get(next).is_some() || cursor.is_awaiting {
             Outlook::Unknown
         } else if is_cut_off || self.misses(cursor, next, resume) {
             Outlook::Lost

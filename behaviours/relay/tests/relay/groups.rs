@@ -9,7 +9,7 @@ use crate::net::{
     BOOT, Faults, LOSSLESS, Net, OVERLAY,
     commands::open,
     id, payload,
-    programs::{ms, policy, range},
+    programs::{KEEP_FOR, ms, policy, range},
 };
 
 const TIMED: Class = Class::Timed { deadline: ms(300) };
@@ -308,4 +308,40 @@ fn relisted_sender_repeats_no_frame() {
     group.talk(10);
     group.net.run_for(ms(1_000));
     group.assert_complete("");
+}
+
+#[test]
+fn returning_member_awaits_the_frames_that_an_unreachable_sender_keeps() {
+    for is_back in [true, false] {
+        let mut group = Group::new(net(4, Class::Complete), &[2], 1);
+        group.talk(10);
+        group.net.run_for(ms(1_000));
+        group.net.parents[3] = None;
+        group.net.attach(1, 0);
+        group.talk(300);
+        group.net.run_for(ms(1_000));
+        // After their restart, the nodes between 2 and 3 have only the last ten frames.
+        for node in [0, 1] {
+            group.net.kill(node);
+            group.net.restart(node);
+        }
+        group.net.policy(policy(Behind::Wait, 8_192));
+        group.list_living();
+        group.net.attach(1, 0);
+        group.net.attach(2, 0);
+        group.talk(10);
+        let mut net = group.net;
+        net.run_for(ms(1_000));
+        net.parents[2] = None;
+        net.attach(3, 1);
+        net.run_for(ms(20_000));
+        assert_eq!(net.numbers_of(3, id(2)), range(0..10));
+        if is_back {
+            net.attach(2, 0);
+        }
+        net.run_for(if is_back { ms(2_000) } else { KEEP_FOR });
+        let rest = range(if is_back { 10 } else { 310 }..320);
+        assert_eq!(net.numbers_of(3, id(2))[10..], rest);
+        assert_eq!(net.gaps(3), usize::from(!is_back));
+    }
 }
