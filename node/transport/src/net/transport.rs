@@ -193,6 +193,8 @@ enum Refused {
     /// On `deny`, or missing on `allow`.
     #[error("not dialled: `allow` and `deny` exclude {0}")]
     Listed(Multiaddr),
+    #[error("another node answered at {0}")]
+    OtherPeer(Multiaddr),
     #[error("not dialled: limits.month is used up")]
     Offline,
 }
@@ -359,6 +361,7 @@ impl Guarded {
         let lists = self.guard.check_address(&address).map_err(refuse)?;
         let dial = self.inner.dial(address.clone(), opts)?;
         let (traffic, ports) = (self.guard.traffic.clone(), self.ports.clone());
+        let is_configured = CONFIGURED.try_with(|()| ()).is_ok();
         let checked = async move {
             let route = traffic.route_of(&address);
             let is_costly = route.transport == Quic && route.zone != Zone::Loopback;
@@ -374,6 +377,12 @@ impl Guarded {
                 dialled = dial => dialled.inspect_err(|_| (0..3).for_each(|_| count()))?,
                 refusal = ports.refusal_of_dial(&address, is_direct) => return Err(refusal),
             };
+            // A router may pass this address to another node of the same home. libp2p would notice
+            // only after it has dropped the dials to all other addresses. For a bootstrap address,
+            // `doctor` needs libp2p's error, which names the node that answered.
+            if !is_configured && peer_of(&address).is_some_and(|wanted| wanted != peer) {
+                return Err(io::Error::other(Refused::OtherPeer(address)));
+            }
             if lists.admit(peer, &address) {
                 return Ok((peer, muxer));
             }

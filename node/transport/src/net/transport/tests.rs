@@ -7,6 +7,16 @@ use super::*;
 
 /// Dials a listener on loopback by the name `localhost`, which needs no DNS server.
 async fn dial(policy: Policy, configured: bool, lists: Lists) -> Result<PeerId, String> {
+    dial_for("", policy, configured, lists).await
+}
+
+/// Like [`dial`], with a `suffix` that names the expected peer.
+async fn dial_for(
+    suffix: &str,
+    policy: Policy,
+    configured: bool,
+    lists: Lists,
+) -> Result<PeerId, String> {
     let keypair = identity::Keypair::generate_ed25519();
     let any = Guard::new(Policy::Any, &[]);
     let (mut server, _) = real(&keypair, None, false, any).unwrap();
@@ -18,7 +28,7 @@ async fn dial(policy: Policy, configured: bool, lists: Lists) -> Result<PeerId, 
     let named: String = listen_addr
         .to_string()
         .replace("ip4/127.0.0.1", "dns4/localhost");
-    let named: Multiaddr = named.parse().unwrap();
+    let named: Multiaddr = (named + suffix).parse().unwrap();
     let addresses = if configured {
         vec![named.clone()]
     } else {
@@ -70,6 +80,15 @@ async fn policy_applies_to_resolved_addresses() {
     dial(Policy::LoopbackOnly, false, Lists::default())
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn address_fails_if_another_node_answers_there() {
+    let other = format!("/p2p/{}", PeerId::random());
+    let refused = dial_for(&other, Policy::Any, false, Lists::default()).await;
+    assert!(refused.unwrap_err().contains("another node answered"));
+    let configured = dial_for(&other, Policy::Any, true, Lists::default()).await;
+    configured.expect("the swarm reports who answered");
 }
 
 #[tokio::test]
