@@ -49,7 +49,7 @@ impl Bed {
         self.lasts(limit, SETTLED, wrong).await
     }
 
-    async fn lasts(
+    pub(crate) async fn lasts(
         &mut self,
         limit: Duration,
         last: Duration,

@@ -15,7 +15,7 @@ use self::history::{Event, History};
 
 /// Maximum events per node in a failure report.
 pub const RECENT_MAX: usize = 50;
-/// Maximum size of a recording. Overflow: later events are only counted.
+/// Maximum size of a recording. Overflow: later events are left out.
 pub const RECORD_BYTES_MAX: usize = 512 << 20;
 /// Bytes passed to the hasher at a time.
 const BATCH: usize = 64 << 10;
@@ -88,7 +88,6 @@ pub struct Trace {
     pending: Vec<u8>,
     recent: History,
     recorded: Option<Vec<u8>>,
-    unrecorded: u64,
     events: u64,
 }
 
@@ -109,7 +108,6 @@ impl Trace {
             pending: Vec::with_capacity(BATCH + HEAD),
             recent: History::new(nodes, recent.min(RECENT_MAX)),
             recorded: record.then(Vec::new),
-            unrecorded: 0,
             events: 0,
         }
     }
@@ -191,17 +189,11 @@ impl Trace {
         self.recorded.as_deref()
     }
 
-    /// Events that did not fit into [`RECORD_BYTES_MAX`].
-    pub const fn unrecorded(&self) -> u64 {
-        self.unrecorded
-    }
-
     fn keep(&mut self, at: Time, node: u32, kind: TraceKind, peer: Option<u32>, bytes: &[u8]) {
         let Some(kept) = &mut self.recorded else {
             return;
         };
         if kept.len() + bytes.len() > RECORD_BYTES_MAX {
-            self.unrecorded += 1;
             return;
         }
         let bytes = serde_bytes::Bytes::new(bytes);

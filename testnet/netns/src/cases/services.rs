@@ -35,19 +35,6 @@ async fn served(bed: &mut Bed, homes: &[Home]) -> anyhow::Result<Replica> {
     bed.serve("a1").await
 }
 
-/// Returns the time until a host is reachable through a relay, or a time above the known one.
-async fn until_relayed(bed: &mut Bed, host: &str) -> Duration {
-    let begun = Instant::now();
-    while begun.elapsed().as_secs() <= scaled(RELAY_WAIT_MAX).as_secs() {
-        let status = bed.status(host).await;
-        if status.is_some_and(|it| it.reach == "relayed") {
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    begun.elapsed()
-}
-
 pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let homes = [
         Home::new("a", SamePort, 2),
@@ -55,7 +42,10 @@ pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
         Home::new("c", RandomPort, 1),
     ];
     let _replica = served(bed, &homes).await?;
-    let waited = until_relayed(bed, "a1").await;
+    let relayed = bed.lasts(RELAY_WAIT_MAX, Duration::ZERO, |host, status| {
+        (host == "a1" && status.reach != "relayed").then(|| "has no relay".to_owned())
+    });
+    let waited = relayed.await?;
     let figure = "seconds for which a new network had no relay";
     bed.known(figure, waited.as_secs(), scaled(RELAY_WAIT_MAX).as_secs())?;
     let mut slowest = Duration::ZERO;
