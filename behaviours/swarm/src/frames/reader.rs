@@ -16,7 +16,7 @@ const ROOM_MIN: usize = 2 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadLength(pub(super) usize);
 
-/// A read buffer of up to [`CHUNK_BYTES`], which is given up when the substream is idle.
+/// A read buffer of up to one chunk, which is given up when the substream is idle.
 #[derive(Debug, Default)]
 pub struct Reader {
     /// Fully initialised. `..filled` holds bytes that were read but not yet delivered.
