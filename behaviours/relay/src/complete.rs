@@ -138,7 +138,7 @@ struct GapState {
     is_detached: bool,
 }
 
-/// What the source has announced about the ends of its streams.
+/// The ends of the source's streams, as it has announced them.
 #[derive(Debug, Default)]
 struct SourceEnds {
     /// The statement of the latest incarnation that has made one.

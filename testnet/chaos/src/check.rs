@@ -201,7 +201,7 @@ struct ReceiverLog {
     frames: Vec<(Time, FrameId)>,
     /// Reported gaps, with their sender if it is known.
     gaps: Vec<(Time, Option<usize>)>,
-    /// The times at which it was told that its last frames may be missing.
+    /// The times of warnings that its last frames may be missing.
     doubts: Vec<Time>,
 }
 

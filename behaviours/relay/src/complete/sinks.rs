@@ -197,7 +197,7 @@ impl Complete {
             && held.is_some_and(|entry| entry.age(ctx.now) < age_max)
     }
 
-    /// Serves the sinks that have awaited frames in vain. Returns whether any still waits.
+    /// Serves the sinks whose wait for frames has ended. Returns whether any still waits.
     pub(super) fn tick_awaited(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
         if self.cursors.iter().any(|cursor| cursor.is_awaiting) {
             self.distribute(ctx, sinks);

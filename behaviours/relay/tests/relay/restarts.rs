@@ -161,7 +161,7 @@ fn expired_frames_are_reported_without_a_further_frame() {
     assert_eq!(notices(&mut net), [true]);
 }
 
-/// Crashes the source, and lets node 1 take over. Returns the gaps that node 2 is told of.
+/// Crashes the source, and lets node 1 take over. Returns the gaps reported at node 2.
 fn gaps_of_takeover(mut net: Net) -> usize {
     net.run_for(ms(100));
     net.kill(0);
