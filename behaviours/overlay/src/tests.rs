@@ -133,6 +133,13 @@ impl World {
         Self::on(seed, matrix)
     }
 
+    /// A tree whose members have joined within `spread`.
+    fn joined(seed: u64, nodes: usize, spread: Duration) -> Self {
+        let mut world = Self::new(test_seed(seed), nodes);
+        world.join_all(spread);
+        world
+    }
+
     /// A tree with `cap` child slots per member, a minute after the last join.
     fn settled(seed: u64, nodes: usize, cap: u8) -> Self {
         let mut world = Self::new(test_seed(seed), nodes);

@@ -94,9 +94,7 @@ fn partitioned_trees_merge_after_healing() {
 
 #[test]
 fn leaving_root_transfers_its_roles() {
-    let mut world = World::new(40, 4, 70);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
+    let mut world = World::new(40, 4, 70).run_from_start(60);
     let root = world.root();
     world.leave(root.index());
     world.run(15);

@@ -13,8 +13,7 @@ const SEEDS: u64 = 3;
 /// Cost relative to the central LAST 25 s after the last join, averaged over the seeds.
 fn mean_cost_to_last(broken: Option<Rule>) -> f64 {
     let cost = |seed| {
-        let mut world = World::new(test_seed(seed), MEMBERS);
-        world.join_all(Duration::from_secs(2));
+        let mut world = World::joined(seed, MEMBERS, Duration::from_secs(2));
         world.run_secs(25);
         world.report(&format!("{broken:?} broken"));
         world.cost_to_last()

@@ -53,8 +53,7 @@ fn all_members_attach_without_exceeding_any_capacity() {
 
 #[test]
 fn two_hundred_members_build_cheap_tree_within_the_bound() {
-    let mut world = World::new(test_seed(1), 200);
-    world.join_all(Duration::from_secs(2));
+    let mut world = World::joined(1, 200, Duration::from_secs(2));
     for _ in 0..5 {
         world.run_secs(60);
         world.report("n=200");
@@ -71,8 +70,7 @@ fn two_hundred_members_build_cheap_tree_within_the_bound() {
 
 #[test]
 fn three_hundred_members_meet_the_bound_within_a_minute() {
-    let mut world = World::new(test_seed(1), 300);
-    world.join_all(Duration::from_secs(2));
+    let mut world = World::joined(1, 300, Duration::from_secs(2));
     world.run_secs(8);
     assert_eq!(world.attached(), 299, "after ten seconds");
     world.report("n=300");
@@ -83,8 +81,7 @@ fn three_hundred_members_meet_the_bound_within_a_minute() {
 
 #[test]
 fn reported_delays_and_sums_match_the_matrix() {
-    let mut world = World::new(test_seed(3), 60);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::joined(3, 60, Duration::from_secs(1));
     world.run_secs(200);
     let (matrix, tree) = world.tree();
     let delays = tree.delays_ms(&matrix);
@@ -127,8 +124,7 @@ fn last_edges_event_matches_the_status() {
 
 #[test]
 fn two_overlays_measure_a_pair_once() {
-    let mut world = World::new(test_seed(5), 12);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::joined(5, 12, Duration::from_secs(1));
     world.run_secs(120);
     let one: u32 = world.probes.values().sum();
     for index in 0..12 {

@@ -51,8 +51,7 @@ fn branch_sizes_add_up_at_every_member() {
 
 #[test]
 fn counts_switches_and_probes_of_the_last_minute() {
-    let mut world = World::new(test_seed(5), 60);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::joined(5, 60, Duration::from_secs(1));
     // While a branch switches parents, both the old and the new parent may count it.
     world.run_secs(30);
     let early = (30..58).find_map(|_| {

@@ -89,8 +89,7 @@ fn a_restarted_root_gets_its_tree_back() {
 
 #[test]
 fn orphans_join_restarted_root_when_it_connects() {
-    let mut world = World::new(test_seed(10), 3);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::joined(10, 3, Duration::from_secs(1));
     world.run_secs(5);
     world.net.crash(id(0));
     world.run_secs(100);

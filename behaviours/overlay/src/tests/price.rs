@@ -16,12 +16,6 @@ use crate::{
 const PROVIDERS: usize = 4;
 
 impl World {
-    fn priced(seed: u64, nodes: usize) -> Self {
-        let mut world = Self::new(test_seed(seed), nodes);
-        world.join_all(Duration::from_secs(2));
-        world
-    }
-
     fn set_all(&mut self, command: impl Fn(usize) -> Command) {
         for index in 0..self.matrix.len() {
             self.command(index, command(index));
@@ -54,7 +48,7 @@ impl World {
 
 #[test]
 fn children_leave_expensive_parents_within_the_bound() {
-    let mut world = World::priced(1, 60);
+    let mut world = World::joined(1, 60, Duration::from_secs(2));
     world.run_secs(120);
     assert_eq!(world.violators(), 0);
     let expensive = |index: usize| index % 3 == 1;
@@ -102,7 +96,7 @@ fn provider_discounts_give_cost_near_the_central_last() {
 
 #[test]
 fn paths_carry_the_costs_of_ancestor_edges() {
-    let mut world = World::priced(4, 60);
+    let mut world = World::joined(4, 60, Duration::from_secs(2));
     world.run_secs(60);
     world.set_all(|index| Command::Price {
         half_us: 1_000 * u32::try_from(index % 7).unwrap(),
@@ -129,8 +123,7 @@ fn paths_carry_the_costs_of_ancestor_edges() {
 #[test]
 fn both_ends_apply_an_override_from_either_end() {
     for setter in [0, 1] {
-        let mut world = World::new(test_seed(3), 2);
-        world.join_all(Duration::from_millis(10));
+        let mut world = World::joined(3, 2, Duration::from_millis(10));
         world.run_secs(5);
         let set = |cost_us| Command::LinkCost {
             peer: id(1 - setter),

@@ -12,9 +12,10 @@ use crate::Command;
 const TOLERANCE_US: u32 = 50;
 
 impl World {
-    fn meshed(seed: u64, nodes: usize, k_milli: u32) -> Self {
-        let mut world = Self::new(seed, nodes);
+    fn meshed(seed: u64, nodes: usize, k_milli: u32, spread: Duration) -> Self {
+        let mut world = Self::new(test_seed(seed), nodes);
         world.k_milli = Some(k_milli);
+        world.join_all(spread);
         world
     }
 
@@ -94,8 +95,7 @@ impl World {
 
 #[test]
 fn two_members_have_one_edge() {
-    let mut world = World::meshed(test_seed(1), 2, 2_000);
-    world.join_all(Duration::from_millis(100));
+    let mut world = World::meshed(1, 2, 2_000, Duration::from_millis(100));
     world.run_secs(10);
     assert_eq!(
         (world.neighbours_of(0), world.neighbours_of(1)),
@@ -105,8 +105,7 @@ fn two_members_have_one_edge() {
 
 #[test]
 fn forty_members_are_all_within_k_over_few_edges() {
-    let mut world = World::meshed(test_seed(1), 40, 2_000);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::meshed(1, 40, 2_000, Duration::from_secs(1));
     world.run_secs(10);
     assert!(
         (0..40).all(|index| !world.neighbours_of(index).is_empty()),
@@ -125,8 +124,7 @@ fn forty_members_are_all_within_k_over_few_edges() {
 #[test]
 fn keeps_measurements_after_the_connection_closes() {
     for seed in 5..8 {
-        let mut world = World::meshed(test_seed(seed), 40, 2_000);
-        world.join_all(Duration::from_secs(1));
+        let mut world = World::meshed(seed, 40, 2_000, Duration::from_secs(1));
         for _ in 0..24 {
             world.run_secs(10);
             world.close_idle_connections();
@@ -138,8 +136,7 @@ fn keeps_measurements_after_the_connection_closes() {
 
 #[test]
 fn root_sums_count_each_mesh_edge_once() {
-    let mut world = World::meshed(test_seed(4), 60, 2_000);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::meshed(4, 60, 2_000, Duration::from_secs(1));
     world.run_secs(240);
     assert_eq!(world.late_pairs(), []);
     let degrees: Vec<_> = (0..60)
@@ -161,8 +158,7 @@ fn root_sums_count_each_mesh_edge_once() {
 
 #[test]
 fn mesh_adapts_to_a_new_knob() {
-    let mut world = World::meshed(test_seed(2), 30, 3_000);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::meshed(2, 30, 3_000, Duration::from_secs(1));
     world.run_secs(200);
     let loose_us = world.mesh_cost_us();
 
@@ -182,8 +178,7 @@ fn mesh_adapts_to_a_new_knob() {
 
 #[test]
 fn removes_edges_of_crashed_and_departed_members() {
-    let mut world = World::meshed(test_seed(3), 24, 2_000);
-    world.join_all(Duration::from_secs(1));
+    let mut world = World::meshed(3, 24, 2_000, Duration::from_secs(1));
     world.run_secs(180);
     world.net.crash(id(5));
     let leave = Command::Leave {
@@ -213,7 +208,8 @@ proptest! {
         seed: u64,
         loss in 0..50_u32,
     ) {
-        let mut world = World::meshed(test_seed(seed), 20, 2_000);
+        let mut world = World::new(test_seed(seed), 20);
+        world.k_milli = Some(2_000);
         storm(&mut world, loss, 60, |_| {});
         world.run_secs(240);
         prop_assert_eq!(world.one_sided(), []);
@@ -224,8 +220,7 @@ proptest! {
 #[test]
 fn small_group_connects_every_pair_unless_its_knob_asks_for_few_edges() {
     let degrees = |k_milli| {
-        let mut world = World::meshed(test_seed(9), 6, k_milli);
-        world.join_all(Duration::from_millis(100));
+        let mut world = World::meshed(9, 6, k_milli, Duration::from_millis(100));
         world.run_secs(15);
         assert_eq!(world.one_sided(), []);
         let degrees = (0..6).map(|index| world.neighbours_of(index).len());

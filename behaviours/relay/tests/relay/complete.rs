@@ -18,13 +18,9 @@ use crate::net::{
 /// 0 - 1 - {2, 3}, 3 - 4.
 const TREE: [Option<usize>; 5] = [None, Some(0), Some(1), Some(1), Some(3)];
 
-fn net(faults: Faults) -> Net {
+pub(crate) fn net(faults: Faults) -> Net {
     let mut net = Net::new(5, Class::Complete, Config::default(), 1, faults);
-    net.tree(&TREE);
-    net.source(0, BOOT | 1);
-    for node in 1..5 {
-        net.sink(node, None);
-    }
+    net.start(&TREE, 1..5);
     net.run_for(Duration::from_millis(500));
     net
 }
@@ -163,9 +159,7 @@ fn restarted_sink_resumes_without_gap_or_duplicate() {
 #[test]
 fn sink_receives_every_frame_after_attaching() {
     let mut net = Net::new(3, Class::Complete, Config::default(), 1, LOSSLESS);
-    net.tree(&[None, Some(0), None]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    net.start(&[None, Some(0), None], [1]);
     net.stream(0, 0, 100, Duration::from_millis(1));
     net.sink(2, None);
     net.tree(&[None, Some(0), Some(1)]);
@@ -244,10 +238,7 @@ fn stalled_sink_is_cut_off_after_30_s() {
     let mut config = window_of(64);
     config.sink.unconsumed_frames = 16;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
-    net.tree(&[None, Some(0), Some(1)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
-    net.sink(2, None);
+    net.start(&[None, Some(0), Some(1)], [1, 2]);
     net.nodes[2].stuck.push(att(2));
     net.run_for(Duration::from_secs(1));
     net.stream(0, 0, 200, Duration::from_millis(1));
@@ -266,10 +257,7 @@ fn stalled_sink_is_cut_off_after_30_s() {
 #[test]
 fn silent_branch_is_cut_off_after_30_s() {
     let mut net = Net::new(3, Class::Complete, window_of(64), 1, LOSSLESS);
-    net.tree(&[None, Some(0), Some(0)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
-    net.sink(2, None);
+    net.start(&[None, Some(0), Some(0)], [1, 2]);
     net.run_for(Duration::from_secs(1));
     // The channel closes without the overlay noticing.
     net.disconnect(0, 2);
@@ -292,9 +280,7 @@ fn silent_branch_is_cut_off_after_30_s() {
 #[test]
 fn back_pressure_keeps_the_source_within_its_window() {
     let mut net = Net::new(2, Class::Complete, window_of(32), 1, LOSSLESS);
-    net.tree(&[None, Some(0)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    net.start(&[None, Some(0)], [1]);
     net.run_for(Duration::from_secs(1));
     let batch: Vec<_> = (0..32).map(payload).collect();
     assert_eq!(net.send(0, &batch).unwrap().n, 32);
@@ -323,9 +309,7 @@ fn recovers_from_partition_within_two_digest_intervals() {
 fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
     let faults = Faults { loss, ..LOSSLESS };
     let mut net = Net::new(3, Class::Complete, Config::default(), 1, faults);
-    net.tree(&[None, Some(0), Some(1)]);
-    net.source(0, BOOT | 1);
-    net.sink(2, None);
+    net.start(&[None, Some(0), Some(1)], [2]);
     net.run_for(Duration::from_millis(500));
     let mut heals = None;
     for n in 0..20_000_u64 {
@@ -368,10 +352,7 @@ fn skips_unrecoverable_frames() {
     let mut config = window_of(16);
     config.buffers.tail_bytes = 0;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
-    net.tree(&[None, Some(0), Some(0)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
-    net.sink(2, None);
+    net.start(&[None, Some(0), Some(0)], [1, 2]);
     net.run_for(Duration::from_secs(1));
     net.stream(0, 0, 10, Duration::from_millis(1));
     net.disconnect(0, 2);

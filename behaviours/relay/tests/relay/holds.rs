@@ -10,9 +10,7 @@ use crate::net::{BOOT, LOSSLESS, Net, OVERLAY, att, commands::root, id, payload,
 #[test]
 fn lost_child_blocks_the_source_for_30_s() {
     let mut net = Net::new(2, Class::Complete, window_of(64), 1, LOSSLESS);
-    net.tree(&[None, Some(0)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    net.start(&[None, Some(0)], [1]);
     net.stream(0, 0, 10, Duration::from_millis(1));
     net.run_for(Duration::from_secs(1));
     net.kill(1);
@@ -32,13 +30,7 @@ fn lost_child_blocks_the_source_for_30_s() {
 /// can notify only the source.
 #[test]
 fn departed_branch_does_not_block_the_source() {
-    let mut net = Net::new(5, Class::Complete, Config::default(), 1, LOSSLESS);
-    net.tree(&[None, Some(0), Some(1), Some(1), Some(3)]);
-    net.source(0, BOOT | 1);
-    for node in 1..5 {
-        net.sink(node, None);
-    }
-    net.run_for(Duration::from_millis(500));
+    let mut net = crate::complete::net(LOSSLESS);
     net.stream(0, 0, 10, Duration::from_millis(1));
     for node in 1..5 {
         net.kill(node);
@@ -67,10 +59,7 @@ fn late_orphan(moving: bool) -> Net {
     let mut config = Config::default();
     config.buffers.tail_bytes = 0;
     let mut net = Net::new(3, Class::Complete, config, 1, LOSSLESS);
-    net.tree(&[None, Some(0), Some(usize::from(!moving))]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
-    net.sink(2, None);
+    net.start(&[None, Some(0), Some(usize::from(!moving))], [1, 2]);
     net.run_for(Duration::from_millis(500));
     net.stream(0, 0, 300, Duration::from_millis(1));
     if moving {
@@ -120,9 +109,7 @@ fn holds_frames_for_child_whose_new_parent_crashed() {
 fn new_parent_fetches_older_frames_for_an_orphan() {
     // Node 2 is new and has only recent frames. Node 4, orphaned by 3, needs older ones through it.
     let mut net = Net::new(5, Class::Complete, Config::default(), 1, LOSSLESS);
-    net.tree(&[None, None, None, Some(0), Some(3)]);
-    net.source(0, BOOT | 1);
-    net.sink(4, None);
+    net.start(&[None, None, None, Some(0), Some(3)], [4]);
     net.stream(0, 0, 200, Duration::from_millis(1));
     net.kill(3);
     net.edges(0);

@@ -61,12 +61,7 @@ fn sink_gets_the_frames_sent_before_its_node_joined() {
 fn sink_gets_the_frames_since_an_attachment_before_its_node_started() {
     let mut net = net(Class::Complete, 64);
     net.stream(0, 0, 10, ms(1_000));
-    let start = SinkStart {
-        since: net.now,
-        earlier: ms(3_500),
-        ..SinkStart::default()
-    };
-    net.sink_from(3, start);
+    net.sink_attached_ago(3, ms(3_500));
     join(&mut net);
     assert_eq!(net.numbers(3), [7, 8, 9]);
 }
@@ -76,12 +71,7 @@ fn overestimated_link_delay_hides_no_frame_from_a_returning_sink() {
     for node in 1..4 {
         let mut net = net(Class::Complete, 64);
         net.stream(0, 0, 2, ms(10_000));
-        let start = SinkStart {
-            since: net.now,
-            earlier: ms(10_001),
-            ..SinkStart::default()
-        };
-        net.sink_from(3, start);
+        net.sink_attached_ago(3, ms(10_001));
         net.tree(&[None, Some(0), Some(1), Some(2)]);
         let (peer, one_way) = (id(node - 1), ms(900));
         net.command(node, Command::Delay { peer, one_way });

@@ -1,7 +1,7 @@
 //! A restart of the source causes a gap exactly at the sinks that lack earlier frames.
 
 use opus_model::Class;
-use opus_relay::{Behind, Command, Config, Predecessor, SendOptions, SinkStart};
+use opus_relay::{Behind, Command, Config, Predecessor, SendOptions};
 
 use crate::net::{
     BOOT, LOSSLESS, Net, OVERLAY, id, payload,
@@ -137,12 +137,7 @@ fn sink_without_a_position_misses_frames_since_it_attached() {
     for (attached_ms, gaps) in [(4_000, 0), (6_000, 1)] {
         let mut net = chain();
         restart(&mut net, &[0, 1, 2], 2, Some(BOOT + 5));
-        let start = SinkStart {
-            since: net.now,
-            earlier: ms(attached_ms),
-            ..SinkStart::default()
-        };
-        net.sink_from(2, start);
+        net.sink_attached_ago(2, ms(attached_ms));
         net.run_for(ms(5_000));
         assert_eq!(notices(&mut net).len(), gaps);
         send(&mut net, 5, 1);

@@ -10,16 +10,21 @@ use opus_relay::{Command, Config, Event, FrameResult};
 use crate::net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, commands::edges, id, number, payload};
 
 const DEADLINE: Duration = Duration::from_millis(200);
+const TIMED: Class = Class::Timed { deadline: DEADLINE };
 const PERIOD: Duration = Duration::from_millis(1);
 
 /// 0 - 1 - {2, 3}, 3 - 4: sinks at 2 and 4, with three and two links to the source.
 fn net(faults: Faults) -> Net {
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(5, class, Config::default(), 1, faults);
-    net.tree(&[None, Some(0), Some(1), Some(1), Some(3)]);
+    let mut net = Net::new(5, TIMED, Config::default(), 1, faults);
+    net.start(&[None, Some(0), Some(1), Some(1), Some(3)], [2, 4]);
+    net
+}
+
+/// The source at node 0 and one sink, not yet connected.
+fn without_edges(nodes: usize, sink: usize) -> Net {
+    let mut net = Net::new(nodes, TIMED, Config::default(), 1, LOSSLESS);
     net.source(0, BOOT | 1);
-    net.sink(2, None);
-    net.sink(4, None);
+    net.sink(sink, None);
     net
 }
 
@@ -153,11 +158,8 @@ fn stalled_sink_keeps_the_latest_frames() {
     let mut config = Config::default();
     config.sink.unconsumed_frames = 8;
     config.sink.buffer_bytes = 160;
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, config, 1, LOSSLESS);
-    net.tree(&[None, Some(0)]);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    let mut net = Net::new(2, TIMED, config, 1, LOSSLESS);
+    net.start(&[None, Some(0)], [1]);
     net.nodes[1].stuck.push(att(1));
     net.stream(0, 0, 100, PERIOD);
     net.run_for(Duration::from_secs(1));
@@ -237,10 +239,7 @@ fn the_last_frame_of_a_stream_is_marked() {
 
 #[test]
 fn late_joiner_receives_unexpired_frames() {
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(3, class, Config::default(), 1, LOSSLESS);
-    net.source(0, BOOT | 1);
-    net.sink(2, None);
+    let mut net = without_edges(3, 2);
     // There are no edges yet, so the first two frames expire.
     net.stream(0, 0, 4, Duration::from_millis(80));
     net.tree(&[None, Some(0), None]);
@@ -254,10 +253,7 @@ fn late_joiner_receives_unexpired_frames() {
 
 #[test]
 fn buffers_frames_until_their_edge_is_known() {
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, Config::default(), 1, LOSSLESS);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    let mut net = without_edges(2, 1);
     net.set_parent(1, 0);
     net.edges(0);
     net.stream(0, 0, 20, PERIOD);
@@ -271,10 +267,7 @@ fn buffers_frames_until_their_edge_is_known() {
 
 #[test]
 fn expired_early_frames_do_not_displace_later_ones() {
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(2, class, Config::default(), 1, LOSSLESS);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    let mut net = without_edges(2, 1);
     net.set_parent(1, 0);
     net.edges(0);
     net.stream(0, 0, 100, PERIOD);
@@ -288,10 +281,7 @@ fn expired_early_frames_do_not_displace_later_ones() {
 
 #[test]
 fn early_frames_from_a_non_parent_are_never_delivered() {
-    let class = Class::Timed { deadline: DEADLINE };
-    let mut net = Net::new(3, class, Config::default(), 1, LOSSLESS);
-    net.source(0, BOOT | 1);
-    net.sink(1, None);
+    let mut net = without_edges(3, 1);
     net.connect(0, 1);
     net.connect(0, 2);
     // Node 2 wrongly considers itself the parent of 1 and floods it with frames.

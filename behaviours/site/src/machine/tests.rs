@@ -61,6 +61,23 @@ fn net_with_app(nodes: u32) -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
+/// Like [`net_with_app`], a second after a source has attached at node 0 as attachment 1.
+fn net_with_source(nodes: u32) -> (Net<Site>, OverlayId) {
+    let (mut net, overlay) = net_with_app(nodes);
+    attach(&mut net, 0, 1, Role::Source);
+    net.run_for(Duration::from_secs(1));
+    (net, overlay)
+}
+
+/// Like [`net_with_source`], with a sink at node 1 as attachment 2.
+fn net_with_source_and_sink(nodes: u32) -> (Net<Site>, OverlayId) {
+    let (mut net, overlay) = net_with_app(nodes);
+    attach(&mut net, 0, 1, Role::Source);
+    attach(&mut net, 1, 2, Role::Sink);
+    net.run_for(Duration::from_secs(1));
+    (net, overlay)
+}
+
 fn spec(name: &str, version: u64) -> Spec {
     let mut spec = Spec::new(name, AppKind::Multicast, version).unwrap();
     spec.sla.reliability = 1.0;
@@ -111,6 +128,14 @@ fn edges(net: &mut Net<Site>, overlay: OverlayId, at: u32, parent: Option<u32>, 
         mesh: Vec::new(),
     };
     net.command(node(at), Command::Overlay(event));
+}
+
+/// Delivers the edges of a chain of the first `nodes` nodes, from node 0 down.
+fn chain_edges(net: &mut Net<Site>, overlay: OverlayId, nodes: u32) {
+    for at in 0..nodes {
+        let child = (at + 1 < nodes).then_some(at + 1);
+        edges(net, overlay, at, at.checked_sub(1), child.as_slice());
+    }
 }
 
 /// Returns the events of node `at` since the start of the test that `pick` selects.

@@ -29,9 +29,7 @@ fn unused_key_expires_everywhere_and_can_be_redefined() {
         key_unused: Duration::from_secs(30),
         ..Config::default()
     };
-    let mut world = World::with(40, config, 71);
-    world.start_all(Duration::from_millis(100));
-    world.run(40);
+    let mut world = World::with(40, config, 71).run_from_start(40);
     world.define(3, KEY, mark());
     world.define(3, KNOWN, mark());
     let one = World::id(9);

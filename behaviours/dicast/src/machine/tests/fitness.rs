@@ -30,9 +30,7 @@ fn found(peer: NodeId) -> Command {
 
 /// Builds one cluster in which only the `fit` nodes are reachable.
 fn cluster(nodes: u32, fit: &[u32], seed: u64) -> World {
-    let mut world = unstarted(nodes, fit, seed);
-    world.start_all(Duration::from_millis(100));
-    world.run(10);
+    let mut world = unstarted(nodes, fit, seed).run_from_start(10);
     world.assert_one_tree_within(10);
     world
 }
@@ -98,9 +96,7 @@ fn members_that_cannot_be_dialled_find_their_new_agent() {
 #[test]
 fn members_move_when_their_only_fit_member_is_gone() {
     for seed in 0..4 {
-        let mut world = World::new(60, 4, 230 + seed);
-        world.start_all(Duration::from_millis(100));
-        world.run(60);
+        let mut world = World::new(60, 4, 230 + seed).run_from_start(60);
         let root = world.root();
         let (agent, view) = world.cluster_where(|agent, view| {
             let is_below = world.parent_of(agent).is_some_and(|above| above != agent);
@@ -166,9 +162,7 @@ fn trees_that_do_not_fit_into_one_cluster_join() {
 
 #[test]
 fn member_moves_if_only_its_parent_reaches_the_agent() {
-    let mut world = World::new(60, 4, 250);
-    world.start_all(Duration::from_millis(100));
-    world.run(60);
+    let mut world = World::new(60, 4, 250).run_from_start(60);
     let root = world.root();
     let (agent, view) = world.cluster_where(|agent, view| {
         agent != root && view.roster.find(root).is_none() && view.roster.len() > 3

@@ -11,10 +11,7 @@ use crate::aggregate::KeyId;
 const NODES: u32 = 60;
 
 fn tree(seed: u64) -> World {
-    let mut world = World::new(NODES, 4, seed);
-    world.start_all(Duration::from_millis(100));
-    world.run(40);
-    world
+    World::new(NODES, 4, seed).run_from_start(40)
 }
 
 /// Returns the highest guaranteed count and the highest missing count that any node reports.

@@ -56,9 +56,7 @@ fn changes(world: &mut World, seconds: u64, mut each: impl FnMut(&mut World, u64
 
 /// Builds one cluster with node 0 as its agent.
 fn cluster(places: Vec<(i32, i32)>) -> World {
-    let mut world = World::at(places, config(), 7);
-    world.start_all(Duration::from_millis(100));
-    world.run(5);
+    let world = World::at(places, config(), 7).run_from_start(5);
     assert_eq!(world.root(), World::id(0));
     world
 }
@@ -119,9 +117,7 @@ fn transferred_role_stays_for_one_relocation_interval() {
 fn two_clusters() -> (World, NodeId) {
     let one = ring((20_000, 20_000), 20_000.0, 7);
     let other = ring((200_000, 20_000), 20_000.0, 7);
-    let mut world = World::at(one.chain(other).collect(), config(), 8);
-    world.start_all(Duration::from_millis(100));
-    world.run(40);
+    let world = World::at(one.chain(other).collect(), config(), 8).run_from_start(40);
     world.assert_one_tree();
     assert_eq!(world.root(), World::id(0));
     let leaf = world.machine(World::id(0)).leaf();

@@ -118,10 +118,16 @@ impl World {
     }
 
     /// Starts all nodes, and checks that they form one tree within a minute.
-    pub(super) fn settled(mut self) -> Self {
+    pub(super) fn settled(self) -> Self {
+        let world = self.run_from_start(60);
+        world.assert_one_tree();
+        world
+    }
+
+    /// Starts all nodes 100 ms apart, then runs for `seconds`.
+    pub(super) fn run_from_start(mut self, seconds: u64) -> Self {
         self.start_all(Duration::from_millis(100));
-        self.run(60);
-        self.assert_one_tree();
+        self.run(seconds);
         self
     }
 

@@ -34,6 +34,19 @@ pub(crate) fn range(numbers: std::ops::Range<u64>) -> Vec<u64> {
 }
 
 impl Net {
+    /// Sets the tree to `parents`, then attaches the source at node 0 and the `sinks`.
+    pub(crate) fn start(
+        &mut self,
+        parents: &[Option<usize>],
+        sinks: impl IntoIterator<Item = usize>,
+    ) {
+        self.tree(parents);
+        self.source(0, BOOT | 1);
+        for node in sinks {
+            self.sink(node, None);
+        }
+    }
+
     pub(crate) fn policy(&mut self, policy: Policy) {
         for node in 0..self.nodes.len() {
             let overlay = OVERLAY;
@@ -48,6 +61,16 @@ impl Net {
             earlier: ms(0),
             last,
             resume: Vec::new(),
+        };
+        self.sink_from(node, start);
+    }
+
+    /// Adds the sink of `node`, whose program attached `earlier` than now.
+    pub(crate) fn sink_attached_ago(&mut self, node: usize, earlier: Duration) {
+        let start = SinkStart {
+            since: self.now,
+            earlier,
+            ..SinkStart::default()
         };
         self.sink_from(node, start);
     }

@@ -11,6 +11,11 @@ fn signed(name: &str, version: u64, retired: bool) -> Vec<u8> {
     SignedApp::sign(&spec, "main", &[1; 32]).unwrap().encode()
 }
 
+#[track_caller]
+fn accept(directory: &mut Directory, signed: &[u8], origin: Origin) {
+    directory.offer(signed, origin).unwrap();
+}
+
 fn announcement(directory: &Directory, name: &str, epoch: u64, root: u32) -> RootAnnouncement {
     let app = name.parse().unwrap();
     RootAnnouncement {
@@ -56,20 +61,14 @@ fn dry_run_changes_nothing() {
 #[test]
 fn retired_app_gives_way_and_its_old_versions_stay_out() {
     let mut directory = Directory::new("main", 1);
-    directory
-        .offer(&signed("a", 5, true), Origin::Idle)
-        .unwrap();
-    directory
-        .offer(&signed("b", 1, false), Origin::Idle)
-        .unwrap();
+    accept(&mut directory, &signed("a", 5, true), Origin::Idle);
+    accept(&mut directory, &signed("b", 1, false), Origin::Idle);
     assert_eq!(directory.iter().count(), 1);
     assert_eq!(
         directory.offer(&signed("c", 1, false), Origin::Idle),
         Err(Rejected::Full)
     );
-    directory
-        .offer(&signed("b", 2, true), Origin::Idle)
-        .unwrap();
+    accept(&mut directory, &signed("b", 2, true), Origin::Idle);
     let replayed = directory.offer(&signed("a", 4, false), Origin::Idle);
     assert_eq!(replayed, Err(Rejected::Stale { have: 5 }));
     let mut restarted = Directory::new("main", 1);
@@ -82,9 +81,7 @@ fn retired_app_gives_way_and_its_old_versions_stay_out() {
 fn higher_root_announcement_wins_in_any_order() {
     let learn = |order: [(u64, u32); 3]| {
         let mut directory = Directory::new("main", 1);
-        directory
-            .offer(&signed("a", 1, false), Origin::Idle)
-            .unwrap();
+        accept(&mut directory, &signed("a", 1, false), Origin::Idle);
         for (epoch, root) in order {
             let announcement = announcement(&directory, "a", epoch, root);
             directory.learn_root(&announcement);
@@ -101,8 +98,11 @@ fn higher_root_announcement_wins_in_any_order() {
 fn digest_pages_list_each_app_once() {
     let mut full = Directory::new("main", 100);
     for index in 0..40 {
-        full.offer(&signed(&format!("app{index}"), 1, false), Origin::Idle)
-            .unwrap();
+        accept(
+            &mut full,
+            &signed(&format!("app{index}"), 1, false),
+            Origin::Idle,
+        );
     }
     let empty = Directory::new("main", 100);
     let (mut after, mut seen) = (None, 0);
@@ -147,15 +147,11 @@ fn flood(directory: &mut Directory, origin: Origin) {
 #[test]
 fn name_keeps_its_meaning_once_used() {
     let mut directory = Directory::new("main", 8);
-    directory.offer(&signed_by(1, "web"), Origin::Idle).unwrap();
+    accept(&mut directory, &signed_by(1, "web"), Origin::Idle);
     directory.use_name(&"web".parse().unwrap());
-    directory.offer(&signed_by(2, "web"), Origin::Idle).unwrap();
-    directory
-        .offer(&signed_by(3, "web"), Origin::Local)
-        .unwrap();
-    directory
-        .offer(&signed("web", 2, true), Origin::Idle)
-        .unwrap();
+    accept(&mut directory, &signed_by(2, "web"), Origin::Idle);
+    accept(&mut directory, &signed_by(3, "web"), Origin::Local);
+    accept(&mut directory, &signed("web", 2, true), Origin::Idle);
     assert_eq!(meaning(&directory, "web"), Ok(full_name(1, "web")));
 
     directory.forget(&"web".to_owned());
@@ -171,11 +167,9 @@ fn name_keeps_its_meaning_once_used() {
 #[test]
 fn local_deployment_pins_a_name_that_others_use() {
     let mut directory = Directory::new("main", 8);
-    directory.offer(&signed_by(2, "web"), Origin::Idle).unwrap();
-    directory.offer(&signed_by(1, "web"), Origin::Idle).unwrap();
-    directory
-        .offer(&signed_by(1, "web"), Origin::Local)
-        .unwrap();
+    accept(&mut directory, &signed_by(2, "web"), Origin::Idle);
+    accept(&mut directory, &signed_by(1, "web"), Origin::Idle);
+    accept(&mut directory, &signed_by(1, "web"), Origin::Local);
     assert_eq!(meaning(&directory, "web"), Ok(full_name(1, "web")));
 }
 
@@ -186,7 +180,7 @@ fn restored_pin_does_not_match_another_owner() {
         pins: vec![full_name(1, "web")],
         evicted: Vec::new(),
     });
-    directory.offer(&signed_by(2, "web"), Origin::Idle).unwrap();
+    accept(&mut directory, &signed_by(2, "web"), Origin::Idle);
     directory.use_name(&"web".parse().unwrap());
     assert!(matches!(
         meaning(&directory, "web"),
@@ -198,13 +192,11 @@ fn restored_pin_does_not_match_another_owner() {
 fn local_applications_find_a_place_and_keep_it_in_a_flood() {
     let mut directory = Directory::new("main", 4);
     flood(&mut directory, Origin::Idle);
-    directory
-        .offer(&signed_by(1, "mine"), Origin::Local)
-        .unwrap();
+    accept(&mut directory, &signed_by(1, "mine"), Origin::Local);
     let wanted = signed_by(2, "wanted");
     assert_eq!(directory.offer(&wanted, Origin::Idle), Err(Rejected::Full));
     directory.use_name(&"wanted".parse().unwrap());
-    directory.offer(&wanted, Origin::Idle).unwrap();
+    accept(&mut directory, &wanted, Origin::Idle);
     flood(&mut directory, Origin::Running);
     assert!(meaning(&directory, "mine").is_ok() && meaning(&directory, "wanted").is_ok());
     assert_eq!(directory.iter().count(), 4);
@@ -219,9 +211,7 @@ fn one_owner_cannot_keep_others_out() {
         }
     };
     spam(&mut directory);
-    directory
-        .offer(&signed_by(1, "other"), Origin::Idle)
-        .unwrap();
+    accept(&mut directory, &signed_by(1, "other"), Origin::Idle);
     spam(&mut directory);
     assert!(meaning(&directory, "other").is_ok());
 }

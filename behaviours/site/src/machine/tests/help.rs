@@ -53,9 +53,7 @@ fn helper_answers_once_attached_and_refuses_beyond_its_limit() {
 
 #[test]
 fn helper_without_parent_refuses_after_20_seconds() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(3);
     ask(&mut net, overlay);
     net.run_for(Duration::from_secs(19));
     assert_eq!(answers(&net), []);
@@ -65,9 +63,7 @@ fn helper_without_parent_refuses_after_20_seconds() {
 
 #[test]
 fn local_program_turns_a_helper_into_a_member() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(3);
     ask(&mut net, overlay);
     assert_eq!(net.machine(node(2)).state(overlay), AppState::Unattached);
     attach(&mut net, 2, 1, Role::Sink);

@@ -18,20 +18,13 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.random_range(0..from.len())]
 }
 
+fn fewer_than<T>(rng: &mut Rng, limit: i32, item: impl Fn(&mut Rng) -> T) -> Vec<T> {
+    (0..rng.random_range(0..limit)).map(|_| item(rng)).collect()
+}
+
 fn wild_number(rng: &mut Rng) -> u64 {
-    pick(
-        rng,
-        &[
-            0,
-            1,
-            2,
-            70_000,
-            EPOCH_MAX,
-            EPOCH_MAX + 1,
-            u64::MAX - 1,
-            u64::MAX,
-        ],
-    )
+    let large = [EPOCH_MAX, EPOCH_MAX + 1, u64::MAX - 1, u64::MAX];
+    pick(rng, &[[0, 1, 2, 70_000], large].concat())
 }
 
 fn wild_contact(rng: &mut Rng) -> Contact {
@@ -59,7 +52,6 @@ fn wild_rows(rng: &mut Rng) -> Vec<MemberRow> {
         MemberState::Leaving,
         MemberState::Gone,
     ];
-    let count = rng.random_range(0..80);
     let row = |rng: &mut Rng| MemberRow {
         member: node(rng.random_range(0..6)),
         role: pick(rng, &[Role::Source, Role::Sink]),
@@ -68,7 +60,7 @@ fn wild_rows(rng: &mut Rng) -> Vec<MemberRow> {
         place: None,
         missed: 0,
     };
-    (0..count).map(|_| row(rng)).collect()
+    fewer_than(rng, 80, row)
 }
 
 fn wild_place(rng: &mut Rng) -> Position {
@@ -106,9 +98,7 @@ fn wild_route_message(rng: &mut Rng) -> RouteMessage {
             page: None,
         },
         _ => RouteMessage::Found {
-            replicas: (0..rng.random_range(0..20))
-                .map(|_| wild_replica(rng))
-                .collect(),
+            replicas: fewer_than(rng, 20, wild_replica),
             need: pick(rng, &WILD_RATES),
             settled: rng.random(),
             page: None,
@@ -151,13 +141,12 @@ fn wild_program(rng: &mut Rng) -> Program {
 }
 
 fn wild_list(rng: &mut Rng, overlay: OverlayId) -> Message {
-    let count = rng.random_range(0..8);
     let row = |rng: &mut Rng| SenderRow {
         node: wild_contact(rng),
         program: wild_program(rng),
         state: pick(rng, &[MemberState::Joined, MemberState::Gone]),
     };
-    let rows: Vec<SenderRow> = (0..count).map(|_| row(rng)).collect();
+    let rows: Vec<SenderRow> = fewer_than(rng, 8, row);
     let senders = if rng.random() {
         rows.iter().map(SenderRow::id).collect()
     } else {
@@ -189,9 +178,7 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
         }),
         stranded: rng.random(),
         programs: rng.random::<bool>().then(|| Programs {
-            senders: (0..rng.random_range(0..70))
-                .map(|_| wild_program(rng))
-                .collect(),
+            senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),
             ended: (0..rng.random_range(0..3)).map(|_| rng.random()).collect(),
         }),
@@ -208,9 +195,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
         accepted: rng
             .random::<bool>()
             .then(|| (0..rng.random_range(0..3)).collect()),
-        members: (0..rng.random_range(0..40))
-            .map(|_| wild_contact(rng))
-            .collect(),
+        members: fewer_than(rng, 40, wild_contact),
         rate: rng.random::<bool>().then(|| opus_overlay::Rate {
             bytes_per_s: pick(rng, &[0, 1, u32::MAX]),
             measured: rng.random(),
@@ -266,9 +251,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
         },
         9 => Message::Mates {
             overlay,
-            members: (0..rng.random_range(0..10))
-                .map(|_| wild_contact(rng))
-                .collect(),
+            members: fewer_than(rng, 10, wild_contact),
         },
         10 => wild_list(rng, overlay),
         11 => Message::Lost {

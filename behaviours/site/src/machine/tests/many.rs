@@ -59,10 +59,7 @@ fn chain(nodes: u32) -> (Net<Site>, OverlayId) {
         attach(&mut net, at, 1, Role::Sink);
     }
     net.run_for(Duration::from_secs(1));
-    for at in 0..nodes {
-        let child = (at + 1 < nodes).then_some(at + 1);
-        edges(&mut net, overlay, at, at.checked_sub(1), child.as_slice());
-    }
+    chain_edges(&mut net, overlay, nodes);
     net.run_for(Duration::from_secs(2));
     (net, overlay)
 }
@@ -134,9 +131,7 @@ fn many_senders_use_two_copies_when_worth_it() {
             }
         }
         net.run_for(Duration::from_secs(1));
-        edges(&mut net, overlay, 0, None, &[1]);
-        edges(&mut net, overlay, 1, Some(0), &[2]);
-        edges(&mut net, overlay, 2, Some(1), &[]);
+        chain_edges(&mut net, overlay, 3);
         for _ in 0..20 {
             flowed(&mut net, overlay, 1, (1_000, 950));
             flowed(&mut net, overlay, 2, (1_000, 950));

@@ -25,9 +25,7 @@ fn tree() -> (Net<Site>, OverlayId) {
     attach(&mut net, 1, 2, Role::Sink);
     attach(&mut net, 2, 3, Role::Sink);
     net.run_for(Duration::from_secs(1));
-    edges(&mut net, overlay, 0, None, &[1]);
-    edges(&mut net, overlay, 1, Some(0), &[2]);
-    edges(&mut net, overlay, 2, Some(1), &[]);
+    chain_edges(&mut net, overlay, 3);
     net.run_for(Duration::from_secs(1));
     (net, overlay)
 }

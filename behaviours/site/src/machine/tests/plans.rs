@@ -206,8 +206,7 @@ fn with_sink(reliability: f64) -> (Net<Site>, OverlayId) {
     let (mut net, overlay) = started(2, &spec);
     attach(&mut net, 1, 1, Role::Sink);
     net.run_for(Duration::from_secs(1));
-    edges(&mut net, overlay, 0, None, &[1]);
-    edges(&mut net, overlay, 1, Some(0), &[]);
+    chain_edges(&mut net, overlay, 2);
     net.run_for(Duration::from_secs(1));
     (net, overlay)
 }

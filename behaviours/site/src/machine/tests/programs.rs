@@ -146,9 +146,7 @@ fn member_below_an_old_parent_gets_the_census_from_the_root() {
     net.lose_if(
         |_, from, _, message| matches!(message, Message::Senders { .. } if from == node(1)),
     );
-    edges(&mut net, overlay, 0, None, &[1]);
-    edges(&mut net, overlay, 1, Some(0), &[2]);
-    edges(&mut net, overlay, 2, Some(1), &[]);
+    chain_edges(&mut net, overlay, 3);
     net.run_for(10 * SECOND);
     join(&mut net, 0, 2, "alice");
     net.run_for(2 * SECOND);

@@ -33,9 +33,7 @@ fn source_becomes_root_and_all_nodes_learn_it() {
 
 #[test]
 fn second_source_is_refused_while_first_is_attached() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(3);
     attach(&mut net, 2, 2, Role::Source);
     assert_eq!(state(&net, 2, overlay), AppState::Claiming);
     net.run_for(Duration::from_secs(1));
@@ -46,9 +44,7 @@ fn second_source_is_refused_while_first_is_attached() {
 
 #[test]
 fn crashed_root_is_overridden() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(3);
     net.crash(node(0));
     net.run_for(Duration::from_secs(1));
     attach(&mut net, 2, 2, Role::Source);
@@ -60,9 +56,7 @@ fn crashed_root_is_overridden() {
 
 #[test]
 fn unresponsive_root_is_overridden_after_timeout() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(3);
     net.lose_if(|_, from, _, _| from == node(0));
     attach(&mut net, 2, 2, Role::Source);
     net.run_for(config().join.claim_timeout + Duration::from_secs(1));
@@ -75,8 +69,7 @@ fn restarted_root_returns_with_higher_epoch() {
     attach(&mut net, 0, 1, Role::Source);
     attach(&mut net, 1, 5, Role::Sink);
     net.run_for(Duration::from_secs(1));
-    edges(&mut net, overlay, 0, None, &[1]);
-    edges(&mut net, overlay, 1, Some(0), &[]);
+    chain_edges(&mut net, overlay, 2);
     net.run_for(Duration::from_secs(1));
     let before = net.machine(node(1)).app(&app()).unwrap().epoch;
     net.crash(node(0));
@@ -140,10 +133,7 @@ fn live_source_contests_announcement_of_crashed_node() {
 
 #[test]
 fn sinks_wait_after_source_has_drained() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source_and_sink(2);
     net.command(node(0), Command::Detach { att: 1 });
     net.run_for(Duration::from_secs(5));
     assert_eq!(state(&net, 0, overlay), AppState::Draining);
@@ -157,9 +147,7 @@ fn sinks_wait_after_source_has_drained() {
 
 #[test]
 fn source_returning_during_drain_keeps_root() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(2);
     let before = net.machine(node(1)).app(&app()).unwrap().epoch;
     net.command(node(0), Command::Detach { att: 1 });
     net.run_for(Duration::from_secs(5));
@@ -171,10 +159,7 @@ fn source_returning_during_drain_keeps_root() {
 
 #[test]
 fn source_can_move_to_another_node_during_drain() {
-    let (mut net, overlay) = net_with_app(3);
-    attach(&mut net, 0, 1, Role::Source);
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source_and_sink(3);
     net.command(node(0), Command::Detach { att: 1 });
     attach(&mut net, 2, 3, Role::Source);
     net.run_for(Duration::from_secs(2));
@@ -195,9 +180,7 @@ fn source_can_move_to_another_node_during_drain() {
 
 #[test]
 fn new_root_address_spreads_without_new_epoch() {
-    let (mut net, _) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, _) = net_with_source(2);
     let before = net.machine(node(1)).app(&app()).unwrap().epoch;
     net.command(node(0), Command::Hint(opus_core::Hint([1, 2, 3].into())));
     net.run_for(Duration::from_secs(1));

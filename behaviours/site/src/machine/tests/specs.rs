@@ -130,10 +130,7 @@ fn shared_name_is_ambiguous_only_where_it_is_not_pinned() {
 
 #[test]
 fn retiring_ends_every_attachment_and_admits_no_more() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source_and_sink(2);
     let mut last = spec("a", 2);
     last.retired = true;
     deploy(&mut net, 1, &last);
@@ -159,10 +156,7 @@ fn only_root_applies_changed_knob() {
 
 #[test]
 fn knob_change_keeps_attachments() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source_and_sink(2);
     let others = |net: &Net<Site>, at| {
         events(net, at, |event| match event {
             Event::Overlay(opus_overlay::Command::SetKnob { .. })
@@ -191,10 +185,7 @@ fn knob_change_keeps_attachments() {
 
 #[test]
 fn new_root_applies_knob_of_current_spec() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    attach(&mut net, 1, 2, Role::Sink);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source_and_sink(2);
     net.crash(node(0));
     let mut tuned = spec("a", 2);
     tuned.sla.knob_milli = Some(1_200);
@@ -286,9 +277,7 @@ fn complete_multi_sender_app_has_spanner_and_one_source() {
 
 #[test]
 fn watches_every_spanner_edge() {
-    let (mut net, overlay) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(Duration::from_secs(1));
+    let (mut net, overlay) = net_with_source(2);
     let mut set_mesh = |mesh: &[u32]| {
         let event = opus_overlay::Event::Edges {
             overlay,

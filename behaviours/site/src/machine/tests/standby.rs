@@ -16,9 +16,7 @@ fn stand_by(net: &mut Net<Site>, at: u32, att: u32) {
 
 /// Returns a network with a source at node 0 and a standby source at each of three other nodes.
 fn waiting() -> Net<Site> {
-    let (mut net, _) = net_with_app(4);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(SECOND);
+    let (mut net, _) = net_with_source(4);
     for at in 1..4 {
         stand_by(&mut net, at, 2);
     }
@@ -103,9 +101,7 @@ fn detached_standby_leaves_nothing_behind() {
 
 #[test]
 fn next_source_waits_briefly_for_a_root_known_to_be_dead() {
-    let (mut net, _) = net_with_app(2);
-    attach(&mut net, 0, 1, Role::Source);
-    net.run_for(SECOND);
+    let (mut net, _) = net_with_source(2);
     net.set_fault(|_, _, _, _| LinkFault::Lose);
     net.command(node(1), Command::Cell(crate::CellEvent::Gone(node(0))));
     let checks = events(&net, 1, |event| match event {

@@ -11,9 +11,7 @@ fn tree() -> (Net<Site>, OverlayId) {
         attach(&mut net, at, 1, Role::Sink);
     }
     net.run_for(Duration::from_secs(1));
-    edges(&mut net, overlay, 0, None, &[1]);
-    edges(&mut net, overlay, 1, Some(0), &[2]);
-    edges(&mut net, overlay, 2, Some(1), &[]);
+    chain_edges(&mut net, overlay, 3);
     net.run_for(Duration::from_secs(1));
     (net, overlay)
 }

@@ -53,6 +53,14 @@ impl Cells {
         cells
     }
 
+    /// One cell of `nodes` with node 0 as its agent, after 10 s.
+    pub(super) fn single(nodes: u32, config: &Config) -> Self {
+        let mut cells = Self::start(nodes, config);
+        cells.set_hierarchy(&[(1, &(0..nodes).collect::<Vec<_>>())], None);
+        cells.run_ms(10_000);
+        cells
+    }
+
     /// Sends each node its position. `hub` is the agent of the parent cluster of all `cells`.
     pub(super) fn set_hierarchy(&mut self, cells: &[Cluster<'_>], hub: Option<u32>) {
         self.epoch += 1;
@@ -159,9 +167,7 @@ impl Cells {
 fn idle_applications_make_room_for_new_ones() {
     let mut config = Config::default();
     config.market.bidders_max = 3;
-    let mut cells = Cells::start(2, &config);
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::single(2, &config);
     for app in 1..9 {
         cells.set_demand(1, app, 2.0);
         cells.run_ms(5_000);
@@ -251,9 +257,7 @@ fn agent_keeps_leases_after_briefly_losing_its_role() {
 fn joining_nodes_do_not_change_cell_id() {
     // The cell ID derives from the cluster ID. Cover both higher and lower IDs.
     for other in 2..12 {
-        let mut cells = Cells::start(6, &Config::default());
-        cells.set_hierarchy(&[(1, &[0, 1, 2, 3]), (other << 60, &[4, 5])], None);
-        cells.run_ms(70_000);
+        let mut cells = Cells::formed(&[(1, &[0, 1, 2, 3]), (other << 60, &[4, 5])], None, 70_000);
         cells.set_demand(1, 1, 9.0);
         cells.run_ms(8_000);
         let name = cells.trader(0).cell();
@@ -337,9 +341,7 @@ fn unused_slots_are_released_with_zero_reserve() {
         reserve: Money(0),
         ..Config::default()
     };
-    let mut cells = Cells::start(1, &config);
-    cells.set_hierarchy(&[(1, &[0])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::single(1, &config);
     cells.set_demand(0, 1, 3.0);
     cells.run_ms(5_000);
     assert_eq!(cells.has(1), 3);
@@ -354,9 +356,7 @@ fn epoch_is_billed_once_despite_clock_jump() {
         clock_ms: 1_000_000_000,
         ..Config::default()
     };
-    let mut cells = Cells::start(2, &config);
-    cells.set_hierarchy(&[(1, &[0, 1])], None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::single(2, &config);
     cells.set_demand(1, 1, 8.0);
     cells.run_ms(17_000);
     // The agent adopted a clock that is more than two epochs behind.
@@ -393,9 +393,7 @@ fn leases_after_a_restart_have_new_numbers() {
             clock_ms,
             ..Config::default()
         };
-        let mut cells = Cells::start(1, &config);
-        cells.set_hierarchy(&[(1, &[0])], None);
-        cells.run_ms(10_000);
+        let mut cells = Cells::single(1, &config);
         cells.set_demand(0, 1, 3.0);
         cells.run_ms(5_000);
         let leased = cells.net.events.iter().find_map(|(_, _, event)| {
@@ -513,10 +511,8 @@ fn frequent_offers_are_valued_once_per_round() {
 
 #[test]
 fn cell_split_does_not_double_demand() {
-    let mut cells = Cells::start(8, &Config::default());
+    let mut cells = Cells::formed(&[(1, &[0, 1, 2, 3, 4, 5]), (3, &[6, 7])], Some(0), 20_000);
     let parted: [Cluster<'_>; 3] = [(1, &[0, 1, 2]), (2, &[3, 4, 5]), (3, &[6, 7])];
-    cells.set_hierarchy(&[(1, &[0, 1, 2, 3, 4, 5]), (3, &[6, 7])], Some(0));
-    cells.run_ms(20_000);
     for node in 0..6 {
         cells.set_demand(node, 1, 2.0);
     }

@@ -30,10 +30,8 @@ fn buys_slots_only_on_nodes_that_serve_the_application() {
 
 #[test]
 fn barred_tenant_moves_and_keeps_its_slot_count() {
-    let mut cells = Cells::start(3, &Config::default());
     let one: [Cluster<'_>; 1] = [(1, &[0, 1, 2])];
-    cells.set_hierarchy(&one, None);
-    cells.run_ms(10_000);
+    let mut cells = Cells::formed(&one, None, 10_000);
     cells.set_demand(1, 1, 6.0);
     cells.run_ms(10_000);
     assert_eq!(cells.hosts(1), [0, 1, 2]);
