@@ -56,9 +56,10 @@ impl Client {
     ///
     /// Fails with `unsupported` if the node lacks the feature for an option.
     pub async fn attach_with(&self, mut params: AttachParams) -> Result<Attachment, CallError> {
+        let called = Instant::now();
         let link = self.link().await?;
         let since = Instant::now();
-        let attached = attach_on(self, &link, &params, self.inner.config.patience).await?;
+        let attached = attach_on(self, &link, &params, called, self.inner.config.patience).await?;
         params.app.clone_from(&attached.app);
         Ok(Attachment {
             client: self.clone(),
@@ -128,8 +129,9 @@ impl Attachment {
         if Arc::ptr_eq(&at.0, &link) {
             return Ok(at.clone());
         }
+        let params = self.resuming();
         let patience = self.client.patience();
-        let attached = attach_on(&self.client, &link, &self.resuming(), patience).await?;
+        let attached = attach_on(&self.client, &link, &params, Instant::now(), patience).await?;
         *at = (Arc::clone(&link), attached.att);
         if attached.id != self.id() {
             self.received().forget_direct();
@@ -186,18 +188,20 @@ impl Attachment {
     }
 }
 
-/// Attaches, and waits up to `patience` for the spec to reach the node.
+/// Attaches, and waits up to `patience` for the spec to reach the node. The times in `params`
+/// were right at `began`.
 async fn attach_on(
     client: &Client,
     link: &Arc<Connection>,
     params: &AttachParams,
+    began: Instant,
     patience: Duration,
 ) -> Result<Attached, CallError> {
     for feature in params.features() {
         link.require(feature)?;
     }
     let (pause_min, mut left) = (client.inner.config.pause, patience);
-    let (began, mut current) = (Instant::now(), params.clone());
+    let mut current = params.clone();
     loop {
         // Times count up to the attempt that succeeds, or a receiver would skip its first frames.
         let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);

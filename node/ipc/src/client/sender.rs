@@ -15,7 +15,7 @@ use futures::{
     future::{BoxFuture, Fuse, FusedFuture},
     stream::FuturesOrdered,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::window::KeptBatches;
 use super::{Batch, CallError, Client};
@@ -75,6 +75,8 @@ pub struct Sender {
     ended: Fuse<Pending<CallError>>,
     /// Whether the node has denied a call since it last accepted frames.
     was_denied: bool,
+    /// When a group first refused frames since it last accepted some.
+    busy_since: Option<Instant>,
 }
 
 impl Sender {
@@ -99,6 +101,7 @@ impl Sender {
             replies: FuturesOrdered::new(),
             flush: Fuse::terminated(),
             was_denied: false,
+            busy_since: None,
         })
     }
 
@@ -162,14 +165,17 @@ impl Sender {
 
     /// Attaches again after `error`, waiting up to the client's patience for the node.
     ///
-    /// Errors: `error` itself if it is permanent; the node stays away; another source took over.
+    /// Errors: `error` itself if it is permanent; the node stays away; another source took over;
+    /// a group does not admit the sender for as long.
     pub async fn reattach(&mut self, error: CallError) -> Result<(), CallError> {
         // A released node that shuts down denies frames before it reports the attachment's end.
         let code = error.fault().map(|fault| fault.code);
         let is_first_denial =
             code == Some(Code::Denied) && !mem::replace(&mut self.was_denied, true);
-        // `busy` means that the group has no room for another sender.
-        if !(error.is_transient() || is_first_denial) || code == Some(Code::Busy) {
+        // A group is `busy` while it is full, and also while its root is out of reach.
+        let stays_busy = code == Some(Code::Busy)
+            && self.busy_since.get_or_insert_with(Instant::now).elapsed() >= self.client.patience();
+        if !(error.is_transient() || is_first_denial) || stays_busy {
             return Err(error);
         }
         self.replies = FuturesOrdered::new();
@@ -265,8 +271,6 @@ impl Sender {
         let attach = || {
             let mut params = self.params.clone();
             async move {
-                // The frame's age must include the wait for the node.
-                client.link().await?;
                 // A standby's frames are older than those of the source that it waits for.
                 let after = window.after().unwrap_or(nothing_accepted);
                 params.after = (flow == 0 && !standby).then_some(after);
@@ -298,6 +302,7 @@ impl Sender {
 
     fn on_reply(&mut self, sent: Sent) -> Result<(), CallError> {
         self.was_denied = false;
+        self.busy_since = None;
         let batch = self.window.accept(self.attached.id, sent.seq);
         let count = batch.frames.len() as u64;
         if sent.n != count {

@@ -7,9 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::FutureExt;
 use opus_core::NodeId;
 use opus_ipc::{
-    client::{Attachment, CallError, Client, Config, Local, SendOptions},
+    client::{Attachment, CallError, Client, Config, Dial, Dialling, Local, SendOptions, Sender},
     message::*,
     method::ADDED_FEATURES,
     seal::SharedKey,
@@ -17,7 +18,10 @@ use opus_ipc::{
     wire::MESSAGE_MAX,
 };
 use serde_json::json;
-use tokio::{io::duplex, time::timeout};
+use tokio::{
+    io::duplex,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::desk::{Bare, about, server};
 
@@ -30,6 +34,8 @@ struct Group {
     /// The last sequence number of each sender and recipient.
     sequences: Mutex<BTreeMap<(u64, Option<NodeId>), u64>>,
     readiness: Mutex<Vec<bool>>,
+    /// Until then, it admits no sender.
+    busy_until: Mutex<Option<Instant>>,
 }
 
 fn id(att: u64) -> NodeId {
@@ -98,7 +104,14 @@ impl Service for Group {
                     lease: Lease::edge(vec![1]),
                 });
             }
+            Extended::FramesSend(_, reply)
+                if Some(Instant::now()) < *self.busy_until.lock().unwrap() =>
+            {
+                let refuse = |()| reply.err(Fault::new(Code::Busy, "no root"));
+                tokio::spawn(sleep(Duration::from_secs(1)).map(refuse));
+            }
             Extended::FramesSend(params, reply) => reply.ok(&self.take(params)),
+            Extended::MembershipWatch(_, sink) => sink.finish(),
             Extended::AppReport(params, reply) => {
                 self.readiness.lock().unwrap().extend(params.ready);
                 reply.ok(&Reported::new(3));
@@ -259,7 +272,7 @@ async fn reattaches_by_full_name_and_resumes_each_sender() {
     assert_eq!(ann.set_ready(false).await.unwrap().clients, Some(3));
     assert_eq!(received(&ann).await.len(), 4);
 
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    sleep(Duration::from_secs(3)).await;
     server.close();
     client.lost().await;
     bob.send(vec![pattern(4)], false).await.unwrap();
@@ -274,6 +287,47 @@ async fn reattaches_by_full_name_and_resumes_each_sender() {
     params.positions = vec![resume(b'b', 101), resume(b'a', 103)];
     assert_eq!(group.attaches.lock().unwrap().last(), Some(&params));
     assert_eq!(*group.readiness.lock().unwrap(), [false, false]);
+}
+
+/// A node that takes 2 s to accept a connection.
+#[derive(Debug)]
+struct Starting(Local);
+
+impl Dial for Starting {
+    fn dial(&self) -> Dialling<'_> {
+        Box::pin(sleep(Duration::from_secs(2)).then(|()| self.0.dial()))
+    }
+
+    fn name(&self) -> String {
+        self.0.name()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_of_absence_includes_the_wait_for_the_node() {
+    let (group, server) = group();
+    let dial = Box::new(Starting(Local::new(server.clone(), Peer::app())));
+    let client = Client::with(dial, Config::new("test")).await.unwrap();
+    server.close();
+    client.lost().await;
+    let mut params = player("ann");
+    params.since_ms = Some(500);
+    client.attach_with(params).await.unwrap();
+    assert_eq!(group.attaches.lock().unwrap()[0].since_ms, Some(2_500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sender_waits_for_a_busy_group_as_long_as_its_patience() {
+    for (busy_s, is_sent) in [(8, true), (12, false)] {
+        let (group, server) = group();
+        *group.busy_until.lock().unwrap() = Some(Instant::now() + Duration::from_secs(busy_s));
+        let client = connect(&server, Peer::app()).await;
+        client.set_patience(Duration::from_secs(10));
+        let mut sender = Sender::attach(client, player("ann"), 0).await.unwrap();
+        sender.publish(pattern(1)).await.unwrap();
+        assert_eq!(sender.flush().await.is_ok(), is_sent);
+        assert_eq!(group.frames.lock().unwrap().len(), usize::from(is_sent));
+    }
 }
 
 #[tokio::test(start_paused = true)]
