@@ -425,8 +425,8 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
 fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
     autonat::v1::Config {
         timeout: Duration::from_secs(30),
-        boot_delay: Duration::from_secs(4),
-        retry_interval: Duration::from_secs(10),
+        boot_delay: Duration::from_secs(2),
+        retry_interval: Duration::from_secs(4),
         refresh_interval: Duration::from_secs(75),
         throttle_server_period: Duration::from_secs(30),
         use_connected: options.autonat_client,

@@ -15,9 +15,9 @@ use crate::{
 
 /// Pause between two requests for addresses.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A public node relays after two reachability tests, 4 s and 14 s after its start. A test that a
-/// busy server refuses adds 10 s, and this allows for two.
-const RELAY_WAIT_MAX: Duration = Duration::from_secs(35);
+/// A public node relays after two reachability tests, 2 s and 6 s after its start. A test that a
+/// busy server refuses adds 4 s, and this allows for three.
+const RELAY_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A replica runs at `a1`; each node has a gateway.
 async fn served(bed: &mut Bed, homes: &[Home]) -> anyhow::Result<Replica> {
