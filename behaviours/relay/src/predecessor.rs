@@ -87,9 +87,10 @@ impl Statement {
         field
     }
 
-    /// Whether the predecessor has frames for a sink that needs `next`.
-    pub(crate) const fn reaches(self, next: u64) -> bool {
-        next <= self.predecessor.seq
+    /// Whether the predecessor has frames for a sink that needs `next`. One that has had no frame
+    /// yet only needs those `since` it attached.
+    pub(crate) fn is_missed(self, now: Time, next: u64, since: Option<Since>) -> bool {
+        next <= self.predecessor.seq && since.is_none_or(|since| self.is_owed(now, since))
     }
 
     /// Whether the predecessor has frames for a sink that has no position, and attached at `since`.

@@ -1,6 +1,7 @@
 //! The read position of a local sink in a complete flow.
 
 use super::seek::Seek;
+use crate::sink::start::Since;
 
 /// Read position of a local sink.
 #[derive(Debug, Default)]
@@ -29,6 +30,8 @@ pub(super) struct Cursor {
     pub(super) is_returning: bool,
     /// Whether the sink has exhausted the policy's patience, so that nobody waits for it.
     pub(super) is_left_behind: bool,
+    /// When the sink attached, if it came without a position and has had no delivery yet.
+    pub(super) since: Option<Since>,
     /// The search for its first frame. Nothing is delivered or acknowledged until it ends.
     pub(super) seek: Option<Box<Seek>>,
 }

@@ -57,10 +57,6 @@ impl Seek {
         }
     }
 
-    pub(super) const fn since(&self) -> Since {
-        self.since
-    }
-
     /// Records the next sequence number that the source is known to use. Returns `false` if one
     /// was recorded before.
     pub(super) fn set_edge(&mut self, edge: u64) -> bool {

@@ -50,6 +50,7 @@ impl Complete {
             FlowStart::Since { since, last } => {
                 // Only the current source has the overlay's latest messages.
                 let last = if self.role == Role::Former { 0 } else { last };
+                cursor.since = Some(since);
                 cursor.seek = Some(Box::new(Seek::new(since, last)));
             }
         }
@@ -208,7 +209,7 @@ impl Complete {
     /// Returns the first frame from `next` on that the ring may hold, and reports any gap.
     fn skip_evicted(&mut self, ctx: &mut Ctx<'_>, index: usize, next: u64) -> u64 {
         let seq = self.ring.available_from(next);
-        if self.misses(&self.cursors[index], next, seq) {
+        if self.misses(ctx, &self.cursors[index], next, seq) {
             // Losses in an earlier incarnation have no known number.
             let lost = seq.saturating_sub(next.max(incarnation_start(seq)));
             self.stats.lost += lost;
@@ -263,6 +264,7 @@ impl Complete {
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
             cursor.handed = seq;
+            cursor.since = None;
             cursor.has_ended = flags & DELIVERY_LAST != 0;
             cursor.lost_ticks = 0;
             cursor.is_notified = false;
@@ -307,15 +309,25 @@ impl Complete {
     }
 
     /// Whether `cursor` misses frames if it continues at `seq` instead of `next`.
-    fn misses(&self, cursor: &Cursor, next: u64, seq: u64) -> bool {
-        if seq <= next {
+    fn misses(&self, ctx: &Ctx<'_>, cursor: &Cursor, next: u64, seq: u64) -> bool {
+        // A new sink may have started at the end of a flow that was stalled, and is not owed what
+        // the source had sent by then.
+        let is_earlier = cursor
+            .since
+            .zip(self.ring.get(seq))
+            .is_some_and(|(since, entry)| {
+                !since.includes(ctx.now, entry.age_min(ctx.now, ctx.config.hops_max))
+            });
+        if seq <= next || is_earlier {
             return false;
         }
         if incarnation(seq) == incarnation(next) || seq > incarnation_start(seq) {
             return true;
         }
         match self.ends.statement {
-            Some(statement) if statement.incarnation >= incarnation(seq) => statement.reaches(next),
+            Some(statement) if statement.incarnation >= incarnation(seq) => {
+                statement.is_missed(ctx.now, next, cursor.since)
+            }
             // A released node hides the end, which a sink that has been away may have missed.
             Some(_) | None => cursor.is_returning,
         }
@@ -324,13 +336,13 @@ impl Complete {
     /// Whether a `cursor` that still searches for its first frame, and finds it at `seq`, has
     /// missed frames of an earlier incarnation.
     fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
-        let (Some(statement), Some(seek)) = (self.ends.statement, &cursor.seek) else {
+        let (Some(statement), Some(since)) = (self.ends.statement, cursor.since) else {
             return false;
         };
         // At the source, a sink without a position is the sending program itself, or a new one.
         self.role != Role::Source
             && statement.incarnation == incarnation(seq)
-            && statement.is_owed(ctx.now, seek.since())
+            && statement.is_owed(ctx.now, since)
     }
 
     /// Whether `cursor` has read all that has arrived from a replaced source, and that may not be
@@ -387,11 +399,12 @@ impl Complete {
         };
         let resume = offered.resumes_after(next).unwrap_or(next);
         // The upstream neighbour may lack the same frames, and still be in the old incarnation.
-        let is_cut_off = end <= next && self.ends.statement.is_some_and(|it| it.reaches(next));
+        let statement = self.ends.statement.filter(|_| end <= next);
+        let is_cut_off = statement.is_some_and(|it| it.is_missed(ctx.now, next, cursor.since));
         let is_behind = self.stable >= resume && incarnation(self.stable) == incarnation(resume);
         if self.ring.get(next).is_some() || cursor.is_awaiting {
             Outlook::Unknown
-        } else if is_cut_off || self.misses(cursor, next, resume) {
+        } else if is_cut_off || self.misses(ctx, cursor, next, resume) {
             Outlook::Lost
         } else if resume < end || is_behind {
             Outlook::Unknown
