@@ -1,6 +1,9 @@
 //! Evaluates a set of hot links for each sink.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 use super::{share::DeliverySolver, sinks::Sinks};
 use crate::{
@@ -12,6 +15,9 @@ use crate::{
 
 /// Fraction of the miss budget that an evaluation may leave undecided.
 const DOUBT: f64 = 0.1;
+
+/// Results in the cache: about 4 MB. Overflow: it starts afresh.
+const KNOWN_MAX: usize = 1 << 17;
 
 /// Evaluates sets of hot links, with a cache per sink.
 #[derive(Debug)]
@@ -27,7 +33,8 @@ pub(super) struct Evaluator<'a> {
     pub(super) risk: Vec<Vec<f64>>,
     /// Fraction of frames that the plan may miss.
     pub(super) budget: f64,
-    known: BTreeMap<(usize, Vec<usize>), f64>,
+    /// Results by a hash of sink and links. The links themselves would take ten times the memory.
+    known: BTreeMap<u64, f64>,
     sharing: DeliverySolver,
     work: usize,
 }
@@ -104,7 +111,7 @@ impl<'a> Evaluator<'a> {
         for sink in 0..self.reaches.len() {
             let ways = self.ways(hot, &since_ms, sink);
             all.extend(&ways);
-            low.push(self.low(sink, ways));
+            low.push(self.low(sink, &ways));
         }
         all.sort_unstable();
         all.dedup();
@@ -112,7 +119,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Lower bound of the delivery to `sink` over `ways`, which must all be on paths to it.
-    pub(super) fn low(&mut self, sink: usize, ways: Vec<usize>) -> f64 {
+    pub(super) fn low(&mut self, sink: usize, ways: &[usize]) -> f64 {
         let reach = &self.reaches[sink];
         if reach.flow.source == reach.flow.destination {
             return 1.0;
@@ -120,14 +127,17 @@ impl<'a> Evaluator<'a> {
         if ways.is_empty() {
             return 0.0;
         }
-        let key = (sink, ways);
+        let key = BuildHasherDefault::<DefaultHasher>::new().hash_one((sink, ways));
         if let Some(&low) = self.known.get(&key) {
             return low;
         }
         let doubt = DOUBT * self.budget;
         let recovers = self.goal.recovery;
-        let share = self.sharing.share(reach, &key.1, recovers, doubt);
+        let share = self.sharing.share(reach, ways, recovers, doubt);
         self.work += share.work;
+        if self.known.len() >= KNOWN_MAX {
+            self.known.clear();
+        }
         self.known.insert(key, share.low);
         share.low
     }

@@ -202,7 +202,7 @@ impl<'a> MulticastSearch<'a> {
             if !ways.iter().any(|link| links.contains(link)) {
                 continue;
             }
-            let more = self.evaluator.low(sink, ways) - at.low[sink];
+            let more = self.evaluator.low(sink, &ways) - at.low[sink];
             if more >= GAIN_MIN * (1.0 - at.low[sink]) {
                 gain += more.min(1.0 - self.evaluator.budget - at.low[sink]);
             }
@@ -244,7 +244,7 @@ impl<'a> MulticastSearch<'a> {
         for (sink, &floor) in floor.iter().enumerate() {
             let ways = self.evaluator.ways(&rest, &since_ms, sink);
             hot.extend(&ways);
-            low.push(self.evaluator.low(sink, ways));
+            low.push(self.evaluator.low(sink, &ways));
             if low[sink] < floor {
                 return None;
             }

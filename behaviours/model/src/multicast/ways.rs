@@ -110,7 +110,7 @@ fn joint_misses(evaluator: &mut Evaluator<'_>, at: &Trial, sink: usize) -> Vec<f
         let rest: Vec<usize> = ways.iter().copied().filter(|&at| at != link).collect();
         let since_ms = evaluator.since_ms(&rest);
         let rest = evaluator.ways(&rest, &since_ms, sink);
-        let without = evaluator.low(sink, rest);
+        let without = evaluator.low(sink, &rest);
         let needed = (low - without).max(0.0);
         misses[link] = risk[link] * (1.0 - without);
         for &group in &links[link].groups {
