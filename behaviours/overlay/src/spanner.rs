@@ -322,9 +322,10 @@ impl Spanner {
     }
 
     fn remove_edge(&mut self, cx: &mut MeshCtx<'_>, peer: NodeId) {
-        if self.neighbours.remove(peer) {
-            self.publish(cx);
+        if !self.neighbours.remove(peer) {
+            return;
         }
+        self.publish(cx);
         if self.neighbours.is_isolated() {
             // All earlier refusals were based on paths that no longer exist.
             self.measured.reset_decisions();

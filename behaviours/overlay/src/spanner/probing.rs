@@ -77,7 +77,11 @@ impl Spanner {
             .take(RECONNECT_PROBES)
             .collect();
         for peer in closest {
-            cx.local.measure_again(cx.tree.overlay(), &peer.contact);
+            // Each failed dial leads here, and a peer penalises more than a few pings a second.
+            let last = self.measured.get(peer.contact.id);
+            if last.is_none_or(|it| it.at + cx.local.config.tick / 2 <= cx.local.now) {
+                cx.local.measure_again(cx.tree.overlay(), &peer.contact);
+            }
         }
     }
 
