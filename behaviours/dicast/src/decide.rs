@@ -90,9 +90,9 @@ const MORE_CENTRAL_PERCENT: u64 = 80;
 /// Minimum absolute gain in centrality, because all members of a local network are equally central.
 const MORE_CENTRAL_US: u64 = 1_000;
 
-/// Below this uptime a node relocates and picks merge targets by distance alone, because members
+/// Below this uptime a node picks merge targets by distance alone, because members
 /// move anyway while a network forms.
-pub(crate) const FORMED: Duration = Duration::from_secs(60);
+const FORMED: Duration = Duration::from_secs(60);
 /// Distance penalty factor for a merge target that would be outside the size limits.
 const FARTHER: u32 = 2;
 

@@ -23,6 +23,9 @@ const FIT_MAX: u8 = 2;
 /// Level from which a node transfers its agent roles.
 const RESIGN_MIN: u8 = 4;
 
+/// Time to read the messages that have arrived during a stall.
+const BACKLOG_READ_WITHIN: Duration = Duration::from_secs(1);
+
 /// The local health of one node, which starts healthy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
@@ -34,6 +37,8 @@ pub(crate) struct Health {
     unfit: bool,
     /// When the last stall was detected. Earlier time is already accounted for.
     last_stall: Time,
+    /// Its duration.
+    stalled: Duration,
 }
 
 impl Health {
@@ -48,9 +53,19 @@ impl Health {
         let stalled = now.since(due.max(self.last_stall));
         (stalled > late_max).then(|| {
             self.last_stall = now;
+            self.stalled = stalled;
             self.had_problem = true;
             stalled
         })
+    }
+
+    /// How long a message that is read at `now` may have waited for the end of a stall.
+    pub(crate) fn backlog(&self, now: Time) -> Duration {
+        if now.since(self.last_stall) < BACKLOG_READ_WITHIN {
+            self.stalled
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Notes that a suspect turned out to be alive.

@@ -70,9 +70,12 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
     child.pongs_without_heartbeat = 0;
     child.second_chance = false;
     let delivery = &mut child.delivery;
-    let transit = delivery
-        .send_times
-        .transit(now, heartbeat.echo, &mut delivery.rtt);
+    let transit = delivery.send_times.transit(
+        now,
+        heartbeat.echo,
+        ctx.health.backlog(now),
+        &mut delivery.rtt,
+    );
     delivery.acked = heartbeat.pushed;
     let known = role
         .view

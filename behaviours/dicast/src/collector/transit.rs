@@ -71,10 +71,16 @@ impl SendTimes {
     }
 
     /// Returns an upper bound of the transit time of the message that carried `echo`, and updates
-    /// `rtt` if the echo is usable.
-    pub(crate) fn transit(&self, now: Time, echo: Echo, rtt: &mut Duration) -> Duration {
+    /// `rtt` if the echo is usable. Otherwise the message may also have waited for `backlog`.
+    pub(crate) fn transit(
+        &self,
+        now: Time,
+        echo: Echo,
+        backlog: Duration,
+        rtt: &mut Duration,
+    ) -> Duration {
         let measured = self.round_trip(now, echo);
         *rtt = measured.unwrap_or(*rtt);
-        measured.unwrap_or(TRANSIT_UNKNOWN)
+        measured.unwrap_or(TRANSIT_UNKNOWN + backlog)
     }
 }

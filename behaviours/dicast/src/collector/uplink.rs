@@ -100,7 +100,13 @@ impl Uplink {
 
     /// Records message `number` from the agent, which echoes one from this node. Returns an upper
     /// bound of its transit time.
-    pub(crate) fn on_agent_message(&mut self, now: Time, number: u32, echo: Echo) -> Duration {
+    pub(crate) fn on_agent_message(
+        &mut self,
+        now: Time,
+        number: u32,
+        echo: Echo,
+        backlog: Duration,
+    ) -> Duration {
         self.last_received = Some((number, now));
         if self
             .unacknowledged
@@ -108,6 +114,6 @@ impl Uplink {
         {
             self.unacknowledged = None;
         }
-        self.send_times.transit(now, echo, &mut self.rtt)
+        self.send_times.transit(now, echo, backlog, &mut self.rtt)
     }
 }

@@ -38,9 +38,12 @@ pub(crate) fn apply_agent_heartbeat(
     };
     membership.on_agent_message(now);
     membership.uplink.sync(&membership.view);
-    let transit = membership
-        .uplink
-        .on_agent_message(now, heartbeat.number, heartbeat.echo);
+    let transit = membership.uplink.on_agent_message(
+        now,
+        heartbeat.number,
+        heartbeat.echo,
+        ctx.health.backlog(now),
+    );
     let ages = Ages {
         own: heartbeat.own_age.saturating_add(transit),
         above: heartbeat.above_age.saturating_add(transit),

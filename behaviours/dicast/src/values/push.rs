@@ -358,7 +358,7 @@ pub(crate) fn on_push(ctx: &mut Ctx, now: Time, from: NodeId, push: Push) {
     membership.on_agent_message(now);
     let uplink = &mut membership.uplink;
     uplink.sync(&membership.view);
-    let transit = uplink.on_agent_message(now, push.number, push.echo);
+    let transit = uplink.on_agent_message(now, push.number, push.echo, ctx.health.backlog(now));
     let Few(records) = push.records;
     uplink
         .inbox
