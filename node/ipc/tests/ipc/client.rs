@@ -10,15 +10,18 @@ use bytes::Bytes;
 use opus_ipc::{
     Fault, Raw,
     bind::{Audience, bind},
-    client::{CallError, Client, Config, ConnectError, Local},
+    client::{CallError, Client, Config, ConnectError},
     json,
     message::*,
     serve::{Notice, Peer, Reply, Roles, Server},
 };
 use serde_json::json;
-use tokio::{io::duplex, task::JoinHandle};
+use tokio::{
+    io::{AsyncWriteExt, duplex},
+    task::JoinHandle,
+};
 
-use crate::desk::{Bare, Desk, HELLO, server, status, unhex, until};
+use crate::desk::{Bare, Desk, HELLO, connect, server, status, unhex, until};
 
 async fn client(server: &Server, peer: Peer) -> Client {
     let (ours, theirs) = duplex(64 << 10);
@@ -143,8 +146,7 @@ async fn lost_pipe_fails_pending_calls_without_redial() {
 #[tokio::test(start_paused = true)]
 async fn redials_in_process_node() {
     let (_, server) = server();
-    let dial = Box::new(Local::new(server.clone(), Peer::admin()));
-    let client = Client::with(dial, Config::new("lab")).await.unwrap();
+    let client = connect(&server, Peer::admin()).await;
     assert_eq!(client.call(&NodeStatus {}).await.unwrap(), status());
     server.close();
     until(|| server.connections().is_empty()).await;
@@ -157,8 +159,7 @@ async fn serves_and_releases_a_thousand_connections() {
     let (desk, server) = server();
     let mut clients = Vec::new();
     for _ in 0..1_000 {
-        let dial = Box::new(Local::new(server.clone(), Peer::admin()));
-        clients.push(Client::with(dial, Config::new("many")).await.unwrap());
+        clients.push(connect(&server, Peer::admin()).await);
     }
     for client in &clients {
         assert_eq!(client.call(&NodeStatus {}).await.unwrap(), status());
@@ -317,19 +318,13 @@ async fn stuck_socket_clients_do_not_slow_others() {
     // Measure a healthy stream and caller while 20 other clients never read.
     let mut stuck = Vec::new();
     for _ in 0..20 {
-        let stream = tokio::net::UnixStream::connect(&paths[0]).await.unwrap();
+        let mut stream = tokio::net::UnixStream::connect(&paths[0]).await.unwrap();
         let mut bytes = unhex(HELLO);
         let ask = json!({"att": 1, "credit": 4096});
         let mut out = bytes::BytesMut::new();
         crate::desk::request(1, "frames.recv", &ask).write(&mut out);
         bytes.extend_from_slice(&out);
-        let mut left = &bytes[..];
-        while !left.is_empty() {
-            stream.writable().await.unwrap();
-            if let Ok(count) = stream.try_write(left) {
-                left = &left[count..];
-            }
-        }
+        stream.write_all(&bytes).await.unwrap();
         stuck.push(stream);
     }
     let client = Client::connect(&paths, "good").await.unwrap();

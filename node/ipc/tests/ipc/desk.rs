@@ -12,11 +12,12 @@ use bytes::{Bytes, BytesMut};
 use opus_core::NodeId;
 use opus_ipc::{
     Fault,
-    client::{Dial, Dialling, Io},
+    client::{self, Client, Dial, Dialling, Io, Local},
     message::*,
     serve::{About, Budget, Config, Conn, Notice, Peer, Reply, Request, Server, Service, Sink},
     wire::{FRAME_MAX, ReadError, Reader},
 };
+use serde_json::Value;
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
 /// The example HELLO from the documentation.
@@ -39,6 +40,14 @@ pub(crate) struct Desk {
     pub(crate) payload: Mutex<Bytes>,
     /// Number of frames after which a `frames.recv` stream ends. 0 means never.
     pub(crate) frames: AtomicU64,
+}
+
+impl Desk {
+    /// Answers the oldest parked call.
+    pub(crate) fn answer_parked(&self) {
+        let reply = self.parked.lock().unwrap().pop_front().unwrap();
+        reply.ok(&Empty {});
+    }
 }
 
 pub(crate) fn status() -> Status {
@@ -163,6 +172,13 @@ pub(crate) fn server_with(config: Config, budget: Budget) -> (Arc<Desk>, Server)
     (desk, Server::with(service, about(), config, budget))
 }
 
+/// A client of an in-process node, which it can dial again.
+pub(crate) async fn connect(server: &Server, peer: Peer) -> Client {
+    let dial = Box::new(Local::new(server.clone(), peer));
+    let config = client::Config::new("test");
+    Client::with(dial, config).await.unwrap()
+}
+
 /// A raw connection that sends and receives bytes.
 pub(crate) struct Bare {
     reader: Reader<ReadHalf<DuplexStream>>,
@@ -175,11 +191,7 @@ impl Bare {
         let (ours, theirs) = duplex(pipe);
         let server = server.clone();
         tokio::spawn(async move { server.serve(theirs, peer).await });
-        let (read, write) = split(ours);
-        Self {
-            reader: Reader::new(read, FRAME_MAX),
-            write,
-        }
+        Self::around(ours)
     }
 
     /// Connects and completes the handshake.
@@ -203,7 +215,7 @@ impl Bare {
     }
 
     /// Calls `method` with JSON params.
-    pub(crate) async fn call(&mut self, call: u32, method: &str, params: serde_json::Value) {
+    pub(crate) async fn call(&mut self, call: u32, method: &str, params: Value) {
         self.say(request(call, method, &params)).await;
     }
 
@@ -213,6 +225,22 @@ impl Bare {
             Ok(frame) => Some(FromNode::read(&frame).unwrap()),
             Err(ReadError::Closed) => None,
             Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// Makes `calls`, numbered from `first`, and asserts that each fails with `code`.
+    pub(crate) async fn assert_refused(&mut self, first: u32, calls: &[(&str, Value)], code: Code) {
+        for ((method, params), call) in calls.iter().zip(first..) {
+            self.call(call, method, params.clone()).await;
+            assert_eq!(self.err().await, (call, code), "{method} {params}");
+        }
+    }
+
+    /// Expects a RES frame, and returns its call.
+    pub(crate) async fn res(&mut self) -> u32 {
+        match self.frame().await {
+            Some(FromNode::Res { call, .. }) => call,
+            other => panic!("{other:?} instead of RES"),
         }
     }
 
@@ -288,7 +316,7 @@ impl Dial for Pipe {
     }
 }
 
-pub(crate) fn request(call: u32, method: &str, params: &serde_json::Value) -> FromClient {
+pub(crate) fn request(call: u32, method: &str, params: &Value) -> FromClient {
     let named = opus_ipc::Method::parse(method);
     FromClient::Req {
         call,

@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::desk::{Bare, about, server};
+use crate::desk::{Bare, about, connect, server};
 
 /// A node with one group. A program's id is the first letter of its name.
 #[derive(Debug, Default)]
@@ -151,11 +151,6 @@ fn group() -> (Arc<Group>, Server) {
     let group = Arc::new(Group::default());
     let server = Server::new(Arc::clone(&group) as Arc<dyn Service>, about());
     (group, server)
-}
-
-async fn connect(server: &Server, peer: Peer) -> Client {
-    let dial = Box::new(Local::new(server.clone(), peer));
-    Client::with(dial, Config::new("test")).await.unwrap()
 }
 
 fn player(name: &str) -> AttachParams {
@@ -384,43 +379,23 @@ async fn rejects_invalid_additions() {
     let attach = |key: &str, value| json!({"app": "game", "as": "peer", key: value});
     let port = json!([{"proto": "tcp", "port": 1, "as": 0}]);
     let both = json!({"att": 1, "data": {"hex": ""}, "more": true, "last": true});
-    let cases = [
-        ("app.attach", attach("name", json!("")), Code::BadRequest),
-        (
-            "app.attach",
-            attach("name", json!("a\nb")),
-            Code::BadRequest,
-        ),
-        (
-            "app.attach",
-            attach("name", json!("x".repeat(65))),
-            Code::BadRequest,
-        ),
-        (
-            "app.attach",
-            attach("standby", json!(true)),
-            Code::BadRequest,
-        ),
-        ("app.attach", attach("ports", port), Code::BadRequest),
-        ("frames.send", both, Code::BadRequest),
-        ("app.report", json!({"att": 1}), Code::BadRequest),
-        (
-            "tunnel.open",
-            json!({"app": "game", "port": 0}),
-            Code::BadRequest,
-        ),
-        ("tunnel.open", json!({"app": "other"}), Code::Denied),
-        (
-            "app.attach",
-            json!({"app": "other", "as": "sink"}),
-            Code::Denied,
-        ),
-        ("name.list", json!({}), Code::Denied),
+    let invalid = [
+        ("app.attach", attach("name", json!(""))),
+        ("app.attach", attach("name", json!("a\nb"))),
+        ("app.attach", attach("name", json!("x".repeat(65)))),
+        ("app.attach", attach("standby", json!(true))),
+        ("app.attach", attach("ports", port)),
+        ("frames.send", both),
+        ("app.report", json!({"att": 1})),
+        ("tunnel.open", json!({"app": "game", "port": 0})),
     ];
-    for ((method, params, code), call) in cases.into_iter().zip(1..) {
-        bare.call(call, method, params.clone()).await;
-        assert_eq!(bare.err().await, (call, code), "{method} {params}");
-    }
+    bare.assert_refused(1, &invalid, Code::BadRequest).await;
+    let foreign = [
+        ("tunnel.open", json!({"app": "other"})),
+        ("app.attach", json!({"app": "other", "as": "sink"})),
+        ("name.list", json!({})),
+    ];
+    bare.assert_refused(9, &foreign, Code::Denied).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,10 +33,7 @@ async fn accepts_input_byte_by_byte() {
         bare.bytes(&[byte]).await;
     }
     assert!(matches!(bare.frame().await, Some(FromNode::Welcome(_))));
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 1, .. })
-    ));
+    assert_eq!(bare.res().await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,63 +43,34 @@ async fn unknown_keys_are_ignored_and_answers_may_overtake() {
     bare.call(1, "node.drain", json!({"ms": 1, "colour": [1, {"a": 2}]}))
         .await;
     bare.call(5, "node.status", json!({"x": null})).await;
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 5, .. })
-    ));
-    desk.parked
-        .lock()
-        .unwrap()
-        .pop_front()
-        .unwrap()
-        .ok(&Empty {});
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 1, .. })
-    ));
+    assert_eq!(bare.res().await, 5);
+    desk.answer_parked();
+    assert_eq!(bare.res().await, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_call_fails_without_closing_connection() {
     let (_, server) = server();
     let mut bare = Bare::open(&server, Peer::app()).await;
-    for (call, method, params, code) in [
-        (1, "token.new", json!({}), Code::Unsupported),
-        (2, "app.show", json!({}), Code::BadRequest),
-        (3, "app.show", json!({"app": "A/../b"}), Code::BadRequest),
-        (4, "node.drain", json!({}), Code::Denied),
-        (
-            5,
-            "frames.recv",
-            json!({"att": 1, "flow": 16}),
-            Code::BadRequest,
-        ),
-        (
-            6,
-            "frames.send",
-            json!({"att": 1, "data": []}),
-            Code::BadRequest,
-        ),
-        (7, "app.list", json!([]), Code::BadRequest),
-        (
-            8,
-            "node.status",
-            json!({"deadline_ms": "soon"}),
-            Code::BadRequest,
-        ),
-    ] {
-        bare.call(call, method, params).await;
-        assert_eq!(bare.err().await, (call, code), "{method}");
-    }
+    bare.call(1, "token.new", json!({})).await;
+    assert_eq!(bare.err().await, (1, Code::Unsupported));
+    bare.call(2, "node.drain", json!({})).await;
+    assert_eq!(bare.err().await, (2, Code::Denied));
+    let invalid = [
+        ("app.show", json!({})),
+        ("app.show", json!({"app": "A/../b"})),
+        ("frames.recv", json!({"att": 1, "flow": 16})),
+        ("frames.send", json!({"att": 1, "data": []})),
+        ("app.list", json!([])),
+        ("node.status", json!({"deadline_ms": "soon"})),
+    ];
+    bare.assert_refused(3, &invalid, Code::BadRequest).await;
     let payload = json!({"hex": "00".repeat((64 << 10) + 1)});
     bare.call(9, "frames.send", json!({"att": 1, "data": payload}))
         .await;
     assert_eq!(bare.err().await, (9, Code::TooLarge));
     bare.call(10, "node.status", json!({})).await;
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 10, .. })
-    ));
+    assert_eq!(bare.res().await, 10);
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,33 +79,19 @@ async fn validates_program_keys_before_dispatch() {
     let mut bare = Bare::open(&server, Peer::app()).await;
     let range = json!([0, 1]);
     let lawful = json!({"name": "a", "function": "sum", "range": range});
-    for (call, method, params, code) in [
-        (1, "dicast.define", json!({"name": "a"}), Code::BadRequest),
-        (
-            2,
-            "dicast.define",
-            json!({"name": "", "function": "sum", "range": range}),
-            Code::BadRequest,
-        ),
-        (
-            3,
-            "dicast.define",
-            json!({"name": "a", "function": "sum", "range": range, "eps": -1}),
-            Code::BadRequest,
-        ),
-        (
-            4,
-            "dicast.set",
-            json!({"key": "a", "value": 1, "weight": 2}),
-            Code::BadRequest,
-        ),
-        (5, "dicast.unset", json!({"key": 40}), Code::BadRequest),
-        // This request passes validation, but the stub does not implement it.
-        (6, "dicast.define", lawful.clone(), Code::Unsupported),
-    ] {
-        bare.call(call, method, params).await;
-        assert_eq!(bare.err().await, (call, code), "{method}");
-    }
+    let unnamed = json!({"name": "", "function": "sum", "range": range});
+    let negative_eps = json!({"name": "a", "function": "sum", "range": range, "eps": -1});
+    let invalid = [
+        ("dicast.define", json!({"name": "a"})),
+        ("dicast.define", unnamed),
+        ("dicast.define", negative_eps),
+        ("dicast.set", json!({"key": "a", "value": 1, "weight": 2})),
+        ("dicast.unset", json!({"key": 40})),
+    ];
+    bare.assert_refused(1, &invalid, Code::BadRequest).await;
+    // This request passes validation, but the stub does not implement it.
+    bare.call(6, "dicast.define", lawful.clone()).await;
+    assert_eq!(bare.err().await, (6, Code::Unsupported));
     let mut component = Bare::open(&server, Peer::component("ticker.me")).await;
     component.call(1, "dicast.define", lawful).await;
     assert_eq!(component.err().await, (1, Code::Denied));
@@ -149,18 +103,13 @@ async fn a_component_has_its_own_application_only() {
     let mut bare = Bare::open(&server, Peer::component("ticker.me")).await;
     bare.call(1, "app.attach", json!({"app": "ticker.me", "as": "sink"}))
         .await;
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 1, .. })
-    ));
-    for (call, method, params) in [
-        (2, "app.attach", json!({"app": "ticker.you", "as": "sink"})),
-        (3, "app.list", json!({})),
-        (4, "app.deploy", json!({"signed": {"hex": "00"}})),
-    ] {
-        bare.call(call, method, params).await;
-        assert_eq!(bare.err().await, (call, Code::Denied), "{method}");
-    }
+    assert_eq!(bare.res().await, 1);
+    let foreign = [
+        ("app.attach", json!({"app": "ticker.you", "as": "sink"})),
+        ("app.list", json!({})),
+        ("app.deploy", json!({"signed": {"hex": "00"}})),
+    ];
+    bare.assert_refused(2, &foreign, Code::Denied).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,19 +129,11 @@ async fn cancel_ends_a_call_and_a_stream() {
     assert!(desk.parked.lock().unwrap()[0].is_over());
     assert!(desk.events.lock().unwrap()[0].is_over());
     // Both have ended, so the node sends nothing more for them.
-    desk.parked
-        .lock()
-        .unwrap()
-        .pop_front()
-        .unwrap()
-        .ok(&Empty {});
+    desk.answer_parked();
     bare.say(FromClient::Cancel { call: 1 }).await;
     bare.say(FromClient::Credit { call: 2, n: 5 }).await;
     bare.call(3, "node.status", json!({})).await;
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 3, .. })
-    ));
+    assert_eq!(bare.res().await, 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,20 +160,9 @@ async fn pauses_reading_above_inflight_limit() {
     bare.call(66, "node.status", json!({})).await;
     until(|| desk.parked.lock().unwrap().len() == 65).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    desk.parked
-        .lock()
-        .unwrap()
-        .pop_front()
-        .unwrap()
-        .ok(&Empty {});
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 1, .. })
-    ));
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 66, .. })
-    ));
+    desk.answer_parked();
+    assert_eq!(bare.res().await, 1);
+    assert_eq!(bare.res().await, 66);
 }
 
 #[tokio::test(start_paused = true)]
@@ -250,10 +180,7 @@ async fn cancelled_call_counts_until_handle_is_dropped() {
     bare.call(66, "node.status", json!({})).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     drop(desk.parked.lock().unwrap().pop_front());
-    assert!(matches!(
-        bare.frame().await,
-        Some(FromNode::Res { call: 66, .. })
-    ));
+    assert_eq!(bare.res().await, 66);
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,6 +193,22 @@ async fn dropped_reply_sends_internal_error() {
     assert_eq!(bare.err().await, (1, Code::Internal));
 }
 
+/// Counts the items of call 1 until there are `least`, and the new call `barrier` is answered. The
+/// barrier shows that no items beyond the credit arrive.
+async fn count_items(bare: &mut Bare, least: u32, barrier: u32) -> u32 {
+    bare.call(barrier, "node.status", json!({})).await;
+    let mut items = 0;
+    let mut fenced = false;
+    while items < least || !fenced {
+        match bare.frame().await {
+            Some(FromNode::Item { call: 1, .. }) => items += 1,
+            Some(FromNode::Res { call, .. }) if call == barrier => fenced = true,
+            other => panic!("{other:?}"),
+        }
+    }
+    items
+}
+
 #[tokio::test(start_paused = true)]
 async fn stream_stops_at_its_credit() {
     let (_, server) = server();
@@ -276,29 +219,10 @@ async fn stream_stops_at_its_credit() {
             params["credit"] = json!(credit);
         }
         bare.call(1, "frames.recv", params).await;
-        // Use another call as a barrier to show that no items beyond the credit arrive.
-        bare.call(2, "node.status", json!({})).await;
-        let mut items = 0;
-        let mut fenced = false;
-        while items < first || !fenced {
-            match bare.frame().await {
-                Some(FromNode::Item { call: 1, .. }) => items += 1,
-                Some(FromNode::Res { call: 2, .. }) => fenced = true,
-                other => panic!("{other:?}"),
-            }
-        }
+        let items = count_items(&mut bare, first, 2).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         bare.say(FromClient::Credit { call: 1, n: 2 }).await;
-        bare.call(3, "node.status", json!({})).await;
-        let mut more = 0;
-        let mut fenced = false;
-        while more < 2 || !fenced {
-            match bare.frame().await {
-                Some(FromNode::Item { call: 1, .. }) => more += 1,
-                Some(FromNode::Res { call: 3, .. }) => fenced = true,
-                other => panic!("{other:?}"),
-            }
-        }
+        let more = count_items(&mut bare, 2, 3).await;
         assert_eq!((items, more), (first, 2));
     }
 }
@@ -369,16 +293,8 @@ async fn goaway_reaches_current_and_new_clients() {
         assert_eq!(goaway.drain_ms, 30_000);
     }
     // Calls in progress complete before the node closes.
-    desk.parked
-        .lock()
-        .unwrap()
-        .pop_front()
-        .unwrap()
-        .ok(&Empty {});
-    assert!(matches!(
-        old.frame().await,
-        Some(FromNode::Res { call: 1, .. })
-    ));
+    desk.answer_parked();
+    assert_eq!(old.res().await, 1);
     server.close();
     assert!(old.frame().await.is_none() && new.frame().await.is_none());
     until(|| desk.closed.load(Ordering::Relaxed) == 2).await;
@@ -531,10 +447,7 @@ async fn exceeding_budget_closes_only_largest_holder() {
         assert!(matches!(small.frame().await, Some(FromNode::Item { .. })));
     }
     small.call(2, "node.status", json!({})).await;
-    assert!(matches!(
-        small.frame().await,
-        Some(FromNode::Res { call: 2, .. })
-    ));
+    assert_eq!(small.res().await, 2);
 }
 
 #[tokio::test(start_paused = true)]

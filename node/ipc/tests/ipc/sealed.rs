@@ -5,14 +5,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use opus_core::NodeId;
 use opus_ipc::{
-    client::{Attachment, Client},
+    client::Attachment,
     message::*,
     seal::SharedKey,
-    serve::{Conn, Notice, Peer, Request, Server, Service},
+    serve::{Conn, Peer, Request, Server, Service},
 };
-use tokio::io::duplex;
 
-use crate::desk::about;
+use crate::desk::{about, connect};
 
 const SOURCE: NodeId = NodeId([1; 32]);
 /// A node that has been started three times.
@@ -70,17 +69,10 @@ impl Service for Carrier {
             other => other.refuse(Fault::new(Code::Unsupported, "it carries frames only")),
         }
     }
-
-    fn closed(&self, _: &Arc<Conn>) {}
-
-    fn notice(&self, _: Notice) {}
 }
 
 async fn attached(carrier: &Arc<Carrier>, role: As, secret: u8) -> Attachment {
-    let service: Arc<dyn Service> = Arc::clone(carrier) as Arc<dyn Service>;
-    let server = Server::new(service, about());
-    let (ours, theirs) = duplex(64 << 10);
-    tokio::spawn(async move { server.serve(theirs, Peer::app()).await });
+    let server = Server::new(Arc::clone(carrier) as Arc<dyn Service>, about());
     let params = AppAttach {
         app: "secret".to_owned(),
         role,
@@ -88,7 +80,7 @@ async fn attached(carrier: &Arc<Carrier>, role: As, secret: u8) -> Attachment {
         ports: None,
         resume: None,
     };
-    let client = Client::over(ours, "test").await.unwrap();
+    let client = connect(&server, Peer::app()).await;
     let attachment = client.attach(params).await.unwrap();
     attachment.sealed(Arc::new(SharedKey::new(&[secret; 32])))
 }

@@ -4,7 +4,7 @@ use std::{io::ErrorKind, sync::Arc};
 
 use bytes::BytesMut;
 use opus_ipc::{
-    client::{self, Client, Local},
+    client::Client,
     message::*,
     serve::{Budget, Config, Conn, Extended, Peer, Request, Roles, Server, Service},
     tunnel::{BlockReader, BlockWriter, Tunnel},
@@ -15,7 +15,7 @@ use tokio::{
     net::UnixListener,
 };
 
-use crate::desk::about;
+use crate::desk::{about, connect};
 
 /// Port 7 greets and echoes, port 9 greets and cuts the tunnel, and no other port exists.
 #[derive(Debug)]
@@ -109,10 +109,7 @@ async fn tunnel_over_a_socket_echoes_and_tells_cut_from_end() {
 
 #[tokio::test(start_paused = true)]
 async fn tunnel_within_the_process_echoes_and_tells_cut_from_end() {
-    let dial = Box::new(Local::new(server(), Peer::app()));
-    let client = Client::with(dial, client::Config::new("test"))
-        .await
-        .unwrap();
+    let client = connect(&server(), Peer::app()).await;
     exercise(&client).await;
     let (_, tunnel) = client.tunnel(&request(7)).await.unwrap();
     assert!(tunnel.into_raw().is_err());

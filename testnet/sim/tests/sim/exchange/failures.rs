@@ -53,8 +53,7 @@ fn agent_crash_during_trades_neither_loses_nor_oversells_slots() {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
         // Trades are in progress, since the first round began at 0 to 300 ms.
-        let now = network.now();
-        network.run_until(now + Duration::from_millis(350 + 25 * seed));
+        network.run_until(network.now() + Duration::from_millis(350 + 25 * seed));
         let dead = [1, 5];
         for at in dead {
             network.crash(at);
@@ -100,8 +99,7 @@ fn counts_agree_after_partition_at_any_trade_step() {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
         run(&mut network, &scene, 2);
-        let now = network.now();
-        network.run_until(now + Duration::from_millis(37 * seed));
+        network.run_until(network.now() + Duration::from_millis(37 * seed));
         network.partition((0..10).map(|at| u8::from(at % 3 == 0)).collect());
         run(&mut network, &scene, 8);
         network.partition(vec![0; 10]);
@@ -117,8 +115,7 @@ fn slots_of_permanently_failed_region_expire() {
     for seed in 0..30 {
         let scene = scene(seed, 10, 4);
         let mut network = network(&scene, seed);
-        let now = network.now();
-        network.run_until(now + Duration::from_millis(340 + 10 * seed));
+        network.run_until(network.now() + Duration::from_millis(340 + 10 * seed));
         let dead = [1, 5];
         for at in dead {
             network.crash(at);
