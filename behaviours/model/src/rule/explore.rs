@@ -10,6 +10,10 @@ use super::{
     frame_state::{FrameState, Randomness, Sent},
 };
 
+/// Unfinished states that an exploration may return: about 4 MB. Poor links would leave ten times
+/// as many, and sampling does as well with fewer, larger strata.
+const REST_MAX: usize = 1 << 14;
+
 /// The precision of an exploration.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Precision {
@@ -85,6 +89,9 @@ impl Explorer {
         }
         self.enter(stage, &mut spread, 1.0, first);
         for _ in 0..grain.events_max {
+            if keeps && self.heap.len() + spread.rest.len() >= REST_MAX {
+                break;
+            }
             let Some(pending) = self.next() else { break };
             let was_delivered = self.courses[pending.course].is_delivered(stage);
             let chance_min = if was_delivered {
@@ -107,7 +114,7 @@ impl Explorer {
         }
         if keeps {
             while let Some(pending) = self.next() {
-                let course = self.courses[pending.course].clone();
+                let course = std::mem::take(&mut self.courses[pending.course]);
                 spread.rest.push((pending.chance, course));
             }
         }
