@@ -91,7 +91,7 @@ fn plan_single_sink(
     if goal.recovery {
         plan = with_detours(&reach, plan);
     }
-    let predicted = crate::rule::predict(&reach, &plan, 0).reliability;
+    let predicted = crate::rule::predict_roughly(&reach, &plan).reliability;
     let attainable = Evaluator::new(network, flow, goal).attainable()[0];
     let sinks = vec![SinkForecast::new(sink, predicted, attainable, goal)];
     MulticastPlan { plan, sinks }

@@ -33,7 +33,7 @@ use self::{
 };
 use crate::{
     flow::{Plan, Reach},
-    rule::predict,
+    rule::predict_roughly,
 };
 
 /// Finds a plan for the flow of `reach`; empty if no path is in time. Deterministic.
@@ -91,7 +91,7 @@ fn fall_back_to_many_paths(
     } else {
         flood - (1.0 - GAIN) / 2.0 * (flood - search.path).max(0.0)
     };
-    let given = predict(reach, &plan, 0).reliability;
+    let given = predict_roughly(reach, &plan).reliability;
     if given >= wanted.min(goal.target) {
         return plan;
     }

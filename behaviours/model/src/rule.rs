@@ -71,22 +71,39 @@ const WIDTH_MIN: f64 = 2e-5;
 /// `high - low` is at most 0.001, and far below the miss rate of a reliable plan. Deterministic for
 /// a given `seed`. Panics if the plan contains an unknown link or node.
 pub fn predict(reach: &Reach<'_>, plan: &Plan, seed: u64) -> Prediction {
+    predict_within(reach, plan, seed, 0.0)
+}
+
+/// Like [`predict`], but `high - low` may reach a tenth of the misses. A plan over poor links then
+/// takes thousands of draws instead of millions.
+pub(crate) fn predict_roughly(reach: &Reach<'_>, plan: &Plan) -> Prediction {
+    predict_within(reach, plan, 0, DOUBT)
+}
+
+fn predict_within(reach: &Reach<'_>, plan: &Plan, seed: u64, doubt: f64) -> Prediction {
     let stage = CompiledPlan::new(reach, plan);
     let spread = Explorer::default().spread(&stage, Precision::FINE, true);
-    let prediction = sample::finish(&stage, spread, seed);
+    let prediction = sample::finish(&stage, spread, seed, doubt);
     let is_eager = plan.hot.iter().all(|hot| hot.mode == Mode::Eager);
     if prediction.method == Method::Exact || !is_eager || !plan.standby.is_empty() {
         return prediction;
     }
-    by_links(reach, plan, seed, prediction)
+    by_links(reach, plan, seed, doubt, prediction)
 }
 
 /// Without lazy links or recovery, a frame is in time if any path is. Network reliability estimates
 /// that more precisely than sampling frames.
-fn by_links(reach: &Reach<'_>, plan: &Plan, seed: u64, drawn: Prediction) -> Prediction {
+fn by_links(
+    reach: &Reach<'_>,
+    plan: &Plan,
+    seed: u64,
+    doubt: f64,
+    drawn: Prediction,
+) -> Prediction {
+    let misses = 1.0 - drawn.reliability;
     let sampling = Sampling {
         seed,
-        width_max: (DOUBT * (1.0 - drawn.reliability)).clamp(WIDTH_MIN, sample::WIDTH),
+        width_max: (DOUBT * misses).clamp(WIDTH_MIN, sample::WIDTH.max(doubt * misses)),
         ..Sampling::default()
     };
     let links = plan.hot.iter().map(|hot| hot.link);

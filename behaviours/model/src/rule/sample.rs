@@ -22,8 +22,14 @@ const DRAWS_MIN: usize = 4_096;
 /// The worst case needs 17 million draws: all states undecided, and half of them in time.
 const DRAWS_MAX: usize = 20_000_000;
 
-/// Combines the explored states with a sample of the rest.
-pub(super) fn finish(stage: &CompiledPlan, spread: Exploration, seed: u64) -> Prediction {
+/// Combines the explored states with a sample of the rest. The interval may be as wide as the
+/// fraction `doubt` of the misses.
+pub(super) fn finish(
+    stage: &CompiledPlan,
+    spread: Exploration,
+    seed: u64,
+    doubt: f64,
+) -> Prediction {
     let is_delivered = |rest: &(f64, FrameState)| rest.1.is_delivered(stage);
     let (settled, open): (Vec<_>, Vec<_>) = spread.rest.into_iter().partition(is_delivered);
     let mut fate = Draws(SplitMix64::seed_from_u64(seed));
@@ -45,7 +51,7 @@ pub(super) fn finish(stage: &CompiledPlan, spread: Exploration, seed: u64) -> Pr
         };
     }
     let mut drawn = open.draw(stage, DRAWS_MIN, &mut fate);
-    let needed = drawn.needed();
+    let needed = drawn.needed(WIDTH.max(doubt * (1.0 - low - drawn.delivered())));
     if needed > DRAWS_MIN {
         drawn = open.draw(stage, needed, &mut fate);
     }
@@ -129,8 +135,8 @@ impl Drawn {
         self.weight * (share * (1.0 - share) / draws).sqrt()
     }
 
-    fn needed(&self) -> usize {
-        let times = 2.0 * DEVIATIONS * self.deviation() / WIDTH;
+    fn needed(&self, width: f64) -> usize {
+        let times = 2.0 * DEVIATIONS * self.deviation() / width;
         let needed = self.draws as f64 * times * times;
         #[expect(
             clippy::cast_possible_truncation,

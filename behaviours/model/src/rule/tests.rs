@@ -189,6 +189,8 @@ fn large_state_space_falls_back_to_sampling() {
     assert_eq!(prediction.method, Method::Strata);
     assert!(prediction.high - prediction.low <= 1e-3, "{prediction:?}");
     assert_eq!(predict(&reach, &plan, 7), prediction);
+    let rough = predict_roughly(&reach, &plan);
+    assert!((rough.low..=rough.high).contains(&prediction.reliability));
     let mut rng = ChaCha12Rng::seed_from_u64(5);
     let sent = frames::send(&reach, &plan, 20_000, &mut rng);
     assert!(
