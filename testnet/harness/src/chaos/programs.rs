@@ -94,9 +94,21 @@ impl WorkloadProgram {
         let mut ticks = interval(FRAME_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_silenced = false;
+        let mut is_admitted = false;
         loop {
             let mut step = tokio::select! {
-                step = sender.progress() => step,
+                step = sender.progress() => {
+                    // A group holds the two calls in flight until its root has listed the sender.
+                    // Their deadline counts from then on.
+                    if pace.is_none() && step.is_ok() && !is_admitted {
+                        is_admitted = true;
+                        let sent = sender.totals().frames;
+                        for number in sent.saturating_sub(2)..sent {
+                            self.recorder.record(Observation::Sent(frame(number)));
+                        }
+                    }
+                    step
+                }
                 _ = ticks.tick(), if sender.has_room() => {
                     match pace.as_ref().map_or(SenderPace::Steady, |it| *it.borrow()) {
                         SenderPace::Silent => continue,
@@ -110,6 +122,7 @@ impl WorkloadProgram {
             };
             while let Err(error) = step {
                 sender.reattach(error).await?;
+                is_admitted = false;
                 let before = sender.totals();
                 is_silenced |= before.frames.is_multiple_of(2);
                 step = sender.resend().await.map(drop);
