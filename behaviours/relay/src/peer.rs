@@ -135,7 +135,7 @@ impl RelayPeer {
         self.control.clear();
         self.ready.clear();
         self.losses = LinkLosses::default();
-        self.receiver = HopReceiver::default();
+        self.receiver.reset();
         self.woken = false;
     }
 }

@@ -238,11 +238,14 @@ impl Market {
                     .on_release_report(&mut self.ctx, key, cell, &report);
             }
             Payload::Renew(counts) => self.on_renew(key, cell, &counts),
-            Payload::Bid(_) | Payload::Prepare(_) | Payload::Give(_) | Payload::Gone(_) => {
+            Payload::Bid(_) | Payload::Give(_) => {
                 let penalty = Output::Penalise(key.0, Offence::Protocol);
                 self.ctx.local.outputs.push_back(penalty);
             }
-            Payload::Vote(_)
+            // An honest sender repeats these two until it learns that this node's cell has changed.
+            Payload::Prepare(_)
+            | Payload::Gone(_)
+            | Payload::Vote(_)
             | Payload::Commit(_)
             | Payload::Abort
             | Payload::Done(_)

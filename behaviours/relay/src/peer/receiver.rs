@@ -18,11 +18,23 @@ const QUEUEING_US_MAX: u32 = 60_000_000;
 pub(crate) struct HopReceiver {
     hops: HopHistory,
     clock: QueueingEstimator,
+    /// The highest hop sequence number on the previous channel.
+    previous: Option<u32>,
     heard: Time,
     pub(crate) stalls: StallDetector,
 }
 
 impl HopReceiver {
+    /// Starts afresh for a new channel. Frames that were stuck in the previous one may still come
+    /// first, and only the old clock estimate shows their age.
+    pub(super) fn reset(&mut self) {
+        *self = Self {
+            clock: std::mem::take(&mut self.clock),
+            previous: self.hops.highest.or(self.previous),
+            ..Self::default()
+        };
+    }
+
     /// Records the hop fields of a frame and returns its queueing delay.
     pub(super) fn on_frame(
         &mut self,
@@ -32,6 +44,10 @@ impl HopReceiver {
         hop_clock: u32,
     ) -> Duration {
         if let Some(hop_seq) = hop_seq {
+            if self.hops.highest.is_none() && self.previous != Some(hop_seq.wrapping_sub(1)) {
+                // The peer may have restarted with another clock.
+                self.clock = QueueingEstimator::default();
+            }
             self.hops.note(now, hop_seq, gap);
         }
         self.heard = now;
@@ -185,6 +201,18 @@ mod tests {
             clock.queueing(Time(10_900), at(9_900)),
             Duration::from_micros(100)
         );
+    }
+
+    #[test]
+    fn only_the_next_frame_keeps_the_clock_across_channels() {
+        for (hop_seq, queueing_s) in [(8, 6), (1, 0)] {
+            let mut receiver = HopReceiver::default();
+            receiver.on_frame(Time::from_secs(10), Duration::ZERO, Some(7), 0);
+            receiver.reset();
+            let now = Time::from_secs(17);
+            let queueing = receiver.on_frame(now, Duration::ZERO, Some(hop_seq), 1_000_000);
+            assert_eq!(queueing, Duration::from_secs(queueing_s));
+        }
     }
 
     #[test]

@@ -43,7 +43,11 @@ impl Peers {
             return None;
         }
         let at = if let Some(at) = self.free.pop() {
-            self.slots[at as usize] = RelayPeer::new(id, config);
+            let before = std::mem::replace(self.get_mut(at), RelayPeer::new(id, config));
+            // A change of channel removes a neighbour without edges, and adds it again at once.
+            if before.id == id {
+                self.get_mut(at).receiver = before.receiver;
+            }
             at
         } else {
             self.slots.push(RelayPeer::new(id, config));
