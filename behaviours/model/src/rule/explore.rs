@@ -10,9 +10,9 @@ use super::{
     frame_state::{FrameState, Randomness, Sent},
 };
 
-/// Unfinished states that an exploration may return: about 4 MB. Poor links would leave ten times
+/// Unfinished states that an exploration may return: about 3 MB. Poor links would leave 30 times
 /// as many, and sampling does as well with fewer, larger strata.
-const REST_MAX: usize = 1 << 14;
+const REST_MAX: usize = 1 << 12;
 
 /// The precision of an exploration.
 #[derive(Clone, Copy, Debug)]
