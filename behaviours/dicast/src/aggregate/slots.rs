@@ -280,6 +280,11 @@ impl Slots {
         let Some(mut state) = self.state(slot).copied() else {
             return outcome;
         };
+        // A member that gave up its membership and took it back numbers its reports anew. No report
+        // is overtaken by this long.
+        if report.number <= state.number && now.since(state.at) > self.age_max {
+            state.number = 0;
+        }
         if term < state.term || term == state.term && report.number <= state.number {
             return outcome;
         }
