@@ -280,8 +280,8 @@ impl Slots {
         let Some(mut state) = self.state(slot).copied() else {
             return outcome;
         };
-        // A member that gave up its membership and took it back numbers its reports anew. No report
-        // is overtaken by this long.
+        // A member that rejoins without a `Join` may restart its report numbers below the last one.
+        // After this much silence, a lower number means that, and not reordering.
         if report.number <= state.number && now.since(state.at) > self.age_max {
             state.number = 0;
         }
