@@ -3,24 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_model::{
-    Link, Network,
-    flow::{Plan, Standby},
-};
+use opus_model::{Link, Network, flow::Plan};
 use opus_relay::Config;
 
 use crate::net::{
     Faults, LOSSLESS, Net, att,
-    plans::{planned, reach},
+    plans::{planned, reach, retransmitting},
 };
 
 /// One retransmitting link, which the plan believes to take 10 ms.
 fn link() -> Net {
     let links = vec![Link::new(0, 1, 10.0), Link::new(1, 0, 10.0)];
     let network = Network::new(2, links, vec![]).expect("a network");
-    let mut plan = Plan::eager([0]);
-    let (node, links) = (0, Vec::new());
-    plan.standby = vec![Standby { node, links }];
+    let plan = retransmitting(Plan::eager([0]), 0);
     planned(&reach(&network, 1, 1_000.0), &plan, Config::default())
 }
 

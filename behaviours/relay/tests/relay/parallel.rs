@@ -3,26 +3,19 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use opus_model::{
-    Link, Network,
-    flow::{Plan, Standby},
-};
+use opus_model::{Link, Network, flow::Plan};
 use opus_relay::{Config, FrameKind, FrameResult, Header, Purpose};
 
 use crate::net::{
     Net, OVERLAY, frames, id,
-    plans::{planned, reach},
+    plans::{planned, reach, retransmitting},
 };
 
 /// Node 0 sends to node 1, which acknowledges.
 fn pair() -> Net {
     let links = vec![Link::new(0, 1, 10.0), Link::new(1, 0, 10.0)];
     let network = Network::new(2, links, vec![]).unwrap();
-    let mut plan = Plan::eager([0]);
-    plan.standby = vec![Standby {
-        node: 0,
-        links: vec![],
-    }];
+    let plan = retransmitting(Plan::eager([0]), 0);
     planned(&reach(&network, 1, 500.0), &plan, Config::default())
 }
 

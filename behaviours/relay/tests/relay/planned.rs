@@ -16,7 +16,7 @@ use opus_relay::{
 
 use crate::net::{
     Net, OVERLAY, att, flow_of, id, payload,
-    plans::{BATCH, diamond, install, planned, reach, with_standby},
+    plans::{BATCH, diamond, install, planned, reach, retransmitting, with_standby},
 };
 
 /// S to J by A or B, J to D.
@@ -93,11 +93,7 @@ fn figure_5_matches_the_computed_values() {
     let each = run(&reach, &eager, &config, 60_000);
     assert_near(each.on_time, 0.99531, 0.001);
     assert_near(each.last, 1.8818, 0.005 * 1.8818);
-    let mut resend = eager;
-    resend.standby = vec![Standby {
-        node: 3,
-        links: vec![],
-    }];
+    let resend = retransmitting(eager, 3);
     let resend = run(&reach, &resend, &Config::default(), 60_000);
     assert_near(resend.on_time, 0.99641, 0.001);
     assert_near(resend.last / one.last, 1.01, 0.002);
@@ -239,11 +235,7 @@ fn accepts_only_newer_plans_from_the_source() {
 fn plan_and_buffers_expire_with_the_lease() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
-    let mut plan = Plan::eager([0, 2]);
-    plan.standby = vec![Standby {
-        node: 1,
-        links: vec![],
-    }];
+    let plan = retransmitting(Plan::eager([0, 2]), 1);
     let mut net = planned(&reach, &plan, Config::default());
     net.stream(0, 0, 500, Duration::from_millis(1));
     assert!(
@@ -266,11 +258,7 @@ fn plan_and_buffers_expire_with_the_lease() {
 fn floods_of_frames_and_replies_use_bounded_memory() {
     let network = diamond();
     let reach = reach(&network, 3, 100.0);
-    let mut plan = Plan::eager([0, 2]);
-    plan.standby = vec![Standby {
-        node: 1,
-        links: vec![],
-    }];
+    let plan = retransmitting(Plan::eager([0, 2]), 1);
     let config = Config {
         buffers: opus_relay::BufferConfig {
             total_bytes: 64 << 10,
@@ -325,11 +313,7 @@ fn nack_triggers_retransmission_before_the_timeout() {
     let network = Network::new(2, vec![lossy, Link::new(1, 0, 10.0)], vec![]).unwrap();
     // The acknowledgement timeout of 22.7 ms would be too late for a retransmission.
     let reach = reach(&network, 1, 32.5);
-    let mut plan = Plan::eager([0]);
-    plan.standby = vec![Standby {
-        node: 0,
-        links: vec![],
-    }];
+    let plan = retransmitting(Plan::eager([0]), 0);
     let mut net = planned(&reach, &plan, Config::default());
     net.stream(0, 0, 5_000, Duration::from_micros(100));
     net.run_for(Duration::from_secs(2));
@@ -344,11 +328,7 @@ fn nack_triggers_retransmission_before_the_timeout() {
 fn short_link(lag_ms: u64) -> Net {
     let links = vec![Link::new(0, 1, 0.2), Link::new(1, 0, 0.2)];
     let network = Network::new(2, links, vec![]).expect("a network");
-    let mut plan = Plan::eager([0]);
-    plan.standby = vec![Standby {
-        node: 0,
-        links: vec![],
-    }];
+    let plan = retransmitting(Plan::eager([0]), 0);
     let mut net = planned(&reach(&network, 1, 200.0), &plan, Config::default());
     net.lag = Duration::from_millis(lag_ms);
     net

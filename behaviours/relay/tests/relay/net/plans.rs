@@ -68,6 +68,13 @@ pub(crate) fn diamond() -> Network {
     Network::new(4, links, vec![]).expect("a network")
 }
 
+/// `plan`, in which `node` repeats lost frames on the same link.
+pub(crate) fn retransmitting(mut plan: Plan, node: usize) -> Plan {
+    let links = Vec::new();
+    plan.standby = vec![Standby { node, links }];
+    plan
+}
+
 /// The primary path is 0 - 1 - 3. Node 1 can return `Cannot` to 0, which then uses 2.
 pub(crate) fn with_standby() -> Plan {
     let mut plan = Plan::eager([0, 2]);
