@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
 use crate::{ends, poll_for, wait_timeout};
@@ -162,7 +162,13 @@ pub fn assert_no_panic(name: &str, log: &str) {
 /// Sends a signal to a child that has not been awaited.
 pub fn send_signal(child: &Child, signal: Signal) {
     let pid = child.id().expect("the process is running");
-    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
+    let pid = Pid::from_raw(pid.cast_signed()).unwrap();
+    kill_process(pid, signal).unwrap();
+    if signal == Signal::STOP {
+        // The other threads keep running until the one that takes the signal is scheduled.
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(pid), stopped).unwrap();
+    }
 }
 
 #[cfg(test)]
