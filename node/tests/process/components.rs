@@ -240,16 +240,16 @@ async fn misbehaving_components_do_not_affect_others() {
             "it ended",
         ),
         (
-            "print",
-            "while :; do echo 0123456789abcdef; done".to_owned(),
-            "0123456789abcdef",
-        ),
-        (
             "write",
             format!("{grow} 1000000 ]; do x=$x$x; done; while :; do i=$((i+1)); echo $x >$i; done"),
             "files exceeded the limit of its slots",
         ),
         ("fork", "(echo forked); echo over".to_owned(), "it ended"),
+        (
+            "print",
+            "while :; do echo 0123456789abcdef; done".to_owned(),
+            "0123456789abcdef",
+        ),
         ("hang", "echo here; while :; do :; done".to_owned(), "here"),
     ];
     let mut digests = Vec::new();
@@ -259,13 +259,16 @@ async fn misbehaving_components_do_not_affect_others() {
     let mut node = approved.node().await;
     let good = deploy(&node, "good", 1, &subscriber).await;
     let mut apps = Vec::new();
-    for ((name, ..), digest) in bad.iter().zip(&digests) {
-        apps.push(deploy(&node, name, 2, digest).await);
+    // The last two spin. Components have the lowest priority, so the others would starve.
+    for batch in [0..4, 4..6] {
+        for index in batch.clone() {
+            apps.push(deploy(&node, bad[index].0, 2, &digests[index]).await);
+        }
+        for index in batch {
+            wait_for_log(&node, &apps[index].name, bad[index].2).await;
+        }
     }
-    for (app, (_, _, words)) in apps.iter().zip(&bad) {
-        wait_for_log(&node, &app.name, words).await;
-    }
-    let forked = log(&node, &apps[4].name).await.unwrap();
+    let forked = log(&node, &apps[3].name).await.unwrap();
     assert!(!forked.iter().any(|line| line == "forked"), "{forked:?}");
     // A well-behaved component is still served.
     serves(&node, &good.name).await;
