@@ -165,7 +165,7 @@ pub fn send_signal(child: &Child, signal: Signal) {
     let pid = Pid::from_raw(pid.cast_signed()).unwrap();
     kill_process(pid, signal).unwrap();
     if signal == Signal::STOP {
-        // The other threads keep running until the one that takes the signal is scheduled.
+        // The process keeps running until the kernel schedules the signalled thread.
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         waitid(WaitId::Pid(pid), stopped).unwrap();
     }
