@@ -36,6 +36,13 @@ impl Bucket {
         }
     }
 
+    /// Changes the rate and the size from `now` on, and keeps the tokens that fit.
+    pub fn resize(&mut self, now: Time, per_s: u32, burst: u32) {
+        self.refill(now);
+        self.per_s = per_s.max(1);
+        self.burst = burst.max(1);
+    }
+
     /// Takes a token. Returns whether there was one.
     pub fn take(&mut self, now: Time) -> bool {
         self.take_many(now, 1)

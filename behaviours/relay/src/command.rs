@@ -171,6 +171,8 @@ pub enum Command {
         /// Epoch of the plan; 0 for no plan.
         epoch: u64,
     },
+    /// Concerns the measurement of this node's line.
+    Line(crate::LineCommand),
     /// Stops forwarding under the overlay's installed plans. The node still receives their frames,
     /// and follows later plans as usual.
     StopRelaying {
@@ -285,6 +287,25 @@ pub enum Event {
         offered: u64,
         /// Frames delivered to a local sink before their deadline.
         on_time: u64,
+    },
+    /// A flow that follows the tree has advanced. Emitted at most once per digest interval.
+    Progress {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The flow's tag.
+        flow: u64,
+        /// The highest sequence number that this node has.
+        top: u64,
+        /// Timed class: all frames that have arrived in time.
+        in_time: Option<u64>,
+        /// Payload of all frames that have arrived.
+        bytes: u64,
+    },
+    /// The local source of a complete flow has more frames than the tree takes. Repeated each
+    /// digest interval.
+    Backlog {
+        /// The overlay.
+        overlay: OverlayId,
     },
     /// Outcome of the planned frames written to a neighbour in one 100 ms slot. Emitted only for
     /// links that have lost frames.

@@ -550,6 +550,10 @@ impl Complete {
         ctx.timers.clear(Timer::Gap(self.name.at));
     }
 
+    pub(crate) const fn tag(&self) -> u64 {
+        self.name.tag
+    }
+
     pub(crate) fn snapshot(&self) -> FlowStats {
         FlowStats {
             progress: FlowProgress {

@@ -9,7 +9,7 @@ use crate::{
     command::{Delivery, Event, Notice},
     config::Config,
     flow::FlowRef,
-    header::{FrameKind, Header, is_authentic, low, resealed},
+    header::{FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
     policy::Policy,
 };
@@ -36,6 +36,8 @@ pub(crate) enum Timer {
     Silence(FlowRef),
     /// Keepalives are due or overdue in the overlay of this slot.
     Keepalive(u16),
+    /// Queries that measure the line are due.
+    Line,
 }
 
 impl Timer {
@@ -45,6 +47,7 @@ impl Timer {
             Self::Sweep => "kept frames",
             Self::Silence(_) => "silent flow",
             Self::Keepalive(_) => "keepalives",
+            Self::Line => "line queries",
             Self::Gap(_) => "gap in a flow",
             Self::Reorder(_) => "missing timed frame",
             Self::AckTimeout(_) => "missing acknowledgement",
@@ -94,6 +97,8 @@ pub(crate) struct Ctx<'a> {
     pub(crate) ring_bytes: &'a mut usize,
     /// Bytes of kept frames that each flow may hold when memory is short.
     pub(crate) keep_share: usize,
+    /// Whether frames wait for this node's line. Repeats would then only displace other frames.
+    pub(crate) is_line_full: bool,
     /// This node's parent in the overlay.
     pub(crate) parent: Option<PeerIndex>,
     /// The overlay's delivery policy.
@@ -166,16 +171,9 @@ impl Ctx<'_> {
         let state = self.peers.get_mut(peer);
         let hop_flags = state.sender.hop_flags();
         let header = Header {
-            hop_seq: low(state.sender.next_hop()),
-            hop_clock: low(self.now.0),
-            left: 0,
-            hop_limit: 1,
-            kind: control.kind,
             flags: control.flags,
-            flow: tag,
             seq: control.seq,
-            epoch: 0,
-            ms: 0,
+            ..Header::control(self.now, state.sender.next_hop(), control.kind, tag)
         };
         let mut head = header.write(payload.len());
         head[17] = hop_flags;

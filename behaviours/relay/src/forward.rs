@@ -17,6 +17,7 @@ use crate::{
     flow::{FlowId, FlowRef},
     hasher::IdHasher,
     header::{BODY_BYTES, FrameKind, Header, is_parallel},
+    line::Line,
     overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
     sink::start::Starts,
@@ -28,6 +29,7 @@ use crate::{
 pub use self::purpose::Purpose;
 
 mod early;
+mod line;
 mod purpose;
 mod receive;
 mod tables;
@@ -59,6 +61,7 @@ pub struct Forward {
     /// Each flow's share of the memory for kept frames, as of the last sweep.
     keep_share: usize,
     early: EarlyFrames,
+    line: Line,
 }
 
 impl Forward {
@@ -75,11 +78,12 @@ impl Forward {
             parked: BTreeMap::new(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
-            timers: Timers::new(2 + config.overlays_max + 5 * flows),
+            timers: Timers::new(3 + config.overlays_max + 5 * flows),
             ticking: false,
             ring_bytes: 0,
             keep_share: usize::MAX,
             early: EarlyFrames::default(),
+            line: Line::default(),
             config,
             me,
         }
@@ -151,6 +155,7 @@ impl Forward {
                 start,
             } => self.add_sink(now, overlay, att, Starts::new(&start)),
             Command::SinkGone { overlay, att } => self.remove_sink(now, overlay, att),
+            Command::Line(command) => self.on_line_command(now, command),
             Command::Taken { att, frames, .. } => self.taken(now, att, frames),
         }
     }
@@ -186,7 +191,8 @@ impl Forward {
             header.hop_clock,
         );
         if header.flow == EDGE_TAG && header.kind == FrameKind::Top {
-            return self.on_keepalive(now, peer, &header, &frame);
+            let result = self.on_line_frame(now, peer, &header, &frame);
+            return result.unwrap_or_else(|| self.on_keepalive(now, peer, &header, &frame));
         }
         let Some((at, may_send)) = self.may_send(now, peer, &header) else {
             self.early.keep(now, from, &header, frame, transit);
@@ -259,7 +265,10 @@ impl Forward {
         {
             self.write_control(now, at, pending, out);
         }
-        let space = budget.saturating_sub(out.len());
+        self.finish_batch(now, at, 0, out);
+        let start = out.len();
+        let budget = budget.min(start.saturating_add(self.peers.get(at).room()));
+        let space = budget.saturating_sub(start);
         let reserve = if self.peers.get(at).ready.is_empty() {
             0
         } else {
@@ -278,8 +287,11 @@ impl Forward {
             }
         }
         self.write_timed(now, at, out, budget);
+        self.write_padding(now, at, out, budget);
+        self.finish_batch(now, at, out.len() - start, out);
         self.report_losses(now, at);
-        let more = self.peers.get(at).has_work();
+        let state = self.peers.get(at);
+        let more = state.has_work() || (self.line.pads(at) && state.room() > 0);
         if !more {
             self.peers.drained(at);
         }
@@ -397,6 +409,7 @@ impl Forward {
             match timer {
                 Timer::Tick => self.on_tick(now),
                 Timer::Sweep => self.on_sweep(now),
+                Timer::Line => self.on_line_timer(now),
                 Timer::Silence(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_silence(ctx, at));
                 }
@@ -506,6 +519,7 @@ impl Forward {
             ticking: &mut self.ticking,
             ring_bytes: &mut self.ring_bytes,
             keep_share: self.keep_share,
+            is_line_full: self.line.is_full(now),
             parent: overlay.parent,
             policy: overlay.policy,
             key: overlay.key,

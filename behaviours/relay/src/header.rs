@@ -11,7 +11,7 @@ use std::{ops::Range, time::Duration};
 
 use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
-use opus_core::{NodeId, OverlayId};
+use opus_core::{NodeId, OverlayId, Time};
 
 use crate::config::Config;
 
@@ -142,6 +142,22 @@ pub enum BadFrame {
 }
 
 impl Header {
+    /// The header of a single-hop control frame that is written at `now`.
+    pub(crate) fn control(now: Time, hop_seq: u64, kind: FrameKind, flow: u64) -> Self {
+        Self {
+            hop_seq: low(hop_seq),
+            hop_clock: low(now.0),
+            left: 0,
+            hop_limit: 1,
+            kind,
+            flags: 0,
+            flow,
+            seq: 0,
+            epoch: 0,
+            ms: 0,
+        }
+    }
+
     /// Reads the header of `body`, a frame without its length field.
     ///
     /// Errors: [`BadFrame`].

@@ -115,6 +115,7 @@ mod forward;
 mod hasher;
 mod header;
 mod install;
+mod line;
 mod overlay;
 mod peer;
 mod policy;
@@ -141,6 +142,7 @@ pub use crate::{
         FrameKind, HEADER_BYTES, Header, flow_tag,
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
+    line::{LineCommand, LineEstimate, Uploaded},
     policy::{Behind, Policy},
     predecessor::Predecessor,
     sink::start::SinkStart,

@@ -439,6 +439,9 @@ impl OpenOverlay {
                 &self.neighbours
             };
             busy |= stream.retired.is_some();
+            if self.mesh.is_none() || self.failover.is_some() {
+                stream.report_progress(ctx, self.id);
+            }
             for flow in stream.flows.iter_mut().flatten() {
                 busy |= match flow {
                     Flow::Timed(flow) => flow.on_tick(ctx, neighbours, &mut self.sinks),

@@ -1,6 +1,7 @@
 //! Per-neighbour state: send queues and the hop sequence in each direction.
 
 mod losses;
+pub(crate) mod queueing;
 mod receiver;
 mod sender;
 pub(crate) mod stalls;
@@ -11,7 +12,7 @@ use std::{collections::VecDeque, time::Duration};
 use opus_core::{NodeId, Time};
 
 use self::{losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
-use crate::{config::Config, flow::FlowRef, queue::Queue};
+use crate::{config::Config, flow::FlowRef, line::LineLink, queue::Queue};
 
 /// Index of a neighbour in [`table::Peers`].
 pub(crate) type PeerIndex = u32;
@@ -35,6 +36,8 @@ pub(crate) enum PendingControl {
     Keepalive(u16),
     /// A keepalive that also states the frames that this node has.
     Holdings(u16),
+    /// Answers the latest query about the neighbour's line.
+    Report,
 }
 
 impl PendingControl {
@@ -46,7 +49,8 @@ impl PendingControl {
             | Self::Top(_)
             | Self::Fetch(_)
             | Self::Keepalive(_)
-            | Self::Holdings(_) => false,
+            | Self::Holdings(_)
+            | Self::Report => false,
         }
     }
 }
@@ -61,6 +65,8 @@ pub(crate) struct RelayPeer {
     pub(crate) receiver: HopReceiver,
     /// Losses among the written frames.
     pub(crate) losses: LinkLosses,
+    /// Present while the channel crosses this node's line.
+    pub(crate) line: Option<Box<LineLink>>,
     /// One-way delay from the probe.
     pub(crate) delay: Duration,
     /// Queued timed frames.
@@ -91,6 +97,7 @@ impl RelayPeer {
             sender: HopSender::default(),
             receiver: HopReceiver::default(),
             losses: LinkLosses::default(),
+            line: None,
             delay: Duration::ZERO,
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),
@@ -126,7 +133,20 @@ impl RelayPeer {
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.control.is_empty() || !self.timed.is_empty() || !self.ready.is_empty()
+        self.has_control() || (self.has_frames() && self.room() > 0)
+    }
+
+    pub(crate) fn has_control(&self) -> bool {
+        !self.control.is_empty() || self.line.as_ref().is_some_and(|link| link.wants_query)
+    }
+
+    pub(crate) fn has_frames(&self) -> bool {
+        !self.timed.is_empty() || !self.ready.is_empty()
+    }
+
+    /// Bytes of data frames that the link's window admits.
+    pub(crate) fn room(&self) -> usize {
+        self.line.as_ref().map_or(usize::MAX, |link| link.room())
     }
 
     /// Drops all queues and link state. The caller resets the flows' queued flags.
@@ -136,6 +156,7 @@ impl RelayPeer {
         self.ready.clear();
         self.losses = LinkLosses::default();
         self.receiver.reset();
+        self.line = None;
         self.woken = false;
     }
 }

@@ -468,7 +468,7 @@ impl PlanRouter {
 
     /// Retransmits `seq` over a standby link or over `link` again, as `retry` prefers. Sends
     /// `Cannot` upstream if neither is possible. A frame that may only be delayed is not repeated
-    /// while it is still queued, or beyond the [`budget`].
+    /// while it is still queued, or beyond the [`budget`]. None is repeated on a full line.
     fn retransmit(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -484,7 +484,9 @@ impl PlanRouter {
         let expires = kept.item.expires;
         if let Some(link) = part.retry_link((link, retry), &kept.marks, ctx.now, expires) {
             let queue = &ctx.peers.get(part.outbound[link].peer).timed;
-            if retry == RetryPath::Other && !self.retries.admit(&kept.item, queue) {
+            if ctx.is_line_full
+                || (retry == RetryPath::Other && !self.retries.admit(&kept.item, queue))
+            {
                 return;
             }
             let item = Queued::new(

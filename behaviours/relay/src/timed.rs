@@ -121,6 +121,13 @@ impl Timed {
         self.window.before(seq)
     }
 
+    /// The highest sequence number that was sent or received here.
+    pub(crate) fn top_received(&self) -> u64 {
+        self.source
+            .next()
+            .map_or(self.window.top(), |next| next.saturating_sub(1))
+    }
+
     /// Limits a frame's remaining time to the flow's deadline.
     pub(crate) fn clamp(&self, left: Duration) -> Duration {
         left.min(self.deadline)

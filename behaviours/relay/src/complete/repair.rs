@@ -308,8 +308,12 @@ impl Complete {
         } else {
             (4 * eighth, small)
         };
-        // An eighth of the window in bytes, at the ring's mean frame size.
-        let progress = received.max(acked);
+        // An eighth of the window in bytes, at the ring's mean frame size; a relay passes on less.
+        let progress = received.max(if self.links.is_empty() {
+            acked
+        } else {
+            acked.saturating_mul(4)
+        });
         let is_due = received >= received_step
             || acked >= acked_step
             || progress.saturating_mul(self.ring.bytes() as u64)

@@ -148,7 +148,8 @@ impl SendWindow {
         self.resend.pop_front();
     }
 
-    fn cursor(&self) -> u64 {
+    /// The first frame that was never written.
+    pub(super) fn cursor(&self) -> u64 {
         self.base + self.sent.len() as u64
     }
 

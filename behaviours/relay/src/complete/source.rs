@@ -16,6 +16,9 @@ use crate::{
     source::{Batch, SendError, SentBatch, data_header, ms_since},
 };
 
+/// Unsent bytes that count as a backlog. Less is sent before a tree can change.
+const BACKLOG_BYTES_MIN: u64 = 512 << 10;
+
 impl Complete {
     /// Attaches the local source. It starts at `seq_first`, or continues after the ring's frames.
     pub(crate) fn begin(&mut self, ctx: &mut Ctx<'_>, seq_first: u64, stated: Option<Statement>) {
@@ -100,6 +103,25 @@ impl Complete {
         self.advance_stable(ctx);
         ctx.arm_tick();
         Ok(SentBatch { seq: first, n: fit })
+    }
+
+    /// Whether frames of the local source wait for a child's link, or for a slow link further down.
+    pub(crate) fn has_backlog(&self, ctx: &Ctx<'_>) -> bool {
+        let queued = self.links.iter().filter(|link| link.window.is_queued);
+        let sent = queued
+            .map(|link| link.window.cursor())
+            .min()
+            .unwrap_or(u64::MAX);
+        let unsent = self.ring.end().unwrap_or(0).saturating_sub(sent);
+        let frame_bytes = self
+            .ring
+            .bytes()
+            .checked_div(self.ring.frames())
+            .unwrap_or(0);
+        let is_full =
+            self.window.blocked && self.window.bytes >= ctx.config.complete.window_bytes / 2;
+        self.role == Role::Source
+            && (is_full || unsent.saturating_mul(frame_bytes as u64) >= BACKLOG_BYTES_MIN)
     }
 
     /// Number of `frames` that fit in the window; at least one if nothing is outstanding.

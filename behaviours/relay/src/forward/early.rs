@@ -102,16 +102,8 @@ mod tests {
     /// Buffers a frame of `bytes` from node `from`, with `left_ms` until its deadline.
     fn keep(early: &mut EarlyFrames, now: Time, from: u32, bytes: usize, left_ms: u32) {
         let header = Header {
-            hop_seq: 0,
-            hop_clock: 0,
             left: left_ms * 100,
-            hop_limit: 1,
-            kind: FrameKind::Data,
-            flags: 0,
-            flow: 0,
-            seq: 1,
-            epoch: 0,
-            ms: 0,
+            ..Header::control(now, 0, FrameKind::Data, 0)
         };
         let frame = Bytes::from(vec![0; bytes]);
         early.keep(

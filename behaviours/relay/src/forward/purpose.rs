@@ -17,23 +17,27 @@ pub enum Purpose {
     Members,
     /// For a source at this node.
     Own,
-    /// Acknowledgements and other control frames.
-    Control,
 }
 
 impl Forward {
-    /// The highest purpose among the frames queued for `peer`; `None` if there are none.
+    /// Whether a control frame is queued for `peer`. A fill with a budget of 1 takes it.
+    pub fn has_control(&self, peer: NodeId) -> bool {
+        self.peers
+            .find(peer)
+            .is_some_and(|at| self.peers.get(at).has_control())
+    }
+
+    /// The highest purpose among the data frames queued for `peer`; `None` if there are none.
     pub fn waiting(&self, peer: NodeId) -> Option<Purpose> {
-        let peer = self.peers.get(self.peers.find(peer)?);
-        if !peer.control.is_empty() {
-            return Some(Purpose::Control);
-        }
+        let at = self.peers.find(peer)?;
+        let peer = self.peers.get(at);
         let mut last_tag = None;
         let tags = peer.timed.iter().map(|item| tag_and_seq(&item.frame).0);
         let tags = tags.filter(|tag| last_tag.replace(*tag) != Some(*tag));
         let timed = tags.filter_map(|tag| self.tags.get(&tag));
         let flows = timed.chain(&peer.ready);
-        flows.filter_map(|at| Some(self.purpose(*at)?.1)).max()
+        let purpose = flows.filter_map(|at| Some(self.purpose(*at)?.1)).max();
+        purpose.or(self.line.pads(at).then_some(Purpose::Others))
     }
 
     /// Calls `count` with overlay, purpose and payload bytes for the data frames in `written`,

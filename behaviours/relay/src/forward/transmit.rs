@@ -58,14 +58,15 @@ impl Forward {
             self.peers.get_mut(at).sender.set_parallel(false);
         }
         let state = self.peers.get(at);
-        !state.timed.is_empty() || state.control.iter().any(PendingControl::is_reply)
+        (!state.timed.is_empty() && state.room() > 0)
+            || state.control.iter().any(PendingControl::is_reply)
     }
 
     /// Appends copies of the timed frames in `written`, which [`Forward::poll_send`] or
     /// [`Forward::poll_parallel`] has just filled for `peer`. Frames beyond 128 kB/s for one
-    /// neighbour are not copied.
+    /// neighbour are not copied, and none are while the line is full.
     pub fn copy_timed(&mut self, now: Time, peer: NodeId, mut written: &[u8], out: &mut BytesMut) {
-        let Some(at) = self.peers.find(peer) else {
+        let Some(at) = self.peers.find(peer).filter(|_| !self.line.is_full(now)) else {
             return;
         };
         while let Some(head) = written.first_chunk::<HEADER_BYTES>()
@@ -98,8 +99,9 @@ impl Forward {
     fn write_parallel(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {
         let mut turn = self.peers.get(at).sender.next_turn();
         self.write_replies(now, at, &mut outs[turn % outs.len()], budget);
+        let budget = budget.min(self.peers.get(at).room());
         let mut written = 0;
-        loop {
+        while written < budget {
             let out = &mut outs[turn % outs.len()];
             let before = out.len();
             self.write_timed(now, at, out, before + TURN_BYTES);
@@ -108,6 +110,10 @@ impl Forward {
                 break;
             }
             turn += 1;
+        }
+        if written > 0 {
+            // On the first substream, a query would overtake these frames.
+            self.finish_batch(now, at, written, &mut outs[turn % outs.len()]);
         }
         self.peers.get_mut(at).sender.end_turn(turn % outs.len());
     }
@@ -136,6 +142,7 @@ impl Forward {
         let (at, kind) = match pending {
             PendingControl::Digest(at) => (at, FrameKind::Digest),
             PendingControl::Top(at) => (at, FrameKind::Top),
+            PendingControl::Report => return self.write_report(now, peer, out),
             PendingControl::Fetch(at) => {
                 self.with_slot(now, at.overlay, |overlay, ctx| {
                     overlay
@@ -249,7 +256,8 @@ impl Forward {
                 | PendingControl::Top(_)
                 | PendingControl::Fetch(_)
                 | PendingControl::Keepalive(_)
-                | PendingControl::Holdings(_) => return,
+                | PendingControl::Holdings(_)
+                | PendingControl::Report => return,
             };
             let control = ControlHeader {
                 kind,

@@ -3,8 +3,8 @@
 use opus_core::{NodeId, OverlayId, Time};
 
 use crate::{
-    complete::Complete, config::Config, context::Ctx, flow::FlowId, header::flow_tag,
-    sink::LocalSink, source::LocalSource, timed::Timed,
+    command::Event, complete::Complete, config::Config, context::Ctx, flow::FlowId,
+    header::flow_tag, sink::LocalSink, source::LocalSource, timed::Timed,
 };
 
 /// Number of slots for the current and the former source.
@@ -66,6 +66,8 @@ pub(crate) struct SourceFlows {
     /// Whether a local program sends these flows, or did so.
     pub(crate) is_own: bool,
     pub(crate) flows: [Option<Flow>; Config::FLOWS as usize],
+    /// The top of each flow in its last [`Event::Progress`].
+    reported: [u64; Config::FLOWS as usize],
 }
 
 impl SourceFlows {
@@ -76,6 +78,7 @@ impl SourceFlows {
             local: None,
             is_own: false,
             flows: Default::default(),
+            reported: Default::default(),
         }
     }
 
@@ -91,6 +94,45 @@ impl SourceFlows {
         }
         self.local = Some(local);
         self.is_own = true;
+    }
+
+    /// Reports the flows that have advanced, and a backlog of the local source.
+    pub(super) fn report_progress(&mut self, ctx: &mut Ctx<'_>, overlay: OverlayId) {
+        for (flow, reported) in self.flows.iter().zip(&mut self.reported) {
+            let (flow, top, in_time, bytes) = match flow {
+                Some(Flow::Timed(flow)) => {
+                    let in_time = flow.stats.frames.saturating_sub(flow.stats.late);
+                    (
+                        flow.name.tag,
+                        flow.top_received(),
+                        Some(in_time),
+                        flow.stats.bytes,
+                    )
+                }
+                Some(Flow::Complete(flow)) => {
+                    if flow.has_backlog(ctx) {
+                        ctx.out.emit(Event::Backlog { overlay });
+                    }
+                    let stats = flow.snapshot();
+                    (
+                        flow.tag(),
+                        stats.progress.next.saturating_sub(1),
+                        None,
+                        stats.bytes,
+                    )
+                }
+                None => continue,
+            };
+            if std::mem::replace(reported, top) != top && bytes > 0 {
+                ctx.out.emit(Event::Progress {
+                    overlay,
+                    flow,
+                    top,
+                    in_time,
+                    bytes,
+                });
+            }
+        }
     }
 
     /// Its flows, each with its next unused sequence number.

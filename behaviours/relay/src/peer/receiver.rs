@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::stalls::StallDetector;
+use super::{queueing::QueueingEstimator, stalls::StallDetector};
 use crate::header::low;
 
 /// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
 const CLOCK_MEMORY: Duration = Duration::from_secs(30);
-
-/// An apparent queueing delay above this value means that a clock was reset.
-const QUEUEING_US_MAX: u32 = 60_000_000;
 
 /// The receiving side of a link's hop sequence.
 #[derive(Debug, Default)]
@@ -21,6 +18,10 @@ pub(crate) struct HopReceiver {
     /// The highest hop sequence number on the previous channel.
     previous: Option<u32>,
     heard: Time,
+    /// The least clock difference since the last report.
+    fastest_us: Option<u32>,
+    /// The number of the latest query that has no report yet.
+    queried: Option<u64>,
     pub(crate) stalls: StallDetector,
 }
 
@@ -51,7 +52,24 @@ impl HopReceiver {
             self.hops.note(now, hop_seq, gap);
         }
         self.heard = now;
-        self.clock.queueing(now, hop_clock)
+        let difference_us = low(now.0).wrapping_sub(hop_clock);
+        let is_faster = |fastest: u32| difference_us.wrapping_sub(fastest).cast_signed() < 0;
+        if self.fastest_us.is_none_or(is_faster) {
+            self.fastest_us = Some(difference_us);
+        }
+        self.clock.queueing(now, difference_us, CLOCK_MEMORY)
+    }
+
+    /// Records a query. Returns whether it needs a report of its own.
+    pub(crate) fn on_query(&mut self, number: u64) -> bool {
+        let before = self.queried;
+        self.queried = before.max(Some(number));
+        before.is_none()
+    }
+
+    /// Takes the content of the next report; see [`crate::line::Report`].
+    pub(crate) fn take_report(&mut self) -> Option<(u64, u32)> {
+        self.queried.take().zip(self.fastest_us.take())
     }
 
     /// Arrival time of the last frame.
@@ -148,60 +166,9 @@ impl HopHistory {
     }
 }
 
-/// Estimates queueing delay from two unsynchronised clocks that run at the same rate. The minimum
-/// clock difference of the last 30 to 60 s counts as zero queueing.
-#[derive(Debug, Default)]
-struct QueueingEstimator {
-    /// The first clock difference; later ones are relative to it.
-    origin: Option<u32>,
-    min: i32,
-    min_before: i32,
-    since: Time,
-}
-
-impl QueueingEstimator {
-    fn queueing(&mut self, now: Time, hop_clock: u32) -> Duration {
-        let difference = low(now.0).wrapping_sub(hop_clock);
-        let origin = *self.origin.get_or_insert_with(|| {
-            self.since = now;
-            difference
-        });
-        let relative = difference.wrapping_sub(origin).cast_signed();
-        if now - self.since > CLOCK_MEMORY {
-            self.since = now;
-            self.min_before = self.min;
-            self.min = relative;
-        }
-        self.min = self.min.min(relative);
-        let min = self.min.min(self.min_before);
-        let queueing = relative.wrapping_sub(min).cast_unsigned();
-        if queueing > QUEUEING_US_MAX {
-            *self = Self::default();
-            return Duration::ZERO;
-        }
-        Duration::from_micros(u64::from(queueing))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn queueing_is_transit_time_above_the_minimum() {
-        let mut clock = QueueingEstimator::default();
-        let at = |us: u64| low(us + 4_000_000_000);
-        assert_eq!(clock.queueing(Time(1_000), at(0)), Duration::ZERO);
-        assert_eq!(
-            clock.queueing(Time(9_500), at(8_000)),
-            Duration::from_micros(500)
-        );
-        assert_eq!(clock.queueing(Time(9_900), at(9_000)), Duration::ZERO);
-        assert_eq!(
-            clock.queueing(Time(10_900), at(9_900)),
-            Duration::from_micros(100)
-        );
-    }
 
     #[test]
     fn only_the_next_frame_keeps_the_clock_across_channels() {
@@ -213,15 +180,6 @@ mod tests {
             let queueing = receiver.on_frame(now, Duration::ZERO, Some(hop_seq), 1_000_000);
             assert_eq!(queueing, Duration::from_secs(queueing_s));
         }
-    }
-
-    #[test]
-    fn clock_reset_restarts_the_estimate() {
-        let mut clock = QueueingEstimator::default();
-        assert_eq!(clock.queueing(Time(1_000), 1_000), Duration::ZERO);
-        assert_eq!(clock.queueing(Time(2_000), 2_000_000_000), Duration::ZERO);
-        let late = clock.queueing(Time(3_000), 1_000);
-        assert!(late <= Duration::from_mins(1));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 use opus_core::NodeId;
 
 use super::{PeerIndex, RelayPeer};
-use crate::{config::Config, hasher::IdHasher};
+use crate::{config::Config, hasher::IdHasher, line::LineLink};
 
 /// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
 #[derive(Debug)]
@@ -97,11 +97,35 @@ impl Peers {
         self.open(at);
     }
 
+    /// Marks the open channel to `at` as crossing this node's line.
+    pub(crate) fn measure(&mut self, at: PeerIndex) {
+        self.get_mut(at).line = Some(Box::new(LineLink::new()));
+        self.open(at);
+    }
+
+    pub(crate) fn link(&self, at: PeerIndex) -> Option<&LineLink> {
+        self.get(at).line.as_deref()
+    }
+
+    pub(crate) fn link_mut(&mut self, at: PeerIndex) -> Option<&mut LineLink> {
+        self.get_mut(at).line.as_deref_mut()
+    }
+
+    /// The neighbours beyond this node's line.
+    pub(crate) fn measured(&self) -> impl Iterator<Item = (PeerIndex, &RelayPeer, &LineLink)> {
+        let all = (0..).zip(&self.slots);
+        all.filter_map(|(at, peer)| Some((at, peer, peer.line.as_deref()?)))
+    }
+
     /// Asks the driver to open the channel to `at` if an edge needs it.
     fn open(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         peer.opens = peer.up && peer.edges > 0;
         if peer.opens {
+            // Only an earlier frame shows the peer how long the first data frames have queued.
+            if let Some(link) = &mut peer.line {
+                link.wants_query = true;
+            }
             self.wake(at);
         }
     }
@@ -144,6 +168,12 @@ impl Peers {
             peer.woken = true;
             self.wakes.push_back(at);
         }
+    }
+
+    /// Like [`Self::wake`], although no frame is queued.
+    pub(crate) fn wake_empty(&mut self, at: PeerIndex) {
+        self.get_mut(at).opens = true;
+        self.wake(at);
     }
 
     /// Records that the driver has drained the queues of `at`.

@@ -163,6 +163,7 @@ mod tests {
             timers: &mut Timers::new(0),
             ticking: &mut false,
             ring_bytes,
+            is_line_full: false,
             keep_share: 0,
             parent: None,
             policy: crate::Policy::implied(opus_model::Class::Complete),

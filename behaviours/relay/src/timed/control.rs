@@ -124,7 +124,9 @@ impl Timed {
                     let targets = eager.propagate_graft(now, from, digest.ack);
                     self.queue_digests(ctx, targets);
                 }
-                self.send_recent_from(ctx, from, Some(digest.ack));
+                if !ctx.is_line_full {
+                    self.send_recent_from(ctx, from, Some(digest.ack));
+                }
             }
             (Some(eager), Some(PRUNE), _) => eager.on_request(now, from, MeshRequest::Prune),
             (None, _, Some(epoch)) if epoch <= u16::MAX.into() => {

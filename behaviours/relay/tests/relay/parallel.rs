@@ -140,7 +140,7 @@ fn reports_the_purpose_and_the_payload_of_written_frames() {
         forward.on_frame(now, id(0), frame);
     }
     forward.handle_timeout(now + Duration::from_millis(20));
-    assert_eq!(forward.waiting(id(0)), Some(Purpose::Control));
+    assert!(forward.has_control(id(0)));
     let mut answers = BytesMut::new();
     forward.poll_send(now, id(0), &mut answers, usize::MAX);
     assert!(!answers.is_empty());

@@ -1,0 +1,292 @@
+//! The node's uplink: measures its rate from the frames that cross it, and paces work for others.
+//!
+//! A sender follows its frames with *queries*. Each *report* acknowledges the bytes before its
+//! query, and states their delay (`link`). That delay includes the transport's buffers and the
+//! peer's own line, so the node also queries *witnesses*: peers to which it sends no frames. Only
+//! the delay that all peers share is the queue of this node's line.
+//!
+//! The acknowledged rate gives the estimate (`estimate`), and the queue controls the pace (`pace`).
+//! An idle node sends nothing.
+//!
+//! Weakness: a line with fair queueing hides its queue from the witnesses. It counts as full only
+//! when several peers have a backlog, which heavy loss can also cause.
+
+mod estimate;
+mod link;
+mod pace;
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+pub use self::estimate::LineEstimate;
+pub(crate) use self::link::{LineLink, QUERY_BYTES, REPORT_BYTES, Report};
+use self::{
+    estimate::{Estimator, Observation},
+    pace::Pace,
+};
+use crate::peer::{PeerIndex, table::Peers};
+
+/// Interval between two queries on a busy link, and between two steps of the pace.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
+/// With two witnesses, the loss of one interrupts no measurement.
+const WITNESSES: usize = 2;
+/// Interval between two queries of a witness while some link shows that the line has no queue.
+const CALM_INTERVAL: Duration = Duration::from_secs(2);
+/// The measurement ends after this time without traffic. It outlasts the pause between two bursts.
+const IDLE_AFTER: Duration = Duration::from_secs(3);
+/// Traffic other than frames that starts a measurement, bytes per second.
+const OTHER_RATE_MIN: u64 = 32_000;
+/// Duration of a trial. The pace can grow fiftyfold in this time.
+const TRIAL_TIME: Duration = Duration::from_secs(4);
+
+/// A command that concerns the line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LineCommand {
+    /// Starts afresh from this estimate.
+    Restore(LineEstimate),
+    /// Tries a higher rate for a few seconds, with padding for a neighbour as work for others.
+    Try,
+    /// Takes the rate that the line has carried lately for all that it can carry.
+    Doubt,
+}
+
+/// The driver's counters of the upload to peers beyond the line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Uploaded {
+    /// All bytes on the wire, frames included.
+    pub bytes: u64,
+    /// Number of times that a sender waited for one of the owner's limits.
+    pub limit_waits: u64,
+}
+
+/// The measurement of one node's uplink.
+#[derive(Debug, Default)]
+pub(crate) struct Line {
+    /// The links that carry frames or serve as witnesses. Bounded by the neighbours.
+    links: Vec<PeerIndex>,
+    /// The queueing delay that all peers share; zero without a witness.
+    queueing: Duration,
+    active_until: Time,
+    /// Earliest time of the next search for a witness.
+    recruit_at: Time,
+    estimator: Estimator,
+    pace: Pace,
+    other: OtherTraffic,
+    /// The link that carries padding, and the end of that trial.
+    trial: Option<(PeerIndex, Time)>,
+}
+
+/// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
+/// releases.
+#[derive(Debug, Default)]
+struct OtherTraffic {
+    /// The last counters of the driver.
+    counted: Option<(Time, Uploaded)>,
+    /// Bytes of acknowledged links since then.
+    frame_bytes: u64,
+    /// The last two rates, bytes per second. One alone may only have filled a transport's buffer.
+    rates: [u64; 2],
+    /// Whether a limit has held back some traffic.
+    is_limited: bool,
+}
+
+impl Line {
+    pub(crate) fn estimate(&self) -> LineEstimate {
+        self.estimator.estimate()
+    }
+
+    /// The rate up to which work for others may fill the line, bytes per second.
+    pub(crate) const fn pace(&self) -> Option<u64> {
+        self.pace.rate()
+    }
+
+    pub(crate) fn is_full(&self, now: Time) -> bool {
+        self.estimator.is_full(now)
+    }
+
+    pub(crate) fn is_active(&self, now: Time) -> bool {
+        now < self.active_until
+    }
+
+    /// Whether `peer` gets padding.
+    pub(crate) fn pads(&self, peer: PeerIndex) -> bool {
+        self.trial.is_some_and(|(link, _)| link == peer)
+    }
+
+    pub(crate) fn restore(&mut self, estimate: LineEstimate) {
+        self.estimator = Estimator::restored(estimate);
+        self.pace = Pace::default();
+        self.pace.adopt(estimate);
+    }
+
+    pub(crate) fn doubt(&mut self, now: Time) {
+        self.estimator.doubt(now);
+    }
+
+    /// Padding avoids the links that carry frames if it can.
+    pub(crate) fn start_trial(&mut self, now: Time, peers: &mut Peers) {
+        let neighbours = peers
+            .measured()
+            .filter(|(_, peer, link)| peer.edges > 0 && link.answers());
+        let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
+        if let Some((at, ..)) = chosen {
+            self.trial = Some((at, now + TRIAL_TIME));
+            self.on_busy(now);
+            peers.wake_empty(at);
+        }
+    }
+
+    /// Records that `bytes` of frames were written to `at`, whose peer answers queries.
+    pub(crate) fn on_written(&mut self, now: Time, at: PeerIndex, bytes: u64) {
+        self.other.frame_bytes += bytes;
+        self.estimator.on_written(now);
+        self.add(at);
+    }
+
+    /// Records a query that followed frames. Thin flows cause none, and need no measurement.
+    pub(crate) fn on_busy(&mut self, now: Time) {
+        self.active_until = now + IDLE_AFTER;
+    }
+
+    /// Handles the driver's counters, which arrive about once a second.
+    pub(crate) fn on_upload(&mut self, now: Time, uploaded: Uploaded) {
+        self.other.count(now, uploaded);
+        if self.other.rate() >= OTHER_RATE_MIN {
+            self.on_busy(now);
+            self.estimator.on_other(now, self.observe(0, 0, false));
+        }
+    }
+
+    /// Handles a report from `at`.
+    pub(crate) fn on_report(
+        &mut self,
+        now: Time,
+        peers: &mut Peers,
+        at: PeerIndex,
+        report: Report,
+    ) {
+        let has_backlog = peers.get(at).has_frames() || self.pads(at);
+        let Some(link) = peers.link_mut(at) else {
+            return;
+        };
+        let was_blocked = link.room() == 0;
+        let acked = link.on_report(now, report, self.queueing);
+        let round_trip = link.round_trip();
+        if !link.is_drained() {
+            self.add(at);
+            self.on_busy(now);
+        }
+        if was_blocked || link.wants_query {
+            peers.wake_empty(at);
+        }
+        if !self.is_active(now) {
+            return;
+        }
+        self.review_queue(now, peers);
+        if acked > 0 {
+            let links = || self.links.iter().filter_map(|&at| peers.link(at));
+            let busy = links().filter(|link| link.carries_frames(now)).count();
+            let observation = self.observe(acked, busy, has_backlog);
+            let is_drained = !has_backlog && links().all(LineLink::is_drained);
+            self.estimator
+                .on_acked(now, observation, is_drained.then_some(round_trip));
+        }
+        self.pace
+            .step(now, self.queueing, round_trip, &mut self.estimator);
+    }
+
+    /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`] while
+    /// [`Self::is_active`], and once more.
+    pub(crate) fn on_tick(&mut self, now: Time, peers: &mut Peers) {
+        self.trial
+            .take_if(|(at, until)| *until <= now || peers.link(*at).is_none());
+        let mut witnesses = 0;
+        self.links.retain(|&at| {
+            let Some(link) = peers.link_mut(at).filter(|link| !link.is_mute()) else {
+                return false;
+            };
+            let is_witness = link.is_witness(now);
+            witnesses += usize::from(is_witness);
+            if link.repeats_query(now) {
+                peers.wake(at);
+            }
+            !is_witness || witnesses <= WITNESSES
+        });
+        if witnesses < WITNESSES && self.recruit_at <= now {
+            self.recruit_at = now + 10 * INTERVAL;
+            let free = peers
+                .measured()
+                .filter(|(at, _, link)| !link.is_mute() && !self.links.contains(at));
+            let mut free: Vec<_> = free
+                .map(|(at, peer, link)| (!link.answers(), peer.edges == 0, at))
+                .collect();
+            free.sort_unstable();
+            self.links
+                .extend(free.iter().take(WITNESSES - witnesses).map(|(.., at)| at));
+        }
+        self.review_queue(now, peers);
+        if self.links.iter().any(|&at| peers.get(at).room() == 0) {
+            self.on_busy(now);
+        }
+    }
+
+    /// Computes the line's queue, and queries the witnesses: often if no other link rules it out.
+    fn review_queue(&mut self, now: Time, peers: &mut Peers) {
+        let lowest = |is_witness: bool| {
+            let links = self.links.iter().filter_map(|&at| peers.link(at));
+            let links = links.filter(|link| link.is_witness(now) == is_witness);
+            links.filter_map(|link| link.queueing(now)).min()
+        };
+        let (witnessed, loaded) = (lowest(true), lowest(false));
+        self.queueing = witnessed.map_or(Duration::ZERO, |it| it.min(loaded.unwrap_or(it)));
+        let target = pace::target(self.estimate().bytes_per_s);
+        let is_suspect = loaded.map_or(self.other.rate() >= OTHER_RATE_MIN, |it| it > target);
+        let interval = if is_suspect { INTERVAL } else { CALM_INTERVAL };
+        for &at in &self.links {
+            let witness = peers.link_mut(at).filter(|link| link.is_witness(now));
+            if witness.is_some_and(|link| link.query_every(now, interval)) {
+                peers.wake(at);
+            }
+        }
+    }
+
+    fn add(&mut self, at: PeerIndex) {
+        if !self.links.contains(&at) {
+            self.links.push(at);
+        }
+    }
+
+    fn observe(&self, acked: u64, links: usize, has_backlog: bool) -> Observation {
+        Observation {
+            acked,
+            links,
+            has_backlog,
+            is_congested: self.queueing > pace::target(self.estimate().bytes_per_s),
+            is_limited: self.other.is_limited,
+            other_rate: self.other.rate(),
+            pace: self.pace.rate(),
+        }
+    }
+}
+
+impl OtherTraffic {
+    fn count(&mut self, now: Time, uploaded: Uploaded) {
+        if self
+            .counted
+            .is_some_and(|(then, _)| now - then < 5 * INTERVAL)
+        {
+            return;
+        }
+        let frame_bytes = std::mem::take(&mut self.frame_bytes);
+        if let Some((then, before)) = self.counted.replace((now, uploaded)) {
+            let bytes = uploaded.bytes.saturating_sub(before.bytes + frame_bytes);
+            self.rates = [self.rates[1], estimate::rate(bytes, now - then)];
+            self.is_limited = uploaded.limit_waits > before.limit_waits;
+        }
+    }
+
+    fn rate(&self) -> u64 {
+        self.rates[0].min(self.rates[1])
+    }
+}

@@ -1,0 +1,309 @@
+//! Turns acknowledged bytes into an estimate of the line's rate.
+//!
+//! A *sample* covers a second of traffic, or one burst. Its rate is always a lower bound. It is the
+//! line's rate if frames waited throughout, and if the line was the reason:
+//!
+//! | evidence | meaning |
+//! |---|---|
+//! | the pace held the frames back, and each queue ended when it fell | confirmed |
+//! | the line had a queue, and the pace did not hold the frames back | confirmed |
+//! | several peers had a backlog, and no limit caused it | unconfirmed: loss looks the same |
+//!
+//! A queue that lasts although the pace falls belongs to another user of the line, and says nothing
+//! about its rate.
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+/// Shortest and longest sample of lasting traffic.
+const SAMPLE_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
+/// Reports per link that a sample needs, because each acknowledges whole frames.
+const REPORTS_MIN: u32 = 5;
+/// Smallest burst that gives a sample. Modems let about an eighth of this pass at any rate.
+const BURST_BYTES_MIN: u64 = 256 << 10;
+/// A pause of this length ends a burst.
+const PAUSE: Duration = Duration::from_millis(300);
+/// Largest frame on the wire. A sample may exceed the pace by this much.
+const FRAME_BYTES: u64 = 70_000;
+/// A sample belongs to a queue that the pace ended this recently.
+const CUT_MEMORY: Duration = Duration::from_secs(5);
+/// Time for which unconfirmed samples cannot lower a confirmed estimate.
+const CONFIRMED_FOR: Duration = Duration::from_secs(300);
+/// Time for which the line counts as full after such a sample.
+const FULL_FOR: Duration = Duration::from_secs(3);
+
+/// What a node knows about the rate of its uplink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LineEstimate {
+    /// Bytes per second on the wire; 0 if nothing is known.
+    pub bytes_per_s: u64,
+    /// Whether the line was full at this rate. Otherwise it carries at least as much.
+    pub is_measured: bool,
+    /// The time of the last sample that supports it.
+    pub at: Time,
+    /// Its age at that time, if it comes from an earlier run of the node.
+    earlier: Duration,
+}
+
+impl LineEstimate {
+    /// An estimate from an earlier run of the node, which was made `age` before this run.
+    pub fn stored(bytes_per_s: u64, is_measured: bool, age: Duration) -> Self {
+        Self {
+            bytes_per_s: bytes_per_s.min(u32::MAX.into()),
+            is_measured: is_measured && bytes_per_s > 0,
+            at: Time::ZERO,
+            earlier: age,
+        }
+    }
+
+    /// The time since the last sample that supports it.
+    pub fn age(self, now: Time) -> Duration {
+        (now - self.at).saturating_add(self.earlier)
+    }
+}
+
+/// The state of the line when a report arrives.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Observation {
+    pub(super) acked: u64,
+    /// Number of links that carry frames.
+    pub(super) links: usize,
+    /// Whether frames wait for the reporting link.
+    pub(super) has_backlog: bool,
+    pub(super) is_congested: bool,
+    pub(super) is_limited: bool,
+    pub(super) other_rate: u64,
+    pub(super) pace: Option<u64>,
+}
+
+/// The estimate, and the sample in progress.
+#[derive(Debug, Default)]
+pub(super) struct Estimator {
+    estimate: LineEstimate,
+    sample: Sample,
+    /// When the last report left nothing in flight, unless frames have followed.
+    drained_at: Option<Time>,
+    /// The rate of the last sample.
+    latest: u64,
+    /// Whether the last report found a backlog, or other traffic reaches the pace.
+    has_demand: bool,
+    /// The rate of the last sample, if the line was full.
+    full_rate: Option<u64>,
+    /// The rate at which the line was last measured.
+    measured_rate: u64,
+    confirmed_until: Time,
+    full_until: Time,
+    cut_at: Option<Time>,
+}
+
+/// Sums over the reports of one sample.
+#[derive(Debug, Default)]
+struct Sample {
+    since: Option<Time>,
+    /// Whether nothing was in flight at its start.
+    is_burst: bool,
+    bytes: u64,
+    reports: u32,
+    backlogged: u32,
+    congested: u32,
+    /// Sum of the paces, and the number of reports that had one.
+    paces: (u64, u64),
+    is_limited: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    LowerBound,
+    Unconfirmed,
+    Confirmed,
+    /// The queue lasted throughout, so no second sample is needed.
+    Certain,
+}
+
+impl Estimator {
+    pub(super) fn restored(estimate: LineEstimate) -> Self {
+        Self {
+            estimate,
+            measured_rate: estimate.bytes_per_s,
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn estimate(&self) -> LineEstimate {
+        self.estimate
+    }
+
+    pub(super) fn is_full(&self, now: Time) -> bool {
+        now < self.full_until
+    }
+
+    pub(super) const fn has_demand(&self) -> bool {
+        self.has_demand
+    }
+
+    /// The rate that the line has carried just now; 0 if it is unknown.
+    pub(super) fn recent_rate(&self, now: Time) -> u64 {
+        let elapsed = self.sample.since.map(|since| now - since);
+        let running = elapsed
+            .filter(|it| *it >= PAUSE)
+            .map(|it| rate(self.sample.bytes, it));
+        self.latest.max(running.unwrap_or(0))
+    }
+
+    pub(super) const fn on_cut(&mut self, now: Time) {
+        self.cut_at = Some(now);
+    }
+
+    pub(super) fn doubt(&mut self, now: Time) {
+        if self.latest > 0 {
+            self.measure(now, self.latest);
+        }
+    }
+
+    pub(super) fn on_written(&mut self, now: Time) {
+        let has_paused = self.drained_at.take().is_some_and(|at| now - at >= PAUSE);
+        if has_paused || self.sample.since.is_none() {
+            self.sample = Sample {
+                since: Some(now),
+                is_burst: true,
+                ..Sample::default()
+            };
+        }
+    }
+
+    /// Adds a report. `drained`: the link's round trip, if nothing remains in flight on any link.
+    pub(super) fn on_acked(&mut self, now: Time, seen: Observation, drained: Option<Duration>) {
+        self.has_demand = seen.has_backlog;
+        self.drained_at = drained.map(|_| now);
+        let sample = &mut self.sample;
+        let elapsed = now - *sample.since.get_or_insert(now);
+        sample.add(&seen);
+        let needed = REPORTS_MIN.saturating_mul(u32::try_from(seen.links).unwrap_or(u32::MAX));
+        let is_long =
+            elapsed >= SAMPLE_TIME.0 && (sample.reports >= needed || elapsed >= SAMPLE_TIME.1);
+        let time = match drained {
+            // The last report took a round trip in which the line was idle.
+            Some(round_trip) if sample.is_burst && sample.bytes >= BURST_BYTES_MIN => {
+                elapsed.saturating_sub(round_trip.min(elapsed / 3))
+            }
+            _ if is_long => elapsed,
+            _ => return,
+        };
+        let sample = std::mem::take(sample);
+        self.sample.since = drained.is_none().then_some(now);
+        let evidence = self.judge(now, &sample, time, &seen);
+        self.conclude(now, rate(sample.bytes, time) + seen.other_rate, evidence);
+        let is_held_back = evidence > Evidence::LowerBound || sample.is_congested();
+        if is_long && sample.is_backlogged() && is_held_back {
+            self.full_until = now + FULL_FOR;
+        }
+    }
+
+    /// Takes a sample of traffic that has no reports, unless frames are measured.
+    pub(super) fn on_other(&mut self, now: Time, seen: Observation) {
+        let is_running = self
+            .sample
+            .since
+            .is_some_and(|at| now - at < 2 * SAMPLE_TIME.0);
+        if is_running && self.sample.bytes >= seen.other_rate / 4 {
+            return;
+        }
+        let pace = seen.pace.unwrap_or(u64::MAX / 4);
+        self.has_demand = seen.other_rate >= pace / 4 * 3;
+        let evidence = if seen.is_congested && (seen.pace.is_none() || seen.other_rate > 2 * pace) {
+            Evidence::Unconfirmed
+        } else {
+            Evidence::LowerBound
+        };
+        self.conclude(now, seen.other_rate, evidence);
+    }
+
+    fn judge(&self, now: Time, sample: &Sample, time: Duration, seen: &Observation) -> Evidence {
+        let total = rate(sample.bytes, time) + seen.other_rate;
+        let surely = rate(sample.bytes.saturating_sub(FRAME_BYTES), time);
+        let pace = sample.paces.0.checked_div(sample.paces.1);
+        let is_paced = pace.is_some_and(|pace| total >= pace / 10 * 7 && surely <= pace / 10 * 13);
+        let has_cut = self.cut_at.is_some_and(|at| now - at <= CUT_MEMORY);
+        if !sample.is_backlogged() {
+            Evidence::LowerBound
+        } else if is_paced && has_cut && sample.congested * 5 <= sample.reports * 2 {
+            Evidence::Confirmed
+        } else if is_paced {
+            Evidence::LowerBound
+        } else if sample.congested * 5 >= sample.reports * 4 {
+            Evidence::Certain
+        } else if sample.is_congested() {
+            Evidence::Confirmed
+        } else if seen.links > 1 && !sample.is_limited && time >= SAMPLE_TIME.0 {
+            Evidence::Unconfirmed
+        } else {
+            Evidence::LowerBound
+        }
+    }
+
+    fn conclude(&mut self, now: Time, rate: u64, evidence: Evidence) {
+        self.latest = rate;
+        let is_full = evidence > Evidence::LowerBound;
+        let before = std::mem::replace(&mut self.full_rate, is_full.then_some(rate));
+        // One sample may span the start of a queue, or a transport's slow start.
+        let full_rate = match (evidence, before) {
+            (Evidence::Certain, None) => Some(rate),
+            (Evidence::Certain, Some(before)) if before > 2 * rate => Some(rate),
+            (Evidence::LowerBound, _) | (_, None) => None,
+            (_, Some(before)) => Some(rate.max(before)),
+        };
+        let is_trusted = evidence >= Evidence::Confirmed || self.confirmed_until <= now;
+        if let Some(full_rate) = full_rate.filter(|_| is_trusted) {
+            self.measure(now, full_rate);
+            if evidence >= Evidence::Confirmed {
+                self.confirmed_until = now + CONFIRMED_FOR;
+            }
+        } else if rate > self.estimate.bytes_per_s {
+            let is_near = rate <= self.measured_rate + self.measured_rate / 4;
+            self.estimate = LineEstimate {
+                bytes_per_s: rate,
+                is_measured: self.estimate.is_measured && is_near,
+                at: now,
+                earlier: Duration::ZERO,
+            };
+        }
+    }
+
+    fn measure(&mut self, now: Time, bytes_per_s: u64) {
+        self.measured_rate = bytes_per_s;
+        self.estimate = LineEstimate {
+            bytes_per_s: bytes_per_s.max(1),
+            is_measured: true,
+            at: now,
+            earlier: Duration::ZERO,
+        };
+    }
+}
+
+impl Sample {
+    fn add(&mut self, seen: &Observation) {
+        self.bytes += seen.acked;
+        self.reports += 1;
+        self.backlogged += u32::from(seen.has_backlog);
+        self.congested += u32::from(seen.is_congested);
+        self.is_limited |= seen.is_limited;
+        if let Some(pace) = seen.pace {
+            self.paces = (self.paces.0 + pace, self.paces.1 + 1);
+        }
+    }
+
+    const fn is_backlogged(&self) -> bool {
+        self.backlogged * 5 >= self.reports * 3
+    }
+
+    const fn is_congested(&self) -> bool {
+        self.congested * 2 >= self.reports
+    }
+}
+
+/// Bytes per second. A time below a millisecond counts as one.
+pub(super) fn rate(bytes: u64, time: Duration) -> u64 {
+    let rate = u128::from(bytes) * 1_000_000 / time.as_micros().max(1_000);
+    u64::try_from(rate).unwrap_or(u64::MAX).min(u32::MAX.into())
+}

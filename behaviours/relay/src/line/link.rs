@@ -1,0 +1,201 @@
+//! Queries and reports on one link, and the window that they open.
+//!
+//! All are tops with the flow tag 0, which earlier releases drop. All fields are little-endian.
+//!
+//! | frame | sequence number | payload |
+//! |---|---|---|
+//! | query | [`LineLink::QUERY`] | bytes written so far (u64) |
+//! | report | [`LineLink::REPORT`] | that number; the least receiver's clock minus hop clock since the last report (u32) |
+//! | padding | [`LineLink::PADDING`] | zeros |
+//!
+//! A transport accepts megabytes at once. They would be stale on arrival, and would occupy the line
+//! after the peer has found another parent. The window keeps them in the relay's queues instead.
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+use super::INTERVAL;
+use crate::peer::queueing::QueueingEstimator;
+
+/// Payload of a query without padding, and of a report.
+pub(crate) const QUERY_BYTES: usize = 8;
+pub(crate) const REPORT_BYTES: usize = 12;
+
+/// A query follows at least this many bytes, so that it adds at most 2 %.
+const QUERIED_BYTES_MIN: u64 = 8 << 10;
+/// The smallest window admits a second frame of the largest size.
+const WINDOW_MIN: u64 = 80 << 10;
+/// The first window is far ahead of a transport's slow start.
+const WINDOW_FIRST: u64 = 256 << 10;
+const WINDOW_MAX: u64 = 32 << 20;
+/// The window grows below the first of these waits in the transport, and shrinks above the second.
+const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
+/// Memory of the least delay. It outlasts most uploads of the line's other users (RFC 6817, 2.5).
+const BASE_MEMORY: Duration = Duration::from_secs(300);
+/// A report describes the line for this long.
+const FRESH: Duration = Duration::from_millis(500);
+/// A link without frames for this long can be a witness. An unanswered query is repeated after it.
+const QUIET: Duration = Duration::from_secs(1);
+/// Queries after which a peer that has never answered is taken for an earlier release.
+const UNANSWERED_MAX: u8 = 3;
+
+/// A peer's answer to a query.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Report {
+    /// The number in the query.
+    pub(crate) acked: u64,
+    /// Clock differences on the way to the peer and back, microseconds.
+    pub(crate) there_us: u32,
+    pub(crate) back_us: u32,
+}
+
+/// The sender's state of a link that crosses the line. Bytes include estimated packet headers.
+#[derive(Debug)]
+pub(crate) struct LineLink {
+    written: u64,
+    queried: u64,
+    acked: u64,
+    window: u64,
+    written_at: Option<Time>,
+    queried_at: Time,
+    /// Whether a query must leave even without frames.
+    pub(crate) wants_query: bool,
+    /// Queries since the channel opened; `None` once the peer has answered.
+    unanswered: Option<u8>,
+    there: QueueingEstimator,
+    round_trip: QueueingEstimator,
+    /// The queueing delay in the last report, and its arrival.
+    reported: Option<(Duration, Time)>,
+}
+
+impl LineLink {
+    /// The sequence numbers of these frames. Those of keepalives are overlay ids, which are hashes.
+    pub(crate) const QUERY: u64 = u64::MAX;
+    pub(crate) const REPORT: u64 = u64::MAX - 1;
+    pub(crate) const PADDING: u64 = u64::MAX - 2;
+
+    pub(crate) fn new() -> Self {
+        Self {
+            written: 0,
+            queried: 0,
+            acked: 0,
+            window: WINDOW_FIRST,
+            written_at: None,
+            queried_at: Time::ZERO,
+            wants_query: false,
+            unanswered: Some(0),
+            there: QueueingEstimator::default(),
+            round_trip: QueueingEstimator::default(),
+            reported: None,
+        }
+    }
+
+    /// Records a write of `bytes`, and returns their size on the wire.
+    pub(crate) fn on_written(&mut self, now: Time, bytes: usize) -> u64 {
+        let wire = (bytes + bytes / 20 + 40) as u64;
+        self.written += wire;
+        self.written_at = Some(now);
+        wire
+    }
+
+    /// Whether a query must follow the frames written so far.
+    pub(crate) fn is_query_due(&self, now: Time) -> bool {
+        let bytes = self.written - self.queried;
+        let is_time = bytes >= QUERIED_BYTES_MIN && now - self.queried_at >= INTERVAL;
+        let is_large = bytes >= (self.window / 8).max(4 * QUERIED_BYTES_MIN);
+        self.wants_query || (!self.is_mute() && (is_time || is_large))
+    }
+
+    /// Records a query, and returns its number.
+    pub(crate) fn query(&mut self, now: Time) -> u64 {
+        self.queried = self.written;
+        self.queried_at = now;
+        self.wants_query = false;
+        self.unanswered = self.unanswered.map(|count| count.saturating_add(1));
+        self.written
+    }
+
+    /// Asks for a query if the last one is `interval` old. Returns whether it did.
+    pub(super) fn query_every(&mut self, now: Time, interval: Duration) -> bool {
+        let interval = if self.answers() { interval } else { QUIET };
+        let is_due = !self.wants_query && now - self.queried_at >= interval;
+        self.wants_query |= is_due;
+        is_due
+    }
+
+    /// Asks for a query if frames are unacknowledged: a broken stream may have lost the last one.
+    pub(super) fn repeats_query(&mut self, now: Time) -> bool {
+        !self.is_drained() && self.query_every(now, QUIET)
+    }
+
+    /// Handles a report, while the line queues for `line`. Returns the newly acknowledged bytes.
+    pub(super) fn on_report(&mut self, now: Time, report: Report, line: Duration) -> u64 {
+        let round_trip_us = report.there_us.wrapping_add(report.back_us);
+        if self.unanswered.take().is_some() {
+            // The first report has passed the line's queue, which is no part of the path.
+            let line_us = u32::try_from(line.as_micros())
+                .unwrap_or(0)
+                .min(round_trip_us);
+            self.there
+                .queueing(now, report.there_us.wrapping_sub(line_us), BASE_MEMORY);
+            self.round_trip
+                .queueing(now, round_trip_us - line_us, BASE_MEMORY);
+        }
+        // Clock drift inflates only the first, and a queue on the way back only the second.
+        let there = self.there.queueing(now, report.there_us, BASE_MEMORY);
+        let queueing = there.min(self.round_trip.queueing(now, round_trip_us, BASE_MEMORY));
+        self.reported = Some((queueing, now));
+
+        let in_flight = self.written - self.acked;
+        let acked = report.acked.clamp(self.acked, self.queried) - self.acked;
+        self.acked += acked;
+        let backlog = queueing.saturating_sub(line);
+        if backlog > BACKLOG.1 {
+            self.window = self.window.saturating_sub(acked / 2).max(WINDOW_MIN);
+        } else if backlog < BACKLOG.0 && in_flight >= self.window / 2 {
+            self.window = (self.window + acked).min(WINDOW_MAX);
+        }
+        self.wants_query |= self.room() == 0 && self.acked == self.queried;
+        acked
+    }
+
+    /// Bytes that may be written now. A peer that has not answered has no window.
+    pub(crate) fn room(&self) -> usize {
+        let room = self.window.saturating_sub(self.written - self.acked);
+        let room = usize::try_from(room).ok().filter(|_| self.answers());
+        room.unwrap_or(usize::MAX)
+    }
+
+    /// The queueing delay on the way to the peer, if a recent report states it.
+    pub(super) fn queueing(&self, now: Time) -> Option<Duration> {
+        let (queueing, at) = self.reported?;
+        (now - at <= FRESH).then_some(queueing)
+    }
+
+    /// The least round trip.
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip.least().into()).min(QUIET)
+    }
+
+    pub(crate) const fn answers(&self) -> bool {
+        self.unanswered.is_none()
+    }
+
+    pub(super) fn is_mute(&self) -> bool {
+        self.unanswered.is_some_and(|count| count >= UNANSWERED_MAX)
+    }
+
+    pub(super) const fn is_drained(&self) -> bool {
+        self.written - self.acked < QUERIED_BYTES_MIN
+    }
+
+    pub(super) fn carries_frames(&self, now: Time) -> bool {
+        !self.is_drained() || self.written_at.is_some_and(|at| now - at < QUIET)
+    }
+
+    /// Whether queries on this link wait behind no frames of their own.
+    pub(super) fn is_witness(&self, now: Time) -> bool {
+        !self.carries_frames(now)
+    }
+}

@@ -1,0 +1,127 @@
+//! The rate of work for others, which yields to any queue on the line, as in LEDBAT (RFC 6817).
+//!
+//! The pace falls in each round trip in which the line has a standing queue. It returns quickly to
+//! just below the *knee*, the rate at which that queue began. It passes the knee slowly, so that the
+//! next queue stays short, and speeds up once the line proves faster.
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+use super::{INTERVAL, LineEstimate, estimate::Estimator};
+
+/// The standing queue that counts as congestion, beyond two packets. LEDBAT's 100 ms would starve
+/// an upload with BBR, which keeps only a few milliseconds queued.
+const TARGET: Duration = Duration::from_millis(4);
+const TWO_PACKETS_BYTES: u64 = 3_000;
+/// The slowest line that is expected, bytes per second.
+const LINE_MIN: u64 = 100_000;
+/// The lowest pace, bytes per second. It keeps the reports flowing that show the end of a queue.
+const RATE_MIN: u64 = 12_000;
+/// Pace of a node that does not need its whole line, percent of the estimate.
+const RESTING_PERCENT: u64 = 92;
+
+/// The pace, and the state of its control.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// Bytes per second; `None` until the line has been full.
+    rate: Option<u64>,
+    knee: u64,
+    was_congested: bool,
+    next_step: Time,
+}
+
+/// The queueing delay above which a line of `bytes_per_s` is congested.
+pub(super) fn target(bytes_per_s: u64) -> Duration {
+    TARGET + Duration::from_micros(TWO_PACKETS_BYTES * 1_000_000 / bytes_per_s.max(LINE_MIN))
+}
+
+impl Pace {
+    pub(super) const fn rate(&self) -> Option<u64> {
+        self.rate
+    }
+
+    /// Starts to pace below `estimate`, if it is measured.
+    pub(super) fn adopt(&mut self, estimate: LineEstimate) {
+        if estimate.is_measured && self.rate.is_none() {
+            self.knee = estimate.bytes_per_s;
+            self.rate = Some(percent(self.knee, RESTING_PERCENT).max(RATE_MIN));
+        }
+    }
+
+    /// Adapts the pace to the line's `queueing`, at most once per round trip.
+    pub(super) fn step(
+        &mut self,
+        now: Time,
+        queueing: Duration,
+        round_trip: Duration,
+        estimator: &mut Estimator,
+    ) {
+        if now < self.next_step {
+            return;
+        }
+        self.next_step = now + INTERVAL.max(round_trip + INTERVAL / 2);
+        let (estimate, recent) = (estimator.estimate(), estimator.recent_rate(now));
+        self.adopt(estimate);
+        let is_congested = queueing > target(estimate.bytes_per_s) && recent > 0;
+        if is_congested {
+            self.cut(queueing, recent, estimator.has_demand());
+            estimator.on_cut(now);
+        } else if let Some(rate) = self.rate {
+            // Frames that wait for a limit or a slow peer do not test the pace.
+            let is_tested = estimator.has_demand() && rate <= recent + recent / 2;
+            self.rate = if is_tested {
+                Some(self.raised(rate))
+            } else {
+                rested(rate, estimate)
+            };
+        }
+        self.was_congested = is_congested;
+    }
+
+    fn cut(&mut self, queueing: Duration, recent: u64, has_demand: bool) {
+        // A stream that the line carries easily keeps a margin, so a brief queue does not delay it.
+        let needed = if has_demand {
+            percent(recent, 110)
+        } else {
+            2 * recent
+        };
+        let rate = self.rate.map_or(needed, |rate| rate.min(needed));
+        if has_demand && !self.was_congested {
+            self.knee = rate;
+        }
+        let cut = u64::try_from(queueing.as_millis() / 3)
+            .unwrap_or(u64::MAX)
+            .clamp(12, 50);
+        self.rate = Some(percent(rate, 100 - cut).max(RATE_MIN));
+    }
+
+    fn raised(&self, rate: u64) -> u64 {
+        let below_knee = percent(self.knee, 85);
+        if rate < below_knee {
+            percent(rate, 130).min(below_knee)
+        } else if rate < percent(self.knee, 110) {
+            rate + rate / 64
+        } else {
+            percent(rate, 115)
+        }
+    }
+}
+
+/// The next pace of a node that does not use it. It ends far above a line that was never full.
+fn rested(rate: u64, estimate: LineEstimate) -> Option<u64> {
+    let raised = percent(rate, 130);
+    if estimate.is_measured {
+        Some(
+            raised
+                .min(percent(estimate.bytes_per_s, RESTING_PERCENT))
+                .max(rate),
+        )
+    } else {
+        (raised < 4 * estimate.bytes_per_s).then_some(raised)
+    }
+}
+
+const fn percent(value: u64, percent: u64) -> u64 {
+    value * percent / 100
+}
