@@ -160,7 +160,8 @@ impl<P: Plane> Behaviour<P> {
         if is_circuit(over) {
             return Either::Right(dummy::ConnectionHandler);
         }
-        let port = Arc::new(Port::default());
+        let pacer = Pacer::new(&*self.plane, remote);
+        let port = Arc::new(Port::new(pacer.is_remote()));
         self.prepared = Some((id, Arc::clone(&port)));
         Either::Left(Handler::new(
             node,
@@ -168,7 +169,7 @@ impl<P: Plane> Behaviour<P> {
             Arc::clone(&self.plane),
             Arc::clone(&self.counters),
             has_independent_streams(over),
-            Pacer::new(&*self.plane, remote),
+            pacer,
         ))
     }
 

@@ -6,7 +6,8 @@
 //!
 //! One token bucket per direction enforces the rates. A [`Priority`] is the level down to which a
 //! sender may drain the bucket, so work for others waits first and membership traffic last.
-//! Loopback traffic is counted but never limited, and takes no lock.
+//! A profile's default limit exempts the owner's own programs. Another bucket holds work for others
+//! to the pace of the line, which the relay computes. Loopback traffic is counted but never limited, and takes no lock.
 //!
 //! Weaknesses. Headers and retransmissions are estimates, because libp2p hides the transports' own
 //! counters. A receiver limits its download only by not reading, so a sender can overshoot once by
@@ -62,10 +63,16 @@ pub struct Totals {
     pub received: u64,
     /// Bytes sent that counted against the upload limit.
     pub up: u64,
+    /// Bytes received that counted against the download limit.
+    pub down: u64,
     /// Bytes in both directions that counted against the month.
     pub month: u64,
     /// Number of times that [`Priority::Local`] had to wait for the upload limit.
     pub local_waits: u64,
+    /// Number of times that any sender had to wait for a limit.
+    pub limit_waits: u64,
+    /// Bytes sent to [`Zone::Remote`], which cross the line.
+    pub remote: u64,
 }
 
 impl Default for Meter {
@@ -84,6 +91,16 @@ impl Meter {
     /// Sets or removes the rate limit of one direction. An unchanged limit keeps its bucket.
     pub fn set_rate(&self, direction: Direction, limit: Option<RateLimit>) {
         self.budget().set_rate(direction, limit);
+    }
+
+    /// Sets the rate of the whole remote upload above which work for others waits.
+    pub fn set_pace(&self, bytes_per_s: Option<u64>) {
+        self.budget().set_pace(self.0.clock.now(), bytes_per_s);
+    }
+
+    /// Sets whether components of other owners run here. Default limits then cover all traffic.
+    pub fn set_hosting(&self, hosts_others: bool) {
+        self.budget().hosts_others = hosts_others;
     }
 
     /// Sets how far [`Totals::month`] may grow.
@@ -108,8 +125,11 @@ impl Meter {
             sent: self.0.sent.load(Relaxed),
             received: self.0.received.load(Relaxed),
             up: budget.up_bytes,
+            down: budget.down_bytes,
             month: budget.month_bytes,
             local_waits: budget.local_waits,
+            limit_waits: budget.limit_waits,
+            remote: budget.remote_bytes,
         }
     }
 
@@ -141,33 +161,37 @@ impl Meter {
             grant.is_ok()
         };
         if allowed {
-            self.charge(route.zone, route.cost(Direction::Up, bytes, true), None);
+            self.charge(route.zone, route.cost(Direction::Up, bytes, true));
         }
         allowed
     }
 
     /// Counts a datagram of `bytes` that has arrived.
     pub fn count_received(&self, route: Route, bytes: usize) {
-        self.charge(route.zone, route.cost(Direction::Down, bytes, true), None);
+        self.charge(route.zone, route.cost(Direction::Down, bytes, true));
     }
 
     /// Counts the first packet of a dial, or one repetition of it.
     pub fn count_dial(&self, route: Route) {
-        self.charge(route.zone, route.dial(), None);
+        self.charge(route.zone, route.dial());
     }
 
     /// Counts the handshake of a connection that was established. `probes_mtu`: whether this node
     /// probes the MTU of a path over QUIC.
     pub fn count_handshake(&self, route: Route, probes_mtu: bool) {
-        self.charge(route.zone, route.handshake(probes_mtu), None);
+        self.charge(route.zone, route.handshake(probes_mtu));
     }
 
     /// Counts the keep-alive messages that a connection's transport exchanges within `time`.
     pub fn count_idle(&self, route: Route, time: Duration) {
-        self.charge(route.zone, Cost::idle(time), None);
+        self.charge(route.zone, Cost::idle(time));
     }
 
-    fn charge(&self, zone: Zone, cost: Cost, payload: Option<Direction>) {
+    fn charge(&self, zone: Zone, cost: Cost) {
+        self.charge_as(zone, cost, Direction::Up, Priority::Control);
+    }
+
+    fn charge_as(&self, zone: Zone, cost: Cost, direction: Direction, priority: Priority) {
         self.0.sent.fetch_add(cost.up.into(), Relaxed);
         self.0.received.fetch_add(cost.down.into(), Relaxed);
         if zone == Zone::Loopback {
@@ -175,7 +199,7 @@ impl Meter {
         }
         let is_due = self
             .budget()
-            .charge(|| self.0.clock.now(), zone, cost, payload);
+            .charge(|| self.0.clock.now(), zone, cost, direction, priority);
         if is_due {
             self.0.month_watcher.wake();
         }

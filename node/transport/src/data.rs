@@ -19,7 +19,7 @@ use std::{
 };
 
 use opus_core::{NodeId, Time};
-use opus_relay::{Command, Event, FlowId, Forward};
+use opus_relay::{Command, Event, FlowId, Forward, Uploaded};
 use opus_swarm::{Clock, frames::Wake};
 use tokio::sync::Notify;
 
@@ -63,6 +63,8 @@ struct PlaneState {
     /// When [`Data::run`] wakes up. It is never after the core's deadline, but may be before it,
     /// since each batch of frames postpones that deadline.
     armed: Option<Time>,
+    /// The pace that the meter has.
+    pace: Option<u64>,
 }
 
 impl Data {
@@ -81,6 +83,7 @@ impl Data {
                 events: VecDeque::new(),
                 events_dropped: 0,
                 armed: None,
+                pace: None,
             }),
             rearm: Notify::new(),
             event_ready: Notify::new(),
@@ -158,6 +161,16 @@ impl Data {
         std::mem::take(&mut self.lock().tally)
     }
 
+    /// Passes the meter's counters to the measurement of the line. Call it once a second.
+    pub fn count_upload(&self) {
+        let totals = self.traffic.meter().totals();
+        let uploaded = Uploaded {
+            bytes: totals.remote,
+            limit_waits: totals.limit_waits,
+        };
+        self.mutate(|forward, now| forward.count_upload(now, uploaded));
+    }
+
     /// Limits the bytes in all backup rings together.
     pub fn set_ring_bytes(&self, bytes: usize) {
         self.lock().forward.set_ring_bytes(bytes);
@@ -218,6 +231,10 @@ impl Data {
         while let Some(event) = inner.forward.poll_event() {
             self.on_event(inner, event);
         }
+        if inner.pace != inner.forward.pace() {
+            inner.pace = inner.forward.pace();
+            self.traffic.meter().set_pace(inner.pace);
+        }
         if let Some(next) = inner.forward.poll_timeout()
             && inner.armed.is_none_or(|armed| next.at < armed)
         {
@@ -249,6 +266,8 @@ impl Data {
             | Event::SlowBranch { .. }
             | Event::Liveness { .. }
             | Event::LinkOutcomes { .. }
+            | Event::Progress { .. }
+            | Event::Backlog { .. }
             | Event::Lost { .. }
             | Event::Installed { .. }
             | Event::FlowCounts { .. }

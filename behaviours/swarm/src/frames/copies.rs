@@ -149,12 +149,12 @@ impl Copies {
         };
         // The receiver writes nothing, so any result means that it has closed its end.
         let mut is_open = Pin::new(&mut *stream).poll_read(cx, &mut [0]).is_pending();
-        is_open = is_open && write(cx, stream, out);
+        is_open = is_open && write(cx, stream, out, usize::MAX);
         if is_open && out.is_empty() {
             *out = std::mem::take(&mut *queue.lock());
             add(&counters.frames_out, reader::count(out));
             add(&counters.bytes_out, out.len() as u64);
-            is_open = write(cx, stream, out);
+            is_open = write(cx, stream, out, usize::MAX);
         }
         if !is_open {
             self.sending = None;

@@ -55,6 +55,13 @@ pub(super) struct Port {
 }
 
 impl Port {
+    pub(super) fn new(is_remote: bool) -> Self {
+        Self {
+            wake: Wake::new(is_remote),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn wake(&self) -> Wake {
         self.wake.clone()
     }
@@ -337,14 +344,18 @@ impl<P: Plane> Handler<P> {
             stripes.wake();
             self.more = true;
         }
-        let mut is_paced = false;
-        if fills && stripes.wants_fill() {
-            match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
+        let mut is_paced = stripes.poll_write(cx, &mut self.pacer).is_pending();
+        if fills && !is_paced && stripes.wants_fill() {
+            match self
+                .pacer
+                .poll_batch(cx, &*self.plane, self.peer, Lane::Stripe)
+            {
                 // A single control frame goes over the first substream.
                 Poll::Pending | Poll::Ready(1) => is_paced = true,
                 Poll::Ready(budget) => stripes.fill(cx, &self.counters, |outs| {
                     let more = self.plane.fill_stripes(self.peer, outs, budget);
-                    self.pacer.on_filled(outs.iter().map(BytesMut::len).sum());
+                    self.pacer
+                        .on_filled(Lane::Stripe, outs.iter().map(BytesMut::len).sum());
                     if let Some(copies) = &self.copies {
                         for out in outs.iter().filter(|out| !out.is_empty()) {
                             copies.copy(&*self.plane, self.peer, out);
@@ -353,8 +364,8 @@ impl<P: Plane> Handler<P> {
                     more
                 }),
             }
+            is_paced |= stripes.poll_write(cx, &mut self.pacer).is_pending();
         }
-        stripes.poll_write(cx);
         if fills && !is_paced && stripes.has_room() {
             // The transport does not wake the task for a drained stripe, and the main substream may
             // be blocked.
@@ -384,12 +395,15 @@ impl<P: Plane> Handler<P> {
             if self.out.is_empty() {
                 let active = self.port.active.load(Acquire);
                 if active && (self.port.wake.take() || self.more) {
-                    match self.pacer.poll_batch(cx, &*self.plane, self.peer) {
+                    match self
+                        .pacer
+                        .poll_batch(cx, &*self.plane, self.peer, Lane::First)
+                    {
                         Poll::Ready(budget) => {
                             scratch::return_batch(std::mem::take(&mut self.out));
                             self.out = scratch::take_batch();
                             self.more = self.plane.fill(self.peer, &mut self.out, budget);
-                            self.pacer.on_filled(self.out.len());
+                            self.pacer.on_filled(Lane::First, self.out.len());
                             add(&self.counters.frames_out, reader::count(&self.out));
                             add(&self.counters.bytes_out, self.out.len() as u64);
                             if let Some(copies) = &self.copies {
@@ -409,7 +423,8 @@ impl<P: Plane> Handler<P> {
                     Err(error) => Poll::Ready(error.into()),
                 };
             }
-            match ready!(Pin::new(&mut *stream).poll_write(cx, &self.out)) {
+            let allowed = ready!(self.pacer.poll_write(cx, Lane::First)).min(self.out.len());
+            match ready!(Pin::new(&mut *stream).poll_write(cx, &self.out[..allowed])) {
                 Ok(0) => return Poll::Ready(Stop::Broken),
                 Ok(count) => self.out.advance(count),
                 Err(error) => return Poll::Ready(error.into()),

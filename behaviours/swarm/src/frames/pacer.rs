@@ -1,4 +1,4 @@
-//! Paces a frame channel by the owner's limits and by the rate that the peer announces.
+//! Paces a frame channel by the owner's limits, the line, and the rate that the peer announces.
 //!
 //! A receiver that merely stops reading lets the transport's window fill. The window then exceeds
 //! its limit, and timed frames expire in it. So a limited receiver announces a rate, and the frames
@@ -18,7 +18,7 @@ use futures_timer::Delay;
 use libp2p::{Multiaddr, Stream};
 use opus_core::{Bucket, NodeId};
 
-use super::Plane;
+use super::{Plane, lane::Lane};
 use crate::{
     Clock,
     meter::{Direction, Gate, Priority},
@@ -50,6 +50,8 @@ struct Paced {
     reading: Option<Partial>,
     /// This node's latest announcement.
     writing: Partial,
+    /// The priority of the last batch of the first substream and of the stripes, if it was for others.
+    lent: [Option<Priority>; 2],
 }
 
 /// An announcement, and the number of its bytes transferred so far.
@@ -81,41 +83,75 @@ impl Pacer {
             allowed: None,
             reading: Some(Partial::EMPTY),
             writing: Partial::UNLIMITED,
+            lent: [None; 2],
         };
         let gates = gate(Direction::Up).zip(gate(Direction::Down));
         Self(gates.map(paced).map(Box::new))
     }
 
-    /// The budget of the next fill, bytes. Pending while the frames for `peer` have to wait.
+    /// Whether the channel crosses the line.
+    pub(super) fn is_remote(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.up.is_remote())
+    }
+
+    /// The budget of the next fill of `lane`, bytes; 1 for a single control frame. Pending while the
+    /// frames for `peer` have to wait.
     pub(super) fn poll_batch(
         &mut self,
         cx: &mut Context<'_>,
         plane: &impl Plane,
         peer: NodeId,
+        lane: Lane,
     ) -> Poll<usize> {
         let Some(paced) = &mut self.0 else {
             return Poll::Ready(BATCH_BYTES);
         };
         let allowed = ready!(paced.poll_allowed(cx)).min(BATCH_BYTES);
-        if let Some(bytes) = paced.up.try_grant(Priority::Others) {
+        let priority = plane.priority(peer);
+        let granted = match priority {
+            Some(priority) => paced.up.poll_grant(cx, priority),
+            None => paced
+                .up
+                .try_grant(Priority::Others)
+                .map_or(Poll::Pending, Poll::Ready),
+        };
+        if let Poll::Ready(bytes) = granted {
+            *paced.lent(lane) = priority.filter(|it| it.is_lent());
             return Poll::Ready(bytes.min(allowed));
         }
-        let priority = plane.priority(peer);
-        let bytes = ready!(paced.up.poll_grant(cx, priority));
-        if priority == Priority::Committed {
-            // One control frame: the payload behind it has a priority of its own.
-            return Poll::Ready(1);
+        // Without any frame, the fill only reports that to the channel.
+        if priority.is_some() && !plane.has_control(peer) {
+            return Poll::Pending;
         }
-        Poll::Ready(bytes.min(allowed))
+        ready!(paced.up.poll_grant(cx, Priority::Committed));
+        if lane == Lane::First {
+            *paced.lent(lane) = None;
+        }
+        Poll::Ready(1)
     }
 
-    /// Counts the bytes of a fill against the peer's rate.
-    pub(super) fn on_filled(&mut self, bytes: usize) {
-        if let Some(paced) = &mut self.0
-            && let Some((bucket, _)) = &mut paced.allowed
-        {
+    /// Counts the bytes of a fill against the peer's rate, and against a default limit.
+    pub(super) fn on_filled(&mut self, lane: Lane, bytes: usize) {
+        let Some(paced) = self.0.as_mut().filter(|_| bytes > 0) else {
+            return;
+        };
+        if let Some((bucket, _)) = &mut paced.allowed {
             bucket.overdraw(paced.clock.now(), u32::try_from(bytes).unwrap_or(u32::MAX));
         }
+        if paced.lent(lane).is_some() {
+            paced.up.count_lent(bytes);
+        }
+    }
+
+    /// Bytes of the last batch of `lane` that may leave now. Frames for others leave a few packets
+    /// at a time, because one large frame would fill the queue of a slow line.
+    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, lane: Lane) -> Poll<usize> {
+        if let Some(paced) = &mut self.0
+            && let Some(priority) = *paced.lent(lane)
+        {
+            return paced.up.poll_pace(cx, priority);
+        }
+        Poll::Ready(usize::MAX)
     }
 
     /// The peer has opened a substream for its frames.
@@ -182,6 +218,10 @@ impl Pacer {
 }
 
 impl Paced {
+    fn lent(&mut self, lane: Lane) -> &mut Option<Priority> {
+        &mut self.lent[usize::from(lane == Lane::Stripe)]
+    }
+
     /// Bytes that the peer's rate allows now.
     fn poll_allowed(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
         let Some((bucket, timer)) = &mut self.allowed else {

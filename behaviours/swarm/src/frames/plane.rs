@@ -53,10 +53,16 @@ pub trait Plane: Send + Sync + 'static {
         None
     }
 
-    /// The highest priority of the frames that wait for `peer`. [`Priority::Committed`] means that
-    /// a control frame is next. Asked only when the upload limit is nearly reached.
-    fn priority(&self, peer: NodeId) -> Priority {
+    /// The highest priority of the data frames that wait for `peer`, if there are any. Asked only on
+    /// channels with a gate.
+    fn priority(&self, peer: NodeId) -> Option<Priority> {
         let _ = peer;
-        Priority::Local
+        Some(Priority::Local)
+    }
+
+    /// Whether a control frame waits for `peer`. Asked only while its data frames must wait.
+    fn has_control(&self, peer: NodeId) -> bool {
+        let _ = peer;
+        false
     }
 }

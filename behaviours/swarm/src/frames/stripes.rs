@@ -5,7 +5,7 @@
 //! frames until then. A blocked stripe is skipped, and a broken one is reopened without affecting
 //! the others. All close with the first substream.
 
-use std::task::Context;
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use futures::FutureExt;
@@ -14,6 +14,8 @@ use libp2p::Stream;
 
 use super::{
     counters::Counters,
+    lane::Lane,
+    pacer::Pacer,
     reader::{self, Reader},
     substream::write,
 };
@@ -177,18 +179,25 @@ impl Stripes {
         free
     }
 
-    /// Writes until the transport blocks.
-    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) {
+    /// Writes until the transport blocks. Pending if the pace of the line holds bytes back.
+    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, pacer: &mut Pacer) -> Poll<()> {
         let mut at = 0;
-        while at < self.streams.len() {
-            if self.outs[at].is_empty() || write(cx, &mut self.streams[at], &mut self.outs[at]) {
+        while let Some(out) = self.outs.get_mut(at) {
+            let before = out.len();
+            if before == 0 {
                 at += 1;
-            } else {
+                continue;
+            }
+            let allowed = ready!(pacer.poll_write(cx, Lane::Stripe));
+            if !write(cx, &mut self.streams[at], out, allowed) {
                 self.streams.swap_remove(at);
                 self.outs.swap_remove(at);
                 self.pause();
+            } else if before - out.len() < allowed {
+                at += 1;
             }
         }
+        Poll::Ready(())
     }
 
     /// Whether the plane may have more frames and a stripe is writable.

@@ -70,16 +70,24 @@ pub(super) fn read<P: Plane>(
     Poll::Pending
 }
 
-/// Writes `out` until the substream blocks. Returns `false` if it broke.
-pub(super) fn write(cx: &mut Context<'_>, stream: &mut Stream, out: &mut BytesMut) -> bool {
-    while !out.is_empty() {
-        match Pin::new(&mut *stream).poll_write(cx, out) {
+/// Writes up to `allowed` bytes of `out`, until the substream blocks. Returns `false` if it broke.
+pub(super) fn write(
+    cx: &mut Context<'_>,
+    stream: &mut Stream,
+    out: &mut BytesMut,
+    allowed: usize,
+) -> bool {
+    let rest = out.len().saturating_sub(allowed);
+    while out.len() > rest {
+        match Pin::new(&mut *stream).poll_write(cx, &out[..out.len() - rest]) {
             Poll::Ready(Ok(count)) if count > 0 => out.advance(count),
             Poll::Ready(Ok(_) | Err(_)) => return false,
             Poll::Pending => return true,
         }
     }
-    // An idle substream holds no buffer.
-    *out = BytesMut::new();
+    if out.is_empty() {
+        // An idle substream holds no buffer.
+        *out = BytesMut::new();
+    }
     !matches!(Pin::new(stream).poll_flush(cx), Poll::Ready(Err(_)))
 }

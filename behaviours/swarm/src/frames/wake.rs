@@ -22,9 +22,22 @@ struct WakeState {
     pending: AtomicBool,
     stalled: AtomicBool,
     waker: AtomicWaker,
+    is_remote: bool,
 }
 
 impl Wake {
+    pub(super) fn new(is_remote: bool) -> Self {
+        Self(Arc::new(WakeState {
+            is_remote,
+            ..WakeState::default()
+        }))
+    }
+
+    /// Whether the channel crosses this node's line.
+    pub fn is_remote(&self) -> bool {
+        self.0.is_remote
+    }
+
     /// Schedules a call of [`super::Plane::fill`]. Repeated wakes are coalesced.
     pub fn wake(&self) {
         if !self.0.pending.swap(true, AcqRel) {

@@ -28,6 +28,11 @@ const WAIT_RECORDING: Duration = Duration::from_millis(2);
 /// Wait while the month's budget is used up.
 const WAIT_MONTH: Duration = Duration::from_millis(500);
 
+/// The line's bucket holds the budget of this fraction of a second, but at least two packets. A
+/// longer burst would queue in the modem.
+const LINE_BURSTS_PER_S: u32 = 100;
+const LINE_BURST_BYTES_MIN: u32 = 3_000;
+
 /// The order in which traffic waits: the first variant waits first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
@@ -51,14 +56,15 @@ pub enum Priority {
 pub struct RateLimit {
     /// Bytes per second, including headers.
     pub bytes_per_s: u64,
-    /// Whether [`Zone::Local`] is exempt.
-    pub exempts_local: bool,
+    /// Whether a profile has set it, and not the owner. It then exempts [`Zone::Local`], and the
+    /// owner's own programs.
+    pub is_default: bool,
 }
 
 impl RateLimit {
     /// Whether traffic with `zone` counts against this limit.
     pub fn applies(&self, zone: Zone) -> bool {
-        zone == Zone::Remote || (zone == Zone::Local && !self.exempts_local)
+        zone == Zone::Remote || (zone == Zone::Local && !self.is_default)
     }
 }
 
@@ -97,7 +103,14 @@ pub(super) struct Budget {
     /// Value of `month_bytes` that a task waits for.
     pub(super) month_alarm: Option<u64>,
     pub(super) up_bytes: u64,
+    pub(super) down_bytes: u64,
     pub(super) local_waits: u64,
+    pub(super) limit_waits: u64,
+    /// The pace of the line. All remote upload drains it, but only work for others waits for it.
+    line: Option<(Bucket, u32)>,
+    pub(super) remote_bytes: u64,
+    /// Whether components of other owners run here. Their traffic looks like the owner's own.
+    pub(super) hosts_others: bool,
     /// Counts waits, to spread their ends.
     waits: u32,
 }
@@ -117,6 +130,11 @@ struct Rate {
 }
 
 impl Priority {
+    /// Whether this is payload for other nodes.
+    pub const fn is_lent(self) -> bool {
+        matches!(self, Self::Others | Self::Children)
+    }
+
     /// Level down to which this priority may drain a bucket, in quarters of the bucket. From full
     /// to the lowest floor is 1.125 s of budget, so 10 s see at most 1.03 times the limit.
     const fn floor(self) -> i64 {
@@ -138,6 +156,17 @@ impl Budget {
         }
     }
 
+    pub(super) fn set_pace(&mut self, now: Time, bytes_per_s: Option<u64>) {
+        self.line = bytes_per_s.map(|per_s| {
+            let per_s = u32::try_from(per_s).unwrap_or(u32::MAX);
+            let burst = (per_s / LINE_BURSTS_PER_S).max(LINE_BURST_BYTES_MIN);
+            let before = self.line.take().map(|(bucket, _)| bucket);
+            let mut bucket = before.unwrap_or_else(|| Bucket::new(per_s, burst));
+            bucket.resize(now, per_s, burst);
+            (bucket, burst)
+        });
+    }
+
     pub(super) fn rate(&self, direction: Direction) -> Option<RateLimit> {
         let rate = self.rates[direction as usize].as_ref();
         rate.map(|rate| rate.limit)
@@ -154,7 +183,7 @@ impl Budget {
         let month = self.month_left(zone, priority)?;
         let rate = |direction: Direction| {
             let rate = self.rates[direction as usize].as_ref();
-            rate.filter(|rate| rate.limit.applies(zone))
+            rate.filter(|rate| rate.covers(zone, priority, self.hosts_others))
         };
         let opposite = rate(direction.opposite()).filter(|_| priority < Priority::Control);
         let granted = opposite
@@ -164,32 +193,76 @@ impl Budget {
             });
         let is_local_upload = direction == Direction::Up && priority == Priority::Local;
         self.local_waits += u64::from(is_local_upload && granted.is_err());
+        self.limit_waits += u64::from(direction == Direction::Up && granted.is_err());
         let bytes = granted.map_err(|wait| self.spread(wait))?.min(month);
-        // An eighth is left for the headers.
-        Ok(usize::try_from(bytes - bytes / 8).unwrap_or(usize::MAX))
+        if direction == Direction::Down {
+            return Ok(payload_of(bytes));
+        }
+        Ok(payload_of(bytes).min(self.grant_line(now, zone, priority)?))
     }
 
-    /// Counts bytes that have passed. `payload`: their direction, unless they are control messages.
-    /// Returns whether the month's alarm is due.
+    /// Like [`Self::grant`], for the pace of the line alone.
+    pub(super) fn grant_line(
+        &mut self,
+        now: Time,
+        zone: Zone,
+        priority: Priority,
+    ) -> Result<usize, Duration> {
+        let is_paced = zone == Zone::Remote && priority.is_lent();
+        let Some((bucket, burst)) = self.line.as_ref().filter(|_| is_paced) else {
+            return Ok(usize::MAX);
+        };
+        let needed = i64::from(if priority == Priority::Others {
+            burst / 4 * 3
+        } else {
+            (burst / 8).max(LINE_BURST_BYTES_MIN / 2)
+        });
+        match bucket.tokens(now) {
+            tokens if tokens >= needed => Ok(payload_of(tokens.unsigned_abs())),
+            _ => Err(self.spread(bucket.reaches(now, needed) - now)),
+        }
+    }
+
+    /// Counts frames for others against a default limit, which their substream is exempt from.
+    pub(super) fn charge_lent(&mut self, now: Time, zone: Zone, bytes: u32) {
+        let rate = self.rates[Direction::Up as usize].as_mut();
+        let is_exempt = |rate: &Rate| !rate.covers(zone, Priority::Committed, self.hosts_others);
+        if let Some(rate) = rate.filter(|rate| rate.limit.applies(zone) && is_exempt(rate)) {
+            rate.bucket.overdraw(now, bytes);
+            self.up_bytes += u64::from(bytes);
+        }
+    }
+
+    /// Counts bytes that have passed, with the `direction` and `priority` of their sender's or
+    /// receiver's gate. Returns whether the month's alarm is due.
     pub(super) fn charge(
         &mut self,
         now: impl Fn() -> Time,
         zone: Zone,
         cost: Cost,
-        payload: Option<Direction>,
+        direction: Direction,
+        priority: Priority,
     ) -> bool {
+        let payload = (priority < Priority::Control).then_some(direction);
         let mut time = None;
+        if zone == Zone::Remote {
+            self.remote_bytes += u64::from(cost.up);
+            if let Some((bucket, _)) = &mut self.line {
+                bucket.overdraw(*time.insert(now()), cost.up);
+            }
+        }
         for (direction, bytes) in [(Direction::Up, cost.up), (Direction::Down, cost.down)] {
             let rate = self.rates[direction as usize].as_mut();
-            if let Some(rate) = rate.filter(|rate| rate.limit.applies(zone)) {
+            if let Some(rate) = rate.filter(|rate| rate.covers(zone, priority, self.hosts_others)) {
                 let now = *time.get_or_insert_with(&now);
                 rate.bucket.overdraw(now, bytes);
                 let is_reserved = rate.acknowledgements.tokens(now) > 0;
                 if payload == Some(direction.opposite()) && is_reserved {
                     rate.acknowledgements.overdraw(now, bytes);
                 }
-                if direction == Direction::Up {
-                    self.up_bytes += u64::from(bytes);
+                match direction {
+                    Direction::Up => self.up_bytes += u64::from(bytes),
+                    Direction::Down => self.down_bytes += u64::from(bytes),
                 }
             }
         }
@@ -202,8 +275,9 @@ impl Budget {
 
     /// See [`super::Gate::rate_for_sender`].
     pub(super) fn rate_for_sender(&self, zone: Zone) -> Option<u32> {
-        let limit = self.rate(Direction::Down).filter(|it| it.applies(zone));
-        let down = limit.map(|it| it.bytes_per_s.saturating_mul(SENDER_PERCENT) / 100);
+        let rate = self.rates[Direction::Down as usize].as_ref();
+        let rate = rate.filter(|it| it.covers(zone, Priority::Local, self.hosts_others));
+        let down = rate.map(|it| it.limit.bytes_per_s.saturating_mul(SENDER_PERCENT) / 100);
         // The rest of the month in no less than 2 s. Powers of two change rarely.
         let left = self.month.programs.saturating_sub(self.month_bytes);
         let month = self
@@ -260,6 +334,12 @@ impl Rate {
         }
     }
 
+    /// Whether traffic of `priority` with `zone` waits for this limit, and counts against it.
+    fn covers(&self, zone: Zone, priority: Priority, hosts_others: bool) -> bool {
+        let is_own = matches!(priority, Priority::Local | Priority::Committed) && !hosts_others;
+        self.limit.applies(zone) && !(self.limit.is_default && is_own)
+    }
+
     /// Whether this direction has room for the acknowledgements of payload in the other.
     fn acknowledges(&self, now: Time) -> Result<(), Duration> {
         match self.grant(now, ACKNOWLEDGEMENTS_FLOOR) {
@@ -279,4 +359,9 @@ impl Rate {
             Err(self.bucket.reaches(now, floor + self.quantum) - now)
         }
     }
+}
+
+/// The payload that fits into `bytes` on the wire. An eighth is left for the headers.
+fn payload_of(bytes: u64) -> usize {
+    usize::try_from(bytes - bytes / 8).unwrap_or(usize::MAX)
 }

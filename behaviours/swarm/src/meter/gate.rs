@@ -1,6 +1,9 @@
 //! One sender's or receiver's access to the meter.
 
-use std::task::{Context, Poll};
+use std::{
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use futures_timer::Delay;
@@ -17,8 +20,8 @@ pub struct Gate {
     retry: Option<Box<Delay>>,
     /// Whether the next bytes continue a packet: there was no [`Gate::pause`] since the last ones.
     is_continued: bool,
-    /// Whether the last grant was for payload, and not for control messages.
-    is_payload: bool,
+    /// The priority of the last grant.
+    priority: Priority,
 }
 
 impl Gate {
@@ -29,7 +32,7 @@ impl Gate {
             direction,
             retry: None,
             is_continued: false,
-            is_payload: false,
+            priority: Priority::Control,
         }
     }
 
@@ -38,8 +41,22 @@ impl Gate {
         if self.route.zone == Zone::Loopback {
             return Poll::Ready(usize::MAX);
         }
-        self.is_payload = priority < Priority::Control;
-        let wait = match self.grant(priority) {
+        self.priority = priority;
+        self.poll_wait(cx, self.grant(priority))
+    }
+
+    /// Like [`Gate::poll_grant`], for the rest of frames that have passed the limits.
+    pub fn poll_pace(&mut self, cx: &mut Context<'_>, priority: Priority) -> Poll<usize> {
+        let now = self.meter.0.clock.now();
+        let grant = self
+            .meter
+            .budget()
+            .grant_line(now, self.route.zone, priority);
+        self.poll_wait(cx, grant)
+    }
+
+    fn poll_wait(&mut self, cx: &mut Context<'_>, grant: Result<usize, Duration>) -> Poll<usize> {
+        let wait = match grant {
             Ok(bytes) => {
                 self.retry = None;
                 return Poll::Ready(bytes);
@@ -68,8 +85,22 @@ impl Gate {
     pub fn count(&mut self, bytes: usize) {
         let begins_packet = !std::mem::replace(&mut self.is_continued, true);
         let cost = self.route.cost(self.direction, bytes, begins_packet);
-        let payload = self.is_payload.then_some(self.direction);
-        self.meter.charge(self.route.zone, cost, payload);
+        self.meter
+            .charge_as(self.route.zone, cost, self.direction, self.priority);
+    }
+
+    /// Counts `bytes` of frames for others, before their substream counts them as committed.
+    pub fn count_lent(&self, bytes: usize) {
+        let cost = self.route.cost(Direction::Up, bytes, true);
+        let now = self.meter.0.clock.now();
+        self.meter
+            .budget()
+            .charge_lent(now, self.route.zone, cost.up);
+    }
+
+    /// Whether the route crosses the line.
+    pub fn is_remote(&self) -> bool {
+        self.route.zone == Zone::Remote
     }
 
     /// Marks the end of a packet: a writer has flushed, or a reader has found no more bytes.
@@ -80,7 +111,7 @@ impl Gate {
     /// Whether the owner, and not a profile, has limited the rate of this direction and route.
     pub fn has_owner_limit(&self) -> bool {
         let limit = || self.meter.rate(self.direction);
-        self.route.zone != Zone::Loopback && limit().is_some_and(|limit| !limit.exempts_local)
+        self.route.zone != Zone::Loopback && limit().is_some_and(|limit| !limit.is_default)
     }
 
     /// The rate at which one sender on this route stays within the download limit, and does not run
@@ -89,7 +120,7 @@ impl Gate {
         self.meter.budget().rate_for_sender(self.route.zone)
     }
 
-    fn grant(&self, priority: Priority) -> Result<usize, std::time::Duration> {
+    fn grant(&self, priority: Priority) -> Result<usize, Duration> {
         let mut budget = self.meter.budget();
         let now = self.meter.0.clock.now();
         budget.grant(now, self.route.zone, self.direction, priority)

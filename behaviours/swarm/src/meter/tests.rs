@@ -23,11 +23,11 @@ const fn route(zone: Zone) -> Route {
     }
 }
 
-fn limited(direction: Direction, bytes_per_s: u64, exempts_local: bool) -> Meter {
+fn limited(direction: Direction, bytes_per_s: u64, is_default: bool) -> Meter {
     let meter = Meter::default();
     let limit = RateLimit {
         bytes_per_s,
-        exempts_local,
+        is_default,
     };
     meter.set_rate(direction, Some(limit));
     meter

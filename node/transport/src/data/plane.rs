@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use libp2p::Multiaddr;
 use opus_core::NodeId;
-use opus_relay::{FrameResult, Purpose};
+use opus_relay::{Forward, FrameResult, Purpose};
 use opus_swarm::{
     frames::{Plane, Wake},
     meter::{Direction, Gate, Priority, Zone},
@@ -14,8 +14,13 @@ use crate::traffic::{Payload, SendReason};
 
 impl Plane for Data {
     fn up(&self, peer: NodeId, wake: Wake) {
+        let link_up = if wake.is_remote() {
+            Forward::link_up_remote
+        } else {
+            Forward::link_up
+        };
         self.lock().wakes.insert(peer, wake);
-        self.mutate(|forward, now| forward.link_up(now, peer));
+        self.mutate(|forward, now| link_up(forward, now, peer));
     }
 
     fn down(&self, peer: NodeId) {
@@ -66,14 +71,16 @@ impl Plane for Data {
         (route.zone != Zone::Loopback).then(|| self.traffic.meter().gate(route, direction))
     }
 
-    fn priority(&self, peer: NodeId) -> Priority {
-        match self.lock().forward.waiting(peer) {
-            Some(Purpose::Others) => Priority::Others,
-            Some(Purpose::Members) => Priority::Children,
-            Some(Purpose::Own) => Priority::Local,
-            // Nothing is queued, so the fill will only report that to the channel.
-            Some(Purpose::Control) | None => Priority::Committed,
-        }
+    fn priority(&self, peer: NodeId) -> Option<Priority> {
+        Some(match self.lock().forward.waiting(peer)? {
+            Purpose::Others => Priority::Others,
+            Purpose::Members => Priority::Children,
+            Purpose::Own => Priority::Local,
+        })
+    }
+
+    fn has_control(&self, peer: NodeId) -> bool {
+        self.lock().forward.has_control(peer)
     }
 }
 

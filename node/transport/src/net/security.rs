@@ -185,7 +185,7 @@ mod tests {
         assert!(!offers(REMOTE, PortUse::New));
         let limit = RateLimit {
             bytes_per_s: TLS_RATE_MIN / 2,
-            exempts_local: false,
+            is_default: false,
         };
         traffic.meter().set_rate(Direction::Up, Some(limit));
         assert!(!offers(REMOTE, PortUse::Reuse));
