@@ -113,6 +113,15 @@ pub enum Command {
         /// Initially `false`.
         is_silent: bool,
     },
+    /// Reports that a flow has advanced at this node. Send it about five times a second.
+    Progress {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The flow's counters.
+        progress: FlowProgress,
+        /// The deadline of the overlay's frames; `None` for complete flows.
+        deadline: Option<Duration>,
+    },
     /// Reports a failed node. Its edges close at once and it is removed from all views. It may
     /// rejoin.
     Retire(NodeId),
@@ -141,6 +150,19 @@ pub enum Command {
         /// The new root.
         root: Contact,
     },
+}
+
+/// The frames of one flow that have reached this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlowProgress {
+    /// Identifies the flow at all members.
+    pub flow: u64,
+    /// The highest sequence number.
+    pub top: u64,
+    /// Timed flows: all frames that have arrived in time.
+    pub in_time: Option<u64>,
+    /// Payload of all frames.
+    pub bytes: u64,
 }
 
 /// The number of children that a member can feed.
@@ -260,6 +282,20 @@ pub enum Event {
         /// The former child.
         child: NodeId,
     },
+    /// The parent has begun or ceased to starve this member.
+    Starved {
+        /// The overlay.
+        overlay: OverlayId,
+        /// Initially `false`.
+        is_starved: bool,
+    },
+    /// A child has moved because this member starved it.
+    ChildStarved {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The former child.
+        child: NodeId,
+    },
     /// A search for a parent failed, and members refused because of their limits.
     NoRoom {
         /// The overlay.
@@ -341,6 +377,32 @@ pub struct Status {
     pub sums: BranchSums,
     /// The edges of a spanner; `None` in a LAST tree.
     pub mesh: Option<MeshStatus>,
+    /// The parents of last resort.
+    pub avoided: Vec<Avoided>,
+    /// Whether the parent does not deliver.
+    pub is_starved: bool,
+    /// Whether the previous parent did not deliver either, so that this node's line is suspect.
+    pub suspects_own_line: bool,
+}
+
+/// A member that this one avoids as a parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Avoided {
+    /// The member.
+    pub peer: NodeId,
+    /// The cause.
+    pub why: AvoidReason,
+    /// The remaining time.
+    pub left: Duration,
+}
+
+/// The reason for avoiding a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AvoidReason {
+    /// It starved this member.
+    Starved,
+    /// It is or was a child, and its own children reported that it starved them.
+    Reported,
 }
 
 /// Delay and cost of a tree edge.

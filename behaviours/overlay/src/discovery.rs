@@ -207,6 +207,7 @@ impl Discovery {
                 Some(id) != parent
                     && cx.tree.child(id).is_none()
                     && peer.next_offer <= now
+                    && !cx.tree.avoids(now, id)
                     && !peer.is_unresponsive(now)
             })
             .filter_map(|(_, peer)| peer.candidate(cx.local))

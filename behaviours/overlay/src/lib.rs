@@ -104,6 +104,7 @@ mod schedule;
 mod search;
 mod shaping;
 pub mod spanner;
+mod starvation;
 mod sums;
 mod switch;
 #[cfg(any(test, feature = "testing"))]
@@ -115,8 +116,8 @@ pub mod wire;
 
 pub use crate::{
     command::{
-        Capacity, Command, EdgeStatus, Event, Exploration, MeshStatus, OverlayKind, Refusal, Shape,
-        Status,
+        AvoidReason, Avoided, Capacity, Command, EdgeStatus, Event, Exploration, FlowProgress,
+        MeshStatus, OverlayKind, Refusal, Shape, Status,
     },
     config::{Config, DiscoveryConfig, HeartbeatConfig, PeerConfig, SearchConfig},
     machine::Overlay,

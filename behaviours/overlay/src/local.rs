@@ -35,6 +35,8 @@ pub(crate) enum Timer {
     Search(OverlayId),
     /// Sends changed link-state rows to the spanner neighbours.
     Mesh(OverlayId),
+    /// Compares the member's progress with that of others.
+    Starvation(OverlayId),
 }
 
 /// State shared by all memberships.
@@ -76,7 +78,7 @@ struct ProbeBatch {
 
 impl Local {
     pub(crate) fn new(id: NodeId, config: Config, rng: Rng) -> Self {
-        let timers = Timers::new(1 + 5 * config.overlays_max);
+        let timers = Timers::new(1 + 6 * config.overlays_max);
         Self {
             rng,
             timers,

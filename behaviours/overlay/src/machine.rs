@@ -46,6 +46,7 @@ impl Overlay {
         Some(self.members.get(&overlay)?.status(&self.local))
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Join {
@@ -99,6 +100,15 @@ impl Overlay {
                 peer,
                 is_silent,
             } => self.on_member(overlay, |it, local| it.on_liveness(local, peer, is_silent)),
+            Command::Progress {
+                overlay,
+                progress,
+                deadline,
+            } => {
+                self.on_member(overlay, |it, local| {
+                    it.on_progress(local, progress, deadline);
+                });
+            }
             Command::Suspect(peer) => self.suspect(peer),
             Command::Retire(peer) => self.retire(peer),
             Command::Coordinate(coordinate) => self.local.position = Some(coordinate.into()),
@@ -179,6 +189,7 @@ impl Overlay {
             Timer::Switch,
             Timer::Search,
             Timer::Mesh,
+            Timer::Starvation,
         ] {
             self.local.timers.clear(timer(overlay));
         }
@@ -326,6 +337,7 @@ impl Overlay {
             Timer::Heartbeat(overlay) => self.on_member(overlay, Member::on_heartbeat_timer),
             Timer::Switch(overlay) => self.on_member(overlay, Member::on_switch_timeout),
             Timer::Search(overlay) => self.on_member(overlay, Member::on_search_timer),
+            Timer::Starvation(overlay) => self.on_member(overlay, Member::review_starvation),
             Timer::Mesh(overlay) => self.on_member(overlay, Member::on_mesh_timer),
         }
     }
@@ -382,6 +394,7 @@ impl Machine for Overlay {
             Timer::Heartbeat(_) => "heartbeat",
             Timer::Switch(_) => "pending parent switch",
             Timer::Search(_) => "parent search",
+            Timer::Starvation(_) => "starvation",
             Timer::Mesh(_) => "spanner update",
         })
     }
@@ -395,6 +408,7 @@ fn no_edge() -> Body {
     Body::Leave(crate::wire::Leave {
         why: LeaveReason::NoEdge,
         to: None,
+        starved: false,
     })
 }
 

@@ -6,6 +6,7 @@
 mod heartbeat;
 mod lifecycle;
 mod parent;
+mod starved;
 mod tick;
 
 use opus_core::{Contact, NodeId, OverlayId};
@@ -13,8 +14,8 @@ use opus_core::{Contact, NodeId, OverlayId};
 use crate::{
     EdgeStatus, Event, OverlayKind, Status, census::Census, crowding::Crowding, ctx::Ctx,
     discovery::Discovery, drift::Drift, failover::Failover, local::Local, reversal::Reversals,
-    schedule::Schedule, search::ParentSearch, shaping::Shaping, spanner::Spanner, sums::BranchSums,
-    switch::Switches, tree::TreeState,
+    schedule::Schedule, search::ParentSearch, shaping::Shaping, spanner::Spanner,
+    starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
 };
 
 /// This node as a member of one overlay.
@@ -29,6 +30,7 @@ pub(crate) struct Member {
     /// Runs while the member has no parent, or is evicted by its parent.
     search: Option<ParentSearch>,
     failover: Failover,
+    starvation: Starvation,
     crowding: Crowding,
     shaping: Shaping,
     census: Census,
@@ -44,6 +46,7 @@ struct LastReports {
     /// See [`TreeState::capacity_report`].
     capacity: (Option<u8>, bool),
     edges: Option<ReportedEdges>,
+    is_starved: bool,
 }
 
 /// The content of an [`Event::Edges`].
@@ -72,6 +75,7 @@ impl Member {
             reversals: Reversals::default(),
             search: None,
             failover: Failover::default(),
+            starvation: Starvation::default(),
             crowding: Crowding::new(),
             shaping: Shaping::default(),
             census: Census::default(),
@@ -103,6 +107,14 @@ impl Member {
         let probes = local.probes_requested().wrapping_sub(probes);
         self.census.on_mutation(local.now, switches, probes);
         self.report_edges(local);
+        let is_starved = self.starvation.is_starved(local.now);
+        if std::mem::replace(&mut self.reported.is_starved, is_starved) != is_starved {
+            let overlay = self.tree.overlay();
+            local.event(Event::Starved {
+                overlay,
+                is_starved,
+            });
+        }
     }
 
     pub(crate) const fn tree(&self) -> &TreeState {
@@ -149,6 +161,9 @@ impl Member {
             epoch: tree.epoch(),
             sums: self.sums(local),
             mesh: self.spanner.as_ref().map(Spanner::status),
+            avoided: tree.avoided(local.now).collect(),
+            is_starved: self.starvation.is_starved(local.now),
+            suspects_own_line: self.starvation.suspects_own_line(),
         }
     }
 

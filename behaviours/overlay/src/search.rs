@@ -74,6 +74,8 @@ pub(crate) struct ParentSearch {
     hit_limit: bool,
     /// Present during the urgent rounds, which `round` does not count.
     urgency: Option<Urgency>,
+    /// The parent that starves the member. All rounds avoid its branch.
+    starved_by: Option<NodeId>,
 }
 
 #[derive(Debug)]
@@ -128,6 +130,12 @@ impl ParentSearch {
             first: first.into(),
             round: 0,
         });
+        self
+    }
+
+    /// Makes this the search of a member that `parent` starves.
+    pub(crate) const fn starved(mut self, parent: NodeId) -> Self {
+        self.starved_by = Some(parent);
         self
     }
 
@@ -251,7 +259,11 @@ impl ParentSearch {
 
     /// The failed parent, whose branch the search avoids.
     pub(crate) fn avoided(&self) -> Option<NodeId> {
-        self.urgency.as_ref()?.failed
+        self.starved_by.or_else(|| self.urgency.as_ref()?.failed)
+    }
+
+    pub(crate) const fn starved_by(&self) -> Option<NodeId> {
+        self.starved_by
     }
 
     fn next_candidate(&mut self) -> Option<Contact> {
@@ -271,7 +283,12 @@ impl ParentSearch {
         let reported = known.peer(id).and_then(|peer| peer.reported);
         let fresh = local.config.tick * FRESH_TICKS;
         let is_leaf = reported.is_some_and(|it| it.leaf && it.at + fresh > local.now);
-        is_related || is_unreachable || (is_leaf && id != tree.root().id && tree.parent().is_none())
+        let is_last_resort = tree.parent().is_none() && self.round > 0;
+        let is_avoided = tree.avoids(local.now, id) && !is_last_resort;
+        is_related
+            || is_unreachable
+            || is_avoided
+            || (is_leaf && id != tree.root().id && tree.parent().is_none())
     }
 
     fn begin_round(&mut self, cx: &mut Ctx<'_>, known: &Discovery) {

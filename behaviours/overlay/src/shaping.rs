@@ -137,6 +137,7 @@ impl Shaping {
             && !is_busy
             && Some(host.id) != cx.tree.parent_id()
             && host.id != cx.local.id
+            && !cx.tree.avoids(cx.local.now, host.id)
             && !cx.local.rtts.unreachable(cx.local.now, host.id);
         if !is_wanted {
             if admit(&mut self.forwarded, cx.local.now, FORWARDS_MAX) {

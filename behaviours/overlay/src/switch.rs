@@ -25,7 +25,7 @@ use crate::{
     search::ParentSearch,
     tree::Parent,
     wire::{
-        Body, Down, HOPS_MAX, LeaveReason, OfferKind, ParentOffer, Reason, SLACK_US_MAX,
+        Body, Down, HOPS_MAX, Leave, LeaveReason, OfferKind, ParentOffer, Reason, SLACK_US_MAX,
         SwitchDecision, TreePosition,
     },
 };
@@ -120,12 +120,13 @@ impl PendingSwitch {
     }
 
     /// Replaces the parent with the target. Returns the former parent, if it differs, and the
-    /// ancestors that are to follow.
+    /// ancestors that are to follow. `starved`: the former parent starved this member.
     pub(crate) fn commit(
         self,
         cx: &mut Ctx<'_>,
         contact: Contact,
         down: &Down,
+        starved: bool,
     ) -> (Option<NodeId>, Vec<NodeId>) {
         let now = cx.local.now;
         let elapsed_us = u32::try_from(now.since(self.sent).as_micros()).unwrap_or(u32::MAX);
@@ -137,8 +138,13 @@ impl PendingSwitch {
             .unwrap_or(elapsed_us);
         let old = cx.tree.attach(Parent::new(now, contact, rtt_us, down));
         let old = old.filter(|&old| old != self.target);
-        if let Some(old) = old {
-            cx.tree.send_leave(cx.local, old, LeaveReason::Moved, None);
+        if let Some(old) = old.filter(|&old| cx.local.connections.connected(old)) {
+            let leave = Leave {
+                why: LeaveReason::Moved,
+                to: None,
+                starved,
+            };
+            cx.send(old, Body::Leave(leave));
         }
         cx.local.hold(self.target);
         (old, self.followers)
@@ -195,6 +201,7 @@ impl Switches {
             followers: request.followers,
         });
         let urgent = search.is_some_and(ParentSearch::is_urgent);
+        let is_starved = search.is_some_and(|it| it.starved_by().is_some());
         let offer = ParentOffer {
             serial,
             kind,
@@ -210,7 +217,8 @@ impl Switches {
             moving: tree.parent().is_some() && search.is_some() && !urgent,
             urgent,
             failed: search.and_then(ParentSearch::avoided),
-            applicant: tree.applicant(local.now, target, urgent),
+            starved: is_starved.then(|| tree.branch_size()),
+            applicant: tree.applicant(local.now, target, urgent || is_starved),
         };
         cx.set_timer(Timer::Switch, deadline);
         cx.send(target, Body::Offer(Box::new(offer)));

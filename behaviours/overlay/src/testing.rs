@@ -43,6 +43,7 @@ pub fn message(draw: &mut Draw<'_>) -> Message {
             6 => Body::Beat(Box::new(Heartbeat::Up(up(draw)))),
             7 => Body::Flip(Box::new(flip(draw))),
             _ => Body::Leave(Leave {
+                starved: false,
                 why: one(
                     draw,
                     &[
@@ -240,6 +241,7 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
         OfferKind::Turned,
     ];
     ParentOffer {
+        starved: None,
         serial: draw.small(),
         kind: one(draw, &kinds),
         leaf: draw.flag(),
@@ -260,6 +262,7 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
 
 pub(crate) fn standing(draw: &mut Draw<'_>) -> TreePosition {
     TreePosition {
+        progress: None,
         hint: draw.contact().hint,
         position: draw.maybe(position),
         bearings: draw.maybe(bearings),
@@ -345,6 +348,7 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
         price: draw.maybe(price),
         edge_us: draw.maybe(delay),
         rate: draw.maybe(|draw| crate::Rate {
+            is_backlog: false,
             bytes_per_s: draw.small(),
             measured: draw.flag(),
             load_percent: draw.maybe(Draw::any),

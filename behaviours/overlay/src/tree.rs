@@ -4,9 +4,11 @@
 //! for heartbeats, child slots and capacity limits are in the submodules of those names.
 
 mod admission;
+mod avoided;
 mod bound;
 mod capacity;
 mod edges;
+mod feed;
 mod heartbeat;
 mod landmark_set;
 mod shape;
@@ -22,9 +24,11 @@ pub(crate) use self::{
     admission::Opening,
     bound::{Vantage, bound_us},
     edges::{Child, Parent},
+    feed::Feed,
     heartbeat::PathUpdate,
 };
 use self::{
+    avoided::AvoidList,
     landmark_set::{LandmarkSet, bearing_key},
     shape_state::ShapeState,
 };
@@ -32,8 +36,8 @@ use crate::{
     Exploration, OverlayKind,
     local::Local,
     wire::{
-        ALPHA_MILLI, Body, HOPS_MAX, Leave, LeaveReason, Message, Rate, SLACK_US_MAX, TreePosition,
-        UNBOUNDED,
+        ALPHA_MILLI, Body, COVERED_MAX, HOPS_MAX, Leave, LeaveReason, Message, Rate, SLACK_US_MAX,
+        TreePosition, UNBOUNDED,
     },
 };
 
@@ -63,11 +67,19 @@ pub(crate) struct TreeState {
     limits: ChildLimits,
     /// Present if uplinks shape the tree instead of the knob.
     shape: Option<ShapeState>,
-    /// Size of the overlay as counted by the root; 0 until known.
-    members: u32,
+    delivery: Delivery,
     landmarks: LandmarkSet,
     /// Snapshot for ranking the view, taken when the view is pruned.
     vantage: Vantage,
+}
+
+/// What the member knows about the audience and its frames.
+#[derive(Debug, Default)]
+struct Delivery {
+    /// Size of the overlay as counted by the root; 0 until known.
+    members: u32,
+    feed: Feed,
+    avoided: AvoidList,
 }
 
 /// Limits on the children of a member; see [`crate::Capacity`].
@@ -119,7 +131,7 @@ impl TreeState {
                 rate: None,
             },
             shape: None,
-            members: 0,
+            delivery: Delivery::default(),
             landmarks: LandmarkSet::default(),
             vantage: Vantage {
                 direct_us,
@@ -178,7 +190,7 @@ impl TreeState {
     }
 
     pub(crate) const fn set_members(&mut self, members: u32) {
-        self.members = members;
+        self.delivery.members = members;
     }
 
     pub(crate) fn set_landmarks(&mut self, contacts: Vec<Contact>) {
@@ -239,7 +251,12 @@ impl TreeState {
         next: Option<Contact>,
     ) {
         if local.connections.connected(to) {
-            self.send(local, to, Body::Leave(Leave { why, to: next }));
+            let leave = Leave {
+                why,
+                to: next,
+                starved: false,
+            };
+            self.send(local, to, Body::Leave(leave));
         }
     }
 
@@ -289,7 +306,15 @@ impl TreeState {
 
     /// The factor of the tree's delay bound, in thousandths.
     pub(crate) const fn alpha_milli(&self) -> u32 {
-        if self.is_shaped() {
+        if self.is_shaped()
+            || matches!(
+                self.limits.rate,
+                Some(Rate {
+                    is_backlog: true,
+                    ..
+                })
+            )
+        {
             UNBOUNDED
         } else {
             alpha_milli(self.kind)
@@ -317,7 +342,27 @@ impl TreeState {
     }
 
     pub(crate) const fn members(&self) -> u32 {
-        self.members
+        self.delivery.members
+    }
+
+    pub(crate) const fn feed(&self) -> &Feed {
+        &self.delivery.feed
+    }
+
+    pub(crate) const fn feed_mut(&mut self) -> &mut Feed {
+        &mut self.delivery.feed
+    }
+
+    /// The rate of the frames in bytes per second, if the root has measured it.
+    pub(crate) fn measured_rate(&self) -> Option<u32> {
+        let rate = self.limits.rate.filter(|rate| rate.measured);
+        rate.map(|rate| rate.bytes_per_s)
+    }
+
+    /// The number of members in this branch.
+    pub(crate) fn branch_size(&self) -> u32 {
+        let below = self.live_children().map(|(_, child)| child.sums.covered);
+        below.fold(1, u32::saturating_add).min(COVERED_MAX)
     }
 
     pub(crate) const fn landmarks(&self) -> &LandmarkSet {
@@ -423,6 +468,7 @@ impl TreeState {
             price: local.prices.announced(to),
             cap: self.limited_cap(),
             leaf: self.limits.leaf,
+            progress: self.feed().report(local.now),
         }
     }
 

@@ -108,6 +108,26 @@ pub struct TreePosition {
     /// Whether its owner forbids forwarding in this overlay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaf: bool,
+    /// Its newest frame, if that is recent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+}
+
+/// The newest frame that a member has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// See [`crate::FlowProgress::flow`].
+    #[serde(rename = "f")]
+    pub flow: u64,
+    /// The frame's sequence number.
+    #[serde(rename = "t")]
+    pub top: u64,
+    /// Time since its arrival.
+    #[serde(rename = "a")]
+    pub age_ms: u16,
+    /// Percent of the recent frames that the member has missed.
+    #[serde(rename = "m")]
+    pub missed: u8,
 }
 
 /// A third member, as known to the sender of a gossip message.
@@ -184,6 +204,9 @@ pub struct ParentOffer {
     /// The sender's parent that seems to have failed. Its descendants refuse the offer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<NodeId>,
+    /// Present if that parent starves the sender: the size of the sender's branch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starved: Option<u32>,
 }
 
 /// A request that an ancestor of the new parent approve a parent switch.
@@ -359,6 +382,10 @@ pub struct Rate {
     /// In a shaped tree: the part of each upload limit that regular slots use, in percent.
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     pub load_percent: Option<u8>,
+    /// Whether the source has a backlog. This is then the highest rate that a tree can reach, and
+    /// the delay bound is suspended.
+    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backlog: bool,
 }
 
 /// A request from a crowded parent that a child find another parent.
@@ -431,6 +458,9 @@ pub struct Leave {
     pub why: LeaveReason,
     /// The member that an orphaned child should try first.
     pub to: Option<Contact>,
+    /// The sender has moved because the receiver starved it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starved: bool,
 }
 
 /// Reason for closing a tree edge.

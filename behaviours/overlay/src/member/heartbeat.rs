@@ -133,6 +133,12 @@ impl Member {
                     child: from,
                 });
             }
+            if leave.starved {
+                local.event(Event::ChildStarved {
+                    overlay,
+                    child: from,
+                });
+            }
         } else if self.tree.parent_id() == Some(from) {
             if leave.why == LeaveReason::Goodbye && from == self.tree.root().id {
                 local.event(Event::RootLost { overlay });

@@ -32,6 +32,7 @@ impl Member {
         if offer.cap != Some(0) {
             self.discovery.add_to_pool(local, &contact);
         }
+        self.tree.on_starved_offer(local.now, from, offer);
         self.free_silent_slot(local, &contact, offer);
         let is_promised = self.crowding.is_promised_to_other(local.now, from);
         let cx = &mut Ctx::new(local, &mut self.tree);
@@ -136,16 +137,21 @@ impl Member {
     /// Starts a search if the parent is silent. The member stays until another parent accepts it. A
     /// silent root is not replaced, because all paths lead to it.
     pub(super) fn replace_silent_parent(&mut self, local: &mut Local) {
-        let root = self.tree.root().clone();
-        let parent = self.tree.parent_id();
-        if self.failover.is_parent_silent(&self.tree) && parent != Some(root.id) {
-            let search = ParentSearch::for_orphan(None, self.tree.upper_ancestors(), root);
-            let mut first = self.failover.candidates(&self.tree);
-            first.splice(0..0, self.tree.uncle().cloned());
-            self.search = Some(search.urgent(local.now, parent, first));
+        let is_root = self.tree.parent_id() == Some(self.tree.root().id);
+        if self.failover.is_parent_silent(&self.tree) && !is_root {
+            self.search = Some(self.urgent_search(local));
             self.abandon_switch(local);
             self.drive_search(local, ParentSearch::advance);
         }
+    }
+
+    /// A search that avoids the parent's branch, and starts with the connected candidates.
+    pub(super) fn urgent_search(&self, local: &Local) -> ParentSearch {
+        let root = self.tree.root().clone();
+        let search = ParentSearch::for_orphan(None, self.tree.upper_ancestors(), root);
+        let mut first = self.failover.candidates(&self.tree);
+        first.splice(0..0, self.tree.uncle().cloned());
+        search.urgent(local.now, self.tree.parent_id(), first)
     }
 
     /// Drops the parent, if there is one, and starts a search that tries `suggested` first.
@@ -185,7 +191,13 @@ impl Member {
             let root = self.tree.root().clone();
             self.search = Some(ParentSearch::for_evicted(parent.contact.clone(), root));
             self.drive_search(local, ParentSearch::advance);
-        } else if !evicts && self.search.is_some() && !self.failover.is_parent_silent(&self.tree) {
+        } else if !evicts
+            && self
+                .search
+                .as_ref()
+                .is_some_and(|it| it.starved_by().is_none())
+            && !self.failover.is_parent_silent(&self.tree)
+        {
             self.stop_search(local);
         }
     }
@@ -257,7 +269,7 @@ impl Member {
     }
 
     /// Gives up the pending switch, whose claim may never return.
-    fn abandon_switch(&mut self, local: &mut Local) {
+    pub(super) fn abandon_switch(&mut self, local: &mut Local) {
         if let Some(target) = self.switches.cancel(&mut Ctx::new(local, &mut self.tree)) {
             self.tree
                 .send_leave(local, target, LeaveReason::Moved, None);
@@ -275,8 +287,13 @@ impl Member {
     fn commit(&mut self, local: &mut Local, switch: PendingSwitch, epoch: u32, down: &Down) {
         let cx = &mut Ctx::new(local, &mut self.tree);
         let contact = self.discovery.contact(switch.target());
-        let (old_parent, followers) = switch.commit(cx, contact, down);
+        let is_starved = self
+            .search
+            .as_ref()
+            .is_some_and(|it| it.starved_by().is_some());
+        let (old_parent, followers) = switch.commit(cx, contact, down, is_starved);
         self.discovery.on_path_changed(cx);
+        self.on_new_parent(local, old_parent.filter(|_| is_starved));
         self.stop_search(local);
         self.schedule.reset_idle();
         self.adopt_knob(local, epoch, down.alpha_milli);

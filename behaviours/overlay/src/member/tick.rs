@@ -56,6 +56,10 @@ impl Member {
             }
         }
         self.discovery.on_gossip_entries(cx, from, gossip);
+        if let Some(progress) = gossip.me.progress {
+            self.starvation.compare(cx, from, progress);
+            self.review_starvation(local);
+        }
         if gossip.purpose == Purpose::Answer {
             self.improve(local);
         }

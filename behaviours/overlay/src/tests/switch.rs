@@ -132,6 +132,7 @@ fn offer(kind: OfferKind, leaf: bool) -> Body {
 
 pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
     ParentOffer {
+        starved: None,
         serial: 7,
         kind,
         leaf,
@@ -172,6 +173,7 @@ pub(super) fn gossip(delay_us: u32, path: &[usize]) -> Body {
         purpose: Purpose::Answer,
         rtt_us: None,
         me: TreePosition {
+            progress: None,
             hint: contact(5).hint,
             position: None,
             bearings: None,
@@ -293,6 +295,7 @@ fn accepted_switch_notifies_old_parent_and_children() {
     let sent = bench.from(5, verdict(1, 2, accept));
     assert_eq!(bench.parent(), Some(id(5)));
     let leave = Leave {
+        starved: false,
         why: LeaveReason::Moved,
         to: None,
     };
@@ -330,6 +333,7 @@ fn leaves_parent_when_path_contains_self() {
 fn leaves_parent_that_denies_the_edge() {
     let mut bench = Bench::new();
     let leave = Leave {
+        starved: false,
         why: LeaveReason::NoEdge,
         to: None,
     };

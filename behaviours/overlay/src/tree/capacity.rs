@@ -204,7 +204,8 @@ fn is_urgent(before: Option<Rate>, after: Option<Rate>) -> bool {
     match (before, after) {
         (Some(before), Some(after)) => {
             let (old, new) = (before.bytes_per_s, after.bytes_per_s);
-            before.measured != after.measured || old.min(new) <= old.max(new) / 2
+            let is_reshaped = before != after && (before.is_backlog || after.is_backlog);
+            before.measured != after.measured || old.min(new) <= old.max(new) / 2 || is_reshaped
         }
         (None, None) => false,
         (Some(_), None) | (None, Some(_)) => true,

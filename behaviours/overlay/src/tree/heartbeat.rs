@@ -100,6 +100,7 @@ impl TreeState {
             return false;
         };
         child.on_heartbeat(now, epoch, up);
+        self.apply_demotion(now, from);
         true
     }
 
@@ -201,7 +202,7 @@ impl TreeState {
             version: self.version,
             rooted: self.is_rooted(local),
             pressure,
-            members: self.members,
+            members: self.members(),
             path_serial: self.path_serial,
             path: None,
             landmarks_serial: self.landmarks.serial(),

@@ -20,8 +20,7 @@ use crate::{
     Capacity, Shape,
     local::Local,
     wire::{
-        Applicant, BranchShape, COVERED_MAX, HINTS_MAX, LEVELS_MAX, LeaveReason, Need, ParentOffer,
-        TreeShape,
+        Applicant, BranchShape, HINTS_MAX, LEVELS_MAX, LeaveReason, Need, ParentOffer, TreeShape,
     },
 };
 
@@ -202,11 +201,10 @@ impl TreeState {
             None if self.version == 0 => Need::Joining,
             Some(_) | None => Need::Orphaned,
         };
-        let below = self.live_children().map(|(_, child)| child.sums.covered);
         Some(Applicant {
             need,
             branch: self.branch_shape()?,
-            members: below.fold(1, u32::saturating_add).min(COVERED_MAX),
+            members: self.branch_size(),
             depth: self.depth(),
         })
     }

@@ -24,7 +24,9 @@ impl TreeState {
     /// Gives a slot to `child`. With `reserved`, the slot is only held until that time.
     pub(crate) fn insert_child(&mut self, mut child: Child, reserved: Option<Time>) {
         child.reserved = reserved;
-        self.children.insert(child.contact.id, child);
+        let (id, now) = (child.contact.id, child.last_heartbeat);
+        self.children.insert(id, child);
+        self.apply_demotion(now, id);
     }
 
     /// Turns a reservation into an edge. Returns `false` if the reservation is gone.

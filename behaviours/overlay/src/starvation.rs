@@ -1,0 +1,241 @@
+//! Detects a parent that is alive but does not deliver, whatever it claims.
+//!
+//! Members report their progress with their tree position. A member is *starved* if it lacks frames
+//! that its grandparent has had for a while, or misses a larger share of them. It asks the
+//! grandparent after a gap or a silence. Any other member's progress counts too, but much later: the
+//! cause may be further up, where another member is about to act.
+//!
+//! If the next parent starves it as well, the member's own line is the likely cause, and it leaves
+//! less and less often.
+
+use std::time::Duration;
+
+use opus_core::{NodeId, Time};
+
+use crate::{ctx::Ctx, discovery::Discovery, local::Timer, wire::Progress};
+
+/// Time for which a member may lack a frame: 500 ms, plus the interval of its node's reports.
+const PATIENCE: Duration = Duration::from_millis(700);
+/// The same for the frames of a distant member, and for complete flows, which lag by a window.
+const PATIENCE_LONG: Duration = Duration::from_secs(3);
+/// Fewer missing frames may just be the lost end of a stream.
+const LAG_FRAMES_MIN: u64 = 3;
+/// Percentage points by which a starved member misses more than its grandparent.
+const MISSED_POINTS: u8 = 10;
+/// A pause of the node's reports from which a stream is silent: one report is missing.
+const SILENCE: Duration = Duration::from_millis(400);
+/// Shortest interval between two queries of the grandparent.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+/// A silence causes queries for this long. Gossip covers the time after it.
+const ASKS_FOR: Duration = Duration::from_secs(4);
+/// Reports in a row, each within [`ASKS_FOR`] of the last, after which a silence is suspicious.
+const STEADY_REPORTS: u8 = 5;
+/// Starvation lasts this long after its last evidence.
+const EVIDENCE_FOR: Duration = Duration::from_secs(3);
+/// A member that is starved this soon after it left a parent suspects its own line.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
+/// First and longest wait before such a member leaves again.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+
+/// A member's comparison of its progress with that of others.
+#[derive(Debug, Default)]
+pub(crate) struct Starvation {
+    /// The deadline of the overlay's frames; `None` for complete flows, and before the first frame.
+    deadline: Option<Duration>,
+    progressed_at: Time,
+    steady_reports: u8,
+    attached_at: Time,
+    asked_at: Time,
+    /// Frames that the grandparent or the parent has, and frames that another member has.
+    near: Option<Lag>,
+    far: Option<Lag>,
+    starved_until: Time,
+    /// When the member last left a parent as starved.
+    left_at: Option<Time>,
+    /// Parents in a row that starved it, not counting the first.
+    relapses: u32,
+    leaves_from: Time,
+}
+
+/// A frame that another member has, and this one lacks.
+#[derive(Clone, Copy, Debug)]
+struct Lag {
+    flow: u64,
+    top: u64,
+    /// When the other member received it.
+    since: Time,
+    /// When this member learnt of it, and the bytes that it had received then.
+    noted: (Time, u64),
+}
+
+impl Starvation {
+    pub(crate) fn is_starved(&self, now: Time) -> bool {
+        now < self.starved_until
+    }
+
+    /// Whether several parents in a row have starved the member.
+    pub(crate) const fn suspects_own_line(&self) -> bool {
+        self.relapses > 0
+    }
+
+    /// Whether the member should look for another parent.
+    pub(crate) fn wants_to_leave(&self, now: Time) -> bool {
+        self.is_starved(now) && self.leaves_from <= now
+    }
+
+    /// Starts afresh with a new parent. `was_starved`: the member left the previous one for that.
+    pub(crate) fn on_attached(&mut self, now: Time, was_starved: bool) {
+        self.attached_at = now;
+        self.near = None;
+        self.far = None;
+        self.starved_until = Time::ZERO;
+        if was_starved {
+            self.left_at = Some(now);
+        }
+    }
+
+    /// Records that the member's own frames have advanced.
+    pub(crate) fn on_progress(&mut self, now: Time, deadline: Option<Duration>) {
+        let is_steady = now.since(self.progressed_at) <= ASKS_FOR;
+        self.steady_reports = if is_steady {
+            self.steady_reports.saturating_add(1)
+        } else {
+            0
+        };
+        self.progressed_at = now;
+        self.deadline = deadline;
+    }
+
+    /// Compares the progress of `from` with the member's own.
+    pub(crate) fn compare(&mut self, cx: &Ctx<'_>, from: NodeId, theirs: Progress) {
+        let (now, feed) = (cx.local.now, cx.tree.feed());
+        let age = Duration::from_millis(theirs.age_ms.into());
+        // Earlier frames are not owed to the member.
+        if !is_watched(cx) || now.since(self.attached_at) < age + SILENCE {
+            return;
+        }
+        let is_near = cx.tree.path().take(2).any(|id| id == from);
+        let is_flowing = now.since(self.progressed_at) < ASKS_FOR && age < ASKS_FOR;
+        if is_near && is_flowing && feed.missed() >= theirs.missed.saturating_add(MISSED_POINTS) {
+            self.starve(now);
+        }
+        if theirs.top >= feed.top(theirs.flow).saturating_add(LAG_FRAMES_MIN) {
+            let lag = if is_near {
+                &mut self.near
+            } else {
+                &mut self.far
+            };
+            lag.get_or_insert(Lag {
+                flow: theirs.flow,
+                top: theirs.top,
+                since: Time(now.0.saturating_sub(u64::from(theirs.age_ms) * 1_000)),
+                noted: (now, feed.bytes()),
+            });
+        }
+    }
+
+    /// Judges the lags that are old enough, queries the grandparent if need be, and sets the timer.
+    pub(crate) fn review(&mut self, cx: &mut Ctx<'_>, known: &mut Discovery) {
+        let now = cx.local.now;
+        if !is_watched(cx) {
+            self.on_attached(self.attached_at, false);
+            return;
+        }
+        let rtt_us = cx.tree.parent().map_or(0, |parent| parent.rtt_us);
+        let base = if self.deadline.is_some() {
+            PATIENCE
+        } else {
+            PATIENCE_LONG
+        };
+        let patience = base + Duration::from_micros(rtt_us.into());
+        let is_starved = judge(cx, &mut self.near, patience, self.deadline)
+            | judge(
+                cx,
+                &mut self.far,
+                patience.max(PATIENCE_LONG),
+                self.deadline,
+            );
+        if is_starved {
+            self.starve(now);
+        }
+
+        let silence = now.since(self.progressed_at);
+        let expects_frames = self.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
+        // Only a shaped tree keeps a connection to the grandparent.
+        let interval = if cx.tree.is_shaped() {
+            ASK_INTERVAL
+        } else {
+            ASK_INTERVAL.max(silence / 2)
+        };
+        let has_doubts = self.is_starved(now)
+            || (self.far.is_some() && silence >= SILENCE)
+            || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
+            || (expects_frames
+                && cx.tree.is_shaped()
+                && now.since(self.asked_at) >= cx.local.config.heartbeat.period);
+        if has_doubts && now.since(self.asked_at) >= interval && cx.tree.explores() {
+            self.asked_at = now;
+            ask_grandparent(cx, known);
+        }
+        if has_doubts || self.near.is_some() || self.far.is_some() {
+            cx.set_timer(Timer::Starvation, now + ASK_INTERVAL / 4);
+        } else if expects_frames {
+            cx.set_timer(Timer::Starvation, self.progressed_at + SILENCE);
+        }
+    }
+
+    fn starve(&mut self, now: Time) {
+        if let Some(left_at) = self.left_at.take_if(|at| now.since(*at) <= RELAPSE_WITHIN) {
+            let pause = BACKOFF.0 * (1 << self.relapses.min(8));
+            self.leaves_from = left_at + pause.min(BACKOFF.1);
+            self.relapses += 1;
+        } else if now.since(self.starved_until.max(self.attached_at)) > RELAPSE_WITHIN {
+            self.relapses = 0;
+        }
+        self.starved_until = now + EVIDENCE_FOR;
+    }
+}
+
+/// Whether another parent could help. All paths lead to the root, and frames bypass the tree of a
+/// spanner.
+fn is_watched(cx: &Ctx<'_>) -> bool {
+    cx.tree.grandparent().is_some() && cx.tree.is_rooted(cx.local) && !cx.tree.is_spanner()
+}
+
+/// Removes a `lag` that has ended or has lasted too long. Returns whether it has lasted too long.
+///
+/// A parent needs longer than the `patience` to pass on a burst. That is in order for a quarter of
+/// the `deadline`, while the frames arrive at half of the stream's rate or more.
+fn judge(
+    cx: &Ctx<'_>,
+    lag: &mut Option<Lag>,
+    patience: Duration,
+    deadline: Option<Duration>,
+) -> bool {
+    let (now, feed) = (cx.local.now, cx.tree.feed());
+    lag.take_if(|it| feed.top(it.flow) >= it.top);
+    let is_overdue = |it: &mut Lag| {
+        let (lacking, watched) = (now.since(it.since), now.since(it.noted.0));
+        let rate = cx
+            .tree
+            .measured_rate()
+            .filter(|_| deadline.is_some())
+            .unwrap_or(0);
+        let is_slow = feed.bytes() - it.noted.1 <= (watched * (rate / 2)).as_secs();
+        let is_late = deadline.is_some_and(|deadline| lacking >= deadline / 4);
+        lacking >= patience && watched >= SILENCE && (is_slow || is_late)
+    };
+    lag.take_if(is_overdue).is_some()
+}
+
+fn ask_grandparent(cx: &mut Ctx<'_>, known: &mut Discovery) {
+    let Some(grandparent) = cx.tree.grandparent().cloned() else {
+        return;
+    };
+    if cx.local.connections.connected(grandparent.id) || cx.local.rtt(grandparent.id).is_some() {
+        known.query(cx, grandparent.id);
+    } else if !cx.local.rtts.unreachable(cx.local.now, grandparent.id) {
+        // A measurement also passes the address to the node.
+        cx.measure(&grandparent);
+    }
+}
