@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     policy::{Carry, Lending, Restraint},
     timer::Timer,
+    uplink::LineRate,
     wire::Message,
 };
 
@@ -42,6 +43,8 @@ pub(crate) struct Ctx {
     pub(crate) access: Permits,
     /// The owner's policy and limits, as the driver last reported them.
     pub(crate) policy: Lending,
+    /// `None` while no peer is beyond this node's line.
+    pub(crate) line: Option<LineRate>,
     /// The rate limit of each connected peer. Overflow: a further peer counts as not connected.
     links: BoundedMap<NodeId, Bucket>,
     /// The reasons for keeping each dialled peer. Bounded by the parts that hold them.
@@ -98,6 +101,7 @@ impl Ctx {
             directory: Directory::new(&config.network, config.apps_max),
             attachments: Attachments::new(config.attachments_max),
             policy: Lending::default(),
+            line: None,
             links: BoundedMap::new(config.peers.peers_max),
             interests: BTreeMap::new(),
             counters: Counters {

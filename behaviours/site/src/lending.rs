@@ -113,7 +113,7 @@ pub fn runnable(
 
 /// Whether the owner's policy lets an application lease slots here, if it holds `slots` already.
 pub fn may_lease(site: &Site, app: OverlayId, slots: u32) -> bool {
-    let is_new_work = site.restraint() == Restraint::NoNewWork && slots == 0;
+    let is_new_work = (site.restraint() == Restraint::NoNewWork || site.is_narrow()) && slots == 0;
     site.carries(app) && !is_new_work
 }
 

@@ -298,16 +298,10 @@ impl Membership {
     /// Returns this node's restrictions in the overlay, if it has any.
     pub(crate) fn uplink(&self, ctx: &Ctx) -> Option<Uplink> {
         if !self.may_forward(ctx) {
-            return Some(Uplink {
-                bytes_per_s: 0,
-                is_default: false,
-            });
+            return Some(Uplink::limit(0, false));
         }
-        let limit = ctx.policy.up_limit.filter(|_| self.is_metered(ctx));
-        limit.map(|limit| Uplink {
-            bytes_per_s: limit.max(1),
-            is_default: ctx.policy.up_is_default,
-        })
+        ctx.uplink(self.is_source(ctx))
+            .filter(|_| self.is_metered(ctx))
     }
 }
 

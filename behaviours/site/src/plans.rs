@@ -37,6 +37,7 @@ mod relay_node;
 mod rollout;
 mod source;
 mod target;
+mod target_watch;
 mod view;
 
 pub(crate) use self::{

@@ -63,8 +63,10 @@ pub struct Lending {
     /// Whether `up_limit` is only the default of the node's profile. The owner chose no limit then,
     /// and the node applies it only to streams that flow.
     pub up_is_default: bool,
-    /// Connected peers whose traffic does not count against `up_limit`: on loopback, or in the
-    /// local network under a default limit.
+    /// Whether components of other owners run here. Otherwise a default limit exempts local sources.
+    pub hosts_others: bool,
+    /// Connected peers whose traffic counts against neither `up_limit` nor the line: on loopback, or
+    /// in the local network unless the owner has set a limit.
     pub exempt: BTreeSet<NodeId>,
     /// Recent upload that counts against the limit, bytes per second.
     pub up_used: u64,

@@ -1,19 +1,22 @@
-//! The uplink: how many children this node feeds in each overlay, given its owner's limits.
+//! The uplink: how many children this node feeds in each overlay, given its line and its limits.
 //!
-//! The node measures the rate of each stream (`gauge.rs`) and divides 80 % of its upload limit
-//! among its overlays (`divide.rs`, `upload.rs`). A member must know the rate before it accepts a
+//! The node measures the rate of each stream (`gauge.rs`) and divides 80 % of its upload limit,
+//! and of its line (`line.rs`), among its overlays (`divide.rs`, `upload.rs`). A member must know the rate before it accepts a
 //! child, so the root announces it, and presumes one until frames flow (`rate.rs`).
 //!
 //! From 80 % of the limit, the node raises its link price. From 90 %, one child per heartbeat has
 //! to move to another parent.
 //!
-//! Trees with `delivery.sender_copies` carry bursts, and use less of each uplink (`shape.rs`).
+//! Trees with `delivery.sender_copies` carry bursts, and use less of each uplink (`shape.rs`). A
+//! complete flow with a backlog uses all of it (`backlog.rs`).
 //!
 //! Limitations: rates are sampled once a second, so a stream that suddenly becomes much faster
 //! overloads weak relays for up to two seconds. The root trusts the limits that members report.
 
+mod backlog;
 mod divide;
 mod gauge;
+mod line;
 mod rate;
 mod reports;
 mod shape;
@@ -21,5 +24,5 @@ mod share;
 mod shortage;
 mod upload;
 
-pub use self::{gauge::Traffic, shortage::Shortage};
+pub use self::{gauge::Traffic, line::LineRate, shortage::Shortage};
 pub(crate) use self::{share::UplinkShare, upload::Upload};

@@ -343,10 +343,15 @@ impl Directory {
     }
 
     pub(crate) fn is_timed(&self, overlay: OverlayId) -> bool {
-        matches!(
-            self.spec(overlay).map(Spec::class),
-            Some(Class::Timed { .. })
-        )
+        self.deadline(overlay).is_some()
+    }
+
+    /// Returns the deadline of an application's frames, if they are timed.
+    pub(crate) fn deadline(&self, overlay: OverlayId) -> Option<std::time::Duration> {
+        match self.spec(overlay)?.class() {
+            Class::Timed { deadline, .. } => Some(deadline),
+            Class::Complete => None,
+        }
     }
 
     /// Returns the granted utility of an application's frames to its sinks.

@@ -147,6 +147,20 @@ impl Site {
             opus_overlay::Event::ChildMoved { overlay, child } => {
                 self.if_member(overlay, |it, ctx| it.on_child_moved(ctx, child));
             }
+            opus_overlay::Event::ChildStarved { child, .. } => {
+                self.upload.on_child_starved(&mut self.ctx, now, child);
+            }
+            opus_overlay::Event::Starved {
+                overlay,
+                is_starved,
+            } => {
+                self.if_member(overlay, |it, _| {
+                    it.delivery.target.set_starved(now, is_starved)
+                });
+                if is_starved {
+                    self.log_overlay(overlay, "info", "is starved by its parent");
+                }
+            }
             opus_overlay::Event::NoRoom { overlay } => {
                 self.if_member(overlay, Membership::on_no_child_slot);
             }
@@ -226,6 +240,7 @@ impl Site {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each event")]
     pub(super) fn on_relay(&mut self, now: Time, event: &opus_relay::Event) {
         match event {
             // The node passes these on to its clients.
@@ -255,6 +270,27 @@ impl Site {
                 peer,
                 is_silent,
             }),
+            &opus_relay::Event::Progress {
+                overlay,
+                flow,
+                top,
+                in_time,
+                bytes,
+            } => {
+                let progress = opus_overlay::FlowProgress {
+                    flow,
+                    top,
+                    in_time,
+                    bytes,
+                };
+                let deadline = self.ctx.directory.deadline(overlay);
+                self.ctx.overlay(opus_overlay::Command::Progress {
+                    overlay,
+                    progress,
+                    deadline,
+                });
+            }
+            opus_relay::Event::Backlog { overlay } => self.on_backlog(now, *overlay),
             opus_relay::Event::Lost { overlay, seq } => {
                 let what = format!("lost frames before sequence {seq}");
                 self.log_overlay(*overlay, "warn", &what);
@@ -300,6 +336,17 @@ impl Site {
         }
     }
 
+    /// Reshapes the tree of a source whose frames have begun to wait.
+    fn on_backlog(&mut self, now: Time, overlay: OverlayId) {
+        let membership = self.memberships.get_mut(overlay);
+        if let Some(membership) = membership.filter(|it| it.feeds_own_tree(&self.ctx))
+            && membership.share.on_backlog(now)
+        {
+            self.upload.review_rate(&mut self.ctx, now, membership);
+            self.divide_uplink();
+        }
+    }
+
     pub(super) fn on_help(&mut self, now: Time, event: help::Event) {
         match event {
             help::Event::Asked {
@@ -329,6 +376,13 @@ impl Site {
         for membership in self.memberships.iter_mut() {
             self.upload.review_rate(ctx, now, membership);
             membership.report_uplink(ctx);
+            let target = ctx
+                .directory
+                .spec(membership.overlay)
+                .map_or(0.0, |it| it.sla.reliability);
+            if membership.delivery.target.review(now, target) {
+                membership.report_self(ctx, now);
+            }
         }
         self.divide_uplink();
         self.plans().review_assignments(now);

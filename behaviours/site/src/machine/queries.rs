@@ -165,6 +165,11 @@ impl Site {
         })
     }
 
+    /// Returns whether the upload limit or the measured line is below 1 Mbit/s.
+    pub fn is_narrow(&self) -> bool {
+        self.ctx.is_narrow()
+    }
+
     /// Returns whether a local program sends into `overlay`, or has sent frames that are still
     /// draining.
     pub fn is_source(&self, overlay: OverlayId) -> bool {
@@ -193,6 +198,34 @@ impl Site {
         let rooted = self.memberships.iter().filter(|it| it.is_rooted());
         let shortages = rooted.filter_map(|it| Shortage::of(&self.ctx, now, it, &self.upload));
         shortages.collect()
+    }
+
+    /// Returns the overlays in which the local sinks have missed the target for 15 s.
+    pub fn missed_targets(&self) -> Vec<OverlayId> {
+        self.memberships
+            .select(|it| it.delivery.target.is_failing() && !it.is_helper())
+    }
+
+    /// Returns the overlays rooted here in which members miss the target or have no child slot, with
+    /// the number of those members and of all.
+    pub fn failing_receivers(&self, now: Time) -> Vec<(OverlayId, usize, usize)> {
+        let rooted = self
+            .memberships
+            .iter()
+            .filter(|it| it.is_rooted() && it.has_source());
+        let counts = rooted.map(|it| {
+            let others = || {
+                it.root
+                    .roster
+                    .iter()
+                    .filter(|&(id, _)| id != self.ctx.me.id)
+            };
+            let failing =
+                others().filter(|(_, member)| member.is_failing && !member.lacks_parent(now));
+            let orphans = Shortage::of(&self.ctx, now, it, &self.upload).map_or(0, |it| it.orphans);
+            (it.overlay, failing.count() + orphans, others().count())
+        });
+        counts.filter(|(_, failing, _)| *failing > 0).collect()
     }
 
     /// Returns the plan of an overlay rooted here, if it has one.

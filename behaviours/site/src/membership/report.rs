@@ -40,6 +40,7 @@ impl Membership {
                 generation: self.reports.generation(),
                 place: ctx.position,
                 missed: self.delivery.missed(now),
+                is_failing: self.delivery.target.is_failing(),
             });
         }
         let delay = self.reports.next_delay(interval);
@@ -75,6 +76,7 @@ impl Membership {
             generation: self.reports.generation(),
             place: None,
             missed: 0,
+            is_failing: false,
         };
         let parent = self.edges.parent;
         if let Some(parent) = parent {
@@ -224,6 +226,7 @@ impl Membership {
             generation: 0,
             place: None,
             missed: 0,
+            is_failing: false,
         };
         let entered = roster.enter(ctx.me.clone(), Role::Sink, 0, now);
         if entered.is_some()

@@ -179,6 +179,7 @@ mod tests {
             generation,
             place: None,
             missed: 0,
+            is_failing: false,
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
 
+use super::target_watch::TargetWatch;
 use crate::ctx::{Ctx, Interest};
 
 /// Prior for the loss of a tree: one frame in 200 is missed. Also the minimum sample size.
@@ -18,6 +19,7 @@ const MEMORY: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct SinkDelivery {
     stats: DeliveryStats,
+    pub(crate) target: TargetWatch,
     /// The root to which a connection is kept, while the sinks miss too many frames.
     complaint: Option<NodeId>,
 }
@@ -25,6 +27,7 @@ pub(crate) struct SinkDelivery {
 impl SinkDelivery {
     pub(super) fn record(&mut self, now: Time, due: u64, on_time: u64) {
         self.stats.record(now, due, on_time);
+        self.target.record(now, due, on_time);
     }
 
     /// Keeps a connection to `root` for complaints, and releases any previous one.
@@ -55,6 +58,7 @@ impl SinkDelivery {
 
     pub(crate) fn reset(&mut self, ctx: &mut Ctx, overlay: OverlayId) {
         self.stats = DeliveryStats::default();
+        self.target = TargetWatch::default();
         self.set_complaint(ctx, overlay, None);
     }
 

@@ -52,6 +52,8 @@ pub(crate) struct RosterEntry {
     pub(crate) place: Option<Position>,
     /// Recently missed frames, per ten thousand.
     pub(crate) missed: u16,
+    /// Whether its sinks keep missing the target.
+    pub(crate) is_failing: bool,
     /// Its restrictions, if it reported any.
     pub(crate) uplink: Option<Uplink>,
     /// The time from which it counts as lacking a parent, unless it has joined.
@@ -124,6 +126,7 @@ impl Roster {
                 last_seen: now,
                 place: None,
                 missed: 0,
+                is_failing: false,
                 uplink: None,
                 overdue: now,
                 has_joined: false,
@@ -225,6 +228,7 @@ impl Roster {
                 member.last_seen = now;
                 member.place = row.place.or(member.place);
                 member.missed = row.missed;
+                member.is_failing = row.is_failing;
                 member.has_joined |= row.state == MemberState::Joined;
                 let changed = member.state != row.state;
                 member.state = row.state;
@@ -347,6 +351,7 @@ mod tests {
             generation,
             place: None,
             missed: 0,
+            is_failing: false,
         }
     }
 

@@ -25,6 +25,8 @@ pub(super) struct Load {
     pub(super) sustained: u64,
     /// Whether a local program sends. Such overlays are served first.
     pub(super) is_source: bool,
+    /// Whether the rate is the highest that the tree can reach. A source keeps no reserve then.
+    pub(super) is_backlog: bool,
 }
 
 /// The children that the limit allows in one overlay; see [`opus_overlay::Capacity`].
@@ -35,12 +37,25 @@ pub(super) struct Children {
 }
 
 /// The result of [`divide`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Division {
     /// For each load, in the same order.
     pub(super) children: Vec<Children>,
     /// Bytes per second of the budget that the present children leave.
     pub(super) spare: u64,
+}
+
+impl Division {
+    /// Restricts the children to those that `other` allows too.
+    pub(super) fn within(mut self, other: Option<&Self>) -> Self {
+        let Some(other) = other else { return self };
+        self.spare = self.spare.min(other.spare);
+        for (children, other) in self.children.iter_mut().zip(&other.children) {
+            children.cap = children.cap.min(other.cap);
+            children.keep = children.keep.min(other.keep);
+        }
+        self
+    }
 }
 
 /// Returns the part of `limit` that children may use.
@@ -88,9 +103,10 @@ pub(super) fn divide(limit: u64, background: u64, loads: &[Load]) -> Division {
             (false, 0) => (spare, 0),
             (false, _) => (held + spare, background),
         };
-        let staying = load.children.min(fed(available, load.rate, load.is_source));
+        let has_reserve = load.is_source && !load.is_backlog;
+        let staying = load.children.min(fed(available, load.rate, has_reserve));
         let free = available.saturating_sub(background);
-        children.cap = narrow(staying.max(fed(free, load.rate, load.is_source)));
+        children.cap = narrow(staying.max(fed(free, load.rate, has_reserve)));
     }
     Division { children, spare }
 }
@@ -105,6 +121,7 @@ mod tests {
 
     fn relay(children: u64, rate: u64) -> Load {
         Load {
+            is_backlog: false,
             children,
             rate,
             flowing: rate,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_core::OverlayId;
-use opus_relay::Forward;
+use opus_relay::{Forward, LineEstimate};
 
 /// Bytes that a frame adds to its payload: its header and tag, and the headers of a packet.
 const FRAME_BYTES: u64 = 128;
@@ -21,11 +21,13 @@ const SETTLED: usize = 5;
 /// Samples after which the mean of a bursty stream is known: whole periods of 2, 3, 4 and 6 s.
 const MEAN_SETTLED: usize = 12;
 
-/// Cumulative traffic that a node has received, by overlay.
+/// Cumulative traffic that a node has received, by overlay, and the estimate of its line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Bytes that one copy of these frames takes on the wire.
     bytes: BTreeMap<OverlayId, u64>,
+    /// See [`Forward::line`].
+    pub(super) line: Option<LineEstimate>,
 }
 
 impl Traffic {
@@ -36,7 +38,10 @@ impl Traffic {
             let headers = stats.frames * FRAME_BYTES + stats.bytes / PAYLOAD_PER_HEADER_BYTE;
             *bytes.entry(flow.overlay).or_default() += stats.bytes + headers;
         }
-        Self { bytes }
+        Self {
+            bytes,
+            line: forward.line(),
+        }
     }
 }
 

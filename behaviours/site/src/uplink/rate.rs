@@ -118,13 +118,25 @@ impl Presumption {
             bytes_per_s: u32::try_from(rate.max(RATE_MIN)).unwrap_or(u32::MAX),
             measured,
             load_percent: None,
+            is_backlog: false,
+        }
+    }
+
+    /// The announcement of a backlog at `rate`, lowered like a presumed one.
+    pub(super) fn of_backlog(&self, rate: u64) -> Rate {
+        Rate {
+            bytes_per_s: u32::try_from((rate >> self.steps).max(RATE_MIN)).unwrap_or(u32::MAX),
+            measured: true,
+            load_percent: None,
+            is_backlog: true,
         }
     }
 }
 
 /// Returns the number of children that a node can feed at `rate`, at most `cap`.
 pub(super) fn slots(uplink: Option<Uplink>, rate: u64, is_root: bool, cap: u8) -> u64 {
-    let fed = |uplink: Uplink| divide::fed(divide::budget(uplink.bytes_per_s), rate, is_root);
+    let fed =
+        |uplink: Uplink| divide::fed(divide::budget(uplink.usable(rate, false)), rate, is_root);
     uplink.map_or(u64::MAX, fed).min(cap.into())
 }
 
@@ -162,11 +174,7 @@ mod tests {
     const CAP: u8 = 12;
 
     fn limited(count: usize, bytes_per_s: u64) -> Vec<Option<Uplink>> {
-        let uplink = Uplink {
-            bytes_per_s,
-            is_default: false,
-        };
-        vec![Some(uplink); count]
+        vec![Some(Uplink::limit(bytes_per_s, false)); count]
     }
 
     #[test]

@@ -95,6 +95,7 @@ impl Pace {
             bytes_per_s: u32::try_from(rate).unwrap_or(u32::MAX),
             measured: is_known || known.is_some(),
             load_percent: Some(self.review_load(now, before, rate, audience)),
+            is_backlog: false,
         }
     }
 

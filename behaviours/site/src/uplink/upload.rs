@@ -6,12 +6,13 @@ use std::{
 };
 
 use opus_apps::Spec;
-use opus_core::{OverlayId, Time};
+use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::{Capacity, Exploration, Rate, Shape};
 
 use super::{
     divide::{self, Load},
     gauge::{self, Gauge, Traffic},
+    line::LineWatch,
     shape::{self, Audience, Means},
 };
 use crate::{
@@ -38,10 +39,6 @@ const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
 
-/// Below this limit, in bytes per second, the overlay's own messages would crowd out the
-/// acknowledgements of frames: 1 Mbit/s.
-const NARROW: u64 = 125_000;
-
 /// The upload of the whole node.
 #[derive(Debug, Default)]
 pub(crate) struct Upload {
@@ -55,6 +52,9 @@ pub(crate) struct Upload {
     yielded: Option<Time>,
     /// Bytes per second that the trees leave for plans; `None`: no limit.
     spare: Option<u64>,
+    line: LineWatch,
+    /// Whether the line keeps children out of a stream that flows.
+    wants_more: bool,
 }
 
 /// One sample of the upload, in bytes per second.
@@ -75,9 +75,22 @@ impl Upload {
         memberships: &mut Memberships,
         traffic: &Traffic,
     ) {
+        self.line.update(&mut ctx.line, traffic.line);
+        if self.wants_more
+            && let Some(trial) = self.line.poll_trial(now)
+        {
+            ctx.relay(opus_relay::Command::Line(trial));
+        }
         self.sample(ctx, now, memberships, traffic);
         self.review_price(ctx);
         self.review_overload(ctx, now, memberships);
+    }
+
+    /// Handles a child that has left because it was starved.
+    pub(crate) fn on_child_starved(&mut self, ctx: &mut Ctx, now: Time, child: NodeId) {
+        if let Some(doubt) = self.line.on_starved(now, child) {
+            ctx.relay(opus_relay::Command::Line(doubt));
+        }
     }
 
     /// Computes the capacity in each overlay, and passes changes to the overlay machine.
@@ -90,22 +103,44 @@ impl Upload {
         let in_trees = memberships.iter().filter(|it| it.is_in_tree());
         let loads: Vec<Load> = in_trees.map(|it| self.load(ctx, it)).collect();
         let background = self.lasting(|sample| sample.background);
-        let division = ctx
-            .policy
-            .up_limit
-            .map(|limit| divide::divide(limit, background, &loads));
-        self.spare = division.as_ref().map(|division| division.spare);
+        let division = |is_source: bool| {
+            let uplink = ctx.uplink(is_source)?;
+            let usable = loads.iter().map(|it| uplink.usable(it.rate, it.is_backlog));
+            Some(divide::divide(usable.max()?, background, &loads))
+        };
+        let own = division(true);
+        let mut lent = own.clone();
+        if let Some(limit) = ctx.up_limit(false).filter(|_| ctx.up_limit(true).is_none()) {
+            let others = loads
+                .iter()
+                .map(|&it| if it.is_source { Load::default() } else { it });
+            let limited = divide::divide(limit, background, &others.collect::<Vec<_>>());
+            lent = Some(limited.within(own.as_ref()));
+        }
+        let idle = ctx
+            .uplink(false)
+            .map(|it| divide::budget(it.usable(0, false)));
+        self.spare = lent
+            .as_ref()
+            .filter(|_| !loads.is_empty())
+            .map(|it| it.spare)
+            .or(idle);
+        self.wants_more = false;
         let unlimited = Capacity::unlimited(ctx.config.cap);
         for (index, membership) in memberships
             .iter_mut()
             .filter(|it| it.is_in_tree())
             .enumerate()
         {
+            let (overlay, load) = (membership.overlay, loads[index]);
+            let division = if load.is_source { &own } else { &lent };
             let allotted = division
                 .as_ref()
-                .map_or(divide::UNLIMITED, |division| division.children[index]);
-            let (overlay, capacity) =
-                (membership.overlay, self.capacity(ctx, membership, allotted));
+                .map_or(divide::UNLIMITED, |it| it.children[index]);
+            self.wants_more |= load.children >= allotted.cap.into()
+                && self.gauges.get(&overlay).is_some_and(|it| it.mean() > 0)
+                && membership.uplink(ctx).is_some_and(|it| it.is_line);
+            let capacity = self.capacity(ctx, membership, allotted);
             if membership
                 .share
                 .capacity
@@ -143,8 +178,9 @@ impl Upload {
             .roster
             .iter()
             .filter(|&(id, _)| id != ctx.me.id);
+        let rate = membership.share.rate.map_or(0, |it| it.bytes_per_s.into());
         let limits = others.map(|(_, member)| match member.role {
-            Role::Sink => member.uplink.map(|it| it.bytes_per_s),
+            Role::Sink => member.uplink.map(|it| it.usable(rate, false)),
             Role::Source | Role::Peer => Some(0),
         });
         let audience = Audience::new(limits, copies, ctx.config.cap);
@@ -173,7 +209,11 @@ impl Upload {
             );
             let presumption = &mut membership.share.presumption;
             presumption.correct(now, &membership.root.roster, children, is_full, is_firm);
-            presumption.rate(self.gauges.get(&overlay), is_timed, own, &members, cap)
+            let backlog = &mut membership.share.backlog;
+            match own.and_then(|own| backlog.rate(now, own, &members, cap)) {
+                Some(rate) => presumption.of_backlog(rate),
+                None => presumption.rate(self.gauges.get(&overlay), is_timed, own, &members, cap),
+            }
         })
     }
 
@@ -196,8 +236,7 @@ impl Upload {
     /// Combines the children that the upload limit allows with the policy and the other limits.
     fn capacity(&self, ctx: &Ctx, membership: &Membership, allotted: divide::Children) -> Capacity {
         let (overlay, cap_max) = (membership.overlay, ctx.config.cap);
-        let limit = ctx.policy.up_limit.filter(|_| membership.is_metered(ctx));
-        let is_narrow = limit.is_some_and(|limit| limit < NARROW);
+        let is_narrow = ctx.is_narrow() && membership.is_metered(ctx);
         if !membership.may_forward(ctx) {
             // With many senders, the root needs one child to be connected at all.
             let cap = u8::from(membership.is_rooted());
@@ -215,6 +254,7 @@ impl Upload {
         if !has_firm_rate(ctx, membership) {
             // Timed frames that already flow limit the extra children immediately.
             let peak = self.rate(overlay) * u64::from(ctx.directory.is_timed(overlay));
+            let limit = membership.uplink(ctx).map(|it| it.usable(peak, false));
             let fed = limit.map_or(u64::MAX, |it| divide::fed(divide::budget(it), peak, true));
             cap = cap.max(
                 membership
@@ -242,9 +282,12 @@ impl Upload {
     /// Returns the part in a shaped tree of a member that can feed `cap` children.
     fn shape(&self, ctx: &Ctx, membership: &Membership, cap: u8) -> Option<Shape> {
         let copies = sender_copies(ctx, membership)?;
+        let rate = self.load(ctx, membership).rate;
         let means = Means {
-            limit: ctx.policy.up_limit,
-            rate: self.load(ctx, membership).rate,
+            limit: ctx
+                .uplink(membership.is_source(ctx))
+                .map(|it| it.usable(rate, false)),
+            rate,
             load_percent: membership.share.rate.and_then(|it| it.load_percent),
             exempt: child_count(membership) - divide::narrow(metered_children(ctx, membership)),
             cap,
@@ -270,10 +313,12 @@ impl Upload {
                 rate,
                 flowing,
                 sustained: flowing,
+                is_backlog: false,
                 is_source: membership.is_source(ctx),
             };
         }
-        let applies = |rate: &Rate| rate.measured || !ctx.policy.up_is_default;
+        let is_default = membership.uplink(ctx).is_none_or(|it| it.is_default);
+        let applies = |rate: &Rate| rate.measured || !is_default;
         let announced = membership
             .share
             .rate
@@ -294,6 +339,7 @@ impl Upload {
                 peak
             },
             sustained: gauge.map_or(0, Gauge::sustained),
+            is_backlog: membership.share.rate.is_some_and(|it| it.is_backlog),
             is_source: membership.is_source(ctx),
         }
     }
@@ -315,7 +361,9 @@ impl Upload {
                 .gauges
                 .get(&membership.overlay)
                 .map_or(0, Gauge::latest);
-            let sent = rate.saturating_mul(metered_children(ctx, membership));
+            let is_counted = ctx.up_limit(membership.is_source(ctx)) == ctx.policy.up_limit;
+            let sent =
+                rate.saturating_mul(metered_children(ctx, membership) * u64::from(is_counted));
             sample.background = sample.background.saturating_sub(sent);
             if !ctx.directory.is_timed(membership.overlay) {
                 sample.inelastic = sample.inelastic.saturating_sub(sent);
@@ -350,7 +398,8 @@ impl Upload {
             return;
         }
         let is_flowing = |it: &Membership| {
-            ctx.directory.is_timed(it.overlay) && self.rate(it.overlay) > 0 && it.is_metered(ctx)
+            let is_limited = it.is_metered(ctx) && ctx.up_limit(it.is_source(ctx)).is_some();
+            ctx.directory.is_timed(it.overlay) && self.rate(it.overlay) > 0 && is_limited
         };
         let is_due = self.yielded.is_none_or(|at| now.since(at) >= YIELD_EVERY);
         let chosen = memberships

@@ -47,6 +47,9 @@ pub struct MemberRow {
     /// Frames that its sinks recently missed, per ten thousand.
     #[serde(rename = "m", default, skip_serializing_if = "is_zero")]
     pub missed: u16,
+    /// Whether its sinks keep missing the application's target.
+    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_failing: bool,
 }
 
 #[expect(
@@ -60,12 +63,48 @@ const fn is_zero(count: &u16) -> bool {
 /// The restrictions of a member, as it reports them to the root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uplink {
-    /// Its upload limit in bytes per second; 0: it forwards for no other member.
+    /// The lower of its upload limit and its measured line, bytes per second; 0: it forwards for no
+    /// other member.
     #[serde(rename = "b")]
     pub bytes_per_s: u64,
-    /// Whether the limit is only the default of its profile.
+    /// Whether its owner has set no limit.
     #[serde(rename = "d")]
     pub is_default: bool,
+    /// Whether `bytes_per_s` is the rate of its line.
+    #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_line: bool,
+    /// While its line is unmeasured: the rate that it has carried, or is presumed to carry.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub proven: Option<u64>,
+}
+
+impl Uplink {
+    /// The restrictions of a member with this limit, and no known line.
+    pub const fn limit(bytes_per_s: u64, is_default: bool) -> Self {
+        Self {
+            bytes_per_s,
+            is_default,
+            is_line: false,
+            proven: None,
+        }
+    }
+
+    /// The uplink by which the member counts its children at `rate`.
+    ///
+    /// An unmeasured line earns more by delivering: it gets two children beyond its proven rate. A
+    /// backlog would fill any line, so it gets no further child then, but always one.
+    pub fn usable(self, rate: u64, is_backlog: bool) -> u64 {
+        let budget = self.proven.map_or(u64::MAX, |proven| {
+            if is_backlog {
+                proven.max(rate)
+            } else {
+                proven.saturating_add(rate.saturating_mul(2))
+            }
+        });
+        // Children get four fifths of an uplink.
+        self.bytes_per_s
+            .min(budget.saturating_add(budget.div_ceil(4)))
+    }
 }
 
 /// Identifies one version of the sender list.

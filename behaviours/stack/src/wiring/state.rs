@@ -11,7 +11,7 @@ use opus_relay::{FlowId, FlowStats};
 use opus_site::{
     Lending, Refusal, Site, Traffic,
     cell::CellWatcher,
-    lending::{self, Connectivity, Lender, NARROW_BYTES_PER_S},
+    lending::{self, Connectivity, Lender},
     routes::{HostedReplicas, NodeAddresses, ReplicaReport, Subscriptions},
     summary::{PUBLISH_INTERVAL, Publisher},
 };
@@ -85,7 +85,6 @@ pub struct Wiring {
     hierarchy: Hierarchy,
     /// Whether other nodes can dial this one, as far as it knows.
     is_dialable: bool,
-    is_narrow: bool,
     cell: CellWatcher,
     publisher: Publisher,
     position: PositionTracker,
@@ -105,7 +104,6 @@ impl Wiring {
             is_draining: false,
             hierarchy: Hierarchy::new(label, rng),
             is_dialable: true,
-            is_narrow: false,
             cell: CellWatcher::default(),
             publisher: Publisher::default(),
             position: PositionTracker::default(),
@@ -225,11 +223,10 @@ impl Wiring {
 
     /// Sets the owner's policy and limits. A change takes effect immediately.
     pub fn lend(&mut self, node: &mut dyn WiredNode, policy: Lending) {
-        self.is_narrow = policy.up_limit.is_some_and(|it| it < NARROW_BYTES_PER_S);
-        self.update_fitness(node);
         if self.lender.set_policy(policy) {
             self.report_lending(node);
         }
+        self.update_fitness(node);
     }
 
     /// Reports a change of the applications that may lease slots here to the trader.
@@ -262,7 +259,8 @@ impl Wiring {
 
     /// An agent must accept the connections of its members, and have the uplink for them.
     fn update_fitness(&mut self, node: &mut dyn WiredNode) {
-        let change = self.hierarchy.set_fit(self.is_dialable && !self.is_narrow);
+        let is_narrow = node.machines().site.is_narrow();
+        let change = self.hierarchy.set_fit(self.is_dialable && !is_narrow);
         deliver(node, change, MachineCommand::Dicast);
     }
 

@@ -59,6 +59,7 @@ fn wild_rows(rng: &mut Rng) -> Vec<MemberRow> {
         generation: wild_number(rng),
         place: None,
         missed: 0,
+        is_failing: false,
     };
     fewer_than(rng, 80, row)
 }
@@ -173,6 +174,8 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
         contact: wild_contact(rng),
         generation: wild_number(rng),
         uplink: rng.random::<bool>().then(|| crate::Uplink {
+            is_line: false,
+            proven: rng.random::<bool>().then(|| rng.random()),
             bytes_per_s: wild_number(rng),
             is_default: rng.random(),
         }),
@@ -197,6 +200,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
             .then(|| (0..rng.random_range(0..3)).collect()),
         members: fewer_than(rng, 40, wild_contact),
         rate: rng.random::<bool>().then(|| opus_overlay::Rate {
+            is_backlog: rng.random(),
             bytes_per_s: pick(rng, &[0, 1, u32::MAX]),
             measured: rng.random(),
             load_percent: Some(rng.random()),
@@ -347,6 +351,7 @@ fn validation_rejects_oversized_lists_and_numbers() {
         generation: 1,
         place: None,
         missed: 0,
+        is_failing: false,
     };
     let mut note = RootAnnouncement {
         overlay,
@@ -430,6 +435,7 @@ fn largest_valid_messages_fit_limits() {
         generation: u64::MAX,
         place: None,
         missed: 0,
+        is_failing: false,
     };
     let note = RootAnnouncement {
         overlay,

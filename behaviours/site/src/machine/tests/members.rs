@@ -204,6 +204,7 @@ fn rejects_forged_join_and_report_from_non_child() {
         generation: u64::MAX,
         place: None,
         missed: 0,
+        is_failing: false,
     };
     let report = Message::Report {
         overlay,

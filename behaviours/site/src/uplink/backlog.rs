@@ -1,0 +1,84 @@
+//! The rate for which a complete flow shapes its tree while its source has a backlog.
+//!
+//! A tree is as fast as its slowest edge. A rate is feasible if the members' child slots at that
+//! rate add up to the number of receivers. With equal lines, the highest such rate gives a chain.
+//! The source's window must cover the tree's depth, so a large audience gets a lower rate.
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+use super::divide;
+use crate::wire::Uplink;
+
+/// The tree keeps its shape for this long after a backlog, while the last window drains.
+const HOLD: Duration = Duration::from_secs(10);
+/// The part of the source's window that the levels of the tree may hold.
+const WINDOW_BYTES: u64 = 5 << 20;
+/// A level holds two frames, and the bytes of a round trip of 30 ms.
+const LEVEL_BYTES: u64 = 128 << 10;
+const LEVEL_MS: u64 = 30;
+/// Members do not sort themselves perfectly, so the real tree is deeper than the best one.
+const DEPTH_MAX: u64 = 12;
+/// A higher rate must gain this fraction to be worth the parent switches.
+const GAIN_DIVISOR: u64 = 6;
+
+/// The state behind the rate of a backlog.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    until: Time,
+    rate: u64,
+}
+
+impl Backlog {
+    /// Records the relay's report of a backlog. Returns whether it is a new one.
+    pub(super) fn note(&mut self, now: Time) -> bool {
+        std::mem::replace(&mut self.until, now + HOLD) <= now
+    }
+
+    /// The rate to announce, bytes per second; `None` without a backlog.
+    pub(super) fn rate(
+        &mut self,
+        now: Time,
+        root: Uplink,
+        members: &[Option<Uplink>],
+        cap: u8,
+    ) -> Option<u64> {
+        if self.until <= now {
+            self.rate = 0;
+            return None;
+        }
+        let (mut low, mut high) = (1, divide::budget(root.usable(0, true)).min(u32::MAX.into()));
+        while low < high {
+            let rate = high - (high - low) / 2;
+            if is_feasible(rate, root, members, cap) {
+                low = rate;
+            } else {
+                high = rate - 1;
+            }
+        }
+        if low < self.rate || low > self.rate + self.rate / GAIN_DIVISOR {
+            self.rate = low;
+        }
+        Some(self.rate)
+    }
+}
+
+/// Whether all `members` fit into a tree at `rate`, within the depth that the window covers.
+fn is_feasible(rate: u64, root: Uplink, members: &[Option<Uplink>], cap: u8) -> bool {
+    let slots_of = |uplink: Uplink| divide::budget(uplink.usable(rate, true)) / rate;
+    let slots = members
+        .iter()
+        .map(|it| it.map_or(u64::MAX, slots_of).min(cap.into()));
+    let mut slots: Vec<u64> = slots.collect();
+    slots.sort_unstable();
+    let mut free = slots_of(root).min(cap.into());
+    let depth_max = WINDOW_BYTES / (LEVEL_BYTES + rate * LEVEL_MS / 1_000);
+    for _ in 0..depth_max.clamp(3, DEPTH_MAX) {
+        let rest = slots
+            .len()
+            .saturating_sub(usize::try_from(free).unwrap_or(usize::MAX));
+        free = slots.drain(rest..).sum();
+    }
+    slots.is_empty()
+}

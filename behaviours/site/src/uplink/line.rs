@@ -1,0 +1,117 @@
+//! The rate of the line as the node's decisions use it, and the trials of a higher one.
+
+use std::time::Duration;
+
+use opus_core::{NodeId, Time};
+use opus_relay::{LineCommand, LineEstimate};
+
+use crate::{ctx::Ctx, lending::NARROW_BYTES_PER_S, wire::Uplink};
+
+/// The rate that an unmeasured line is presumed to carry, bytes per second: 8 Mbit/s.
+const MODEST: u64 = 1_000_000;
+/// Changes of less than this fraction are noise. Each change costs a report to every root.
+const NOISE_DIVISOR: u64 = 8;
+/// Shortest and longest pause between two trials. It doubles while they find nothing.
+const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
+/// Two children that leave as starved within this time refute the estimate.
+const STARVED_WITHIN: Duration = Duration::from_secs(30);
+
+/// A line's rate, without small changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LineRate {
+    /// Bytes per second.
+    pub bytes_per_s: u64,
+    /// Whether the line was full at this rate. Otherwise it has carried it, or is presumed to.
+    pub is_measured: bool,
+}
+
+/// Follows the relay's estimate.
+#[derive(Debug, Default)]
+pub(super) struct LineWatch {
+    estimate: LineEstimate,
+    tried_at: Time,
+    /// Trials since the rate last changed.
+    trials: u32,
+    /// The child that last left as starved.
+    starved: Option<(NodeId, Time)>,
+}
+
+impl LineWatch {
+    /// Updates `rate` from the relay's estimate.
+    pub(super) fn update(&mut self, rate: &mut Option<LineRate>, estimate: Option<LineEstimate>) {
+        self.estimate = estimate.unwrap_or_default();
+        let next = estimate.map(|it| LineRate {
+            bytes_per_s: if it.is_measured {
+                it.bytes_per_s
+            } else {
+                it.bytes_per_s.max(MODEST)
+            },
+            is_measured: it.is_measured,
+        });
+        let is_noise = rate.zip(next).is_some_and(|(old, new)| {
+            old.is_measured == new.is_measured
+                && old.bytes_per_s.abs_diff(new.bytes_per_s) <= old.bytes_per_s / NOISE_DIVISOR
+        });
+        if !is_noise {
+            *rate = next;
+            self.trials = 0;
+        }
+    }
+
+    /// The command for a trial, if one is due. Call it while the estimate keeps children out.
+    pub(super) fn poll_trial(&mut self, now: Time) -> Option<LineCommand> {
+        let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
+        let is_due =
+            self.estimate.is_measured && now >= self.estimate.at.max(self.tried_at) + pause;
+        if !is_due {
+            return None;
+        }
+        self.tried_at = now;
+        self.trials += 1;
+        Some(LineCommand::Try)
+    }
+
+    /// Records that `child` has left as starved. Returns the command if it is the second one.
+    pub(super) fn on_starved(&mut self, now: Time, child: NodeId) -> Option<LineCommand> {
+        let (other, at) = self.starved.replace((child, now))?;
+        // A recent measurement already explains it.
+        let is_explained =
+            self.estimate.is_measured && now.since(self.estimate.at) < STARVED_WITHIN;
+        (other != child && now.since(at) <= STARVED_WITHIN && !is_explained)
+            .then_some(LineCommand::Doubt)
+    }
+}
+
+impl Ctx {
+    /// The upload limit for the frames of a local source, or for those of other members.
+    pub(crate) fn up_limit(&self, is_source: bool) -> Option<u64> {
+        let is_exempt = is_source && self.policy.up_is_default && !self.policy.hosts_others;
+        self.policy.up_limit.filter(|_| !is_exempt)
+    }
+
+    /// The lower of that limit and the line, if there is either.
+    pub(crate) fn uplink(&self, is_source: bool) -> Option<Uplink> {
+        let limit = self.up_limit(is_source);
+        let is_default = limit.is_none() || self.policy.up_is_default;
+        let limited = Uplink::limit(limit.unwrap_or(u64::MAX).max(1), is_default);
+        Some(match self.line {
+            None => limit.and(Some(limited))?,
+            Some(line) if line.bytes_per_s >= limited.bytes_per_s => limited,
+            Some(line) if line.is_measured => Uplink {
+                bytes_per_s: line.bytes_per_s,
+                is_line: true,
+                ..limited
+            },
+            Some(line) => Uplink {
+                proven: Some(line.bytes_per_s),
+                ..limited
+            },
+        })
+    }
+
+    /// Whether the limit or the line is below [`NARROW_BYTES_PER_S`].
+    pub(crate) fn is_narrow(&self) -> bool {
+        self.uplink(false)
+            .is_some_and(|it| it.bytes_per_s < NARROW_BYTES_PER_S)
+    }
+}
