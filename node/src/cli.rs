@@ -40,6 +40,7 @@ mod service;
 mod session;
 mod share;
 mod show;
+mod slowed;
 mod sources;
 mod status;
 mod subscribe;

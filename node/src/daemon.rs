@@ -18,6 +18,7 @@ mod metrics;
 mod parts;
 mod reach;
 mod socket;
+mod uplink;
 
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
@@ -104,6 +105,7 @@ pub(crate) async fn run(
             drain(&handle, &server, &mut files.anchors, limit),
             components
         );
+        files.uplink.save(&handle).await;
         tokio::join!(specs.flush(&handle), files.close(), limiter.close());
     };
     tokio::select! {

@@ -23,7 +23,7 @@ pub mod url;
 pub mod usage;
 
 pub use self::{
-    activity::{AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine},
+    activity::{AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine, Uplink},
     app::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
         AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,
@@ -54,8 +54,8 @@ pub use self::{
         NodePeers, NodeStatus, PeerLine, Status, Verdict, Via,
     },
     overlay::{
-        ChildLine, LinkCost, LinkPrices, MeshSums, OverlayLine, OverlayList, OverlayPriceSet,
-        OverlayPrices, OverlayShow, OverlaySums, OverlayView, Place, PricesView,
+        AvoidedLine, ChildLine, LinkCost, LinkPrices, MeshSums, OverlayLine, OverlayList,
+        OverlayPriceSet, OverlayPrices, OverlayShow, OverlaySums, OverlayView, Place, PricesView,
     },
     replicas::{ListedReplica, ReplicaPage, ResolveParams, Resolved, ResolvedReplica, RouteList},
     route::{

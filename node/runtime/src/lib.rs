@@ -20,3 +20,4 @@ pub mod specs;
 pub mod tunnel;
 
 pub use self::runtime::*;
+pub use opus_relay::LineEstimate;

@@ -258,7 +258,8 @@ impl Limiter {
 /// Bytes that a peer may send ahead on one substream; `None` without a limit. A sender can exceed a
 /// limit by this much, so it is a quarter of a second of `limits.down`, and 1 % of `limits.month`.
 pub fn receive_window(limits: &Limits) -> Option<u64> {
-    let down = limits.down_bits_per_s.map(|bits| bits / 8 / 4);
+    let down = limits.down_bits_per_s.filter(|_| !limits.from_profile.down);
+    let down = down.map(|bits| bits / 8 / 4);
     down.into_iter()
         .chain(limits.month_bytes.map(|bytes| bytes / 100))
         .min()
@@ -266,10 +267,10 @@ pub fn receive_window(limits: &Limits) -> Option<u64> {
 
 /// Puts `limits.up` and `limits.down` in force.
 pub fn set_rates(meter: &Meter, limits: &Limits) {
-    let rate = |bits_per_s: Option<u64>, exempts_local| {
+    let rate = |bits_per_s: Option<u64>, is_default| {
         bits_per_s.map(|bits_per_s| RateLimit {
             bytes_per_s: bits_per_s / 8,
-            exempts_local,
+            is_default,
         })
     };
     let up = rate(limits.up_bits_per_s, limits.from_profile.up);

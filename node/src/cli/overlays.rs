@@ -142,6 +142,10 @@ fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
             "  below      {peer}  {rtt_ms:.1} ms, {covered} in its branch"
         )?;
     }
+    for avoided in place.avoided.iter().flatten() {
+        let (peer, why, for_s) = (&avoided.peer, &avoided.why, avoided.for_s);
+        writeln!(to, "  avoided    {peer}  {why}, for {for_s} s")?;
+    }
     Ok(())
 }
 
@@ -216,6 +220,7 @@ mod tests {
             },
             place: Place {
                 path: Vec::new(),
+                avoided: None,
                 rtt_ms: None,
                 delay_ms: Some(0.0),
                 direct_ms: Some(0.0),

@@ -8,21 +8,17 @@ mod batch;
 pub(super) mod credentials;
 mod input;
 
-use std::{collections::BTreeSet, convert::Infallible, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
     client::{CallError, Client, SendTotals, Sender},
-    message::{
-        As, AttachParams, Attached, EventItem, EventLine, MemberEvent, MemberState, MembersParams,
-        NodeEvents,
-    },
+    message::{As, AttachParams, Attached, MemberEvent, MemberState, MembersParams},
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
 use opus_model::Class;
-use opus_runtime::SLOWED_EVENT;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -107,7 +103,7 @@ pub(super) async fn publish(
         let started = Instant::now();
         tokio::select! {
             sent = send_all(&client, &mut sender, &mut input, args) => sent?,
-            never = report_limits(&client, &mut summary.limited_by) => match never {},
+            never = super::slowed::report(&client, super::slowed::SENDING, &mut summary.limited_by) => match never {},
         }
         summary.ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         summary.app.clone_from(&sender.attached().app);
@@ -197,29 +193,6 @@ async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Res
         ));
     }
     Ok(())
-}
-
-/// Reports on standard error when a limit of the node slows its programs down, and keeps the
-/// limit's key in `limited_by`. Components may not read events, and learn nothing.
-async fn report_limits(client: &Client, limited_by: &mut Option<String>) -> Infallible {
-    let params = NodeEvents {
-        level: Some("debug".to_owned()),
-        kind: Some(SLOWED_EVENT.to_owned()),
-    };
-    if let Ok(mut events) = client.watch(&params).await {
-        while let Some(Ok(event)) = events.next().await {
-            if let EventItem::Event(EventLine { kind, msg: key, .. }) = event
-                && kind == SLOWED_EVENT
-                && limited_by.as_ref() != Some(&key)
-            {
-                print_error(&format!(
-                    "{key} of this node slows down the stream; see: opus-node limit"
-                ));
-                *limited_by = Some(key);
-            }
-        }
-    }
-    std::future::pending().await
 }
 
 /// Waits for the requested number of sinks. Returns how many have joined.

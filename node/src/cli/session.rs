@@ -59,6 +59,7 @@ pub(super) struct Session {
     /// Lines for standard output; `None` ends the writer.
     lines: mpsc::Sender<Option<String>>,
     is_stop_deferred: Arc<AtomicBool>,
+    watches_limits: Arc<AtomicBool>,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -81,6 +82,7 @@ pub(super) fn run(
             patience: args.duration(),
             lines,
             is_stop_deferred: Arc::default(),
+            watches_limits: Arc::default(),
             is_stopping: watch::Sender::new(false),
         };
         let mut signal = None;
@@ -106,7 +108,11 @@ pub(super) fn run(
 impl Session {
     /// Connects to the node. Fails at once if it is not running; later calls wait for it.
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
-        connect_with_retry(&self.global, self.patience).await
+        let client = connect_with_retry(&self.global, self.patience).await?;
+        if !self.watches_limits.swap(true, Ordering::Relaxed) {
+            super::slowed::watch(&client, super::slowed::BOTH);
+        }
+        Ok(client)
     }
 
     /// Prints an event: with `--json` as one line with `fields`, otherwise as `text`, if any.

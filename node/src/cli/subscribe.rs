@@ -110,6 +110,7 @@ pub(super) fn subscribe(
 
 async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiver), Failure> {
     let client = connect_with_retry(global, args.session.duration()).await?;
+    super::slowed::watch(&client, super::slowed::RECEIVING);
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Sink).await?;
     params.last = args.last.filter(|&last| last > 0);

@@ -17,7 +17,7 @@ use opus_runtime::{
 };
 use tokio::task::spawn_blocking;
 
-use super::{RunError, anchors::Anchors, reach::PublicAddresses};
+use super::{RunError, anchors::Anchors, reach::PublicAddresses, uplink::StoredUplink};
 
 /// Time between two measurements of the data directory.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,6 +34,7 @@ pub(super) struct Files {
     pub(super) boots: u32,
     pub(super) anchors: Anchors,
     pub(super) proven: PublicAddresses,
+    pub(super) uplink: StoredUplink,
     pub(super) ledger: Ledger,
     /// Conditions that need the owner. They stay in `doctor` until the next start.
     pub(super) cautions: Vec<StartupWarning>,
@@ -77,6 +78,7 @@ impl Files {
             boots: boots.count,
             anchors,
             proven: PublicAddresses::load(dir.clone()),
+            uplink: StoredUplink::load(dir.clone()),
             ledger,
             cautions,
             events,
@@ -101,6 +103,7 @@ impl Files {
         tokio::join!(
             self.anchors.keep(handle),
             self.proven.keep(handle),
+            self.uplink.keep(handle),
             seal_epochs(handle, &self.ledger),
             enforce_limit(dir, settings, &self.ledger),
         );

@@ -23,6 +23,17 @@ pub struct Traffic {
     pub month: u64,
 }
 
+/// What the node knows about the upload rate of its line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uplink {
+    /// The estimate, including headers; 0 while it is unknown.
+    pub bits_per_s: u64,
+    /// `unknown`, `at_least` or `measured`.
+    pub state: String,
+    /// Seconds since traffic last supported the estimate; 0 while it is unknown.
+    pub age_s: u64,
+}
+
 /// The active limits. `None` (null on the wire) means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

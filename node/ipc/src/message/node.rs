@@ -117,6 +117,12 @@ pub struct Status {
     /// The active limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<NodeLimits>,
+    /// The estimate of the line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uplink: Option<super::Uplink>,
+    /// The key of the limit that holds back local programs, if one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<String>,
     /// Use of memory and disk, and the outlook for the month.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,

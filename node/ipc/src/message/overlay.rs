@@ -133,6 +133,20 @@ pub struct Place {
     pub slack_ms: Option<f64>,
     /// Its children, sorted by id.
     pub children: Vec<ChildLine>,
+    /// The members that it takes as a parent only as a last resort. Absent in replies of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub avoided: Option<Vec<AvoidedLine>>,
+}
+
+/// An avoided member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AvoidedLine {
+    /// Its peer id.
+    pub peer: String,
+    /// `starved`: it starved this node. `reported`: its children reported that it starved them.
+    pub why: String,
+    /// Seconds until it is no longer avoided.
+    pub for_s: u64,
 }
 
 /// Result of `overlay.show`.

@@ -67,6 +67,8 @@ pub(crate) fn status() -> Status {
         reach: "unknown".to_owned(),
         draining: false,
         peers_relayed: None,
+        uplink: None,
+        limited_by: None,
         carry: None,
         page: None,
         traffic: None,

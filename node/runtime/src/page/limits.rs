@@ -27,6 +27,15 @@ pub(super) fn section(status: &Status, now_s: u64) -> Markup {
             }
             tbody { @for budget in &budgets { (row(budget)) } }
         }
+        @if let Some(uplink) = &status.uplink {
+            p #uplink {
+                "Upload rate of the line: "
+                (datum("uplink.bits_per_s", uplink.bits_per_s, &words::uplink(uplink))) "."
+            }
+        }
+        @if let Some(key) = &status.limited_by {
+            p #limited { strong { (key) " holds back your own programs." } " To lift it: " code { (words::lift(key)) } }
+        }
         (month(status, now_s))
         p .aside { (exemption(&budgets)) }
     };
@@ -104,7 +113,7 @@ fn exemption(budgets: &[Budget]) -> String {
     let noun = if exempt.len() == 1 { "limit" } else { "limits" };
     format!(
         "{loopback} Your local network is exempt from the default {} {noun}. A limit that you set \
-         yourself applies there too.",
+         yourself applies there too. The default rates limit only the work for others.",
         words::list(&exempt)
     )
 }

@@ -151,6 +151,10 @@ fn traffic(text: &mut Exposition, status: &Status, series: &Series) {
 }
 
 fn limits(text: &mut Exposition, status: &Status) {
+    let help = "Estimated upload rate of the line; 0 while it is unknown.";
+    let bits_per_s = status.uplink.as_ref().map_or(0, |it| it.bits_per_s);
+    text.gauge("opus_uplink_bytes_per_second", help)
+        .sample(&[], bits_per_s / 8);
     let limits = status.limits.unwrap_or_default();
     for (key, unit, limit, divisor) in [
         ("up", "bytes_per_second", limits.up, 8.0),

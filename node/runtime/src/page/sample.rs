@@ -25,6 +25,12 @@ pub fn status() -> Status {
         draining: false,
         nodes: None,
         peers_relayed: Some(2),
+        uplink: Some(opus_ipc::message::Uplink {
+            bits_per_s: 18_400_000,
+            state: "measured".to_owned(),
+            age_s: 90,
+        }),
+        limited_by: None,
         carry: Some("all".to_owned()),
         page: Some("http://127.0.0.1:4880/".to_owned()),
         traffic: Some(Traffic {

@@ -105,6 +105,24 @@ impl Budget {
     }
 }
 
+/// The estimate of the line, such as `18 Mbit/s, measured 2 min ago`.
+pub fn uplink(uplink: &opus_ipc::message::Uplink) -> String {
+    let rate = units::about_rate(uplink.bits_per_s);
+    match uplink.state.as_str() {
+        "measured" => format!("{rate}, measured {} ago", span(uplink.age_s)),
+        "at_least" => format!("at least {rate}"),
+        _ => "unknown until the node sends more".to_owned(),
+    }
+}
+
+/// The command that lifts the limit with this `key`.
+pub fn lift(key: &str) -> String {
+    format!(
+        "opus-node limit --{} none",
+        key.trim_start_matches("limits.")
+    )
+}
+
 /// The forecast for the month's budget. `None` without `limits.month`.
 pub fn outlook(status: &Status, now_s: u64) -> Option<Outlook> {
     let limit = status.limits?.month?;

@@ -24,6 +24,10 @@ pub const SLOWED_EVENT: &str = "slowed";
 /// Local programs count as slowed down from this many waits per second. A wait lasts up to 30 ms,
 /// so a single large frame causes fewer.
 const SLOWED_WAITS_MIN: u64 = 10;
+/// The same holds from this use of `limits.down`, in percent. Senders keep to 80 % of it.
+const SLOWED_DOWN_PERCENT: u64 = 75;
+/// `status` names the limit for this long, which covers the pause between two bursts.
+const SLOWED_FOR: Duration = Duration::from_secs(5);
 /// The log reports slowed programs at most this often.
 const SLOWED_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -54,6 +58,8 @@ pub(super) struct LimitState {
     cut_off: BTreeSet<OverlayId>,
     /// The time and the meter's totals at the last tick.
     last_tick: (Time, Totals),
+    /// The limit that last slowed down local programs, and when.
+    slowed: Option<(&'static str, Time)>,
     slowed_logged: Option<Time>,
 }
 
@@ -66,6 +72,7 @@ impl LimitState {
             programs_may_send: true,
             cut_off: BTreeSet::new(),
             last_tick: (Time::ZERO, Totals::default()),
+            slowed: None,
             slowed_logged: None,
         }
     }
@@ -106,35 +113,54 @@ impl LimitState {
         for (_, route) in ctx.peers.routes() {
             traffic.meter().count_idle(route, now - then);
         }
+        traffic.meter().set_hosting(hosts_others(ctx));
+        ctx.data.count_upload();
         let totals = traffic.meter().totals();
         self.last_tick = (now, totals);
         self.activity.sample(now, totals);
         self.collect_payload(ctx);
         self.collect_participation(ctx);
-        if !self.programs_may_send {
-            ctx.log.record(Level::Debug, SLOWED_EVENT, "limits.month");
+        let down = traffic.meter().rate(Direction::Down);
+        let down = down.filter(|it| !it.is_default && !ctx.site().attachments().is_empty());
+        let received = totals.down - before.down;
+        let key = if !self.programs_may_send {
+            "limits.month"
         } else if totals.local_waits - before.local_waits >= SLOWED_WAITS_MIN {
-            ctx.log.record(Level::Debug, SLOWED_EVENT, "limits.up");
-            let logged = &mut self.slowed_logged;
-            if logged.is_none_or(|at| now - at >= SLOWED_LOG_INTERVAL) {
-                *logged = Some(now);
-                let msg = "limits.up slows down local programs";
-                ctx.log.record(Level::Info, "limit", msg);
-            }
+            "limits.up"
+        } else if down.is_some_and(|it| received >= it.bytes_per_s / 100 * SLOWED_DOWN_PERCENT) {
+            "limits.down"
+        } else {
+            return;
+        };
+        self.slowed = Some((key, now));
+        ctx.log.record(Level::Debug, SLOWED_EVENT, key);
+        let logged = &mut self.slowed_logged;
+        if self.programs_may_send && logged.is_none_or(|at| now - at >= SLOWED_LOG_INTERVAL) {
+            *logged = Some(now);
+            ctx.log.record(
+                Level::Info,
+                "limit",
+                format!("{key} slows down local programs"),
+            );
         }
+    }
+
+    /// The key of the limit that has just held back local programs.
+    pub(super) fn slowed_by(&self, now: Time) -> Option<&'static str> {
+        let (key, at) = self.slowed?;
+        (now - at <= SLOWED_FOR).then_some(key)
     }
 
     /// Adds the upload limit, and the peers that are exempt from it.
     pub(super) fn with_upload(ctx: &RuntimeCtx, lending: Lending) -> Lending {
         let meter = ctx.guard.traffic().meter();
-        let Some(limit) = meter.rate(Direction::Up) else {
-            return lending;
-        };
-        let routes = ctx.peers.routes();
-        let exempt = routes.filter(|(_, route)| !limit.applies(route.zone));
+        let limit = meter.rate(Direction::Up);
+        let counts = |zone| limit.map_or(zone == Zone::Remote, |limit| limit.applies(zone));
+        let exempt = ctx.peers.routes().filter(|(_, route)| !counts(route.zone));
         Lending {
-            up_limit: Some(limit.bytes_per_s),
-            up_is_default: limit.exempts_local,
+            up_limit: limit.map(|limit| limit.bytes_per_s),
+            up_is_default: limit.is_some_and(|limit| limit.is_default),
+            hosts_others: hosts_others(ctx),
             exempt: exempt
                 .filter_map(|(peer, _)| opus_swarm::node_id(peer))
                 .collect(),
@@ -207,6 +233,12 @@ impl LimitState {
             }
         }
     }
+}
+
+/// Whether a component runs in this node's slots.
+fn hosts_others(ctx: &RuntimeCtx) -> bool {
+    let mut overlays = ctx.site().attachments().into_iter().map(|row| row.overlay);
+    overlays.any(|overlay| ctx.site().participation(overlay) == Some(Participation::Slots))
 }
 
 /// `name.owner`, or the overlay's number if the node has no spec of it.

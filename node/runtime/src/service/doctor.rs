@@ -17,6 +17,7 @@ use crate::{
 };
 
 mod capacity;
+mod delivery;
 mod files;
 mod overlays;
 mod replicas;
@@ -112,6 +113,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         limits,
     ];
     checks.extend(capacity::check(core));
+    checks.extend([delivery::delivery(core), delivery::uplink(core)]);
     checks.extend(replicas::check(core));
     checks
 }

@@ -138,6 +138,19 @@ fn place(status: &Status) -> Place {
                 covered: covered.into(),
             })
             .collect(),
+        avoided: Some(status.avoided.iter().map(avoided).collect()),
+    }
+}
+
+fn avoided(avoided: &opus_overlay::Avoided) -> opus_ipc::message::AvoidedLine {
+    let why = match avoided.why {
+        opus_overlay::AvoidReason::Starved => "starved",
+        opus_overlay::AvoidReason::Reported => "reported",
+    };
+    opus_ipc::message::AvoidedLine {
+        peer: name(&avoided.peer),
+        why: why.to_owned(),
+        for_s: avoided.left.as_secs(),
     }
 }
 

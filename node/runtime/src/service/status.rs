@@ -1,7 +1,9 @@
 //! `node.status` and `node.traffic`. The `status` command, the page and the metrics all render the
 //! same value.
 
-use opus_ipc::message::{Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Verdict};
+use opus_ipc::message::{
+    Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Uplink, Verdict,
+};
 
 use super::{
     ctx::ServiceCtx,
@@ -60,12 +62,28 @@ pub(super) async fn status(
             page: process.page.get().cloned(),
             traffic: Some(traffic),
             limits,
+            uplink: Some(uplink(core)),
+            limited_by: core.slowed_by().map(str::to_owned),
             resources,
             apps: sees_all.then_some(apps),
             checks: sees_all.then_some(checks),
         }
     };
     Ok(ctx.handle.ask(read).await?)
+}
+
+fn uplink(core: &Core) -> Uplink {
+    let line = core.line();
+    let (state, age_s) = match (line.bytes_per_s, line.is_measured) {
+        (0, _) => ("unknown", 0),
+        (_, false) => ("at_least", line.age(core.now()).as_secs()),
+        (_, true) => ("measured", line.age(core.now()).as_secs()),
+    };
+    Uplink {
+        bits_per_s: 8 * line.bytes_per_s,
+        state: state.to_owned(),
+        age_s,
+    }
 }
 
 pub(super) async fn traffic(

@@ -25,6 +25,20 @@ pub(super) fn show(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Resul
     }
     for budget in Budget::all(status) {
         writeln!(to, "  {:<8} {}", budget.key, usage(&budget))?;
+        if let Some(key) = status
+            .limited_by
+            .as_ref()
+            .filter(|key| key.ends_with(budget.key))
+        {
+            let lift = printable(&words::lift(key));
+            writeln!(
+                to,
+                "           holds back your own programs; to lift it: {lift}"
+            )?;
+        }
+        if let Some(uplink) = status.uplink.as_ref().filter(|_| budget.key == "up") {
+            writeln!(to, "  line     {}", words::uplink(uplink))?;
+        }
         if budget.key == "month" {
             show_outlook(to, status, now_s)?;
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Malformed, NodeId, Output, Time};
-use opus_relay::{HEADER_BYTES, Purpose};
+use opus_relay::HEADER_BYTES;
 use opus_site::{Lending, Traffic, lending::Lender};
 use opus_stack::{MachineCommand, NodeEvent, OverlayEnvelope, OverlayNode, wiring::POLL_INTERVAL};
 
@@ -128,7 +128,7 @@ impl LimitedNode {
 
     /// The position in `waiting` of the neighbour that may send now, and its budget in bytes.
     fn next_turn(&self) -> Option<(usize, usize)> {
-        let has_control = |&peer| self.node.relay().waiting(peer) == Some(Purpose::Control);
+        let has_control = |&peer| self.node.relay().has_control(peer);
         if let Some(turn) = self.waiting.iter().position(has_control) {
             return Some((turn, 1));
         }

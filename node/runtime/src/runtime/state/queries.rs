@@ -115,6 +115,32 @@ impl Core {
         self.health.unjoined(self.now())
     }
 
+    /// The estimate of the line.
+    pub fn line(&self) -> opus_relay::LineEstimate {
+        self.ctx
+            .data
+            .inspect(opus_relay::Forward::line)
+            .unwrap_or_default()
+    }
+
+    /// Replaces the estimate of the line.
+    pub fn restore_line(&self, estimate: opus_relay::LineEstimate) {
+        let restore = opus_relay::LineCommand::Restore(estimate);
+        self.ctx.data.command(opus_relay::Command::Line(restore));
+    }
+
+    /// Whether frames wait for the line.
+    pub fn is_line_full(&self) -> bool {
+        self.ctx
+            .data
+            .inspect(|forward| forward.is_line_full(self.now()))
+    }
+
+    /// The key of the limit that has just held back local programs.
+    pub fn slowed_by(&self) -> Option<&'static str> {
+        self.limits.slowed_by(self.now())
+    }
+
     /// Cause and remedy of a node without peers.
     pub fn explain_isolation(&self) -> (String, String) {
         self.health.explain_isolation(&self.ctx)

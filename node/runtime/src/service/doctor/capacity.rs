@@ -47,6 +47,8 @@ fn restriction((node, uplink): &(NodeId, Uplink)) -> String {
     let peer = opus_swarm::peer_id(node);
     match uplink.bytes_per_s {
         0 => format!("{peer} (forwards nothing: carry, limits.month or limits.memory)"),
+        line if uplink.is_line => format!("{peer} (its line uploads {})", bit_rate(line)),
+        _ if uplink.proven.is_some() => format!("{peer} (its line is not measured yet)"),
         limit => format!("{peer} (limits.up = {})", bit_rate(limit)),
     }
 }

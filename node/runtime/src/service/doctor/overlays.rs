@@ -26,7 +26,7 @@ pub(super) fn check(core: &Core) -> Check {
 }
 
 /// The cause and its remedy.
-fn explain(obstacle: Obstacle) -> (String, &'static str) {
+pub(super) fn explain(obstacle: Obstacle) -> (String, &'static str) {
     match obstacle {
         Obstacle::RootUnreachable(root) => (
             format!("the source's node {} cannot be reached", peer_id(&root)),
@@ -40,7 +40,7 @@ fn explain(obstacle: Obstacle) -> (String, &'static str) {
             "check that the source still runs there, and see `opus-node doctor` there",
         ),
         Obstacle::NoChildSlot => (
-            "the limits of the members leave no free child slot".to_owned(),
+            "the limits or lines of the members leave no free child slot".to_owned(),
             "`opus-node doctor` at the source names the nodes that must lend more",
         ),
         Obstacle::NoParent => (

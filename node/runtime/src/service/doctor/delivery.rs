@@ -1,0 +1,133 @@
+//! The `doctor` checks `uplink` and `delivery`: whether the line and the trees carry what they must.
+
+use opus_config::units::about_rate;
+use opus_core::OverlayId;
+use opus_ipc::message::Check;
+use opus_site::Obstacle;
+use opus_swarm::{meter::Direction, peer_id};
+
+use super::overlays;
+use crate::{
+    runtime::Core,
+    service::checks::{bad, good},
+};
+
+/// Maximum number of applications that a check names.
+const APPS_MAX: usize = 3;
+/// A line proves slower than a limit below this percentage of it. The estimate is that accurate.
+const SLOWER_PERCENT: u64 = 80;
+
+/// Fails while the line has proved slower than a `limits.up` that the owner has set.
+pub(super) fn uplink(core: &Core) -> Check {
+    let limit = core.data().traffic().meter().rate(Direction::Up);
+    let limit = limit
+        .filter(|limit| !limit.is_default)
+        .map(|limit| limit.bytes_per_s);
+    let Some((line, limit)) = measured(core).zip(limit) else {
+        return good("uplink");
+    };
+    if line >= limit / 100 * SLOWER_PERCENT {
+        return good("uplink");
+    }
+    let (line, limit) = (about_rate(8 * line), about_rate(8 * limit));
+    let cause = format!("the line uploads {line}, less than limits.up of {limit}");
+    let rate = line.replace(' ', "");
+    bad(
+        "uplink",
+        cause,
+        format!("check the line, or lower the limit: opus-node limit --up {rate}"),
+    )
+}
+
+/// Fails while local programs, or the receivers of a local source, lack their frames.
+pub(super) fn delivery(core: &Core) -> Check {
+    let site = core.site();
+    let detached = core.unjoined().into_iter().filter_map(|overlay| {
+        let obstacle = site.obstacle(overlay)?;
+        let (cause, fix) = overlays::explain(obstacle);
+        let reason = if obstacle == Obstacle::NoChildSlot {
+            "no capacity"
+        } else {
+            "no parent"
+        };
+        Some((overlay, (format!("{reason}: {cause}"), fix.to_owned())))
+    });
+    let missing = site
+        .missed_targets()
+        .into_iter()
+        .map(|overlay| (overlay, explain_sink(core, overlay)));
+    let sources = site.failing_receivers(core.now()).into_iter();
+    let sources =
+        sources.map(|(overlay, failing, all)| (overlay, explain_source(core, failing, all)));
+    let findings = detached.chain(missing).chain(sources).take(APPS_MAX);
+    let (causes, fixes): (Vec<String>, Vec<String>) = findings
+        .map(|(overlay, (cause, fix))| (format!("{}: {cause}", core.name_of(overlay)), fix))
+        .unzip();
+    match fixes.into_iter().next() {
+        Some(fix) => bad("delivery", causes.join("; "), fix),
+        None => good("delivery"),
+    }
+}
+
+fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
+    let place = core.overlay().status(overlay);
+    let starving = place
+        .as_ref()
+        .filter(|it| it.is_starved)
+        .and_then(|it| it.parent);
+    let (reason, fix) = if core.slowed_by() == Some("limits.down") {
+        (
+            "the limit limits.down holds them back".to_owned(),
+            "opus-node limit --down none",
+        )
+    } else if place.is_some_and(|it| it.suspects_own_line) {
+        (
+            "this node's own line seems too slow, since several parents did no better".to_owned(),
+            "stop other downloads, or use a faster line",
+        )
+    } else if let Some(parent) = starving {
+        (
+            format!(
+                "a starving parent, {}, and no other member has capacity",
+                peer_id(&parent)
+            ),
+            "attach a program on a node with a fast uplink, or send less",
+        )
+    } else {
+        (
+            "this node's own line, or a line on the way from the source, loses or delays them"
+                .to_owned(),
+            "see `opus-node doctor` at the source",
+        )
+    };
+    (
+        format!("too few frames arrive in time: {reason}"),
+        fix.to_owned(),
+    )
+}
+
+fn explain_source(core: &Core, failing: usize, all: usize) -> (String, String) {
+    let (reason, fix) = if core.slowed_by() == Some("limits.up") {
+        (
+            ": the limit limits.up holds the frames back".to_owned(),
+            "opus-node limit --up none",
+        )
+    } else if let Some(line) = measured(core).filter(|_| core.is_line_full()) {
+        (
+            format!(": this node's own line is full at {}", about_rate(8 * line)),
+            "send less, or use a faster line",
+        )
+    } else {
+        (String::new(), "see `opus-node doctor` at the receivers")
+    };
+    (
+        format!("{failing} of {all} receivers miss the target{reason}"),
+        fix.to_owned(),
+    )
+}
+
+/// The measured rate of the line, bytes per second.
+fn measured(core: &Core) -> Option<u64> {
+    let line = core.line();
+    line.is_measured.then_some(line.bytes_per_s)
+}
