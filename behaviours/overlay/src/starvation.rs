@@ -159,10 +159,13 @@ impl Starvation {
             self.starve(now);
         }
 
+        if now.since(self.starved_until.max(self.attached_at)) > RELAPSE_WITHIN {
+            self.relapses = 0;
+        }
         let silence = now.since(self.progressed_at);
         let expects_frames = self.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
         // Only a shaped tree keeps a connection to the grandparent.
-        let interval = if cx.tree.is_shaped() {
+        let interval = if cx.tree.is_shaped() || self.is_starved(now) {
             ASK_INTERVAL
         } else {
             ASK_INTERVAL.max(silence / 2)
@@ -189,8 +192,6 @@ impl Starvation {
             let pause = BACKOFF.0 * (1 << self.relapses.min(8));
             self.leaves_from = left_at + pause.min(BACKOFF.1);
             self.relapses += 1;
-        } else if now.since(self.starved_until.max(self.attached_at)) > RELAPSE_WITHIN {
-            self.relapses = 0;
         }
         self.starved_until = now + EVIDENCE_FOR;
     }

@@ -11,6 +11,7 @@ mod refusals;
 mod retire;
 mod shape;
 mod spanner;
+mod starvation;
 mod switch;
 
 use std::{

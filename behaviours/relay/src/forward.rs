@@ -287,7 +287,10 @@ impl Forward {
             }
         }
         self.write_timed(now, at, out, budget);
-        self.write_padding(now, at, out, budget);
+        // Among the owner's frames, padding would escape the pace.
+        if out.len() == start {
+            self.write_padding(now, at, out, budget);
+        }
         self.finish_batch(now, at, out.len() - start, out);
         self.report_losses(now, at);
         let state = self.peers.get(at);

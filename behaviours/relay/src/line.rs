@@ -67,6 +67,8 @@ pub(crate) struct Line {
     links: Vec<PeerIndex>,
     /// The queueing delay that all peers share; zero without a witness.
     queueing: Duration,
+    /// Whether all busy links are delayed, so that only witnesses can rule out a queue.
+    is_suspect: bool,
     active_until: Time,
     /// Earliest time of the next search for a witness.
     recruit_at: Time,
@@ -152,7 +154,7 @@ impl Line {
     /// Handles the driver's counters, which arrive about once a second.
     pub(crate) fn on_upload(&mut self, now: Time, uploaded: Uploaded) {
         self.other.count(now, uploaded);
-        if self.other.rate() >= OTHER_RATE_MIN {
+        if self.has_other_traffic() {
             self.on_busy(now);
             self.estimator.on_other(now, self.observe(0, 0, false));
         }
@@ -171,10 +173,16 @@ impl Line {
             return;
         };
         let was_blocked = link.room() == 0;
+        let is_first = !link.answers();
+        link.has_base |= !self.is_suspect;
         let acked = link.on_report(now, report, self.queueing);
         let round_trip = link.round_trip();
         if !link.is_drained() {
             self.add(at);
+            self.on_busy(now);
+        }
+        if is_first {
+            // The witnesses must show their delays before the new edge's frames fill the line.
             self.on_busy(now);
         }
         if was_blocked || link.wants_query {
@@ -229,26 +237,47 @@ impl Line {
         if self.links.iter().any(|&at| peers.get(at).room() == 0) {
             self.on_busy(now);
         }
+        if !self.is_active(now) {
+            // The queue to which the pace has yielded will be gone when frames return.
+            self.is_suspect = false;
+            self.pace = Pace::default();
+            self.pace.adopt(self.estimate());
+        }
     }
 
     /// Computes the line's queue, and queries the witnesses: often if no other link rules it out.
     fn review_queue(&mut self, now: Time, peers: &mut Peers) {
-        let lowest = |is_witness: bool| {
+        let reported = |is_wanted: fn(&LineLink, Time) -> bool| {
             let links = self.links.iter().filter_map(|&at| peers.link(at));
-            let links = links.filter(|link| link.is_witness(now) == is_witness);
-            links.filter_map(|link| link.queueing(now)).min()
+            links.filter_map(move |link| link.queueing(now).filter(|_| is_wanted(link, now)))
         };
-        let (witnessed, loaded) = (lowest(true), lowest(false));
+        let loaded = reported(LineLink::carries_frames).min();
+        // A witness that began behind a queue understates it.
+        let witnessed = reported(|link, now| link.has_base && link.is_witness(now)).min();
+        let witnessed = witnessed.or(reported(LineLink::is_witness).max());
         self.queueing = witnessed.map_or(Duration::ZERO, |it| it.min(loaded.unwrap_or(it)));
         let target = pace::target(self.estimate().bytes_per_s);
-        let is_suspect = loaded.map_or(self.other.rate() >= OTHER_RATE_MIN, |it| it > target);
-        let interval = if is_suspect { INTERVAL } else { CALM_INTERVAL };
+        self.is_suspect = loaded.map_or(self.has_other_traffic(), |it| it > target);
+        let interval = if self.is_suspect {
+            INTERVAL
+        } else {
+            CALM_INTERVAL
+        };
         for &at in &self.links {
             let witness = peers.link_mut(at).filter(|link| link.is_witness(now));
             if witness.is_some_and(|link| link.query_every(now, interval)) {
                 peers.wake(at);
             }
         }
+    }
+
+    /// Whether traffic without reports needs a measurement. It may be low only because of the pace.
+    fn has_other_traffic(&self) -> bool {
+        self.other.rate()
+            >= self
+                .pace
+                .rate()
+                .map_or(OTHER_RATE_MIN, |pace| OTHER_RATE_MIN.min(pace / 2))
     }
 
     fn add(&mut self, at: PeerIndex) {

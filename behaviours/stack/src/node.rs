@@ -16,13 +16,12 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, OverlayId, Seed, Time};
+use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, Seed, Time};
 use opus_dicast::Dicast;
 use opus_market::cell::{self, Trader};
 use opus_overlay::Overlay;
 use opus_probe::Probe;
-use opus_relay::{Delivery, Forward, FrameResult, SendError, SentBatch};
+use opus_relay::{Delivery, Forward};
 use opus_site::Site;
 
 pub use self::wired::Surroundings;
@@ -36,6 +35,7 @@ use crate::{
     wiring::{self, MachineCommand, SiteOutput, WiredNode, Wiring},
 };
 
+mod frames;
 mod machines;
 mod outbox;
 mod prefetch;
@@ -215,70 +215,6 @@ impl<E: Envelope> Node<E> {
             }
         }
         self.pump(now);
-    }
-
-    /// The next peer for which frames were queued since [`Node::fill`] last returned `false`.
-    pub fn poll_wake(&mut self) -> Option<NodeId> {
-        self.machines.overlays.as_mut()?.relay.poll_wake()
-    }
-
-    /// Appends whole frames for `peer`, with their length fields, until `out` holds `budget` bytes
-    /// or the queue is empty. Returns whether more frames are queued.
-    pub fn fill(&mut self, now: Time, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
-        let Some(overlays) = &mut self.machines.overlays else {
-            return false;
-        };
-        let before = out.len();
-        let more = overlays.relay.poll_send(now, peer, out, budget);
-        if let Some(state) = &mut self.wiring {
-            state.uploaded += (out.len() - before) as u64;
-        }
-        self.pump(now);
-        more
-    }
-
-    /// Handles a frame from `peer`, without its length field. Returns `false` on a protocol
-    /// violation.
-    pub fn received(&mut self, now: Time, peer: NodeId, frame: Bytes) -> bool {
-        let Some(overlays) = &mut self.machines.overlays else {
-            return false;
-        };
-        let result = overlays.relay.on_frame(now, peer, frame);
-        self.pump(now);
-        result != FrameResult::Offence
-    }
-
-    /// Sends frames of the local source of `overlay`, all or none. Panics if the relay is absent.
-    ///
-    /// Errors: [`SendError`]; state is unchanged.
-    pub fn publish(
-        &mut self,
-        now: Time,
-        overlay: OverlayId,
-        flow: u8,
-        frames: &[Bytes],
-        last: bool,
-    ) -> Result<SentBatch, SendError> {
-        let Some(overlays) = &mut self.machines.overlays else {
-            panic!("the node has no relay");
-        };
-        let sent = overlays.relay.send(now, overlay, flow, frames, last, false);
-        self.pump(now);
-        sent
-    }
-
-    /// See [`Forward::set_predecessor`].
-    pub fn set_predecessor(
-        &mut self,
-        now: Time,
-        overlay: OverlayId,
-        source: NodeId,
-        predecessor: opus_relay::Predecessor,
-    ) {
-        if let Some(overlays) = &mut self.machines.overlays {
-            let relay = &mut overlays.relay;
-            relay.set_predecessor(now, overlay, source, predecessor);
-        }
     }
 
     /// The probe.
@@ -538,7 +474,12 @@ impl<E: Envelope> Machine for Node<E> {
             Input::Connected(peer) => {
                 if let Some(overlays) = &mut machines.overlays {
                     overlays.circuits.remove(&peer);
-                    overlays.relay.link_up(now, peer);
+                    // A whole node has no peers on loopback or in its own subnet.
+                    if self.wiring.is_some() {
+                        overlays.relay.link_up_remote(now, peer);
+                    } else {
+                        overlays.relay.link_up(now, peer);
+                    }
                 }
                 machines.notify(now, MachineSet::ALL, peer, ConnectionChange::Connected);
                 self.on_connection(now, peer, true);

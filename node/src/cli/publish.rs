@@ -30,7 +30,7 @@ use super::{
     args::Global,
     connect::{connect_with_retry, has_many_senders, spec_of},
     exit::{Exit, Failure},
-    output::{Output, duration, print_error, warn},
+    output::{Output, duration, warn},
     session::SessionArgs,
 };
 

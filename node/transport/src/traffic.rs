@@ -75,15 +75,9 @@ impl Traffic {
         } else {
             Transport::Yamux
         };
-        let first = remote.iter().next();
-        let without_ip = if matches!(first, Some(Protocol::Memory(_))) {
-            Zone::Loopback
-        } else {
-            Zone::Remote
-        };
         let by_ip = ip_of(remote).map(|ip| self.route_to(ip, transport));
         by_ip.unwrap_or(Route {
-            zone: without_ip,
+            zone: Zone::Remote,
             transport,
             is_ipv6: true,
         })

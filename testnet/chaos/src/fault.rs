@@ -45,7 +45,8 @@ pub enum FaultKind {
     Limit,
 }
 
-/// One entry of a schedule. Its nodes have no other fault meanwhile, except in a split.
+/// One entry of a schedule. Its nodes have no other fault meanwhile, except in a split or while
+/// a line shrinks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Position in the drawn schedule, from 1. Shrinking does not change it.
@@ -97,6 +98,11 @@ pub enum Disturbance {
     /// The node's owner limits its upload.
     Limit {
         /// The limit.
+        kbit_per_s: u32,
+    },
+    /// The upload of the node's line shrinks, and recovers when the fault ends.
+    Shrink {
+        /// The remaining rate.
         kbit_per_s: u32,
     },
 }
@@ -187,6 +193,28 @@ pub(crate) fn draw_schedule(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
             });
         }
     }
+}
+
+/// Draws up to two lines that shrink, whatever kinds of faults the plan has. They follow its other
+/// faults in the schedule.
+pub(crate) fn draw_shrinks(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    let all: Vec<usize> = (0..plan.nodes.len()).collect();
+    let count = rng.random_range(0..=2) * usize::from(!plan.schedule.is_empty());
+    let nodes: Vec<usize> = all.sample(rng, count).copied().collect();
+    let shrink = |(number, node)| {
+        let at = plan.faulty * rng.random_range(0..900) / 1_000;
+        let drawn = Duration::from_millis(rng.random_range(5_000..35_000));
+        Fault {
+            number,
+            at,
+            lasts: drawn.min(plan.faulty.saturating_sub(at)),
+            nodes: vec![node],
+            what: Disturbance::Shrink {
+                kbit_per_s: rng.random_range(300..=2_000),
+            },
+        }
+    };
+    (plan.schedule.len() + 1..).zip(nodes).map(shrink).collect()
 }
 
 /// Draws the effect of a fault, and returns it with the `nodes` that it can affect.

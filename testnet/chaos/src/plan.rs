@@ -5,7 +5,7 @@ use std::{fmt, ops::RangeInclusive, time::Duration};
 use opus_core::{Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
 
-use crate::fault::{Fault, FaultKind, draw_schedule};
+use crate::fault::{Fault, FaultKind, draw_schedule, draw_shrinks};
 
 /// What a driver can run.
 #[derive(Clone, Debug)]
@@ -142,6 +142,8 @@ impl Plan {
             schedule: Vec::new(),
         };
         plan.schedule = draw_schedule(&plan, rng);
+        let shrinks = draw_shrinks(&plan, &mut rng_for("chaos lines"));
+        plan.schedule.extend(shrinks);
         plan
     }
 

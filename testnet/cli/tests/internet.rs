@@ -89,6 +89,16 @@ fn children_miss_no_frame_when_their_parent_stops_carrying() {
 }
 
 #[test]
+fn source_measures_its_line_and_feeds_one_child() {
+    passes("weak-source");
+}
+
+#[test]
+fn members_leave_a_parent_whose_line_shrinks() {
+    passes("weak-parent");
+}
+
+#[test]
 fn upload_limit_holds_over_tcp() {
     passes("up-tcp");
 }

@@ -10,7 +10,9 @@ mod frames;
 mod groups;
 mod lending;
 mod limits;
+mod lines;
 mod network;
+mod rates;
 mod reach;
 mod recovery;
 mod released;
@@ -150,6 +152,17 @@ cases! {
         "a relay switches to `carry = nothing`, and its children miss no frame";
     "no-capacity", 30, lending::no_capacity,
         "`doctor` at the source names the limits that leave sinks without a parent";
+
+    "weak-source", 20, lines::weak_source,
+        "a source measures a line for one copy, its four sinks get 99 %, and a restart keeps the rate";
+    "weak-parent", 15, lines::weak_parent,
+        "the line of the source's only child shrinks; its owner is told, and the others get 99 %";
+    "no-line", 30, lines::no_line,
+        "`doctor` at source and sink reports a line that is too slow for the stream";
+    "file-to-many", 30, rates::file_to_many,
+        "a file reaches eight receivers in 1.5 times one upload, and sooner than with libtorrent";
+    "owner-upload", 60, rates::owner_upload,
+        "a TCP upload gets 70 % of a line that the node fills with work for others";
 
     "released", 60, released::released,
         "released and new nodes form one network and carry each other's frames";

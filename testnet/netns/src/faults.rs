@@ -52,6 +52,17 @@ impl Internet {
         ))
     }
 
+    /// Gives the upload of a site's line a rate, and a queue of 100 ms as modems have. `None` removes
+    /// them.
+    pub fn set_upload(&self, site: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
+        let found = self.site(site)?;
+        let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {
+            format!("tbf rate {rate}kbit burst 32k latency 100ms")
+        });
+        let line = format!("qdisc replace dev {} root {queue}", found.interface);
+        crate::space::feed(found.space.command("tc").args(["-batch", "-"]), &line)
+    }
+
     /// Ends all faults of a line.
     pub fn heal(&self, site: &str) -> anyhow::Result<()> {
         let found = self.site(site)?;

@@ -237,6 +237,7 @@ impl<E: SimEnvelope> Host for Node<E> {
             ) => Some(format!("{event:?}")),
             NodeEvent::Dicast(_)
             | NodeEvent::Site(opus_site::Event::Contact(_))
+            | NodeEvent::Relay(opus_relay::Event::Progress { .. })
             | NodeEvent::Delivery(_) => None,
             NodeEvent::Trader(event) => Some(format!("{event:?}")),
             NodeEvent::Site(event) => Some(format!("{event:?}")),

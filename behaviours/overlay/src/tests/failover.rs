@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::{OVERLAY, World, id};
 use crate::{Capacity, Command, Shape};
 
-const NODES: usize = 40;
+pub(super) const NODES: usize = 40;
 
 /// A settled tree in which the root has one child, and others three and a reserve. The last
 /// node has not joined.
-fn settled(seed: u64) -> World {
+pub(super) fn settled(seed: u64) -> World {
     let mut world = World::new(seed, NODES + 1);
     for index in 0..NODES {
         join_shaped(&mut world, index);
@@ -45,7 +45,7 @@ fn report_silent(world: &mut World, at: usize, peer: usize, is_silent: bool) {
     world.command(at, command);
 }
 
-fn children_of(world: &World, parent: usize) -> Vec<usize> {
+pub(super) fn children_of(world: &World, parent: usize) -> Vec<usize> {
     let parents = world.parents().into_iter();
     let children = parents.filter(|&(_, of)| of == Some(parent));
     children.map(|(child, _)| child).collect()

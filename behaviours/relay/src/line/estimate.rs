@@ -225,9 +225,12 @@ impl Estimator {
         let pace = sample.paces.0.checked_div(sample.paces.1);
         let is_paced = pace.is_some_and(|pace| total >= pace / 10 * 7 && surely <= pace / 10 * 13);
         let has_cut = self.cut_at.is_some_and(|at| now - at <= CUT_MEMORY);
+        // Another user of the line would keep its queue standing, and take much of its rate.
+        let is_alone = sample.congested * 5 <= sample.reports * 2
+            || total >= self.estimate.bytes_per_s / 5 * 4;
         if !sample.is_backlogged() {
             Evidence::LowerBound
-        } else if is_paced && has_cut && sample.congested * 5 <= sample.reports * 2 {
+        } else if is_paced && has_cut && is_alone {
             Evidence::Confirmed
         } else if is_paced {
             Evidence::LowerBound

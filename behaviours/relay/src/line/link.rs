@@ -67,6 +67,8 @@ pub(crate) struct LineLink {
     round_trip: QueueingEstimator,
     /// The queueing delay in the last report, and its arrival.
     reported: Option<(Duration, Time)>,
+    /// Whether a report has arrived while the line had no queue, so that the least delay has none.
+    pub(super) has_base: bool,
 }
 
 impl LineLink {
@@ -88,6 +90,7 @@ impl LineLink {
             there: QueueingEstimator::default(),
             round_trip: QueueingEstimator::default(),
             reported: None,
+            has_base: false,
         }
     }
 

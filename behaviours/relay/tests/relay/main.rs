@@ -11,6 +11,7 @@ mod groups;
 mod holds;
 mod hostile;
 mod kept;
+mod line;
 mod multicast;
 mod net;
 mod parallel;

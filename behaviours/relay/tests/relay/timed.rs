@@ -196,7 +196,8 @@ fn parent_switch_delivers_no_duplicates() {
             got.len()
         );
     }
-    let is_count = |event: &Event| matches!(event, Event::FlowCounts { .. });
+    let is_count =
+        |event: &Event| matches!(event, Event::FlowCounts { .. } | Event::Progress { .. });
     let mut nodes = net.nodes.iter();
     assert!(
         nodes.all(|node| node.events.iter().all(is_count)),

@@ -155,7 +155,7 @@ impl Site {
                 is_starved,
             } => {
                 self.if_member(overlay, |it, _| {
-                    it.delivery.target.set_starved(now, is_starved)
+                    it.delivery.target.set_starved(now, is_starved);
                 });
                 if is_starved {
                     self.log_overlay(overlay, "info", "is starved by its parent");

@@ -20,8 +20,9 @@ const LEVEL_BYTES: u64 = 128 << 10;
 const LEVEL_MS: u64 = 30;
 /// Members do not sort themselves perfectly, so the real tree is deeper than the best one.
 const DEPTH_MAX: u64 = 12;
-/// A higher rate must gain this fraction to be worth the parent switches.
-const GAIN_DIVISOR: u64 = 6;
+/// The announced rate stays this far below the highest one, in percent. Otherwise the noise of the
+/// estimates would evict children all the time.
+const MARGIN_PERCENT: u64 = 22;
 
 /// The state behind the rate of a backlog.
 #[derive(Debug, Default)]
@@ -57,8 +58,9 @@ impl Backlog {
                 high = rate - 1;
             }
         }
-        if low < self.rate || low > self.rate + self.rate / GAIN_DIVISOR {
-            self.rate = low;
+        let less_margin = |rate: u64| rate - rate * MARGIN_PERCENT / 100;
+        if self.rate > low || self.rate < less_margin(less_margin(low)) {
+            self.rate = less_margin(low);
         }
         Some(self.rate)
     }
@@ -81,4 +83,39 @@ fn is_feasible(rate: u64, root: Uplink, members: &[Option<Uplink>], cap: u8) -> 
         free = slots.drain(rest..).sum();
     }
     slots.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MBIT: u64 = 125_000;
+
+    /// The child slots of a root and of its strongest member at the announced rate.
+    fn slots(root_mbit: u64, members_mbit: &[u64]) -> (u64, u64) {
+        let line = |mbit: u64| Uplink::limit(mbit * MBIT, true);
+        let members: Vec<_> = members_mbit.iter().map(|&mbit| Some(line(mbit))).collect();
+        let mut backlog = Backlog::default();
+        assert!(backlog.note(Time::ZERO));
+        let rate = backlog
+            .rate(Time::ZERO, line(root_mbit), &members, 12)
+            .unwrap();
+        assert_eq!(
+            backlog.rate(Time::ZERO + HOLD, line(root_mbit), &members, 12),
+            None
+        );
+        let fed = |mbit: u64| divide::budget(mbit * MBIT) / rate;
+        (fed(root_mbit), fed(*members_mbit.iter().max().unwrap()))
+    }
+
+    #[test]
+    fn equal_lines_give_a_chain_and_weak_members_a_star() {
+        assert_eq!(slots(20, &[20; 8]), (1, 1));
+        assert_eq!(slots(100, &[1; 4]), (5, 0));
+    }
+
+    #[test]
+    fn large_audience_gets_a_tree_that_the_window_covers() {
+        assert_eq!(slots(20, &[20; 200]), (2, 2));
+    }
 }

@@ -96,7 +96,7 @@ impl Uplink {
     pub fn usable(self, rate: u64, is_backlog: bool) -> u64 {
         let budget = self.proven.map_or(u64::MAX, |proven| {
             if is_backlog {
-                proven.max(rate)
+                (proven / 5 * 4).max(rate)
             } else {
                 proven.saturating_add(rate.saturating_mul(2))
             }

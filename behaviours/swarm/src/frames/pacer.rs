@@ -11,12 +11,13 @@
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::{AsyncRead, AsyncWrite, FutureExt};
 use futures_timer::Delay;
 use libp2p::{Multiaddr, Stream};
-use opus_core::{Bucket, NodeId};
+use opus_core::{Bucket, NodeId, Time};
 
 use super::{Plane, lane::Lane};
 use crate::{
@@ -32,6 +33,9 @@ const BURST_BYTES_MIN: u32 = 9 << 10;
 const RATE_MIN: u32 = 1_000;
 /// Minimum budget for a fill under the peer's rate, bytes: about one packet.
 const FILL_BYTES_MIN: i64 = 1_200;
+/// The rest of a batch ignores the pace after this wait. The owner's upload can take the whole pace,
+/// and acknowledgements and the owner's frames wait behind the batch.
+const PACE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Maximum announcement reads per poll, so that other handlers can run.
 const READS_MAX: usize = 4;
 
@@ -43,6 +47,8 @@ pub(super) struct Pacer(Option<Box<Paced>>);
 struct Paced {
     up: Gate,
     down: Gate,
+    /// A gate of its own for the pace, because a grant of `up` ends that gate's timer.
+    line: Gate,
     clock: Clock,
     /// The rate that the peer has announced, and the timer that waits for its budget.
     allowed: Option<(Bucket, Option<Delay>)>,
@@ -50,8 +56,16 @@ struct Paced {
     reading: Option<Partial>,
     /// This node's latest announcement.
     writing: Partial,
-    /// The priority of the last batch of the first substream and of the stripes, if it was for others.
-    lent: [Option<Priority>; 2],
+    /// The last batch of the first substream and of the stripes, if it was for others.
+    lent: [Option<LentBatch>; 2],
+}
+
+/// A batch of frames for others.
+#[derive(Clone, Copy, Debug)]
+struct LentBatch {
+    priority: Priority,
+    /// When the pace last let some of it pass.
+    granted_at: Time,
 }
 
 /// An announcement, and the number of its bytes transferred so far.
@@ -76,8 +90,9 @@ impl Partial {
 impl Pacer {
     pub(super) fn new(plane: &impl Plane, remote: &Multiaddr) -> Self {
         let gate = |direction| plane.gate(remote, direction);
-        let paced = |(up, down)| Paced {
+        let paced = |((up, down), line)| Paced {
             up,
+            line,
             down,
             clock: Clock::new(),
             allowed: None,
@@ -85,7 +100,9 @@ impl Pacer {
             writing: Partial::UNLIMITED,
             lent: [None; 2],
         };
-        let gates = gate(Direction::Up).zip(gate(Direction::Down));
+        let gates = gate(Direction::Up)
+            .zip(gate(Direction::Down))
+            .zip(gate(Direction::Up));
         Self(gates.map(paced).map(Box::new))
     }
 
@@ -116,7 +133,12 @@ impl Pacer {
                 .map_or(Poll::Pending, Poll::Ready),
         };
         if let Poll::Ready(bytes) = granted {
-            *paced.lent(lane) = priority.filter(|it| it.is_lent());
+            let granted_at = paced.clock.now();
+            let lent = priority.filter(|it| it.is_lent());
+            *paced.lent(lane) = lent.map(|priority| LentBatch {
+                priority,
+                granted_at,
+            });
             return Poll::Ready(bytes.min(allowed));
         }
         // Without any frame, the fill only reports that to the channel.
@@ -146,12 +168,21 @@ impl Pacer {
     /// Bytes of the last batch of `lane` that may leave now. Frames for others leave a few packets
     /// at a time, because one large frame would fill the queue of a slow line.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, lane: Lane) -> Poll<usize> {
-        if let Some(paced) = &mut self.0
-            && let Some(priority) = *paced.lent(lane)
-        {
-            return paced.up.poll_pace(cx, priority);
+        let Some(paced) = &mut self.0 else {
+            return Poll::Ready(usize::MAX);
+        };
+        let now = paced.clock.now();
+        let Some(mut batch) = paced.lent(lane).take() else {
+            return Poll::Ready(usize::MAX);
+        };
+        let grant = paced.line.poll_pace(cx, batch.priority);
+        if grant.is_ready() {
+            batch.granted_at = now;
+        } else if now - batch.granted_at >= PACE_WAIT_MAX {
+            return Poll::Ready(usize::MAX);
         }
-        Poll::Ready(usize::MAX)
+        *paced.lent(lane) = Some(batch);
+        grant
     }
 
     /// The peer has opened a substream for its frames.
@@ -218,7 +249,7 @@ impl Pacer {
 }
 
 impl Paced {
-    fn lent(&mut self, lane: Lane) -> &mut Option<Priority> {
+    fn lent(&mut self, lane: Lane) -> &mut Option<LentBatch> {
         &mut self.lent[usize::from(lane == Lane::Stripe)]
     }
 

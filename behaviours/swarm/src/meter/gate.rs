@@ -42,10 +42,13 @@ impl Gate {
             return Poll::Ready(usize::MAX);
         }
         self.priority = priority;
-        self.poll_wait(cx, self.grant(priority))
+        let grant = self.grant(priority);
+        self.retry.take_if(|_| grant.is_ok());
+        self.poll_wait(cx, grant)
     }
 
-    /// Like [`Gate::poll_grant`], for the rest of frames that have passed the limits.
+    /// Like [`Gate::poll_grant`], for the rest of frames that have passed the limits. A grant
+    /// leaves the timer running, so several writers of one task can share the gate.
     pub fn poll_pace(&mut self, cx: &mut Context<'_>, priority: Priority) -> Poll<usize> {
         let now = self.meter.0.clock.now();
         let grant = self
@@ -57,10 +60,7 @@ impl Gate {
 
     fn poll_wait(&mut self, cx: &mut Context<'_>, grant: Result<usize, Duration>) -> Poll<usize> {
         let wait = match grant {
-            Ok(bytes) => {
-                self.retry = None;
-                return Poll::Ready(bytes);
-            }
+            Ok(bytes) => return Poll::Ready(bytes),
             Err(wait) => wait,
         };
         // A running timer stays: a task that is polled often would otherwise never see it fire.

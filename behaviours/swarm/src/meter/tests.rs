@@ -118,13 +118,38 @@ async fn only_a_default_limit_exempts_the_local_network() {
         let sends_on = |zone| {
             let mut gate = meter.gate(route(zone), Direction::Up);
             gate.count(1 << 20);
-            gate.try_grant(Priority::Local).is_some()
+            gate.try_grant(Priority::Children).is_some()
         };
         assert!(sends_on(Zone::Loopback));
         assert_eq!(meter.totals().month, 0);
         assert_eq!(sends_on(Zone::Local), exempts_local);
         assert!(!sends_on(Zone::Remote));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_limit_covers_own_programs_only_beside_components() {
+    let meter = limited(Direction::Up, LIMIT, true);
+    let own = transfer(&meter, Direction::Up, Priority::Local, 16_000);
+    let lent = transfer(&meter, Direction::Up, Priority::Others, 16_000);
+    sleep(Duration::from_secs(10)).await;
+    assert!(own.load(Relaxed) > 50 * LIMIT);
+    assert!((7 * LIMIT..10 * LIMIT).contains(&lent.load(Relaxed)));
+    meter.set_hosting(true);
+    assert!(busiest_window(&meter).await <= 10 * LIMIT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_work_for_others_waits_for_the_pace() {
+    let meter = Meter::default();
+    meter.set_pace(Some(LIMIT));
+    let lent = transfer(&meter, Direction::Up, Priority::Children, 16_000);
+    assert!((9 * LIMIT..=10 * LIMIT + LIMIT / 10).contains(&busiest_window(&meter).await));
+    let own = transfer(&meter, Direction::Up, Priority::Local, 16_000);
+    let before = lent.load(Relaxed);
+    sleep(Duration::from_secs(1)).await;
+    assert!(own.load(Relaxed) > 5 * LIMIT);
+    assert!(lent.load(Relaxed) - before < LIMIT / 10);
 }
 
 #[tokio::test(start_paused = true)]

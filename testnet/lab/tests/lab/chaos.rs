@@ -157,6 +157,12 @@ impl Testbed for LabTestbed {
                 let shape = self.lab.wires().network().shape(nodes, &others, shape)?;
                 self.losses.insert(fault.number, shape);
             }
+            Disturbance::Shrink { kbit_per_s } => {
+                let mut shape = Shape::default();
+                shape.conditions.bytes_per_s = Some(125 * u64::from(kbit_per_s));
+                let shape = self.lab.wires().network().shape(nodes, &others, shape)?;
+                self.losses.insert(fault.number, shape);
+            }
             Disturbance::Pause
             | Disturbance::Skew { .. }
             | Disturbance::Renumber

@@ -109,6 +109,7 @@ impl Testbed for Namespaces<'_> {
             Disturbance::OneWayCut { can_send: true } => (None, [0, 100]),
             Disturbance::OneWayCut { can_send: false } => (None, [100, 0]),
             Disturbance::Loss { percent } => (None, [percent, percent]),
+            Disturbance::Shrink { kbit_per_s } => return net.set_upload(side[0], Some(kbit_per_s)),
             Disturbance::Renumber => return net.renumber(side[0]),
             Disturbance::Skew { .. }
             | Disturbance::Leave(_)
@@ -128,7 +129,9 @@ impl Testbed for Namespaces<'_> {
     async fn repair(&mut self, fault: &Fault) -> anyhow::Result<()> {
         self.bed.net.reunite(fault.number)?;
         for host in fault.nodes.iter().map(|&node| &self.hosts[node]) {
-            if fault.what == Disturbance::Pause {
+            if let Disturbance::Shrink { .. } = fault.what {
+                self.bed.net.set_upload(&self.sites[fault.nodes[0]], None)?;
+            } else if fault.what == Disturbance::Pause {
                 self.bed.signal(host, Signal::CONT)?;
             } else if let Disturbance::Restart(how) = fault.what {
                 let status = self.bed.ended(host).await?;

@@ -176,7 +176,11 @@ pub(super) async fn no_capacity(bed: &mut Bed, limit: Duration) -> anyhow::Resul
 }
 
 /// Starts public nodes `p1` to `pN` with the settings for their numbers.
-async fn start(bed: &mut Bed, count: u8, settings: impl Fn(u8) -> Start) -> anyhow::Result<()> {
+pub(super) async fn start(
+    bed: &mut Bed,
+    count: u8,
+    settings: impl Fn(u8) -> Start,
+) -> anyhow::Result<()> {
     sandbox::mount_proc()?;
     bed.build(count, Line::V4, &[])?;
     for number in 1..=count {
@@ -185,24 +189,28 @@ async fn start(bed: &mut Bed, count: u8, settings: impl Fn(u8) -> Start) -> anyh
     bed.deploy("p1").await
 }
 
-fn setting(key_and_value: &str) -> Start {
+pub(super) fn setting(key_and_value: &str) -> Start {
     Start {
         flags: vec!["--set".to_owned(), key_and_value.to_owned()],
         ..Start::default()
     }
 }
 
-fn hosts(numbers: RangeInclusive<u8>) -> Vec<String> {
+pub(super) fn hosts(numbers: RangeInclusive<u8>) -> Vec<String> {
     numbers.map(|number| format!("p{number}")).collect()
 }
 
 /// Number of children of `host` in the tree of the stream.
-async fn children(host: &str) -> anyhow::Result<usize> {
+pub(super) async fn children(host: &str) -> anyhow::Result<usize> {
     let app = LIVE.to_owned();
     Ok(ask(host, &OverlayShow { app }).await?.place.children.len())
 }
 
-async fn ensure_received(bed: &mut Bed, stream: &Stream, fraction: f64) -> anyhow::Result<()> {
+pub(super) async fn ensure_received(
+    bed: &mut Bed,
+    stream: &Stream,
+    fraction: f64,
+) -> anyhow::Result<()> {
     let (host, lost) = stream.worst_sink().await?;
     let received = 1.0 - lost as f64 / stream.lines as f64;
     let percent = 100.0 * received;

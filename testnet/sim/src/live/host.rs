@@ -1,13 +1,13 @@
 //! A node behind its [`Uplink`], with the parts of the daemon that pace frames and report traffic.
 //!
-//! Frames wait in the node's own queues until the uplink is ready, and neighbours take turns. The
+//! Frames wait in the node's own queues until the limit and the pace admit them, and neighbours take turns. The
 //! driver receives a batch when its last byte has left.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Malformed, NodeId, Output, Time};
-use opus_relay::HEADER_BYTES;
+use opus_relay::{HEADER_BYTES, Purpose, Uploaded};
 use opus_site::{Lending, Traffic, lending::Lender};
 use opus_stack::{MachineCommand, NodeEvent, OverlayEnvelope, OverlayNode, wiring::POLL_INTERVAL};
 
@@ -61,6 +61,8 @@ pub(super) struct LimitedNode {
     pub(super) peaks: Peaks,
     /// Bytes of frames sent, without packet headers.
     pub(super) frame_bytes: u64,
+    /// Number of batches that have waited for the limit.
+    limit_waits: u64,
 }
 
 impl LimitedNode {
@@ -68,7 +70,7 @@ impl LimitedNode {
     pub(super) fn new(node: OverlayNode, limit: u32, knows_limit: bool, now: Time) -> Self {
         let mut limited = Self {
             node,
-            uplink: Uplink::new(limit),
+            uplink: Uplink::new(limit, knows_limit),
             lender: Lender::default(),
             now,
             waiting: VecDeque::new(),
@@ -79,6 +81,7 @@ impl LimitedNode {
             samples: VecDeque::new(),
             peaks: Peaks::default(),
             frame_bytes: 0,
+            limit_waits: 0,
         };
         limited.lender.set_policy(Lending {
             up_limit: knows_limit.then_some(limit.into()),
@@ -99,10 +102,6 @@ impl LimitedNode {
     /// Moves frames from the node's queues to the line, and from there to the driver.
     fn transmit(&mut self) {
         let now = self.now;
-        for (_, peer, batch) in self.leaving.extract_if(.., |(at, ..)| *at <= now) {
-            self.left.push_back((peer, batch));
-            self.woken.push_back(peer);
-        }
         loop {
             while let Some(peer) = self.node.poll_wake() {
                 if !self.waiting.contains(&peer) {
@@ -110,9 +109,13 @@ impl LimitedNode {
                 }
             }
             let Some((turn, budget)) = self.next_turn() else {
-                return;
+                break;
             };
             let peer = self.waiting[turn];
+            let relay = self.node.relay();
+            let pace = relay
+                .pace()
+                .filter(|_| relay.waiting(peer) != Some(Purpose::Own));
             let mut batch = BytesMut::new();
             let more = self.node.fill(now, peer, &mut batch, budget);
             // A control frame does not use up its neighbour's turn.
@@ -121,8 +124,12 @@ impl LimitedNode {
                 self.waiting.extend(more.then_some(peer));
             }
             if !batch.is_empty() {
-                self.send(peer, batch);
+                self.send(peer, batch, pace);
             }
+        }
+        for (_, peer, batch) in self.leaving.extract_if(.., |(at, ..)| *at <= now) {
+            self.left.push_back((peer, batch));
+            self.woken.push_back(peer);
         }
     }
 
@@ -136,22 +143,26 @@ impl LimitedNode {
         is_ready.then_some((0, BATCH_BYTES))
     }
 
-    fn send(&mut self, peer: NodeId, batch: BytesMut) {
+    fn send(&mut self, peer: NodeId, batch: BytesMut, pace: Option<u64>) {
+        let (now, bytes) = (self.now, wire_bytes(batch.len()));
         self.frame_bytes += batch.len() as u64;
-        let at = self.uplink.send(self.now, wire_bytes(batch.len()));
-        let is_behind = self.leaving.iter().any(|(_, to, _)| *to == peer);
-        if batch.len() <= PACKET_BYTES && !is_behind {
-            self.left.push_back((peer, batch));
-            self.woken.push_back(peer);
+        let at = if batch.len() <= PACKET_BYTES {
+            let queueing = self.uplink.queueing(now);
+            self.uplink.slip_in(now, bytes);
+            now + queueing
         } else {
-            self.leaving.push((at, peer, batch));
-        }
+            self.uplink.send(now, bytes, pace)
+        };
+        self.limit_waits += u64::from(self.uplink.allowed_at(now) > now);
+        let earlier = self.leaving.iter().filter(|(_, to, _)| *to == peer);
+        let at = earlier.map(|(at, ..)| *at).fold(at, Time::max);
+        self.leaving.push((at, peer, batch));
     }
 
     /// Samples the load, and tells the node its limit and traffic.
     fn report(&mut self) {
         self.report_at = self.now + POLL_INTERVAL;
-        let limit = f64::from(self.uplink.limit);
+        let limit = f64::from(self.uplink.rate);
         let (sent, queued) = (self.uplink.sent, self.queued_bytes());
         let offered = sent + queued + self.dropped_bytes();
         if self.samples.len() > LIMIT_REPORTS {
@@ -164,6 +175,11 @@ impl LimitedNode {
         peaks.offered = (peaks.offered).max(share(offered.saturating_sub(first.offered)));
         peaks.backlog_s = peaks.backlog_s.max(queued as f64 / limit);
 
+        let uploaded = Uploaded {
+            bytes: sent,
+            limit_waits: self.limit_waits,
+        };
+        self.node.count_upload(self.now, uploaded);
         let traffic = Traffic::of(self.node.relay());
         if let Some(lend) = self.lender.report(self.now, sent, traffic) {
             let lend = MachineCommand::Site(lend);
@@ -192,9 +208,11 @@ impl Host for LimitedNode {
     type Event = NodeEvent;
 
     fn handle(&mut self, now: Time, input: Input<MachineCommand, OverlayEnvelope>) {
-        if let Input::Connected(_) = input {
-            self.uplink.send(now, HANDSHAKE_BYTES);
-        } else if let Input::Disconnected(peer) = input {
+        if let Input::Connected(peer) = input {
+            self.uplink.slip_in(now, HANDSHAKE_BYTES);
+            return self.with(now, |node| node.connect_remote(now, peer));
+        }
+        if let Input::Disconnected(peer) = input {
             self.leaving.retain(|(_, to, _)| *to != peer);
             self.left.retain(|(to, _)| *to != peer);
         }
@@ -227,7 +245,7 @@ impl Host for LimitedNode {
         let output = self.node.poll_output()?;
         if let Output::Send { message, .. } = &output {
             let bytes = wire_bytes(Self::encode(message).len());
-            self.uplink.send(self.now, bytes);
+            self.uplink.slip_in(self.now, bytes);
         }
         Some(output)
     }
@@ -245,7 +263,7 @@ impl Host for LimitedNode {
     }
 
     fn received(&mut self, now: Time, peer: NodeId, frame: Bytes) -> bool {
-        self.uplink.send(now, acknowledgement_bytes(frame.len()));
+        self.uplink.slip_in(now, acknowledgement_bytes(frame.len()));
         self.with(now, |node| node.received(now, peer, frame))
     }
 

@@ -56,6 +56,8 @@ pub struct LiveOutcome {
     pub control_bytes_per_s_worst: f64,
     /// Seconds from the source's death until all later segments reach 99 % of the relays in time.
     pub recovery_s: Option<f64>,
+    /// For a file: the time until all relays have it, relative to the fluid optimum of their lines.
+    pub times_optimum: Option<f64>,
     /// Number of late pairs by [`LateBranch::cause`].
     pub late_pairs: BTreeMap<&'static str, usize>,
     /// The largest late branches of each cause.

@@ -25,6 +25,8 @@ use crate::{
 
 /// Payload of a full frame.
 const FRAME_BYTES: usize = 60_000;
+/// A line that slows down twice keeps this rate, bytes per second: 500 kbit/s.
+const RATE_MIN: u32 = 62_500;
 /// Bootstrap contacts of a node, drawn from the living ones.
 const CONTACTS: usize = 3;
 /// Time after the last segment in which late frames can still arrive.
@@ -44,6 +46,8 @@ enum Action {
     Replace {
         silent: bool,
     },
+    /// The line of a random relay loses nine tenths of its rate.
+    SlowDown(u64),
     LoseSource {
         silent: bool,
     },
@@ -66,6 +70,8 @@ struct Run<'a> {
     audience: Audience,
     /// The node that publishes the segments.
     sender: usize,
+    /// Of a file: the number of segments that the sender's node has taken.
+    published: usize,
     /// The traffic and the senders' frame bytes when the measurement began.
     baseline: (Snapshot, u64),
     /// The peaks and the frame bytes of each node that has died.
@@ -91,7 +97,11 @@ impl<'a> Run<'a> {
     /// Starts the senders, deploys the application and schedules all actions.
     fn new(scenario: &'a Scenario, seed: Seed) -> Result<Self, ScenarioError> {
         let (world, spec) = (&scenario.world, scenario.app_spec()?);
-        let deaths = deaths(world, &mut seed.derive("deaths", 0).rng());
+        let deaths = fault_times(
+            world,
+            world.deaths_per_min,
+            &mut seed.derive("deaths", 0).rng(),
+        );
         let network = network(scenario, SENDERS + world.relays + deaths.len(), seed)?;
         let options = DriverOptions {
             recent: 0,
@@ -116,6 +126,7 @@ impl<'a> Run<'a> {
             attachments: 0,
             audience: Audience::default(),
             sender: SOURCE,
+            published: 0,
             departed: BTreeMap::new(),
         };
         run.start(Duration::ZERO);
@@ -128,10 +139,17 @@ impl<'a> Run<'a> {
         }
         run.schedule(at_s(world.measured_s), Action::BeginMeasurement);
         for due in (world.stream_s..world.duration_s).step_by(world.segment_s as usize) {
-            run.schedule(at_s(due), Action::Encode);
+            run.schedule(
+                at_s(if world.is_file { world.stream_s } else { due }),
+                Action::Encode,
+            );
         }
         for (at, silent) in deaths.into_iter().zip([true, false].into_iter().cycle()) {
             run.schedule(at, Action::Replace { silent });
+        }
+        let mut rng = seed.derive("slowdowns", 0).rng();
+        for (number, at) in (0..).zip(fault_times(world, world.slowdowns_per_min, &mut rng)) {
+            run.schedule(at, Action::SlowDown(number));
         }
         if let Some(loss) = scenario.source_loss {
             let silent = loss.silent;
@@ -176,6 +194,8 @@ impl<'a> Run<'a> {
         while let Some((node, event)) = self.driver.poll_event() {
             if let NodeEvent::Delivery(delivery) = &event {
                 self.on_delivery(node, delivery);
+            } else if let NodeEvent::Relay(opus_relay::Event::WindowOpen { .. }) = event {
+                self.publish_file();
             } else if let NodeEvent::Site(Event::Refused { .. } | Event::Ended { .. }) = event {
                 self.schedule(self.driver.now() + RETRY, Action::Attach(node));
             }
@@ -218,6 +238,14 @@ impl<'a> Run<'a> {
                     self.kill(node, silent);
                 }
                 self.start(Duration::ZERO);
+            }
+            Action::SlowDown(number) => {
+                let relays = self.living().filter(|&node| node >= SENDERS);
+                if let Some(node) = relays.choose(&mut self.seed.derive("slow", number).rng()) {
+                    self.driver.mutate(node, |host, _| {
+                        host.uplink.rate = (host.uplink.rate / 10).max(RATE_MIN);
+                    });
+                }
             }
             Action::LoseSource { silent } => self.kill(SOURCE, silent),
             Action::TakeOver => self.take_over(),
@@ -284,7 +312,9 @@ impl<'a> Run<'a> {
         };
         let segment = Segment::new(now, (0..SENDERS).find(is_root), parents);
         self.audience.segments.push(segment);
-        if self.driver.is_running(self.sender) {
+        if self.world.is_file {
+            self.publish_file();
+        } else if self.driver.is_running(self.sender) {
             self.publish(self.audience.segments.len() - 1);
         } else {
             let overdue = Duration::from_secs(self.world.segment_s.into()) / 4 + OVERDUE;
@@ -302,8 +332,32 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Sends a segment. Each frame starts with the segment's number and its own index.
-    fn publish(&mut self, number: usize) {
+    /// Sends the next segments of a file, until the window is full.
+    fn publish_file(&mut self) {
+        while self.world.is_file
+            && self.published < self.audience.segments.len()
+            && self.publish(self.published)
+        {
+            self.published += 1;
+        }
+    }
+
+    /// The time until all relays have the file, relative to the least that their lines allow.
+    fn times_optimum(&self) -> Option<f64> {
+        let (lives, segments) = (&self.audience.lives, &self.audience.segments);
+        let delays = segments.iter().flat_map(|it| &it.delays[SENDERS..]);
+        let took = delays.map(|it| it.unwrap_or(Duration::MAX)).max()?;
+        let all_mbit: f64 = lives.iter().map(|life| life.up_mbit).sum();
+        let mbit = lives[SOURCE]
+            .up_mbit
+            .min(all_mbit / (lives.len() - 1) as f64);
+        let optimum_s = (segments.len() * self.segment_bytes()) as f64 / f64::from(bytes_of(mbit));
+        self.world.is_file.then(|| took.as_secs_f64() / optimum_s)
+    }
+
+    /// Sends a segment, and returns whether the node took it. Each frame starts with the segment's
+    /// number and its own index.
+    fn publish(&mut self, number: usize) -> bool {
         let number = u16::try_from(number).expect("a run has at most 3,600 segments");
         let bytes = self.segment_bytes();
         let frame = |(offset, index): (usize, u8)| {
@@ -318,11 +372,12 @@ impl<'a> Run<'a> {
             .collect();
         let overlay = self.overlay;
         // A segment that the node refuses is missing at every relay, which the figures show.
-        self.driver.mutate(self.sender, |host, now| {
+        let sent = self.driver.mutate(self.sender, |host, now| {
             host.with(now, |node| {
                 node.publish(now, overlay, 0, &frames, false).ok()
             })
         });
+        sent.flatten().is_some()
     }
 
     fn segment_bytes(&self) -> usize {
@@ -360,6 +415,7 @@ impl<'a> Run<'a> {
             virtual_s: self.end().since(Time::ZERO).as_secs(),
             events: self.driver.trace.events(),
             trace_hash: self.driver.trace.hash(),
+            times_optimum: self.times_optimum(),
             limit_sent: peak(|it| it.sent),
             limit_offered: peak(|it| it.offered),
             backlog_s: peak(|it| it.backlog_s),
@@ -386,10 +442,11 @@ fn network(scenario: &Scenario, nodes: usize, seed: Seed) -> Result<Network, Sce
         .map_err(|it| ScenarioError::new("conditions", it))
 }
 
-/// The times of the relays' deaths: their number is fixed, and each is uniformly distributed.
-fn deaths(world: &World, rng: &mut Rng) -> Vec<Time> {
+/// The times of faults that hit the fraction `per_min` of the relays each minute. Their number is
+/// fixed, and each is uniformly distributed.
+fn fault_times(world: &World, per_min: f64, rng: &mut Rng) -> Vec<Time> {
     let minutes = f64::from(world.duration_s - world.measured_s) / 60.0;
-    let expected = world.relays as f64 * world.deaths_per_min * minutes;
+    let expected = world.relays as f64 * per_min * minutes;
     let numbers = (0_u32..).take_while(|&number| f64::from(number) + 0.5 < expected);
     let measured = at_s(world.measured_s).0..at_s(world.duration_s).0;
     numbers

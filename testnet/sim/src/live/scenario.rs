@@ -43,11 +43,17 @@ pub struct World {
     pub stream_mbit: f64,
     /// Duration of a segment in seconds.
     pub segment_s: u32,
+    /// Whether all segments are due at the start of the stream, as the parts of a file.
+    #[serde(default)]
+    pub is_file: bool,
     /// Time in seconds after which a segment is late.
     pub within_s: f64,
     /// Fraction of the relays that dies each minute. Every second one falls silent; the others are
     /// killed, which resets their connections. A new relay starts for each.
     pub deaths_per_min: f64,
+    /// Fraction of the relays whose line loses nine tenths of its rate each minute.
+    #[serde(default)]
+    pub slowdowns_per_min: f64,
     /// The first relays start at random times before this one.
     pub joined_s: u32,
     /// Start of the stream.
@@ -87,6 +93,11 @@ impl ScenarioKind for Scenario {
         within("world.segment_s * stream_mbit", segment_mbit, 1.0..=100.0)?;
         within("world.within_s", world.within_s, 0.001..=8.0)?;
         within("world.deaths_per_min", world.deaths_per_min, 0.0..=1.0)?;
+        within(
+            "world.slowdowns_per_min",
+            world.slowdowns_per_min,
+            0.0..=1.0,
+        )?;
         within("world.duration_s", world.duration_s, 1..=3_600)?;
         let (began_s, last_s) = (world.joined_s.max(world.stream_s), world.duration_s - 1);
         within("world.measured_s", world.measured_s, began_s..=last_s)?;

@@ -22,6 +22,8 @@ pub(super) struct ActiveFaults {
     cuts: BTreeMap<usize, CutId>,
     /// The node with the lossy line, and the shape of its links.
     losses: BTreeMap<usize, (usize, ShapeId)>,
+    /// The shapes of the lines that have shrunk.
+    shrinks: BTreeMap<usize, ShapeId>,
     /// The nodes that drain, each with the end of its process.
     draining: BTreeMap<usize, Time>,
 }
@@ -73,6 +75,10 @@ impl ActiveFaults {
                 let shape = shape.expect("few losses overlap");
                 self.losses.insert(fault.number, (node, shape));
             }
+            Disturbance::Shrink { kbit_per_s } => {
+                self.shrinks
+                    .insert(fault.number, network.shrink(node, kbit_per_s));
+            }
             Disturbance::Skew { ppm } => network.driver.skew(node, fault.lasts, ppm),
             Disturbance::Leave(app) => programs.end_receiver(network, app, node, false),
             Disturbance::Deploy(app) => network.deploy(app, node),
@@ -104,6 +110,9 @@ impl ActiveFaults {
         if let Some((_, shape)) = self.losses.remove(&fault.number) {
             network.driver.unshape(shape);
         }
+        if let Some(shape) = self.shrinks.remove(&fault.number) {
+            network.driver.unshape(shape);
+        }
         match fault.what {
             Disturbance::Restart(_) => {
                 for &node in &fault.nodes {
@@ -122,6 +131,7 @@ impl ActiveFaults {
             | Disturbance::Cut
             | Disturbance::OneWayCut { .. }
             | Disturbance::Loss { .. }
+            | Disturbance::Shrink { .. }
             | Disturbance::Skew { .. }
             | Disturbance::Renumber
             | Disturbance::Deploy(_) => {}

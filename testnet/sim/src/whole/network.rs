@@ -190,6 +190,15 @@ impl<'a> WholeNetwork<'a> {
         });
     }
 
+    /// Lowers the rate of all links from `node`.
+    pub(super) fn shrink(&mut self, node: usize, kbit_per_s: u32) -> opus_net::ShapeId {
+        let others: Vec<usize> = (0..self.driver.len()).filter(|&it| it != node).collect();
+        let mut shape = Shape::default();
+        shape.conditions.bytes_per_s = Some(bytes_per_s(kbit_per_s));
+        let shape = self.driver.shape(&[node], &others, shape);
+        shape.expect("few lines shrink at once")
+    }
+
     pub(super) fn command(&mut self, node: usize, command: Command) {
         self.driver.command(node, MachineCommand::Site(command));
     }

@@ -1,0 +1,151 @@
+//! Members leave a parent that is alive but passes on too few frames.
+
+use std::time::Duration;
+
+use super::{
+    OVERLAY, World,
+    failover::{NODES, children_of, settled},
+    id,
+};
+use crate::{AvoidReason, Command, FlowProgress};
+
+const REPORT: Duration = Duration::from_millis(200);
+const FRAMES_PER_REPORT: u64 = 10;
+
+/// A timed stream, as the nodes report it to their members.
+struct Stream {
+    top: u64,
+    in_time: Vec<u64>,
+    /// Frames per report that arrived at each member last.
+    arrived: Vec<u64>,
+}
+
+impl Stream {
+    fn start(world: &mut World) -> Self {
+        let mut stream = Self {
+            top: 0,
+            in_time: vec![0; NODES],
+            arrived: vec![0; NODES],
+        };
+        stream.run(world, 3, |_, _| FRAMES_PER_REPORT);
+        stream
+    }
+
+    /// `passed` gives the frames per report that a parent passes to a child.
+    fn run(&mut self, world: &mut World, seconds: u32, passed: impl Fn(usize, usize) -> u64) {
+        for _ in 0..5 * seconds {
+            self.top += FRAMES_PER_REPORT;
+            let parents = world.parents();
+            for member in 0..NODES {
+                let path = std::iter::successors(Some(member), |it| parents[it]).take(NODES);
+                let edges = path.map(|child| {
+                    parents[&child].map_or(FRAMES_PER_REPORT * u64::from(child == 0), |it| {
+                        passed(it, child)
+                    })
+                });
+                self.arrived[member] = edges.min().unwrap();
+                self.in_time[member] += self.arrived[member];
+                let progress = FlowProgress {
+                    flow: 1,
+                    top: self.top,
+                    in_time: Some(self.in_time[member]),
+                    bytes: 1_000 * self.in_time[member],
+                };
+                let deadline = Some(Duration::from_secs(2));
+                if self.arrived[member] > 0 {
+                    world.command(
+                        member,
+                        Command::Progress {
+                            overlay: OVERLAY,
+                            progress,
+                            deadline,
+                        },
+                    );
+                }
+            }
+            world.run_for(REPORT);
+        }
+    }
+
+    fn starving(&self) -> Vec<usize> {
+        (0..NODES)
+            .filter(|&it| self.arrived[it] < FRAMES_PER_REPORT)
+            .collect()
+    }
+}
+
+fn avoids(world: &World, member: usize, peer: usize, why: AvoidReason) -> bool {
+    let avoided = world.status(member).unwrap().avoided;
+    avoided
+        .iter()
+        .any(|it| it.peer == id(peer) && it.why == why)
+}
+
+#[test]
+fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
+    for (seed, frames) in [(1, 0), (2, 7)] {
+        let mut world = settled(seed);
+        let mut stream = Stream::start(&mut world);
+        let weak = children_of(&world, 0)[0];
+        let children = children_of(&world, weak);
+        stream.run(&mut world, 5, |parent, _| {
+            if parent == weak {
+                frames
+            } else {
+                FRAMES_PER_REPORT
+            }
+        });
+        assert_eq!(stream.starving(), [], "seed {seed}");
+        assert!(avoids(&world, 0, weak, AvoidReason::Reported));
+        assert!(
+            children
+                .iter()
+                .all(|&it| avoids(&world, it, weak, AvoidReason::Starved))
+        );
+    }
+}
+
+#[test]
+fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
+    let mut world = World::settled(3, NODES, 4);
+    let mut stream = Stream::start(&mut world);
+    let weak = (1..NODES)
+        .max_by_key(|&it| children_of(&world, it).len())
+        .unwrap();
+    stream.run(&mut world, 10, |parent, _| {
+        FRAMES_PER_REPORT * u64::from(parent != weak)
+    });
+    assert_eq!(stream.starving(), []);
+}
+
+#[test]
+fn loss_at_the_source_and_a_pause_starve_nobody() {
+    let mut world = settled(4);
+    let mut stream = Stream::start(&mut world);
+    let before = world.parents();
+    stream.run(&mut world, 10, |parent, _| {
+        if parent == 0 { 5 } else { FRAMES_PER_REPORT }
+    });
+    world.run_secs(20);
+    assert_eq!(world.parents(), before);
+}
+
+#[test]
+fn member_with_a_weak_line_of_its_own_backs_off() {
+    let mut world = settled(5);
+    let mut stream = Stream::start(&mut world);
+    let leaf = (1..NODES)
+        .find(|&it| children_of(&world, it).is_empty())
+        .unwrap();
+    let before = world.status(leaf).unwrap().moves;
+    stream.run(&mut world, 60, |_, child| {
+        if child == leaf { 5 } else { FRAMES_PER_REPORT }
+    });
+    let status = world.status(leaf).unwrap();
+    assert!(status.is_starved && status.suspects_own_line);
+    assert!(
+        (1..=4).contains(&(status.moves - before)),
+        "{}",
+        status.moves - before
+    );
+}
