@@ -377,6 +377,11 @@ pub struct Status {
     pub sums: BranchSums,
     /// The edges of a spanner; `None` in a LAST tree.
     pub mesh: Option<MeshStatus>,
+}
+
+/// The parents that do not deliver, in one overlay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StarvationStatus {
     /// The parents of last resort.
     pub avoided: Vec<Avoided>,
     /// Whether the parent does not deliver.

@@ -207,7 +207,10 @@ impl Discovery {
                 Some(id) != parent
                     && cx.tree.child(id).is_none()
                     && peer.next_offer <= now
-                    && !cx.tree.avoids(now, id)
+                    && !cx
+                        .tree
+                        .avoided(now)
+                        .any(|it| it.peer == id || peer.path.contains(&it.peer.folded()))
                     && !peer.is_unresponsive(now)
             })
             .filter_map(|(_, peer)| peer.candidate(cx.local))

@@ -117,7 +117,7 @@ pub mod wire;
 pub use crate::{
     command::{
         AvoidReason, Avoided, Capacity, Command, EdgeStatus, Event, Exploration, FlowProgress,
-        MeshStatus, OverlayKind, Refusal, Shape, Status,
+        MeshStatus, OverlayKind, Refusal, Shape, StarvationStatus, Status,
     },
     config::{Config, DiscoveryConfig, HeartbeatConfig, PeerConfig, SearchConfig},
     machine::Overlay,

@@ -4,7 +4,7 @@ use opus_core::{Contact, Deadline, FlatMap, Input, Machine, NodeId, Output, Over
 use opus_model::Position;
 
 use crate::{
-    Capacity, Command, Config, Event, Message, OverlayKind, Refusal, Status,
+    Capacity, Command, Config, Event, Message, OverlayKind, Refusal, StarvationStatus, Status,
     local::{Local, Timer},
     member::Member,
     price::LocalPrices,
@@ -44,6 +44,14 @@ impl Overlay {
     /// Current state of `overlay`, or `None` if this node is not a member.
     pub fn status(&self, overlay: OverlayId) -> Option<Status> {
         Some(self.members.get(&overlay)?.status(&self.local))
+    }
+
+    /// The starving parents in `overlay`; none if this node is not a member.
+    pub fn starvation(&self, overlay: OverlayId) -> StarvationStatus {
+        let member = self.members.get(&overlay);
+        member
+            .map(|it| it.starvation(&self.local))
+            .unwrap_or_default()
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]

@@ -6,16 +6,15 @@
 mod heartbeat;
 mod lifecycle;
 mod parent;
-mod starved;
 mod tick;
 
 use opus_core::{Contact, NodeId, OverlayId};
 
 use crate::{
-    EdgeStatus, Event, OverlayKind, Status, census::Census, crowding::Crowding, ctx::Ctx,
-    discovery::Discovery, drift::Drift, failover::Failover, local::Local, reversal::Reversals,
-    schedule::Schedule, search::ParentSearch, shaping::Shaping, spanner::Spanner,
-    starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
+    EdgeStatus, Event, OverlayKind, StarvationStatus, Status, census::Census, crowding::Crowding,
+    ctx::Ctx, discovery::Discovery, drift::Drift, failover::Failover, local::Local,
+    reversal::Reversals, schedule::Schedule, search::ParentSearch, shaping::Shaping,
+    spanner::Spanner, starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
 };
 
 /// This node as a member of one overlay.
@@ -161,7 +160,12 @@ impl Member {
             epoch: tree.epoch(),
             sums: self.sums(local),
             mesh: self.spanner.as_ref().map(Spanner::status),
-            avoided: tree.avoided(local.now).collect(),
+        }
+    }
+
+    pub(crate) fn starvation(&self, local: &Local) -> StarvationStatus {
+        StarvationStatus {
+            avoided: self.tree.avoided(local.now).collect(),
             is_starved: self.starvation.is_starved(local.now),
             suspects_own_line: self.starvation.suspects_own_line(),
         }

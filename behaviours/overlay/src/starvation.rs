@@ -2,8 +2,8 @@
 //!
 //! Members report their progress with their tree position. A member is *starved* if it lacks frames
 //! that its grandparent has had for a while, or misses a larger share of them. It asks the
-//! grandparent after a gap or a silence. Any other member's progress counts too, but much later: the
-//! cause may be further up, where another member is about to act.
+//! grandparent after a gap or a silence. Any other member's progress counts too, but much later:
+//! the cause may be further up, where another member is about to act.
 //!
 //! If the next parent starves it as well, the member's own line is the likely cause, and it leaves
 //! less and less often.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use opus_core::{NodeId, Time};
 
-use crate::{ctx::Ctx, discovery::Discovery, local::Timer, wire::Progress};
+use crate::{ctx::Ctx, discovery::Discovery, local::Timer, wire::NewestFrame};
 
 /// Time for which a member may lack a frame: 500 ms, plus the interval of its node's reports.
 const PATIENCE: Duration = Duration::from_millis(700);
@@ -49,6 +49,10 @@ pub(crate) struct Starvation {
     /// Frames that the grandparent or the parent has, and frames that another member has.
     near: Option<Lag>,
     far: Option<Lag>,
+    /// Whether the parent's last report shows that it lacks the same frames.
+    is_parent_behind: bool,
+    /// The first and the last evidence of the current run.
+    evidence: Option<(Time, Time)>,
     starved_until: Time,
     /// When the member last left a parent as starved.
     left_at: Option<Time>,
@@ -88,6 +92,8 @@ impl Starvation {
         self.attached_at = now;
         self.near = None;
         self.far = None;
+        self.is_parent_behind = false;
+        self.evidence = None;
         self.starved_until = Time::ZERO;
         if was_starved {
             self.left_at = Some(now);
@@ -107,7 +113,7 @@ impl Starvation {
     }
 
     /// Compares the progress of `from` with the member's own.
-    pub(crate) fn compare(&mut self, cx: &Ctx<'_>, from: NodeId, theirs: Progress) {
+    pub(crate) fn compare(&mut self, cx: &Ctx<'_>, from: NodeId, theirs: NewestFrame) {
         let (now, feed) = (cx.local.now, cx.tree.feed());
         let age = Duration::from_millis(theirs.age_ms.into());
         // Earlier frames are not owed to the member.
@@ -116,10 +122,16 @@ impl Starvation {
         }
         let is_near = cx.tree.path().take(2).any(|id| id == from);
         let is_flowing = now.since(self.progressed_at) < ASKS_FOR && age < ASKS_FOR;
-        if is_near && is_flowing && feed.missed() >= theirs.missed.saturating_add(MISSED_POINTS) {
+        let misses_less =
+            is_flowing && feed.missed() >= theirs.missed.saturating_add(MISSED_POINTS);
+        let is_ahead = theirs.top >= feed.top(theirs.flow).saturating_add(LAG_FRAMES_MIN);
+        if cx.tree.parent_id() == Some(from) {
+            self.is_parent_behind = !misses_less && !is_ahead;
+        }
+        if is_near && misses_less {
             self.starve(now);
         }
-        if theirs.top >= feed.top(theirs.flow).saturating_add(LAG_FRAMES_MIN) {
+        if is_ahead {
             let lag = if is_near {
                 &mut self.near
             } else {
@@ -165,12 +177,12 @@ impl Starvation {
         let silence = now.since(self.progressed_at);
         let expects_frames = self.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
         // Only a shaped tree keeps a connection to the grandparent.
-        let interval = if cx.tree.is_shaped() || self.is_starved(now) {
+        let interval = if cx.tree.is_shaped() || self.has_evidence(now) {
             ASK_INTERVAL
         } else {
             ASK_INTERVAL.max(silence / 2)
         };
-        let has_doubts = self.is_starved(now)
+        let has_doubts = self.has_evidence(now)
             || (self.far.is_some() && silence >= SILENCE)
             || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
             || (expects_frames
@@ -178,7 +190,7 @@ impl Starvation {
                 && now.since(self.asked_at) >= cx.local.config.heartbeat.period);
         if has_doubts && now.since(self.asked_at) >= interval && cx.tree.explores() {
             self.asked_at = now;
-            ask_grandparent(cx, known);
+            ask_ancestors(cx, known);
         }
         if has_doubts || self.near.is_some() || self.far.is_some() {
             cx.set_timer(Timer::Starvation, now + ASK_INTERVAL / 4);
@@ -187,7 +199,19 @@ impl Starvation {
         }
     }
 
+    fn has_evidence(&self, now: Time) -> bool {
+        self.evidence
+            .is_some_and(|(_, last)| now.since(last) < EVIDENCE_FOR)
+    }
+
     fn starve(&mut self, now: Time) {
+        let first = self.evidence.filter(|_| self.has_evidence(now));
+        let first = first.map_or(now, |(first, _)| first);
+        self.evidence = Some((first, now));
+        // A parent that is starved itself gets the time to move, with its whole branch.
+        if self.is_parent_behind && now.since(first) < PATIENCE_LONG {
+            return;
+        }
         if let Some(left_at) = self.left_at.take_if(|at| now.since(*at) <= RELAPSE_WITHIN) {
             let pause = BACKOFF.0 * (1 << self.relapses.min(8));
             self.leaves_from = left_at + pause.min(BACKOFF.1);
@@ -229,7 +253,10 @@ fn judge(
     lag.take_if(is_overdue).is_some()
 }
 
-fn ask_grandparent(cx: &mut Ctx<'_>, known: &mut Discovery) {
+fn ask_ancestors(cx: &mut Ctx<'_>, known: &mut Discovery) {
+    if let Some(parent) = cx.tree.parent_id() {
+        known.query(cx, parent);
+    }
     let Some(grandparent) = cx.tree.grandparent().cloned() else {
         return;
     };

@@ -110,12 +110,12 @@ pub struct TreePosition {
     pub leaf: bool,
     /// Its newest frame, if that is recent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub progress: Option<Progress>,
+    pub progress: Option<NewestFrame>,
 }
 
 /// The newest frame that a member has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct NewestFrame {
     /// See [`crate::FlowProgress::flow`].
     #[serde(rename = "f")]
     pub flow: u64,

@@ -17,7 +17,7 @@ use crate::{
     flow::{FlowId, FlowRef},
     hasher::IdHasher,
     header::{BODY_BYTES, FrameKind, Header, is_parallel},
-    line::Line,
+    line::LineMeter,
     overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
     sink::start::Starts,
@@ -26,11 +26,10 @@ use crate::{
     used_sequences::UsedSequences,
 };
 
-pub use self::purpose::Purpose;
+pub use self::transmit::Purpose;
 
 mod early;
 mod line;
-mod purpose;
 mod receive;
 mod tables;
 mod transmit;
@@ -49,10 +48,7 @@ pub struct Forward {
     overlays: Vec<Option<OpenOverlay>>,
     slots: BTreeMap<OverlayId, u16>,
     tags: HashMap<u64, FlowRef, BuildHasherDefault<IdHasher>>,
-    /// Overlay slot of each local sink.
-    sinks: BTreeMap<u32, u16>,
-    /// Positions of the sinks of closed overlays, in case these are reopened.
-    parked: BTreeMap<u32, Starts>,
+    sinks: SinkTable,
     used_sequences: UsedSequences,
     out: Outputs,
     timers: Timers<Timer>,
@@ -61,7 +57,16 @@ pub struct Forward {
     /// Each flow's share of the memory for kept frames, as of the last sweep.
     keep_share: usize,
     early: EarlyFrames,
-    line: Line,
+    line: LineMeter,
+}
+
+/// The local sinks.
+#[derive(Debug, Default)]
+struct SinkTable {
+    /// Overlay slot of each sink.
+    slots: BTreeMap<u32, u16>,
+    /// Positions of the sinks of closed overlays, in case these are reopened.
+    parked: BTreeMap<u32, Starts>,
 }
 
 impl Forward {
@@ -74,8 +79,7 @@ impl Forward {
             overlays: Vec::new(),
             slots: BTreeMap::new(),
             tags: HashMap::default(),
-            sinks: BTreeMap::new(),
-            parked: BTreeMap::new(),
+            sinks: SinkTable::default(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
             timers: Timers::new(3 + config.overlays_max + 5 * flows),
@@ -83,7 +87,7 @@ impl Forward {
             ring_bytes: 0,
             keep_share: usize::MAX,
             early: EarlyFrames::default(),
-            line: Line::default(),
+            line: LineMeter::default(),
             config,
             me,
         }
@@ -200,7 +204,9 @@ impl Forward {
         };
         if !may_send {
             let grace = self.config.grace;
-            if self.peers.get_mut(peer).is_stray_for(now, grace) {
+            // On a slow line, an honest peer's last frames arrive long after it has sent them.
+            let sent_at = Time(now.0.saturating_sub((Time::ZERO + transit).0));
+            if self.peers.get_mut(peer).is_stray_for(sent_at, grace) {
                 return self.offence(from, Offence::Protocol);
             }
             self.early.keep(now, from, &header, frame, transit);

@@ -1,9 +1,9 @@
 //! The node's uplink: measures its rate from the frames that cross it, and paces work for others.
 //!
 //! A sender follows its frames with *queries*. Each *report* acknowledges the bytes before its
-//! query, and states their delay (`link`). That delay includes the transport's buffers and the
-//! peer's own line, so the node also queries *witnesses*: peers to which it sends no frames. Only
-//! the delay that all peers share is the queue of this node's line.
+//! query, and states their delay (`peer::line_link`). That delay includes the transport's buffers
+//! and the peer's own line, so the node also queries *witnesses*: peers to which it sends no
+//! frames. Only the delay that all peers share is the queue of this node's line.
 //!
 //! The acknowledged rate gives the estimate (`estimate`), and the queue controls the pace (`pace`).
 //! An idle node sends nothing.
@@ -12,7 +12,6 @@
 //! when several peers have a backlog, which heavy loss can also cause.
 
 mod estimate;
-mod link;
 mod pace;
 
 use std::time::Duration;
@@ -20,15 +19,16 @@ use std::time::Duration;
 use opus_core::Time;
 
 pub use self::estimate::LineEstimate;
-pub(crate) use self::link::{LineLink, QUERY_BYTES, REPORT_BYTES, Report};
 use self::{
     estimate::{Estimator, Observation},
-    pace::Pace,
+    pace::LinePace,
 };
-use crate::peer::{PeerIndex, table::Peers};
+use crate::peer::{
+    PeerIndex,
+    line_link::{INTERVAL, LineLink, Report},
+    table::Peers,
+};
 
-/// Interval between two queries on a busy link, and between two steps of the pace.
-pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 /// With two witnesses, the loss of one interrupts no measurement.
 const WITNESSES: usize = 2;
 /// Interval between two queries of a witness while some link shows that the line has no queue.
@@ -62,7 +62,7 @@ pub struct Uploaded {
 
 /// The measurement of one node's uplink.
 #[derive(Debug, Default)]
-pub(crate) struct Line {
+pub(crate) struct LineMeter {
     /// The links that carry frames or serve as witnesses. Bounded by the neighbours.
     links: Vec<PeerIndex>,
     /// The queueing delay that all peers share; zero without a witness.
@@ -73,7 +73,7 @@ pub(crate) struct Line {
     /// Earliest time of the next search for a witness.
     recruit_at: Time,
     estimator: Estimator,
-    pace: Pace,
+    pace: LinePace,
     other: OtherTraffic,
     /// The link that carries padding, and the end of that trial.
     trial: Option<(PeerIndex, Time)>,
@@ -93,7 +93,7 @@ struct OtherTraffic {
     is_limited: bool,
 }
 
-impl Line {
+impl LineMeter {
     pub(crate) fn estimate(&self) -> LineEstimate {
         self.estimator.estimate()
     }
@@ -118,7 +118,7 @@ impl Line {
 
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
         self.estimator = Estimator::restored(estimate);
-        self.pace = Pace::default();
+        self.pace = LinePace::default();
         self.pace.adopt(estimate);
     }
 
@@ -204,8 +204,8 @@ impl Line {
             .step(now, self.queueing, round_trip, &mut self.estimator);
     }
 
-    /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`] while
-    /// [`Self::is_active`], and once more.
+    /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`]
+    /// while [`Self::is_active`], and once more.
     pub(crate) fn on_tick(&mut self, now: Time, peers: &mut Peers) {
         self.trial
             .take_if(|(at, until)| *until <= now || peers.link(*at).is_none());
@@ -240,7 +240,7 @@ impl Line {
         if !self.is_active(now) {
             // The queue to which the pace has yielded will be gone when frames return.
             self.is_suspect = false;
-            self.pace = Pace::default();
+            self.pace = LinePace::default();
             self.pace.adopt(self.estimate());
         }
     }

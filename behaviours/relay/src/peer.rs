@@ -1,5 +1,6 @@
 //! Per-neighbour state: send queues and the hop sequence in each direction.
 
+pub(crate) mod line_link;
 mod losses;
 pub(crate) mod queueing;
 mod receiver;
@@ -11,8 +12,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use opus_core::{NodeId, Time};
 
-use self::{losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
-use crate::{config::Config, flow::FlowRef, line::LineLink, queue::Queue};
+use self::{line_link::LineLink, losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
+use crate::{config::Config, flow::FlowRef, queue::Queue};
 
 /// Index of a neighbour in [`table::Peers`].
 pub(crate) type PeerIndex = u32;

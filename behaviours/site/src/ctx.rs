@@ -16,9 +16,8 @@ use crate::{
     apps::{Attachments, Directory},
     command::Event,
     config::Config,
-    policy::{Carry, Lending, Restraint},
+    policy::{Carry, Lending, LineRate, Restraint},
     timer::Timer,
-    uplink::LineRate,
     wire::Message,
 };
 

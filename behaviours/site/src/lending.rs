@@ -11,11 +11,9 @@ use std::{
 use opus_apps::Component;
 use opus_core::{Contact, OverlayId, Time};
 
+pub use crate::policy::NARROW_BYTES_PER_S;
 use crate::{Command, Lending, Restraint, Site, Traffic, help};
 
-/// Upload limit below which an uplink is *narrow*: 1 Mbit/s. The connections of a cluster's
-/// members would fill it.
-pub const NARROW_BYTES_PER_S: u64 = 125_000;
 /// Minimum period over which the use of the upload limit is measured.
 const UP_PERIOD: Duration = Duration::from_millis(1_500);
 /// Maximum number of overlays that a public home node helps.

@@ -85,7 +85,7 @@ pub use crate::{
     machine::Site,
     policy::{Carry, Lending, Participation, Restraint},
     root::KnobChoice,
-    uplink::{LineRate, Shortage, Traffic},
+    uplink::{Shortage, Traffic},
     view::{AppRow, AppState, AttachmentRow, MemberList, MemberView, Obstacle, SenderView},
     wire::{
         Census, DigestEntry, Edition, FormerSource, JoinRefusal, MemberRow, MemberState, Message,

@@ -4,6 +4,10 @@ use std::collections::BTreeSet;
 
 use opus_core::NodeId;
 
+/// Upload limit below which an uplink is *narrow*: 1 Mbit/s. The connections of a cluster's
+/// members would fill it.
+pub const NARROW_BYTES_PER_S: u64 = 125_000;
+
 /// The applications that a node works for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Carry {
@@ -63,10 +67,11 @@ pub struct Lending {
     /// Whether `up_limit` is only the default of the node's profile. The owner chose no limit then,
     /// and the node applies it only to streams that flow.
     pub up_is_default: bool,
-    /// Whether components of other owners run here. Otherwise a default limit exempts local sources.
+    /// Whether components of other owners run here. Otherwise a default limit exempts local
+    /// sources.
     pub hosts_others: bool,
-    /// Connected peers whose traffic counts against neither `up_limit` nor the line: on loopback, or
-    /// in the local network unless the owner has set a limit.
+    /// Connected peers whose traffic counts against neither `up_limit` nor the line: on loopback,
+    /// or in the local network unless the owner has set a limit.
     pub exempt: BTreeSet<NodeId>,
     /// Recent upload that counts against the limit, bytes per second.
     pub up_used: u64,
@@ -83,4 +88,13 @@ pub enum Participation {
     Plan,
     /// A component that runs in a slot of the market is attached.
     Slots,
+}
+
+/// A line's rate, without small changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LineRate {
+    /// Bytes per second.
+    pub(crate) bytes_per_s: u64,
+    /// Whether the line was full at this rate. Otherwise it has carried it, or is presumed to.
+    pub(crate) is_measured: bool,
 }

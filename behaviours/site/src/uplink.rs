@@ -1,8 +1,9 @@
 //! The uplink: how many children this node feeds in each overlay, given its line and its limits.
 //!
 //! The node measures the rate of each stream (`gauge.rs`) and divides 80 % of its upload limit,
-//! and of its line (`line.rs`), among its overlays (`divide.rs`, `upload.rs`). A member must know the rate before it accepts a
-//! child, so the root announces it, and presumes one until frames flow (`rate.rs`).
+//! and of its line (`line.rs`), among its overlays (`divide.rs`, `upload.rs`). A member must know
+//! the rate before it accepts a child, so the root announces it, and presumes one until frames flow
+//! (`rate.rs`).
 //!
 //! From 80 % of the limit, the node raises its link price. From 90 %, one child per heartbeat has
 //! to move to another parent.
@@ -24,5 +25,5 @@ mod share;
 mod shortage;
 mod upload;
 
-pub use self::{gauge::Traffic, line::LineRate, shortage::Shortage};
+pub use self::{gauge::Traffic, shortage::Shortage};
 pub(crate) use self::{share::UplinkShare, upload::Upload};

@@ -7,7 +7,8 @@
 //! One token bucket per direction enforces the rates. A [`Priority`] is the level down to which a
 //! sender may drain the bucket, so work for others waits first and membership traffic last.
 //! A profile's default limit exempts the owner's own programs. Another bucket holds work for others
-//! to the pace of the line, which the relay computes. Loopback traffic is counted but never limited, and takes no lock.
+//! to the pace of the line, which the relay computes. Loopback traffic is counted but never
+//! limited, and takes no lock.
 //!
 //! Weaknesses. Headers and retransmissions are estimates, because libp2p hides the transports' own
 //! counters. A receiver limits its download only by not reading, so a sender can overshoot once by

@@ -23,7 +23,9 @@ pub mod url;
 pub mod usage;
 
 pub use self::{
-    activity::{AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine, Uplink},
+    activity::{
+        AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine, UplinkStatus,
+    },
     app::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
         AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,

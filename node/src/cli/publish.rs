@@ -32,6 +32,7 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, duration, warn},
     session::SessionArgs,
+    slowed,
 };
 
 /// Timeout for the spec to reach the node.
@@ -103,7 +104,9 @@ pub(super) async fn publish(
         let started = Instant::now();
         tokio::select! {
             sent = send_all(&client, &mut sender, &mut input, args) => sent?,
-            never = super::slowed::report(&client, super::slowed::SENDING, &mut summary.limited_by) => match never {},
+            never = slowed::report(&client, slowed::SENDING, &mut summary.limited_by) => {
+                match never {}
+            }
         }
         summary.ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         summary.app.clone_from(&sender.attached().app);

@@ -223,6 +223,7 @@ mod tests {
         let wanted = [
             "  carry    all: also forwards data for other people's applications",
             "  up       3.1 of 10 Mbit/s (31 %)",
+            "  line     18.4 Mbit/s, measured 90 seconds ago",
             "  down     1.2 of 50 Mbit/s (2 %), local network exempt",
             "  month    125.0 of 500 GiB (25 %), local network exempt",
             "           ends on 1 January 2027, 00:00 UTC (in 6 days); the budget lasts",

@@ -19,7 +19,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Networks stored. Overflow: the others are not compared.
 const NETWORKS_MAX: usize = 32;
 
-/// A CBOR [`Record`].
+/// A CBOR [`UplinkRecord`].
 const KIND: FileKind = FileKind {
     name: "uplink",
     tag: *b"UPLK",
@@ -28,7 +28,7 @@ const KIND: FileKind = FileKind {
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct UplinkRecord {
     bytes_per_s: u64,
     is_measured: bool,
     /// The time of the estimate, in seconds since 1970.
@@ -41,7 +41,7 @@ struct Record {
 #[derive(Debug)]
 pub(super) struct StoredUplink {
     dir: StateDir,
-    saved: Record,
+    saved: UplinkRecord,
     /// The networks in which the node's current estimate was made.
     networks: BTreeSet<String>,
     is_restored: bool,
@@ -50,12 +50,12 @@ pub(super) struct StoredUplink {
 impl StoredUplink {
     /// Reads the estimate of the last run. Without a readable file, the line is unknown.
     pub(super) fn load(dir: StateDir) -> Self {
-        let saved: Record = match dir.load(&KIND) {
+        let saved: UplinkRecord = match dir.load(&KIND) {
             Ok(Loaded::Good(payload)) => {
                 codec::decode(&payload, Limits::STRICT).unwrap_or_default()
             }
             Ok(Loaded::Absent | Loaded::Newer(_) | Loaded::Recovered { .. }) | Err(_) => {
-                Record::default()
+                UplinkRecord::default()
             }
         };
         Self {
@@ -90,7 +90,7 @@ impl StoredUplink {
         if is_same || !self.is_restored {
             return false;
         }
-        self.saved = Record {
+        self.saved = UplinkRecord {
             bytes_per_s: line.bytes_per_s,
             is_measured: line.is_measured,
             at_s: since_1970().saturating_sub(line.age(now)).as_secs(),
@@ -125,7 +125,8 @@ impl StoredUplink {
     }
 }
 
-/// Whether an address has replaced another. One that only comes or goes may just be discovered late.
+/// Whether an address has replaced another. One that only comes or goes may just be discovered
+/// late.
 fn has_moved(known: &BTreeSet<String>, current: &BTreeSet<String>) -> bool {
     !known.is_subset(current) && !current.is_subset(known)
 }

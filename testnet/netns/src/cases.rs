@@ -154,7 +154,7 @@ cases! {
         "`doctor` at the source names the limits that leave sinks without a parent";
 
     "weak-source", 20, lines::weak_source,
-        "a source measures a line for one copy, its four sinks get 99 %, and a restart keeps the rate";
+        "a source measures and stores a line for one copy, and its four sinks get 99 %";
     "weak-parent", 15, lines::weak_parent,
         "the line of the source's only child shrinks; its owner is told, and the others get 99 %";
     "no-line", 30, lines::no_line,

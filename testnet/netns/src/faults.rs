@@ -52,8 +52,8 @@ impl Internet {
         ))
     }
 
-    /// Gives the upload of a site's line a rate, and a queue of 100 ms as modems have. `None` removes
-    /// them.
+    /// Gives the upload of a site's line a rate, and a queue of 100 ms as modems have. `None`
+    /// removes them.
     pub fn set_upload(&self, site: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
         let found = self.site(site)?;
         let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {

@@ -1,15 +1,18 @@
-//! Heartbeats on tree edges, and failure detection.
+//! Heartbeats on tree edges, and the detection of failed and starving parents.
 //!
 //! Heartbeats carry the knob, the delay, the path and the landmarks down the tree, and the slack
 //! and the sums up. Changes on which other members base decisions are sent at once.
+
+use std::time::Duration;
 
 use opus_core::{Contact, NodeId};
 
 use super::Member;
 use crate::{
-    Event,
+    Event, FlowProgress,
     ctx::Ctx,
     local::{Local, Timer},
+    search::ParentSearch,
     tree::PathUpdate,
     wire::{Down, Leave, LeaveReason, Pressure, SLACK_US_MAX, Up},
 };
@@ -147,6 +150,52 @@ impl Member {
         } else {
             self.on_target_lost(local, from);
         }
+    }
+
+    /// Handles the node's report that a flow has advanced.
+    pub(crate) fn on_progress(
+        &mut self,
+        local: &mut Local,
+        progress: FlowProgress,
+        deadline: Option<Duration>,
+    ) {
+        self.tree.feed_mut().on_progress(local.now, progress);
+        self.starvation.on_progress(local.now, deadline);
+        self.review_starvation(local);
+    }
+
+    /// Searches while the parent starves this member. The member stays until another accepts it.
+    pub(crate) fn review_starvation(&mut self, local: &mut Local) {
+        self.starvation
+            .review(&mut Ctx::new(local, &mut self.tree), &mut self.discovery);
+        let is_leaving = self
+            .search
+            .as_ref()
+            .is_some_and(|it| it.starved_by().is_some());
+        let Some(parent) = self.tree.parent_id() else {
+            return;
+        };
+        if self.failover.is_parent_silent(&self.tree) {
+            return;
+        }
+        let wants_to_leave = self.starvation.wants_to_leave(local.now);
+        if wants_to_leave && !is_leaving {
+            self.search = Some(self.urgent_search(local).starved(parent));
+            self.abandon_switch(local);
+            self.drive_search(local, ParentSearch::advance);
+        } else if is_leaving && !wants_to_leave && !self.switches.is_pending() {
+            self.stop_search(local);
+        }
+    }
+
+    /// Starts the comparison afresh after a switch. `starved_by`: the previous parent, if it was
+    /// left for that reason.
+    pub(super) fn on_new_parent(&mut self, local: &Local, starved_by: Option<NodeId>) {
+        if let Some(id) = starved_by {
+            self.tree.avoid(local.now, id);
+        }
+        self.tree.feed_mut().restart(local.now);
+        self.starvation.on_attached(local.now, starved_by.is_some());
     }
 
     /// Recomputes the tree delay. Returns whether the children need the new value at once.

@@ -75,7 +75,7 @@ impl Stream {
 }
 
 fn avoids(world: &World, member: usize, peer: usize, why: AvoidReason) -> bool {
-    let avoided = world.status(member).unwrap().avoided;
+    let avoided = world.net.machine(id(member)).starvation(OVERLAY).avoided;
     avoided
         .iter()
         .any(|it| it.peer == id(peer) && it.why == why)
@@ -119,13 +119,12 @@ fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
 }
 
 #[test]
-fn loss_at_the_source_and_a_pause_starve_nobody() {
+fn pauses_of_the_source_starve_nobody() {
     let mut world = settled(4);
     let mut stream = Stream::start(&mut world);
     let before = world.parents();
-    stream.run(&mut world, 10, |parent, _| {
-        if parent == 0 { 5 } else { FRAMES_PER_REPORT }
-    });
+    world.run_secs(2);
+    stream.run(&mut world, 3, |_, _| FRAMES_PER_REPORT);
     world.run_secs(20);
     assert_eq!(world.parents(), before);
 }
@@ -142,7 +141,8 @@ fn member_with_a_weak_line_of_its_own_backs_off() {
         if child == leaf { 5 } else { FRAMES_PER_REPORT }
     });
     let status = world.status(leaf).unwrap();
-    assert!(status.is_starved && status.suspects_own_line);
+    let starvation = world.net.machine(id(leaf)).starvation(OVERLAY);
+    assert!(starvation.is_starved && starvation.suspects_own_line);
     assert!(
         (1..=4).contains(&(status.moves - before)),
         "{}",

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::Time;
 
-use crate::{FlowProgress, wire::Progress};
+use crate::{FlowProgress, wire::NewestFrame};
 
 /// Flows that a member follows. Overflow: the one that has paused longest is forgotten.
 const FLOWS_MAX: usize = 128;
@@ -96,10 +96,10 @@ impl Feed {
 
     /// The report for other members. Its misses are the worst recent ones, so that a loss further
     /// up is not blamed on a parent in between.
-    pub(crate) fn report(&self, now: Time) -> Option<Progress> {
+    pub(crate) fn report(&self, now: Time) -> Option<NewestFrame> {
         let state = self.flows.get(&self.latest)?;
         let age = now.since(state.at);
-        (age <= REPORTED_FOR).then(|| Progress {
+        (age <= REPORTED_FOR).then(|| NewestFrame {
             flow: self.latest,
             top: state.progress.top,
             age_ms: u16::try_from(age.as_millis()).unwrap_or(u16::MAX),

@@ -8,6 +8,7 @@ use opus_model::Position;
 
 use super::{Child, TreeState, admission};
 use crate::{
+    AvoidReason, Avoided,
     local::Local,
     wire::{HINTS_MAX, OfferKind, ParentOffer},
 };
@@ -52,6 +53,46 @@ impl TreeState {
     pub(crate) fn limit_child_slack(&mut self, child: NodeId, slack_us: i64) {
         if let Some(child) = self.children.get_mut(&child) {
             child.slack_us = child.slack_us.min(slack_us);
+        }
+    }
+
+    pub(crate) fn avoid(&mut self, now: Time, peer: NodeId) {
+        self.delivery.avoided.add(now, peer, AvoidReason::Starved);
+    }
+
+    /// Whether `peer` is a parent of last resort.
+    pub(crate) fn avoids(&self, now: Time, peer: NodeId) -> bool {
+        self.avoided(now).any(|it| it.peer == peer)
+    }
+
+    pub(crate) fn avoided(&self, now: Time) -> impl Iterator<Item = Avoided> {
+        self.delivery.avoided.iter(now)
+    }
+
+    /// Records the report in the `offer` of a starved grandchild.
+    pub(crate) fn on_starved_offer(&mut self, now: Time, from: NodeId, offer: &ParentOffer) {
+        if let Some((id, members)) = offer.failed.zip(offer.starved)
+            && let Some(child) = self.live_child(id)
+        {
+            let is_only = members.saturating_add(1) >= child.sums.covered;
+            self.delivery.avoided.report(now, from, id, is_only);
+            self.apply_demotion(now, id);
+        }
+    }
+
+    /// Overrides the claims of child `id` if it is demoted, so that any member can replace it.
+    pub(super) fn apply_demotion(&mut self, now: Time, id: NodeId) {
+        let is_reported = |it: Avoided| it.peer == id && it.why == AvoidReason::Reported;
+        let is_demoted = self.avoided(now).any(is_reported);
+        let Some(child) = self.children.get_mut(&id).filter(|_| is_demoted) else {
+            return;
+        };
+        child.slots.cap = Some(0);
+        child.slots.free = 0;
+        if let Some(shape) = &mut child.slots.shape {
+            shape.strength = 0;
+            shape.vacancy = None;
+            shape.climbers.iter_mut().take(1).for_each(|own| *own = 0);
         }
     }
 

@@ -8,11 +8,12 @@ use crate::{
     command::FrameResult,
     context::Timer,
     header::{BODY_BYTES, FrameKind, Header, low, u32_at, u64_at},
-    line::{
-        INTERVAL, LineCommand, LineEstimate, LineLink, QUERY_BYTES, REPORT_BYTES, Report, Uploaded,
-    },
+    line::{LineCommand, LineEstimate, Uploaded},
     overlay::failover::wire::EDGE_TAG,
-    peer::{PeerIndex, PendingControl},
+    peer::{
+        PeerIndex, PendingControl,
+        line_link::{INTERVAL, LineLink, QUERY_BYTES, REPORT_BYTES, Report},
+    },
 };
 
 /// Padding of one query during a trial. Real frames on the link wait behind it.
@@ -34,7 +35,8 @@ impl Forward {
         self.arm_line(now);
     }
 
-    /// The estimate of the line's rate; `None` while no peer is beyond the line and nothing is known.
+    /// The estimate of the line's rate; `None` while no peer is beyond the line and nothing is
+    /// known.
     pub fn line(&self) -> Option<LineEstimate> {
         let estimate = self.line.estimate();
         (estimate.bytes_per_s > 0 || self.peers.measured().next().is_some()).then_some(estimate)

@@ -69,12 +69,12 @@ impl Forward {
         if let Some(slot) = self.slots.remove(&id) {
             let closed = self.overlays[slot as usize].take();
             for sink in closed.into_iter().flat_map(|overlay| overlay.sinks) {
-                self.parked.insert(sink.att, sink.starts);
-                if self.parked.len() > PARKED_MAX {
-                    self.parked.pop_first();
+                self.sinks.parked.insert(sink.att, sink.starts);
+                if self.sinks.parked.len() > PARKED_MAX {
+                    self.sinks.parked.pop_first();
                 }
             }
-            self.sinks.retain(|_, overlay| *overlay != slot);
+            self.sinks.slots.retain(|_, overlay| *overlay != slot);
         }
     }
 
@@ -237,10 +237,10 @@ impl Forward {
         let Some(&slot) = self.slots.get(&id) else {
             return;
         };
-        if self.sinks.contains_key(&att) {
+        if self.sinks.slots.contains_key(&att) {
             return;
         }
-        if let Some(earlier) = self.parked.remove(&att) {
+        if let Some(earlier) = self.sinks.parked.remove(&att) {
             starts.inherit(earlier);
         }
         let sinks_max = self.config.sinks_max;
@@ -252,7 +252,7 @@ impl Forward {
             fits
         });
         if added == Some(true) {
-            self.sinks.insert(att, slot);
+            self.sinks.slots.insert(att, slot);
         } else {
             let reason = "too many local sinks for this overlay";
             self.out.emit(Event::Refused {
@@ -263,13 +263,13 @@ impl Forward {
     }
 
     pub(super) fn remove_sink(&mut self, now: Time, id: OverlayId, att: u32) {
-        self.sinks.remove(&att);
-        self.parked.remove(&att);
+        self.sinks.slots.remove(&att);
+        self.sinks.parked.remove(&att);
         self.with(now, id, |overlay, ctx| overlay.remove_sink(ctx, att));
     }
 
     pub(super) fn taken(&mut self, now: Time, att: u32, frames: u32) {
-        if let Some(&slot) = self.sinks.get(&att) {
+        if let Some(&slot) = self.sinks.slots.get(&att) {
             self.with_slot(now, slot, |overlay, ctx| overlay.taken(ctx, att, frames));
         }
     }

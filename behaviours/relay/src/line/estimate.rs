@@ -81,7 +81,7 @@ pub(super) struct Observation {
 #[derive(Debug, Default)]
 pub(super) struct Estimator {
     estimate: LineEstimate,
-    sample: Sample,
+    sample: RateSample,
     /// When the last report left nothing in flight, unless frames have followed.
     drained_at: Option<Time>,
     /// The rate of the last sample.
@@ -99,7 +99,7 @@ pub(super) struct Estimator {
 
 /// Sums over the reports of one sample.
 #[derive(Debug, Default)]
-struct Sample {
+struct RateSample {
     since: Option<Time>,
     /// Whether nothing was in flight at its start.
     is_burst: bool,
@@ -164,10 +164,10 @@ impl Estimator {
     pub(super) fn on_written(&mut self, now: Time) {
         let has_paused = self.drained_at.take().is_some_and(|at| now - at >= PAUSE);
         if has_paused || self.sample.since.is_none() {
-            self.sample = Sample {
+            self.sample = RateSample {
                 since: Some(now),
                 is_burst: true,
-                ..Sample::default()
+                ..RateSample::default()
             };
         }
     }
@@ -219,7 +219,13 @@ impl Estimator {
         self.conclude(now, seen.other_rate, evidence);
     }
 
-    fn judge(&self, now: Time, sample: &Sample, time: Duration, seen: &Observation) -> Evidence {
+    fn judge(
+        &self,
+        now: Time,
+        sample: &RateSample,
+        time: Duration,
+        seen: &Observation,
+    ) -> Evidence {
         let total = rate(sample.bytes, time) + seen.other_rate;
         let surely = rate(sample.bytes.saturating_sub(FRAME_BYTES), time);
         let pace = sample.paces.0.checked_div(sample.paces.1);
@@ -284,7 +290,7 @@ impl Estimator {
     }
 }
 
-impl Sample {
+impl RateSample {
     fn add(&mut self, seen: &Observation) {
         self.bytes += seen.acked;
         self.reports += 1;

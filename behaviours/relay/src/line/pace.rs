@@ -1,14 +1,15 @@
 //! The rate of work for others, which yields to any queue on the line, as in LEDBAT (RFC 6817).
 //!
 //! The pace falls in each round trip in which the line has a standing queue. It returns quickly to
-//! just below the *knee*, the rate at which that queue began. It passes the knee slowly, so that the
-//! next queue stays short, and speeds up once the line proves faster.
+//! just below the *knee*, the rate at which that queue began. It passes the knee slowly, so that
+//! the next queue stays short, and speeds up once the line proves faster.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-use super::{INTERVAL, LineEstimate, estimate::Estimator};
+use super::estimate::{Estimator, LineEstimate};
+use crate::peer::line_link::INTERVAL;
 
 /// The standing queue that counts as congestion, beyond two packets. LEDBAT's 100 ms would starve
 /// an upload with BBR, which keeps only a few milliseconds queued.
@@ -23,7 +24,7 @@ const RESTING_PERCENT: u64 = 92;
 
 /// The pace, and the state of its control.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct LinePace {
     /// Bytes per second; `None` until the line has been full.
     rate: Option<u64>,
     knee: u64,
@@ -36,7 +37,7 @@ pub(super) fn target(bytes_per_s: u64) -> Duration {
     TARGET + Duration::from_micros(TWO_PACKETS_BYTES * 1_000_000 / bytes_per_s.max(LINE_MIN))
 }
 
-impl Pace {
+impl LinePace {
     pub(super) const fn rate(&self) -> Option<u64> {
         self.rate
     }

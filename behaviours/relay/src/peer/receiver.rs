@@ -67,7 +67,7 @@ impl HopReceiver {
         before.is_none()
     }
 
-    /// Takes the content of the next report; see [`crate::line::Report`].
+    /// Takes the content of the next report; see [`super::line_link::Report`].
     pub(crate) fn take_report(&mut self) -> Option<(u64, u32)> {
         self.queried.take().zip(self.fastest_us.take())
     }

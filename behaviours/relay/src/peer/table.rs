@@ -7,8 +7,8 @@ use std::{
 
 use opus_core::NodeId;
 
-use super::{PeerIndex, RelayPeer};
-use crate::{config::Config, hasher::IdHasher, line::LineLink};
+use super::{PeerIndex, RelayPeer, line_link::LineLink};
+use crate::{config::Config, hasher::IdHasher};
 
 /// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
 #[derive(Debug)]

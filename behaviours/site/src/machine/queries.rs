@@ -206,8 +206,8 @@ impl Site {
             .select(|it| it.delivery.target.is_failing() && !it.is_helper())
     }
 
-    /// Returns the overlays rooted here in which members miss the target or have no child slot, with
-    /// the number of those members and of all.
+    /// Returns the overlays rooted here in which members miss the target or have no child slot,
+    /// with the number of those members and of all.
     pub fn failing_receivers(&self, now: Time) -> Vec<(OverlayId, usize, usize)> {
         let rooted = self
             .memberships

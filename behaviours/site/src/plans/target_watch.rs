@@ -72,8 +72,8 @@ impl TargetWatch {
 mod tests {
     use super::*;
 
-    /// The seconds in which a target of 0.99 counts as missed, if `missed` of 100 frames are lost in
-    /// each.
+    /// The seconds in which a target of 0.99 counts as missed, if `missed` of 100 frames are lost
+    /// in each.
     fn failing(missed: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut watch = TargetWatch::default();
         let is_failing = |&second: &u64| {

@@ -5,25 +5,22 @@ use std::time::Duration;
 use opus_core::{NodeId, Time};
 use opus_relay::{LineCommand, LineEstimate};
 
-use crate::{ctx::Ctx, lending::NARROW_BYTES_PER_S, wire::Uplink};
+use crate::{
+    ctx::Ctx,
+    policy::{LineRate, NARROW_BYTES_PER_S},
+    wire::Uplink,
+};
 
 /// The rate that an unmeasured line is presumed to carry, bytes per second: 8 Mbit/s.
 const MODEST: u64 = 1_000_000;
+/// The same if its owner has set a limit: 50 Mbit/s.
+const TRUSTED: u64 = 6_250_000;
 /// Changes of less than this fraction are noise. Each change costs a report to every root.
 const NOISE_DIVISOR: u64 = 8;
 /// Shortest and longest pause between two trials. It doubles while they find nothing.
 const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
 /// Two children that leave as starved within this time refute the estimate.
 const STARVED_WITHIN: Duration = Duration::from_secs(30);
-
-/// A line's rate, without small changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LineRate {
-    /// Bytes per second.
-    pub bytes_per_s: u64,
-    /// Whether the line was full at this rate. Otherwise it has carried it, or is presumed to.
-    pub is_measured: bool,
-}
 
 /// Follows the relay's estimate.
 #[derive(Debug, Default)]
@@ -94,7 +91,14 @@ impl Ctx {
         let limit = self.up_limit(is_source);
         let is_default = limit.is_none() || self.policy.up_is_default;
         let limited = Uplink::limit(limit.unwrap_or(u64::MAX).max(1), is_default);
-        Some(match self.line {
+        let line = self.line.map(|line| {
+            if is_default {
+                line
+            } else {
+                beside_limit(line, limited.bytes_per_s)
+            }
+        });
+        Some(match line {
             None => limit.and(Some(limited))?,
             Some(line) if line.bytes_per_s >= limited.bytes_per_s => limited,
             Some(line) if line.is_measured => Uplink {
@@ -113,5 +117,21 @@ impl Ctx {
     pub(crate) fn is_narrow(&self) -> bool {
         self.uplink(false)
             .is_some_and(|it| it.bytes_per_s < NARROW_BYTES_PER_S)
+    }
+}
+
+/// The rate of a line whose owner has set a limit, and so probably knows it. A measurement counts
+/// only if it is clearly lower, so that its noise does not reorder the trees.
+fn beside_limit(line: LineRate, limit: u64) -> LineRate {
+    let bytes_per_s = if !line.is_measured {
+        line.bytes_per_s.max(TRUSTED)
+    } else if line.bytes_per_s >= limit / 5 * 4 {
+        limit
+    } else {
+        line.bytes_per_s
+    };
+    LineRate {
+        bytes_per_s,
+        ..line
     }
 }

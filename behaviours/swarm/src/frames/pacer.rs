@@ -33,8 +33,8 @@ const BURST_BYTES_MIN: u32 = 9 << 10;
 const RATE_MIN: u32 = 1_000;
 /// Minimum budget for a fill under the peer's rate, bytes: about one packet.
 const FILL_BYTES_MIN: i64 = 1_200;
-/// The rest of a batch ignores the pace after this wait. The owner's upload can take the whole pace,
-/// and acknowledgements and the owner's frames wait behind the batch.
+/// The rest of a batch ignores the pace after this wait. The owner's upload can take the whole
+/// pace, and acknowledgements and the owner's frames wait behind the batch.
 const PACE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Maximum announcement reads per poll, so that other handlers can run.
 const READS_MAX: usize = 4;
@@ -111,8 +111,8 @@ impl Pacer {
         self.0.as_ref().is_some_and(|it| it.up.is_remote())
     }
 
-    /// The budget of the next fill of `lane`, bytes; 1 for a single control frame. Pending while the
-    /// frames for `peer` have to wait.
+    /// The budget of the next fill of `lane`, bytes; 1 for a single control frame. Pending while
+    /// the frames for `peer` have to wait.
     pub(super) fn poll_batch(
         &mut self,
         cx: &mut Context<'_>,

@@ -53,8 +53,8 @@ pub trait Plane: Send + Sync + 'static {
         None
     }
 
-    /// The highest priority of the data frames that wait for `peer`, if there are any. Asked only on
-    /// channels with a gate.
+    /// The highest priority of the data frames that wait for `peer`, if there are any. Asked only
+    /// on channels with a gate.
     fn priority(&self, peer: NodeId) -> Option<Priority> {
         let _ = peer;
         Some(Priority::Local)

@@ -193,6 +193,8 @@ fn announces_lower_of_download_limit_and_monthly_rate() {
     let rate = |meter: &Meter, zone| meter.gate(route(zone), Direction::Down).rate_for_sender();
     assert_eq!(rate(&Meter::default(), Zone::Remote), None);
     let meter = limited(Direction::Down, LIMIT, true);
+    assert_eq!(rate(&meter, Zone::Remote), None);
+    meter.set_hosting(true);
     assert_eq!(rate(&meter, Zone::Remote), Some(800_000));
     assert_eq!(rate(&meter, Zone::Local), None);
     meter.set_month(MonthBudget {

@@ -25,7 +25,7 @@ pub struct Traffic {
 
 /// What the node knows about the upload rate of its line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uplink {
+pub struct UplinkStatus {
     /// The estimate, including headers; 0 while it is unknown.
     pub bits_per_s: u64,
     /// `unknown`, `at_least` or `measured`.

@@ -119,7 +119,7 @@ pub struct Status {
     pub limits: Option<NodeLimits>,
     /// The estimate of the line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uplink: Option<super::Uplink>,
+    pub uplink: Option<super::UplinkStatus>,
     /// The key of the limit that holds back local programs, if one does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limited_by: Option<String>,

@@ -133,7 +133,8 @@ pub struct Place {
     pub slack_ms: Option<f64>,
     /// Its children, sorted by id.
     pub children: Vec<ChildLine>,
-    /// The members that it takes as a parent only as a last resort. Absent in replies of older nodes.
+    /// The members that it takes as a parent only as a last resort. Absent in replies of older
+    /// nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub avoided: Option<Vec<AvoidedLine>>,
 }

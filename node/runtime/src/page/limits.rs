@@ -34,7 +34,10 @@ pub(super) fn section(status: &Status, now_s: u64) -> Markup {
             }
         }
         @if let Some(key) = &status.limited_by {
-            p #limited { strong { (key) " holds back your own programs." } " To lift it: " code { (words::lift(key)) } }
+            p #limited {
+                strong { (key) " holds back your own programs." }
+                " To lift it: " code { (words::lift(key)) }
+            }
         }
         (month(status, now_s))
         p .aside { (exemption(&budgets)) }

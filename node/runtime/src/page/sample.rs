@@ -25,7 +25,7 @@ pub fn status() -> Status {
         draining: false,
         nodes: None,
         peers_relayed: Some(2),
-        uplink: Some(opus_ipc::message::Uplink {
+        uplink: Some(opus_ipc::message::UplinkStatus {
             bits_per_s: 18_400_000,
             state: "measured".to_owned(),
             age_s: 90,

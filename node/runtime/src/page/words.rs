@@ -106,7 +106,7 @@ impl Budget {
 }
 
 /// The estimate of the line, such as `18 Mbit/s, measured 2 min ago`.
-pub fn uplink(uplink: &opus_ipc::message::Uplink) -> String {
+pub fn uplink(uplink: &opus_ipc::message::UplinkStatus) -> String {
     let rate = units::about_rate(uplink.bits_per_s);
     match uplink.state.as_str() {
         "measured" => format!("{rate}, measured {} ago", span(uplink.age_s)),

@@ -49,7 +49,7 @@ fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
     })?;
     Ok(OverlayView {
         line: line(core, &row, &status),
-        place: place(&status),
+        place: place(core, &status),
     })
 }
 
@@ -116,7 +116,7 @@ fn mesh(sums: &opus_overlay::MeshSums) -> MeshSums {
     }
 }
 
-fn place(status: &Status) -> Place {
+fn place(core: &Core, status: &Status) -> Place {
     let ms = |us: u32| f64::from(us) / 1e3;
     let is_root = status.slack_us.is_none();
     let is_attached = is_root || status.parent.is_some();
@@ -138,7 +138,14 @@ fn place(status: &Status) -> Place {
                 covered: covered.into(),
             })
             .collect(),
-        avoided: Some(status.avoided.iter().map(avoided).collect()),
+        avoided: Some(
+            core.overlay()
+                .starvation(status.overlay)
+                .avoided
+                .iter()
+                .map(avoided)
+                .collect(),
+        ),
     }
 }
 

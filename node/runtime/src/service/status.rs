@@ -2,7 +2,7 @@
 //! same value.
 
 use opus_ipc::message::{
-    Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, Uplink, Verdict,
+    Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, UplinkStatus, Verdict,
 };
 
 use super::{
@@ -72,14 +72,14 @@ pub(super) async fn status(
     Ok(ctx.handle.ask(read).await?)
 }
 
-fn uplink(core: &Core) -> Uplink {
+fn uplink(core: &Core) -> UplinkStatus {
     let line = core.line();
     let (state, age_s) = match (line.bytes_per_s, line.is_measured) {
         (0, _) => ("unknown", 0),
         (_, false) => ("at_least", line.age(core.now()).as_secs()),
         (_, true) => ("measured", line.age(core.now()).as_secs()),
     };
-    Uplink {
+    UplinkStatus {
         bits_per_s: 8 * line.bytes_per_s,
         state: state.to_owned(),
         age_s,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use opus_harness::scaled;
-use opus_ipc::message::{NodeDoctor, Uplink};
+use opus_ipc::message::{NodeDoctor, UplinkStatus};
 use tokio::time::Instant;
 
 use super::lending::{children, ensure_received, hosts, setting, start};
@@ -105,7 +105,7 @@ pub(super) async fn no_line(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
     Ok(begun.elapsed())
 }
 
-async fn uplink(bed: &mut Bed, host: &str) -> anyhow::Result<Uplink> {
+async fn uplink(bed: &mut Bed, host: &str) -> anyhow::Result<UplinkStatus> {
     let status = bed.status(host).await.context("the node has ended")?;
     status.uplink.context("the status has no uplink")
 }

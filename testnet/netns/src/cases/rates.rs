@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -69,8 +69,9 @@ pub(super) async fn owner_upload(bed: &mut Bed, limit: Duration) -> anyhow::Resu
         );
         upload(bed, "p2", "p1", FILE_BYTES / 2).await
     };
+    let sinks = ["p2", "p3", "p4", "p5", "p6", "p7"];
     let took = tokio::select! {
-        sent = bed.send("p1", &["p2", "p3", "p4", "p5", "p6", "p7"], 2 * FILE_BYTES, limit) => Err(anyhow::anyhow!("the file ended too early: {sent:?}")),
+        sent = bed.send("p1", &sinks, 2 * FILE_BYTES, limit) => bail!("the file ended: {sent:?}"),
         took = beside => took,
     }?;
     let percent = 100.0 * alone.div_duration_f64(took);

@@ -1,7 +1,7 @@
 //! A node behind its [`Uplink`], with the parts of the daemon that pace frames and report traffic.
 //!
-//! Frames wait in the node's own queues until the limit and the pace admit them, and neighbours take turns. The
-//! driver receives a batch when its last byte has left.
+//! Frames wait in the node's own queues until the limit and the pace admit them, and neighbours
+//! take turns. The driver receives a batch when its last byte has left.
 
 use std::collections::VecDeque;
 

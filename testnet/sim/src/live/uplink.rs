@@ -35,7 +35,8 @@ pub(super) struct Uplink {
 }
 
 impl Uplink {
-    /// Creates an idle line of `rate` bytes per second. `is_limited`: the node's limit is that rate.
+    /// Creates an idle line of `rate` bytes per second. `is_limited`: the node's limit is that
+    /// rate.
     pub(super) fn new(rate: u32, is_limited: bool) -> Self {
         let per_s = rate / 100 * PACE_PERCENT;
         let burst = per_s / BURSTS_PER_S;

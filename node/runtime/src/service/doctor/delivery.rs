@@ -1,4 +1,5 @@
-//! The `doctor` checks `uplink` and `delivery`: whether the line and the trees carry what they must.
+//! The `doctor` checks `uplink` and `delivery`: whether the line and the trees carry what they
+//! must.
 
 use opus_config::units::about_rate;
 use opus_core::OverlayId;
@@ -70,17 +71,15 @@ pub(super) fn delivery(core: &Core) -> Check {
 }
 
 fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
-    let place = core.overlay().status(overlay);
-    let starving = place
-        .as_ref()
-        .filter(|it| it.is_starved)
-        .and_then(|it| it.parent);
+    let starvation = core.overlay().starvation(overlay);
+    let parent = core.site().edges(overlay).and_then(|(parent, _)| parent);
+    let starving = parent.filter(|_| starvation.is_starved);
     let (reason, fix) = if core.slowed_by() == Some("limits.down") {
         (
             "the limit limits.down holds them back".to_owned(),
             "opus-node limit --down none",
         )
-    } else if place.is_some_and(|it| it.suspects_own_line) {
+    } else if starvation.suspects_own_line {
         (
             "this node's own line seems too slow, since several parents did no better".to_owned(),
             "stop other downloads, or use a faster line",

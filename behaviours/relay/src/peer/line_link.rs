@@ -5,7 +5,7 @@
 //! | frame | sequence number | payload |
 //! |---|---|---|
 //! | query | [`LineLink::QUERY`] | bytes written so far (u64) |
-//! | report | [`LineLink::REPORT`] | that number; the least receiver's clock minus hop clock since the last report (u32) |
+//! | report | [`LineLink::REPORT`] | that number; the least clock difference since (u32) |
 //! | padding | [`LineLink::PADDING`] | zeros |
 //!
 //! A transport accepts megabytes at once. They would be stale on arrival, and would occupy the line
@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::INTERVAL;
-use crate::peer::queueing::QueueingEstimator;
+use super::queueing::QueueingEstimator;
 
+/// Interval between two queries on a busy link, and between two steps of the pace.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 /// Payload of a query without padding, and of a report.
 pub(crate) const QUERY_BYTES: usize = 8;
 pub(crate) const REPORT_BYTES: usize = 12;
@@ -68,7 +69,7 @@ pub(crate) struct LineLink {
     /// The queueing delay in the last report, and its arrival.
     reported: Option<(Duration, Time)>,
     /// Whether a report has arrived while the line had no queue, so that the least delay has none.
-    pub(super) has_base: bool,
+    pub(crate) has_base: bool,
 }
 
 impl LineLink {
@@ -120,7 +121,7 @@ impl LineLink {
     }
 
     /// Asks for a query if the last one is `interval` old. Returns whether it did.
-    pub(super) fn query_every(&mut self, now: Time, interval: Duration) -> bool {
+    pub(crate) fn query_every(&mut self, now: Time, interval: Duration) -> bool {
         let interval = if self.answers() { interval } else { QUIET };
         let is_due = !self.wants_query && now - self.queried_at >= interval;
         self.wants_query |= is_due;
@@ -128,12 +129,12 @@ impl LineLink {
     }
 
     /// Asks for a query if frames are unacknowledged: a broken stream may have lost the last one.
-    pub(super) fn repeats_query(&mut self, now: Time) -> bool {
+    pub(crate) fn repeats_query(&mut self, now: Time) -> bool {
         !self.is_drained() && self.query_every(now, QUIET)
     }
 
     /// Handles a report, while the line queues for `line`. Returns the newly acknowledged bytes.
-    pub(super) fn on_report(&mut self, now: Time, report: Report, line: Duration) -> u64 {
+    pub(crate) fn on_report(&mut self, now: Time, report: Report, line: Duration) -> u64 {
         let round_trip_us = report.there_us.wrapping_add(report.back_us);
         if self.unanswered.take().is_some() {
             // The first report has passed the line's queue, which is no part of the path.
@@ -171,13 +172,13 @@ impl LineLink {
     }
 
     /// The queueing delay on the way to the peer, if a recent report states it.
-    pub(super) fn queueing(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn queueing(&self, now: Time) -> Option<Duration> {
         let (queueing, at) = self.reported?;
         (now - at <= FRESH).then_some(queueing)
     }
 
     /// The least round trip.
-    pub(super) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip.least().into()).min(QUIET)
     }
 
@@ -185,20 +186,20 @@ impl LineLink {
         self.unanswered.is_none()
     }
 
-    pub(super) fn is_mute(&self) -> bool {
+    pub(crate) fn is_mute(&self) -> bool {
         self.unanswered.is_some_and(|count| count >= UNANSWERED_MAX)
     }
 
-    pub(super) const fn is_drained(&self) -> bool {
+    pub(crate) const fn is_drained(&self) -> bool {
         self.written - self.acked < QUERIED_BYTES_MIN
     }
 
-    pub(super) fn carries_frames(&self, now: Time) -> bool {
+    pub(crate) fn carries_frames(&self, now: Time) -> bool {
         !self.is_drained() || self.written_at.is_some_and(|at| now - at < QUIET)
     }
 
     /// Whether queries on this link wait behind no frames of their own.
-    pub(super) fn is_witness(&self, now: Time) -> bool {
+    pub(crate) fn is_witness(&self, now: Time) -> bool {
         !self.carries_frames(now)
     }
 }
