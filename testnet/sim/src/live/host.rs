@@ -163,7 +163,11 @@ impl LimitedNode {
     fn report(&mut self) {
         self.report_at = self.now + POLL_INTERVAL;
         let limit = f64::from(self.uplink.rate);
-        let (sent, queued) = (self.uplink.sent, self.queued_bytes());
+        let backlog = self.uplink.backlog(self.now);
+        let (sent, queued) = (
+            self.uplink.sent.saturating_sub(backlog),
+            self.queued_bytes() + backlog,
+        );
         let offered = sent + queued + self.dropped_bytes();
         if self.samples.len() > LIMIT_REPORTS {
             self.samples.pop_front();
@@ -171,12 +175,12 @@ impl LimitedNode {
         self.samples.push_back(ByteTotals { sent, offered });
         let share = |bytes: u64| bytes as f64 / (limit * LIMIT_REPORTS as f64);
         let (first, peaks) = (self.samples[0], &mut self.peaks);
-        peaks.sent = peaks.sent.max(share(sent - first.sent));
+        peaks.sent = peaks.sent.max(share(sent.saturating_sub(first.sent)));
         peaks.offered = (peaks.offered).max(share(offered.saturating_sub(first.offered)));
         peaks.backlog_s = peaks.backlog_s.max(queued as f64 / limit);
 
         let uploaded = Uploaded {
-            bytes: sent,
+            bytes: self.uplink.sent,
             limit_waits: self.limit_waits,
         };
         self.node.count_upload(self.now, uploaded);

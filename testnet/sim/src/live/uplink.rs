@@ -61,6 +61,11 @@ impl Uplink {
         self.allowed_at(now).max(self.paced_until)
     }
 
+    /// Bytes that the line has accepted, but not sent by `now`.
+    pub(super) fn backlog(&self, now: Time) -> u64 {
+        (self.free_at.since(now.max(self.paced_until)) * self.rate).as_secs()
+    }
+
     /// The wait of a small packet in the modem's queue.
     pub(super) fn queueing(&self, now: Time) -> Duration {
         self.free_at.since(now.max(self.paced_until)).min(QUEUE)
