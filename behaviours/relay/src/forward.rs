@@ -204,9 +204,11 @@ impl Forward {
         };
         if !may_send {
             let grace = self.config.grace;
-            // On a slow line, an honest peer's last frames arrive long after it has sent them.
-            let sent_at = Time(now.0.saturating_sub((Time::ZERO + transit).0));
-            if self.peers.get_mut(peer).is_stray_for(sent_at, grace) {
+            if self
+                .peers
+                .get_mut(peer)
+                .is_stray_for(now, &header, transit, grace)
+            {
                 return self.offence(from, Offence::Protocol);
             }
             self.early.keep(now, from, &header, frame, transit);

@@ -13,7 +13,10 @@ use std::{collections::VecDeque, time::Duration};
 use opus_core::{NodeId, Time};
 
 use self::{line_link::LineLink, losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
-use crate::{config::Config, flow::FlowRef, queue::Queue};
+use crate::{config::Config, flow::FlowRef, header::Header, queue::Queue};
+
+/// Longest time in transit that excuses a stray frame: the windows of a few links on a slow line.
+const STRAY_TRANSIT_MAX: Duration = Duration::from_secs(20);
 
 /// Index of a neighbour in [`table::Peers`].
 pub(crate) type PeerIndex = u32;
@@ -82,12 +85,21 @@ pub(crate) struct RelayPeer {
     /// Whether to open the channel before there are frames. Opening takes one or two round trips,
     /// which the first frames on a new edge cannot afford.
     opens: bool,
-    /// First and latest arrival in the current run of frames that match no edge.
-    stray: Option<(Time, Time)>,
+    stray: Option<StrayRun>,
     /// Number of overlay edges and plan links that refer to this neighbour.
     pub(crate) edges: u32,
     /// The source whose plan added this neighbour, while only plans refer to it.
     planned_by: Option<NodeId>,
+}
+
+/// The current run of frames that match no edge.
+#[derive(Clone, Copy, Debug)]
+struct StrayRun {
+    /// When the first and the latest one were sent.
+    since: Time,
+    last: Time,
+    /// Sequence number and hop clock of the latest one. A replay of it has no time in transit.
+    frame: (u64, u32),
 }
 
 impl RelayPeer {
@@ -125,11 +137,31 @@ impl RelayPeer {
 
     /// Records a frame that matches no edge. Returns whether such frames have kept arriving for
     /// longer than an honest peer needs to learn of an edge change.
-    pub(crate) fn is_stray_for(&mut self, now: Time, grace: Duration) -> bool {
-        let (since, last) = self.stray.unwrap_or((now, now));
-        let since = if now - last > grace / 2 { now } else { since };
-        let is_long = now - since > grace;
-        self.stray = Some((if is_long { now } else { since }, now));
+    pub(crate) fn is_stray_for(
+        &mut self,
+        now: Time,
+        header: &Header,
+        transit: Duration,
+        grace: Duration,
+    ) -> bool {
+        let frame = (header.seq, header.hop_clock);
+        // On a slow line, an honest peer's last frames arrive long after it has sent them.
+        let at = if self.stray.is_some_and(|run| run.frame == frame) {
+            now
+        } else {
+            Time(
+                now.0
+                    .saturating_sub((Time::ZERO + transit.min(STRAY_TRANSIT_MAX)).0),
+            )
+        };
+        let run = self.stray.filter(|run| at - run.last <= grace / 2);
+        let since = run.map_or(at, |run| run.since);
+        let is_long = at - since > grace;
+        self.stray = Some(StrayRun {
+            since: if is_long { at } else { since },
+            last: at,
+            frame,
+        });
         is_long
     }
 
