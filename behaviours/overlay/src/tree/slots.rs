@@ -80,10 +80,14 @@ impl TreeState {
         }
     }
 
+    pub(super) fn is_demoted(&self, now: Time, id: NodeId) -> bool {
+        self.avoided(now)
+            .any(|it| it.peer == id && it.why == AvoidReason::Reported)
+    }
+
     /// Overrides the claims of child `id` if it is demoted, so that any member can replace it.
     pub(super) fn apply_demotion(&mut self, now: Time, id: NodeId) {
-        let is_reported = |it: Avoided| it.peer == id && it.why == AvoidReason::Reported;
-        let is_demoted = self.avoided(now).any(is_reported);
+        let is_demoted = self.is_demoted(now, id);
         let Some(child) = self.children.get_mut(&id).filter(|_| is_demoted) else {
             return;
         };
