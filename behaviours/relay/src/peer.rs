@@ -95,9 +95,11 @@ pub(crate) struct RelayPeer {
 /// The current run of frames that match no edge.
 #[derive(Clone, Copy, Debug)]
 struct StrayRun {
-    /// When the first and the latest one were sent.
+    /// When the first and the latest one arrived.
     since: Time,
     last: Time,
+    /// When the first one was sent.
+    sent_since: Time,
     /// Sequence number and hop clock of the latest one. A replay of it has no time in transit.
     frame: (u64, u32),
 }
@@ -154,12 +156,13 @@ impl RelayPeer {
                     .saturating_sub((Time::ZERO + transit.min(STRAY_TRANSIT_MAX)).0),
             )
         };
-        let run = self.stray.filter(|run| at - run.last <= grace / 2);
-        let since = run.map_or(at, |run| run.since);
-        let is_long = at - since > grace;
+        let run = self.stray.filter(|run| now - run.last <= grace / 2);
+        let (since, sent_since) = run.map_or((now, at), |run| (run.since, run.sent_since));
+        let is_long = now - since > grace && at - sent_since > grace;
         self.stray = Some(StrayRun {
-            since: if is_long { at } else { since },
-            last: at,
+            since: if is_long { now } else { since },
+            sent_since: if is_long { at } else { sent_since },
+            last: now,
             frame,
         });
         is_long
