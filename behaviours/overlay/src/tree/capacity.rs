@@ -146,17 +146,12 @@ impl TreeState {
             && self.live_children().any(|(_, child)| is_weaker(child))
     }
 
-    /// Drops an evicted child if the extra slot is taken and `orphan` needs it. A demoted child
-    /// yields its slot at once, because its branch misses the frames anyway.
+    /// Drops an evicted child if the extra slot is taken and `orphan` needs it.
     pub(crate) fn drop_for(&mut self, local: &mut Local, orphan: &Contact, offer: &ParentOffer) {
-        if self.children.contains_key(&orphan.id) || self.has_slot_for(offer, false) {
-            return;
-        }
-        let (count, cap_max) = (self.children.len(), usize::from(self.limits.cap_max));
-        let mut children = self.children.keys().copied();
-        let demoted = children.find(|&id| self.is_demoted(local.now, id));
-        let demoted = demoted.filter(|_| count >= cap_max && !self.is_shaped());
-        if let Some(id) = demoted.or(self.droppable(offer).filter(|_| count > cap_max)) {
+        let is_needed = self.children.len() > self.limits.cap_max.into()
+            && !self.children.contains_key(&orphan.id)
+            && !self.has_slot_for(offer, false);
+        if is_needed && let Some(id) = self.droppable(offer) {
             self.children.remove(&id);
             self.send_leave(local, id, LeaveReason::NoEdge, Some(orphan.clone()));
         }

@@ -80,14 +80,12 @@ impl TreeState {
         }
     }
 
-    pub(super) fn is_demoted(&self, now: Time, id: NodeId) -> bool {
-        self.avoided(now)
-            .any(|it| it.peer == id && it.why == AvoidReason::Reported)
-    }
-
     /// Overrides the claims of child `id` if it is demoted, so that any member can replace it.
     pub(super) fn apply_demotion(&mut self, now: Time, id: NodeId) {
-        let is_demoted = self.is_demoted(now, id);
+        let is_reported = |it: Avoided| it.peer == id && it.why == AvoidReason::Reported;
+        // With all of its slots, this member can refer to other children, and has no extra one.
+        let needs_slot = self.is_shaped() || self.limited_cap().is_some();
+        let is_demoted = needs_slot && self.avoided(now).any(is_reported);
         let Some(child) = self.children.get_mut(&id).filter(|_| is_demoted) else {
             return;
         };
