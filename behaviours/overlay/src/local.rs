@@ -35,7 +35,7 @@ pub(crate) enum Timer {
     Search(OverlayId),
     /// Sends changed link-state rows to the spanner neighbours.
     Mesh(OverlayId),
-    /// Compares the member's progress with that of others.
+    /// Compares the member's progress with other members' progress.
     Starvation(OverlayId),
 }
 

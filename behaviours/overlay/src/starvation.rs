@@ -37,7 +37,7 @@ const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
 /// First and longest wait before such a member leaves again.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
-/// A member's comparison of its progress with that of others.
+/// A member's comparison of its progress with other members' progress.
 #[derive(Debug, Default)]
 pub(crate) struct Starvation {
     /// The deadline of the overlay's frames; `None` for complete flows, and before the first frame.

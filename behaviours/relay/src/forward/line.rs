@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Padding of one query during a trial. Real frames on the link wait behind it.
+/// Bytes of one padding frame during a trial. Real frames on the link wait behind it.
 const PADDING_BYTES: usize = 4 << 10;
 
 impl Forward {
