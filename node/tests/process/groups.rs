@@ -86,6 +86,10 @@ async fn sender_beyond_64_is_refused_until_one_leaves() {
     let network = Network::start(2, "multi-sender", GAME).await;
     let mut peers = vec![network.attach(0, As::Peer).await];
     peers.extend(join_all((1..64).map(|at| network.attach(at % 2, As::Peer))).await);
+    // Both nodes may begin as roots. The limit covers both once they share one sender list.
+    for peer in &peers[..2] {
+        peer.members(|it| it.senders.len() == 64).await;
+    }
     let params = network.params(As::Peer);
     for node in [0, 1] {
         let refused = network.attach_with(node, &params).await;
