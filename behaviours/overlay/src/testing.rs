@@ -349,6 +349,7 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
         edge_us: draw.maybe(delay),
         rate: draw.maybe(|draw| crate::Rate {
             is_backlog: false,
+            wants_estimates: false,
             bytes_per_s: draw.small(),
             measured: draw.flag(),
             load_percent: draw.maybe(Draw::any),

@@ -386,6 +386,9 @@ pub struct Rate {
     /// the delay bound is suspended.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backlog: bool,
+    /// Whether the tree is so large, or so slow, that unmeasured members should try their lines.
+    #[serde(rename = "e", default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_estimates: bool,
 }
 
 /// A request from a crowded parent that a child find another parent.

@@ -39,6 +39,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(3);
 const OTHER_RATE_MIN: u64 = 32_000;
 /// Duration of a trial. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
+/// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
+const FIRST_TRIAL_BYTES: u64 = 8 << 20;
 
 /// A command that concerns the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,8 +77,16 @@ pub(crate) struct LineMeter {
     estimator: Estimator,
     pace: LinePace,
     other: OtherTraffic,
-    /// The link that carries padding, and the end of that trial.
-    trial: Option<(PeerIndex, Time)>,
+    trial: Option<Trial>,
+}
+
+/// A period in which one link carries padding.
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    link: PeerIndex,
+    until: Time,
+    /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
+    enough: Option<u64>,
 }
 
 /// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
@@ -113,13 +123,14 @@ impl LineMeter {
 
     /// Whether `peer` gets padding.
     pub(crate) fn pads(&self, peer: PeerIndex) -> bool {
-        self.trial.is_some_and(|(link, _)| link == peer)
+        self.trial.is_some_and(|trial| trial.link == peer)
     }
 
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
         self.estimator = Estimator::restored(estimate);
         self.pace = LinePace::default();
         self.pace.adopt(estimate);
+        self.trial = None;
     }
 
     pub(crate) fn doubt(&mut self, now: Time) {
@@ -133,7 +144,12 @@ impl LineMeter {
             .filter(|(_, peer, link)| peer.edges > 0 && link.answers());
         let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
         if let Some((at, ..)) = chosen {
-            self.trial = Some((at, now + TRIAL_TIME));
+            let enough = self.estimator.acked() + FIRST_TRIAL_BYTES;
+            self.trial = Some(Trial {
+                link: at,
+                until: now + TRIAL_TIME,
+                enough: (!self.estimate().is_measured).then_some(enough),
+            });
             self.on_busy(now);
             peers.wake_empty(at);
         }
@@ -207,8 +223,13 @@ impl LineMeter {
     /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`]
     /// while [`Self::is_active`], and once more.
     pub(crate) fn on_tick(&mut self, now: Time, peers: &mut Peers) {
-        self.trial
-            .take_if(|(at, until)| *until <= now || peers.link(*at).is_none());
+        let estimator = &self.estimator;
+        self.trial.take_if(|trial| {
+            let is_done = trial.enough.is_some_and(|enough| {
+                estimator.estimate().is_measured || estimator.acked() >= enough
+            });
+            is_done || trial.until <= now || peers.link(trial.link).is_none()
+        });
         let mut witnesses = 0;
         self.links.retain(|&at| {
             let Some(link) = peers.link_mut(at).filter(|link| !link.is_mute()) else {

@@ -39,6 +39,7 @@ struct FlowState {
 impl Feed {
     pub(crate) fn on_progress(&mut self, now: Time, progress: FlowProgress) {
         if self.flows.len() >= FLOWS_MAX
+            && !self.flows.contains_key(&progress.flow)
             && let Some((&oldest, _)) = self.flows.iter().min_by_key(|(_, it)| it.at)
         {
             self.flows.remove(&oldest);

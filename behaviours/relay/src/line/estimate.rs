@@ -84,8 +84,12 @@ pub(super) struct Estimator {
     sample: RateSample,
     /// When the last report left nothing in flight, unless frames have followed.
     drained_at: Option<Time>,
-    /// The rate of the last sample.
+    /// The rate of the last sample, and its end.
     latest: u64,
+    latest_at: Time,
+    /// All acknowledged bytes, and the rate of the traffic without reports.
+    acked: u64,
+    other_rate: u64,
     /// Whether the last report found a backlog, or other traffic reaches the pace.
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
@@ -142,6 +146,14 @@ impl Estimator {
         self.has_demand
     }
 
+    pub(super) const fn acked(&self) -> u64 {
+        self.acked
+    }
+
+    pub(super) const fn other_rate(&self) -> u64 {
+        self.other_rate
+    }
+
     /// The rate that the line has carried just now; 0 if it is unknown.
     pub(super) fn recent_rate(&self, now: Time) -> u64 {
         let elapsed = self.sample.since.map(|since| now - since);
@@ -156,7 +168,8 @@ impl Estimator {
     }
 
     pub(super) fn doubt(&mut self, now: Time) {
-        if self.latest > 0 {
+        // An old sample may come from much lighter traffic.
+        if self.latest > 0 && now - self.latest_at <= SAMPLE_TIME.1 {
             self.measure(now, self.latest);
         }
     }
@@ -174,6 +187,8 @@ impl Estimator {
 
     /// Adds a report. `drained`: the link's round trip, if nothing remains in flight on any link.
     pub(super) fn on_acked(&mut self, now: Time, seen: Observation, drained: Option<Duration>) {
+        self.acked += seen.acked;
+        self.other_rate = seen.other_rate;
         self.has_demand = seen.has_backlog;
         self.drained_at = drained.map(|_| now);
         let sample = &mut self.sample;
@@ -202,6 +217,7 @@ impl Estimator {
 
     /// Takes a sample of traffic that has no reports, unless frames are measured.
     pub(super) fn on_other(&mut self, now: Time, seen: Observation) {
+        self.other_rate = seen.other_rate;
         let is_running = self
             .sample
             .since
@@ -253,6 +269,7 @@ impl Estimator {
 
     fn conclude(&mut self, now: Time, rate: u64, evidence: Evidence) {
         self.latest = rate;
+        self.latest_at = now;
         let is_full = evidence > Evidence::LowerBound;
         let before = std::mem::replace(&mut self.full_rate, is_full.then_some(rate));
         // One sample may span the start of a queue, or a transport's slow start.

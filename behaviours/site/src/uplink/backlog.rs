@@ -29,12 +29,18 @@ const MARGIN_PERCENT: u64 = 22;
 pub(super) struct Backlog {
     until: Time,
     rate: u64,
+    is_held_by_members: bool,
 }
 
 impl Backlog {
     /// Records the relay's report of a backlog. Returns whether it is a new one.
     pub(super) fn note(&mut self, now: Time) -> bool {
         std::mem::replace(&mut self.until, now + HOLD) <= now
+    }
+
+    /// Whether the last rate was far below the one that the source's line allows.
+    pub(super) const fn is_held_by_members(&self) -> bool {
+        self.is_held_by_members
     }
 
     /// The rate to announce, bytes per second; `None` without a backlog.
@@ -49,7 +55,8 @@ impl Backlog {
             self.rate = 0;
             return None;
         }
-        let (mut low, mut high) = (1, divide::budget(root.usable(0, true)).min(u32::MAX.into()));
+        let ceiling = divide::budget(root.usable(0, true)).min(u32::MAX.into());
+        let (mut low, mut high) = (1, ceiling);
         while low < high {
             let rate = high - (high - low) / 2;
             if is_feasible(rate, root, members, cap) {
@@ -58,6 +65,7 @@ impl Backlog {
                 high = rate - 1;
             }
         }
+        self.is_held_by_members = low < ceiling / 3 * 2;
         let less_margin = |rate: u64| rate - rate * MARGIN_PERCENT / 100;
         if self.rate > low || self.rate < less_margin(less_margin(low)) {
             self.rate = less_margin(low);

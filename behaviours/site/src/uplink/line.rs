@@ -26,7 +26,7 @@ const STARVED_WITHIN: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct LineWatch {
     estimate: LineEstimate,
-    tried_at: Time,
+    tried_at: Option<Time>,
     /// Trials since the rate last changed.
     trials: u32,
     /// The child that last left as starved.
@@ -55,15 +55,20 @@ impl LineWatch {
         }
     }
 
-    /// The command for a trial, if one is due. Call it while the estimate keeps children out.
+    /// The command for a trial, if one is due. Call it while a tree needs more than the estimate.
     pub(super) fn poll_trial(&mut self, now: Time) -> Option<LineCommand> {
-        let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
-        let is_due =
-            self.estimate.is_measured && now >= self.estimate.at.max(self.tried_at) + pause;
+        let is_due = if self.estimate.is_measured {
+            let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
+            now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
+        } else {
+            let has_failed = self.estimate.bytes_per_s < MODEST;
+            self.tried_at
+                .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.1)
+        };
         if !is_due {
             return None;
         }
-        self.tried_at = now;
+        self.tried_at = Some(now);
         self.trials += 1;
         Some(LineCommand::Try)
     }

@@ -119,16 +119,18 @@ impl Presumption {
             measured,
             load_percent: None,
             is_backlog: false,
+            wants_estimates: false,
         }
     }
 
     /// The announcement of a backlog at `rate`, lowered like a presumed one.
-    pub(super) fn of_backlog(&self, rate: u64) -> Rate {
+    pub(super) fn of_backlog(&self, rate: u64, wants_estimates: bool) -> Rate {
         Rate {
             bytes_per_s: u32::try_from((rate >> self.steps).max(RATE_MIN)).unwrap_or(u32::MAX),
             measured: true,
             load_percent: None,
             is_backlog: true,
+            wants_estimates,
         }
     }
 }

@@ -96,6 +96,7 @@ impl Pace {
             measured: is_known || known.is_some(),
             load_percent: Some(self.review_load(now, before, rate, audience)),
             is_backlog: false,
+            wants_estimates: audience.limits.len() > audience.cap.into(),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::{
     membership::{Membership, Memberships},
     plans::Assignments,
     policy::Restraint,
-    wire::Role,
+    wire::{Role, Uplink},
 };
 
 /// Shorter intervals between two samples are merged: they hold too few frames.
@@ -53,7 +53,7 @@ pub(crate) struct Upload {
     /// Bytes per second that the trees leave for plans; `None`: no limit.
     spare: Option<u64>,
     line: LineWatch,
-    /// Whether the line keeps children out of a stream that flows.
+    /// Whether a stream that flows would gain from a higher estimate of the line.
     wants_more: bool,
 }
 
@@ -137,9 +137,7 @@ impl Upload {
             let allotted = division
                 .as_ref()
                 .map_or(divide::UNLIMITED, |it| it.children[index]);
-            self.wants_more |= load.children >= allotted.cap.into()
-                && self.gauges.get(&overlay).is_some_and(|it| it.mean() > 0)
-                && membership.uplink(ctx).is_some_and(|it| it.is_line);
+            self.wants_more |= self.needs_trial(ctx, membership, load, allotted);
             let capacity = self.capacity(ctx, membership, allotted);
             if membership
                 .share
@@ -155,6 +153,27 @@ impl Upload {
                 }
             }
         }
+    }
+
+    /// Whether a flowing stream would gain from a higher estimate of the line.
+    fn needs_trial(
+        &self,
+        ctx: &Ctx,
+        membership: &Membership,
+        load: Load,
+        allotted: divide::Children,
+    ) -> bool {
+        let gauge = self.gauges.get(&membership.overlay);
+        let is_flowing = gauge.is_some_and(|it| it.mean() > 0) && load.rate > 0;
+        let Some(uplink) = membership.uplink(ctx).filter(|_| is_flowing) else {
+            return false;
+        };
+        if uplink.is_line {
+            return load.children >= allotted.cap.into();
+        }
+        let is_asked = membership.share.rate.is_some_and(|it| it.wants_estimates);
+        // Padding would delay the timed frames of children.
+        is_asked && uplink.proven.is_some() && (load.is_backlog || load.children == 0)
     }
 
     /// At the root: computes the stream rate, and announces it if it changed.
@@ -178,9 +197,8 @@ impl Upload {
             .roster
             .iter()
             .filter(|&(id, _)| id != ctx.me.id);
-        let rate = membership.share.rate.map_or(0, |it| it.bytes_per_s.into());
         let limits = others.map(|(_, member)| match member.role {
-            Role::Sink => member.uplink.map(|it| it.usable(rate, false)),
+            Role::Sink => member.uplink.map(Uplink::known),
             Role::Source | Role::Peer => Some(0),
         });
         let audience = Audience::new(limits, copies, ctx.config.cap);
@@ -211,7 +229,7 @@ impl Upload {
             presumption.correct(now, &membership.root.roster, children, is_full, is_firm);
             let backlog = &mut membership.share.backlog;
             match own.and_then(|own| backlog.rate(now, own, &members, cap)) {
-                Some(rate) => presumption.of_backlog(rate),
+                Some(rate) => presumption.of_backlog(rate, backlog.is_held_by_members()),
                 None => presumption.rate(self.gauges.get(&overlay), is_timed, own, &members, cap),
             }
         })
@@ -284,9 +302,7 @@ impl Upload {
         let copies = sender_copies(ctx, membership)?;
         let rate = self.load(ctx, membership).rate;
         let means = Means {
-            limit: ctx
-                .uplink(membership.is_source(ctx))
-                .map(|it| it.usable(rate, false)),
+            limit: ctx.uplink(membership.is_source(ctx)).map(Uplink::known),
             rate,
             load_percent: membership.share.rate.and_then(|it| it.load_percent),
             exempt: child_count(membership) - divide::narrow(metered_children(ctx, membership)),

@@ -89,6 +89,11 @@ impl Uplink {
         }
     }
 
+    /// The rate that the member is known or presumed to carry.
+    pub fn known(self) -> u64 {
+        self.bytes_per_s.min(self.proven.unwrap_or(u64::MAX))
+    }
+
     /// The uplink by which the member counts its children at `rate`.
     ///
     /// An unmeasured line earns more by delivering: it gets two children beyond its proven rate. A
