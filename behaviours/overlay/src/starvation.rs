@@ -212,9 +212,10 @@ impl Starvation {
         if self.is_parent_behind && now.since(first) < PATIENCE_LONG {
             return;
         }
-        if let Some(left_at) = self.left_at.take_if(|at| now.since(*at) <= RELAPSE_WITHIN) {
+        let left_at = self.left_at.take();
+        if left_at.is_some_and(|at| now.since(at) <= RELAPSE_WITHIN) {
             let pause = BACKOFF.0 * (1 << self.relapses.min(8));
-            self.leaves_from = left_at + pause.min(BACKOFF.1);
+            self.leaves_from = now + pause.min(BACKOFF.1);
             self.relapses += 1;
         }
         self.starved_until = now + EVIDENCE_FOR;
@@ -222,9 +223,10 @@ impl Starvation {
 }
 
 /// Whether another parent could help. All paths lead to the root, and frames bypass the tree of a
-/// spanner.
+/// spanner. A parent's claim that it has lost the root is no excuse.
 fn is_watched(cx: &Ctx<'_>) -> bool {
-    cx.tree.grandparent().is_some() && cx.tree.is_rooted(cx.local) && !cx.tree.is_spanner()
+    let parent = cx.tree.parent_id();
+    parent.is_some_and(|id| id != cx.tree.root().id) && !cx.tree.is_spanner()
 }
 
 /// Removes a `lag` that has ended or has lasted too long. Returns whether it has lasted too long.

@@ -87,6 +87,8 @@ struct Trial {
     until: Time,
     /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
     enough: Option<u64>,
+    /// Whether frames wait for the pace, which padding must not take from them.
+    is_yielding: bool,
 }
 
 /// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
@@ -113,6 +115,10 @@ impl LineMeter {
         self.pace.rate()
     }
 
+    pub(crate) const fn queueing(&self) -> Duration {
+        self.queueing
+    }
+
     pub(crate) fn is_full(&self, now: Time) -> bool {
         self.estimator.is_full(now)
     }
@@ -123,7 +129,8 @@ impl LineMeter {
 
     /// Whether `peer` gets padding.
     pub(crate) fn pads(&self, peer: PeerIndex) -> bool {
-        self.trial.is_some_and(|trial| trial.link == peer)
+        self.trial
+            .is_some_and(|trial| trial.link == peer && !trial.is_yielding)
     }
 
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
@@ -149,13 +156,14 @@ impl LineMeter {
                 link: at,
                 until: now + TRIAL_TIME,
                 enough: (!self.estimate().is_measured).then_some(enough),
+                is_yielding: false,
             });
             self.on_busy(now);
             peers.wake_empty(at);
         }
     }
 
-    /// Records that `bytes` of frames were written to `at`, whose peer answers queries.
+    /// Records that `bytes` of frames were written to `at`, whose peer may answer queries.
     pub(crate) fn on_written(&mut self, now: Time, at: PeerIndex, bytes: u64) {
         self.other.frame_bytes += bytes;
         self.estimator.on_written(now);
@@ -193,6 +201,7 @@ impl LineMeter {
         link.has_base |= !self.is_suspect;
         let acked = link.on_report(now, report, self.queueing);
         let round_trip = link.round_trip();
+        let transport_waits = link.has_backlog() && !link.is_drained();
         if !link.is_drained() {
             self.add(at);
             self.on_busy(now);
@@ -208,10 +217,13 @@ impl LineMeter {
             return;
         }
         self.review_queue(now, peers);
+        self.review_trial(now, peers);
         if acked > 0 {
             let links = || self.links.iter().filter_map(|&at| peers.link(at));
             let busy = links().filter(|link| link.carries_frames(now)).count();
-            let observation = self.observe(acked, busy, has_backlog);
+            let mut observation = self.observe(acked, busy, has_backlog);
+            // A large window takes a whole burst. Without a queue, loss may be what delays it.
+            observation.has_backlog |= transport_waits && observation.is_congested;
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));
@@ -223,13 +235,7 @@ impl LineMeter {
     /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`]
     /// while [`Self::is_active`], and once more.
     pub(crate) fn on_tick(&mut self, now: Time, peers: &mut Peers) {
-        let estimator = &self.estimator;
-        self.trial.take_if(|trial| {
-            let is_done = trial.enough.is_some_and(|enough| {
-                estimator.estimate().is_measured || estimator.acked() >= enough
-            });
-            is_done || trial.until <= now || peers.link(trial.link).is_none()
-        });
+        self.review_trial(now, peers);
         let mut witnesses = 0;
         self.links.retain(|&at| {
             let Some(link) = peers.link_mut(at).filter(|link| !link.is_mute()) else {
@@ -263,6 +269,25 @@ impl LineMeter {
             self.is_suspect = false;
             self.pace = LinePace::default();
             self.pace.adopt(self.estimate());
+        }
+    }
+
+    /// Ends the trial, or pauses its padding while frames wait.
+    fn review_trial(&mut self, now: Time, peers: &mut Peers) {
+        let Some(trial) = &mut self.trial else {
+            return;
+        };
+        let is_done = trial.enough.is_some_and(|enough| {
+            self.estimator.estimate().is_measured || self.estimator.acked() >= enough
+        });
+        if is_done || trial.until <= now || peers.link(trial.link).is_none() {
+            self.trial = None;
+            return;
+        }
+        let mut links = self.links.iter().filter(|&&at| peers.link(at).is_some());
+        let frames_wait = links.any(|&at| peers.get(at).has_frames() && peers.get(at).room() > 0);
+        if std::mem::replace(&mut trial.is_yielding, frames_wait) && !frames_wait {
+            peers.wake_empty(trial.link);
         }
     }
 

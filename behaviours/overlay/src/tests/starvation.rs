@@ -100,11 +100,9 @@ fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
         assert!(starving.len() <= 3, "seed {seed}: {starving:?}");
         assert_eq!(starving, children_of(&world, weak), "seed {seed}");
         assert!(avoids(&world, 0, weak, AvoidReason::Reported));
-        assert!(
-            children
-                .iter()
-                .any(|&it| avoids(&world, it, weak, AvoidReason::Starved))
-        );
+        for child in children {
+            assert!(!starving.contains(&child), "seed {seed}: {child}");
+        }
     }
 }
 
@@ -121,8 +119,27 @@ fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
     assert_eq!(stream.starving(), []);
 }
 
+/// The members cannot tell this from a lossy line of the source's child, and try others at first.
 #[test]
-fn pauses_of_the_source_starve_nobody() {
+fn tree_settles_although_the_source_loses_frames() {
+    let mut world = settled(4);
+    let mut stream = Stream::start(&mut world);
+    let mut moves = Vec::new();
+    for _ in 0..6 {
+        let total =
+            |world: &World| -> u32 { (0..NODES).map(|it| world.status(it).unwrap().moves).sum() };
+        let before = total(&world);
+        stream.run(&mut world, 60, |parent, _| {
+            if parent == 0 { 7 } else { FRAMES_PER_REPORT }
+        });
+        moves.push(total(&world) - before);
+        assert!(stream.arrived[1..].iter().all(|&it| it == 7));
+    }
+    assert!(moves[1..].iter().all(|&it| it < 4), "{moves:?}");
+}
+
+#[test]
+fn members_keep_their_parents_when_the_source_pauses() {
     let mut world = settled(4);
     let mut stream = Stream::start(&mut world);
     let before = world.parents();

@@ -136,14 +136,14 @@ impl Forward {
         };
         if bytes > 0 {
             let wire = link.on_written(now, bytes);
-            if link.answers() {
+            if !link.is_mute() {
                 self.line.on_written(now, at, wire);
             }
         }
         if !link.is_query_due(now) {
             return;
         }
-        let written = link.query(now);
+        let written = link.query(now, self.line.queueing());
         self.write_line_header(now, at, LineLink::QUERY, QUERY_BYTES, out);
         out.extend_from_slice(&written.to_le_bytes());
         if bytes > 0 {

@@ -111,6 +111,9 @@ struct RateSample {
     reports: u32,
     backlogged: u32,
     congested: u32,
+    /// Time after reports that found neither a backlog nor a queue, and the last such report.
+    idle: Duration,
+    idle_since: Option<Time>,
     /// Sum of the paces, and the number of reports that had one.
     paces: (u64, u64),
     is_limited: bool,
@@ -193,7 +196,7 @@ impl Estimator {
         self.drained_at = drained.map(|_| now);
         let sample = &mut self.sample;
         let elapsed = now - *sample.since.get_or_insert(now);
-        sample.add(&seen);
+        sample.add(now, &seen);
         let needed = REPORTS_MIN.saturating_mul(u32::try_from(seen.links).unwrap_or(u32::MAX));
         let is_long =
             elapsed >= SAMPLE_TIME.0 && (sample.reports >= needed || elapsed >= SAMPLE_TIME.1);
@@ -250,7 +253,8 @@ impl Estimator {
         // Another user of the line would keep its queue standing, and take much of its rate.
         let is_alone = sample.congested * 5 <= sample.reports * 2
             || total >= self.estimate.bytes_per_s / 5 * 4;
-        if !sample.is_backlogged() {
+        // A pause brings no reports, so their counts do not show it.
+        if !sample.is_backlogged() || sample.idle > time / 4 {
             Evidence::LowerBound
         } else if is_paced && has_cut && is_alone {
             Evidence::Confirmed
@@ -308,7 +312,9 @@ impl Estimator {
 }
 
 impl RateSample {
-    fn add(&mut self, seen: &Observation) {
+    fn add(&mut self, now: Time, seen: &Observation) {
+        self.idle += self.idle_since.map_or(Duration::ZERO, |since| now - since);
+        self.idle_since = (!seen.has_backlog && !seen.is_congested).then_some(now);
         self.bytes += seen.acked;
         self.reports += 1;
         self.backlogged += u32::from(seen.has_backlog);

@@ -38,8 +38,8 @@ const BASE_MEMORY: Duration = Duration::from_secs(300);
 const FRESH: Duration = Duration::from_millis(500);
 /// A link without frames for this long can be a witness. An unanswered query is repeated after it.
 const QUIET: Duration = Duration::from_secs(1);
-/// Queries after which a peer that has never answered is taken for an earlier release.
-const UNANSWERED_MAX: u8 = 3;
+/// A peer that has never answered is taken for an earlier release after queries for this long.
+const MUTE_AFTER: Duration = Duration::from_secs(2);
 
 /// A peer's answer to a query.
 #[derive(Clone, Copy, Debug)]
@@ -62,10 +62,16 @@ pub(crate) struct LineLink {
     queried_at: Time,
     /// Whether a query must leave even without frames.
     pub(crate) wants_query: bool,
-    /// Queries since the channel opened; `None` once the peer has answered.
-    unanswered: Option<u8>,
+    first_queried_at: Option<Time>,
+    answers: bool,
+    /// The wait in the transport, according to the last report.
+    backlog: Duration,
     there: QueueingEstimator,
     round_trip: QueueingEstimator,
+    /// Like `there`, without the guess about the first report. A wrong one would close the window.
+    observed: QueueingEstimator,
+    /// The line's queue when the last query left.
+    line_at_query: Duration,
     /// The queueing delay in the last report, and its arrival.
     reported: Option<(Duration, Time)>,
     /// Whether a report has arrived while the line had no queue, so that the least delay has none.
@@ -87,9 +93,13 @@ impl LineLink {
             written_at: None,
             queried_at: Time::ZERO,
             wants_query: false,
-            unanswered: Some(0),
+            first_queried_at: None,
+            answers: false,
+            backlog: Duration::ZERO,
             there: QueueingEstimator::default(),
             round_trip: QueueingEstimator::default(),
+            observed: QueueingEstimator::default(),
+            line_at_query: Duration::ZERO,
             reported: None,
             has_base: false,
         }
@@ -111,12 +121,13 @@ impl LineLink {
         self.wants_query || (!self.is_mute() && (is_time || is_large))
     }
 
-    /// Records a query, and returns its number.
-    pub(crate) fn query(&mut self, now: Time) -> u64 {
+    /// Records a query while the line queues for `line`, and returns its number.
+    pub(crate) fn query(&mut self, now: Time, line: Duration) -> u64 {
+        self.line_at_query = line;
         self.queried = self.written;
         self.queried_at = now;
         self.wants_query = false;
-        self.unanswered = self.unanswered.map(|count| count.saturating_add(1));
+        self.first_queried_at.get_or_insert(now);
         self.written
     }
 
@@ -136,9 +147,15 @@ impl LineLink {
     /// Handles a report, while the line queues for `line`. Returns the newly acknowledged bytes.
     pub(crate) fn on_report(&mut self, now: Time, report: Report, line: Duration) -> u64 {
         let round_trip_us = report.there_us.wrapping_add(report.back_us);
-        if self.unanswered.take().is_some() {
-            // The first report has passed the line's queue, which is no part of the path.
-            let line_us = u32::try_from(line.as_micros())
+        if self.is_mute() {
+            // These bytes have already counted as traffic without reports.
+            self.queried = self.written;
+            self.acked = self.written;
+        }
+        if !std::mem::replace(&mut self.answers, true) {
+            // The first report has passed the line's queue, which is no part of the path. A queue
+            // that began or ended meanwhile may have missed it.
+            let line_us = u32::try_from(line.min(self.line_at_query).as_micros())
                 .unwrap_or(0)
                 .min(round_trip_us);
             self.there
@@ -154,10 +171,11 @@ impl LineLink {
         let in_flight = self.written - self.acked;
         let acked = report.acked.clamp(self.acked, self.queried) - self.acked;
         self.acked += acked;
-        let backlog = queueing.saturating_sub(line);
-        if backlog > BACKLOG.1 {
+        let observed = self.observed.queueing(now, report.there_us, BASE_MEMORY);
+        self.backlog = queueing.min(observed).saturating_sub(line);
+        if self.backlog > BACKLOG.1 {
             self.window = self.window.saturating_sub(acked / 2).max(WINDOW_MIN);
-        } else if backlog < BACKLOG.0 && in_flight >= self.window / 2 {
+        } else if self.backlog < BACKLOG.0 && in_flight >= self.window / 2 {
             self.window = (self.window + acked).min(WINDOW_MAX);
         }
         self.wants_query |= self.room() == 0 && self.acked == self.queried;
@@ -177,17 +195,23 @@ impl LineLink {
         (now - at <= FRESH).then_some(queueing)
     }
 
+    /// Whether the last report shows frames that wait in the transport.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.backlog >= BACKLOG.0
+    }
+
     /// The least round trip.
     pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip.least().into()).min(QUIET)
     }
 
     pub(crate) const fn answers(&self) -> bool {
-        self.unanswered.is_none()
+        self.answers
     }
 
     pub(crate) fn is_mute(&self) -> bool {
-        self.unanswered.is_some_and(|count| count >= UNANSWERED_MAX)
+        let unanswered = self.first_queried_at.filter(|_| !self.answers);
+        unanswered.is_some_and(|first| self.queried_at - first >= MUTE_AFTER)
     }
 
     pub(crate) const fn is_drained(&self) -> bool {

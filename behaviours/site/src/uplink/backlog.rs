@@ -22,7 +22,7 @@ const LEVEL_MS: u64 = 30;
 const DEPTH_MAX: u64 = 12;
 /// The announced rate stays this far below the highest one, in percent. Otherwise the noise of the
 /// estimates would evict children all the time.
-const MARGIN_PERCENT: u64 = 22;
+const MARGIN_PERCENT: u64 = 15;
 
 /// The state behind the rate of a backlog.
 #[derive(Debug, Default)]

@@ -15,8 +15,6 @@ use crate::{
 const MODEST: u64 = 1_000_000;
 /// The same if its owner has set a limit: 50 Mbit/s.
 const TRUSTED: u64 = 6_250_000;
-/// Changes of less than this fraction are noise. Each change costs a report to every root.
-const NOISE_DIVISOR: u64 = 8;
 /// Shortest and longest pause between two trials. It doubles while they find nothing.
 const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
 /// Two children that leave as starved within this time refute the estimate.
@@ -45,11 +43,11 @@ impl LineWatch {
             },
             is_measured: it.is_measured,
         });
-        let is_noise = rate.zip(next).is_some_and(|(old, new)| {
-            old.is_measured == new.is_measured
-                && old.bytes_per_s.abs_diff(new.bytes_per_s) <= old.bytes_per_s / NOISE_DIVISOR
-        });
-        if !is_noise {
+        if let Some((old, new)) = rate.as_mut().zip(next)
+            && is_noise(old.bytes_per_s, new.bytes_per_s)
+        {
+            old.is_measured = new.is_measured;
+        } else {
             *rate = next;
             self.trials = 0;
         }
@@ -123,6 +121,12 @@ impl Ctx {
         self.uplink(false)
             .is_some_and(|it| it.bytes_per_s < NARROW_BYTES_PER_S)
     }
+}
+
+/// Whether a new estimate is too close to the `old` one to be worth reports and parent switches.
+/// Samples err low more often than high, and children get only four fifths of a line.
+fn is_noise(old: u64, new: u64) -> bool {
+    (old - old / 5..=old + old / 8).contains(&new)
 }
 
 /// The rate of a line whose owner has set a limit, and so probably knows it. A measurement counts

@@ -169,7 +169,8 @@ impl Upload {
             return false;
         };
         if uplink.is_line {
-            return load.children >= allotted.cap.into();
+            // The children of a backlog try the line themselves.
+            return load.children >= allotted.cap.into() && !(load.is_backlog && load.children > 0);
         }
         let is_asked = membership.share.rate.is_some_and(|it| it.wants_estimates);
         // Padding would delay the timed frames of children.

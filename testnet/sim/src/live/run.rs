@@ -16,6 +16,7 @@ use super::{
     host::{LimitedNode, Peaks},
     outcome::LiveOutcome,
     scenario::{Scenario, World},
+    uplink::wire_bytes,
 };
 use crate::{
     driver::{Driver, DriverOptions, Snapshot, id_of},
@@ -342,7 +343,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The time until all relays have the file, relative to the least that their lines allow.
+    /// The time until all relays have the file, relative to the least that their lines allow. Both
+    /// include packet headers, as the time of one upload does.
     fn times_optimum(&self) -> Option<f64> {
         let (lives, segments) = (&self.audience.lives, &self.audience.segments);
         let delays = segments.iter().flat_map(|it| &it.delays[SENDERS..]);
@@ -351,7 +353,8 @@ impl<'a> Run<'a> {
         let mbit = lives[SOURCE]
             .up_mbit
             .min(all_mbit / (lives.len() - 1) as f64);
-        let optimum_s = (segments.len() * self.segment_bytes()) as f64 / f64::from(bytes_of(mbit));
+        let bytes = wire_bytes(segments.len() * self.segment_bytes());
+        let optimum_s = bytes as f64 / f64::from(bytes_of(mbit));
         self.world.is_file.then(|| took.as_secs_f64() / optimum_s)
     }
 
