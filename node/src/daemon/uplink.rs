@@ -1,6 +1,10 @@
 //! The estimate of the line, stored with the addresses at which it was made.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use opus_config::{
     state::{FileKind, Loaded, StateDir},
@@ -119,8 +123,7 @@ impl StoredUplink {
                 LineEstimate::stored(self.saved.bytes_per_s, self.saved.is_measured, age);
             handle.order(move |core| core.restore_line(estimate));
         }
-        let room = NETWORKS_MAX.saturating_sub(self.networks.len());
-        self.networks.extend(current.into_iter().take(room));
+        adopt(&mut self.networks, current);
         Ok(())
     }
 }
@@ -129,6 +132,20 @@ impl StoredUplink {
 /// late.
 fn has_moved(known: &BTreeSet<String>, current: &BTreeSet<String>) -> bool {
     !known.is_subset(current) && !current.is_subset(known)
+}
+
+/// Adds the networks of the kinds that `known` lacks. Another one of a known kind may be the
+/// successor of an address that has not expired yet.
+fn adopt(known: &mut BTreeSet<String>, current: BTreeSet<String>) {
+    let kinds: BTreeSet<_> = known.iter().map(|it| is_private_v4(it)).collect();
+    let room = NETWORKS_MAX.saturating_sub(known.len());
+    let is_new = |network: &String| !kinds.contains(&is_private_v4(network));
+    known.extend(current.into_iter().filter(is_new).take(room));
+}
+
+/// `None` for an IPv6 network.
+fn is_private_v4(network: &str) -> Option<bool> {
+    network.parse().ok().as_ref().map(Ipv4Addr::is_private)
 }
 
 fn networks(core: &Core) -> BTreeSet<String> {
@@ -156,6 +173,20 @@ mod tests {
         ips.iter()
             .filter_map(|ip| network(ip.parse().unwrap()))
             .collect()
+    }
+
+    #[test]
+    fn new_external_address_is_a_move_once_the_old_one_expires() {
+        let mut known = networks(&["192.168.1.11"]);
+        for current in [
+            &["192.168.1.11", "203.0.113.9"][..],
+            &["192.168.1.11", "203.0.113.9", "198.51.100.4"],
+        ] {
+            assert!(!has_moved(&known, &networks(current)));
+            adopt(&mut known, networks(current));
+        }
+        let current = networks(&["192.168.1.11", "198.51.100.4"]);
+        assert!(has_moved(&known, &current));
     }
 
     #[test]

@@ -86,6 +86,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
 async fn dispatch(cli: Cli, stop: &CancellationToken) -> Result<(), Failure> {
     let socket = cli.socket.filter(|socket| !socket.is_empty());
     let client = until_stopped(stop, node::connect(socket)).await?;
+    if matches!(cli.command, Command::Start(_) | Command::Relay(_)) {
+        tokio::spawn(node::report_limits(client.clone()));
+    }
     match cli.command {
         Command::Start(args) => {
             let ended = stop.run_until_cancelled(Box::pin(start::run(args, client)));

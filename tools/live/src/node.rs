@@ -11,7 +11,7 @@ use opus_apps::AppRef;
 use opus_ipc::{
     client::{self, Attachment, CallError, Client},
     endpoint::{self, Endpoint},
-    message::{AppShow, AttachParams},
+    message::{AppShow, AttachParams, NodeStatus},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,6 +28,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest wait for the greeting of a node that has accepted the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval between two questions about the node's limits. Its status names one for 5 s.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Appended to an event's name for the service of its relays.
 const WEB_SUFFIX: &str = "-web";
@@ -94,6 +97,24 @@ pub(crate) async fn connect(socket: Option<String>) -> Result<Client, Failure> {
             done => return done,
         }
         sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Warns once about each limit of the node that holds back its programs. Never returns.
+pub(crate) async fn report_limits(client: Client) {
+    let mut reported = Vec::new();
+    loop {
+        sleep(LIMIT_INTERVAL).await;
+        let status = client.call(&NodeStatus {}).await;
+        if let Some(key) = status.ok().and_then(|it| it.limited_by)
+            && !reported.contains(&key)
+        {
+            tracing::warn!(
+                "{key} of this node slows down the stream; to lift it: opus-node limit --{} none",
+                key.trim_start_matches("limits.")
+            );
+            reported.push(key);
+        }
     }
 }
 

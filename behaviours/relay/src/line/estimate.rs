@@ -211,7 +211,13 @@ impl Estimator {
         let sample = std::mem::take(sample);
         self.sample.since = drained.is_none().then_some(now);
         let evidence = self.judge(now, &sample, time, &seen);
-        self.conclude(now, rate(sample.bytes, time) + seen.other_rate, evidence);
+        let mut carried = rate(sample.bytes, time) + seen.other_rate;
+        // The line may have been idle for half of such a sample, while frames were on their way.
+        let is_loose = sample.is_burst || sample.idle > time / 10;
+        if is_loose && evidence > Evidence::LowerBound && carried >= self.estimate.bytes_per_s / 2 {
+            carried = carried.max(self.estimate.bytes_per_s);
+        }
+        self.conclude(now, carried, evidence);
         let is_held_back = evidence > Evidence::LowerBound || sample.is_congested();
         if is_long && sample.is_backlogged() && is_held_back {
             self.full_until = now + FULL_FOR;
