@@ -160,13 +160,10 @@ impl Starvation {
             PATIENCE_LONG
         };
         let patience = base + Duration::from_micros(rtt_us.into());
-        let is_starved = judge(cx, &mut self.near, patience, self.deadline)
-            | judge(
-                cx,
-                &mut self.far,
-                patience.max(PATIENCE_LONG),
-                self.deadline,
-            );
+        let rate = self.deadline.and(cx.tree.measured_rate()).unwrap_or(0);
+        // Any member can invent progress, so a distant one counts only while frames are scarce.
+        let is_starved = judge(cx, &mut self.near, patience, rate, self.deadline)
+            | judge(cx, &mut self.far, patience.max(PATIENCE_LONG), rate, None);
         if is_starved {
             self.starve(now);
         }
@@ -232,22 +229,18 @@ fn is_watched(cx: &Ctx<'_>) -> bool {
 /// Removes a `lag` that has ended or has lasted too long. Returns whether it has lasted too long.
 ///
 /// A parent needs longer than the `patience` to pass on a burst. That is in order for a quarter of
-/// the `deadline`, while the frames arrive at half of the stream's rate or more.
+/// the `deadline`, while the frames arrive at half of the stream's `rate` or more.
 fn judge(
     cx: &Ctx<'_>,
     lag: &mut Option<Lag>,
     patience: Duration,
+    rate: u32,
     deadline: Option<Duration>,
 ) -> bool {
     let (now, feed) = (cx.local.now, cx.tree.feed());
     lag.take_if(|it| feed.top(it.flow) >= it.top);
     let is_overdue = |it: &mut Lag| {
         let (lacking, watched) = (now.since(it.since), now.since(it.noted.0));
-        let rate = cx
-            .tree
-            .measured_rate()
-            .filter(|_| deadline.is_some())
-            .unwrap_or(0);
         let is_slow = feed.bytes() - it.noted.1 <= (watched * (rate / 2)).as_secs();
         let is_late = deadline.is_some_and(|deadline| lacking >= deadline / 4);
         lacking >= patience && watched >= SILENCE && (is_slow || is_late)

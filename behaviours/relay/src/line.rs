@@ -224,6 +224,11 @@ impl LineMeter {
             let mut observation = self.observe(acked, busy, has_backlog);
             // A large window takes a whole burst. Without a queue, loss may be what delays it.
             observation.has_backlog |= transport_waits && observation.is_congested;
+            let waiting = self
+                .links
+                .iter()
+                .filter(|&&at| peers.link(at).is_some() && peers.get(at).has_frames());
+            observation.is_backlog_shared = waiting.count() > 1;
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));
@@ -337,6 +342,7 @@ impl LineMeter {
             acked,
             links,
             has_backlog,
+            is_backlog_shared: false,
             is_congested: self.queueing > pace::target(self.estimate().bytes_per_s),
             is_limited: self.other.is_limited,
             other_rate: self.other.rate(),

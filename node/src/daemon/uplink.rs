@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv6Addr},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use opus_config::{
 };
 use opus_core::codec::{self, Limits};
 use opus_runtime::{Core, Handle, LineEstimate, Stopped};
-use opus_transport::net::addr::{ip_of, is_relayed};
+use opus_transport::net::addr::{ip_of, is_global, is_relayed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -137,15 +137,19 @@ fn has_moved(known: &BTreeSet<String>, current: &BTreeSet<String>) -> bool {
 /// Adds the networks of the kinds that `known` lacks. Another one of a known kind may be the
 /// successor of an address that has not expired yet.
 fn adopt(known: &mut BTreeSet<String>, current: BTreeSet<String>) {
-    let kinds: BTreeSet<_> = known.iter().map(|it| is_private_v4(it)).collect();
+    let kinds: BTreeSet<_> = known.iter().map(|it| kind(it)).collect();
     let room = NETWORKS_MAX.saturating_sub(known.len());
-    let is_new = |network: &String| !kinds.contains(&is_private_v4(network));
+    let is_new = |network: &String| !kinds.contains(&kind(network));
     known.extend(current.into_iter().filter(is_new).take(room));
 }
 
-/// `None` for an IPv6 network.
-fn is_private_v4(network: &str) -> Option<bool> {
-    network.parse().ok().as_ref().map(Ipv4Addr::is_private)
+/// Whether `network` is IPv4, and whether it is globally routable.
+fn kind(network: &str) -> Option<(bool, bool)> {
+    let ip = match u64::from_str_radix(network, 16) {
+        Ok(prefix) => Ipv6Addr::from_bits(u128::from(prefix) << 64).into(),
+        Err(_) => network.parse::<IpAddr>().ok()?,
+    };
+    Some((ip.is_ipv4(), is_global(&ip.into())))
 }
 
 fn networks(core: &Core) -> BTreeSet<String> {

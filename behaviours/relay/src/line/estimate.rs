@@ -26,6 +26,10 @@ const BURST_BYTES_MIN: u64 = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(300);
 /// Largest frame on the wire. A sample may exceed the pace by this much.
 const FRAME_BYTES: u64 = 70_000;
+/// The slowest line that is expected, bytes per second.
+pub(super) const LINE_MIN: u64 = 100_000;
+/// Loose samples in a row that it takes to lower the estimate by less than half.
+const LOW_SAMPLES_MIN: u8 = 4;
 /// A sample belongs to a queue that the pace ended this recently.
 const CUT_MEMORY: Duration = Duration::from_secs(5);
 /// Time for which unconfirmed samples cannot lower a confirmed estimate.
@@ -69,6 +73,8 @@ pub(super) struct Observation {
     pub(super) acked: u64,
     /// Number of links that carry frames.
     pub(super) links: usize,
+    /// Whether frames wait for more than one peer.
+    pub(super) is_backlog_shared: bool,
     /// Whether frames wait for the reporting link.
     pub(super) has_backlog: bool,
     pub(super) is_congested: bool,
@@ -90,6 +96,10 @@ pub(super) struct Estimator {
     /// All acknowledged bytes, and the rate of the traffic without reports.
     acked: u64,
     other_rate: u64,
+    /// That rate when the line last had no queue.
+    calm_rate: u64,
+    /// Loose samples in a row that lay far below the estimate, and the best of them.
+    low_samples: (u8, u64),
     /// Whether the last report found a backlog, or other traffic reaches the pace.
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
@@ -111,6 +121,7 @@ struct RateSample {
     reports: u32,
     backlogged: u32,
     congested: u32,
+    shared: u32,
     /// Time after reports that found neither a backlog nor a queue, and the last such report.
     idle: Duration,
     idle_since: Option<Time>,
@@ -211,13 +222,15 @@ impl Estimator {
         let sample = std::mem::take(sample);
         self.sample.since = drained.is_none().then_some(now);
         let evidence = self.judge(now, &sample, time, &seen);
-        let mut carried = rate(sample.bytes, time) + seen.other_rate;
-        // The line may have been idle for half of such a sample, while frames were on their way.
-        let is_loose = sample.is_burst || sample.idle > time / 10;
-        if is_loose && evidence > Evidence::LowerBound && carried >= self.estimate.bytes_per_s / 2 {
-            carried = carried.max(self.estimate.bytes_per_s);
+        let carried = rate(sample.bytes, time) + seen.other_rate;
+        if evidence == Evidence::LowerBound {
+            self.conclude(now, carried, evidence);
+        } else if sample.is_burst || sample.idle > time / 10 {
+            self.conclude_loosely(now, carried, evidence);
+        } else {
+            self.low_samples = (0, 0);
+            self.conclude(now, carried, evidence);
         }
-        self.conclude(now, carried, evidence);
         let is_held_back = evidence > Evidence::LowerBound || sample.is_congested();
         if is_long && sample.is_backlogged() && is_held_back {
             self.full_until = now + FULL_FOR;
@@ -236,7 +249,15 @@ impl Estimator {
         }
         let pace = seen.pace.unwrap_or(u64::MAX / 4);
         self.has_demand = seen.other_rate >= pace / 4 * 3;
-        let evidence = if seen.is_congested && (seen.pace.is_none() || seen.other_rate > 2 * pace) {
+        if !seen.is_congested {
+            self.calm_rate = seen.other_rate;
+        } else if now - self.latest_at > SAMPLE_TIME.1 {
+            self.calm_rate = 0;
+        }
+        // Nothing shows whether this traffic waits. A queue is its own only if both rose together.
+        let has_risen = seen.other_rate >= LINE_MIN.max(self.calm_rate / 4 * 5);
+        let is_unpaced = seen.pace.is_none() || seen.other_rate > 2 * pace;
+        let evidence = if seen.is_congested && has_risen && is_unpaced {
             Evidence::Unconfirmed
         } else {
             Evidence::LowerBound
@@ -270,10 +291,28 @@ impl Estimator {
             Evidence::Certain
         } else if sample.is_congested() {
             Evidence::Confirmed
-        } else if seen.links > 1 && !sample.is_limited && time >= SAMPLE_TIME.0 {
+        } else if sample.shared * 2 >= sample.reports && !sample.is_limited && time >= SAMPLE_TIME.0
+        {
             Evidence::Unconfirmed
         } else {
             Evidence::LowerBound
+        }
+    }
+
+    /// Handles a sample in which a full line may have been idle for half of the time, while frames
+    /// were on their way.
+    fn conclude_loosely(&mut self, now: Time, rate: u64, evidence: Evidence) {
+        let known = self.estimate.bytes_per_s;
+        let (count, best) = std::mem::take(&mut self.low_samples);
+        if rate >= known / 8 * 7 {
+            self.conclude(now, rate.max(known), evidence);
+        } else if rate < known / 2 {
+            self.conclude(now, rate, evidence);
+        } else if count + 1 < LOW_SAMPLES_MIN {
+            self.low_samples = (count + 1, best.max(rate));
+        } else {
+            self.full_rate = Some(rate);
+            self.conclude(now, best.max(rate), evidence);
         }
     }
 
@@ -324,6 +363,7 @@ impl RateSample {
         self.bytes += seen.acked;
         self.reports += 1;
         self.backlogged += u32::from(seen.has_backlog);
+        self.shared += u32::from(seen.is_backlog_shared);
         self.congested += u32::from(seen.is_congested);
         self.is_limited |= seen.is_limited;
         if let Some(pace) = seen.pace {

@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::estimate::{self, Estimator, LineEstimate};
+use super::estimate::{self, Estimator, LINE_MIN, LineEstimate};
 use crate::peer::line_link::INTERVAL;
 
 /// The standing queue that counts as congestion, beyond two packets. LEDBAT's 100 ms would starve
 /// an upload with BBR, which keeps only a few milliseconds queued.
 const TARGET: Duration = Duration::from_millis(4);
 const TWO_PACKETS_BYTES: u64 = 3_000;
-/// The slowest line that is expected, bytes per second.
-const LINE_MIN: u64 = 100_000;
 /// The lowest pace, bytes per second. It keeps the reports flowing that show the end of a queue.
 const RATE_MIN: u64 = 12_000;
 /// Pace of a node that does not need its whole line, percent of the estimate.

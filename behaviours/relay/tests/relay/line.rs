@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::{Buf, Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
-use opus_relay::{Command, Config, Forward, LineCommand};
+use opus_relay::{Command, Config, Forward, LineCommand, Uploaded};
 
 const OVERLAY: OverlayId = OverlayId(7);
 const PEERS: usize = 5;
@@ -31,6 +31,8 @@ struct Bed {
     /// Unused bytes of the line, the pace and the stream.
     credits: [f64; 3],
     queue_ms: Vec<f64>,
+    /// Bytes that the source has passed to the transports.
+    sent: usize,
 }
 
 struct Peer {
@@ -114,6 +116,7 @@ impl Bed {
             queue: VecDeque::new(),
             credits: [0.0; 3],
             queue_ms: Vec::new(),
+            sent: 0,
         };
         bed.run(1);
         bed.stream_mbit = stream_mbit;
@@ -161,6 +164,7 @@ impl Bed {
                 has_more = self.source.poll_send(self.now, id(index), &mut out, 1);
                 self.credits[1] -= out.len() as f64 * PACKET_WIRE / PACKET as f64;
                 peer.transport.extend_from_slice(&out);
+                self.sent += out.len();
             }
             peer.credit = peer.credit.min(PACKET_WIRE) + bytes_per_step(peer.mbit);
         }
@@ -277,11 +281,40 @@ fn slow_peer_says_nothing_about_the_line() {
         let mut bed = Bed::new(20.0, 3.0, children, 40);
         bed.peers[0].mbit = 1.0;
         bed.run(10);
-        assert!(!bed.estimate().1);
+        assert!(!bed.estimate().1, "{children} children");
         assert!(
             bed.peers[0].transport.len() < 200_000,
             "the window bounds its backlog"
         );
+    }
+}
+
+#[test]
+fn queue_of_the_owner_does_not_measure_steady_traffic_without_reports() {
+    let mut bed = Bed::new(20.0, 0.0, 1, 20);
+    for second in 1..=15 {
+        bed.owner.0 = if second > 6 { 60 } else { 0 };
+        let uploaded = Uploaded {
+            bytes: second * 250_000,
+            limit_waits: 0,
+        };
+        bed.source.count_upload(bed.now, uploaded);
+        bed.run(1);
+    }
+    assert!(bed.source.pace().is_some(), "the queue is noticed");
+    assert!(!bed.estimate().1, "{:?}", bed.estimate());
+}
+
+#[test]
+fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
+    for (line_mbit, round_trip_ms) in [(2.0, 40), (8.0, 100), (200.0, 20)] {
+        let mut bed = Bed::new(line_mbit, 0.0, 1, round_trip_ms);
+        bed.is_lent = true;
+        bed.source.command(bed.now, Command::Line(LineCommand::Try));
+        bed.run(5);
+        let (fraction, _) = bed.estimate();
+        assert!((0.7..=1.2).contains(&fraction), "{line_mbit}: {fraction}");
+        assert!(bed.sent < 16 << 20, "{line_mbit}: {}", bed.sent);
     }
 }
 

@@ -78,6 +78,11 @@ impl Gauge {
         self.samples.len() >= MEAN_SETTLED
     }
 
+    /// About the seconds for which frames have flowed, up to [`SAMPLES_MAX`].
+    pub(super) fn age_s(&self) -> u64 {
+        self.samples.len() as u64
+    }
+
     pub(super) fn latest(&self) -> u64 {
         self.samples.back().copied().unwrap_or(0)
     }

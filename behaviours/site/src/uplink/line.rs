@@ -59,7 +59,7 @@ impl LineWatch {
             let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
             now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
         } else {
-            let has_failed = self.estimate.bytes_per_s < MODEST;
+            let has_failed = self.estimate.bytes_per_s < MODEST && self.trials < 2;
             self.tried_at
                 .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.1)
         };
@@ -124,9 +124,9 @@ impl Ctx {
 }
 
 /// Whether a new estimate is too close to the `old` one to be worth reports and parent switches.
-/// Samples err low more often than high, and children get only four fifths of a line.
+/// The pace of a line that is an eighth slower still covers the children's four fifths.
 fn is_noise(old: u64, new: u64) -> bool {
-    (old - old / 5..=old + old / 8).contains(&new)
+    old.abs_diff(new) <= old / 8
 }
 
 /// The rate of a line whose owner has set a limit, and so probably knows it. A measurement counts

@@ -38,6 +38,8 @@ const SURCHARGE_US: u32 = 25_000;
 const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
+/// The leaves of a timed stream spread their first trials over this many seconds.
+const TRIALS_SPREAD_S: u64 = 16;
 
 /// The upload of the whole node.
 #[derive(Debug, Default)]
@@ -164,8 +166,10 @@ impl Upload {
         allotted: divide::Children,
     ) -> bool {
         let gauge = self.gauges.get(&membership.overlay);
-        let is_flowing = gauge.is_some_and(|it| it.mean() > 0) && load.rate > 0;
-        let Some(uplink) = membership.uplink(ctx).filter(|_| is_flowing) else {
+        let age_s = gauge.map_or(0, Gauge::age_s);
+        let may_grow = ctx.policy.restraint != Restraint::NoNewWork;
+        let is_useful = age_s > 0 && load.rate > 0 && may_grow;
+        let Some(uplink) = membership.uplink(ctx).filter(|_| is_useful) else {
             return false;
         };
         if uplink.is_line {
@@ -173,8 +177,9 @@ impl Upload {
             return load.children >= allotted.cap.into() && !(load.is_backlog && load.children > 0);
         }
         let is_asked = membership.share.rate.is_some_and(|it| it.wants_estimates);
-        // Padding would delay the timed frames of children.
-        is_asked && uplink.proven.is_some() && (load.is_backlog || load.children == 0)
+        // Padding would delay the timed frames of children. Siblings pad their parent in turn.
+        let is_free = load.children == 0 && age_s > ctx.me.id.folded() % TRIALS_SPREAD_S;
+        is_asked && uplink.proven.is_some() && (load.is_backlog || is_free)
     }
 
     /// At the root: computes the stream rate, and announces it if it changed.
