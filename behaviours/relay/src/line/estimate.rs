@@ -225,7 +225,7 @@ impl Estimator {
         let carried = rate(sample.bytes, time) + seen.other_rate;
         if evidence == Evidence::LowerBound {
             self.conclude(now, carried, evidence);
-        } else if sample.is_burst || sample.idle > time / 10 {
+        } else if evidence < Evidence::Certain || sample.is_burst || sample.idle > time / 10 {
             self.conclude_loosely(now, carried, evidence);
         } else {
             self.low_samples = (0, 0);
@@ -299,8 +299,8 @@ impl Estimator {
         }
     }
 
-    /// Handles a sample in which a full line may have been idle for half of the time, while frames
-    /// were on their way.
+    /// Handles a sample in which a full line may have been idle for half of the time: while frames
+    /// were on their way, or after a cut of the pace.
     fn conclude_loosely(&mut self, now: Time, rate: u64, evidence: Evidence) {
         let known = self.estimate.bytes_per_s;
         let (count, best) = std::mem::take(&mut self.low_samples);

@@ -17,6 +17,8 @@ const MODEST: u64 = 1_000_000;
 const TRUSTED: u64 = 6_250_000;
 /// Shortest and longest pause between two trials. It doubles while they find nothing.
 const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
+/// Children may leave before their frames have measured the line. A trial follows after this time.
+const SUSPECT_DELAY: Duration = Duration::from_secs(2);
 /// Two children that leave as starved within this time refute the estimate.
 const STARVED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -29,6 +31,8 @@ pub(super) struct LineWatch {
     trials: u32,
     /// The child that last left as starved.
     starved: Option<(NodeId, Time)>,
+    /// Whether a child has left as starved since the last trial.
+    is_suspect: bool,
 }
 
 impl LineWatch {
@@ -53,10 +57,14 @@ impl LineWatch {
         }
     }
 
-    /// The command for a trial, if one is due. Call it while a tree needs more than the estimate.
-    pub(super) fn poll_trial(&mut self, now: Time) -> Option<LineCommand> {
-        let is_due = if self.estimate.is_measured {
-            let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
+    /// The command for a trial, if one is due. `wants_more`: a tree needs more than the estimate.
+    pub(super) fn poll_trial(&mut self, now: Time, wants_more: bool) -> Option<LineCommand> {
+        let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
+        let is_due = if let Some((_, at)) = self.starved.filter(|_| self.is_suspect) {
+            now >= at + SUSPECT_DELAY && self.tried_at.is_none_or(|at| now >= at + pause)
+        } else if !wants_more {
+            false
+        } else if self.estimate.is_measured {
             now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
         } else {
             let has_failed = self.estimate.bytes_per_s < MODEST && self.trials < 2;
@@ -68,11 +76,13 @@ impl LineWatch {
         }
         self.tried_at = Some(now);
         self.trials += 1;
+        self.is_suspect = false;
         Some(LineCommand::Try)
     }
 
     /// Records that `child` has left as starved. Returns the command if it is the second one.
     pub(super) fn on_starved(&mut self, now: Time, child: NodeId) -> Option<LineCommand> {
+        self.is_suspect = true;
         let (other, at) = self.starved.replace((child, now))?;
         // A recent measurement already explains it.
         let is_explained =
@@ -142,5 +152,41 @@ fn beside_limit(line: LineRate, limit: u64) -> LineRate {
     LineRate {
         bytes_per_s,
         ..line
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds in which trials start.
+    fn trials(watch: &mut LineWatch, wants_more: bool) -> Vec<u64> {
+        let is_tried = |&at: &u64| watch.poll_trial(Time::from_secs(at), wants_more).is_some();
+        (1..600).filter(is_tried).collect()
+    }
+
+    fn watch(bytes_per_s: u64, is_measured: bool) -> LineWatch {
+        let mut watch = LineWatch::default();
+        let estimate = LineEstimate::stored(bytes_per_s, is_measured, Duration::ZERO);
+        watch.update(&mut None, Some(estimate));
+        watch
+    }
+
+    #[test]
+    fn trials_need_demand_and_become_rare() {
+        assert_eq!(trials(&mut watch(MODEST, true), false), []);
+        assert_eq!(
+            trials(&mut watch(MODEST, true), true),
+            [15, 45, 105, 225, 465]
+        );
+        assert_eq!(trials(&mut watch(2 * MODEST, false), true), [1]);
+        assert_eq!(trials(&mut watch(0, false), true), [1, 241]);
+    }
+
+    #[test]
+    fn starved_child_causes_one_trial() {
+        let mut watch = watch(MODEST, false);
+        watch.on_starved(Time::from_secs(1), NodeId::from_index(1));
+        assert_eq!(trials(&mut watch, false), [3]);
     }
 }

@@ -78,8 +78,8 @@ impl Upload {
         traffic: &Traffic,
     ) {
         self.line.update(&mut ctx.line, traffic.line);
-        if self.wants_more
-            && let Some(trial) = self.line.poll_trial(now)
+        if ctx.policy.restraint != Restraint::NoNewWork
+            && let Some(trial) = self.line.poll_trial(now, self.wants_more)
         {
             ctx.relay(opus_relay::Command::Line(trial));
         }
@@ -167,8 +167,7 @@ impl Upload {
     ) -> bool {
         let gauge = self.gauges.get(&membership.overlay);
         let age_s = gauge.map_or(0, Gauge::age_s);
-        let may_grow = ctx.policy.restraint != Restraint::NoNewWork;
-        let is_useful = age_s > 0 && load.rate > 0 && may_grow;
+        let is_useful = age_s > 0 && load.rate > 0;
         let Some(uplink) = membership.uplink(ctx).filter(|_| is_useful) else {
             return false;
         };
