@@ -55,7 +55,7 @@ impl Namespaces {
             panic!("{test} did not end: {output:?}");
         };
         let (printed, errors) = (printed(&output), errors(&output));
-        assert!(printed.contains("ok. 1 passed"), "{printed}{errors}");
+        assert!(printed.contains("ok. 1 passed"), "{errors}{printed}");
         eprint!("{errors}");
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Upload {
         traffic: &Traffic,
     ) {
         self.line.update(&mut ctx.line, traffic.line);
-        if ctx.policy.restraint != Restraint::NoNewWork
+        if ctx.policy.restraint == Restraint::None
             && let Some(trial) = self.line.poll_trial(now, self.wants_more)
         {
             ctx.relay(opus_relay::Command::Line(trial));
