@@ -180,7 +180,7 @@ impl LineMeter {
         self.other.count(now, uploaded);
         if self.has_other_traffic() {
             self.on_busy(now);
-            self.estimator.on_other(now, self.observe(0, 0, false));
+            self.estimator.on_other(now, self.observe(now, 0, 0, false));
         }
     }
 
@@ -221,7 +221,7 @@ impl LineMeter {
         if acked > 0 {
             let links = || self.links.iter().filter_map(|&at| peers.link(at));
             let busy = links().filter(|link| link.carries_frames(now)).count();
-            let mut observation = self.observe(acked, busy, has_backlog);
+            let mut observation = self.observe(now, acked, busy, has_backlog);
             // A large window takes a whole burst. Without a queue, loss may be what delays it.
             observation.has_backlog |= transport_waits && observation.is_congested;
             let waiting = self
@@ -307,7 +307,7 @@ impl LineMeter {
         let witnessed = reported(|link, now| link.has_base && link.is_witness(now)).min();
         let witnessed = witnessed.or(reported(LineLink::is_witness).max());
         self.queueing = witnessed.map_or(Duration::ZERO, |it| it.min(loaded.unwrap_or(it)));
-        let target = pace::target(self.estimate().bytes_per_s);
+        let target = pace::target(self.estimator.packet_rate(now));
         self.is_suspect = loaded.map_or(self.has_other_traffic(), |it| it > target);
         let interval = if self.is_suspect {
             INTERVAL
@@ -337,13 +337,13 @@ impl LineMeter {
         }
     }
 
-    fn observe(&self, acked: u64, links: usize, has_backlog: bool) -> Observation {
+    fn observe(&self, now: Time, acked: u64, links: usize, has_backlog: bool) -> Observation {
         Observation {
             acked,
             links,
             has_backlog,
             is_backlog_shared: false,
-            is_congested: self.queueing > pace::target(self.estimate().bytes_per_s),
+            is_congested: self.queueing > pace::target(self.estimator.packet_rate(now)),
             is_limited: self.other.is_limited,
             other_rate: self.other.rate(),
             pace: self.pace.rate(),

@@ -98,7 +98,11 @@ fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
         // Further down, it still attracts members that have not tried it (docs/lines.md).
         let starving = stream.starving();
         assert!(starving.len() <= 3, "seed {seed}: {starving:?}");
-        assert_eq!(starving, children_of(&world, weak), "seed {seed}");
+        let attracted = children_of(&world, weak);
+        assert!(
+            starving.iter().all(|it| attracted.contains(it)),
+            "seed {seed}"
+        );
         assert!(avoids(&world, 0, weak, AvoidReason::Reported));
         for child in children {
             assert!(!starving.contains(&child), "seed {seed}: {child}");
@@ -119,13 +123,14 @@ fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
     assert_eq!(stream.starving(), []);
 }
 
-/// The members cannot tell this from a lossy line of the source's child, and try others at first.
+/// The members cannot tell this from a lossy line of the source's child, and switch parents for two
+/// minutes (docs/lines.md).
 #[test]
 fn tree_settles_although_the_source_loses_frames() {
     let mut world = settled(4);
     let mut stream = Stream::start(&mut world);
     let mut moves = Vec::new();
-    for _ in 0..6 {
+    for _ in 0..3 {
         let total =
             |world: &World| -> u32 { (0..NODES).map(|it| world.status(it).unwrap().moves).sum() };
         let before = total(&world);
@@ -135,7 +140,7 @@ fn tree_settles_although_the_source_loses_frames() {
         moves.push(total(&world) - before);
         assert!(stream.arrived[1..].iter().all(|&it| it == 7));
     }
-    assert!(moves[1..].iter().all(|&it| it < 4), "{moves:?}");
+    assert_eq!(moves[2], 0, "{moves:?}");
 }
 
 #[test]

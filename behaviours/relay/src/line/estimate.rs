@@ -100,6 +100,8 @@ pub(super) struct Estimator {
     calm_rate: u64,
     /// Loose samples in a row that lay far below the estimate, and the best of them.
     low_samples: (u8, u64),
+    /// The estimate before it fell without certain evidence, and the end of that memory.
+    earlier_rate: (u64, Time),
     /// Whether the last report found a backlog, or other traffic reaches the pace.
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
@@ -158,6 +160,14 @@ impl Estimator {
 
     pub(super) const fn has_demand(&self) -> bool {
         self.has_demand
+    }
+
+    /// The rate at which single packets probably leave. Another user's upload lowers the estimate,
+    /// and must not make its own queue look like a few slow packets.
+    pub(super) fn packet_rate(&self, now: Time) -> u64 {
+        let (rate, until) = self.earlier_rate;
+        let earlier = if now < until { rate } else { 0 };
+        self.estimate.bytes_per_s.max(earlier)
     }
 
     pub(super) const fn acked(&self) -> u64 {
@@ -307,6 +317,7 @@ impl Estimator {
         if rate >= known / 8 * 7 {
             self.conclude(now, rate.max(known), evidence);
         } else if rate < known / 2 {
+            self.earlier_rate = (self.packet_rate(now), now + CONFIRMED_FOR);
             self.conclude(now, rate, evidence);
         } else if count + 1 < LOW_SAMPLES_MIN {
             self.low_samples = (count + 1, best.max(rate));
@@ -319,6 +330,9 @@ impl Estimator {
     fn conclude(&mut self, now: Time, rate: u64, evidence: Evidence) {
         self.latest = rate;
         self.latest_at = now;
+        if evidence == Evidence::Certain {
+            self.earlier_rate.0 = 0;
+        }
         let is_full = evidence > Evidence::LowerBound;
         let before = std::mem::replace(&mut self.full_rate, is_full.then_some(rate));
         // One sample may span the start of a queue, or a transport's slow start.

@@ -90,7 +90,7 @@ impl LinePace {
         self.next_step = now + INTERVAL.max(round_trip + INTERVAL / 2);
         let (estimate, recent) = (estimator.estimate(), estimator.recent_rate(now));
         self.adopt(estimate);
-        if queueing > target(estimate.bytes_per_s) && recent > 0 {
+        if queueing > target(estimator.packet_rate(now)) && recent > 0 {
             self.cut(now, queueing, estimator);
             estimator.on_cut(now);
             return;

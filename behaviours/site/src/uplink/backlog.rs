@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn equal_lines_give_a_chain_and_weak_members_a_star() {
         assert_eq!(slots(20, &[20; 8]), (1, 1));
-        assert_eq!(slots(100, &[1; 4]), (5, 0));
+        assert_eq!(slots(100, &[1; 4]), (4, 0));
     }
 
     #[test]

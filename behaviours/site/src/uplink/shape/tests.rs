@@ -44,7 +44,7 @@ impl Root {
 fn measured(mbit: u32, load_percent: u8) -> Rate {
     Rate {
         is_backlog: false,
-        wants_estimates: false,
+        wants_estimates: true,
         bytes_per_s: mbit * 125_000,
         measured: true,
         load_percent: Some(load_percent),
