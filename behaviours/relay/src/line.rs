@@ -228,7 +228,7 @@ impl LineMeter {
                 .links
                 .iter()
                 .filter(|&&at| peers.link(at).is_some() && peers.get(at).has_frames());
-            observation.is_backlog_shared = waiting.count() > 1;
+            observation.waiting = waiting.count();
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));
@@ -342,7 +342,7 @@ impl LineMeter {
             acked,
             links,
             has_backlog,
-            is_backlog_shared: false,
+            waiting: 0,
             is_congested: self.queueing > pace::target(self.estimator.packet_rate(now)),
             is_limited: self.other.is_limited,
             other_rate: self.other.rate(),

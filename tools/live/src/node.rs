@@ -100,8 +100,8 @@ pub(crate) async fn connect(socket: Option<String>) -> Result<Client, Failure> {
     }
 }
 
-/// Warns once about each limit of the node that holds back its programs. Never returns.
-pub(crate) async fn report_limits(client: Client) {
+/// Warns once about each limit of the node that holds back its programs.
+pub(crate) async fn report_limits(client: Client) -> ! {
     let mut reported = Vec::new();
     loop {
         sleep(LIMIT_INTERVAL).await;

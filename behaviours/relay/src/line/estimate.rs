@@ -73,8 +73,8 @@ pub(super) struct Observation {
     pub(super) acked: u64,
     /// Number of links that carry frames.
     pub(super) links: usize,
-    /// Whether frames wait for more than one peer.
-    pub(super) is_backlog_shared: bool,
+    /// Number of links for which frames wait.
+    pub(super) waiting: usize,
     /// Whether frames wait for the reporting link.
     pub(super) has_backlog: bool,
     pub(super) is_congested: bool,
@@ -377,7 +377,7 @@ impl RateSample {
         self.bytes += seen.acked;
         self.reports += 1;
         self.backlogged += u32::from(seen.has_backlog);
-        self.shared += u32::from(seen.is_backlog_shared);
+        self.shared += u32::from(seen.waiting > 1);
         self.congested += u32::from(seen.is_congested);
         self.is_limited |= seen.is_limited;
         if let Some(pace) = seen.pace {
