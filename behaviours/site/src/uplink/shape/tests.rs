@@ -86,8 +86,12 @@ fn new_root_keeps_the_load_while_members_rejoin() {
         announced: Some(measured(3, 60)),
         ..Root::default()
     };
-    assert_eq!(root.stream(4, 3, &audience([]))[3], measured(3, 60));
-    assert_eq!(root.stream(8, 3, &audience([]))[7], measured(3, 35));
+    let alone = |load| Rate {
+        wants_estimates: false,
+        ..measured(3, load)
+    };
+    assert_eq!(root.stream(4, 3, &audience([]))[3], alone(60));
+    assert_eq!(root.stream(8, 3, &audience([]))[7], alone(35));
 }
 
 #[test]
