@@ -93,11 +93,9 @@ pub(super) struct Estimator {
     /// The rate of the last sample, and its end.
     latest: u64,
     latest_at: Time,
-    /// All acknowledged bytes, and the rate of the traffic without reports.
+    /// All acknowledged bytes.
     acked: u64,
-    other_rate: u64,
-    /// That rate when the line last had no queue.
-    calm_rate: u64,
+    other: OtherRate,
     /// Loose samples in a row that lay far below the estimate, and the best of them.
     low_samples: (u8, u64),
     /// The estimate before it fell without certain evidence, and the end of that memory.
@@ -111,6 +109,14 @@ pub(super) struct Estimator {
     confirmed_until: Time,
     full_until: Time,
     cut_at: Option<Time>,
+}
+
+/// The rate of the traffic without reports.
+#[derive(Debug, Default)]
+struct OtherRate {
+    latest: u64,
+    /// When the line last had no queue.
+    calm: u64,
 }
 
 /// Sums over the reports of one sample.
@@ -175,7 +181,7 @@ impl Estimator {
     }
 
     pub(super) const fn other_rate(&self) -> u64 {
-        self.other_rate
+        self.other.latest
     }
 
     /// The rate that the line has carried just now; 0 if it is unknown.
@@ -212,7 +218,7 @@ impl Estimator {
     /// Adds a report. `drained`: the link's round trip, if nothing remains in flight on any link.
     pub(super) fn on_acked(&mut self, now: Time, seen: Observation, drained: Option<Duration>) {
         self.acked += seen.acked;
-        self.other_rate = seen.other_rate;
+        self.other.latest = seen.other_rate;
         self.has_demand = seen.has_backlog;
         self.drained_at = drained.map(|_| now);
         let sample = &mut self.sample;
@@ -249,7 +255,7 @@ impl Estimator {
 
     /// Takes a sample of traffic that has no reports, unless frames are measured.
     pub(super) fn on_other(&mut self, now: Time, seen: Observation) {
-        self.other_rate = seen.other_rate;
+        self.other.latest = seen.other_rate;
         let is_running = self
             .sample
             .since
@@ -260,12 +266,12 @@ impl Estimator {
         let pace = seen.pace.unwrap_or(u64::MAX / 4);
         self.has_demand = seen.other_rate >= pace / 4 * 3;
         if !seen.is_congested {
-            self.calm_rate = seen.other_rate;
+            self.other.calm = seen.other_rate;
         } else if now - self.latest_at > SAMPLE_TIME.1 {
-            self.calm_rate = 0;
+            self.other.calm = 0;
         }
         // Nothing shows whether this traffic waits. A queue is its own only if both rose together.
-        let has_risen = seen.other_rate >= LINE_MIN.max(self.calm_rate / 4 * 5);
+        let has_risen = seen.other_rate >= LINE_MIN.max(self.other.calm / 4 * 5);
         let is_unpaced = seen.pace.is_none() || seen.other_rate > 2 * pace;
         let evidence = if seen.is_congested && has_risen && is_unpaced {
             Evidence::Unconfirmed

@@ -62,7 +62,7 @@ pub(crate) struct LineLink {
     queried_at: Time,
     /// Whether a query must leave even without frames.
     pub(crate) wants_query: bool,
-    first_queried_at: Option<Time>,
+    first_contact: FirstContact,
     answers: bool,
     /// The wait in the transport, according to the last report.
     backlog: Duration,
@@ -70,12 +70,18 @@ pub(crate) struct LineLink {
     round_trip: QueueingEstimator,
     /// Like `there`, without the guess about the first report. A wrong one would close the window.
     observed: QueueingEstimator,
-    /// The line's queue when the last query left.
-    line_at_query: Duration,
     /// The queueing delay in the last report, and its arrival.
     reported: Option<(Duration, Time)>,
     /// Whether a report has arrived while the line had no queue, so that the least delay has none.
     pub(crate) has_base: bool,
+}
+
+/// The queries that precede a peer's first report.
+#[derive(Debug, Default)]
+struct FirstContact {
+    first_queried_at: Option<Time>,
+    /// The line's queue when the last query left.
+    line_at_query: Duration,
 }
 
 impl LineLink {
@@ -93,13 +99,12 @@ impl LineLink {
             written_at: None,
             queried_at: Time::ZERO,
             wants_query: false,
-            first_queried_at: None,
+            first_contact: FirstContact::default(),
             answers: false,
             backlog: Duration::ZERO,
             there: QueueingEstimator::default(),
             round_trip: QueueingEstimator::default(),
             observed: QueueingEstimator::default(),
-            line_at_query: Duration::ZERO,
             reported: None,
             has_base: false,
         }
@@ -123,11 +128,11 @@ impl LineLink {
 
     /// Records a query while the line queues for `line`, and returns its number.
     pub(crate) fn query(&mut self, now: Time, line: Duration) -> u64 {
-        self.line_at_query = line;
+        self.first_contact.line_at_query = line;
         self.queried = self.written;
         self.queried_at = now;
         self.wants_query = false;
-        self.first_queried_at.get_or_insert(now);
+        self.first_contact.first_queried_at.get_or_insert(now);
         self.written
     }
 
@@ -155,7 +160,7 @@ impl LineLink {
         if !std::mem::replace(&mut self.answers, true) {
             // The first report has passed the line's queue, which is no part of the path. A queue
             // that began or ended meanwhile may have missed it.
-            let line_us = u32::try_from(line.min(self.line_at_query).as_micros())
+            let line_us = u32::try_from(line.min(self.first_contact.line_at_query).as_micros())
                 .unwrap_or(0)
                 .min(round_trip_us);
             self.there
@@ -210,7 +215,10 @@ impl LineLink {
     }
 
     pub(crate) fn is_mute(&self) -> bool {
-        let unanswered = self.first_queried_at.filter(|_| !self.answers);
+        let unanswered = self
+            .first_contact
+            .first_queried_at
+            .filter(|_| !self.answers);
         unanswered.is_some_and(|first| self.queried_at - first >= MUTE_AFTER)
     }
 
