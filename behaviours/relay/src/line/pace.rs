@@ -101,7 +101,7 @@ impl LinePace {
         // Frames that wait for a limit or a slow peer do not test the pace.
         let is_tested = estimator.has_demand() && rate <= recent + recent / 2;
         self.rate = if carried.is_some_and(|it| it >= percent(self.knee, 75)) {
-            // Nobody else has taken the line, so the queue was this node's own.
+            // This node kept most of its rate, so the queue was probably its own.
             Some(rate.max(percent(self.knee, BELOW_KNEE_PERCENT)))
         } else if is_tested {
             Some(self.raised(rate))

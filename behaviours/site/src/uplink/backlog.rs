@@ -38,7 +38,7 @@ impl Backlog {
         std::mem::replace(&mut self.until, now + HOLD) <= now
     }
 
-    /// Whether the last rate was far below the one that the source's line allows.
+    /// Whether the last rate was below two thirds of the source's budget.
     pub(super) const fn is_held_by_members(&self) -> bool {
         self.is_held_by_members
     }
