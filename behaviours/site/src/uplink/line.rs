@@ -38,7 +38,11 @@ pub(super) struct LineWatch {
 impl LineWatch {
     /// Updates `rate` from the relay's estimate.
     pub(super) fn update(&mut self, rate: &mut Option<LineRate>, estimate: Option<LineEstimate>) {
-        self.estimate = estimate.unwrap_or_default();
+        let before = std::mem::replace(&mut self.estimate, estimate.unwrap_or_default());
+        if before.bytes_per_s > 0 && self.estimate.bytes_per_s == 0 {
+            // The node has moved, and its earlier trials concern another line.
+            *self = Self::default();
+        }
         let next = estimate.map(|it| LineRate {
             bytes_per_s: if it.is_measured {
                 it.bytes_per_s
@@ -60,18 +64,19 @@ impl LineWatch {
     /// The command for a trial, if one is due. `wants_more`: a tree needs more than the estimate.
     pub(super) fn poll_trial(&mut self, now: Time, wants_more: bool) -> Option<LineCommand> {
         let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
-        let is_due = if let Some((_, at)) = self.starved.filter(|_| self.is_suspect) {
-            now >= at + SUSPECT_DELAY && self.tried_at.is_none_or(|at| now >= at + pause)
-        } else if !wants_more {
-            false
-        } else if self.estimate.is_measured {
+        let is_suspect = self.is_suspect
+            && self
+                .starved
+                .is_some_and(|(_, at)| now >= at + SUSPECT_DELAY)
+            && self.tried_at.is_none_or(|at| now >= at + pause);
+        let may_gain = if self.estimate.is_measured {
             now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
         } else {
             let has_failed = self.estimate.bytes_per_s < MODEST && self.trials < 2;
             self.tried_at
                 .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.1)
         };
-        if !is_due {
+        if !(is_suspect || wants_more && may_gain) {
             return None;
         }
         self.tried_at = Some(now);
@@ -181,6 +186,14 @@ mod tests {
         );
         assert_eq!(trials(&mut watch(2 * MODEST, false), true), [1]);
         assert_eq!(trials(&mut watch(0, false), true), [1, 241]);
+    }
+
+    #[test]
+    fn new_line_is_tried_at_once() {
+        let mut watch = watch(2 * MODEST, false);
+        assert!(watch.poll_trial(Time::ZERO, true).is_some());
+        watch.update(&mut None, Some(LineEstimate::default()));
+        assert_eq!(trials(&mut watch, true), [1, 241]);
     }
 
     #[test]
