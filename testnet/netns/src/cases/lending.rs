@@ -31,7 +31,11 @@ const START_S: u32 = 3;
 const START_LOST_MAX: u64 = 500;
 
 /// Bytes per second that a node may send while it carries nothing, acknowledgements included.
-const IDLE_BYTES_PER_S: u64 = 20_000;
+const IDLE_BYTES_PER_S: f64 = 20_000.0;
+
+/// Seconds over which that rate is measured. They must outweigh the bursts of a new network:
+/// each AutoNAT dial-back costs a QUIC handshake of 10 kB.
+const IDLE_S: u32 = 10;
 
 /// The source has a limit too, so that sinks with capacity must displace weak ones below it.
 /// Returns the time until all have joined and that has happened.
@@ -119,7 +123,7 @@ pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Res
         .await?;
     let took = begun.elapsed();
     stream.send(6).await?;
-    ensure_idle(bed, &mut stream, "p2", 8).await?;
+    ensure_idle(bed, &mut stream, "p2").await?;
     ensure_received(bed, &stream, 0.99).await?;
     let banned = bed.logged("PEER_ABUSE");
     ensure!(banned.is_empty(), "{banned:?} banned a peer");
@@ -145,7 +149,7 @@ pub(super) async fn carry_changed(bed: &mut Bed, limit: Duration) -> anyhow::Res
         .await?;
     let took = begun.elapsed();
     stream.send(3).await?;
-    ensure_idle(bed, &mut stream, "p2", 3).await?;
+    ensure_idle(bed, &mut stream, "p2").await?;
     ensure_received(bed, &stream, 0.99).await?;
     Ok(took)
 }
@@ -220,19 +224,14 @@ pub(super) async fn ensure_received(
 }
 
 /// Continues the stream for `seconds`, in which `host` must not forward it.
-async fn ensure_idle(
-    bed: &mut Bed,
-    stream: &mut Stream,
-    host: &str,
-    seconds: u32,
-) -> anyhow::Result<()> {
+async fn ensure_idle(bed: &mut Bed, stream: &mut Stream, host: &str) -> anyhow::Result<()> {
     let (before, begun) = (bed.usage(host)?.sent, Instant::now());
-    stream.send(seconds).await?;
-    let rate = (bed.usage(host)?.sent - before) / begun.elapsed().as_secs().max(1);
-    bed.note(format!("{host} sends {:.1} kB/s", rate as f64 / 1e3));
+    stream.send(IDLE_S).await?;
+    let rate = (bed.usage(host)?.sent - before) as f64 / begun.elapsed().as_secs_f64();
+    bed.note(format!("{host} sends {:.1} kB/s", rate / 1e3));
     ensure!(
         rate < IDLE_BYTES_PER_S,
-        "{host} sends {rate} bytes a second"
+        "{host} sends {rate:.0} bytes a second"
     );
     Ok(())
 }
