@@ -238,6 +238,14 @@ mod tests {
     }
 
     #[test]
+    fn explains_a_rate_above_a_default_limit() {
+        let mut status = sample::status();
+        status.traffic.as_mut().unwrap().down *= 100;
+        let text = shown(&status);
+        assert!(text.contains("only the work for others\n  month"), "{text}");
+    }
+
+    #[test]
     fn lists_the_busiest_of_many_applications() {
         let apps = (1..=25).map(|n| sample::app(&format!("a{n}.x"), "plan", n));
         let text = shown(&Status {

@@ -57,8 +57,13 @@ fn usage(budget: &Budget) -> String {
     let (Some(limit), Some(percent)) = (budget.limit, budget.percent()) else {
         return format!("{}, no limit", unit.about(used));
     };
-    let exemption = budget.exempts_local.then_some(", local network exempt");
-    let exemption = exemption.unwrap_or_default();
+    let exemption = if !budget.exempts_local {
+        ""
+    } else if percent > 100 && matches!(unit, Unit::Rate) {
+        ", local network exempt; a default limits only the work for others"
+    } else {
+        ", local network exempt"
+    };
     format!("{} ({percent} %){exemption}", unit.part_of(used, limit))
 }
 
