@@ -35,7 +35,7 @@ impl Switches {
             Err(Reason::NoRoot)
         } else if self.is_pending() {
             Err(Reason::Busy)
-        } else if !tree.admits(from, offer, is_promised) {
+        } else if !tree.admits(cx.local.now, from, offer, is_promised) {
             Err(Reason::Full)
         } else if tree.path().count() + 1 >= HOPS_MAX {
             Err(Reason::Depth)

@@ -18,12 +18,12 @@ pub(super) fn settled(seed: u64) -> World {
     world
 }
 
-fn join_shaped(world: &mut World, index: usize) {
+pub(super) fn set_strength(world: &mut World, index: usize, strength: u16) {
     let shape = Shape {
         sender_copies: 1,
         sends: index == 0,
         slots: 3,
-        strength: 200,
+        strength,
     };
     let capacity = Capacity {
         shape: Some(shape),
@@ -31,6 +31,10 @@ fn join_shaped(world: &mut World, index: usize) {
     };
     let overlay = OVERLAY;
     world.command(index, Command::Cap { overlay, capacity });
+}
+
+fn join_shaped(world: &mut World, index: usize) {
+    set_strength(world, index, 200);
     world.join(index);
     world.introduce(index, NODES);
     world.run_for(Duration::from_millis(300));

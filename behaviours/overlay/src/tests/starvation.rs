@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     OVERLAY, World,
-    failover::{NODES, children_of, settled},
+    failover::{NODES, children_of, set_strength, settled},
     id,
 };
 use crate::{AvoidReason, Command, FlowProgress};
@@ -108,6 +108,21 @@ fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
             assert!(!starving.contains(&child), "seed {seed}: {child}");
         }
     }
+}
+
+#[test]
+fn demoted_member_does_not_displace_its_successor() {
+    let mut world = settled(1);
+    let mut stream = Stream::start(&mut world);
+    let weak = children_of(&world, 0)[0];
+    let passed = |parent, _| FRAMES_PER_REPORT * u64::from(parent != weak);
+    stream.run(&mut world, 5, passed);
+    set_strength(&mut world, weak, 2_000);
+    let before = world.status(weak).unwrap().moves;
+    stream.run(&mut world, 60, passed);
+    assert_ne!(children_of(&world, 0), [weak]);
+    let moves = world.status(weak).unwrap().moves - before;
+    assert!(moves <= 4, "{moves}");
 }
 
 #[test]

@@ -6,11 +6,14 @@
 use opus_core::{Contact, NodeId, Time};
 use opus_model::Position;
 
-use super::{Child, TreeState, admission};
+use super::{
+    Child, TreeState,
+    admission::{self, Admission},
+};
 use crate::{
     AvoidReason, Avoided,
     local::Local,
-    wire::{HINTS_MAX, OfferKind, ParentOffer},
+    wire::{HINTS_MAX, Need, OfferKind, ParentOffer},
 };
 
 /// One slot in eight is reserved, unless there are fewer than four. With eight slots per member,
@@ -80,12 +83,16 @@ impl TreeState {
         }
     }
 
-    /// Overrides the claims of child `id` if it is demoted, so that any member can replace it.
-    pub(super) fn apply_demotion(&mut self, now: Time, id: NodeId) {
-        let is_reported = |it: Avoided| it.peer == id && it.why == AvoidReason::Reported;
+    fn demotes(&self, now: Time, id: NodeId) -> bool {
         // With all of its slots, this member can refer to other children, and has no extra one.
         let needs_slot = self.is_shaped() || self.limited_cap().is_some();
-        let is_demoted = needs_slot && self.avoided(now).any(is_reported);
+        let mut avoided = self.avoided(now);
+        needs_slot && avoided.any(|it| it.peer == id && it.why == AvoidReason::Reported)
+    }
+
+    /// Overrides the claims of child `id` if it is demoted, so that any member can replace it.
+    pub(super) fn apply_demotion(&mut self, now: Time, id: NodeId) {
+        let is_demoted = self.demotes(now, id);
         let Some(child) = self.children.get_mut(&id).filter(|_| is_demoted) else {
             return;
         };
@@ -143,10 +150,26 @@ impl TreeState {
 
     /// Whether the sender of `offer` gets a slot. `is_promised`: another violator is waiting for
     /// the last free slot.
-    pub(crate) fn admits(&self, from: NodeId, offer: &ParentOffer, is_promised: bool) -> bool {
+    pub(crate) fn admits(
+        &self,
+        now: Time,
+        from: NodeId,
+        offer: &ParentOffer,
+        is_promised: bool,
+    ) -> bool {
+        let is_stranded = offer
+            .applicant
+            .as_ref()
+            .is_some_and(|it| it.need == Need::Stranded);
         match self.children.get(&from) {
             // An evicted child asks its own parent only to learn of siblings with a free slot.
             Some(child) => !(child.evicted || (offer.moving && child.is_live())),
+            // Its claims would displace a child, which would at once displace it again.
+            None if self.demotes(now, from) && !is_stranded => {
+                self.has_slot_for(offer, is_promised)
+                    && (!self.is_shaped()
+                        || admission::decide(self, offer) == Some(Admission::Free))
+            }
             None if self.is_shaped() => admission::decide(self, offer).is_some(),
             None => self.has_slot_for(offer, is_promised) || self.is_displaced_by(offer),
         }
