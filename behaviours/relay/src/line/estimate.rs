@@ -200,7 +200,11 @@ impl Estimator {
     pub(super) fn doubt(&mut self, now: Time) {
         // An old sample may come from much lighter traffic.
         if self.latest > 0 && now - self.latest_at <= SAMPLE_TIME.1 {
-            self.measure(now, self.latest);
+            // A line that has just shrunk delays the reports that would end the running sample.
+            let elapsed = self.sample.since.map(|since| now - since);
+            let overdue = elapsed.filter(|it| *it >= SAMPLE_TIME.0 && self.sample.bytes > 0);
+            let running = overdue.map_or(u64::MAX, |it| rate(self.sample.bytes, it));
+            self.measure(now, self.latest.min(running));
         }
     }
 

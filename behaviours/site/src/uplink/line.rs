@@ -33,6 +33,9 @@ pub(super) struct LineWatch {
     starved: Option<(NodeId, Time)>,
     /// Whether a child has left as starved since the last trial.
     is_suspect: bool,
+    /// Whether a child left as starved before the last trial. Its stale frames may have filled the
+    /// line throughout, so a second trial follows.
+    must_repeat: bool,
 }
 
 impl LineWatch {
@@ -69,6 +72,7 @@ impl LineWatch {
                 .starved
                 .is_some_and(|(_, at)| now >= at + SUSPECT_DELAY)
             && self.tried_at.is_none_or(|at| now >= at + pause);
+        let repeats = self.must_repeat && self.tried_at.is_some_and(|at| now >= at + TRIAL_PAUSE.0);
         let may_gain = if self.estimate.is_measured {
             now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
         } else {
@@ -76,12 +80,12 @@ impl LineWatch {
             self.tried_at
                 .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.1)
         };
-        if !(is_suspect || wants_more && may_gain) {
+        if !(is_suspect || repeats || wants_more && may_gain) {
             return None;
         }
         self.tried_at = Some(now);
         self.trials += 1;
-        self.is_suspect = false;
+        self.must_repeat = std::mem::take(&mut self.is_suspect);
         Some(LineCommand::Try)
     }
 
@@ -197,9 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn starved_child_causes_one_trial() {
-        let mut watch = watch(MODEST, false);
-        watch.on_starved(Time::from_secs(1), NodeId::from_index(1));
-        assert_eq!(trials(&mut watch, false), [3]);
+    fn starved_child_causes_a_trial_and_its_repeat() {
+        for (wants_more, seconds) in [(false, [3, 18]), (true, [1, 16])] {
+            let mut watch = watch(MODEST, false);
+            watch.on_starved(Time::from_secs(1), NodeId::from_index(1));
+            assert_eq!(trials(&mut watch, wants_more), seconds);
+        }
     }
 }
