@@ -39,6 +39,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(3);
 const OTHER_RATE_MIN: u64 = 32_000;
 /// Duration of a trial. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
+/// The same for a trial that has found a queue but not the rate. A lower rate takes more samples.
+const TRIAL_TIME_MAX: Duration = Duration::from_secs(14);
 /// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
 const FIRST_TRIAL_BYTES: u64 = 8 << 20;
 
@@ -84,7 +86,7 @@ pub(crate) struct LineMeter {
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     link: PeerIndex,
-    until: Time,
+    since: Time,
     /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
     enough: Option<u64>,
     /// Whether frames wait for the pace, which padding must not take from them.
@@ -154,7 +156,7 @@ impl LineMeter {
             let enough = self.estimator.acked() + FIRST_TRIAL_BYTES;
             self.trial = Some(Trial {
                 link: at,
-                until: now + TRIAL_TIME,
+                since: now,
                 enough: (!self.estimate().is_measured).then_some(enough),
                 is_yielding: false,
             });
@@ -285,7 +287,12 @@ impl LineMeter {
         let is_done = trial.enough.is_some_and(|enough| {
             self.estimator.estimate().is_measured || self.estimator.acked() >= enough
         });
-        if is_done || trial.until <= now || peers.link(trial.link).is_none() {
+        let time = if self.estimator.is_unsettled(trial.since) {
+            TRIAL_TIME_MAX
+        } else {
+            TRIAL_TIME
+        };
+        if is_done || trial.since + time <= now || peers.link(trial.link).is_none() {
             self.trial = None;
             return;
         }

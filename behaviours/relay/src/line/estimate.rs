@@ -197,6 +197,12 @@ impl Estimator {
         self.cut_at = Some(now);
     }
 
+    /// Whether the line has had a queue after `since`, but has not been measured.
+    pub(super) fn is_unsettled(&self, since: Time) -> bool {
+        let is_measured = self.estimate.is_measured && self.estimate.at > since;
+        self.cut_at.is_some_and(|at| at > since) && !is_measured
+    }
+
     pub(super) fn doubt(&mut self, now: Time) {
         // An old sample may come from much lighter traffic.
         if self.latest > 0 && now - self.latest_at <= SAMPLE_TIME.1 {
