@@ -34,7 +34,7 @@ const START_LOST_MAX: u64 = 500;
 const IDLE_BYTES_PER_S: f64 = 20_000.0;
 
 /// Seconds over which that rate is measured. They must outweigh the bursts of a new network:
-/// each AutoNAT dial-back costs a QUIC handshake of 10 kB.
+/// each dial-back of a reachability test costs a QUIC handshake of 10 kB.
 const IDLE_S: u32 = 10;
 
 /// The source has a limit too, so that sinks with capacity must displace weak ones below it.
