@@ -223,7 +223,7 @@ pub(super) async fn ensure_received(
     Ok(())
 }
 
-/// Continues the stream for `seconds`, in which `host` must not forward it.
+/// Continues the stream for [`IDLE_S`] seconds, in which `host` must not forward it.
 async fn ensure_idle(bed: &mut Bed, stream: &mut Stream, host: &str) -> anyhow::Result<()> {
     let (before, begun) = (bed.usage(host)?.sent, Instant::now());
     stream.send(IDLE_S).await?;
