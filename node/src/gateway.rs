@@ -105,11 +105,12 @@ async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) -> ! {
 
 async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result<()> {
     let traffic = tunnels.handle().traffic();
+    let address = client.peer_addr().ok();
     let (client, is_remote) = metered_socket(client, traffic)?;
     let passed = async {
         let service = follow(app, tunnels).await?;
         let target = Target::first_of(service.overlay);
-        let replica = tunnels.connect(&service, target).await;
+        let replica = tunnels.connect(&service, target, address).await;
         let replica = replica.map_err(io::Error::other)?;
         let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
         let client = Counted::new(client, traffic, payload);

@@ -47,6 +47,7 @@ mod window;
 
 use std::{
     io,
+    net::SocketAddr,
     sync::{Arc, LazyLock, Mutex},
 };
 
@@ -54,7 +55,7 @@ use opus_core::NodeId;
 use opus_ipc::tunnel::Tunnel;
 use opus_site::routes::{Replica, SilentNodes};
 pub use opus_site::routes::{Target, Unreached};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, sync::watch};
 
 use self::{
     clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
@@ -87,10 +88,31 @@ struct TunnelState {
     bad_name: LimitWarning,
 }
 
+/// The client of a connection, as far as its replica's node knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientOrigin {
+    /// The node at which the client has connected.
+    pub node: NodeId,
+    /// The client's address, which only that node has verified.
+    pub address: Option<SocketAddr>,
+}
+
+/// The path of a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    Direct,
+    /// Through a circuit relay.
+    Relay,
+    /// The tunnel has no path, and its clients wait for one.
+    Waiting,
+}
+
 /// A connection to a replica. Dropping it sends a reset.
 pub struct Reached {
     /// The replica's node.
     pub(crate) node: NodeId,
+    /// The current path. The sender is dropped when the path can change no more.
+    pub path: watch::Receiver<Via>,
     end: Box<dyn End>,
 }
 
@@ -119,11 +141,13 @@ impl Tunnels {
         &self,
         service: &Subscription,
         target: Target,
+        client: Option<SocketAddr>,
     ) -> Result<Reached, Unreached> {
-        let reach = |replica| async move { self.reach(&replica, target).await };
+        let reach = |replica| async move { self.reach(&replica, target, client).await };
         let silent = &self.shared.silent;
         let (node, end) = connect::connect(&self.handle, service, silent, reach).await?;
-        Ok(Reached { node, end })
+        let path = watch::channel(Via::Direct).1;
+        Ok(Reached { node, path, end })
     }
 
     /// Carries a gateway's client until both directions have ended. Errors: either end was cut.
@@ -164,10 +188,15 @@ impl Tunnels {
     }
 
     /// Connects to the replicas at one node. Has no timeout.
-    async fn reach(&self, replica: &Replica, target: Target) -> Result<Box<dyn End>, Unreached> {
+    async fn reach(
+        &self,
+        replica: &Replica,
+        target: Target,
+        address: Option<SocketAddr>,
+    ) -> Result<Box<dyn End>, Unreached> {
         let (handle, node) = (&self.handle, replica.contact.id);
         if node == handle.me() {
-            return program::reach(handle, target).await;
+            return program::reach(handle, target, ClientOrigin { node, address }).await;
         }
         let (outbound, budget) = (&self.shared.outbound, &self.clients().budget);
         let reached = outbound.reach(handle, budget, replica, target).await;

@@ -20,6 +20,7 @@ use tokio::{
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
+    ClientOrigin,
     datagrams::Datagrams,
     end::{Chunk, End, Space, cut},
     probe::UdpPorts,
@@ -44,7 +45,11 @@ const PAUSE: Duration = Duration::from_millis(100);
 const FLOW_IDLE: Duration = Duration::from_secs(2);
 
 /// Connects to the least busy local replica that accepts.
-pub(super) async fn reach(handle: &Handle, target: Target) -> Result<Box<dyn End>, Unreached> {
+pub(super) async fn reach(
+    handle: &Handle,
+    target: Target,
+    _origin: ClientOrigin,
+) -> Result<Box<dyn End>, Unreached> {
     let mut tried = Vec::new();
     loop {
         let skipped = tried.clone();

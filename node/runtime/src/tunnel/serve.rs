@@ -10,7 +10,7 @@ use opus_transport::traffic::{Counted, Payload, SendReason};
 use tokio::{task::AbortHandle, time::timeout};
 
 use super::{
-    Tunnels,
+    ClientOrigin, Tunnels,
     legacy::{self, ACCEPTED, LegacyStream, REFUSED},
     muxer::{Channel, Muxer},
     program,
@@ -73,7 +73,11 @@ async fn serve_channel(
     channel: Channel,
     target: Target,
 ) -> io::Result<()> {
-    let program = program::reach(tunnels.handle(), target).await;
+    let origin = ClientOrigin {
+        node: peer,
+        address: None,
+    };
+    let program = program::reach(tunnels.handle(), target, origin).await;
     channel.reply(program.as_ref().map(drop).map_err(|why| *why));
     let mut program = program.map_err(io::Error::other)?;
     let payload = Payload::own(target.service, SendReason::Attached, Some(peer));
@@ -106,7 +110,11 @@ async fn serve_stream(
     let mut service = [0; 8];
     timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut service)).await??;
     let service = OverlayId(u64::from_be_bytes(service));
-    match program::reach(tunnels.handle(), Target::first_of(service)).await {
+    let origin = ClientOrigin {
+        node: peer,
+        address: None,
+    };
+    match program::reach(tunnels.handle(), Target::first_of(service), origin).await {
         Ok(mut program) => {
             stream.write_all(&[ACCEPTED]).await?;
             let payload = Payload::own(service, SendReason::Attached, Some(peer));

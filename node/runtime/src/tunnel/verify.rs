@@ -25,11 +25,11 @@ async fn attempt(candidate: EndpointCandidate, tunnels: &Tunnels) {
     let (replica, service) = (candidate.replica(), candidate.service.overlay);
     let reach = async {
         let mut target = Target::first_of(service);
-        match tunnels.reach(&replica, target).await.map(drop) {
+        match tunnels.reach(&replica, target, None).await.map(drop) {
             Err(Unreached::NoPort) => target.is_udp = true,
             other => return other,
         }
-        tunnels.reach(&replica, target).await.map(drop)
+        tunnels.reach(&replica, target, None).await.map(drop)
     };
     if timeout(CONNECT_TIMEOUT, reach).await == Ok(Ok(())) {
         let report = move |core: &mut Core| core.on_endpoint_reached(service, candidate.endpoint);

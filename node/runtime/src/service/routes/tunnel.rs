@@ -79,7 +79,7 @@ async fn connect(ctx: &ServiceCtx, params: &TunnelOpen, is_udp: bool) -> Result<
         port: params.port,
         is_udp,
     };
-    let replica = tunnels.connect(&service, target).await;
+    let replica = tunnels.connect(&service, target, None).await;
     Ok(Connected {
         replica: replica.map_err(|why| fault_of(why, &service, target))?,
         app: service.app.to_string(),
