@@ -10,7 +10,7 @@ use opus_apps::AppRef;
 use opus_config::Gate;
 use opus_runtime::{
     Subscription,
-    tunnel::{self, LimitWarning, Target, Tunnels},
+    tunnel::{self, Target, Tunnels},
 };
 use opus_site::Refusal;
 use opus_transport::traffic::{Admission, Counted, Payload, SendReason, metered_socket};
@@ -22,7 +22,7 @@ use tokio::{
 
 /// How long a client waits for the spec.
 const SPEC_WAIT: Duration = Duration::from_secs(5);
-/// Delay after a failed `accept`, and between two checks for a spec.
+/// Delay before the port is opened again, and between two checks for a spec.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Listens for clients. Errors: the address cannot be bound.
@@ -78,24 +78,12 @@ fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Opt
 }
 
 /// Accepts clients. At a limit, one waits here and the others in the listener's backlog.
-async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) -> ! {
-    let warning = LimitWarning::default();
-    loop {
-        let client = match listener.accept().await {
-            Ok((client, _)) if tunnel::prepare(&client).is_ok() => client,
-            Ok(_) => continue,
-            Err(error) => {
-                warning.log(tunnels.handle(), || {
-                    format!("failed to accept clients of {app}: {error}; check the limit on files")
-                });
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
-        };
+async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) {
+    while let Ok((client, address)) = tunnels.accept(listener).await {
         let permit = tunnels.admit().await;
         let (app, tunnels) = (app.clone(), tunnels.clone());
         opus_transport::task::spawn(async move {
-            if let Err(error) = serve(client, &app, &tunnels).await {
+            if let Err(error) = serve(client, address, &app, &tunnels).await {
                 tracing::debug!(%app, %error, "failed to serve a gateway client");
             }
             drop(permit);
@@ -103,14 +91,18 @@ async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) -> ! {
     }
 }
 
-async fn serve(client: TcpStream, app: &AppRef, tunnels: &Tunnels) -> io::Result<()> {
+async fn serve(
+    client: TcpStream,
+    address: SocketAddr,
+    app: &AppRef,
+    tunnels: &Tunnels,
+) -> io::Result<()> {
     let traffic = tunnels.handle().traffic();
-    let address = client.peer_addr().ok();
     let (client, is_remote) = metered_socket(client, traffic)?;
     let passed = async {
         let service = follow(app, tunnels).await?;
         let target = Target::first_of(service.overlay);
-        let replica = tunnels.connect(&service, target, address).await;
+        let replica = tunnels.connect(&service, target, Some(address)).await;
         let replica = replica.map_err(io::Error::other)?;
         let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
         let client = Counted::new(client, traffic, payload);

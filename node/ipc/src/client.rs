@@ -13,6 +13,8 @@ mod attachment;
 mod batch;
 mod connection;
 mod dial;
+#[cfg(unix)]
+mod forward;
 mod items;
 mod receive;
 mod received;
@@ -39,6 +41,8 @@ use tokio::{
 
 #[cfg(unix)]
 pub use self::dial::{DiallingSocket, Paths};
+#[cfg(unix)]
+pub use self::forward::TunnelEvents;
 pub use self::{
     attachment::Attachment,
     batch::Batch,

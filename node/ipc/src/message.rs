@@ -8,6 +8,7 @@ pub mod app;
 pub mod attach;
 pub mod config;
 pub mod dicast;
+mod forward;
 pub mod frame;
 pub mod frames;
 pub mod lease;
@@ -41,6 +42,7 @@ pub use self::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,
         KeyLine, KeyName, PartLine, QuantileLine, Scope, SeatLine, TopLine, Tree, View,
     },
+    forward::{FORWARD_FEATURE, TunnelEvent, TunnelForward},
     frame::{Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome},
     frames::{Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
     lease::{LeaseItem, LeaseState, LeaseWatch},

@@ -228,6 +228,8 @@ pub enum AddedMethod {
     TunnelOpen,
     /// `route.list`
     RouteList,
+    /// `tunnel.forward`
+    TunnelForward,
 }
 
 impl AddedMethod {
@@ -238,6 +240,7 @@ impl AddedMethod {
         Self::NameForget,
         Self::TunnelOpen,
         Self::RouteList,
+        Self::TunnelForward,
     ];
 
     /// Returns the name used on the wire.
@@ -248,6 +251,7 @@ impl AddedMethod {
             Self::NameForget => "name.forget",
             Self::TunnelOpen => "tunnel.open",
             Self::RouteList => "route.list",
+            Self::TunnelForward => "tunnel.forward",
         }
     }
 
@@ -260,7 +264,7 @@ impl AddedMethod {
     /// Returns the minimum role that may call the method.
     pub fn role(self) -> Role {
         match self {
-            Self::NameList => Role::App,
+            Self::NameList | Self::TunnelForward => Role::App,
             Self::NameSet | Self::NameForget => Role::Admin,
             Self::TunnelOpen | Self::RouteList => Role::Component,
         }

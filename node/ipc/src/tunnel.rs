@@ -4,6 +4,8 @@
 //! direction cleanly, and a socket that closes without it was cut. For TCP, block boundaries mean
 //! nothing. For UDP, each block is one datagram.
 
+#[cfg(unix)]
+pub mod descriptor;
 mod reader;
 mod writer;
 

@@ -85,6 +85,7 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::NameList, message::Names>("name.list"),
     types::<message::NameSet, message::NameLine>("name.set"),
     types::<message::NameForget, message::Empty>("name.forget"),
+    types::<message::TunnelForward, message::TunnelOpened>("tunnel.forward"),
     types::<message::TunnelOpen, message::TunnelOpened>("tunnel.open"),
 ];
 

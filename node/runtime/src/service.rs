@@ -12,7 +12,7 @@ use std::{
 };
 
 use opus_ipc::{
-    message::{Code, Empty, Fault, Role, Status, attach::GAPS_FEATURE},
+    message::{Code, Empty, FORWARD_FEATURE, Fault, Role, Status, attach::GAPS_FEATURE},
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
 };
@@ -166,7 +166,7 @@ impl Service for NodeService {
 
     fn added_features(&self) -> &'static [&'static str] {
         static ALL: LazyLock<Vec<&str>> =
-            LazyLock::new(|| [&ADDED_FEATURES[..], &[GAPS_FEATURE]].concat());
+            LazyLock::new(|| [&ADDED_FEATURES[..], &[GAPS_FEATURE, FORWARD_FEATURE]].concat());
         &ALL
     }
 
@@ -273,6 +273,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
             reply.end(routes::report_with(ctx, atts, &state.served, conn, params).await);
         }
         Extended::TunnelOpen(params, reply) => routes::open_tunnel(ctx, conn, params, reply).await,
+        Extended::TunnelForward(params, reply) => routes::forward(ctx, conn, params, reply).await,
         Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
         Extended::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
         Extended::RouteList(params, reply) => reply.end(routes::list(ctx, params).await),

@@ -57,6 +57,7 @@ use opus_site::routes::{Replica, SilentNodes};
 pub use opus_site::routes::{Target, Unreached};
 use tokio::{net::TcpStream, sync::watch};
 
+pub(crate) use self::socket::has_left;
 use self::{
     clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
     socket::MeteredClient,
@@ -66,7 +67,7 @@ pub use self::{
     probe::probe,
     reply_socket::{Asker, ReplySocket},
     serve::serve,
-    socket::{listen, prepare},
+    socket::{accept, listen, prepare},
     verify::verify,
 };
 use crate::runtime::{Handle, Subscription};
@@ -159,6 +160,15 @@ impl Tunnels {
         proxy(&mut client, &mut *replica.end, self.clients()).await
     }
 
+    /// Like [`Self::carry_client`], for a client of a program's listener.
+    pub(crate) async fn carry_socket(
+        &self,
+        client: &mut TcpStream,
+        mut replica: Reached,
+    ) -> io::Result<()> {
+        proxy(client, &mut *replica.end, self.clients()).await
+    }
+
     /// Like [`Self::carry_client`], for a connection of `tunnel.open`.
     pub(crate) async fn carry_program(
         &self,
@@ -213,11 +223,11 @@ impl Tunnels {
     }
 }
 
-/// Carries a TCP client through a connection of `tunnel.open`, in the process that opened it.
+/// Carries a client from [`accept`] through a tunnel, in the process that opened it.
 ///
-/// Errors: either end was cut, and the other has been reset.
+/// Errors: the tunnel was cut, and the client has been reset.
 pub async fn carry(mut client: TcpStream, tunnel: Tunnel) -> io::Result<()> {
     static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
-    prepare(&client)?;
-    proxy(&mut client, &mut *blocks::end_of(tunnel), &CLIENTS).await
+    let carried = proxy(&mut client, &mut *blocks::end_of(tunnel), &CLIENTS).await;
+    if has_left(&client) { Ok(()) } else { carried }
 }

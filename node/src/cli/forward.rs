@@ -1,13 +1,17 @@
 //! `forward`: listens on local ports, and carries their clients to a service through tunnels.
 //!
-//! The command listens itself, because the node opens no address on behalf of a program.
+//! The command binds the ports itself, because the node opens no address on behalf of a program.
 
 mod opener;
+mod report;
+mod stdio;
+mod tcp;
 mod udp;
 
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    str::FromStr,
     sync::Arc,
     time::Duration,
 };
@@ -15,29 +19,27 @@ use std::{
 use clap::Args;
 use opus_ipc::{
     client::{Client, retry},
-    message::{NodeStatus, Proto},
+    message::{NodeStatus, Proto, TunnelOpen},
 };
-use opus_runtime::tunnel::{ReplySocket, carry, listen, prepare, raise_file_limit};
+use opus_runtime::tunnel::{ReplySocket, listen, raise_file_limit};
 use serde_json::json;
-use tokio::{
-    net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
-};
+use tokio::time::timeout;
 
-use self::opener::{Opener, describe};
+use self::{
+    opener::Opener,
+    report::{Reporter, describe},
+    tcp::SharedListener,
+};
 use super::{
     args::Global,
     exit::{Exit, Failure},
     output::note,
-    session::{self, SessionArgs},
+    session::{self, Session, SessionArgs},
     share::{
         lookup::{find_service, has_replica, require_feature, retirement},
         port::{PortMap, check_distinct},
     },
 };
-
-/// Pause after a failed `accept`. The likely cause is a lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time beyond the patience in which the last attempt to reach the node may report its own error.
 const LAST_ATTEMPT: Duration = Duration::from_secs(1);
@@ -48,9 +50,14 @@ pub(super) struct ForwardArgs {
     /// The service: NAME or NAME.OWNER
     app: String,
     /// Ports of the service: 8080, or 9000:8080 to listen on 9000 (0: any); add /udp for UDP.
-    /// 0 alone leads from any port to the service's first
-    #[arg(value_name = "PORT", required = true)]
-    ports: Vec<PortMap>,
+    /// 0 alone leads from any port to the service's first. - or -:22 connects standard input and
+    /// output instead
+    // Apart from the others, because a list that allows hyphens would swallow the options after it.
+    #[arg(value_name = "PORT", allow_hyphen_values = true)]
+    first: FirstPort,
+    /// More ports
+    #[arg(value_name = "PORT")]
+    more: Vec<PortMap>,
     /// The address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     listen: IpAddr,
@@ -58,52 +65,116 @@ pub(super) struct ForwardArgs {
     session: SessionArgs,
 }
 
+impl ForwardArgs {
+    fn ports(&self) -> Vec<PortMap> {
+        [&[self.first.port], &self.more[..]].concat()
+    }
+}
+
+/// The first port argument, whose local side may be `-`.
+#[derive(Clone, Copy, Debug)]
+struct FirstPort {
+    port: PortMap,
+    is_stdio: bool,
+}
+
+impl FromStr for FirstPort {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let port: PortMap = match text.strip_prefix('-') {
+            None => text.parse()?,
+            Some(rest) if rest.is_empty() || rest.starts_with([':', '/']) => {
+                format!("0{rest}").parse()?
+            }
+            Some(_) => {
+                return Err("no such option; for standard input, write - or -:PORT".to_owned());
+            }
+        };
+        let is_stdio = text.starts_with('-');
+        if is_stdio && port.proto == Proto::Udp {
+            return Err("standard input is a stream; use a TCP port".to_owned());
+        }
+        Ok(Self { port, is_stdio })
+    }
+}
+
 /// A bound local port.
 #[derive(Debug)]
 enum Listener {
-    Tcp(TcpListener),
+    Tcp(SharedListener),
     Udp(ReplySocket),
 }
 
 pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failure> {
-    check_distinct(&args.ports)?;
-    raise_file_limit();
-    session::run(global, &args.session, async |session| {
+    if !args.first.is_stdio {
+        check_distinct(&args.ports())?;
+        raise_file_limit();
+        return session::run(global, &args.session, async |session| {
+            serve(session, args).await
+        });
+    }
+    if !args.more.is_empty() {
+        return Err(Failure::usage(
+            "- carries one connection; give no other port",
+        ));
+    }
+    session::run_to(io::stderr(), global, &args.session, async |session| {
         let client = session.connect().await?;
         require_feature(&client, "tunnel")?;
-        let listeners = args.ports.iter().map(|&port| bind(args, port));
-        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let app = find_service(&client, &args.app).await?;
-        let opener = Arc::new(Opener::new(client.clone(), app.clone()));
-        let (mut addresses, mut lines) = (Vec::new(), Vec::new());
-        for ((listener, at), port) in listeners.into_iter().zip(&args.ports) {
-            let (opener, target) = (Arc::clone(&opener), port.target);
-            match listener {
-                Listener::Tcp(listener) => tokio::spawn(accept(listener, opener, target)),
-                Listener::Udp(socket) => tokio::spawn(udp::serve(socket, opener, target)),
-            };
-            let target = describe(port.proto, target);
-            lines.push(format!("{at} leads to {target} of {app}"));
-            addresses.push(at.to_string());
-        }
-        let fields = json!({"app": app, "listen": addresses});
-        session.event("ready", fields, &lines.join("\n"));
-        tokio::spawn(suggest_share(
-            client.clone(),
-            app.clone(),
-            args.ports.clone(),
-        ));
-        tokio::select! {
-            lost = watch_node(&client, session.patience()) => lost,
-            retired = retirement(&client, &app) => Err(retired),
-        }
+        session.event("ready", json!({"app": app, "listen": ["-"]}), "");
+        let opener = Opener::new(client, Reporter::new(session, true));
+        stdio::serve(&opener, &target_of(&app, args.first.port)).await
     })
+}
+
+/// Serves the ports. Errors: one cannot be bound, the node stays away, or the service is retired.
+pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), Failure> {
+    let client = session.connect().await?;
+    require_feature(&client, "tunnel")?;
+    let ports = args.ports();
+    let listeners = ports.iter().map(|&port| bind(args, port));
+    let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
+    let app = find_service(&client, &args.app).await?;
+    let opener = Arc::new(Opener::new(client.clone(), Reporter::new(session, false)));
+    let (mut addresses, mut lines) = (Vec::new(), Vec::new());
+    for ((listener, at), &port) in listeners.into_iter().zip(&ports) {
+        let target = target_of(&app, port);
+        lines.push(format!("{at} leads to {}", describe(&target)));
+        addresses.push(at.to_string());
+        let opener = Arc::clone(&opener);
+        match listener {
+            Listener::Tcp(listener) => tokio::spawn(tcp::serve(listener, opener, target)),
+            Listener::Udp(socket) => tokio::spawn(udp::serve(socket, opener, target)),
+        };
+    }
+    let fields = json!({"app": app, "listen": addresses});
+    session.event("ready", fields, &lines.join("\n"));
+    tokio::spawn(suggest_share(client.clone(), app.clone(), ports));
+    tokio::select! {
+        lost = watch_node(&client, session.patience()) => lost,
+        retired = retirement(&client, &app) => Err(retired),
+    }
+}
+
+fn target_of(app: &str, port: PortMap) -> TunnelOpen {
+    TunnelOpen {
+        app: app.to_owned(),
+        port: (port.target != 0).then_some(port.target),
+        proto: Some(port.proto),
+    }
 }
 
 fn bind(args: &ForwardArgs, port: PortMap) -> Result<(Listener, SocketAddr), Failure> {
     let at = SocketAddr::new(args.listen, port.client);
     let bound = match port.proto {
-        Proto::Tcp => listen(at).and_then(|it| Ok((it.local_addr()?, Listener::Tcp(it)))),
+        Proto::Tcp => listen(at).and_then(|it| {
+            Ok((
+                it.local_addr()?,
+                Listener::Tcp(SharedListener(it.into_std()?)),
+            ))
+        }),
         Proto::Udp => {
             ReplySocket::bind(at).and_then(|it| Ok((it.local_addr()?, Listener::Udp(it))))
         }
@@ -119,32 +190,6 @@ fn bind(args: &ForwardArgs, port: PortMap) -> Result<(Listener, SocketAddr), Fai
         Failure::new(Exit::Failed, message).help(help)
     })?;
     Ok((listener, at))
-}
-
-#[expect(clippy::infinite_loop, reason = "until the command ends")]
-async fn accept(listener: TcpListener, opener: Arc<Opener>, port: u16) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(connect(stream, Arc::clone(&opener), port))),
-            Err(error) => {
-                opener.warn(&format!("cannot accept a client: {error}"));
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Carries one client. Anything but a clean end resets its connection, even the end of the process.
-async fn connect(stream: TcpStream, opener: Arc<Opener>, port: u16) {
-    if let Err(error) = prepare(&stream) {
-        tracing::debug!(%error, "client left before its tunnel was requested");
-        return;
-    }
-    if let Some(tunnel) = opener.open(Proto::Tcp, port).await
-        && let Err(error) = carry(stream, tunnel).await
-    {
-        tracing::debug!(%error, "connection cut");
-    }
 }
 
 /// Prints the command for the other side if it has not been run yet.

@@ -31,7 +31,8 @@ use super::{
 };
 
 /// Events that wait for a slow reader of standard output. Overflow: new events are dropped.
-const EVENTS_MAX: usize = 256;
+/// All clients of `forward` can be cut at once, and `limits.clients` defaults to 4,096.
+const EVENTS_MAX: usize = 8_192;
 
 /// Time for standard output to take the last events.
 const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,12 +72,22 @@ pub(super) fn run(
     args: &SessionArgs,
     body: impl AsyncFnOnce(&Session) -> Result<(), Failure>,
 ) -> Result<Exit, Failure> {
+    run_to(io::stdout(), global, args, body)
+}
+
+/// Like [`run`], with the events on `output`.
+pub(super) fn run_to(
+    output: impl AsFd,
+    global: &Global,
+    args: &SessionArgs,
+    body: impl AsyncFnOnce(&Session) -> Result<(), Failure>,
+) -> Result<Exit, Failure> {
     run_to_end(async {
         let mut signals = Signals::stops()?;
         // A handle of its own, so that a blocked write holds no lock that the exit needs.
-        let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let output = File::from(output.as_fd().try_clone_to_owned()?);
         let (lines, queue) = mpsc::channel(EVENTS_MAX);
-        let writer = spawn_blocking(move || write_lines(queue, stdout));
+        let writer = spawn_blocking(move || write_lines(queue, output));
         let session = Session {
             global: global.clone(),
             patience: args.duration(),

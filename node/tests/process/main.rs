@@ -16,6 +16,7 @@ mod discovery;
 mod disk;
 mod feeds;
 mod files;
+mod forward;
 mod gateway;
 mod groups;
 mod hostile_peers;

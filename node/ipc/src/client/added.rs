@@ -64,6 +64,16 @@ impl Client {
     /// Fails with `unavailable` if no replica accepts, and with `not_found` if none has the port.
     pub async fn tunnel(&self, params: &TunnelOpen) -> Result<(TunnelOpened, Tunnel), CallError> {
         self.link().await?.require("tunnel")?;
+        self.take_over(AddedMethod::TunnelOpen, Raw::of(params))
+            .await
+    }
+
+    /// Calls a method that takes over its connection, on a new one.
+    pub(super) async fn take_over(
+        &self,
+        method: AddedMethod,
+        params: Raw,
+    ) -> Result<(TunnelOpened, Tunnel), CallError> {
         let dial = &self.inner.dial;
         let no_node = |error| ConnectError::NoNode {
             at: dial.name(),
@@ -72,9 +82,9 @@ impl Client {
         let hello = Hello::new(&self.inner.config.app);
         #[cfg(unix)]
         if let Some(socket) = dial.dial_socket() {
-            return open_tunnel(socket.await.map_err(no_node)?, &hello, params).await;
+            return open_tunnel(socket.await.map_err(no_node)?, &hello, method, params).await;
         }
-        open_tunnel(dial.dial().await.map_err(no_node)?, &hello, params).await
+        open_tunnel(dial.dial().await.map_err(no_node)?, &hello, method, params).await
     }
 
     async fn call_added<P: Body, A: Body>(
@@ -90,14 +100,15 @@ impl Client {
 async fn open_tunnel(
     mut io: impl Transport,
     hello: &Hello,
-    params: &TunnelOpen,
+    method: AddedMethod,
+    params: Raw,
 ) -> Result<(TunnelOpened, Tunnel), CallError> {
     let mut out = BytesMut::new();
     FromClient::Hello(hello.clone()).write(&mut out);
     let request = FromClient::Req {
         call: 1,
-        method: Named::Unknown(AddedMethod::TunnelOpen.name().to_owned()),
-        params: Raw::of(params),
+        method: Named::Unknown(method.name().to_owned()),
+        params,
     };
     request.write(&mut out);
     let written = io.write_all(&out).await;
@@ -117,7 +128,10 @@ async fn open_tunnel(
             FromNode::Err { fault, .. } => return Err(fault.into()),
             FromNode::Goaway(_) => {}
             FromNode::Welcome(_) | FromNode::Item { .. } | FromNode::End { .. } => {
-                let fault = Fault::new(Code::BadRequest, "not a reply to tunnel.open");
+                let fault = Fault::new(
+                    Code::BadRequest,
+                    format!("not a reply to {}", method.name()),
+                );
                 return Err(CallError::Lost(Some(fault)));
             }
         }

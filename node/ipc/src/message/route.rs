@@ -237,7 +237,7 @@ fn report_params(params: &ReportParams) -> Result<(), Malformed> {
     params.work.as_ref().map_or(Ok(()), report)
 }
 
-fn tunnel(params: &TunnelOpen) -> Result<(), Malformed> {
+pub(super) fn tunnel(params: &TunnelOpen) -> Result<(), Malformed> {
     if params.port == Some(0) {
         return Err(Malformed::Invalid("port is from 1 to 65535"));
     }

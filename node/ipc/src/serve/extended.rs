@@ -9,7 +9,7 @@ use crate::{
     message::{
         AttachParams, Attached, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
         NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
-        ResolveParams, Resolved, RouteList, SendParams, Sent, TunnelOpen,
+        ResolveParams, Resolved, RouteList, SendParams, Sent, TunnelForward, TunnelOpen,
     },
     method::{AddedMethod, Method},
 };
@@ -38,6 +38,8 @@ pub enum Extended {
     NameForget(NameForget, Reply<Empty>),
     /// `tunnel.open`
     TunnelOpen(TunnelOpen, TunnelReply),
+    /// `tunnel.forward`
+    TunnelForward(TunnelForward, TunnelReply),
     /// `route.resolve`
     RouteResolve(ResolveParams, Reply<Resolved>),
     /// `route.watch`
@@ -58,6 +60,7 @@ impl Extended {
             Self::NameSet(..) => AddedMethod::NameSet.name(),
             Self::NameForget(..) => AddedMethod::NameForget.name(),
             Self::TunnelOpen(..) => AddedMethod::TunnelOpen.name(),
+            Self::TunnelForward(..) => AddedMethod::TunnelForward.name(),
             Self::RouteResolve(..) => Method::RouteResolve.name(),
             Self::RouteWatch(..) => Method::RouteWatch.name(),
             Self::RouteList(..) => AddedMethod::RouteList.name(),
@@ -69,6 +72,7 @@ impl Extended {
         match self {
             Self::AppAttach(params, _) => Some(&params.app),
             Self::NameSet(params, _) => Some(&params.app),
+            Self::TunnelForward(params, _) => Some(&params.app),
             Self::TunnelOpen(params, _) => Some(&params.app),
             Self::RouteResolve(params, _) | Self::RouteWatch(params, _) => Some(&params.app),
             Self::RouteList(params, _) => Some(&params.app),
@@ -90,7 +94,7 @@ impl Extended {
             Self::NameForget(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
-            Self::TunnelOpen(_, reply) => reply.err(fault),
+            Self::TunnelOpen(_, reply) | Self::TunnelForward(_, reply) => reply.err(fault),
             Self::RouteResolve(_, reply) => reply.err(fault),
             Self::RouteWatch(_, sink) => sink.err(fault),
             Self::RouteList(_, reply) => reply.err(fault),
@@ -122,6 +126,7 @@ impl Extended {
             | Self::NameList(..)
             | Self::NameSet(..)
             | Self::NameForget(..)
+            | Self::TunnelForward(..)
             | Self::TunnelOpen(..) => Err(self),
         }
     }
@@ -157,6 +162,9 @@ impl Extended {
             AddedMethod::NameSet => Self::NameSet(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::NameForget => Self::NameForget(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::RouteList => Self::RouteList(Body::read(params)?, Reply::new(ticket())),
+            AddedMethod::TunnelForward => {
+                Self::TunnelForward(Body::read(params)?, TunnelReply::new(ticket()))
+            }
             AddedMethod::TunnelOpen => {
                 Self::TunnelOpen(Body::read(params)?, TunnelReply::new(ticket()))
             }

@@ -11,6 +11,7 @@ use opus_model::Position;
 use tokio::time::{interval, sleep};
 
 pub(super) use self::{
+    forward::forward,
     list::list,
     replica::{report_with, serve},
     tunnel::open_tunnel,
@@ -21,6 +22,7 @@ use super::{
 };
 use crate::runtime::{ChosenReplica, ClientPlace, Subscription};
 
+mod forward;
 mod list;
 mod replica;
 mod tunnel;

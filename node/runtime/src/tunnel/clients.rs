@@ -1,6 +1,8 @@
 //! Counts the clients of a node against `limits.clients`, and logs when a limit is reached.
 
 use std::{
+    io,
+    net::SocketAddr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -10,11 +12,12 @@ use std::{
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
+    net::{TcpListener, TcpStream},
     sync::Notify,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use super::budget::Budget;
+use super::{Tunnels, budget::Budget, socket};
 use crate::runtime::{Handle, Level};
 
 /// Minimum time between two log lines about one limit.
@@ -38,6 +41,7 @@ pub struct Clients {
     idle_s: AtomicU64,
     left: Notify,
     warning: LimitWarning,
+    accept_warning: LimitWarning,
     pub(super) budget: Budget,
 }
 
@@ -58,6 +62,7 @@ impl Default for Clients {
             idle_s: 0.into(),
             left: Notify::new(),
             warning: LimitWarning::default(),
+            accept_warning: LimitWarning::default(),
             budget: Budget::default(),
         }
     }
@@ -107,6 +112,24 @@ impl Clients {
     pub(super) fn idle_timeout(&self) -> Option<Duration> {
         let idle_s = self.idle_s.load(Relaxed);
         (idle_s > 0).then(|| Duration::from_secs(idle_s))
+    }
+}
+
+impl Tunnels {
+    /// Returns the next client of `listener` and its address. Logs a lack of descriptors, and waits
+    /// for its end. Errors: the socket does not listen.
+    pub async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+        loop {
+            let error = match socket::accept(listener).await {
+                Err(error) if error.kind() != io::ErrorKind::InvalidInput => error,
+                done => return done,
+            };
+            let at = listener.local_addr()?;
+            self.clients().accept_warning.log(self.handle(), || {
+                format!("failed to accept clients at {at}: {error}; check the limit on files")
+            });
+            sleep(RECHECK_INTERVAL).await;
+        }
     }
 }
 

@@ -57,6 +57,23 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Returns the next client, [`prepare`]d, and its address.
+pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    loop {
+        let (client, address) = listener.accept().await?;
+        if prepare(&client).is_ok() {
+            // A listener on `::` sees IPv4 clients at mapped addresses.
+            let ip = address.ip().to_canonical();
+            return Ok((client, SocketAddr::new(ip, address.port())));
+        }
+    }
+}
+
+/// Whether the other side has reset the connection, or keepalive has found it dead.
+pub(crate) fn has_left(socket: &TcpStream) -> bool {
+    socket.peer_addr().is_err()
+}
+
 /// Sets the options of a proxied socket. From here on, dropping it cuts.
 pub fn prepare(socket: &TcpStream) -> io::Result<()> {
     let options = SockRef::from(socket);

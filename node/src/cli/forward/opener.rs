@@ -1,21 +1,21 @@
-//! Opens the tunnels of `forward`, and reports failures at a limited rate.
+//! Opens a tunnel for each client that `forward` carries itself, and follows its events.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
+use futures::future::{Either, select};
 use opus_ipc::{
-    client::{CallError, Client},
-    message::{Proto, TunnelOpen},
+    Code, Fault,
+    client::{CallError, Client, TunnelEvents},
+    message::{TunnelEvent, TunnelOpen},
     tunnel::Tunnel,
 };
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
-use crate::cli::{exit::Failure, output::warn};
+use super::report::{NODE_STOPPED, Reporter};
+use crate::cli::exit::{Exit, Failure};
 
 /// Tunnels that are requested at once; further clients wait. Until its reply, each request counts
 /// against the 256 connections that the node allows a user.
@@ -24,80 +24,142 @@ const OPENING_MAX: usize = 128;
 /// Longest wait of a client for its tunnel, including a restart of the node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Longest wait for the cause of a cut, which the node sends right after it.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Pause before a request is repeated, after the node went away.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Minimum time between two warnings.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The cause of a cut that the node does not explain.
+const NO_CAUSE: &str = "the local node reports no cause; it may run an older version";
 
-/// Opens tunnels to one service.
+/// Opens the tunnels of one command.
 #[derive(Debug)]
 pub(super) struct Opener {
-    client: Client,
-    /// The full name.
-    app: String,
+    pub(super) node: Client,
+    pub(super) reporter: Reporter,
     opening: Semaphore,
-    last_warning: Mutex<Option<Instant>>,
+}
+
+/// The replica's end of an open tunnel.
+#[derive(Debug)]
+pub(super) struct FarEnd {
+    pub(super) peer: String,
+    /// `None` with a node that offers only `tunnel.open`.
+    events: Option<TunnelEvents>,
 }
 
 impl Opener {
-    pub(super) fn new(client: Client, app: String) -> Self {
+    pub(super) fn new(node: Client, reporter: Reporter) -> Self {
         Self {
-            client,
-            app,
+            node,
+            reporter,
             opening: Semaphore::new(OPENING_MAX),
-            last_warning: Mutex::default(),
         }
     }
 
-    /// Returns a tunnel to `port` of a replica. Warns and returns `None` if there is none.
-    pub(super) async fn open(&self, proto: Proto, port: u16) -> Option<Tunnel> {
-        let request = TunnelOpen {
-            app: self.app.clone(),
-            port: (port != 0).then_some(port),
-            proto: Some(proto),
-        };
-        let why = match timeout(OPEN_TIMEOUT, self.request(&request)).await {
-            Ok(Ok(tunnel)) => return Some(tunnel),
-            Ok(Err(error)) => Failure::from(error).to_string(),
-            Err(_) => format!("no reply from the node within {OPEN_TIMEOUT:?}"),
-        };
-        let port = describe(proto, port);
-        self.warn(&format!("cannot reach {port} of {}: {why}", self.app));
-        None
-    }
-
-    /// Prints a warning, unless the previous one was recent.
-    pub(super) fn warn(&self, text: &str) {
-        let mut last = self
-            .last_warning
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-            *last = Some(Instant::now());
-            warn(text);
-        }
-    }
-
-    async fn request(&self, request: &TunnelOpen) -> Result<Tunnel, CallError> {
-        let _permit = self.opening.acquire().await;
-        loop {
-            match self.client.tunnel(request).await {
-                Ok((_, tunnel)) => return Ok(tunnel),
-                // No byte of the client has been sent, so repeating is safe.
-                Err(CallError::Lost(_) | CallError::Connect(_)) => sleep(RETRY_DELAY).await,
-                Err(error) => return Err(error),
+    /// Runs `carry` on a new tunnel, and reports if there is none or `carry` fails. Returns whether
+    /// there was a tunnel.
+    pub(super) async fn serve<F: Future<Output = io::Result<()>>>(
+        &self,
+        target: &TunnelOpen,
+        client: SocketAddr,
+        carry: impl FnOnce(Tunnel) -> F,
+    ) -> bool {
+        let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+        let (tunnel, mut far) = match self.open(target, Some(client)).await {
+            Ok(opened) => opened,
+            Err(why) => {
+                self.reporter.refused(target, &client.to_string(), &why);
+                return false;
             }
+        };
+        if let Err(why) = self.follow(&mut far, carry(tunnel)).await {
+            self.reporter
+                .cut(target, &client.to_string(), &far.peer, &why);
         }
+        true
+    }
+
+    /// Returns a tunnel to a replica, and reports its path.
+    pub(super) async fn open(
+        &self,
+        target: &TunnelOpen,
+        client: Option<SocketAddr>,
+    ) -> Result<(Tunnel, FarEnd), Failure> {
+        let attempts = async {
+            let _permit = self.opening.acquire().await;
+            loop {
+                match self.request(target, client).await {
+                    // No byte of the client has been sent, so repeating is safe.
+                    Err(CallError::Lost(_) | CallError::Connect(_)) => sleep(RETRY_DELAY).await,
+                    done => return Ok(done?),
+                }
+            }
+        };
+        timeout(OPEN_TIMEOUT, attempts).await.unwrap_or_else(|_| {
+            let message = format!("no reply from the node within {OPEN_TIMEOUT:?}");
+            Err(Failure::new(Exit::TimedOut, message))
+        })
+    }
+
+    /// Reports changes of the path while `carried` runs. Errors: it has failed, for this cause.
+    pub(super) async fn follow<T>(
+        &self,
+        far: &mut FarEnd,
+        carried: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, String> {
+        let cause = async {
+            let events = far.events.as_mut()?;
+            loop {
+                match events.next().await {
+                    Some(TunnelEvent::Path { peer, via }) => self.reporter.path(&peer, via),
+                    Some(TunnelEvent::Closed { cut, .. }) => return cut,
+                    Some(_) => {}
+                    None => return Some(NODE_STOPPED.to_owned()),
+                }
+            }
+        };
+        let done = match select(pin!(carried), pin!(cause)).await {
+            Either::Left((Ok(done), _)) => Ok(done),
+            Either::Left((Err(_), cause)) => {
+                Err(timeout(CAUSE_TIMEOUT, cause).await.ok().flatten())
+            }
+            Either::Right((cause, carried)) => carried.await.map_err(|_| cause),
+        };
+        done.map_err(|cause| cause.unwrap_or_else(|| NO_CAUSE.to_owned()))
+    }
+
+    async fn request(
+        &self,
+        target: &TunnelOpen,
+        client: Option<SocketAddr>,
+    ) -> Result<(Tunnel, FarEnd), CallError> {
+        let (opened, tunnel, events) = match self.node.forward_client(target, client).await {
+            Ok((opened, tunnel, mut events)) => {
+                // A short connection could end before its first event is read.
+                if let Some(TunnelEvent::Path { peer, via }) = events.next().await {
+                    self.reporter.path(&peer, via);
+                }
+                (opened, tunnel, Some(events))
+            }
+            Err(CallError::Fault(fault)) if is_not_offered(&fault) => {
+                let (opened, tunnel) = self.node.tunnel(target).await?;
+                (opened, tunnel, None)
+            }
+            Err(error) => return Err(error),
+        };
+        Ok((
+            tunnel,
+            FarEnd {
+                peer: opened.node,
+                events,
+            },
+        ))
     }
 }
 
-/// Names a port of the service. 0 is its first one.
-pub(super) fn describe(proto: Proto, port: u16) -> String {
-    match (port, proto) {
-        (0, Proto::Tcp) => "the first port".to_owned(),
-        (0, Proto::Udp) => "the first UDP port".to_owned(),
-        (_, Proto::Tcp) => format!("port {port}"),
-        (_, Proto::Udp) => format!("port {port}/udp"),
-    }
+/// Whether the node is too old for a request, or reserves it for a higher role.
+pub(super) fn is_not_offered(fault: &Fault) -> bool {
+    matches!(fault.code, Code::Unsupported | Code::Denied)
 }

@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use opus_ipc::{
-    message::Proto,
+    message::TunnelOpen,
     tunnel::{DATAGRAM_MAX, Tunnel},
 };
 use opus_runtime::tunnel::{Asker, ReplySocket};
 use tokio::{
     io::AsyncWriteExt,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::opener::Opener;
@@ -31,8 +31,17 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause after a failure, so that a stream of datagrams does not become a stream of requests.
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 
-/// A datagram, and its share of [`QUEUED_BYTES_MAX`].
-type Queued = (Bytes, OwnedSemaphorePermit);
+/// Longest wait of a datagram for an open tunnel. It covers a burst; older ones are dropped.
+const AGE_MAX: Duration = Duration::from_millis(50);
+
+/// A datagram that waits for its tunnel.
+#[derive(Debug)]
+struct Queued {
+    datagram: Bytes,
+    arrived: Instant,
+    /// Its share of [`QUEUED_BYTES_MAX`].
+    _share: OwnedSemaphorePermit,
+}
 
 /// One client address.
 #[derive(Debug)]
@@ -42,9 +51,9 @@ struct Flow {
     latest: u64,
 }
 
-/// Carries the datagrams of all clients of `socket` to `port` of the service, and the replies back.
+/// Carries the datagrams of all clients of `socket` to `target`, and the replies back.
 #[expect(clippy::infinite_loop, reason = "until the command ends")]
-pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, port: u16) {
+pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, target: TunnelOpen) {
     let socket = Arc::new(socket);
     let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
     let mut flows = BTreeMap::<Asker, Flow>::new();
@@ -53,7 +62,9 @@ pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, port: u16) {
         let (length, from) = match socket.recv(&mut buffer).await {
             Ok(received) => received,
             Err(error) => {
-                opener.warn(&format!("cannot receive a datagram: {error}"));
+                opener
+                    .reporter
+                    .warn(&format!("cannot receive a datagram: {error}"));
                 sleep(FAILURE_PAUSE).await;
                 continue;
             }
@@ -62,17 +73,19 @@ pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, port: u16) {
             make_room(&mut flows);
             let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
             let (socket, opener) = (Arc::clone(&socket), Arc::clone(&opener));
-            tokio::spawn(async move { connect(&socket, from, datagrams, &opener, port).await });
+            let target = target.clone();
+            tokio::spawn(async move { connect(&socket, from, datagrams, &opener, &target).await });
             flows.insert(from, Flow { queue, latest: 0 });
         }
         let share = Arc::clone(&room).try_acquire_many_owned(length.try_into().unwrap_or(u32::MAX));
         if let (Some(flow), Ok(share)) = (flows.get_mut(&from), share) {
             count += 1;
             flow.latest = count;
-            drop(
-                flow.queue
-                    .try_send((Bytes::copy_from_slice(&buffer[..length]), share)),
-            );
+            drop(flow.queue.try_send(Queued {
+                datagram: Bytes::copy_from_slice(&buffer[..length]),
+                arrived: Instant::now(),
+                _share: share,
+            }));
         }
     }
 }
@@ -90,30 +103,31 @@ fn make_room(flows: &mut BTreeMap<Asker, Flow>) {
 async fn connect(
     socket: &ReplySocket,
     client: Asker,
-    mut datagrams: mpsc::Receiver<Queued>,
+    datagrams: mpsc::Receiver<Queued>,
     opener: &Opener,
-    port: u16,
+    target: &TunnelOpen,
 ) {
-    let Some(tunnel) = opener.open(Proto::Udp, port).await else {
-        return sleep(FAILURE_PAUSE).await;
-    };
-    if let Err(error) = exchange(socket, client, &mut datagrams, tunnel).await {
-        tracing::debug!(%error, "tunnel cut");
+    let carry = |tunnel| exchange(socket, client, datagrams, tunnel);
+    if !opener.serve(target, client.address, carry).await {
+        sleep(FAILURE_PAUSE).await;
     }
 }
 
 async fn exchange(
     socket: &ReplySocket,
     client: Asker,
-    datagrams: &mut mpsc::Receiver<Queued>,
+    mut datagrams: mpsc::Receiver<Queued>,
     tunnel: Tunnel,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = tunnel.split();
     let activity = Notify::new();
+    let opened = Instant::now();
     let requests = async {
-        while let Some((datagram, _share)) = datagrams.recv().await {
+        while let Some(queued) = datagrams.recv().await {
             activity.notify_one();
-            writer.datagram(&datagram).await?;
+            if queued.arrived.max(opened).elapsed() < AGE_MAX {
+                writer.datagram(&queued.datagram).await?;
+            }
         }
         writer.shutdown().await
     };
@@ -131,5 +145,45 @@ async fn exchange(
         done = requests => done,
         done = replies => done,
         () = idle => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use opus_ipc::tunnel::BlockReader;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn datagrams_await_the_opening_but_no_stalled_tunnel() {
+        let socket = ReplySocket::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        sender.send_to(b"x", socket.local_addr().unwrap()).unwrap();
+        let (_, client) = socket.recv(&mut [0]).await.unwrap();
+        let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
+        let send = |text: &'static str| {
+            let queued = Queued {
+                datagram: text.into(),
+                arrived: Instant::now(),
+                _share: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+            };
+            queue.try_send(queued).unwrap();
+        };
+        send("early");
+        sleep(Duration::from_secs(1)).await;
+        let (near, far) = tokio::io::duplex(1);
+        let node = async {
+            send("stale");
+            sleep(Duration::from_millis(100)).await;
+            send("fresh");
+            let mut reader = BlockReader::new(far);
+            for expected in ["early", "fresh"] {
+                assert_eq!(reader.datagram().await.unwrap().unwrap(), expected);
+            }
+        };
+        let tunnel = Tunnel::new(near, BytesMut::new());
+        let (carried, ()) = tokio::join!(exchange(&socket, client, datagrams, tunnel), node);
+        assert!(carried.is_err());
     }
 }

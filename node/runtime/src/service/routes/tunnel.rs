@@ -1,10 +1,11 @@
 //! `tunnel.open`: turns a program's connection into a connection to a replica.
 
-use std::time::Duration;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use opus_ipc::{
     message::{Code, Fault, Proto, ResolveParams, TunnelOpen, TunnelOpened},
     serve::{Conn, TunnelReply},
+    tunnel::Tunnel,
 };
 use tokio::time::timeout;
 
@@ -21,10 +22,10 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_MS: u64 = 1_000;
 
 /// A client that has reached a replica.
-struct Connected {
-    replica: Reached,
-    /// The service's full name.
-    app: String,
+pub(super) struct Connected {
+    pub(super) replica: Reached,
+    /// The program's connection, after the reply.
+    pub(super) program: Tunnel,
     _permit: ClientPermit,
 }
 
@@ -40,51 +41,84 @@ pub(in crate::service) async fn open_tunnel(
         return reply.err(Fault::new(Code::Denied, msg));
     }
     let is_udp = params.proto == Some(Proto::Udp);
-    let connected = tokio::select! {
-        connected = connect(ctx, &params, is_udp) => connected,
-        () = reply.over() => return,
-    };
-    let connected = match connected {
-        Ok(connected) => connected,
-        Err(fault) => return reply.err(fault),
-    };
-    let opened = TunnelOpened {
-        app: connected.app,
-        node: opus_swarm::peer_id(&connected.replica.node).to_string(),
-    };
-    let Some(client) = reply.accept(&opened).await else {
+    let Some(connected) = connect(ctx, &params, None, reply).await else {
         return;
     };
-    let carried = ctx.tunnels.carry_program(client, is_udp, connected.replica);
+    let carried = ctx
+        .tunnels
+        .carry_program(connected.program, is_udp, connected.replica);
     if let Err(error) = carried.await {
-        tracing::debug!(app = opened.app, %error, "a client's tunnel was cut");
+        tracing::debug!(app = params.app, %error, "a client's tunnel was cut");
     }
 }
 
-async fn connect(ctx: &ServiceCtx, params: &TunnelOpen, is_udp: bool) -> Result<Connected, Fault> {
-    let (service, _) = subscribe(ctx, &ResolveParams::new(&params.app)).await?;
+/// Connects one client, and replies. Returns `None` after a fault, or if the program has left.
+pub(super) async fn connect(
+    ctx: &ServiceCtx,
+    params: &TunnelOpen,
+    client: Option<SocketAddr>,
+    reply: TunnelReply,
+) -> Option<Connected> {
+    let attempt = async {
+        let service = service_of(ctx, &params.app).await?;
+        let permit = admit(ctx).await?;
+        let replica = reach(ctx, &service, params, client).await?;
+        Ok((service, permit, replica))
+    };
+    let reached = tokio::select! {
+        reached = attempt => reached,
+        () = reply.over() => return None,
+    };
+    let (service, permit, replica) = match reached {
+        Ok(reached) => reached,
+        Err(fault) => {
+            reply.err(fault);
+            return None;
+        }
+    };
+    let opened = TunnelOpened {
+        app: service.app.to_string(),
+        node: opus_swarm::peer_id(&replica.node).to_string(),
+    };
+    Some(Connected {
+        replica,
+        program: reply.accept(&opened).await?,
+        _permit: permit,
+    })
+}
+
+/// Subscribes to a service. Errors: it is unknown.
+pub(super) async fn service_of(ctx: &ServiceCtx, app: &str) -> Result<Arc<Subscription>, Fault> {
+    let (service, _) = subscribe(ctx, &ResolveParams::new(app)).await?;
     if service.watch().borrow().replicas.is_empty() && ensure_known(ctx, &service).await.is_err() {
         service.wait(FIRST_WAIT).await;
         ensure_known(ctx, &service).await?;
     }
-    let tunnels = &ctx.tunnels;
-    let permit = timeout(ADMISSION_TIMEOUT, tunnels.admit()).await;
-    let permit = permit.map_err(|_| {
+    Ok(service)
+}
+
+pub(super) async fn admit(ctx: &ServiceCtx) -> Result<ClientPermit, Fault> {
+    let permit = timeout(ADMISSION_TIMEOUT, ctx.tunnels.admit()).await;
+    permit.map_err(|_| {
         Fault::new(Code::Quota, "this node has reached its limit on clients")
             .help("raise limits.clients, or the limit that the node's log names")
             .retry_ms(RETRY_MS)
-    })?;
+    })
+}
+
+pub(super) async fn reach(
+    ctx: &ServiceCtx,
+    service: &Subscription,
+    params: &TunnelOpen,
+    client: Option<SocketAddr>,
+) -> Result<Reached, Fault> {
     let target = Target {
         service: service.overlay,
         port: params.port,
-        is_udp,
+        is_udp: params.proto == Some(Proto::Udp),
     };
-    let replica = tunnels.connect(&service, target, None).await;
-    Ok(Connected {
-        replica: replica.map_err(|why| fault_of(why, &service, target))?,
-        app: service.app.to_string(),
-        _permit: permit,
-    })
+    let replica = ctx.tunnels.connect(service, target, client).await;
+    replica.map_err(|why| fault_of(why, service, target))
 }
 
 fn fault_of(why: Unreached, service: &Subscription, target: Target) -> Fault {
