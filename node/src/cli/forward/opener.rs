@@ -58,8 +58,8 @@ impl Opener {
         }
     }
 
-    /// Runs `carry` on a new tunnel, and reports if there is none or `carry` fails. Returns whether
-    /// there was a tunnel.
+    /// Runs `carry` on a new tunnel, and reports a refusal or a cut. Returns whether the tunnel
+    /// was opened.
     pub(super) async fn serve<F: Future<Output = io::Result<()>>>(
         &self,
         target: &TunnelOpen,
