@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use hickory_proto::{
-    op::{Edns, Message, MessageType, OpCode, ResponseCode},
+    op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{
         DNSClass, Name, RData, Record, RecordType,
         rdata::{
@@ -11,6 +11,7 @@ use hickory_proto::{
             opt::{ClientSubnet, EdnsCode, EdnsOption},
         },
     },
+    serialize::binary::{BinDecodable, BinDecoder},
 };
 use opus_apps::AppRef;
 
@@ -49,14 +50,39 @@ impl QueryTarget {
     }
 }
 
+/// Decodes a message. If only its records are invalid, as with two OPT records, returns its question
+/// marked with FORMERR. Silence would suggest that the server lacks EDNS (RFC 6891, section 7).
+pub(super) fn decode(bytes: &[u8]) -> Option<Message> {
+    if let Ok(message) = Message::from_vec(bytes) {
+        return Some(message);
+    }
+    let mut decoder = BinDecoder::new(bytes);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+    if counts.queries != 1 || counts.additionals == 0 {
+        return None;
+    }
+    let mut message = Message::new(metadata.id, metadata.message_type, metadata.op_code);
+    message.metadata.recursion_desired = metadata.recursion_desired;
+    message.metadata.response_code = ResponseCode::FormErr;
+    message.add_query(Query::read(&mut decoder).ok()?);
+    message.set_edns(Edns::new());
+    Some(message)
+}
+
 /// Classifies a query for `zone`.
 pub(super) fn read(request: &Message, zone: &Name) -> QueryTarget {
-    let [query] = &request.queries[..] else {
+    if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
+        return QueryTarget::Refused(ResponseCode::BADVERS);
+    }
+    if request.metadata.response_code == ResponseCode::FormErr {
         return QueryTarget::Refused(ResponseCode::FormErr);
-    };
+    }
     if request.metadata.op_code != OpCode::Query {
         return QueryTarget::Refused(ResponseCode::NotImp);
     }
+    let [query] = &request.queries[..] else {
+        return QueryTarget::Refused(ResponseCode::FormErr);
+    };
     if !zone.zone_of(query.name()) || query.query_class() != DNSClass::IN {
         return QueryTarget::Refused(ResponseCode::Refused);
     }
@@ -109,9 +135,11 @@ fn blank(request: &Message, code: ResponseCode) -> Message {
     answer.metadata.recursion_desired = request.metadata.recursion_desired;
     answer.metadata.response_code = code;
     answer.queries.clone_from(&request.queries);
-    if request.edns.is_some() {
+    if let Some(requested) = &request.edns {
         let mut edns = Edns::new();
         edns.set_max_payload(PAYLOAD_MAX);
+        // RFC 3225, section 3.
+        edns.set_dnssec_ok(requested.flags().dnssec_ok);
         answer.set_edns(edns);
     }
     answer
@@ -207,7 +235,7 @@ pub(super) fn truncated(request: &Message) -> Option<Vec<u8>> {
 mod tests {
     use std::str::FromStr;
 
-    use hickory_proto::{op::Query, rr::rdata::A};
+    use hickory_proto::rr::rdata::A;
 
     use super::*;
 
@@ -260,6 +288,33 @@ mod tests {
         ];
         for (name, kind, code) in refused {
             assert_eq!(asked(name, kind), QueryTarget::Refused(code));
+        }
+    }
+
+    #[test]
+    fn rejects_unknown_edns_version_and_second_opt_record() {
+        for (version, records, code) in [(1, 1, 16), (0, 2, 1)] {
+            let mut bytes = request("opus.", RecordType::SOA).to_vec().unwrap();
+            bytes[11] = records;
+            bytes.extend([0, 0, 41, 16, 0, 0, version, 0, 0, 0, 0].repeat(records.into()));
+            let query = decode(&bytes).unwrap();
+            let QueryTarget::Refused(refusal) = read(&query, &zone()) else {
+                panic!("accepted");
+            };
+            let sent = decode(&datagram(&query, &refuse(&query, refusal)).unwrap()).unwrap();
+            assert_eq!(u16::from(sent.metadata.response_code), code);
+            assert_eq!(sent.queries.len(), 1);
+            assert_eq!(sent.edns.unwrap().version(), 0);
+        }
+    }
+
+    #[test]
+    fn copies_the_dnssec_flag() {
+        for is_set in [false, true] {
+            let mut query = request("opus.", RecordType::SOA);
+            query.edns.insert(Edns::new()).set_dnssec_ok(is_set);
+            let answer = of_zone(&query, &zone(), RecordType::SOA);
+            assert_eq!(answer.edns.unwrap().flags().dnssec_ok, is_set);
         }
     }
 

@@ -272,7 +272,7 @@ async fn serve_tcp(
 }
 
 pub(super) fn read(bytes: &[u8]) -> Option<Message> {
-    let request = Message::from_vec(bytes).ok()?;
+    let request = answer::decode(bytes)?;
     // Replying to a response could start an endless loop.
     (request.metadata.message_type == MessageType::Query).then_some(request)
 }

@@ -4,12 +4,14 @@ pub mod addr;
 mod ahead;
 pub mod behaviour;
 pub mod book;
+pub mod contacts;
 pub mod contain;
+mod corrected;
 pub mod datagrams;
 pub mod endpoint;
-mod filtered;
+pub(crate) mod expiry;
 mod gather;
-mod keep;
+pub(crate) mod keep;
 pub mod limits;
 pub mod peers;
 pub mod protocols;
@@ -19,6 +21,7 @@ mod security;
 mod tls;
 pub mod transport;
 pub mod twins;
+pub mod upnp;
 
 pub use self::{
     behaviour::{

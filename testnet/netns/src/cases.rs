@@ -98,6 +98,14 @@ cases! {
         "`status` reports that a router ended, or began, to forward the node's port";
     "reach-first-node", 60, reach::first_node,
         "a public node that was alone reports `yes` once others have joined";
+    "reach-dual-stack", 60, reach::dual_stack,
+        "`status` is right with blocked IPv6, an address-dependent filter and 100 interfaces";
+    "late-name", 30, reach::host::late_name,
+        "a node joins once the name of its bootstrap node resolves";
+    "clock-ahead", 30, reach::host::clock_ahead,
+        "a node whose clock is two hours ahead gets a reservation";
+    "upnp", 60, reach::host::upnp,
+        "a router that starts late maps the node's ports, until the node ends";
 
     "reverse-restart", 30, recovery::reverse_restart,
         "the public nodes restart one by one, the first bootstrap node last";

@@ -1,15 +1,11 @@
 //! The addresses of this node: which are reachable, which it advertises, and the roles that follow.
 //!
-//! An address is confirmed once `AutoNAT` servers have reached the node there ([`DialBacks`]). A
+//! An address is confirmed once `AutoNAT` servers have reached the node there ([`Stacks`]). A
 //! node with a confirmed address relays circuits and is a Kademlia server. It advertises confirmed
 //! addresses first, then circuits. It advertises private addresses only in a network without public
 //! ones, because all homes use the same ranges.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use libp2p::{
     Multiaddr, PeerId, autonat, core::transport::ListenerId, kad, multiaddr::Protocol, relay,
@@ -17,19 +13,19 @@ use libp2p::{
 use opus_core::{NodeId, Rng, Time};
 use opus_dicast::Command;
 use opus_transport::net::{
-    addr::{self, Policy, Reach, block_of, ip_of, is_global, is_relayed, own_subnets, reach_of},
+    addr::{self, Policy, Reach, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
 
 pub use self::reachability::Reachability;
-use self::{
-    circuits::Circuits,
-    reachability::{DialBacks, PeerBlocks},
-};
+use self::{circuits::Circuits, mappings::PortMapper, stacks::Stacks, testers::Testers};
 use super::{ctx::RuntimeCtx, event_log::Level};
 
 mod circuits;
+mod mappings;
 mod reachability;
+mod stacks;
+mod testers;
 mod topology;
 
 /// Interval between updates of the addresses and reservations.
@@ -40,7 +36,11 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The reachability of this node, and the addresses that it advertises.
 #[derive(Debug)]
 pub(super) struct Addresses {
-    reach: DialBacks,
+    reach: Stacks,
+    /// Whether this node is reachable through a relay.
+    is_relayed: bool,
+    testers: Testers,
+    mapper: Option<PortMapper>,
     circuits: Circuits,
     /// When all connections were last checked.
     checked_at: Option<Time>,
@@ -49,9 +49,12 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(super) fn new(mut rng: Rng) -> Self {
         Self {
-            reach: DialBacks::default(),
+            reach: Stacks::default(),
+            is_relayed: false,
+            testers: Testers::new(rand::SeedableRng::from_rng(&mut rng)),
+            mapper: None,
             circuits: Circuits::new(rng),
             checked_at: None,
             relays_circuits: true,
@@ -60,7 +63,17 @@ impl Addresses {
 
     /// Applies changes of this node's reachability.
     pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx) {
+        if ctx.options.upnp
+            && !ctx.draining
+            && self.mapper.get_or_insert_with(PortMapper::start).poll(ctx)
+        {
+            self.reach.retest(ctx.now());
+            self.refresh_hint(ctx);
+        }
         self.forget_lost_addresses(ctx);
+        if ctx.options.autonat_client {
+            self.testers.poll(ctx, &mut self.reach);
+        }
         self.apply_reachability(ctx);
         self.poll_circuits(ctx);
         let now = ctx.now();
@@ -68,64 +81,29 @@ impl Addresses {
     }
 
     pub(super) fn on_autonat(&mut self, ctx: &mut RuntimeCtx, event: autonat::v1::Event) {
-        use autonat::v1::{Event, InboundProbeEvent, OutboundProbeError, OutboundProbeEvent};
-        match event {
-            Event::OutboundProbe(OutboundProbeEvent::Request { peer, .. }) => {
-                ctx.behaviour().links.peers.expect_dial_back(peer);
-            }
-            Event::OutboundProbe(OutboundProbeEvent::Response { peer, address, .. }) => {
-                self.on_dialled_back(ctx, peer, Some(address));
-            }
-            Event::OutboundProbe(OutboundProbeEvent::Error {
-                peer: Some(peer),
-                // Other errors do not depend on this node's reachability.
-                error: OutboundProbeError::Response(autonat::v1::ResponseError::DialError),
-                ..
-            }) => self.on_dialled_back(ctx, peer, None),
-            Event::InboundProbe(
-                InboundProbeEvent::Request { .. }
-                | InboundProbeEvent::Response { .. }
-                | InboundProbeEvent::Error { .. },
-            )
-            | Event::OutboundProbe(OutboundProbeEvent::Error { .. })
-            | Event::StatusChanged { .. } => {}
+        if let autonat::v1::Event::OutboundProbe(event) = event
+            && testers::on_probe(ctx, &mut self.reach, event)
+        {
+            self.apply_reachability(ctx);
         }
     }
 
-    fn on_dialled_back(
-        &mut self,
-        ctx: &mut RuntimeCtx,
-        server: PeerId,
-        reached: Option<Multiaddr>,
-    ) {
-        let Some(ip) = ctx.peers.public_ip(&server) else {
-            return;
-        };
-        let observed = ctx.peers.observed();
-        tracing::debug!(
-            %server, ?reached, ?observed, "reachability test finished"
-        );
-        if let Some(at) = &reached
-            && !ip_of(at).is_some_and(|ip| is_own(ip, &observed))
-        {
-            return;
+    /// Begins to remove the port mappings.
+    pub(super) fn drain(&mut self) {
+        if let Some(mapper) = &mut self.mapper {
+            mapper.stop();
         }
-        let most = observed.iter().max_by_key(|(_, peers)| **peers);
-        let own_block = most.map(|(ip, _)| block_of(*ip));
-        let others = ctx.peers.autonat_blocks();
-        let others = others.iter().filter(|block| Some(**block) != own_block);
-        let blocks = PeerBlocks {
-            own_block,
-            other_blocks: others.count(),
-        };
-        let now = ctx.now();
-        let reached = reached.map(addr::without_peer);
-        self.reach
-            .record(now, server, block_of(ip), reached, blocks);
-        self.apply_reachability(ctx);
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.mapper.as_ref().is_none_or(PortMapper::has_stopped)
     }
 
     pub(super) fn on_listening(&mut self, ctx: &mut RuntimeCtx, address: &Multiaddr, up: bool) {
+        // Each container that starts or stops changes such an address.
+        if is_undiallable(address) {
+            return;
+        }
         let what = if up {
             "listening on"
         } else {
@@ -144,9 +122,10 @@ impl Addresses {
             let peers = &mut ctx.behaviour().links.peers;
             peers.book.reset_backoffs();
             peers.maintain_now();
+            self.reach.retest(ctx.now());
             let has = |ip: &IpAddr| ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
             if let Some(lost) = ip_of(address).filter(|ip| !up && !has(ip)) {
-                self.reach.forget(lost);
+                self.reach.forget(ctx.now(), lost);
                 self.apply_reachability(ctx);
             }
         }
@@ -167,11 +146,6 @@ impl Addresses {
             let peer = opus_swarm::peer_id(&peer);
             ctx.behaviour().links.peers.check(peer);
         }
-    }
-
-    /// A relay accepted or renewed a reservation.
-    pub(super) fn on_reservation(&mut self, ctx: &RuntimeCtx, relay: &PeerId) {
-        self.circuits.on_renewed(ctx, relay);
     }
 
     /// Replaces the reservation of a closed listener, if it had one.
@@ -207,7 +181,7 @@ impl Addresses {
     /// Reports the advertised addresses to the machines.
     pub(super) fn refresh_hint(&mut self, ctx: &mut RuntimeCtx) {
         let addresses = self.advertised_addresses(ctx);
-        self.reach.is_relayed = !self.circuits.addresses(ctx).is_empty();
+        self.is_relayed = !self.circuits.addresses(ctx).is_empty();
         let provider = ctx.prices.in_force.provider.as_deref();
         let hints = opus_probe::Command::Hints(topology::hints(&addresses, provider));
         ctx.behaviour().opus.probe.command(hints);
@@ -228,7 +202,7 @@ impl Addresses {
     }
 
     pub(super) fn reach(&self, ctx: &RuntimeCtx) -> Reachability {
-        self.reach.summary(ctx.clock.now())
+        Reachability::of(self.reach.is_public(ctx.now()), self.is_relayed)
     }
 
     pub(super) fn addresses(&self, ctx: &RuntimeCtx) -> Vec<Multiaddr> {
@@ -262,11 +236,12 @@ impl Addresses {
     /// Discards the test results for IP addresses that no peer observes any more.
     fn forget_lost_addresses(&mut self, ctx: &RuntimeCtx) {
         let observed = ctx.peers.observed();
-        let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
+        let reached: BTreeSet<IpAddr> =
+            self.reach.reached_at(ctx.now()).filter_map(ip_of).collect();
         for ip in reached.iter().filter(|ip| !observed.contains_key(ip)) {
             let listens = ctx.swarm.listeners().any(|at| ip_of(at) == Some(*ip));
             if !listens && observed.keys().any(|other| other.is_ipv4() == ip.is_ipv4()) {
-                self.reach.forget(*ip);
+                self.reach.forget(ctx.now(), *ip);
             }
         }
     }
@@ -276,21 +251,8 @@ impl Addresses {
         if !ctx.options.autonat_client {
             return;
         }
-        let is_public = self.reach.is_public(ctx.clock.now()) == Some(true);
-        let wanted = if is_public {
-            self.public_addresses(ctx)
-        } else {
-            BTreeSet::new()
-        };
-        let direct = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
-        let before: BTreeSet<Multiaddr> = direct.cloned().collect();
-        for address in before.difference(&wanted) {
-            ctx.swarm.remove_external_address(address);
-        }
-        for address in wanted.difference(&before) {
-            ctx.swarm.add_external_address(address.clone());
-        }
-        if wanted != before {
+        let wanted = self.public_addresses(ctx);
+        if set_external_addresses(ctx, &wanted) {
             self.update_server_roles(ctx);
             self.refresh_hint(ctx);
         }
@@ -298,7 +260,8 @@ impl Addresses {
 
     /// The public addresses: each listener's port, at each IP address that a server has reached.
     fn public_addresses(&self, ctx: &RuntimeCtx) -> BTreeSet<Multiaddr> {
-        let reached: BTreeSet<IpAddr> = self.reach.reached_at().filter_map(ip_of).collect();
+        let reached: BTreeSet<IpAddr> =
+            self.reach.reached_at(ctx.now()).filter_map(ip_of).collect();
         let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
         let listeners: Vec<&Multiaddr> = listeners
             .filter(|at| reach_of(at) != Some(Reach::Loopback))
@@ -359,12 +322,18 @@ impl Addresses {
         let external = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
         let mut addresses: Vec<Multiaddr> = external.cloned().collect();
         addresses.sort_by_key(|at| (ip_of(at).map(|ip| ip.is_ipv6()), at.clone()));
-        addresses.extend(self.circuits.addresses(ctx));
+        // A hint holds two addresses, and peers without IPv6 need a circuit among them.
+        let is_v6_only = addresses
+            .first()
+            .and_then(ip_of)
+            .is_some_and(|ip| ip.is_ipv6());
+        let position = if is_v6_only { 1 } else { addresses.len() };
+        addresses.splice(position..position, self.circuits.addresses(ctx));
         if addresses.is_empty() {
             let public_only = ctx.guard.policy() != Policy::Any && !ctx.peers.is_secluded();
             let listeners = ctx.swarm.listeners().filter(|at| !is_relayed(at));
             let advertised = listeners.filter(|at| !public_only || is_global(at));
-            addresses.extend(advertised.cloned());
+            addresses.extend(advertised.filter(|at| !is_undiallable(at)).cloned());
             addresses.sort_by_key(|address| match reach_of(address) {
                 Some(Reach::Global) => 0,
                 Some(Reach::Private) => 1,
@@ -383,7 +352,8 @@ impl Addresses {
         if self.circuits.expire(ctx, now) {
             self.refresh_hint(ctx);
         }
-        let is_public = self.reach.is_public(now);
+        // Many peers have no IPv6.
+        let is_public = self.reach.is_public_v4(now).or(self.reach.is_public(now));
         self.circuits.reserve(ctx, now, is_public);
     }
 }
@@ -410,13 +380,19 @@ fn refresh_policy(ctx: &mut RuntimeCtx) {
     ctx.book_mut().set_policy(policy);
 }
 
-/// Whether `ip` belongs to this node. Two peers must observe it, or one if there is only one
-/// observer for that address family. The check is needed because a server can claim any address.
-fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
-    let family = observed
-        .iter()
-        .filter(|(other, _)| other.is_ipv4() == ip.is_ipv4());
-    let observers: usize = family.map(|(_, peers)| *peers).sum();
-    let peers = observed.get(&ip).copied().unwrap_or(0);
-    peers > 0 && peers >= observers.min(2)
+/// Replaces the confirmed addresses other than circuits. Returns whether they have changed.
+fn set_external_addresses(ctx: &mut RuntimeCtx, wanted: &BTreeSet<Multiaddr>) -> bool {
+    let direct = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
+    let before: BTreeSet<Multiaddr> = direct.cloned().collect();
+    for address in before.difference(wanted) {
+        ctx.swarm.remove_external_address(address);
+    }
+    for address in wanted.difference(&before) {
+        ctx.swarm.add_external_address(address.clone());
+    }
+    *wanted != before
+}
+
+fn is_undiallable(address: &Multiaddr) -> bool {
+    ip_of(address).is_some_and(|ip| ip.is_ipv6() && addr::is_link_local(ip))
 }

@@ -10,7 +10,7 @@ use libp2p::{Multiaddr, PeerId, swarm::ConnectionId};
 use opus_core::FlatMap;
 use opus_swarm::meter::Route;
 use opus_transport::net::{
-    addr::{block_of, ip_of, is_global},
+    addr::{ip_of, is_global},
     limits::Lists,
 };
 
@@ -146,22 +146,6 @@ impl PeerTable {
         let ends = self.peers.values().flat_map(ConnectedPeer::direct);
         let public = ends.filter(|end| is_global(&end.address));
         public.filter_map(|end| ip_of(&end.address))
-    }
-
-    /// Public IP address of a peer that is connected directly.
-    pub(super) fn public_ip(&self, peer: &PeerId) -> Option<IpAddr> {
-        let mut ends = self.peers.get(peer)?.direct();
-        ends.find_map(|end| ip_of(&end.address).filter(|_| is_global(&end.address)))
-    }
-
-    /// Address blocks of the connected `AutoNAT` servers.
-    pub(super) fn autonat_blocks(&self) -> BTreeSet<IpAddr> {
-        let testers = self.peers.values().filter(|state| state.is_autonat_server);
-        let ends = testers.flat_map(ConnectedPeer::direct);
-        let ips = ends.filter(|end| is_global(&end.address));
-        ips.filter_map(|end| ip_of(&end.address))
-            .map(block_of)
-            .collect()
     }
 
     /// Public IP addresses of this node, as its peers observe them, with the number of peers.

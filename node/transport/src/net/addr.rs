@@ -42,7 +42,7 @@ pub fn addresses_of(hint: &Hint) -> Vec<Multiaddr> {
 }
 
 /// Whether an address begins with a name that DNS resolves.
-pub(super) fn is_name(address: &Multiaddr) -> bool {
+pub fn is_name(address: &Multiaddr) -> bool {
     let first = address.iter().next();
     first.is_some_and(|first| matches!(first.tag(), "dns" | "dns4" | "dns6" | "dnsaddr"))
 }
@@ -114,6 +114,44 @@ pub fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
         Some(Protocol::Ip4(ip)) => Some(IpAddr::V4(ip)),
         Some(Protocol::Ip6(ip)) => Some(ip.to_ipv4_mapped().map_or(IpAddr::V6(ip), IpAddr::V4)),
         _ => None,
+    }
+}
+
+/// The TCP or UDP port after the host, if any.
+pub fn port_of(address: &Multiaddr) -> Option<u16> {
+    match address.iter().nth(1) {
+        Some(Protocol::Tcp(port) | Protocol::Udp(port)) => Some(port),
+        _ => None,
+    }
+}
+
+/// An address family with a transport. Routers filter each of the four separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stack {
+    /// IPv6, or else IPv4.
+    pub is_v6: bool,
+    /// UDP, or else TCP.
+    pub is_udp: bool,
+}
+
+impl Stack {
+    /// All stacks, in ascending order.
+    pub const ALL: [Self; 4] = [
+        Self::new(false, false),
+        Self::new(false, true),
+        Self::new(true, false),
+        Self::new(true, true),
+    ];
+
+    /// The stack of an address; `None` for names and circuits.
+    pub fn of(address: &Multiaddr) -> Option<Self> {
+        let ip = ip_of(address).filter(|_| !is_relayed(address))?;
+        let is_udp = matches!(address.iter().nth(1)?, Protocol::Udp(_));
+        Some(Self::new(ip.is_ipv6(), is_udp))
+    }
+
+    const fn new(is_v6: bool, is_udp: bool) -> Self {
+        Self { is_v6, is_udp }
     }
 }
 
@@ -299,7 +337,7 @@ impl Policy {
 }
 
 /// Link-local addresses are unusable without an interface, which a multiaddress cannot specify.
-fn is_link_local(ip: IpAddr) -> bool {
+pub fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

@@ -7,10 +7,9 @@ use std::{
 };
 
 use libp2p::{
-    Multiaddr, PeerId, StreamProtocol, autonat, connection_limits, dcutr, identify, identity, kad,
-    mdns, ping, relay,
+    Multiaddr, PeerId, StreamProtocol, autonat, connection_limits, identify, identity, kad, mdns,
+    ping, relay,
     swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
-    upnp,
 };
 use opus_core::Seed;
 use opus_dicast::Dicast;
@@ -24,7 +23,7 @@ use opus_swarm::{Clock, Quiet, frames, streams};
 use super::{
     addr::peer_of,
     book::{AddressBook, AddressSource},
-    filtered::Filtered,
+    corrected::{BestListeners, BoundedPunches, Corrected, DirectedTests, ReservationQuota},
     limits,
     peers::{self, MeshConfig},
     protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
@@ -71,7 +70,7 @@ pub struct Links {
     pub addresses: limits::Behaviour,
     /// Address book and mesh.
     pub peers: peers::Behaviour,
-    identify: identify::Behaviour,
+    identify: Corrected<BestListeners>,
     ping: ping::Behaviour,
     /// Detects identities that run twice.
     pub twins: twins::Behaviour,
@@ -95,14 +94,13 @@ pub struct Reach {
     mdns: Toggle<mdns::tokio::Behaviour>,
     /// Tests whether this node can be dialled, and dials others for their tests. Version 1, because
     /// the client of version 2 tests each address once and never again.
-    autonat: Optional<Filtered<autonat::v1::Behaviour>>,
+    pub autonat: Optional<Corrected<DirectedTests>>,
     /// Serves earlier releases, whose clients support only version 2.
     autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
     relay_client: Optional<relay::client::Behaviour>,
     /// Enabled while this node is verified as public.
-    pub relay_server: Optional<Filtered<relay::Behaviour>>,
-    dcutr: Optional<dcutr::Behaviour>,
-    upnp: Toggle<Filtered<upnp::tokio::Behaviour>>,
+    pub relay_server: Optional<Corrected<ReservationQuota>>,
+    dcutr: Optional<Corrected<BoundedPunches>>,
 }
 
 /// The machines, each with a protocol of its own.
@@ -339,7 +337,7 @@ impl Behaviour {
                 clock,
                 rng("mesh"),
             ),
-            identify: identify::Behaviour::new(identify_of(keypair, options)),
+            identify: identify_of(keypair, options),
             ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL)),
             twins: twins::Behaviour::new(
                 keypair.clone(),
@@ -353,9 +351,7 @@ impl Behaviour {
                 .into(),
             mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
             autonat: (options.autonat_client || options.autonat_server)
-                .then(|| autonat::v1::Behaviour::new(me, autonat_of(options)))
-                .map(Filtered::discovery)
-                .map(Quiet::new)
+                .then(|| Quiet::new(autonat_of(me, options)))
                 .into(),
             autonat_v2: options
                 .autonat_server
@@ -364,16 +360,12 @@ impl Behaviour {
                 .into(),
             dcutr: relay_client
                 .is_some()
-                .then(|| Quiet::new(dcutr::Behaviour::new(me)))
+                .then(|| Quiet::new(BoundedPunches::dcutr(me)))
                 .into(),
             relay_client: relay_client.map(Quiet::new).into(),
             relay_server: options
                 .relay_server
                 .then(|| Quiet::new(circuit_relay(me, options.lending)))
-                .into(),
-            upnp: options
-                .upnp
-                .then(|| Filtered::discovery(upnp::tokio::Behaviour::default()))
                 .into(),
         };
         let opus = Opus {
@@ -418,32 +410,14 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
         .with_max_established_per_peer(Some(4))
 }
 
-/// The first test runs soon after the first connection. Two servers must agree, and each is
-/// throttled after a reply. libp2p doubles the refresh interval of public nodes, so a change is
-/// noticed within four minutes. A test costs the server and a public node 17 kB each, because QUIC
-/// pads its handshake.
-fn autonat_of(options: &NetOptions) -> autonat::v1::Config {
-    autonat::v1::Config {
-        timeout: Duration::from_secs(30),
-        boot_delay: Duration::from_secs(2),
-        retry_interval: Duration::from_secs(4),
-        refresh_interval: Duration::from_secs(75),
-        throttle_server_period: Duration::from_secs(30),
-        use_connected: options.autonat_client,
-        confidence_max: 2,
-        throttle_clients_global_max: if options.autonat_server {
-            options.lending.dial_backs_per_s
-        } else {
-            0
-        },
-        throttle_clients_peer_max: 1,
-        ..autonat::v1::Config::default()
-    }
+fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
+    let quota = options.lending.dial_backs_per_s;
+    DirectedTests::autonat(me, if options.autonat_server { quota } else { 0 })
 }
 
 /// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow
 /// many nodes behind one address to restart together.
-fn circuit_relay(me: PeerId, lending: PublicQuota) -> Filtered<relay::Behaviour> {
+fn circuit_relay(me: PeerId, lending: PublicQuota) -> Corrected<ReservationQuota> {
     const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
     const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
     let config = relay::Config {
@@ -462,19 +436,20 @@ fn circuit_relay(me: PeerId, lending: PublicQuota) -> Filtered<relay::Behaviour>
         .reservation_rate_per_ip(BURST_IP, Duration::from_secs(1))
         .circuit_src_per_peer(BURST, Duration::from_secs(10))
         .circuit_src_per_ip(BURST_IP, Duration::from_secs(1));
-    let mut relay = relay::Behaviour::new(me, config);
+    let mut relay = ReservationQuota::relay(me, config);
     relay.set_status(Some(relay::Status::Disable));
-    Filtered::direct_only(relay)
+    relay
 }
 
-fn identify_of(keypair: &identity::Keypair, options: &NetOptions) -> identify::Config {
-    identify::Config::new(options.protocol_version(), keypair.public())
+fn identify_of(keypair: &identity::Keypair, options: &NetOptions) -> Corrected<BestListeners> {
+    let config = identify::Config::new(options.protocol_version(), keypair.public())
         .with_agent_version(format!("opus-node/{}", env!("CARGO_PKG_VERSION")))
         .with_interval(options.identify_interval)
         .with_push_listen_addr_updates(true)
         // The address book keeps addresses, filtered; identify's own cache would bypass it.
         .with_cache_size(0)
-        .with_hide_listen_addrs(options.hide_listen_addresses)
+        .with_hide_listen_addrs(options.hide_listen_addresses);
+    Corrected::new(identify::Behaviour::new(config), BestListeners::default())
 }
 
 fn kademlia(

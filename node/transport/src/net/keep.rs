@@ -2,30 +2,27 @@
 //!
 //! Routers and providers drop connections silently. Both ends then still consider them open, and
 //! skip new dials to the same peer. libp2p's periodic pings take up to 100 s to notice. On request,
-//! this handler sends an immediate ping on its own substream. Every libp2p node replies to it.
+//! this handler proposes an unknown protocol, which every libp2p node refuses at once. A second
+//! ping would end the substream of the periodic ones, because libp2p keeps only one.
 
 use std::{
-    io,
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, future::BoxFuture};
-use futures_timer::Delay;
 use libp2p::{
-    Stream, StreamProtocol,
+    StreamProtocol,
     core::upgrade::{DeniedUpgrade, ReadyUpgrade},
-    ping,
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
-        handler::{ConnectionEvent, DialUpgradeError, FullyNegotiatedOutbound},
+        handler::{ConnectionEvent, DialUpgradeError},
     },
 };
 
 /// Ping timeout. With a 300 ms round trip and 5 % loss, one reply in a thousand takes over 4 s.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
-/// Size of a ping in libp2p's protocol, bytes.
-const PING_BYTES: usize = 32;
+/// The protocol that a check proposes.
+pub(crate) const LIVENESS_PROTOCOL: &str = "/opus/alive";
 
 /// A request to a [`Keep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,37 +37,20 @@ pub enum KeepCommand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unresponsive;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 enum Check {
     #[default]
     None,
     Wanted,
-    /// The substream is opening, or the reply is pending.
-    Running(Delay, Option<BoxFuture<'static, io::Result<()>>>),
+    Running,
+    Failed,
 }
 
 /// The keep-alive and liveness handler of one connection.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Keep {
     keep: bool,
     check: Check,
-}
-
-impl std::fmt::Debug for Keep {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Keep")
-            .field("keep", &self.keep)
-            .finish_non_exhaustive()
-    }
-}
-
-async fn ping(mut stream: Stream) -> io::Result<()> {
-    stream.ignore_for_keep_alive();
-    // The content does not matter: Noise or TLS has authenticated the peer.
-    stream.write_all(&[0; PING_BYTES]).await?;
-    stream.flush().await?;
-    stream.read_exact(&mut [0; PING_BYTES]).await?;
-    stream.close().await
 }
 
 impl ConnectionHandler for Keep {
@@ -99,31 +79,19 @@ impl ConnectionHandler for Keep {
 
     fn poll(
         &mut self,
-        cx: &mut Context<'_>,
+        _: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, (), Unresponsive>> {
-        match &mut self.check {
-            Check::None => Poll::Pending,
+        match self.check {
+            Check::None | Check::Running => Poll::Pending,
             Check::Wanted => {
-                self.check = Check::Running(Delay::new(PING_TIMEOUT), None);
-                let upgrade = ReadyUpgrade::new(ping::PROTOCOL_NAME);
+                self.check = Check::Running;
+                let upgrade = ReadyUpgrade::new(StreamProtocol::new(LIVENESS_PROTOCOL));
                 let protocol = SubstreamProtocol::new(upgrade, ()).with_timeout(PING_TIMEOUT);
                 Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
             }
-            Check::Running(limit, reply) => {
-                let polled = reply.as_mut().map(|reply| reply.poll_unpin(cx));
-                let dead = match polled {
-                    Some(Poll::Ready(result)) => result.is_err(),
-                    Some(Poll::Pending) | None => {
-                        std::task::ready!(limit.poll_unpin(cx));
-                        true
-                    }
-                };
+            Check::Failed => {
                 self.check = Check::None;
-                if dead {
-                    Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Unresponsive))
-                } else {
-                    Poll::Pending
-                }
+                Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Unresponsive))
             }
         }
     }
@@ -136,19 +104,13 @@ impl ConnectionHandler for Keep {
         &mut self,
         event: ConnectionEvent<'_, DeniedUpgrade, ReadyUpgrade<StreamProtocol>>,
     ) {
-        let Check::Running(_, reply) = &mut self.check else {
-            return;
-        };
         match event {
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
-                protocol: stream,
-                ..
-            }) => *reply = Some(ping(stream).boxed()),
-            // A refusal also proves that the peer is alive.
-            ConnectionEvent::DialUpgradeError(DialUpgradeError {
+            ConnectionEvent::FullyNegotiatedOutbound(_)
+            | ConnectionEvent::DialUpgradeError(DialUpgradeError {
                 error: StreamUpgradeError::NegotiationFailed,
                 ..
             }) => self.check = Check::None,
+            ConnectionEvent::DialUpgradeError(_) => self.check = Check::Failed,
             _ => {}
         }
     }

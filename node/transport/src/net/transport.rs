@@ -18,10 +18,11 @@ use libp2p::{
         Transport,
         muxing::StreamMuxerBox,
         transport::{
-            Boxed, DialOpts, ListenerId, TransportError, TransportEvent, timeout::TransportTimeout,
+            Boxed, DialOpts, ListenerId, PortUse, TransportError, TransportEvent,
+            timeout::TransportTimeout,
         },
     },
-    dns, identity,
+    identity,
     multiaddr::Protocol,
     noise,
     pnet::{PnetConfig, PreSharedKey},
@@ -29,13 +30,17 @@ use libp2p::{
 };
 use opus_swarm::meter::{Transport::Quic, Zone};
 
+use self::names::Resolvers;
 use super::{
-    addr::{Policy, ip_of, peer_of, without_peer},
+    addr::{Policy, ip_of, is_global, is_name, peer_of, without_peer},
+    contacts::DialledHosts,
     limits::Lists,
     security::Security,
     tls::Tls,
 };
 use crate::traffic::{Ports, Traffic, metered};
+
+mod names;
 
 /// Maximum QUIC streams per connection.
 const QUIC_STREAMS_MAX: u32 = 128;
@@ -67,6 +72,7 @@ tokio::task_local! {
 pub struct Guard {
     rules: Arc<Mutex<Rules>>,
     traffic: Traffic,
+    dialled: Arc<Mutex<DialledHosts>>,
 }
 
 #[derive(Debug)]
@@ -91,6 +97,7 @@ impl Guard {
         Self {
             rules: Arc::new(Mutex::new(rules)),
             traffic: Traffic::default(),
+            dialled: Arc::default(),
         }
     }
 
@@ -122,6 +129,11 @@ impl Guard {
     /// The meter and the accounts of the node.
     pub fn traffic(&self) -> &Traffic {
         &self.traffic
+    }
+
+    /// The public hosts that this node has recently dialled from its listening ports.
+    pub fn dialled_hosts(&self) -> MutexGuard<'_, DialledHosts> {
+        self.dialled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the policy.
@@ -209,38 +221,31 @@ pub enum TransportFailure {
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
 ///
-/// A private network key closes TCP to outsiders and disables QUIC, which cannot use such a key. If
-/// no resolver is configured, DNS is skipped with a warning, and IP addresses still work.
+/// A private network key closes TCP to outsiders and disables QUIC, which cannot use such a key.
 pub fn real(
     keypair: &identity::Keypair,
     psk: Option<PreSharedKey>,
     relayed: bool,
     guard: Guard,
 ) -> Result<(Connections, Option<relay::client::Behaviour>), TransportFailure> {
-    let guarded = || {
-        let probes_mtu = !guard.traffic.is_narrow();
-        let direct = direct(keypair, psk, &guard, probes_mtu)?;
-        let direct = TransportTimeout::new(direct, CONNECT_MAX).boxed();
-        let ports = Ports::default();
-        let inner = metered(direct, guard.traffic.clone(), ports.clone(), probes_mtu);
-        let guard = guard.clone();
-        Ok::<_, TransportFailure>(
-            Guarded {
-                inner,
-                guard,
-                ports,
-            }
-            .boxed(),
-        )
+    let probes_mtu = !guard.traffic.is_narrow();
+    let direct = direct(keypair, psk, &guard, probes_mtu)?;
+    let direct = TransportTimeout::new(direct, CONNECT_MAX).boxed();
+    let ports = Ports::default();
+    let inner = metered(direct, guard.traffic.clone(), ports.clone(), probes_mtu);
+    let guarded = Guarded {
+        inner,
+        guard: guard.clone(),
+        ports,
     };
-    let inner = match dns::tokio::Transport::system(guarded()?) {
-        Ok(with_names) => with_names.boxed(),
-        Err(error) => {
-            tracing::warn!(%error, "no DNS resolver: addresses with names cannot be dialled");
-            guarded()?
-        }
-    };
-    let transport = Marked { inner, guard }.boxed();
+    let mut resolvers = Resolvers::new(guarded.boxed());
+    let inner = resolvers.read();
+    let transport = Marked {
+        inner,
+        guard,
+        resolvers,
+    }
+    .boxed();
     let client = relayed.then(|| relay::client::new(keypair.public().to_peer_id()));
     let (transport, client) = match client {
         None => (transport, None),
@@ -325,6 +330,7 @@ where
 struct Marked {
     inner: Connections,
     guard: Guard,
+    resolvers: Resolvers,
 }
 
 /// Applies the address rules. It is below DNS and the circuit relay client, so it sees resolved
@@ -343,6 +349,9 @@ impl Marked {
         address: Multiaddr,
         opts: DialOpts,
     ) -> Result<Dial, TransportError<io::Error>> {
+        if is_name(&address) && self.resolvers.is_stale() {
+            self.inner = self.resolvers.read();
+        }
         if !self.guard.is_configured(&address) {
             return self.inner.dial(address, opts);
         }
@@ -360,6 +369,9 @@ impl Guarded {
         let refuse = |refused| TransportError::Other(io::Error::other(refused));
         let lists = self.guard.check_address(&address).map_err(refuse)?;
         let dial = self.inner.dial(address.clone(), opts)?;
+        if opts.port_use == PortUse::Reuse && is_global(&address) {
+            self.guard.dialled_hosts().insert(&address);
+        }
         let (traffic, ports) = (self.guard.traffic.clone(), self.ports.clone());
         let is_configured = CONFIGURED.try_with(|()| ()).is_ok();
         let checked = async move {

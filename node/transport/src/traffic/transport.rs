@@ -34,7 +34,11 @@ use super::{
     stale::{QuicConnections, Tester},
     stream::Metered,
 };
-use crate::net::protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2};
+use crate::net::{
+    expiry::LocalExpiry,
+    keep::LIVENESS_PROTOCOL,
+    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
+};
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
 const FETCH_REQUEST_MAX: usize = 512;
@@ -140,6 +144,7 @@ impl StreamKind {
             Ok(Fetch::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
             Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,
+            Ok(LIVENESS_PROTOCOL) => Self::Ping,
             Ok(_) | Err(_) => Self::Control,
         }
     }
@@ -182,22 +187,25 @@ impl StreamKind {
 }
 
 impl Muxer {
-    fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> Substream {
-        Substream {
+    fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> LocalExpiry<Substream> {
+        LocalExpiry::new(Substream {
             inner: Metered::new(stream, &self.traffic, self.route, Priority::Control),
             kind: StreamKind::Negotiating { is_inbound },
             traffic: self.traffic.clone(),
             peer: self.peer,
             pulse: self.pulse.clone(),
-        }
+        })
     }
 }
 
 impl StreamMuxer for Muxer {
-    type Substream = Substream;
+    type Substream = LocalExpiry<Substream>;
     type Error = io::Error;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<Substream>> {
+    fn poll_inbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Self::Substream>> {
         let stream = ready!(self.inner.poll_inbound_unpin(cx))?;
         Poll::Ready(Ok(self.wrap(stream, true)))
     }
@@ -205,7 +213,7 @@ impl StreamMuxer for Muxer {
     fn poll_outbound(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<io::Result<Substream>> {
+    ) -> Poll<io::Result<Self::Substream>> {
         let stream = ready!(self.inner.poll_outbound_unpin(cx))?;
         Poll::Ready(Ok(self.wrap(stream, false)))
     }

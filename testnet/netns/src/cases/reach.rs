@@ -12,6 +12,21 @@ use crate::{
     Start,
 };
 
+pub(super) mod host;
+
+/// A router that admits every port of the hosts that the node has contacted (RFC 4787, section 5).
+const ADDRESS_FILTER: &str = "table ip by_address {
+  set known { type ipv4_addr . inet_proto; flags dynamic; timeout 2m; }
+  chain learn {
+    type filter hook forward priority -1
+    oifname wan th sport 4801 update @known { ip daddr . meta l4proto }
+  }
+  chain admit {
+    type nat hook prerouting priority -101
+    iifname wan th dport 4801 ip saddr . meta l4proto @known dnat to 192.168.1.11
+  }
+}";
+
 /// Time before other nodes join the first one.
 const ALONE: Duration = Duration::from_secs(20);
 
@@ -65,6 +80,32 @@ pub(super) async fn first_node(bed: &mut Bed, limit: Duration) -> anyhow::Result
         _ => None,
     });
     settled.await
+}
+
+/// All sites have IPv6, which routers block. The first node has a hundred interfaces.
+pub(super) async fn dual_stack(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let homes = [("a", SamePort), ("b", Forwarding), ("c", Forwarding)];
+    let homes = homes.map(|(name, nat)| Home {
+        line: Line::BOTH,
+        ..Home::new(name, nat, 1)
+    });
+    bed.build(3, Line::BOTH, &homes)?;
+    for n in 0..50 {
+        let pair = format!("link add v{n} up type veth peer name w{n}\nlink set w{n} up");
+        bed.net.host("p1")?.ip(&pair)?;
+    }
+    bed.net.site("a")?.space.nft(ADDRESS_FILTER)?;
+    for host in ["p1", "p2", "p3", "a1", "b1"] {
+        bed.start(host, Start::default()).await?;
+    }
+    let mut over_v6 = Start::from(&[]);
+    let first = bed.net.address("p1", false)?;
+    over_v6
+        .flags
+        .push(format!("--bootstrap=/ip6/{first}/udp/4801/quic-v1"));
+    bed.start("c1", over_v6).await?;
+    bed.settles(limit, |host, status| reports(status, host != "a1"))
+        .await
 }
 
 /// Returns the report if it is wrong.

@@ -21,11 +21,6 @@ const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// The same wait for a node that listens on a public IPv4 address, which will probably be proven
 /// public. Home computers have public IPv6 addresses too, but most routers block inbound dials.
 const FIRST_WAIT_PUBLIC: Duration = Duration::from_secs(60);
-/// A reservation that was not renewed for this time is replaced: relays end it after 60 min, and
-/// libp2p renews it after 45 min.
-const RENEWED_MAX: Duration = Duration::from_secs(50 * 60);
-/// The same while the other reservation is missing.
-const RENEWED_LAST: Duration = Duration::from_secs(55 * 60);
 /// A relay that refused is asked again after this time.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 /// The relay is chosen at random among this many with the lowest delays. Otherwise all nodes would
@@ -36,8 +31,8 @@ const CANDIDATES_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct Circuits {
     rng: Rng,
-    /// By relay, with the time of the request or of the last renewal; at most [`RESERVATIONS`].
-    held: BTreeMap<PeerId, (ListenerId, Time)>,
+    /// By relay; at most [`RESERVATIONS`].
+    held: BTreeMap<PeerId, ListenerId>,
     /// Relays that refused, with the end of their backoff. Bounded by the connections, because
     /// disconnected relays are removed.
     refused: BTreeMap<PeerId, Time>,
@@ -91,15 +86,14 @@ impl Circuits {
 
     /// Drops the reservations that are no longer valid. Returns whether a relay has stopped
     /// relaying.
-    pub(super) fn expire(&mut self, ctx: &mut RuntimeCtx, now: Time) -> bool {
+    pub(super) fn expire(&mut self, ctx: &RuntimeCtx, now: Time) -> bool {
         if ctx.peers.is_empty() {
             self.connected_at = None;
             return false;
         }
         self.connected_at.get_or_insert(now);
-        self.end_stale_reservation(ctx, now);
         // A relay that loses its public address announces that through identify. The listener
-        // stays; see `end_stale_reservation`.
+        // stays, because libp2p panics if a relay replies to the request of a removed one.
         let (before, peers) = (self.held.len(), &ctx.peers);
         let held = &mut self.held;
         held.retain(|relay, _| !peers.stopped_relaying(relay));
@@ -124,20 +118,12 @@ impl Circuits {
         let address = relay.address.with(Protocol::P2p(relay.peer));
         match ctx.swarm.listen_on(address.with(Protocol::P2pCircuit)) {
             Ok(listener) => {
-                self.held.insert(relay.peer, (listener, now));
+                self.held.insert(relay.peer, listener);
             }
             Err(error) => {
                 tracing::debug!(relay = %relay.peer, %error, "failed to request a reservation");
                 self.refused.insert(relay.peer, now + REFUSED_FOR);
             }
-        }
-    }
-
-    /// A relay accepted or renewed a reservation.
-    pub(super) fn on_renewed(&mut self, ctx: &RuntimeCtx, relay: &PeerId) {
-        let now = ctx.now();
-        if let Some((_, renewed)) = self.held.get_mut(relay) {
-            *renewed = now;
         }
     }
 
@@ -150,7 +136,7 @@ impl Circuits {
         was_held: bool,
     ) -> bool {
         let held = self.held.iter();
-        let ended = held.filter(|(_, (id, _))| *id == listener);
+        let ended = held.filter(|(_, id)| **id == listener);
         let Some(relay) = ended.map(|(relay, _)| *relay).next() else {
             return false;
         };
@@ -175,25 +161,6 @@ impl Circuits {
             by_relay.entry(relay_of(circuit)).or_insert(circuit);
         }
         by_relay.into_values().cloned().collect()
-    }
-
-    /// Ends a reservation whose expiry libp2p missed because the clock of one of the two nodes was
-    /// wrong. Reconnecting is the only way: libp2p panics if a relay replies to the request of a
-    /// removed listener.
-    fn end_stale_reservation(&mut self, ctx: &mut RuntimeCtx, now: Time) {
-        let held = self.held.iter();
-        let oldest = held.min_by_key(|(_, (_, renewed))| *renewed);
-        let Some((&relay, &(_, renewed))) = oldest else {
-            return;
-        };
-        let is_alone = self.held.len() < RESERVATIONS;
-        let age_max = if is_alone { RENEWED_LAST } else { RENEWED_MAX };
-        if now - renewed >= age_max {
-            self.held.remove(&relay);
-            if ctx.swarm.disconnect_peer_id(relay).is_err() {
-                tracing::debug!(%relay, "already disconnected");
-            }
-        }
     }
 }
 
@@ -247,8 +214,7 @@ mod tests {
 
     impl Circuits {
         fn hold(&mut self, relay: &RelayPeer) {
-            let held = (ListenerId::next(), Time::ZERO);
-            self.held.insert(relay.peer, held);
+            self.held.insert(relay.peer, ListenerId::next());
         }
     }
 

@@ -12,11 +12,11 @@ use opus_core::Time;
 use opus_transport::net::addr::ip_of;
 
 /// Number of address blocks whose servers must agree.
-const BLOCKS_MIN: usize = 2;
+pub(super) const BLOCKS_MIN: usize = 2;
 /// Maximum number of stored results. Overflow: the oldest is dropped.
 const RESULTS_MAX: usize = 32;
 /// Older results are ignored. A node is tested about once a minute.
-const RESULT_AGE_MAX: Duration = Duration::from_secs(600);
+pub(super) const RESULT_AGE_MAX: Duration = Duration::from_secs(600);
 /// How long the result of the previous run is valid without a new test. This lets a public node
 /// keep its roles across a restart.
 const RESTORED_FOR: Duration = Duration::from_secs(300);
@@ -32,6 +32,18 @@ pub enum Reachability {
     No,
     /// Too few peers have tested it.
     Unknown,
+}
+
+impl Reachability {
+    /// The reachability that follows from the tests and the relays.
+    pub(super) const fn of(is_public: Option<bool>, is_relayed: bool) -> Self {
+        match is_public {
+            Some(true) => Self::Yes,
+            _ if is_relayed => Self::Relayed,
+            Some(false) => Self::No,
+            None => Self::Unknown,
+        }
+    }
 }
 
 impl fmt::Display for Reachability {
@@ -63,7 +75,7 @@ pub(super) struct PeerBlocks {
     pub(super) other_blocks: usize,
 }
 
-/// The test results, and the reachability that follows from them.
+/// The test results of one stack, and the reachability that follows from them.
 #[derive(Debug, Default)]
 pub(super) struct DialBacks {
     /// The latest result of each server.
@@ -72,13 +84,11 @@ pub(super) struct DialBacks {
     is_public: Option<(bool, Time)>,
     /// Addresses proven in the previous run. Cleared when new tests agree.
     restored: Vec<Multiaddr>,
-    /// Whether this node is reachable through a relay.
-    pub(super) is_relayed: bool,
 }
 
 impl DialBacks {
     /// Records one test. A server in address block `block` dialled this node, and `reached` is the
-    /// address that worked, if any.
+    /// address that worked, if any. Returns the verdict, if the latest tests agree.
     pub(super) fn record(
         &mut self,
         now: Time,
@@ -86,7 +96,7 @@ impl DialBacks {
         block: IpAddr,
         reached: Option<Multiaddr>,
         peers: PeerBlocks,
-    ) {
+    ) -> Option<bool> {
         if self.results.len() >= RESULTS_MAX && !self.results.contains_key(&server) {
             let oldest = self.results.iter().min_by_key(|(_, result)| result.at);
             if let Some(peer) = oldest.map(|(peer, _)| *peer) {
@@ -97,10 +107,10 @@ impl DialBacks {
         self.results.insert(server, DialBack { at, block, reached });
         self.results
             .retain(|_, result| now - result.at <= RESULT_AGE_MAX);
-        if let Some(is_public) = self.agreed(peers) {
-            self.is_public = Some((is_public, now + RESULT_AGE_MAX));
-            self.restored.clear();
-        }
+        let is_public = self.agreed(peers)?;
+        self.is_public = Some((is_public, now + RESULT_AGE_MAX));
+        self.restored.clear();
+        Some(is_public)
     }
 
     /// The result on which the latest tests from different address blocks agree. Servers in this
@@ -153,16 +163,6 @@ impl DialBacks {
         let (is_public, until) = self.is_public?;
         (now < until).then_some(is_public)
     }
-
-    /// The reachability that follows from the tests and the relays.
-    pub(super) fn summary(&self, now: Time) -> Reachability {
-        match self.is_public(now) {
-            Some(true) => Reachability::Yes,
-            _ if self.is_relayed => Reachability::Relayed,
-            Some(false) => Reachability::No,
-            None => Reachability::Unknown,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -170,6 +170,12 @@ mod tests {
     use super::{Reachability::*, *};
 
     const HERE: &str = "/ip4/203.0.113.9/tcp/4801";
+
+    impl DialBacks {
+        fn summary(&self, now: Time) -> Reachability {
+            Reachability::of(self.is_public(now), false)
+        }
+    }
 
     fn block(third: u8) -> IpAddr {
         IpAddr::from([198, 51, third, 0])
@@ -207,8 +213,7 @@ mod tests {
         let mut reach = DialBacks::default();
         reach.record(Time::ZERO, PeerId::random(), block(1), None, peers);
         assert_eq!(reach.summary(Time::ZERO), No);
-        reach.is_relayed = true;
-        assert_eq!(reach.summary(Time::ZERO), Relayed);
+        assert_eq!(Reachability::of(Some(false), true), Relayed);
     }
 
     #[test]

@@ -262,6 +262,7 @@ impl Core {
             self.ctx
                 .log
                 .record(Level::Info, "life", "draining: leaving every overlay");
+            self.addresses.drain();
             self.wiring.drain(&mut self.ctx);
         }
     }

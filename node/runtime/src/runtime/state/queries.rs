@@ -215,14 +215,17 @@ impl Core {
         self.ctx.draining
     }
 
-    /// Whether draining has finished: the node has left all overlays and its cluster, and has sent
-    /// all messages.
+    /// Whether draining has finished: the node has left all overlays and its cluster, has sent
+    /// all messages, and has removed its port mappings.
     pub fn has_left(&self) -> bool {
         let behaviour = self.ctx.swarm.behaviour();
         let unsent = behaviour.opus.site.unsent()
             + behaviour.opus.overlay.unsent()
             + behaviour.opus.dicast.unsent();
-        unsent == 0 && self.ctx.overlay().overlays().next().is_none() && !self.ctx.is_in_cluster()
+        unsent == 0
+            && self.addresses.is_drained()
+            && self.ctx.overlay().overlays().next().is_none()
+            && !self.ctx.is_in_cluster()
     }
 
     /// Whether the operator has configured bootstrap addresses.

@@ -7,7 +7,6 @@ use libp2p::{
     kad::{self, QueryId, QueryResult},
     mdns, ping, relay,
     swarm::{ConnectionId, SwarmEvent},
-    upnp,
 };
 use opus_dicast::Command;
 use opus_swarm::frames;
@@ -194,17 +193,6 @@ impl Core {
                 self.ctx.behaviour().links.peers.maintain_now();
             }
             ReachEvent::Autonat(event) => self.addresses.on_autonat(&mut self.ctx, event),
-            ReachEvent::Upnp(event) => {
-                if let upnp::Event::NewExternalAddr { external_addr, .. } = &event
-                    && !self.ctx.options.autonat_client
-                {
-                    // Without AutoNAT, the address is taken as confirmed.
-                    self.ctx.swarm.add_external_address(external_addr.clone());
-                }
-                self.ctx
-                    .log
-                    .record(Level::Debug, "reach", format!("UPnP: {event:?}"));
-            }
             ReachEvent::Dcutr(event) => {
                 let outcome = event
                     .result
@@ -221,7 +209,6 @@ impl Core {
                 renewal,
                 ..
             }) => {
-                self.addresses.on_reservation(&self.ctx, &relay_peer_id);
                 if !renewal {
                     let msg = format!("reachable through relay {relay_peer_id}");
                     self.ctx.log.record(Level::Info, "reach", msg);
@@ -279,7 +266,10 @@ impl Core {
                 .iter()
                 .any(|name| kad.protocol_names().contains(name))
         });
-        for address in info.listen_addrs.iter().take(IDENTIFY_ADDRESSES_MAX) {
+        // Their order is random, and earlier releases send those of all interfaces.
+        let mut addresses = info.listen_addrs;
+        addresses.sort_by_key(|at| (!is_global(at), ip_of(at).is_some_and(addr::is_link_local)));
+        for address in addresses.iter().take(IDENTIFY_ADDRESSES_MAX) {
             if self.ctx.learn(peer_id, address, source) && supports_kad {
                 self.add_to_kademlia(peer_id, address);
             }

@@ -1,0 +1,225 @@
+//! Finds the reachability tests that connected peers can perform, and runs them.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use libp2p::{
+    Multiaddr, PeerId,
+    autonat::v1::{OutboundProbeError, OutboundProbeEvent, ResponseError},
+    swarm::dial_opts::{DialOpts, PeerCondition},
+};
+use opus_core::{Rng, Time};
+use opus_transport::net::addr::{
+    Reach, Stack, block_of, ip_of, is_global, is_name, port_of, reach_of, without_peer,
+};
+use rand::seq::{IteratorRandom, SliceRandom};
+
+use super::{
+    reachability::{BLOCKS_MIN, RESULT_AGE_MAX},
+    stacks::{ReachTest, Stacks, blocks_of},
+};
+use crate::runtime::{ctx::RuntimeCtx, peers::PeerConnection};
+
+/// Maximum ports in one request.
+const PORTS_MAX: usize = 4;
+/// Interval between dials for a family without a server. An unused connection lasts a minute.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(75);
+
+/// Starts tests, and connects to servers for the address family that has too few.
+#[derive(Debug)]
+pub(super) struct Testers {
+    rng: Rng,
+    /// Time of the last dial over IPv4 and over IPv6.
+    dialled_at: [Option<Time>; 2],
+}
+
+impl Testers {
+    pub(super) const fn new(rng: Rng) -> Self {
+        Self {
+            rng,
+            dialled_at: [None; 2],
+        }
+    }
+
+    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx, stacks: &mut Stacks) {
+        renew_dialled_hosts(ctx);
+        let now = ctx.now();
+        let mut possible = possible(ctx);
+        // Otherwise all nodes would begin with the same server.
+        possible.shuffle(&mut self.rng);
+        if let Some(test) = stacks.next(now, &possible) {
+            let listeners = listeners(ctx, test.stack);
+            let autonat = ctx.behaviour().reach.autonat.as_mut();
+            if autonat.is_some_and(|it| it.request_test(test.server, listeners)) {
+                stacks.on_started(now, test);
+            }
+            return;
+        }
+        // A new connection would change the family of a test that its server has yet to receive.
+        if stacks.has_just_started(now) {
+            return;
+        }
+        for (is_v6, dialled_at) in [false, true].into_iter().zip(&mut self.dialled_at) {
+            let interval = match blocks_of(&possible, is_v6).other_blocks {
+                0 => CONNECT_INTERVAL,
+                1..BLOCKS_MIN => RESULT_AGE_MAX,
+                _ => continue,
+            };
+            if dialled_at.is_none_or(|at| now - at >= interval)
+                && connect(ctx, is_v6, &mut self.rng)
+            {
+                *dialled_at = Some(now);
+                return;
+            }
+        }
+    }
+}
+
+/// Handles a step of a test. Returns whether it had a result.
+pub(super) fn on_probe(
+    ctx: &mut RuntimeCtx,
+    stacks: &mut Stacks,
+    event: OutboundProbeEvent,
+) -> bool {
+    let (server, outcome) = match event {
+        OutboundProbeEvent::Request { peer, .. } => {
+            ctx.behaviour().links.peers.expect_dial_back(peer);
+            return false;
+        }
+        OutboundProbeEvent::Response { peer, address, .. } => (peer, Ok(without_peer(address))),
+        OutboundProbeEvent::Error {
+            peer: Some(peer),
+            error,
+            ..
+        } => (peer, Err(error)),
+        OutboundProbeEvent::Error { peer: None, .. } => return false,
+    };
+    let Some(test) = stacks.on_ended(ctx.now(), server) else {
+        return false;
+    };
+    tracing::debug!(?test, ?outcome, "reachability test finished");
+    let has_result = match &outcome {
+        Ok(at) => {
+            Stack::of(at) == Some(test.stack)
+                && ip_of(at).is_some_and(|ip| is_own(ip, &ctx.peers.observed()))
+        }
+        // Other errors do not depend on this node's reachability.
+        Err(error) => matches!(
+            error,
+            OutboundProbeError::Response(ResponseError::DialError)
+        ),
+    };
+    if has_result {
+        stacks.record(ctx.now(), test, outcome.ok(), &possible(ctx));
+    }
+    has_result
+}
+
+/// One listener of `stack` for each port. A server replaces the IP address with the one it observes.
+fn listeners(ctx: &RuntimeCtx, stack: Stack) -> Vec<Multiaddr> {
+    let all = ctx.swarm.listeners();
+    let own =
+        all.filter(|at| Stack::of(at) == Some(stack) && reach_of(at) != Some(Reach::Loopback));
+    let by_port: BTreeMap<_, _> = own.map(|at| (port_of(at), at)).collect();
+    by_port.into_values().take(PORTS_MAX).cloned().collect()
+}
+
+/// All possible tests. A server tests the address family of its newest connection to this node.
+fn possible(ctx: &RuntimeCtx) -> Vec<ReachTest> {
+    let mut stacks = Stack::ALL.to_vec();
+    stacks.retain(|stack| !listeners(ctx, *stack).is_empty());
+    let public = ctx
+        .swarm
+        .listeners()
+        .filter(|at| Stack::of(at).is_some() && is_global(at));
+    let untranslated: Vec<IpAddr> = public.filter_map(ip_of).filter(IpAddr::is_ipv4).collect();
+    let dialled = ctx.guard.dialled_hosts();
+    let mut tests = Vec::new();
+    for (&server, state) in ctx.peers.iter().filter(|(_, it)| it.is_autonat_server) {
+        let ends = state.direct();
+        let ends = ends.filter_map(|end| Some((ip_of(&remote(ctx, &server, end)?)?, end.observed)));
+        let Some((ip, Some(own))) = ends.last() else {
+            continue;
+        };
+        for &stack in stacks.iter().filter(|it| it.is_v6 == ip.is_ipv6()) {
+            tests.push(ReachTest {
+                server,
+                stack,
+                block: block_of(ip),
+                is_nearby: block_of(ip) == block_of(own),
+                is_stranger: untranslated.contains(&own) || !dialled.contains(ip, stack),
+            });
+        }
+    }
+    tests
+}
+
+/// A connection keeps a router's filter open for as long as it lasts.
+fn renew_dialled_hosts(ctx: &RuntimeCtx) {
+    let mut dialled = ctx.guard.dialled_hosts();
+    for (peer, state) in ctx.peers.iter() {
+        for address in state.direct().filter_map(|end| remote(ctx, peer, end)) {
+            let host = ip_of(&address).zip(Stack::of(&address));
+            if host.is_some_and(|(ip, stack)| dialled.contains(ip, stack)) {
+                dialled.insert(&address);
+            }
+        }
+    }
+}
+
+/// Dials a connected server over the other address family, so that it can test that one. Returns
+/// whether a dial began.
+fn connect(ctx: &mut RuntimeCtx, is_v6: bool, rng: &mut Rng) -> bool {
+    let has_family = ctx.swarm.listeners().any(|at| {
+        let is_routed = is_global(at) || (!is_v6 && reach_of(at) == Some(Reach::Private));
+        is_routed && Stack::of(at).is_some_and(|it| it.is_v6 == is_v6)
+    });
+    if !has_family {
+        return false;
+    }
+    let servers = ctx.peers.iter().filter(|(_, it)| it.is_autonat_server);
+    let candidates = servers.filter_map(|(peer, state)| {
+        let used = state
+            .direct()
+            .filter_map(|end| Stack::of(&remote(ctx, peer, end)?));
+        let used: Vec<Stack> = used.collect();
+        if used.iter().any(|stack| stack.is_v6 == is_v6) {
+            return None;
+        }
+        // One transport alone, so that the server remains a stranger on the other.
+        let stack = Stack {
+            is_v6,
+            ..*used.first()?
+        };
+        let mut addresses = ctx.book().addresses(peer);
+        addresses.retain(|at| is_global(at) && Stack::of(at) == Some(stack));
+        (!addresses.is_empty()).then_some((*peer, addresses))
+    });
+    let Some((peer, addresses)) = candidates.choose(rng) else {
+        return false;
+    };
+    let opts = DialOpts::peer_id(peer).condition(PeerCondition::Always);
+    ctx.swarm.dial(opts.addresses(addresses).build()).is_ok()
+}
+
+/// The public address of a connection's remote end. libp2p does not report how it resolved a name,
+/// so the peer's own address stands in.
+fn remote(ctx: &RuntimeCtx, peer: &PeerId, end: &PeerConnection) -> Option<Multiaddr> {
+    if !is_name(&end.address) {
+        return is_global(&end.address).then(|| end.address.clone());
+    }
+    let is_v6 = end.observed?.is_ipv6();
+    let mut known = ctx.book().addresses(peer).into_iter().filter(is_global);
+    let ip = ip_of(&known.find(|at| Stack::of(at).is_some_and(|it| it.is_v6 == is_v6))?)?;
+    end.address.replace(0, |_| Some(ip.into()))
+}
+
+/// Whether `ip` belongs to this node. Two peers must observe it, or one if there is only one
+/// observer for that address family. The check is needed because a server can claim any address.
+fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
+    let family = observed
+        .iter()
+        .filter(|(other, _)| other.is_ipv4() == ip.is_ipv4());
+    let observers: usize = family.map(|(_, peers)| *peers).sum();
+    let peers = observed.get(&ip).copied().unwrap_or(0);
+    peers > 0 && peers >= observers.min(2)
+}
