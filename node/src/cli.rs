@@ -39,6 +39,7 @@ mod run;
 mod service;
 mod session;
 mod share;
+mod shares;
 mod show;
 mod slowed;
 mod sources;
@@ -120,6 +121,9 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Resolve(args) => blocking(resolve::resolve(global, args, output)),
         Command::Call(args) => blocking(call::call(global, args, output)),
         Command::Component(args) => components::component(args, output),
+        Command::Shares(args) => blocking(shares::shares(global, args, output)),
+        Command::Share(args) if args.keep => blocking(shares::keep_share(global, args, output)),
+        Command::Forward(args) if args.keep => blocking(shares::keep_forward(global, args, output)),
         Command::Share(args) => share::share(global, args),
         Command::Forward(args) => forward::forward(global, args),
         Command::Bridge(args) => bridge::bridge(global, args),

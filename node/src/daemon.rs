@@ -30,7 +30,7 @@ use opus_runtime::{
     Handle,
     limits::{Limiter, share_for_buffers},
     permits::PermitStore,
-    service::{LogControl, NodeService, ProcessInfo},
+    service::{KeptRun, KeptShares, LogControl, NodeService, ProcessInfo},
     specs::Specs,
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -47,9 +47,11 @@ pub use self::{
 };
 
 /// Runs a node until a signal or a client ends it. Start the log first.
+/// `run_kept` runs a kept `share` or `forward`.
 pub(crate) async fn run(
     settings: Settings,
     log: Option<Arc<dyn LogControl>>,
+    run_kept: fn(&KeptRun),
 ) -> Result<ExitCode, RunError> {
     // First: a client that finds the socket may send a signal.
     let mut signals = Signals::new()?;
@@ -68,7 +70,9 @@ pub(crate) async fn run(
     let runner = Runner::new(handle.clone(), settings.clone(), dir.clone());
     let specs = Specs::open(&dir, &config.network, &handle).await;
     let limiter = Limiter::start(settings.clone(), handle.clone(), dir.clone(), specs.clone());
-    let facts = facts(&settings, &dir, &files, &runner, &specs, &limiter, log);
+    let shares = KeptShares::open(&dir, config.socket.clone(), run_kept);
+    let mut facts = facts(&settings, &dir, &files, &runner, &specs, &limiter, log);
+    facts.shares = Some(Arc::clone(&shares));
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
     let frontends = frontends::open(&settings, service.tunnels()).await?;
@@ -80,6 +84,7 @@ pub(crate) async fn run(
     let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
     let mut node = opus_transport::task::spawn(runtime.run());
     specs.restore(&handle).await;
+    shares.start_all().await;
     let acceptor = opus_transport::task::spawn(accept);
     let mut notifier = Notifier::start(service, handle.clone());
     greeting::print(&config, &identity, files.is_fresh, page.as_deref());
@@ -97,6 +102,7 @@ pub(crate) async fn run(
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
     notifier.stopping(limit);
     drop(frontends);
+    shares.end_all();
     runner.stop();
     let drained = async {
         // Components that remain after the limit end with the node.
@@ -152,6 +158,7 @@ fn facts(
         state: Some(dir.clone()),
         specs: Some(specs.clone()),
         permits: PermitStore::open(dir),
+        shares: None,
         page: Arc::default(),
         warnings: files.cautions.clone(),
         log,

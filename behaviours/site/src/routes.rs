@@ -36,6 +36,7 @@ pub use self::{
     listing::{ListedPort, Listing, Port},
     offer::{Offer, Offers, split},
     replica::{PORTS_MAX, REPLICAS_MAX, Replica, Serving, draw, weigh},
+    sticky::{ClientKey, LastReplicas},
     target::{Target, Unreached},
     vicinity::{affinity, locate},
     wire::{Cursor, Page, RouteMessage},
@@ -57,6 +58,7 @@ mod replica;
 mod route;
 mod router;
 mod sample;
+mod sticky;
 mod subscribe;
 mod target;
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub mod node;
 pub mod overlay;
 pub mod replicas;
 pub mod route;
+pub mod shares;
 pub mod url;
 pub mod usage;
 
@@ -66,6 +67,7 @@ pub use self::{
         AppReport, ReportParams, Reported, RouteNode, RouteResolve, RouteWatch, Routes, Step,
         TunnelOpen, TunnelOpened,
     },
+    shares::{SHARES_FEATURE, ServerHost, ShareKeep, ShareLine, ShareState, ShareStop, Shares},
     url::{URL_MAX, check_url},
     usage::{NodeUsage, UsageBy, UsageLine},
 };

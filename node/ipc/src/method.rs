@@ -230,6 +230,12 @@ pub enum AddedMethod {
     RouteList,
     /// `tunnel.forward`
     TunnelForward,
+    /// `share.keep`
+    ShareKeep,
+    /// `share.list`
+    ShareList,
+    /// `share.stop`
+    ShareStop,
 }
 
 impl AddedMethod {
@@ -241,6 +247,9 @@ impl AddedMethod {
         Self::TunnelOpen,
         Self::RouteList,
         Self::TunnelForward,
+        Self::ShareKeep,
+        Self::ShareList,
+        Self::ShareStop,
     ];
 
     /// Returns the name used on the wire.
@@ -252,6 +261,9 @@ impl AddedMethod {
             Self::TunnelOpen => "tunnel.open",
             Self::RouteList => "route.list",
             Self::TunnelForward => "tunnel.forward",
+            Self::ShareKeep => "share.keep",
+            Self::ShareList => "share.list",
+            Self::ShareStop => "share.stop",
         }
     }
 
@@ -264,8 +276,8 @@ impl AddedMethod {
     /// Returns the minimum role that may call the method.
     pub fn role(self) -> Role {
         match self {
-            Self::NameList | Self::TunnelForward => Role::App,
-            Self::NameSet | Self::NameForget => Role::Admin,
+            Self::NameList | Self::TunnelForward | Self::ShareList => Role::App,
+            Self::NameSet | Self::NameForget | Self::ShareKeep | Self::ShareStop => Role::Admin,
             Self::TunnelOpen | Self::RouteList => Role::Component,
         }
     }

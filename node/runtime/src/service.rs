@@ -2,8 +2,8 @@
 //!
 //! The dispatcher of `opus-ipc` decodes, limits and authorises requests. Each method here becomes a
 //! request to the event loop or the data plane. Attachments and key values belong to their
-//! connection and end with it. To avoid a confused deputy, no method takes a path, command, URL or
-//! address that the node would open.
+//! connection and end with it. To avoid a confused deputy, only admins name a path or an address
+//! that the node opens.
 
 use std::{
     net::IpAddr,
@@ -12,16 +12,21 @@ use std::{
 };
 
 use opus_ipc::{
-    message::{Code, Empty, FORWARD_FEATURE, Fault, Role, Status, attach::GAPS_FEATURE},
+    message::{
+        Code, Empty, FORWARD_FEATURE, Fault, Role, SHARES_FEATURE, Status, attach::GAPS_FEATURE,
+    },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
 };
 use tokio::sync::watch;
 
-pub use self::ctx::{LogControl, ProcessInfo, StartupWarning};
 use self::{
     attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds,
     request_counts::RequestCounts, slow_clients::SlowClients,
+};
+pub use self::{
+    ctx::{LogControl, ProcessInfo, StartupWarning},
+    shares::{KeptRun, KeptShares},
 };
 use crate::{direct::Direct, page::metrics::Series, runtime::Handle, tunnel::Tunnels};
 
@@ -51,6 +56,7 @@ mod plan;
 mod prices;
 mod request_counts;
 pub(crate) mod routes;
+mod shares;
 mod slow_clients;
 mod status;
 mod usage;
@@ -165,8 +171,13 @@ impl Service for NodeService {
     }
 
     fn added_features(&self) -> &'static [&'static str] {
-        static ALL: LazyLock<Vec<&str>> =
-            LazyLock::new(|| [&ADDED_FEATURES[..], &[GAPS_FEATURE, FORWARD_FEATURE]].concat());
+        static ALL: LazyLock<Vec<&str>> = LazyLock::new(|| {
+            [
+                &ADDED_FEATURES[..],
+                &[GAPS_FEATURE, FORWARD_FEATURE, SHARES_FEATURE],
+            ]
+            .concat()
+        });
         &ALL
     }
 
@@ -277,6 +288,13 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
         Extended::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
         Extended::RouteList(params, reply) => reply.end(routes::list(ctx, params).await),
+        Extended::ShareList(_, reply) => reply.end(ctx.shares().map(KeptShares::list)),
+        Extended::ShareKeep(params, reply) => {
+            reply.end(async { ctx.shares()?.keep(params).await }.await);
+        }
+        Extended::ShareStop(params, reply) => {
+            reply.end(async { ctx.shares()?.stop(&params.name).await }.await);
+        }
         request => request.refuse(out_of_order()),
     }
 }

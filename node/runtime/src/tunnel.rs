@@ -33,12 +33,15 @@ mod end;
 mod frame;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
+mod hosts;
 mod legacy;
+mod listeners;
 mod muxer;
 mod pipe;
 mod probe;
 mod program;
 mod proxy;
+mod proxy_header;
 mod reply_socket;
 mod serve;
 mod socket;
@@ -53,7 +56,7 @@ use std::{
 
 use opus_core::NodeId;
 use opus_ipc::tunnel::Tunnel;
-use opus_site::routes::{Replica, SilentNodes};
+use opus_site::routes::Replica;
 pub use opus_site::routes::{Target, Unreached};
 use tokio::{net::TcpStream, sync::watch};
 
@@ -64,7 +67,10 @@ use self::{
 };
 pub use self::{
     clients::{ClientPermit, LimitWarning, raise_file_limit},
+    hosts::{connect_any, resolve_host},
+    listeners::{Listeners, check_unix_listener},
     probe::probe,
+    proxy_header::PROXY_HEADER_LOCAL,
     reply_socket::{Asker, ReplySocket},
     serve::serve,
     socket::{accept, listen, prepare},
@@ -84,7 +90,7 @@ pub struct Tunnels {
 struct TunnelState {
     clients: Arc<Clients>,
     outbound: Outbound,
-    silent: Mutex<SilentNodes>,
+    history: Mutex<connect::AttemptHistory>,
     remote_limit: LimitWarning,
     bad_name: LimitWarning,
 }
@@ -145,8 +151,9 @@ impl Tunnels {
         client: Option<SocketAddr>,
     ) -> Result<Reached, Unreached> {
         let reach = |replica| async move { self.reach(&replica, target, client).await };
-        let silent = &self.shared.silent;
-        let (node, end) = connect::connect(&self.handle, service, silent, reach).await?;
+        let history = &self.shared.history;
+        let (node, end) =
+            connect::connect(&self.handle, service, target, client, history, reach).await?;
         let path = watch::channel(Via::Direct).1;
         Ok(Reached { node, path, end })
     }

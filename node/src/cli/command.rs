@@ -19,6 +19,7 @@ use super::{
     publish::PublishArgs,
     resolve::ResolveArgs,
     share::ShareArgs,
+    shares::SharesArgs,
     subscribe::SubscribeArgs,
     usage::UsageArgs,
 };
@@ -80,6 +81,8 @@ pub(super) enum Command {
     Share(ShareArgs),
     /// Listen on local ports, and forward their clients to a service
     Forward(ForwardArgs),
+    /// List or stop the shares and forwards that the node keeps
+    Shares(SharesArgs),
     /// Carry a UDP or TCP stream, such as RTP, MPEG-TS or SRT
     Bridge(BridgeArgs),
     /// Send a file or standard input to an application

@@ -19,7 +19,7 @@ use std::{
 use clap::Args;
 use opus_ipc::{
     client::{Client, retry},
-    message::{NodeStatus, Proto, TunnelOpen},
+    message::{NodeStatus, Proto, ShareKeep, TunnelOpen},
 };
 use opus_runtime::tunnel::{ReplySocket, listen, raise_file_limit};
 use serde_json::json;
@@ -37,7 +37,7 @@ use super::{
     session::{self, Session, SessionArgs},
     share::{
         lookup::{find_service, has_replica, require_feature, retirement},
-        port::{PortMap, check_distinct},
+        port::{PortMap, PortRange, check_distinct},
     },
 };
 
@@ -49,32 +49,47 @@ const LAST_ATTEMPT: Duration = Duration::from_secs(1);
 pub(super) struct ForwardArgs {
     /// The service: NAME or NAME.OWNER
     app: String,
-    /// Ports of the service: 8080, or 9000:8080 to listen on 9000 (0: any); add /udp for UDP.
-    /// 0 alone leads from any port to the service's first. - or -:22 connects standard input and
-    /// output instead
+    /// Ports of the service: 8080, 6000-6010, or 9000:8080 to listen on 9000 (0: any); add /udp for
+    /// UDP. 0 alone leads from any port to the service's first. - or -:22 connects standard input
+    /// and output instead
     // Apart from the others, because a list that allows hyphens would swallow the options after it.
     #[arg(value_name = "PORT", allow_hyphen_values = true)]
     first: FirstPort,
     /// More ports
     #[arg(value_name = "PORT")]
-    more: Vec<PortMap>,
+    more: Vec<PortRange>,
     /// The address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     listen: IpAddr,
+    /// Let the node run this forward, now and at each start; see `shares`
+    #[arg(long)]
+    pub(super) keep: bool,
     #[command(flatten)]
-    session: SessionArgs,
+    pub(super) session: SessionArgs,
 }
 
 impl ForwardArgs {
+    /// Errors: the options are invalid, whatever the node.
+    pub(super) fn validate(&self) -> Result<(), Failure> {
+        let ports = self.ports();
+        if self.first.is_stdio && (ports.len() > 1 || self.keep) {
+            return Err(Failure::usage(
+                "- carries one connection; give no other port, and no --keep",
+            ));
+        }
+        check_distinct(&ports)
+    }
+
     fn ports(&self) -> Vec<PortMap> {
-        [&[self.first.port], &self.more[..]].concat()
+        let ranges = std::iter::once(&self.first.range).chain(&self.more);
+        ranges.flat_map(|range| &range.0).copied().collect()
     }
 }
 
 /// The first port argument, whose local side may be `-`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct FirstPort {
-    port: PortMap,
+    range: PortRange,
     is_stdio: bool,
 }
 
@@ -82,7 +97,7 @@ impl FromStr for FirstPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let port: PortMap = match text.strip_prefix('-') {
+        let range: PortRange = match text.strip_prefix('-') {
             None => text.parse()?,
             Some(rest) if rest.is_empty() || rest.starts_with([':', '/']) => {
                 format!("0{rest}").parse()?
@@ -92,10 +107,10 @@ impl FromStr for FirstPort {
             }
         };
         let is_stdio = text.starts_with('-');
-        if is_stdio && port.proto == Proto::Udp {
+        if is_stdio && range.0[0].proto == Proto::Udp {
             return Err("standard input is a stream; use a TCP port".to_owned());
         }
-        Ok(Self { port, is_stdio })
+        Ok(Self { range, is_stdio })
     }
 }
 
@@ -107,17 +122,12 @@ enum Listener {
 }
 
 pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failure> {
+    args.validate()?;
     if !args.first.is_stdio {
-        check_distinct(&args.ports())?;
         raise_file_limit();
         return session::run(global, &args.session, async |session| {
             serve(session, args).await
         });
-    }
-    if !args.more.is_empty() {
-        return Err(Failure::usage(
-            "- carries one connection; give no other port",
-        ));
     }
     session::run_to(io::stderr(), global, &args.session, async |session| {
         let client = session.connect().await?;
@@ -125,7 +135,17 @@ pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failu
         let app = find_service(&client, &args.app).await?;
         session.event("ready", json!({"app": app, "listen": ["-"]}), "");
         let opener = Opener::new(client, Reporter::new(session, true));
-        stdio::serve(&opener, &target_of(&app, args.first.port)).await
+        stdio::serve(&opener, &target_of(&app, args.ports()[0])).await
+    })
+}
+
+/// The command for the node to keep. It has the full name, whose meaning cannot change.
+pub(super) async fn to_kept(client: &Client, args: &ForwardArgs) -> Result<ShareKeep, Failure> {
+    Ok(ShareKeep {
+        kind: "forward".to_owned(),
+        app: find_service(client, &args.app).await?,
+        ports: args.ports().iter().map(ToString::to_string).collect(),
+        options: vec![format!("--listen={}", args.listen)],
     })
 }
 

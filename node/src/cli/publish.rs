@@ -28,7 +28,7 @@ use self::{
 };
 use super::{
     args::Global,
-    connect::{connect_with_retry, has_many_senders, spec_of},
+    connect::{has_many_senders, spec_of},
     exit::{Exit, Failure},
     output::{Output, duration, warn},
     session::SessionArgs,
@@ -75,7 +75,7 @@ pub(super) async fn publish(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let source = Source::open(args.file.as_deref()).await?;
-    let client = connect_with_retry(global, RETRY_TIMEOUT).await?;
+    let client = args.session.connect(global, RETRY_TIMEOUT).await?;
     client.set_patience(args.session.duration());
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Source).await?;

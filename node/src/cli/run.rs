@@ -29,7 +29,11 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
         .build()
         .map_err(|error| unstarted(&error))?;
     runtime.spawn(log.clone().follow(settings.watch()));
-    let ended = runtime.block_on(daemon::run(settings, Some(Arc::new(log))));
+    let ended = runtime.block_on(daemon::run(
+        settings,
+        Some(Arc::new(log)),
+        super::shares::run_kept,
+    ));
     // A blocked thread must not delay the exit.
     runtime.shutdown_background();
     ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;

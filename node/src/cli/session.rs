@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::{
     sync::{mpsc, watch},
     task::spawn_blocking,
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -28,6 +28,7 @@ use super::{
     connect::connect_with_retry,
     executor::{Signal, Signals, run_to_end},
     exit::{Exit, Failure},
+    output::note,
 };
 
 /// Events that wait for a slow reader of standard output. Overflow: new events are dropped.
@@ -37,18 +38,48 @@ const EVENTS_MAX: usize = 8_192;
 /// Time for standard output to take the last events.
 const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The patience with a node that restarts, unless the user gives one, seconds.
+const PATIENCE_S: u64 = 120;
+
+/// Pause between two searches for a node that has not started yet.
+const SEARCH_PAUSE: Duration = Duration::from_millis(200);
+
 /// Options of all sessions.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SessionArgs {
-    /// How long to wait for the node to come back, in seconds
-    #[arg(long, value_name = "S", default_value_t = 120)]
-    pub(super) patience: u64,
+    /// How long to wait for the node, in seconds [default: 0 at the start, 120 for a restart]
+    #[arg(long, value_name = "S")]
+    patience: Option<u64>,
 }
 
 impl SessionArgs {
-    /// The patience.
+    /// The patience with a node that restarts.
     pub(super) fn duration(&self) -> Duration {
-        Duration::from_secs(self.patience)
+        Duration::from_secs(self.patience.unwrap_or(PATIENCE_S))
+    }
+
+    /// Connects to the node, and waits for its start if `--patience` is given. `later`: the
+    /// patience of the client.
+    pub(super) async fn connect(
+        &self,
+        global: &Global,
+        later: Duration,
+    ) -> Result<Client, Failure> {
+        let limit = Duration::from_secs(self.patience.unwrap_or(0));
+        let started = Instant::now();
+        let mut is_noted = false;
+        loop {
+            let failure = match connect_with_retry(global, later).await {
+                Err(failure) if failure.exit == Exit::NoNode && started.elapsed() < limit => {
+                    failure
+                }
+                done => return done,
+            };
+            if !std::mem::replace(&mut is_noted, true) {
+                note(&format!("{}; waiting up to {limit:?}", failure.message));
+            }
+            sleep(SEARCH_PAUSE).await;
+        }
     }
 }
 
@@ -56,7 +87,7 @@ impl SessionArgs {
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     global: Global,
-    patience: Duration,
+    args: SessionArgs,
     /// Lines for standard output; `None` ends the writer.
     lines: mpsc::Sender<Option<String>>,
     is_stop_deferred: Arc<AtomicBool>,
@@ -90,7 +121,7 @@ pub(super) fn run_to(
         let writer = spawn_blocking(move || write_lines(queue, output));
         let session = Session {
             global: global.clone(),
-            patience: args.duration(),
+            args: args.clone(),
             lines,
             is_stop_deferred: Arc::default(),
             watches_limits: Arc::default(),
@@ -116,10 +147,51 @@ pub(super) fn run_to(
     })
 }
 
+/// Like [`run`], inside the node at `socket`. `stop` takes the place of the first signal, and
+/// `on_event` that of standard output. The tasks of `body` end with it.
+pub(super) fn run_in_node(
+    socket: String,
+    stop: impl Future<Output = ()>,
+    mut on_event: impl FnMut(&Value),
+    body: impl AsyncFnOnce(&Session) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (lines, mut queue) = mpsc::channel(EVENTS_MAX);
+    let session = Session {
+        global: Global {
+            socket: Some(socket),
+            json: true,
+            ..Global::default()
+        },
+        args: SessionArgs { patience: None },
+        lines,
+        is_stop_deferred: Arc::default(),
+        // The node reports its limits itself.
+        watches_limits: Arc::new(true.into()),
+        is_stopping: watch::Sender::new(false),
+    };
+    let events = async {
+        while let Some(Some(line)) = queue.recv().await {
+            on_event(&serde_json::from_str(&line).unwrap_or_default());
+        }
+    };
+    let ends_at_once = async {
+        stop.await;
+        session.is_stopping.send_replace(true);
+        !session.is_stop_deferred.load(Ordering::Relaxed)
+    };
+    run_to_end(async {
+        tokio::select! {
+            done = body(&session) => done,
+            true = ends_at_once => Ok(()),
+            () = events => Ok(()),
+        }
+    })
+}
+
 impl Session {
-    /// Connects to the node. Fails at once if it is not running; later calls wait for it.
+    /// Connects to the node. See [`SessionArgs::connect`].
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
-        let client = connect_with_retry(&self.global, self.patience).await?;
+        let client = self.args.connect(&self.global, self.patience()).await?;
         if !self.watches_limits.swap(true, Ordering::Relaxed) {
             super::slowed::watch(&client, super::slowed::BOTH);
         }
@@ -150,7 +222,7 @@ impl Session {
 
     /// How long to wait for the node to come back.
     pub(super) fn patience(&self) -> Duration {
-        self.patience
+        self.args.duration()
     }
 
     /// Returns when the subcommand must end at once. Stores the first signal in `first`.

@@ -1,21 +1,20 @@
-//! `share`: offers a local server as a replica of a service.
+//! `share`: offers a server as a replica of a service.
 //!
 //! The node connects clients to the server itself. This command holds the attachment, checks the
 //! server's health, and drains its clients before it ends.
 
+mod args;
 mod health;
 pub(super) mod lookup;
 pub(super) mod port;
 
-use std::{convert::Infallible, fmt::Write, path::PathBuf, pin::pin, time::Duration};
+use std::{convert::Infallible, fmt::Write, pin::pin, time::Duration};
 
-use clap::Args;
 use futures::future::join_all;
-use opus_apps::{Access, AppKind, AppRef, PermitRole, Spec};
-use opus_config::units;
+use opus_apps::{Access, AppKind, AppRef, Permit, PermitRole, Spec};
 use opus_ipc::{
     client::{Attachment, CallError, Client},
-    message::{As, AttachParams, Proto, ServedPort, check_url},
+    message::{Proto, SHARES_FEATURE, ShareKeep},
 };
 use serde_json::json;
 use tokio::{
@@ -23,21 +22,19 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
+pub(super) use self::args::ShareArgs;
 use self::{
-    health::{Check, Health},
+    health::{Check, Checker, Health},
     lookup::{find_permitted, find_service, require_feature},
-    port::{PortMap, check_distinct},
+    port::{PortMap, ServerPort},
 };
 use super::{
     args::Global,
     exit::{Exit, Failure},
     output::note,
-    owner::{Owner, parse_permit},
-    session::{self, Session, SessionArgs},
+    owner::Owner,
+    session::{self, Session},
 };
-
-/// Maximum ports of one replica, as in `app.attach`.
-const PORTS_MAX: usize = 16;
 
 /// Interval of the queries for the remaining clients, and pause before attaching again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,37 +44,6 @@ const UNPRIVILEGED_MIN: u16 = 1_024;
 
 /// Added to a privileged port to suggest one for `forward`, so that 80 becomes 8080.
 const UNPRIVILEGED_OFFSET: u16 = 8_000;
-
-/// Options of `share`.
-#[derive(Args, Clone, Debug)]
-pub(super) struct ShareArgs {
-    /// Ports of the server: 8080, or 80:8080 if clients request 80; add /udp for UDP
-    #[arg(value_name = "PORT", required = true)]
-    ports: Vec<PortMap>,
-    /// Name of the service, deployed unless it exists [default: port-PORT, or the permit's]
-    #[arg(long, value_name = "N")]
-    name: Option<String>,
-    /// The owner's key, created if missing [default: opus/owner.key in the configuration directory]
-    #[arg(long, value_name = "FILE")]
-    key: Option<PathBuf>,
-    /// Add a replica without the owner's key, with a permit from `app permit`
-    #[arg(long, value_name = "P", conflicts_with = "key")]
-    permit: Option<String>,
-    /// Health check of TCP ports: tcp, none, or `http:/PATH` for the first and tcp for the others
-    #[arg(long, value_name = "CHECK", default_value = "tcp")]
-    check: Check,
-    /// How long connected clients may continue after a signal, in seconds
-    #[arg(long, value_name = "S", default_value_t = 30)]
-    drain: u64,
-    /// Size relative to the other replicas, as a number or a rate such as 200Mbit/s
-    #[arg(long, value_name = "C", value_parser = parse_capacity)]
-    capacity: Option<u64>,
-    /// Public URL of the server, for `resolve`: `scheme://host[:port][/path]`
-    #[arg(long, value_name = "URL", value_parser = parse_url)]
-    url: Option<String>,
-    #[command(flatten)]
-    session: SessionArgs,
-}
 
 /// The service that the server joins.
 #[derive(Debug)]
@@ -101,64 +67,95 @@ struct Replica<'a> {
 }
 
 pub(super) fn share(global: &Global, args: &ShareArgs) -> Result<Exit, Failure> {
-    check_ports(&args.ports)?;
-    let permit = args.permit.as_deref().map(parse_permit).transpose()?;
+    args.validate()?;
     session::run(global, &args.session, async |session| {
         let client = session.connect().await?;
-        require_feature(&client, "ports")?;
-        if args.capacity.is_some() || args.url.is_some() {
-            require_feature(&client, "routes")?;
-        }
-        let mut replica = Replica {
-            session,
-            service: choose_service(&client, args, permit).await?,
-            client,
-            args,
-            attachment: None,
-        };
-        let (health, is_healthy) = watch::channel(vec![false; args.ports.len()]);
-        let stop = session.defer_stop();
-        tokio::select! {
-            Err(failure) = replica.serve(is_healthy) => return Err(failure),
-            _ = check_all(session, args, &health) => {}
-            () = stop => {}
-        }
-        replica.drain(Duration::from_secs(args.drain)).await;
-        Ok(())
+        let service = choose_service(&client, args).await?;
+        serve(session, client, args, service).await
     })
 }
 
-fn parse_capacity(text: &str) -> Result<u64, &'static str> {
-    let capacity = units::rate(text).ok().filter(|&it| it > 0);
-    capacity.ok_or("use a whole number from 1, or a rate such as 200Mbit/s")
+/// Deploys the service if necessary. Returns the command for the node to keep, which has a permit
+/// in place of the owner's key, and the instructions for the user.
+pub(super) async fn to_kept(
+    client: &Client,
+    args: &ShareArgs,
+) -> Result<(ShareKeep, String), Failure> {
+    let service = choose_service(client, args).await?;
+    let mut options = vec![
+        format!("--check={}", args.check),
+        format!("--drain={}", args.drain),
+    ];
+    let permit = service
+        .permit
+        .as_deref()
+        .and_then(|it| Permit::decode(it).ok());
+    options.extend(permit.map(|it| format!("--permit={it}")));
+    options.extend(args.capacity.map(|it| format!("--capacity={it}")));
+    options.extend(args.url.as_ref().map(|it| format!("--url={it}")));
+    options.extend(args.proxy_protocol.then(|| "--proxy-protocol".to_owned()));
+    let command = ShareKeep {
+        kind: "share".to_owned(),
+        app: service.app.clone(),
+        ports: args.ports().map(ToString::to_string).collect(),
+        options,
+    };
+    Ok((command, instructions(&service, args)))
 }
 
-fn parse_url(text: &str) -> Result<String, &'static str> {
-    check_url(text).map(|()| text.to_owned())
+/// Runs a kept share of `app`. It reads no key and deploys nothing.
+pub(super) async fn serve_kept(
+    session: &Session,
+    app: &str,
+    args: &ShareArgs,
+) -> Result<(), Failure> {
+    args.validate()?;
+    let client = session.connect().await?;
+    let service = Service {
+        app: find_service(&client, app).await?,
+        permit: args.permit()?,
+        permit_command: None,
+    };
+    serve(session, client, args, service).await
 }
 
-fn check_ports(ports: &[PortMap]) -> Result<(), Failure> {
-    if ports.len() > PORTS_MAX {
-        let message = format!("{} ports; a replica has at most {PORTS_MAX}", ports.len());
-        return Err(Failure::usage(message));
+async fn serve(
+    session: &Session,
+    client: Client,
+    args: &ShareArgs,
+    service: Service,
+) -> Result<(), Failure> {
+    let mut replica = Replica {
+        session,
+        client,
+        args,
+        service,
+        attachment: None,
+    };
+    // A refusal comes before any event about the server's health.
+    replica.attach().await?;
+    let (health, is_healthy) = watch::channel(vec![None; args.ports().count()]);
+    let stop = session.defer_stop();
+    tokio::select! {
+        Err(failure) = replica.serve(is_healthy) => return Err(failure),
+        _ = check_all(session, args, &health) => {}
+        () = stop => {}
     }
-    if let Some(port) = ports.iter().find(|port| port.client == 0) {
-        let message = format!("{port}: clients cannot request port 0");
-        return Err(Failure::usage(message).help("name the server's port: opus-node share 8080"));
-    }
-    check_distinct(ports)
+    replica.drain(Duration::from_secs(args.drain)).await;
+    Ok(())
 }
 
 /// Deploys the service if it is the user's own, and otherwise looks it up.
-async fn choose_service(
-    client: &Client,
-    args: &ShareArgs,
-    permit: Option<Vec<u8>>,
-) -> Result<Service, Failure> {
+async fn choose_service(client: &Client, args: &ShareArgs) -> Result<Service, Failure> {
+    require_feature(client, "ports")?;
+    for feature in args.params("").features() {
+        require_feature(client, feature)?;
+    }
+    let permit = args.permit()?;
     let name = match (&args.name, &permit) {
         (Some(name), _) => name.clone(),
         (None, Some(permit)) => find_permitted(client, permit).await?,
-        (None, None) => format!("port-{}", args.ports[0].client),
+        (None, None) => format!("port-{}", args.ports[0].0[0].map.client),
     };
     let invalid = |error: String| Failure::usage(format!("--name {name:?}: {error}"));
     let given = name
@@ -192,19 +189,20 @@ async fn choose_service(
 }
 
 impl Replica<'_> {
+    async fn attach(&mut self) -> Result<(), Failure> {
+        let mut params = self.args.params(&self.service.app);
+        params.permit.clone_from(&self.service.permit);
+        let attach = || self.client.attach_with(params.clone());
+        self.attachment = Some(self.client.retry_for(&params.app, attach).await?);
+        Ok(())
+    }
+
     /// Keeps the replica attached. Errors: the node refuses it, or stays away for too long.
     async fn serve(
         &mut self,
-        mut health: watch::Receiver<Vec<bool>>,
+        mut health: watch::Receiver<Vec<Option<bool>>>,
     ) -> Result<Infallible, Failure> {
-        let mut params = AttachParams::new(&self.service.app, As::Replica);
-        let served = |port: &PortMap| ServedPort::new(port.proto, port.target, port.client);
-        params.ports = self.args.ports.iter().map(served).collect();
-        params.permit.clone_from(&self.service.permit);
-        (params.capacity, params.url) = (self.args.capacity, self.args.url.clone());
         loop {
-            let attach = || self.client.attach_with(params.clone());
-            self.attachment = Some(self.client.retry_for(&params.app, attach).await?);
             let ended = self.follow(&mut health).await;
             let attachment = self.attachment.take();
             match (ended, attachment) {
@@ -216,11 +214,15 @@ impl Replica<'_> {
                 (_, Some(attachment)) => drop(attachment.detach().await),
             }
             sleep(POLL_INTERVAL).await;
+            self.attach().await?;
         }
     }
 
     /// Reports the server's health to the node until the attachment ends.
-    async fn follow(&self, health: &mut watch::Receiver<Vec<bool>>) -> Result<(), CallError> {
+    async fn follow(
+        &self,
+        health: &mut watch::Receiver<Vec<Option<bool>>>,
+    ) -> Result<(), CallError> {
         let Some(attachment) = &self.attachment else {
             return Ok(());
         };
@@ -232,11 +234,8 @@ impl Replica<'_> {
         });
         let mut is_announced = false;
         loop {
-            let is_ready = health
-                .borrow_and_update()
-                .iter()
-                .all(|&is_healthy| is_healthy);
-            attachment.set_ready(is_ready).await?;
+            let (is_ready, down) = self.readiness(&health.borrow_and_update());
+            attachment.set_health(is_ready, Some(down)).await?;
             if is_ready && !is_announced {
                 is_announced = true;
                 self.announce(&attachment.attached().node);
@@ -247,6 +246,19 @@ impl Replica<'_> {
                 _ = health.changed() => {}
             }
         }
+    }
+
+    /// Whether the replica takes clients, and the indices of the ports that take none. UDP ports
+    /// stay in service, because servers bind some on demand and the node tests them for each flow.
+    fn readiness(&self, health: &[Option<bool>]) -> (bool, Vec<usize>) {
+        let ports = self.args.ports().enumerate();
+        let tcp = ports.filter_map(|(index, it)| (it.map.proto == Proto::Tcp).then_some(index));
+        let down: Vec<_> = tcp.filter(|&index| health[index] != Some(true)).collect();
+        // An older node has only one state for all ports.
+        let serves_some = self.client.has_feature(SHARES_FEATURE)
+            && health.contains(&Some(true))
+            && !health.contains(&None);
+        (down.is_empty() || serves_some, down)
     }
 
     /// Sends new clients elsewhere, and waits up to `limit` for the connected ones.
@@ -276,25 +288,24 @@ impl Replica<'_> {
     }
 
     fn announce(&self, node: &str) {
-        let port = |port: &PortMap| {
-            let to = format!("127.0.0.1:{}", port.target);
-            json!({"port": port.client, "proto": port.proto, "to": to})
-        };
-        let ports: Vec<_> = self.args.ports.iter().map(port).collect();
+        let ports = self.args.ports();
+        let ports = ports
+            .map(|it| json!({"port": it.map.client, "proto": it.map.proto, "to": it.server()}));
+        let ports: Vec<_> = ports.collect();
         let fields = json!({"app": self.service.app, "node": node, "ports": ports});
-        let text = instructions(&self.service, &self.args.ports);
+        let text = instructions(&self.service, self.args);
         self.session.event("ready", fields, &text);
     }
 }
 
 /// Describes the ports, and the commands for clients and further replicas.
-fn instructions(service: &Service, ports: &[PortMap]) -> String {
+fn instructions(service: &Service, args: &ShareArgs) -> String {
     let app = &service.app;
     let (mut lines, mut forwarded, mut shared) = (Vec::new(), String::new(), String::new());
-    for &port in ports {
-        let (client, suffix, target) = (port.client, port.suffix(), port.target);
+    for port in args.ports() {
+        let (client, suffix, server) = (port.map.client, port.map.suffix(), port.server());
         lines.push(format!(
-            "{app}: port {client}{suffix} is served from 127.0.0.1:{target}"
+            "{app}: port {client}{suffix} is served from {server}"
         ));
         let offset = match client {
             0..UNPRIVILEGED_MIN => UNPRIVILEGED_OFFSET,
@@ -303,7 +314,7 @@ fn instructions(service: &Service, ports: &[PortMap]) -> String {
         let remote = PortMap {
             client: client + offset,
             target: client,
-            ..port
+            ..port.map
         };
         write!(forwarded, " {remote}").expect("writing into memory cannot fail");
         write!(shared, " {port}").expect("writing into memory cannot fail");
@@ -320,25 +331,25 @@ fn instructions(service: &Service, ports: &[PortMap]) -> String {
     lines.join("\n")
 }
 
-/// Checks all ports forever, and publishes whether each is healthy.
+/// Checks all ports forever, and publishes whether each is healthy, once that is decided.
 async fn check_all(
     session: &Session,
     args: &ShareArgs,
-    all: &watch::Sender<Vec<bool>>,
+    all: &watch::Sender<Vec<Option<bool>>>,
 ) -> Vec<Infallible> {
-    let first_tcp = args.ports.iter().position(|port| port.proto == Proto::Tcp);
-    let checks = args.ports.iter().enumerate().map(|(index, &port)| {
-        let check = match (port.proto, &args.check) {
-            (Proto::Udp, _) => Check::None,
-            (Proto::Tcp, Check::Http(_)) if first_tcp != Some(index) => Check::Tcp,
-            (Proto::Tcp, check) => check.clone(),
+    let checker = Checker::new(args.proxy_protocol);
+    let checks = args.ports().enumerate().map(|(index, port)| {
+        let check = match (port.map.proto, &args.check) {
+            (Proto::Udp, Check::Tcp) => Check::Listen,
+            (_, Check::Http(_)) if args.first_tcp() != Some(index) => Check::Listen,
+            (_, check) => check.clone(),
         };
         let publish = move |is_healthy| {
             all.send_if_modified(|all| {
                 std::mem::replace(&mut all[index], is_healthy) != is_healthy
             });
         };
-        check_port(session, port, check, publish)
+        check_port(session, &checker, port, check, publish)
     });
     join_all(checks).await
 }
@@ -346,26 +357,32 @@ async fn check_all(
 #[expect(clippy::infinite_loop, reason = "until the command ends")]
 async fn check_port(
     session: &Session,
-    port: PortMap,
+    checker: &Checker,
+    port: &ServerPort,
     check: Check,
-    publish: impl Fn(bool),
+    publish: impl Fn(Option<bool>),
 ) -> Infallible {
-    let (mut health, client) = (Health::default(), port.client);
+    let mut health = Health::default();
+    let PortMap { client, proto, .. } = port.map;
     loop {
         let started = Instant::now();
-        let result = check.run(port.target).await;
+        let result = checker.run(&check, port).await;
         match (health.record(result.is_ok()), result) {
             (false, _) => {}
             (true, Ok(())) => {
                 let text = format!("port {client} is healthy");
-                session.event("healthy", json!({"port": client}), &text);
+                session.event("healthy", json!({"port": client, "proto": proto}), &text);
             }
             (true, Err(why)) => {
                 let text = format!("port {client} is out of service: {why}");
-                session.event("unhealthy", json!({"port": client, "why": why}), &text);
+                session.event(
+                    "unhealthy",
+                    json!({"port": client, "proto": proto, "why": why}),
+                    &text,
+                );
             }
         }
-        publish(health.is_healthy());
+        publish(health.is_decided().then(|| health.is_healthy()));
         sleep_until(started + health.interval()).await;
     }
 }

@@ -26,7 +26,6 @@ use tokio::{
 use self::writer::Writer;
 use super::{
     args::Global,
-    connect::connect_with_retry,
     executor::{Signal, Signals, run_to_end},
     exit::{Exit, Failure},
     output::{Output, duration, print_error},
@@ -109,7 +108,10 @@ pub(super) fn subscribe(
 }
 
 async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiver), Failure> {
-    let client = connect_with_retry(global, args.session.duration()).await?;
+    let client = args
+        .session
+        .connect(global, args.session.duration())
+        .await?;
     super::slowed::watch(&client, super::slowed::RECEIVING);
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Sink).await?;

@@ -63,3 +63,13 @@ pub(crate) async fn ask_line(at: impl ToSocketAddrs, line: &str) -> io::Result<S
 pub(crate) fn assert_has(text: &str, words: &str) {
     assert!(text.contains(words), "{words:?} is missing in: {text}");
 }
+
+/// Connects from a loopback address of its own, because a known client would keep its replica.
+pub(crate) async fn new_client(to: SocketAddr) -> io::Result<TcpStream> {
+    use std::sync::atomic::{AtomicU16, Ordering};
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    let socket = tokio::net::TcpSocket::new_v4()?;
+    socket.bind(([127, 1, high, low], 0).into())?;
+    socket.connect(to).await
+}

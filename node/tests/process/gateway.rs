@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, Release, TCP, ends, eventually, noise},
+    bench::{Bench, Node, Release, TCP, ends, eventually, new_client, noise},
     services::{echo, echo_time, finds, logged_address, replica},
 };
 
@@ -56,7 +56,7 @@ impl Pair {
 
     /// Connects a client, and returns it with the name of the server that greets it.
     async fn greeted(&self) -> (TcpStream, u8) {
-        let mut client = TcpStream::connect(self.gate).await.unwrap();
+        let mut client = new_client(self.gate).await.unwrap();
         client.write_u8(b'?').await.unwrap();
         let name = ends("a greeting", client.read_u8()).await.unwrap();
         (client, name)

@@ -15,7 +15,9 @@ use self::{
 use crate::bench::{Bench, Release, Running, TCP, ends, eventually, noise};
 
 mod bars;
+mod kept;
 mod server;
+mod targets;
 mod verb;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@
 use super::replica::{PULL_MIN, Replica};
 
 /// Load up to which near replicas fill regardless of the others. Queues grow long above it.
-const ENOUGH: f32 = 0.75;
+pub(super) const ENOUGH: f32 = 0.75;
 /// Exponent of the change in pull per step and unit of load. At twice this gain, loads oscillate
 /// when reports take six seconds.
 const GAIN: f32 = 0.4;

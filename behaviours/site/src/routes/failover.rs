@@ -4,6 +4,7 @@
 //! starts it in parallel. Rounds repeat until the timeout, so that a client outlasts the moment of
 //! a rolling restart in which this node knows only the old replica.
 
+use core::net::IpAddr;
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
@@ -13,6 +14,7 @@ use opus_core::{Contact, NodeId, Rng, Time};
 
 use super::{
     replica::{Replica, Serving, draw},
+    sticky::stays,
     target::Unreached,
 };
 
@@ -39,6 +41,8 @@ pub struct Failover {
     pending: BTreeMap<NodeId, Time>,
     /// The last refusal of each node.
     refusals: BTreeMap<NodeId, Unreached>,
+    /// The address of a returning client, and the node of its last replica.
+    last: Option<(IpAddr, NodeId)>,
 }
 
 /// The nodes that recently left a client waiting, each with the time until which it comes last.
@@ -55,7 +59,13 @@ impl Failover {
             round: VecDeque::new(),
             pending: BTreeMap::new(),
             refusals: BTreeMap::new(),
+            last: None,
         }
+    }
+
+    /// Tries `node` first, where the client at `ip` was last, unless it is silent or overloaded.
+    pub const fn prefer(&mut self, ip: IpAddr, node: NodeId) {
+        self.last = Some((ip, node));
     }
 
     /// The time of the next [`Self::poll`].
@@ -127,6 +137,9 @@ impl Failover {
         if all.iter().all(|replica| replica.contact.id != self.me) {
             let me = Contact::bare(self.me);
             all.push(Replica::new(me, None, &Serving::default()));
+        }
+        if let Some((ip, node)) = self.last {
+            all.sort_by_key(|it| it.contact.id != node || !stays(ip, it));
         }
         all
     }

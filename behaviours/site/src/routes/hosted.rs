@@ -1,7 +1,7 @@
 //! The replicas that run at this node: what it announces about them, and which gets a client.
 //!
 //! The root of a service sees all replicas at one node as a single entry. The node itself gives
-//! each client to the least busy of them.
+//! each new client to the least busy of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +15,14 @@ use super::{
     listing::{ListedPort, Listing, Port},
     offer::{Offer, Offers, split},
     replica::Serving,
+    sticky::{ClientKey, LastReplicas},
     target::{Target, Unreached},
     turns::{self, Contender, Turn},
 };
 use crate::command::Command;
 
+/// The load level at which a replica loses its clients to less busy ones.
+const LEVEL_OVERLOADED: u8 = 3;
 /// A report is valid for this many of its periods.
 const REPORT_PERIODS: u32 = 3;
 /// Interval at which an endpoint is published in Kademlia: three times per record lifetime.
@@ -38,6 +41,8 @@ pub struct HostedReplicas {
     records: BTreeMap<OverlayId, (Time, Duration)>,
     /// Number of times that a replica was chosen.
     turns: u64,
+    /// The attachment that each client reached last.
+    last: LastReplicas<u32>,
 }
 
 /// A program that attaches as a replica.
@@ -79,6 +84,8 @@ pub struct HostedChoice {
     pub att: u32,
     /// The port at which its program listens.
     pub port: Port,
+    /// The index of that port in [`NewReplica::ports`].
+    pub port_index: usize,
     /// Whether no other replica is left to try.
     pub is_last: bool,
 }
@@ -87,6 +94,8 @@ pub struct HostedChoice {
 struct Hosted {
     spec: NewReplica,
     is_ready: bool,
+    /// Indices of the ports that take no new clients.
+    down: Vec<usize>,
     /// Its number among the service's replicas at this node. It names the replica in DNS.
     index: u8,
     report: Option<ReplicaReport>,
@@ -104,6 +113,7 @@ impl HostedReplicas {
         let hosted = Hosted {
             spec,
             is_ready: true,
+            down: Vec::new(),
             index: (0..u8::MAX).find(|it| !used.contains(it)).unwrap_or(0),
             report: None,
             chosen_at: 0,
@@ -121,6 +131,13 @@ impl HostedReplicas {
     pub fn set_ready(&mut self, att: u32, is_ready: bool) {
         if let Some(hosted) = self.serving.get_mut(&att) {
             hosted.is_ready = is_ready;
+        }
+    }
+
+    /// Sets the indices of a replica's ports that take no new clients.
+    pub fn set_down(&mut self, att: u32, down: Vec<usize>) {
+        if let Some(hosted) = self.serving.get_mut(&att) {
+            hosted.down = down;
         }
     }
 
@@ -204,14 +221,38 @@ impl HostedReplicas {
         tried: &[u32],
         clients: impl Fn(u32) -> usize,
     ) -> Result<HostedChoice, Unreached> {
+        self.choose_for(now, target, None, tried, clients)
+    }
+
+    /// Like [`Self::choose`], but a known `client` keeps its replica unless that is overloaded.
+    pub fn choose_for(
+        &mut self,
+        now: Time,
+        target: Target,
+        client: Option<ClientKey>,
+        tried: &[u32],
+        clients: impl Fn(u32) -> usize,
+    ) -> Result<HostedChoice, Unreached> {
         let all = self.serving.values_mut();
         let mut fitting: Vec<_> = all.filter(|it| it.spec.overlay == target.service).collect();
-        let has_replicas = !fitting.is_empty();
+        let has_replicas = fitting.iter().any(|it| it.is_ready);
         fitting.retain(|it| it.port_for(target).is_some());
         if has_replicas && fitting.is_empty() {
             return Err(Unreached::NoPort);
         }
         fitting.retain(|it| it.is_ready && !tried.contains(&it.spec.att));
+        fitting.retain(|it| {
+            it.port_for(target)
+                .is_some_and(|port| !it.down.contains(&port))
+        });
+        let is_last = fitting.len() == 1;
+        let last = client.and_then(|client| self.last.get(client));
+        let has_room = |it: &Hosted| it.load_level(now) < LEVEL_OVERLOADED;
+        if let Some(kept) = fitting.iter().find(|it| Some(it.spec.att) == last)
+            && (has_room(kept) || !fitting.iter().any(|it| has_room(it)))
+        {
+            fitting.retain(|it| Some(it.spec.att) == last);
+        }
         let contenders = fitting.iter().map(|it| Contender {
             capacity: it.spec.offer.capacity,
             load_level: it.load_level(now),
@@ -224,10 +265,15 @@ impl HostedReplicas {
         let hosted = fitting.swap_remove(index);
         self.turns += 1;
         (hosted.chosen_at, hosted.turn) = (self.turns, turn);
+        if let Some(client) = client {
+            self.last.insert(client, hosted.spec.att);
+        }
+        let port_index = hosted.port_for(target).ok_or(Unreached::NoPort)?;
         Ok(HostedChoice {
             att: hosted.spec.att,
-            port: hosted.port_for(target).ok_or(Unreached::NoPort)?,
-            is_last: fitting.is_empty(),
+            port: hosted.spec.ports[port_index].0,
+            port_index,
+            is_last,
         })
     }
 
@@ -251,29 +297,37 @@ impl NewReplica {
             Exposure::Untested(_) => None,
         }
     }
+}
+
+impl Hosted {
+    /// The ports that take new clients.
+    fn healthy_ports(&self) -> impl Iterator<Item = Port> {
+        let ports = self.spec.ports.iter().enumerate();
+        ports.filter_map(|(index, (port, _))| (!self.down.contains(&index)).then_some(*port))
+    }
 
     /// The ports for readers that combine each with all addresses of the node: older nodes, and
     /// those that use Kademlia.
     fn open_ports(&self, node: &NodeAddresses) -> Vec<Port> {
-        if let Exposure::Untested(ports) = &self.exposure {
+        if let Exposure::Untested(ports) = &self.spec.exposure {
             return ports.clone();
         }
         let ips = node.for_clients();
-        let accepts = |port, ip| self.accepted().is_some_and(|it| it.contains(&(port, ip)));
-        let ports = self.ports.iter().map(|(port, _)| *port);
+        let accepts = |port, ip| {
+            self.spec
+                .accepted()
+                .is_some_and(|it| it.contains(&(port, ip)))
+        };
+        let ports = self.healthy_ports();
         let open = ports.filter(|&port| ips.iter().any(|&ip| accepts(port, ip)));
         open.collect()
     }
-}
 
-impl Hosted {
-    /// The port at which the program listens for clients of `target`.
-    fn port_for(&self, target: Target) -> Option<Port> {
-        let mut ports = self.spec.ports.iter();
-        let is_target = |(port, requested): &&(Port, u16)| {
+    /// The index of the port for clients of `target`.
+    fn port_for(&self, target: Target) -> Option<usize> {
+        self.spec.ports.iter().position(|(port, requested)| {
             port.udp == target.is_udp && target.port.is_none_or(|it| it == *requested)
-        };
-        ports.find(is_target).map(|(port, _)| *port)
+        })
     }
 
     /// The last report, unless it has expired.
@@ -296,7 +350,7 @@ fn combine(now: Time, node: &NodeAddresses, replicas: &[&Hosted], slots: u32) ->
     let rates = reports.map(|report| report.served as f32 / report.period.as_secs_f32());
     let is_leased = replicas.iter().any(|it| it.spec.leased);
     Serving {
-        ports: unique(replicas.iter().flat_map(|it| it.spec.open_ports(node))),
+        ports: unique(replicas.iter().flat_map(|it| it.open_ports(node))),
         listing: listing(now, node, replicas),
         slots: if is_leased { slots } else { 0 },
         load: mean_load(now, replicas),
@@ -312,7 +366,7 @@ fn listing(now: Time, node: &NodeAddresses, replicas: &[&Hosted]) -> Option<List
         let Some(accepted) = replica.spec.accepted() else {
             continue;
         };
-        let listed = replica.spec.ports.iter().map(|&(port, _)| ListedPort {
+        let listed = replica.healthy_ports().map(|port| ListedPort {
             replica: replica.index,
             // A single replica needs no level, and each change of a listing is pushed.
             load_level: replica.load_level(now) * u8::from(replicas.len() > 1),
@@ -334,76 +388,4 @@ fn mean_load(now: Time, replicas: &[&Hosted]) -> Option<f32> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SERVICE: OverlayId = OverlayId(7);
-
-    /// Two leased replicas. The first has reported a high load for one second at time 0.
-    fn two_replicas() -> HostedReplicas {
-        let mut hosted = HostedReplicas::default();
-        for att in [1, 2] {
-            hosted.insert(NewReplica {
-                overlay: SERVICE,
-                att,
-                ports: vec![(Port::from(80), 80)],
-                exposure: Exposure::Untested(vec![Port::from(80)]),
-                leased: true,
-                offer: Offer::default(),
-            });
-        }
-        let report = ReplicaReport {
-            period: Duration::from_secs(1),
-            served: 20,
-            in_time: 20,
-            load: Some(0.9),
-            at: Time::ZERO,
-        };
-        assert!(hosted.set_report(SERVICE, 1, report));
-        hosted
-    }
-
-    #[test]
-    fn announces_while_it_has_slots_and_spaces_its_records() {
-        let mut hosted = two_replicas();
-        // Second and slots; then the announced slots and request rate, and whether a record is due.
-        for (secs, slots, expected, has_record) in [
-            (0, 0, vec![], false),
-            (1, 2, vec![Some((2, Some(20.0)))], true),
-            (3, 1, vec![Some((1, None))], false),
-            (11, 1, vec![Some((1, None))], true),
-            (40, 1, vec![Some((1, None))], false),
-            (41, 0, vec![None], false),
-            (42, 0, vec![], false),
-        ] {
-            let now = Time::from_secs(secs);
-            let commands = hosted.announce(now, &NodeAddresses::default(), |_| slots);
-            let announced = commands.iter().map(|command| {
-                let Command::Serving { serving, .. } = command else {
-                    panic!("{command:?}");
-                };
-                serving.as_ref().map(|it| (it.slots, it.served))
-            });
-            assert_eq!(announced.collect::<Vec<_>>(), expected, "at {secs} s");
-            assert_eq!(hosted.poll_records(now).len(), usize::from(has_record));
-        }
-    }
-
-    #[test]
-    fn chooses_the_least_busy_untried_replica_with_the_port() {
-        let mut hosted = two_replicas();
-        for (secs, port, tried, expected) in [
-            (0, 80, &[][..], Ok((2, false))),
-            (1, 80, &[], Ok((2, false))),
-            (3, 80, &[], Ok((1, false))),
-            (3, 80, &[2], Ok((1, true))),
-            (3, 80, &[1, 2], Err(Unreached::Unavailable)),
-            (3, 81, &[], Err(Unreached::NoPort)),
-        ] {
-            let mut target = Target::first_of(SERVICE);
-            target.port = Some(port);
-            let choice = hosted.choose(Time::from_secs(secs), target, tried, |_| 0);
-            assert_eq!(choice.map(|it| (it.att, it.is_last)), expected, "{secs} s");
-        }
-    }
-}
+mod tests;

@@ -3,7 +3,7 @@
 use opus_core::OverlayId;
 
 /// The port of a service that a client requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     /// The service.
     pub service: OverlayId,

@@ -8,7 +8,8 @@ use crate::{
     body::{Body, Raw},
     message::{
         Code, Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine,
-        NameList, NameSet, Names, ReplicaPage, RouteList, TunnelOpen, TunnelOpened, frame::Named,
+        NameList, NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
+        TunnelOpen, TunnelOpened, frame::Named,
     },
     method::AddedMethod,
     tunnel::{Transport, Tunnel},
@@ -37,6 +38,25 @@ impl Client {
         let name = name.to_owned();
         let params = NameForget { name };
         let Empty {} = self.call_added(AddedMethod::NameForget, &params).await?;
+        Ok(())
+    }
+
+    /// Returns the commands that the node keeps.
+    pub async fn shares(&self) -> Result<Shares, CallError> {
+        self.call_added(AddedMethod::ShareList, &Empty {}).await
+    }
+
+    /// Lets the node run a command at each start. Fails if its first run fails. For admins.
+    pub async fn keep_share(&self, params: &ShareKeep) -> Result<ShareLine, CallError> {
+        self.call_added(AddedMethod::ShareKeep, params).await
+    }
+
+    /// Ends and removes a kept command. For admins.
+    pub async fn stop_share(&self, name: &str) -> Result<(), CallError> {
+        let params = ShareStop {
+            name: name.to_owned(),
+        };
+        let Empty {} = self.call_added(AddedMethod::ShareStop, &params).await?;
         Ok(())
     }
 

@@ -110,10 +110,23 @@ impl Attachment {
 
     /// Reports whether this replica accepts new clients. The setting survives reconnects.
     pub async fn set_ready(&self, ready: bool) -> Result<Reported, CallError> {
+        self.set_health(ready, None).await
+    }
+
+    /// Like [`Self::set_ready`], with [`ReportParams::down`], which a reconnect resets.
+    pub async fn set_health(
+        &self,
+        ready: bool,
+        down: Option<Vec<usize>>,
+    ) -> Result<Reported, CallError> {
         self.is_ready.store(ready, Ordering::Relaxed);
         let (link, att) = self.att().await?;
         link.require("ports")?;
-        call_on(&link, &ReportParams::ready(att, ready), None).await
+        let params = ReportParams {
+            down,
+            ..ReportParams::ready(att, ready)
+        };
+        call_on(&link, &params, None).await
     }
 
     /// Ends the attachment.

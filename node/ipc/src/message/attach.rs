@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     app::{AppAttach, As, PORTS_MAX, Port, Proto, Resume, appref},
+    shares::{SHARES_FEATURE, ServerHost},
     url::check_url,
 };
 use crate::body::{bodies, flag, list};
@@ -24,6 +25,10 @@ pub const GAPS_FEATURE: &str = "gaps";
 /// `app.attach`: an [`AppAttach`] with the parameters of later features.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent options on the wire"
+)]
 pub struct AttachParams {
     /// `name.owner`, or a local name.
     pub app: String,
@@ -76,6 +81,19 @@ pub struct AttachParams {
     /// Feature `gaps`: a returning sender resends all its frames of flow 0 after this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
+    /// Feature `shares`, for admins: the server's place for each of `ports`. Empty: all are local.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "list")]
+    pub hosts: Vec<ServerHost>,
+    /// Feature `shares`: each TCP connection to the server starts with a PROXY header of version 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub proxy_protocol: bool,
+    /// Feature `shares`: the node connects only for clients, so it neither tests nor publishes the
+    /// address of its router. Older nodes ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub quiet: bool,
 }
 
 /// The last frame that a sender will not resend. Receivers that lack it see a gap.
@@ -109,6 +127,9 @@ impl AttachParams {
             url: None,
             notices: false,
             after: None,
+            hosts: Vec::new(),
+            proxy_protocol: false,
+            quiet: false,
         }
     }
 
@@ -121,6 +142,10 @@ impl AttachParams {
             ("ports", self.ports.iter().any(|port| port.public.is_some())),
             ("permit", self.permit.is_some()),
             ("routes", self.capacity.is_some() || self.url.is_some()),
+            (
+                SHARES_FEATURE,
+                self.proxy_protocol || !self.hosts.is_empty(),
+            ),
         ];
         needs
             .into_iter()
@@ -199,8 +224,15 @@ fn attach(params: &AttachParams) -> Result<(), Malformed> {
     let is_zero = |port: &ServedPort| port.port == 0 || port.requested() == 0;
     let is_invalid =
         |name: &str| !(1..=NAME_MAX).contains(&name.len()) || name.chars().any(char::is_control);
+    let is_unix_udp = |(port, host): (&ServedPort, &ServerHost)| {
+        port.proto == Proto::Udp && matches!(host, ServerHost::Unix(_))
+    };
     let rule = if params.ports.len() > PORTS_MAX || params.ports.iter().any(is_zero) {
         "at most 16 ports, 1 to 65535"
+    } else if !params.hosts.is_empty() && params.hosts.len() != params.ports.len() {
+        "hosts has one entry for each port"
+    } else if params.ports.iter().zip(&params.hosts).any(is_unix_udp) {
+        "a Unix socket serves a TCP port"
     } else if params.name.as_deref().is_some_and(is_invalid) {
         "name has 1 to 64 bytes and no control characters"
     } else if params.permit.as_ref().map_or(0, Vec::len) > PERMIT_MAX {

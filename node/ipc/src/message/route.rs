@@ -92,6 +92,8 @@ pub struct ReportParams {
     pub ready: Option<bool>,
     /// The work of the last period. It may be absent only with `ready`.
     pub work: Option<AppReport>,
+    /// Feature `shares`: the indices of the replica's ports that take no new clients.
+    pub down: Option<Vec<usize>>,
 }
 
 impl ReportParams {
@@ -101,6 +103,7 @@ impl ReportParams {
             att,
             ready: Some(ready),
             work: None,
+            down: None,
         }
     }
 }
@@ -111,6 +114,7 @@ impl From<AppReport> for ReportParams {
             att: work.att,
             ready: None,
             work: Some(work),
+            down: None,
         }
     }
 }
@@ -193,10 +197,19 @@ struct ReportMap {
     load: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ready: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    down: Option<Vec<usize>>,
 }
 
 impl From<ReportParams> for ReportMap {
-    fn from(ReportParams { att, ready, work }: ReportParams) -> Self {
+    fn from(
+        ReportParams {
+            att,
+            ready,
+            work,
+            down,
+        }: ReportParams,
+    ) -> Self {
         Self {
             att,
             period_ms: work.as_ref().map(|work| work.period_ms),
@@ -205,6 +218,7 @@ impl From<ReportParams> for ReportMap {
             load: work.as_ref().and_then(|work| work.load),
             hist: work.and_then(|work| work.hist),
             ready,
+            down,
         }
     }
 }
@@ -229,11 +243,19 @@ impl TryFrom<ReportMap> for ReportParams {
             att: map.att,
             ready: map.ready,
             work,
+            down: map.down,
         })
     }
 }
 
 fn report_params(params: &ReportParams) -> Result<(), Malformed> {
+    if params
+        .down
+        .as_ref()
+        .is_some_and(|it| it.len() > super::app::PORTS_MAX)
+    {
+        return Err(Malformed::Invalid("down has at most 16 ports"));
+    }
     params.work.as_ref().map_or(Ok(()), report)
 }
 

@@ -9,7 +9,8 @@ use crate::{
     message::{
         AttachParams, Attached, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
         NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
-        ResolveParams, Resolved, RouteList, SendParams, Sent, TunnelForward, TunnelOpen,
+        ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine, ShareStop,
+        Shares, TunnelForward, TunnelOpen,
     },
     method::{AddedMethod, Method},
 };
@@ -46,6 +47,12 @@ pub enum Extended {
     RouteWatch(ResolveParams, Sink<Resolved>),
     /// `route.list`
     RouteList(RouteList, Reply<ReplicaPage>),
+    /// `share.keep`
+    ShareKeep(ShareKeep, Reply<ShareLine>),
+    /// `share.list`
+    ShareList(Empty, Reply<Shares>),
+    /// `share.stop`
+    ShareStop(ShareStop, Reply<Empty>),
 }
 
 impl Extended {
@@ -64,6 +71,9 @@ impl Extended {
             Self::RouteResolve(..) => Method::RouteResolve.name(),
             Self::RouteWatch(..) => Method::RouteWatch.name(),
             Self::RouteList(..) => AddedMethod::RouteList.name(),
+            Self::ShareKeep(..) => AddedMethod::ShareKeep.name(),
+            Self::ShareList(..) => AddedMethod::ShareList.name(),
+            Self::ShareStop(..) => AddedMethod::ShareStop.name(),
         }
     }
 
@@ -79,6 +89,9 @@ impl Extended {
             Self::FramesSend(..)
             | Self::MembershipWatch(..)
             | Self::AppReport(..)
+            | Self::ShareKeep(..)
+            | Self::ShareList(..)
+            | Self::ShareStop(..)
             | Self::NameList(..)
             | Self::NameForget(..) => None,
         }
@@ -91,7 +104,9 @@ impl Extended {
             Self::FramesSend(_, reply) => reply.err(fault),
             Self::MembershipWatch(_, sink) => sink.err(fault),
             Self::AppReport(_, reply) => reply.err(fault),
-            Self::NameForget(_, reply) => reply.err(fault),
+            Self::ShareKeep(_, reply) => reply.err(fault),
+            Self::ShareList(_, reply) => reply.err(fault),
+            Self::NameForget(_, reply) | Self::ShareStop(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
             Self::TunnelOpen(_, reply) | Self::TunnelForward(_, reply) => reply.err(fault),
@@ -123,6 +138,9 @@ impl Extended {
             Self::RouteWatch(params, sink) => Ok(Request::RouteWatch(params.into(), sink.cast())),
             Self::AppReport(..)
             | Self::RouteList(..)
+            | Self::ShareKeep(..)
+            | Self::ShareList(..)
+            | Self::ShareStop(..)
             | Self::NameList(..)
             | Self::NameSet(..)
             | Self::NameForget(..)
@@ -165,6 +183,9 @@ impl Extended {
             AddedMethod::TunnelForward => {
                 Self::TunnelForward(Body::read(params)?, TunnelReply::new(ticket()))
             }
+            AddedMethod::ShareKeep => Self::ShareKeep(Body::read(params)?, Reply::new(ticket())),
+            AddedMethod::ShareList => Self::ShareList(Body::read(params)?, Reply::new(ticket())),
+            AddedMethod::ShareStop => Self::ShareStop(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::TunnelOpen => {
                 Self::TunnelOpen(Body::read(params)?, TunnelReply::new(ticket()))
             }

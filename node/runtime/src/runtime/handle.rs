@@ -7,7 +7,7 @@ use opus_swarm::Clock;
 use opus_transport::{data::Data, traffic::Traffic};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{event_log::EventLog, state::Core};
+use super::{event_log::EventLog, replicas::RecentChoices, state::Core};
 
 /// A closure that the loop runs between two events, with access to its state.
 pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
@@ -37,6 +37,7 @@ pub struct Handle {
     boots: u32,
     clock: Clock,
     log: EventLog,
+    recent_choices: Arc<RecentChoices>,
 }
 
 impl Handle {
@@ -55,7 +56,12 @@ impl Handle {
             boots,
             clock,
             log,
+            recent_choices: Arc::default(),
         }
+    }
+
+    pub(crate) fn recent_choices(&self) -> &RecentChoices {
+        &self.recent_choices
     }
 
     /// Runs `request` in the loop and returns its result.

@@ -11,13 +11,17 @@ use std::{
 use futures::channel::oneshot;
 use libp2p::Stream;
 use opus_core::{Contact, OverlayId};
+use opus_ipc::message::ServerHost;
 use opus_site::{
     Command,
-    routes::{Accepted, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached},
+    routes::{
+        Accepted, ClientKey, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached,
+    },
 };
 use opus_stack::wiring::{WiredNode, Wiring};
 use opus_swarm::streams::Inbound;
 
+pub(crate) use self::shared::{RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
 use super::ctx::RuntimeCtx;
 
@@ -28,6 +32,8 @@ mod shared;
 pub(super) struct Replicas {
     /// By attachment. Bounded by the site manager's limit on attachments.
     serving: BTreeMap<u32, Arc<SharedReplica>>,
+    /// The local addresses at which each of them listens, including unpublished ones.
+    listening: BTreeMap<u32, Accepted>,
     /// Replicas that have detached and still have clients.
     detached: Vec<Weak<SharedReplica>>,
     /// Listen addresses of this node's gateways.
@@ -39,16 +45,6 @@ pub struct ReplicaControl<'a> {
     replicas: &'a mut Replicas,
     ctx: &'a mut RuntimeCtx,
     wiring: &'a mut Wiring,
-}
-
-/// The replica that a client should try next.
-#[derive(Debug)]
-pub(crate) struct ReplicaChoice {
-    pub(crate) client: ReplicaClient,
-    /// The addresses at which it may listen, in the order to try.
-    pub(crate) addresses: Vec<SocketAddr>,
-    /// Whether no other replica is left to try.
-    pub(crate) is_last: bool,
 }
 
 /// A port of a replica that refuses connections at some addresses of its node.
@@ -75,6 +71,16 @@ impl Replicas {
         }
     }
 
+    fn ports_of(&self, att: u32) -> impl Iterator<Item = &Arc<SharedPort>> {
+        self.serving.get(&att).into_iter().flat_map(|it| &it.ports)
+    }
+
+    fn local_ports_of(&self, att: u32) -> impl Iterator<Item = Port> {
+        self.ports_of(att)
+            .filter(|it| it.host == ServerHost::Local)
+            .map(|it| it.port)
+    }
+
     /// Whether a gateway listens at a TCP address. Connecting there would create a loop.
     fn is_gateway(&self, port: Port, address: SocketAddr) -> bool {
         !port.udp && self.gateways.iter().any(|&it| listens_at(it, address))
@@ -83,8 +89,8 @@ impl Replicas {
 
 impl ReplicaControl<'_> {
     /// Adds a replica of the program with the connection `conn`.
-    pub fn insert(&mut self, conn: u64, replica: NewReplica) {
-        let shared = Arc::new(SharedReplica::new(replica.att, conn));
+    pub(crate) fn insert(&mut self, conn: u64, replica: NewReplica, ports: Vec<SharedPort>) {
+        let shared = Arc::new(SharedReplica::new(replica.att, conn, ports));
         self.replicas.serving.insert(replica.att, shared);
         self.wiring.replicas.insert(replica);
         self.wiring.announce(self.ctx);
@@ -102,8 +108,24 @@ impl ReplicaControl<'_> {
         Some(replica.clients())
     }
 
+    /// Sets the indices of a replica's ports that take no new clients.
+    pub(crate) fn set_down(&mut self, att: u32, down: Vec<usize>) {
+        self.wiring.replicas.set_down(att, down);
+        self.wiring.announce(self.ctx);
+    }
+
     /// Stores the result of testing the addresses of a replica.
-    pub fn set_accepted(&mut self, att: u32, accepted: Accepted) {
+    pub fn set_accepted(&mut self, att: u32, mut accepted: Accepted) {
+        let replicas = &mut *self.replicas;
+        accepted.retain(|&(port, ip)| !replicas.is_gateway(port, (ip, port.port).into()));
+        replicas.listening.insert(att, accepted.clone());
+        replicas
+            .listening
+            .retain(|att, _| replicas.serving.contains_key(att));
+        // Clients that connect directly would send no header.
+        for shared in replicas.ports_of(att).filter(|it| it.has_proxy_header) {
+            accepted.retain(|(port, _)| *port != shared.port);
+        }
         self.wiring.replicas.set_accepted(att, accepted);
         self.wiring.announce(self.ctx);
     }
@@ -142,33 +164,47 @@ impl ReplicaControl<'_> {
         self.wiring.announce(self.ctx);
     }
 
-    /// Counts a client for the least busy ready replica that is not among `tried`.
+    /// Chooses a ready replica that is not among `tried`, and counts the client there.
     pub(crate) fn choose(
         &mut self,
         target: Target,
+        client: Option<ClientKey>,
         tried: &[u32],
-    ) -> Result<ReplicaChoice, Unreached> {
+    ) -> Result<(Arc<ReplicaChoice>, ReplicaClient), Unreached> {
         let (serving, hosted) = (&self.replicas.serving, &mut self.wiring.replicas);
         let clients = |att| serving.get(&att).map_or(0, |it| it.clients());
-        let HostedChoice { att, port, is_last } =
-            hosted.choose(RuntimeCtx::now(self.ctx), target, tried, clients)?;
-        let accepted = hosted.get(att).and_then(NewReplica::accepted);
+        let HostedChoice {
+            att,
+            port,
+            port_index,
+            is_last,
+        } = hosted.choose_for(RuntimeCtx::now(self.ctx), target, client, tried, clients)?;
+        let replica = serving.get(&att).ok_or(Unreached::Unavailable)?;
+        let listening = self.replicas.listening.get(&att).into_iter().flatten();
+        let listening: Vec<_> = listening.filter(|it| it.0 == port).map(|it| it.1).collect();
         let mut ips = self.ctx.addresses().own();
-        ips.sort_by_key(|&ip| accepted.is_none_or(|it| !it.contains(&(port, ip))));
+        if !ips.iter().any(|ip| listening.contains(ip)) {
+            ips.extend(&listening);
+        }
+        ips.sort_by_key(|ip| !listening.contains(ip));
         let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, port.port));
         let addresses = addresses.filter(|&at| !self.replicas.is_gateway(port, at));
-        Ok(ReplicaChoice {
-            client: ReplicaClient::of(serving.get(&att).ok_or(Unreached::Unavailable)?),
+        let choice = ReplicaChoice {
+            replica: Arc::clone(replica),
+            port: Arc::clone(&replica.ports[port_index]),
             addresses: addresses.collect(),
             is_last,
-        })
+        };
+        Ok((Arc::new(choice), ReplicaClient::of(replica)))
     }
 
     /// The addresses to test for a replica, or `None` if it has ended.
     pub(crate) fn probe_addresses(&self, att: u32) -> Option<Vec<ProbeAddress>> {
         let node = self.ctx.addresses();
-        let ports = self.wiring.replicas.get(att)?.ports.iter();
-        let all = ports.flat_map(|&(port, _)| node.to_probe(port));
+        let ports = self
+            .replicas
+            .local_ports_of(self.wiring.replicas.get(att)?.att);
+        let all = ports.flat_map(|port| node.to_probe(port));
         let is_gateway = |at: &ProbeAddress| {
             self.replicas
                 .is_gateway(at.port, (at.ip, at.port.port).into())
@@ -176,15 +212,31 @@ impl ReplicaControl<'_> {
         Some(all.filter(|at| !is_gateway(at)).collect())
     }
 
+    /// Describes a server on another host or a Unix socket that the node has just failed to reach.
+    pub(crate) fn unreachable_server(&self) -> Option<String> {
+        self.wiring.replicas.ready().find_map(|replica| {
+            let mut ports = self
+                .replicas
+                .ports_of(replica.att)
+                .filter(|it| it.host != ServerHost::Local);
+            let (port, error) = ports.find_map(|it| Some((it, it.failure()?)))?;
+            let app = self.ctx.name_of(replica.overlay);
+            let server = port.host.with_port(port.port.port);
+            Some(format!(
+                "{app}: the node cannot connect to {server}: {error}"
+            ))
+        })
+    }
+
     /// The ports of ready replicas that refuse connections at addresses of this node.
     pub(crate) fn refusing_ports(&self) -> Vec<RefusingPort> {
         let ips = self.ctx.addresses().for_clients();
         let mut refusing = Vec::new();
         for replica in self.wiring.replicas.ready() {
-            let Some(accepted) = replica.accepted() else {
+            let Some(accepted) = self.replicas.listening.get(&replica.att) else {
                 continue;
             };
-            for &(port, _) in &replica.ports {
+            for port in self.replicas.local_ports_of(replica.att) {
                 let closed = ips.iter().filter(|&&ip| !accepted.contains(&(port, ip)));
                 refusing.push(RefusingPort {
                     app: self.ctx.name_of(replica.overlay),

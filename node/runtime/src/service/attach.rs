@@ -108,6 +108,14 @@ fn check_params(conn: &Conn, params: &AttachParams) -> Result<(), Fault> {
         let msg = "only a component that the node started has a lease; attach without one";
         return Err(Fault::new(Code::Denied, msg));
     }
+    // The node connects with its own rights, which other users and components must not borrow.
+    if !params.hosts.is_empty() && conn.peer.role != message::Role::Admin {
+        let fault = Fault::new(
+            Code::Denied,
+            "only an admin shares another host or a Unix socket",
+        );
+        return Err(fault.help("run it as the node's user, or join the group opus-admin"));
+    }
     if params.role != As::Replica && !params.ports.is_empty() {
         let msg = "only a replica of a service names ports; attach as replica";
         return Err(Fault::new(Code::BadRequest, msg));

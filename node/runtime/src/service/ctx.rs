@@ -3,9 +3,9 @@
 use std::{fmt, path::PathBuf, sync::Arc};
 
 use opus_config::Config;
-use opus_ipc::message::Check;
+use opus_ipc::message::{Check, Code, Fault};
 
-use super::{flow_ends::FlowEnds, slow_clients::SlowClients};
+use super::{flow_ends::FlowEnds, shares::KeptShares, slow_clients::SlowClients};
 use crate::{
     components::Components,
     direct::Direct,
@@ -28,6 +28,14 @@ pub(super) struct ServiceCtx {
 }
 
 impl ServiceCtx {
+    pub(super) fn shares(&self) -> Result<&KeptShares, Fault> {
+        let msg = "this node runs inside another program, and keeps no shares";
+        self.process
+            .shares
+            .as_deref()
+            .ok_or_else(|| Fault::new(Code::Unsupported, msg))
+    }
+
     /// Logs a client that was disconnected because it did not read, and records it for `doctor`.
     pub(super) fn report_slow_client(&self, client: String) {
         self.warn(&client);
@@ -83,6 +91,8 @@ pub struct ProcessInfo {
     pub specs: Option<crate::specs::Specs>,
     /// The permits that local programs have shown.
     pub permits: PermitStore,
+    /// The shares and forwards that the process runs.
+    pub shares: Option<Arc<KeptShares>>,
     /// URL of the page, once it is served.
     pub page: Arc<std::sync::OnceLock<String>>,
     /// Problems found at the start.
@@ -108,6 +118,7 @@ impl ProcessInfo {
             state: None,
             specs: None,
             permits: PermitStore::default(),
+            shares: None,
             page: Arc::default(),
             warnings: Vec::new(),
             log: None,

@@ -34,6 +34,7 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
         .flat_map(Limiter::checks)
         .collect();
     checks.extend(ctx.handle.ask(network_checks).await?);
+    checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
     checks.extend(clock::check(ctx).await?);
     checks.extend(files::all(ctx, disk).await);

@@ -1,7 +1,7 @@
 //! Finds the addresses at which a local replica accepts clients. Only those are published.
 //!
-//! A TCP address counts once the program has accepted a connection there, and for as long as it
-//! keeps listening. UDP has no connections, so a socket bound to the address counts.
+//! An address of this machine counts while the kernel lists a socket there. Only a connection can
+//! test the address of a router, or any address on a system without that list.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::socket::is_listening;
+use super::{listeners::Listeners, socket::is_listening};
 use crate::runtime::Handle;
 
 /// Interval between two rounds of tests.
@@ -29,8 +29,9 @@ const EXTERNAL_ROUNDS: u32 = 15;
 /// Timeout of a test connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Tests the addresses of the replica `att` until it ends.
-pub async fn probe(handle: Handle, att: u32) {
+/// Tests the addresses of the replica `att` until it ends. `is_quiet` rules out connections.
+pub async fn probe(handle: Handle, att: u32, is_quiet: bool) {
+    let mut settled = BTreeSet::new();
     let (mut accepted, mut external_round) = (Accepted::new(), 0);
     for round in 0..=u32::MAX {
         let addresses = handle.ask(move |core| core.replicas().probe_addresses(att));
@@ -38,11 +39,14 @@ pub async fn probe(handle: Handle, att: u32) {
             return;
         };
         let (external, own): (Vec<_>, Vec<_>) = addresses.iter().partition(|at| at.is_external);
-        let mut found = test_own(&own, &accepted).await;
+        let mut found = match find_listed(&own, &mut settled).await {
+            Some(found) => found,
+            None => test_unlisted(&own, &accepted, is_quiet).await,
+        };
         // Without a listener behind it, the router itself may be what accepts.
         let is_exposed = |port| found.iter().any(|it| it.0 == port && !it.1.is_loopback());
         let mut external: Vec<_> = external.iter().map(|at| (at.port, at.ip)).collect();
-        external.retain(|(port, _)| !port.udp && is_exposed(*port));
+        external.retain(|(port, _)| !is_quiet && !port.udp && is_exposed(*port));
         if !external.is_empty() && round >= external_round {
             external_round = round.saturating_add(EXTERNAL_ROUNDS);
             found.extend(connect_all(external).await);
@@ -63,19 +67,48 @@ pub async fn probe(handle: Handle, att: u32) {
     }
 }
 
-/// Returns the addresses of this machine that accept clients. `known` did so in the last round.
-async fn test_own(addresses: &[&ProbeAddress], known: &Accepted) -> Accepted {
-    let addresses = addresses.iter().map(|at| (at.port, at.ip));
-    let (mut udp, tcp): (Vec<_>, Vec<_>) = addresses.partition(|(port, _)| port.udp);
-    if !udp.is_empty() {
-        let ports = UdpPorts::read().await;
-        udp.retain(|&at| ports.is_bound(socket_address(at)));
+/// Returns those of `addresses` at which the kernel lists a socket. For a port without any, returns
+/// the other local addresses with that port.
+///
+/// `settled`: the ports that have had a socket at `addresses`. If such a server stops, a socket at
+/// another address belongs to another program, and must not get its clients.
+async fn find_listed(
+    addresses: &[&ProbeAddress],
+    settled: &mut BTreeSet<Port>,
+) -> Option<Accepted> {
+    let mut found = Accepted::new();
+    for is_udp in [false, true] {
+        let addresses = || addresses.iter().filter(|at| at.port.udp == is_udp);
+        if addresses().next().is_none() {
+            continue;
+        }
+        let listeners = Listeners::read(is_udp).await?;
+        for at in addresses().filter(|at| listeners.accepts(socket_address((at.port, at.ip)))) {
+            found.insert((at.port, at.ip));
+            settled.insert(at.port);
+        }
+        for at in addresses().filter(|at| !settled.contains(&at.port)) {
+            let ips = listeners
+                .ips(at.port.port)
+                .filter(|ip| !ip.is_unspecified());
+            found.extend(ips.map(|ip| (at.port, ip)));
+        }
     }
+    Some(found)
+}
+
+/// Tests `addresses` without the kernel's list; `known` passed in the last round. A port that
+/// cannot be tested counts at 127.0.0.1.
+async fn test_unlisted(addresses: &[&ProbeAddress], known: &Accepted, is_quiet: bool) -> Accepted {
+    let addresses = addresses.iter().map(|at| (at.port, at.ip));
+    let (mut assumed, tcp): (Vec<_>, Vec<_>) =
+        addresses.partition(|(port, _)| is_quiet || port.udp);
+    assumed.retain(|(_, ip)| *ip == Ipv4Addr::LOCALHOST);
     let is_unchanged =
         |at: &_| known.contains(at) && is_listening(socket_address(*at)) == Some(true);
     let (unchanged, unknown): (Vec<_>, Vec<_>) = tcp.into_iter().partition(is_unchanged);
     let mut found = connect_all(unknown).await;
-    found.extend(udp.into_iter().chain(unchanged));
+    found.extend(assumed.into_iter().chain(unchanged));
     found
 }
 
@@ -92,46 +125,4 @@ async fn connect_all(addresses: Vec<(Port, IpAddr)>) -> Accepted {
 
 const fn socket_address((port, ip): (Port, IpAddr)) -> SocketAddr {
     SocketAddr::new(ip, port.port)
-}
-
-/// The local addresses of this machine's UDP sockets. Empty if the system does not list them.
-pub(super) struct UdpPorts(BTreeSet<SocketAddr>);
-
-impl UdpPorts {
-    pub(super) async fn read() -> Self {
-        let mut bound = BTreeSet::new();
-        for path in ["/proc/net/udp", "/proc/net/udp6"] {
-            let table = tokio::fs::read_to_string(path).await.unwrap_or_default();
-            bound.extend(table.lines().filter_map(local_address));
-        }
-        Self(bound)
-    }
-
-    /// Whether a socket receives the datagrams for `address`. Without a list, assumes 127.0.0.1.
-    pub(super) fn is_bound(&self, address: SocketAddr) -> bool {
-        if self.0.is_empty() {
-            return address.ip() == Ipv4Addr::LOCALHOST;
-        }
-        let mut same_port = self.0.iter().filter(|it| it.port() == address.port());
-        same_port.any(|it| {
-            let is_wildcard = it.ip().is_unspecified() && (it.is_ipv6() || address.is_ipv4());
-            is_wildcard || it.ip().to_canonical() == address.ip()
-        })
-    }
-}
-
-/// Parses a line of `/proc/net/udp`, where an address is hexadecimal words in native byte order.
-fn local_address(line: &str) -> Option<SocketAddr> {
-    let (ip, port) = line.split_whitespace().nth(1)?.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..ip.len()).step_by(8) {
-        let word = u32::from_str_radix(ip.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ip = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from));
-    Some(SocketAddr::new(
-        ip.ok()?,
-        u16::from_str_radix(port, 16).ok()?,
-    ))
 }

@@ -1,20 +1,25 @@
 //! Connections to the replicas at this node.
 //!
 //! The kernel closes the sockets of a killed program as if the program had finished its replies. So
-//! the end of a reply counts as clean only if the program still listens.
+//! the end of a reply counts as clean only if the program still listens. The listener may close
+//! last, so the test waits a moment, unless the node can see that the process is running.
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use opus_site::routes::{Target, Unreached};
+use opus_ipc::message::ServerHost;
+use opus_site::routes::{ClientKey, Target, Unreached};
 use tokio::{
-    net::{TcpStream, UdpSocket},
+    io::AsyncWriteExt,
+    net::{TcpStream, UdpSocket, UnixStream},
+    task::spawn_blocking,
     time::{Instant, Sleep, sleep, timeout},
 };
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -22,13 +27,15 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::{
     ClientOrigin,
     datagrams::Datagrams,
-    end::{Chunk, End, Space, cut},
-    probe::UdpPorts,
+    end::{Chunk, End, Plain, Space, cut},
+    hosts::{connect_any, resolve_host},
+    listeners::{Listeners, check_unix_listener, find_process, is_running},
+    proxy_header::proxy_header,
     socket::{is_listening, prepare},
 };
 use crate::runtime::{
     Handle,
-    replicas::{ReplicaChoice, ReplicaClient},
+    replicas::{ReplicaChoice, ReplicaClient, SharedPort},
 };
 
 /// Timeouts for connecting to a program whose backlog is full: the last replica, and earlier ones.
@@ -44,23 +51,33 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Silence after which a UDP flow leaves a replica that takes no new clients.
 const FLOW_IDLE: Duration = Duration::from_secs(2);
 
-/// Connects to the least busy local replica that accepts.
+/// Connects to the client's last local replica, or else to the least busy one that accepts.
 pub(super) async fn reach(
     handle: &Handle,
     target: Target,
-    _origin: ClientOrigin,
+    origin: ClientOrigin,
 ) -> Result<Box<dyn End>, Unreached> {
+    let key = origin.address.map(|at| ClientKey {
+        node: origin.node,
+        ip: at.ip(),
+        target,
+    });
     let mut tried = Vec::new();
     loop {
-        let skipped = tried.clone();
-        let next = handle.ask(move |core| core.replicas().choose(target, &skipped));
-        let candidate = next.await.map_err(|_| Unreached::Unavailable)??;
-        tried.push(candidate.client.replica().att);
-        let connected = if target.is_udp {
-            connect_udp(candidate).await
+        let (choice, client) = choose(handle, target, key, tried.clone()).await?;
+        tried.push(choice.replica.att);
+        let limit = if choice.is_last {
+            CONNECT_TIMEOUT_LAST
         } else {
-            connect_tcp(candidate).await
+            CONNECT_TIMEOUT
         };
+        let connected = if target.is_udp {
+            timeout(limit, connect_udp(&choice, client)).await
+        } else {
+            timeout(limit, connect_stream(&choice, client, origin)).await
+        };
+        let connected = connected.unwrap_or_else(|late| Err(late.into()));
+        choice.port.set_failure(connected.as_ref().err());
         match connected {
             Ok(program) => return Ok(program),
             Err(error) => tracing::debug!(%error, "failed to connect to a local replica"),
@@ -68,37 +85,140 @@ pub(super) async fn reach(
     }
 }
 
-async fn connect_tcp(candidate: ReplicaChoice) -> io::Result<Box<dyn End>> {
-    let limit = if candidate.is_last {
-        CONNECT_TIMEOUT_LAST
+/// Chooses a replica, and counts the client there.
+async fn choose(
+    handle: &Handle,
+    target: Target,
+    key: Option<ClientKey>,
+    tried: Vec<u32>,
+) -> Result<(Arc<ReplicaChoice>, ReplicaClient), Unreached> {
+    let recent = handle.recent_choices();
+    if let Some(repeated) = key
+        .filter(|_| tried.is_empty())
+        .and_then(|key| recent.repeat(key))
+    {
+        return Ok(repeated);
+    }
+    let next = handle.ask(move |core| core.replicas().choose(target, key, &tried));
+    let (choice, client) = next.await.map_err(|_| Unreached::Unavailable)??;
+    if let Some(key) = key {
+        recent.insert(key, &choice);
+    }
+    Ok((choice, client))
+}
+
+async fn connect_stream(
+    choice: &ReplicaChoice,
+    client: ReplicaClient,
+    origin: ClientOrigin,
+) -> io::Result<Box<dyn End>> {
+    let port = &choice.port;
+    let header = if port.has_proxy_header {
+        let peer_id = opus_swarm::peer_id(&origin.node).to_string();
+        proxy_header(origin.address, &peer_id, port.requested)
     } else {
-        CONNECT_TIMEOUT
+        Vec::new()
     };
-    let socket = timeout(limit, TcpStream::connect(&candidate.addresses[..])).await??;
+    let mut socket = match &port.host {
+        ServerHost::Local => TcpStream::connect(&choice.addresses[..]).await?,
+        ServerHost::Named(host) => connect_any(&resolve_host(host, port.port.port).await?).await?,
+        ServerHost::Unix(path) => return connect_unix(path, client, &header).await,
+    };
     prepare(&socket)?;
-    let listener = Some(socket.peer_addr()?).filter(|&at| is_listening(at) == Some(true));
+    let address = socket.peer_addr()?;
+    let listener = (is_listening(address) == Some(true)).then(|| ServerListener {
+        address: ListenerAddress::Tcp(address),
+        pid: process_of(port, address),
+    });
+    socket.write_all(&header).await?;
+    Ok(Box::new(ReplicaSocket::new(socket, client, listener)))
+}
+
+async fn connect_unix(
+    path: &str,
+    client: ReplicaClient,
+    header: &[u8],
+) -> io::Result<Box<dyn End>> {
+    let mut socket = UnixStream::connect(path).await?;
+    let pid = socket.peer_cred()?.pid();
+    if pid == Some(std::process::id().cast_signed()) {
+        return Err(io::Error::other(
+            "it is the node's own socket, which would make every client an admin",
+        ));
+    }
+    socket.write_all(header).await?;
+    let listener = check_unix_listener(path).ok().map(|()| ServerListener {
+        address: ListenerAddress::Unix(path.to_owned()),
+        pid,
+    });
     Ok(Box::new(ReplicaSocket::new(
-        socket,
-        candidate.client,
+        Plain(socket),
+        client,
         listener,
     )))
 }
 
-async fn connect_udp(mut candidate: ReplicaChoice) -> io::Result<Box<dyn End>> {
-    // A program that is bound to all addresses replies to loopback from 127.0.0.1.
-    let is_other_loopback = |ip: IpAddr| ip.is_loopback() && ip != Ipv4Addr::LOCALHOST;
-    let addresses = &mut candidate.addresses;
-    addresses.sort_by_key(|at| is_other_loopback(at.ip()));
-    let ports = UdpPorts::read().await;
-    let address = addresses.iter().find(|&&at| ports.is_bound(at));
-    let address = *address.ok_or(io::ErrorKind::ConnectionRefused)?;
-    let socket = UdpSocket::bind(SocketAddr::new(address.ip(), 0)).await?;
+async fn connect_udp(choice: &ReplicaChoice, client: ReplicaClient) -> io::Result<Box<dyn End>> {
+    let listeners = Listeners::read(true).await;
+    let is_bound = |at: &SocketAddr| match &listeners {
+        Some(listeners) => listeners.accepts(*at),
+        None => at.ip() == Ipv4Addr::LOCALHOST,
+    };
+    let address = if let ServerHost::Named(host) = &choice.port.host {
+        // Nothing shows the family of a remote server, and more of them have IPv4.
+        let addresses = resolve_host(host, choice.port.port.port).await?.into_iter();
+        addresses.min_by_key(|at| (at.ip().is_loopback() && !is_bound(at), at.is_ipv6()))
+    } else {
+        // A program that is bound to all addresses replies to loopback from 127.0.0.1.
+        let addresses = choice.addresses.iter().copied().filter(is_bound);
+        addresses.min_by_key(|at| at.ip().is_loopback() && at.ip() != Ipv4Addr::LOCALHOST)
+    };
+    let address = address.ok_or(io::ErrorKind::ConnectionRefused)?;
+    let from: IpAddr = match address {
+        _ if choice.port.host == ServerHost::Local => address.ip(),
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind(SocketAddr::new(from, 0)).await?;
     socket.connect(address).await?;
     let flow = Datagrams::of_socket(socket);
     Ok(Box::new(ReplicaSocket {
         idle: Some(Box::pin(sleep(FLOW_IDLE))),
-        ..ReplicaSocket::new(flow, candidate.client, None)
+        ..ReplicaSocket::new(flow, client, None)
     }))
+}
+
+/// The last known process of the server at `address`. Searches again in the background when due.
+fn process_of(port: &Arc<SharedPort>, address: SocketAddr) -> Option<i32> {
+    let pid = port.pid();
+    if port.start_search() {
+        let port = Arc::clone(port);
+        spawn_blocking(move || port.set_pid(find_process(address, pid)));
+    }
+    pid
+}
+
+/// The listening socket of a server on this machine.
+struct ServerListener {
+    address: ListenerAddress,
+    /// Its process, if known.
+    pid: Option<i32>,
+}
+
+enum ListenerAddress {
+    Tcp(SocketAddr),
+    Unix(String),
+}
+
+impl ServerListener {
+    fn is_closed(&self) -> bool {
+        use io::ErrorKind::{ConnectionRefused, NotFound};
+        match &self.address {
+            ListenerAddress::Tcp(address) => is_listening(*address) == Some(false),
+            ListenerAddress::Unix(path) => check_unix_listener(path)
+                .is_err_and(|it| matches!(it.kind(), ConnectionRefused | NotFound)),
+        }
+    }
 }
 
 /// A connection to a replica, which is cut when the replica dies.
@@ -106,8 +226,8 @@ struct ReplicaSocket<T> {
     socket: T,
     client: ReplicaClient,
     died: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The address at which a live program listens, if that can be tested.
-    listener: Option<SocketAddr>,
+    /// The listener of a live program, if that can be tested.
+    listener: Option<ServerListener>,
     /// When reads began to wait.
     paused_at: Option<Instant>,
     /// After the program's last byte: decides whether that was a clean end.
@@ -118,7 +238,7 @@ struct ReplicaSocket<T> {
 }
 
 impl<T: End> ReplicaSocket<T> {
-    fn new(socket: T, client: ReplicaClient, listener: Option<SocketAddr>) -> Self {
+    fn new(socket: T, client: ReplicaClient, listener: Option<ServerListener>) -> Self {
         Self {
             socket,
             died: Box::pin(client.replica().died.clone().cancelled_owned()),
@@ -160,18 +280,21 @@ impl<T: End> ReplicaSocket<T> {
             .take()
             .is_some_and(|at| at.elapsed() >= PAUSE)
         {
-            self.listener = self.listener.filter(|&at| is_listening(at) != Some(false));
+            self.listener.take_if(|it| it.is_closed());
         }
     }
 }
 
 /// Errors: the program has stopped listening.
-async fn confirm_alive(listener: Option<SocketAddr>) -> io::Result<()> {
+async fn confirm_alive(listener: Option<ServerListener>) -> io::Result<()> {
     let Some(listener) = listener else {
         return Ok(());
     };
+    if listener.pid.and_then(is_running) == Some(true) && !listener.is_closed() {
+        return Ok(());
+    }
     sleep(EXIT_TIME).await;
-    if is_listening(listener) == Some(false) {
+    if listener.is_closed() {
         sleep(DELIVERY_TIME).await;
         return Err(cut());
     }
@@ -193,7 +316,7 @@ impl<T: End> End for ReplicaSocket<T> {
                 return Poll::Ready(Ok(count));
             }
         }
-        let listener = self.listener;
+        let listener = self.listener.take();
         let ending = self
             .ending
             .get_or_insert_with(|| confirm_alive(listener).boxed());

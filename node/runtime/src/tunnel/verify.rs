@@ -6,7 +6,7 @@ use tokio::time::{Duration, timeout};
 use super::{Target, Tunnels, Unreached};
 use crate::runtime::{Core, EndpointCandidate};
 
-/// Timeout for a replica to accept the test connection.
+/// Timeout for the reply of a replica's node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum concurrent attempts. Overflow: the others wait.
 const ATTEMPTS_MAX: usize = 16;
@@ -23,15 +23,14 @@ pub async fn verify(tunnels: Tunnels) {
 
 async fn attempt(candidate: EndpointCandidate, tunnels: &Tunnels) {
     let (replica, service) = (candidate.replica(), candidate.service.overlay);
-    let reach = async {
-        let mut target = Target::first_of(service);
-        match tunnels.reach(&replica, target, None).await.map(drop) {
-            Err(Unreached::NoPort) => target.is_udp = true,
-            other => return other,
-        }
-        tunnels.reach(&replica, target, None).await.map(drop)
+    // Only a node with a ready replica denies having a port, and its server notices nothing.
+    let target = Target {
+        service,
+        port: Some(u16::MAX),
+        is_udp: true,
     };
-    if timeout(CONNECT_TIMEOUT, reach).await == Ok(Ok(())) {
+    let reach = async { tunnels.reach(&replica, target, None).await.map(drop) };
+    if let Ok(Ok(()) | Err(Unreached::NoPort)) = timeout(CONNECT_TIMEOUT, reach).await {
         let report = move |core: &mut Core| core.on_endpoint_reached(service, candidate.endpoint);
         tunnels.handle().order(report);
     }

@@ -1,17 +1,26 @@
 //! Health checks of a shared server.
 
 use std::{
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    fmt, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     str::FromStr,
+    sync::Arc,
     time::Duration,
 };
 
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-    time::timeout,
+use opus_ipc::message::{Proto, ServerHost};
+use opus_runtime::tunnel::{
+    Listeners, PROXY_HEADER_LOCAL, check_unix_listener, connect_any, resolve_host,
 };
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Take},
+    net::{TcpStream, UnixStream},
+    sync::Mutex,
+    time::{Instant, timeout},
+};
+use tokio_util::either::Either;
+
+use super::port::ServerPort;
 
 /// Time between the starts of two checks, and the time limit of each.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
@@ -19,7 +28,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// Interval of the first checks, because the server may have been started at the same moment.
 const FIRST_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Consecutive failures that take the replica out of service.
+/// Consecutive failures that take a port out of service.
 const FAILURES_MAX: u8 = 3;
 
 /// Bytes that a check reads of a response.
@@ -29,9 +38,17 @@ const RESPONSE_MAX: u64 = 64 << 10;
 /// earlier.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How to check a TCP port.
+/// Age up to which the ports share one list of listeners, which takes milliseconds to read.
+const LIST_AGE_MAX: Duration = Duration::from_millis(200);
+
+type TimedList = (Instant, Arc<Listeners>);
+type ServerStream = BufReader<Take<Either<TcpStream, UnixStream>>>;
+
+/// How to check a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Check {
+    /// The kernel lists a socket. On another host, this is `Tcp`, and for UDP only a lookup.
+    Listen,
     /// The server accepts a connection.
     Tcp,
     /// The server answers a GET of this path with a status from 200 to 399.
@@ -40,28 +57,95 @@ pub(super) enum Check {
     None,
 }
 
-impl Check {
-    /// Checks the server at `port` of loopback. Errors: why it failed, as a phrase.
-    pub(super) async fn run(&self, port: u16) -> Result<(), String> {
-        let connected = match self {
-            Self::None => return Ok(()),
-            Self::Tcp | Self::Http(_) => connect(port),
-        };
+/// Runs the checks of one command.
+#[derive(Debug)]
+pub(super) struct Checker {
+    has_proxy_header: bool,
+    /// The latest lists for TCP and for UDP, each with its time.
+    lists: Mutex<[Option<TimedList>; 2]>,
+}
+
+impl Checker {
+    pub(super) fn new(has_proxy_header: bool) -> Self {
+        Self {
+            has_proxy_header,
+            lists: Mutex::default(),
+        }
+    }
+
+    /// Checks the server of `port`. Errors: why it failed, as a phrase.
+    pub(super) async fn run(&self, check: &Check, port: &ServerPort) -> Result<(), String> {
+        let server = port.server();
         let answered = async {
-            let failed = |error| format!("cannot connect to 127.0.0.1:{port}: {error}");
-            let mut stream = BufReader::new(connected.await.map_err(failed)?.take(RESPONSE_MAX));
-            if let Self::Http(path) = self {
-                let line = get(&mut stream, port, path).await;
-                return Ok((stream, judge(path, line)));
-            }
-            Ok::<_, String>((stream, Ok(())))
+            let failed =
+                |error| format!("cannot connect to {server}{}: {error}", port.map.suffix());
+            let stream = self.open(check, port).await.map_err(failed)?;
+            let (Some(mut stream), Check::Http(path)) = (stream, check) else {
+                return Ok((None, Ok(())));
+            };
+            let line = get(&mut stream, port, path).await;
+            Ok::<_, String>((Some(stream), judge(path, line)))
         };
-        let late = |_| format!("no answer from 127.0.0.1:{port} within {INTERVAL:?}");
-        let (mut stream, verdict) = timeout(INTERVAL, answered).await.map_err(late)??;
-        if matches!(self, Self::Http(_)) {
+        let late = |_| format!("no answer from {server} within {INTERVAL:?}");
+        let (stream, verdict) = timeout(INTERVAL, answered).await.map_err(late)??;
+        if let Some(mut stream) = stream {
             drop(timeout(BODY_TIMEOUT, stream.read_to_end(&mut Vec::new())).await);
         }
         verdict
+    }
+
+    /// Connects to the server. `None`: it has passed `check` without a connection.
+    async fn open(&self, check: &Check, port: &ServerPort) -> io::Result<Option<ServerStream>> {
+        let mut socket = match (check, &port.host) {
+            (Check::None, _) => return Ok(None),
+            (Check::Listen, ServerHost::Unix(path)) => {
+                return check_unix_listener(path).map(|()| None);
+            }
+            (_, ServerHost::Unix(path)) => Either::Right(UnixStream::connect(path).await?),
+            (_, ServerHost::Local | ServerHost::Named(_)) => {
+                let is_udp = port.map.proto == Proto::Udp;
+                let list = self.listeners(is_udp).await;
+                let addresses = addresses_of(port, list.as_deref()).await?;
+                if let (Check::Listen, Some(list)) = (check, list)
+                    && addresses.iter().all(|&at| is_local(at))
+                {
+                    let is_listed = addresses.iter().any(|&at| list.accepts(at));
+                    return is_listed
+                        .then_some(None)
+                        .ok_or_else(|| io::Error::other("nothing listens on this port"));
+                }
+                if is_udp {
+                    return Ok(None);
+                }
+                Either::Left(connect_any(&addresses).await?)
+            }
+        };
+        if self.has_proxy_header {
+            socket.write_all(PROXY_HEADER_LOCAL).await?;
+        }
+        Ok(Some(BufReader::new(socket.take(RESPONSE_MAX))))
+    }
+
+    async fn listeners(&self, is_udp: bool) -> Option<Arc<Listeners>> {
+        let latest = &mut self.lists.lock().await[usize::from(is_udp)];
+        if latest
+            .as_ref()
+            .is_none_or(|(at, _)| at.elapsed() > LIST_AGE_MAX)
+        {
+            *latest = Some((Instant::now(), Arc::new(Listeners::read(is_udp).await?)));
+        }
+        latest.as_ref().map(|(_, list)| Arc::clone(list))
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Listen => f.write_str("listen"),
+            Self::Tcp => f.write_str("tcp"),
+            Self::Http(path) => write!(f, "http:{path}"),
+            Self::None => f.write_str("none"),
+        }
     }
 }
 
@@ -74,11 +158,12 @@ impl FromStr for Check {
             is_printable && path.starts_with('/') && !path.starts_with("//")
         };
         match (text, text.strip_prefix("http:")) {
+            ("listen", _) => Ok(Self::Listen),
             ("tcp", _) => Ok(Self::Tcp),
             ("none", _) => Ok(Self::None),
             ("http", _) => Ok(Self::Http("/".to_owned())),
             (_, Some(path)) if is_path(path) => Ok(Self::Http(path.to_owned())),
-            _ => Err("use tcp, none, or http: and a path, such as http:/health"),
+            _ => Err("use listen, tcp, none, or http: and a path, such as http:/health"),
         }
     }
 }
@@ -108,9 +193,14 @@ impl Health {
         self.has_passed && self.failures < FAILURES_MAX
     }
 
+    /// Whether the port has passed a check or failed three.
+    pub(super) fn is_decided(self) -> bool {
+        self.has_passed || self.failures == FAILURES_MAX
+    }
+
     /// Time from the start of the last check to the next one.
     pub(super) fn interval(self) -> Duration {
-        if self.has_passed || self.failures == FAILURES_MAX {
+        if self.is_decided() {
             INTERVAL
         } else {
             FIRST_INTERVAL
@@ -118,23 +208,38 @@ impl Health {
     }
 }
 
-/// Servers that listen on `localhost` may have chosen either address family.
-async fn connect(port: u16) -> io::Result<TcpStream> {
-    let at = |ip: IpAddr| TcpStream::connect((ip, port));
-    match at(Ipv4Addr::LOCALHOST.into()).await {
-        Ok(stream) => Ok(stream),
-        Err(error) => at(Ipv6Addr::LOCALHOST.into()).await.or(Err(error)),
+/// The addresses at which the server of `port` may listen.
+async fn addresses_of(port: &ServerPort, list: Option<&Listeners>) -> io::Result<Vec<SocketAddr>> {
+    let number = port.map.target;
+    if let ServerHost::Named(host) = &port.host {
+        return resolve_host(host, number).await;
     }
+    let mut ips: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    for ip in list.iter().flat_map(|list| list.ips(number)) {
+        if !ips.contains(&ip) && !ip.is_unspecified() && is_local((ip, number).into()) {
+            ips.push(ip);
+        }
+    }
+    Ok(ips
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, number))
+        .collect())
+}
+
+/// Whether `address` belongs to this machine.
+fn is_local(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    address.ip().is_loopback() || UdpSocket::bind(address).is_ok()
 }
 
 /// Requests `path`, and returns the first line of the response.
-async fn get(
-    stream: &mut BufReader<tokio::io::Take<TcpStream>>,
-    port: u16,
-    path: &str,
-) -> io::Result<Vec<u8>> {
+async fn get(stream: &mut ServerStream, port: &ServerPort, path: &str) -> io::Result<Vec<u8>> {
+    let host = match port.host {
+        ServerHost::Named(_) => port.server(),
+        ServerHost::Local | ServerHost::Unix(_) => format!("localhost:{}", port.map.target),
+    };
     let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: localhost:{port}\r\nUser-Agent: opus-node\r\n\
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: opus-node\r\n\
          Connection: close\r\n\r\n"
     );
     let socket = stream.get_mut().get_mut();

@@ -48,7 +48,12 @@ async fn curl_and_browser_survive_the_death_of_a_replica() {
     assert_eq!(page.eval("document.title").await, "shared");
     let fetch = "fetch('/name').then((response) => response.text())";
     for name in ["a", "b"] {
-        let is_reached = async || (curl(&[&url]).await == name).then_some(());
+        // Each address keeps its replica.
+        let mut addresses = (1..=u8::MAX).cycle().map(|host| format!("127.2.0.{host}"));
+        let is_reached = async || {
+            let from = addresses.next()?;
+            (curl(&["--interface", &from, &url]).await == name).then_some(())
+        };
         eventually("curl reaches the replica", is_reached).await;
     }
     let (cut, mut kept) = (echo_of(at, 'a').await, echo_of(at, 'b').await);
@@ -72,7 +77,6 @@ fn serve_gigabytes(clients: usize) -> u16 {
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         let chunk = noise(1 << 20);
-        // The node tests the port with connections that send nothing.
         let requests = listener.incoming().flatten().filter(|stream| {
             let (mut reader, mut request) = (BufReader::new(stream), String::new());
             while reader.read_line(&mut request).is_ok_and(|bytes| bytes > 2) {}

@@ -15,7 +15,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-use crate::bench::{ends, eventually};
+use crate::bench::{ends, eventually, new_client};
 
 /// A web server on loopback. Dropping it closes all its sockets.
 ///
@@ -86,7 +86,7 @@ async fn answer(stream: TcpStream, name: &str, is_healthy: bool) -> io::Result<(
 
 /// Connects to `/echo`, and returns the connection and the first letter of its server's name.
 pub(super) async fn echo(at: SocketAddr) -> io::Result<(TcpStream, char)> {
-    let mut stream = TcpStream::connect(at).await?;
+    let mut stream = new_client(at).await?;
     stream.write_all(b"GET /echo HTTP/1.1\r\n\r\n").await?;
     let letter = ends("the greeting", stream.read_u8()).await?;
     Ok((stream, letter.into()))

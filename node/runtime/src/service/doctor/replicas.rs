@@ -2,7 +2,10 @@
 
 use opus_ipc::message::Check;
 
-use crate::runtime::{Core, replicas::RefusingPort};
+use crate::{
+    runtime::{Core, replicas::RefusingPort},
+    service::checks::bad,
+};
 
 /// Maximum number of ports that the check names.
 const PORTS_MAX: usize = 8;
@@ -10,12 +13,17 @@ const PORTS_MAX: usize = 8;
 /// Fails if a port accepts at no address. One that accepts on loopback only is a mere note, since
 /// tunnels reach it.
 pub(super) fn check(core: &mut Core) -> Option<Check> {
+    if let Some(cause) = core.replicas().unreachable_server() {
+        let fix = "start the server, correct its address, or give the node's user access to it";
+        return Some(bad("replicas", cause, fix.to_owned()));
+    }
     let mut ports = core.replicas().refusing_ports();
     ports.sort_by_key(|port| port.is_reachable);
     let ok = ports.first()?.is_reachable;
     let causes: Vec<String> = ports.iter().take(PORTS_MAX).map(describe).collect();
     let fix = if ok {
-        "for clients that use resolve or DNS, let the program listen on all addresses"
+        "for clients that use resolve or DNS, let the program listen on all addresses; \
+         for the address of a router, also give share --check tcp"
     } else {
         "start the program, or correct the port that its replica names"
     };

@@ -15,12 +15,14 @@ use opus_ipc::{
 use opus_site::routes::{Exposure, NewReplica, Offer, Port, ReplicaReport};
 
 use crate::{
+    runtime::replicas::SharedPort,
     service::{attachments::Attachments, ctx::ServiceCtx, request_counts::RequestCounts},
     tunnel::probe,
 };
 
-/// Registers the attachment `att` as a replica. The node adds its own addresses to the ports, so
-/// only a URL can name another host. `leased`: whether it runs in leased slots.
+/// Registers the attachment `att` as a replica. The node publishes only its own addresses, so
+/// only a URL can send clients to another host.
+/// `leased`: whether it runs in leased slots.
 pub(in crate::service) async fn serve(
     ctx: &ServiceCtx,
     conn: &Conn,
@@ -51,6 +53,17 @@ pub(in crate::service) async fn serve(
         ports = own.into_iter().map(|port| own_port(port, &ports)).collect();
     }
     let is_tested = matches!(exposure, Exposure::Tested(_));
+    let shared = ports
+        .iter()
+        .enumerate()
+        .map(|(index, &(port, requested))| SharedPort {
+            host: params.hosts.get(index).cloned().unwrap_or_default(),
+            port,
+            requested,
+            has_proxy_header: params.proxy_protocol && !port.udp,
+            seen: Mutex::default(),
+        });
+    let shared = shared.collect();
     let replica = NewReplica {
         overlay,
         att,
@@ -62,9 +75,10 @@ pub(in crate::service) async fn serve(
     let conn = conn.id;
     let inserted = ctx
         .handle
-        .ask(move |core| core.replicas().insert(conn, replica));
+        .ask(move |core| core.replicas().insert(conn, replica, shared));
     if inserted.await.is_ok() && is_tested {
-        opus_transport::task::spawn(probe(ctx.handle.clone(), att));
+        let is_quiet = params.quiet || params.proxy_protocol;
+        opus_transport::task::spawn(probe(ctx.handle.clone(), att, is_quiet));
     }
 }
 
@@ -106,6 +120,11 @@ pub(in crate::service) async fn report_with(
 ) -> Result<Reported, Fault> {
     attachments.owned(conn, params.att, |_| ())?;
     let (att, is_ready) = (u32::try_from(params.att).unwrap_or_default(), params.ready);
+    if let Some(down) = params.down {
+        ctx.handle
+            .ask(move |core| core.replicas().set_down(att, down))
+            .await?;
+    }
     let clients = ctx
         .handle
         .ask(move |core| core.replicas().set_ready(att, is_ready))

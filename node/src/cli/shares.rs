@@ -1,0 +1,243 @@
+//! `shares`, and `--keep` of `share` and `forward`: commands that the node runs at each start.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+    time::Duration,
+};
+
+use clap::{Args, Parser, Subcommand};
+use opus_ipc::{
+    client::Client,
+    message::{Empty, Role, SHARES_FEATURE, ShareKeep, ShareLine, ShareState},
+};
+use opus_runtime::service::KeptRun;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{
+    args::Global,
+    connect::connect,
+    exit::{Exit, Failure},
+    forward::{self, ForwardArgs},
+    output::{Output, table, warn},
+    session::{Session, SessionArgs, run_in_node},
+    share::{self, ShareArgs, lookup::require_feature},
+};
+
+/// Pause before a failed command starts again.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// Options of `shares`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct SharesArgs {
+    #[command(subcommand)]
+    command: Option<SharesCommand>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum SharesCommand {
+    /// End a kept share or forward, and remove it
+    Stop {
+        /// Its name in the list
+        name: String,
+    },
+}
+
+#[derive(Debug, Parser)]
+#[command(no_binary_name = true)]
+enum KeptCommand {
+    Share(ShareArgs),
+    Forward(ForwardArgs),
+}
+
+pub(super) async fn shares(
+    global: &Global,
+    args: &SharesArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let client = connect(global).await?;
+    require_feature(&client, SHARES_FEATURE)?;
+    if let Some(SharesCommand::Stop { name }) = &args.command {
+        client.stop_share(name).await?;
+        output.result(&Empty {}, |to| writeln!(to, "{name} is stopped"))?;
+    } else {
+        let all = client.shares().await?;
+        output.result(&all, |to| show(to, &all.shares))?;
+    }
+    Ok(Exit::Done)
+}
+
+fn show(to: &mut dyn Write, lines: &[ShareLine]) -> io::Result<()> {
+    if lines.is_empty() {
+        return writeln!(to, "nothing is kept; add --keep to share or forward");
+    }
+    let rows = lines.iter().cloned().map(|line| {
+        let mut ports = line.ports.join(" ");
+        if !line.listen.is_empty() {
+            ports = format!("{ports} at {}", line.listen.join(" "));
+        }
+        let path = line.path.unwrap_or_else(|| "-".to_owned());
+        vec![
+            line.name,
+            line.kind,
+            line.state.to_string(),
+            path,
+            line.app,
+            ports,
+        ]
+    });
+    table(
+        to,
+        &["NAME", "KIND", "STATE", "PATH", "SERVICE", "PORTS"],
+        rows,
+    )?;
+    for line in lines {
+        if let Some(why) = &line.why {
+            writeln!(to, "{}: {why}", line.name)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn keep_share(
+    global: &Global,
+    args: &ShareArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    args.validate()?;
+    let client = connect_as_admin(global, &args.session).await?;
+    let (command, instructions) = share::to_kept(&client, args).await?;
+    report_kept(&client.keep_share(&command).await?, &instructions, output)
+}
+
+pub(super) async fn keep_forward(
+    global: &Global,
+    args: &ForwardArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    args.validate()?;
+    let client = connect_as_admin(global, &args.session).await?;
+    let line = client
+        .keep_share(&forward::to_kept(&client, args).await?)
+        .await?;
+    let text = format!("{} leads to {}", line.listen.join(", "), line.app);
+    report_kept(&line, &text, output)
+}
+
+/// Fails before a key is created or a service deployed in vain.
+async fn connect_as_admin(global: &Global, args: &SessionArgs) -> Result<Client, Failure> {
+    let client = args.connect(global, args.duration()).await?;
+    require_feature(&client, SHARES_FEATURE)?;
+    if client.welcome().role != Role::Admin {
+        let failure = Failure::new(Exit::Denied, "--keep needs the admin role");
+        return Err(failure.help("run it as the node's user, or join the group opus-admin"));
+    }
+    Ok(client)
+}
+
+fn report_kept(line: &ShareLine, text: &str, output: &mut Output) -> Result<Exit, Failure> {
+    if let Some(why) = &line.why {
+        warn(why);
+    }
+    let mut event = json!(line);
+    event["event"] = json!(line.state);
+    let name = &line.name;
+    output.item(&event, |to| {
+        writeln!(
+            to,
+            "{text}\nthe node keeps it; to end it: opus-node shares stop {name}"
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Runs a kept command inside the node until it must end, and again after each failure.
+pub(super) fn run_kept(run: &KeptRun) {
+    let mut pause = Duration::ZERO;
+    while !run.stop.is_cancelled() {
+        let mut unhealthy = BTreeMap::new();
+        let mut has_started = false;
+        let ended = run_in_node(
+            run.socket.display().to_string(),
+            run.stop.cancelled(),
+            |event| record_event(run, &mut unhealthy, event),
+            async |session| {
+                has_started = true;
+                sleep(pause).await;
+                serve(session, &run.command).await
+            },
+        );
+        if let Err(failure) = ended
+            && !run.stop.is_cancelled()
+        {
+            let help = failure.help.map(|help| format!("; try: {help}"));
+            set_state(
+                run,
+                ShareState::Failed,
+                Some(failure.message + &help.unwrap_or_default()),
+            );
+        }
+        if !has_started {
+            // A process without descriptors cannot create the runtime, which has the timers.
+            std::thread::park_timeout(RETRY_PAUSE);
+        }
+        pause = RETRY_PAUSE;
+    }
+}
+
+async fn serve(session: &Session, command: &ShareKeep) -> Result<(), Failure> {
+    let mut words = vec![&command.kind];
+    words.extend((command.kind == "forward").then_some(&command.app));
+    words.extend(command.ports.iter().chain(&command.options));
+    match KeptCommand::try_parse_from(words) {
+        Ok(KeptCommand::Share(args)) => share::serve_kept(session, &command.app, &args).await,
+        Ok(KeptCommand::Forward(args)) => forward::serve(session, &args).await,
+        Err(error) => Err(Failure::usage(
+            error.to_string().lines().next().unwrap_or_default(),
+        )),
+    }
+}
+
+/// Derives a command's state from its events. `unhealthy`: the cause for each failing port.
+fn record_event(run: &KeptRun, unhealthy: &mut BTreeMap<String, String>, event: &Value) {
+    let text = |key: &str| event[key].as_str().unwrap_or_default();
+    let port = format!("{}/{}", event["port"], text("proto"));
+    match text("event") {
+        "ready" => {
+            let listen = serde_json::from_value(event["listen"].clone()).unwrap_or_default();
+            run.line.send_modify(|line| line.listen = listen);
+        }
+        "unhealthy" => drop(unhealthy.insert(port, text("why").to_owned())),
+        "healthy" => drop(unhealthy.remove(&port)),
+        "path" | "waiting" => {
+            let path = event["via"].as_str().unwrap_or("waiting").to_owned();
+            return run.line.send_modify(|line| line.path = Some(path));
+        }
+        "cut" => return tracing::info!(app = run.command.app, why = text("why"), "connection cut"),
+        _ => return,
+    }
+    match unhealthy.values().next() {
+        Some(why) => set_state(run, ShareState::Unhealthy, Some(why.clone())),
+        None => set_state(run, ShareState::Ready, None),
+    }
+}
+
+fn set_state(run: &KeptRun, state: ShareState, why: Option<String>) {
+    run.line.send_modify(|line| {
+        if why.is_some() && why != line.why {
+            tracing::warn!(
+                name = line.name,
+                why,
+                "kept {} is out of service",
+                line.kind
+            );
+        }
+        if state == ShareState::Failed {
+            line.listen.clear();
+            line.path = None;
+        }
+        line.state = state;
+        line.why = why;
+    });
+}
