@@ -86,6 +86,7 @@ pub(crate) async fn run(
     specs.restore(&handle).await;
     shares.start_all().await;
     let acceptor = opus_transport::task::spawn(accept);
+    let tunnels = service.tunnels();
     let mut notifier = Notifier::start(service, handle.clone());
     greeting::print(&config, &identity, files.is_fresh, page.as_deref());
     let asked = tokio::select! {
@@ -118,6 +119,7 @@ pub(crate) async fn run(
         () = drained => {}
         () = signals.next() => tracing::warn!("received a second signal, exiting immediately"),
     }
+    tunnels.close().await;
     scraped.abort();
     hangups.abort();
     acceptor.abort();

@@ -86,6 +86,11 @@ impl<P> Connections<P> {
         found.map(|(_, port)| port)
     }
 
+    /// All connections, the active one first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ConnectionId, &P)> {
+        self.items.iter().map(|(rank, port)| (rank.id, port))
+    }
+
     /// The connection to send on.
     pub(crate) fn active(&self) -> Option<ConnectionId> {
         self.items.first().map(|(rank, _)| rank.id)

@@ -6,8 +6,8 @@
 //!
 //! Use few long-lived substreams, with a muxer on top if needed: all protocols share about a
 //! hundred per connection. Direct connections are preferred, since hole punching succeeds within a
-//! second or fails. After [`DIRECT_WAIT`], a circuit is used, which its relay closes after a few
-//! MiB. `open` waits until its caller gives up.
+//! second or fails. After [`DIRECT_WAIT`], a circuit is used. `open` waits until its caller gives
+//! up. A caller that can move between connections chooses them itself, with [`Behaviour::open_on`].
 
 mod handler;
 
@@ -26,7 +26,7 @@ use futures::{
 use futures_timer::Delay;
 use libp2p::{
     Multiaddr, PeerId, Stream, StreamProtocol,
-    core::{Endpoint, transport::PortUse},
+    core::{ConnectedPoint, Endpoint, transport::PortUse},
     swarm::{
         ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler,
         THandlerInEvent, THandlerOutEvent, ToSwarm,
@@ -48,6 +48,8 @@ use crate::{
 const WAITING_MAX: usize = 256;
 /// Maximum inbound substreams not yet accepted. Overflow: the new one is closed.
 const INBOUND_MAX: usize = 64;
+/// Concurrent substreams of an honest peer, by default: the current one and its replacement.
+const SUBSTREAMS: u32 = 2;
 
 /// How long a request waits for a direct connection before it uses a circuit.
 pub const DIRECT_WAIT: Duration = Duration::from_millis(1_500);
@@ -60,8 +62,11 @@ struct PendingOpen {
     direct_wait: Option<Delay>,
 }
 
-/// Delivers an opened substream. Dropped if opening fails.
-pub type Opening = oneshot::Sender<Stream>;
+/// Delivers the result of a request.
+pub type Opening = oneshot::Sender<Option<Stream>>;
+
+/// Yields a substream, or `None` if the peer lacks the protocol. Other failures cancel it.
+pub type Requested = oneshot::Receiver<Option<Stream>>;
 
 /// Inbound substreams with their peers.
 pub type Inbound = mpsc::Receiver<(NodeId, Stream)>;
@@ -70,9 +75,9 @@ pub type Inbound = mpsc::Receiver<(NodeId, Stream)>;
 pub struct Behaviour {
     protocol: StreamProtocol,
     local: NodeId,
-    /// Connections by peer, each with whether it is relayed. Bounded by the swarm's connection
-    /// limits.
-    peers: BTreeMap<NodeId, Connections<bool>>,
+    substreams: u32,
+    /// Bounded by the swarm's connection limits.
+    peers: BTreeMap<NodeId, Connections<ConnectedPoint>>,
     waiting: Vec<PendingOpen>,
     dials: Dials,
     /// Pending requests to the swarm: at most one per call of `open`.
@@ -97,6 +102,7 @@ impl Behaviour {
         Self {
             protocol: StreamProtocol::new(protocol),
             local,
+            substreams: SUBSTREAMS,
             peers: BTreeMap::new(),
             waiting: Vec::new(),
             dials: Dials::default(),
@@ -104,6 +110,13 @@ impl Behaviour {
             inbound,
             opened: Some(opened),
         }
+    }
+
+    /// Sets the number of concurrent substreams of an honest peer, which limits their rate.
+    #[must_use]
+    pub const fn with_substreams(mut self, count: u32) -> Self {
+        self.substreams = count;
+        self
     }
 
     /// Takes the receiver of inbound substreams. Returns `None` after the first call. A few
@@ -117,16 +130,37 @@ impl Behaviour {
         self.direct(peer).is_some()
     }
 
+    /// The connections to a peer, the best first.
+    pub fn connections(
+        &self,
+        peer: NodeId,
+    ) -> impl Iterator<Item = (ConnectionId, &ConnectedPoint)> {
+        self.peers
+            .get(&peer)
+            .into_iter()
+            .flat_map(Connections::iter)
+    }
+
+    /// Dials a peer, unless another behaviour is dialling it.
+    pub fn dial(&mut self, peer: NodeId) {
+        self.dials.request(peer_id(&peer));
+    }
+
+    /// Opens a substream on one of the [`Self::connections`].
+    pub fn open_on(&mut self, peer: NodeId, id: ConnectionId) -> Requested {
+        let (opening, opened) = oneshot::channel();
+        self.request_substream(peer, id, opening);
+        opened
+    }
+
     /// Opens a substream to `peer`. Its addresses come from the other behaviours.
     ///
-    /// The receiver is cancelled if the peer does not support the protocol, or too many requests
-    /// are waiting. A failed dial does not cancel it, because the peer may still dial this node.
-    pub fn open(&mut self, peer: NodeId) -> oneshot::Receiver<Stream> {
-        let (opening, opened) = oneshot::channel();
+    /// A failed dial does not cancel the request, because the peer may still dial this node.
+    pub fn open(&mut self, peer: NodeId) -> Requested {
         if let Some(id) = self.direct(peer) {
-            self.request_substream(peer, id, opening);
-            return opened;
+            return self.open_on(peer, id);
         }
+        let (opening, opened) = oneshot::channel();
         self.waiting.retain(|it| !it.opening.is_canceled());
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push(PendingOpen {
@@ -135,17 +169,16 @@ impl Behaviour {
                 direct_wait: Some(Delay::new(DIRECT_WAIT)),
             });
             // Dial even if a circuit exists, since a direct address may be known.
-            self.dials.request(peer_id(&peer));
+            self.dial(peer);
         }
         opened
     }
 
     /// The best direct connection to a peer.
     fn direct(&self, peer: NodeId) -> Option<ConnectionId> {
-        let connections = self.peers.get(&peer)?;
         // Relayed connections rank last.
-        let best = connections.active()?;
-        (connections.get(best) == Some(&false)).then_some(best)
+        let (best, end) = self.connections(peer).next()?;
+        (!end.is_relayed()).then_some(best)
     }
 
     fn request_substream(&mut self, peer: NodeId, id: ConnectionId, opening: Opening) {
@@ -162,6 +195,7 @@ impl Behaviour {
                 node,
                 self.protocol.clone(),
                 self.inbound.clone(),
+                self.substreams,
             ))
         })
     }
@@ -177,7 +211,7 @@ impl Behaviour {
         let relayed = event.endpoint.is_relayed();
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
         let connections = self.peers.entry(node).or_insert_with(Connections::new);
-        connections.insert(rank, relayed);
+        connections.insert(rank, event.endpoint.clone());
         let serves =
             |it: &mut PendingOpen| it.peer == node && (!relayed || it.direct_wait.is_none());
         let waited = self.waiting.extract_if(.., serves);
@@ -281,8 +315,7 @@ impl NetworkBehaviour for Behaviour {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
         self.take_circuits(cx);
-        let is_wanted = |id: &_| self.waiting.iter().any(|it| Some(it.peer) == node_id(id));
-        if let Some(opts) = self.dials.poll(is_wanted) {
+        if let Some(opts) = self.dials.poll(|_| true) {
             return Poll::Ready(ToSwarm::Dial { opts });
         }
         self.actions.pop_front().map_or(Poll::Pending, Poll::Ready)

@@ -4,9 +4,8 @@
 //! wherever its node is, including behind NAT, and may listen on loopback only. A replica at the
 //! client's own node is connected directly.
 //!
-//! The client's node opens one substream to the replica's node and multiplexes all clients over it,
-//! because a connection allows only a few substreams. `frame.rs` has the format of version 2, and
-//! `legacy.rs` that of version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
+//! The clients of one node share a session with each other node, which [`opus_tunnel`] describes.
+//! `legacy.rs` has version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
 //! channels of a tunnel, or connections of `tunnel.open`. Half-closes and resets pass through.
 //!
 //! # Security
@@ -16,21 +15,13 @@
 //!
 //! The program sees the node as its client. The node connects from its own address if the program
 //! listens there, and otherwise from loopback, which some programs trust unconditionally.
-//!
-//! # Limitations
-//!
-//! Clients share the connection with all other traffic between the nodes, so over TCP a lost packet
-//! delays both. Datagrams are retransmitted like any other bytes.
 
 mod blocks;
-mod budget;
-mod channels;
 mod clients;
 mod connect;
 mod datagrams;
 mod dial;
 mod end;
-mod frame;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod hosts;
@@ -44,9 +35,10 @@ mod proxy;
 mod proxy_header;
 mod reply_socket;
 mod serve;
+mod sessions;
 mod socket;
+mod substream;
 mod verify;
-mod window;
 
 use std::{
     io,
@@ -58,12 +50,13 @@ use opus_core::NodeId;
 use opus_ipc::tunnel::Tunnel;
 use opus_site::routes::Replica;
 pub use opus_site::routes::{Target, Unreached};
+pub use opus_tunnel::Via;
 use tokio::{net::TcpStream, sync::watch};
 
 pub(crate) use self::socket::has_left;
 use self::{
     clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
-    socket::MeteredClient,
+    sessions::Sessions, socket::MeteredClient,
 };
 pub use self::{
     clients::{ClientPermit, LimitWarning, raise_file_limit},
@@ -90,6 +83,7 @@ pub struct Tunnels {
 struct TunnelState {
     clients: Arc<Clients>,
     outbound: Outbound,
+    sessions: Arc<Sessions>,
     history: Mutex<connect::AttemptHistory>,
     remote_limit: LimitWarning,
     bad_name: LimitWarning,
@@ -102,16 +96,6 @@ pub struct ClientOrigin {
     pub node: NodeId,
     /// The client's address, which only that node has verified.
     pub address: Option<SocketAddr>,
-}
-
-/// The path of a tunnel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Via {
-    Direct,
-    /// Through a circuit relay.
-    Relay,
-    /// The tunnel has no path, and its clients wait for one.
-    Waiting,
 }
 
 /// A connection to a replica. Dropping it sends a reset.
@@ -152,10 +136,9 @@ impl Tunnels {
     ) -> Result<Reached, Unreached> {
         let reach = |replica| async move { self.reach(&replica, target, client).await };
         let history = &self.shared.history;
-        let (node, end) =
+        let (_, reached) =
             connect::connect(&self.handle, service, target, client, history, reach).await?;
-        let path = watch::channel(Via::Direct).1;
-        Ok(Reached { node, path, end })
+        Ok(reached)
     }
 
     /// Carries a gateway's client until both directions have ended. Errors: either end was cut.
@@ -196,6 +179,16 @@ impl Tunnels {
         self.shared.bad_name.log(&self.handle, message);
     }
 
+    /// Resets all clients, and informs the other nodes that this one stops.
+    pub async fn close(&self) {
+        self.shared.sessions.close().await;
+    }
+
+    /// The nodes to which clients of this node are connected, each with its path.
+    pub(crate) fn paths(&self) -> Vec<(NodeId, Via)> {
+        self.shared.sessions.used()
+    }
+
     pub const fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -210,13 +203,21 @@ impl Tunnels {
         replica: &Replica,
         target: Target,
         address: Option<SocketAddr>,
-    ) -> Result<Box<dyn End>, Unreached> {
+    ) -> Result<Reached, Unreached> {
         let (handle, node) = (&self.handle, replica.contact.id);
         if node == handle.me() {
-            return program::reach(handle, target, ClientOrigin { node, address }).await;
+            let end = program::reach(handle, target, ClientOrigin { node, address }).await?;
+            let path = watch::channel(Via::Direct).1;
+            return Ok(Reached { node, path, end });
         }
-        let (outbound, budget) = (&self.shared.outbound, &self.clients().budget);
-        let reached = outbound.reach(handle, budget, replica, target).await;
+        let TunnelState {
+            outbound,
+            clients,
+            sessions,
+            ..
+        } = &*self.shared;
+        let mut tunnel = outbound.to(handle, &clients.budget, sessions, node);
+        let reached = tunnel.reach(handle, replica, target, address).await;
         if matches!(reached, Err(Unreached::Full)) {
             self.shared.remote_limit.log(handle, || {
                 format!(
@@ -226,7 +227,11 @@ impl Tunnels {
                 )
             });
         }
-        reached
+        Ok(Reached {
+            node,
+            path: tunnel.path,
+            end: reached?,
+        })
     }
 }
 

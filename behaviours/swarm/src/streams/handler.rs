@@ -11,7 +11,8 @@ use libp2p::{
     Stream, StreamProtocol,
     core::upgrade::ReadyUpgrade,
     swarm::{
-        ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol, handler::ConnectionEvent,
+        ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
+        handler::ConnectionEvent,
     },
 };
 use opus_core::NodeId;
@@ -19,20 +20,23 @@ use opus_core::NodeId;
 use super::Opening;
 use crate::opens::Opens;
 
-/// Concurrent substreams of an honest peer: the current one and its replacement.
-const OPENS: u32 = 2;
-
 /// The connection handler. Created only by [`super::Behaviour`].
 #[derive(Debug)]
 pub struct Handler {
     peer: NodeId,
     protocol: StreamProtocol,
     /// Requests not yet passed to the connection.
-    wanted: VecDeque<Opening>,
+    wanted: VecDeque<OpenAttempt>,
     /// Requests in progress. They are interchangeable, so substreams may arrive in any order.
-    requested: VecDeque<Opening>,
+    requested: VecDeque<OpenAttempt>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opens: Opens,
+}
+
+#[derive(Debug)]
+struct OpenAttempt {
+    opening: Opening,
+    is_second: bool,
 }
 
 impl Handler {
@@ -40,6 +44,7 @@ impl Handler {
         peer: NodeId,
         protocol: StreamProtocol,
         inbound: mpsc::Sender<(NodeId, Stream)>,
+        substreams: u32,
     ) -> Self {
         Self {
             peer,
@@ -47,7 +52,16 @@ impl Handler {
             wanted: VecDeque::new(),
             requested: VecDeque::new(),
             inbound,
-            opens: Opens::new(OPENS),
+            opens: Opens::new(substreams),
+        }
+    }
+
+    /// A closing connection also fails a negotiation, so only the second failure is conclusive.
+    fn on_negotiation_failed(&mut self, mut attempt: OpenAttempt) {
+        if std::mem::replace(&mut attempt.is_second, true) {
+            drop(attempt.opening.send(None));
+        } else {
+            self.wanted.push_back(attempt);
         }
     }
 
@@ -80,16 +94,19 @@ impl ConnectionHandler for Handler {
         &mut self,
         _: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, (), Infallible>> {
-        let Some(opening) = self.wanted.pop_front() else {
+        let Some(attempt) = self.wanted.pop_front() else {
             return Poll::Pending;
         };
-        self.requested.push_back(opening);
+        self.requested.push_back(attempt);
         let protocol = self.listen_protocol();
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
     fn on_behaviour_event(&mut self, opening: Opening) {
-        self.wanted.push_back(opening);
+        self.wanted.push_back(OpenAttempt {
+            opening,
+            is_second: false,
+        });
     }
 
     #[expect(
@@ -103,12 +120,18 @@ impl ConnectionHandler for Handler {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(event) => self.on_inbound(event.protocol),
             ConnectionEvent::FullyNegotiatedOutbound(event) => {
-                if let Some(opening) = self.requested.pop_front() {
+                if let Some(attempt) = self.requested.pop_front() {
                     // The caller may have given up.
-                    drop(opening.send(event.protocol));
+                    drop(attempt.opening.send(Some(event.protocol)));
                 }
             }
-            ConnectionEvent::DialUpgradeError(_) => drop(self.requested.pop_front()),
+            ConnectionEvent::DialUpgradeError(event) => {
+                if let Some(attempt) = self.requested.pop_front()
+                    && matches!(event.error, StreamUpgradeError::NegotiationFailed)
+                {
+                    self.on_negotiation_failed(attempt);
+                }
+            }
             _ => {}
         }
     }

@@ -244,26 +244,17 @@ impl LinkTask {
 
     /// Opens a substream. Errors: the new state of the link.
     async fn open(&self) -> Result<Stream, LinkState> {
-        let mut refusals = 0;
         for _ in 0..ATTEMPTS {
             let contact = self.link.users().contact.clone();
             let opening = self.handle.ask(move |core| core.open_direct(&contact));
             let opening = opening.await.map_err(|_| LinkState::Unreachable)?;
             match timeout(OPEN_TIMEOUT, opening).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                // A closing connection also cancels the request, but not twice.
-                Ok(Err(_)) => {
-                    refusals += 1;
-                    sleep(RETRY_DELAY).await;
-                }
+                Ok(Ok(stream)) => return stream.ok_or(LinkState::Unsupported),
+                Ok(Err(_)) => sleep(RETRY_DELAY).await,
                 Err(_) => {}
             }
         }
-        Err(if refusals == ATTEMPTS {
-            LinkState::Unsupported
-        } else {
-            LinkState::Unreachable
-        })
+        Err(LinkState::Unreachable)
     }
 
     async fn write_frames(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {

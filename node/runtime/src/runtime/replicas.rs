@@ -1,4 +1,4 @@
-//! The service replicas that run on this node: their clients, their sockets and their tunnels.
+//! The service replicas that run on this node: their clients and their sockets.
 //!
 //! [`opus_site::routes::HostedReplicas`] decides what is announced, and which one gets a client.
 
@@ -8,18 +8,11 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use futures::channel::oneshot;
-use libp2p::Stream;
-use opus_core::{Contact, OverlayId};
 use opus_ipc::message::ServerHost;
-use opus_site::{
-    Command,
-    routes::{
-        Accepted, ClientKey, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached,
-    },
+use opus_site::routes::{
+    Accepted, ClientKey, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached,
 };
 use opus_stack::wiring::{WiredNode, Wiring};
-use opus_swarm::streams::Inbound;
 
 pub(crate) use self::shared::{RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
@@ -248,35 +241,6 @@ impl ReplicaControl<'_> {
         }
         refusing.retain(|port| !port.addresses.is_empty());
         refusing
-    }
-
-    /// Takes the receivers of inbound tunnels of versions 1 and 2; `None` after the first call.
-    pub(crate) fn take_inbound(&mut self) -> Option<(Inbound, Inbound)> {
-        let opus = &mut self.ctx.behaviour().opus;
-        opus.tunnels.inbound().zip(opus.tunnels_2.inbound())
-    }
-
-    /// Opens a substream for clients of another node's replica. Without a connection, both nodes
-    /// try to open one, and the substream waits for it.
-    pub(crate) fn open_tunnel(
-        &mut self,
-        to: &Contact,
-        service: OverlayId,
-        is_legacy: bool,
-    ) -> oneshot::Receiver<Stream> {
-        self.ctx.prepare_dial(to);
-        let opus = &mut self.ctx.behaviour().opus;
-        if !opus.tunnels.reaches(to.id) {
-            opus.site.command(Command::DialBack {
-                overlay: service,
-                replica: to.id,
-            });
-        }
-        if is_legacy {
-            opus.tunnels.open(to.id)
-        } else {
-            opus.tunnels_2.open(to.id)
-        }
     }
 }
 

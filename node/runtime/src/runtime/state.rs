@@ -26,6 +26,7 @@ use super::{
     keys::Keys,
     limits::LimitState,
     market::Market,
+    paths::{PathControl, Redials},
     replicas::Replicas,
     routes::Routes,
 };
@@ -48,6 +49,7 @@ pub struct Core {
     market: Market,
     routes: Routes,
     replicas: Replicas,
+    redials: Redials,
     endpoints: Endpoints,
     downloads: Downloads,
     attachments: Attachments,
@@ -78,11 +80,17 @@ impl Core {
             market: Market::default(),
             routes: Routes::new(rng("routes")),
             replicas: Replicas::default(),
+            redials: Redials::new(),
             endpoints: Endpoints::new(secret),
             downloads: Downloads::default(),
             attachments: Attachments::new(),
             histories: FlowHistories::default(),
         }
+    }
+
+    /// Operations on the paths of tunnels.
+    pub(crate) const fn paths(&mut self) -> PathControl<'_> {
+        self.redials.control(&mut self.ctx)
     }
 
     pub(super) fn shared_data(&self) -> Arc<Data> {
@@ -98,6 +106,7 @@ impl Core {
         self.addresses.poll(&mut self.ctx);
         self.health.poll(&self.ctx);
         self.limits.account(&self.ctx);
+        self.redials.expire(self.ctx.now());
     }
 
     /// Samples the counters of the flows, and drops unused member lists.

@@ -21,6 +21,7 @@ mod delivery;
 mod files;
 mod overlays;
 mod replicas;
+mod tunnels;
 
 /// How long `doctor` reports a connection limit after it was reached.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
@@ -35,6 +36,7 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
         .collect();
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
+    checks.extend(tunnels::check(&ctx.tunnels.paths()));
     checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
     checks.extend(clock::check(ctx).await?);
     checks.extend(files::all(ctx, disk).await);

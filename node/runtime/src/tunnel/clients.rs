@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use opus_tunnel::Budget;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -17,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Tunnels, budget::Budget, socket};
+use super::{Tunnels, socket};
 use crate::runtime::{Handle, Level};
 
 /// Minimum time between two log lines about one limit.

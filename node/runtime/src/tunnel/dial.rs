@@ -2,90 +2,122 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use libp2p::Stream;
-use opus_core::{Contact, NodeId, OverlayId};
+use opus_core::NodeId;
 use opus_site::routes::{Replica, Target, Unreached};
 use opus_transport::traffic::{Counted, Payload, SendReason};
+use opus_tunnel::{Budget, Via};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 use super::{
-    budget::Budget,
     end::End,
     legacy::{LegacyStream, LegacyTunnel},
     muxer::Muxer,
+    sessions::{Sessions, supervise},
+    substream,
 };
 use crate::runtime::Handle;
 
-/// Timeout for opening a tunnel.
+/// Timeout for opening a tunnel of an older version.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before retrying an unreachable node.
+/// Delay before retrying after that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Bits of a session's id that hold the node's time in microseconds. The rest count its starts.
+const TIME_BITS: u32 = 44;
 
 /// The tunnels to other nodes. A tunnel closes after a minute without use.
 #[derive(Debug, Default)]
-pub(super) struct Outbound(Mutex<BTreeMap<NodeId, watch::Receiver<Tunnel>>>);
+pub(super) struct Outbound(Mutex<BTreeMap<NodeId, OutboundTunnel>>);
 
-/// The tunnel to one node. Its task holds the sender until the tunnel has ended.
+/// The tunnel to one node. Its task holds the senders until the tunnel has ended.
 #[derive(Clone, Debug)]
-enum Tunnel {
-    Opening,
-    Failed,
-    Current(Muxer),
+pub(super) struct OutboundTunnel {
+    version: watch::Receiver<TunnelVersion>,
+    pub(super) path: watch::Receiver<Via>,
+}
+
+#[derive(Clone, Debug)]
+enum TunnelVersion {
+    Session(Muxer),
     Legacy(LegacyTunnel),
 }
 
 impl Outbound {
-    /// Connects to a replica at another node. Has no timeout.
-    pub(super) async fn reach(
+    /// Returns the tunnel to `peer`, which may still lack a path.
+    pub(super) fn to(
         &self,
         handle: &Handle,
         budget: &Budget,
+        sessions: &Sessions,
+        peer: NodeId,
+    ) -> OutboundTunnel {
+        let mut tunnels = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        tunnels.retain(|_, tunnel| tunnel.path.has_changed().is_ok());
+        let tunnel = tunnels.entry(peer).or_insert_with(|| {
+            let id = (u64::from(handle.boots()) << TIME_BITS) ^ handle.clock().now().as_micros();
+            let muxer = Muxer::new(handle.clock(), Some(id), budget, None);
+            let task = TunnelTask {
+                handle: handle.clone(),
+                budget: budget.clone(),
+                peer,
+                version: watch::Sender::new(TunnelVersion::Session(muxer.clone())),
+                path: watch::Sender::new(Via::Waiting),
+            };
+            let tunnel = OutboundTunnel {
+                version: task.version.subscribe(),
+                path: task.path.subscribe(),
+            };
+            sessions.insert(peer, &muxer, tunnel.path.clone());
+            opus_transport::task::spawn(task.run(muxer));
+            tunnel
+        });
+        tunnel.clone()
+    }
+}
+
+impl OutboundTunnel {
+    /// Connects to the replica, as soon as the tunnel has a path. Has no timeout.
+    pub(super) async fn reach(
+        &mut self,
+        handle: &Handle,
         replica: &Replica,
         target: Target,
+        client: Option<SocketAddr>,
     ) -> Result<Box<dyn End>, Unreached> {
-        let mut tunnel = self.tunnel_to(handle, budget, &replica.contact, target.service);
-        let opened = tunnel.wait_for(|it| !matches!(it, Tunnel::Opening)).await;
-        let tunnel = opened.map_or(Tunnel::Failed, |tunnel| tunnel.clone());
-        let (traffic, node) = (handle.traffic(), Some(replica.contact.id));
-        let payload = Payload::own(target.service, SendReason::Gateway, node);
-        match tunnel {
-            Tunnel::Opening | Tunnel::Failed => Err(Unreached::Unavailable),
-            Tunnel::Current(muxer) => {
-                let channel = muxer.open(target).await?;
-                Ok(Box::new(channel.counted(traffic, payload)))
+        if *self.path.borrow() == Via::Waiting {
+            let to = replica.contact.clone();
+            handle.order(move |core| core.paths().introduce(&to, target.service));
+            let found = self.path.wait_for(|via| *via != Via::Waiting).await;
+            found.map_err(|_| Unreached::Unavailable)?;
+        }
+        let version = self.version.borrow().clone();
+        let payload = Payload::own(
+            target.service,
+            SendReason::Gateway,
+            Some(replica.contact.id),
+        );
+        match version {
+            TunnelVersion::Session(muxer) => {
+                let channel = muxer.open(target, client).await?;
+                Ok(Box::new(channel.counted(handle.traffic(), payload)))
             }
-            Tunnel::Legacy(_) if !is_first_tcp_port(replica, target) => Err(Unreached::NoPort),
-            Tunnel::Legacy(tunnel) => {
+            TunnelVersion::Legacy(_) if !is_first_tcp_port(replica, target) => {
+                Err(Unreached::NoPort)
+            }
+            TunnelVersion::Legacy(tunnel) => {
                 let (stream, permit) = tunnel.open(target.service).await?;
-                let stream = Counted::new(stream, traffic, Some(payload));
+                let stream = Counted::new(stream, handle.traffic(), Some(payload));
                 Ok(Box::new(LegacyStream::new(stream, Some(permit))))
             }
         }
-    }
-
-    fn tunnel_to(
-        &self,
-        handle: &Handle,
-        budget: &Budget,
-        to: &Contact,
-        service: OverlayId,
-    ) -> watch::Receiver<Tunnel> {
-        let mut tunnels = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        tunnels.retain(|_, tunnel| tunnel.has_changed().is_ok());
-        let create = || {
-            let (state, tunnel) = watch::channel(Tunnel::Opening);
-            let (handle, budget) = (handle.clone(), budget.clone());
-            opus_transport::task::spawn(run(handle, budget, (to.clone(), service), state));
-            tunnel
-        };
-        tunnels.entry(to.id).or_insert_with(create).clone()
     }
 }
 
@@ -96,49 +128,58 @@ fn is_first_tcp_port(replica: &Replica, target: Target) -> bool {
     !target.is_udp && both.is_none_or(|(first, wanted)| first.port == wanted)
 }
 
-async fn run(
+struct TunnelTask {
     handle: Handle,
     budget: Budget,
-    (to, service): (Contact, OverlayId),
-    state: watch::Sender<Tunnel>,
-) {
-    let opened = timeout(OPEN_TIMEOUT, open(&handle, &to, service)).await;
-    let growth = handle.traffic().admission().borrow().window_growth;
-    // Holding the handle would keep the node running.
-    drop(handle);
-    match opened.ok().flatten() {
-        Some(Substream::Current(socket)) => {
-            let muxer = Muxer::new(budget);
-            state.send_replace(Tunnel::Current(muxer.clone()));
-            muxer.run(socket, None).await;
-        }
-        Some(Substream::Legacy(socket)) => {
-            let (tunnel, task) = LegacyTunnel::new(socket, growth);
-            state.send_replace(Tunnel::Legacy(tunnel));
-            task.await;
-        }
-        None => {
-            state.send_replace(Tunnel::Failed);
+    peer: NodeId,
+    version: watch::Sender<TunnelVersion>,
+    path: watch::Sender<Via>,
+}
+
+impl TunnelTask {
+    async fn run(self, muxer: Muxer) {
+        let ended = supervise(&self.handle, self.peer, muxer, &self.path).await;
+        if ended.is_err() && self.run_older().await.is_none() {
             sleep(RETRY_DELAY).await;
         }
     }
-}
 
-enum Substream {
-    Current(Stream),
-    Legacy(Stream),
-}
-
-async fn open(handle: &Handle, to: &Contact, service: OverlayId) -> Option<Substream> {
-    let open = |is_legacy| {
-        let to = to.clone();
-        let opening = handle.ask(move |core| core.replicas().open_tunnel(&to, service, is_legacy));
-        async { opening.await.ok()?.await.ok() }
-    };
-    if let Some(socket) = open(false).await {
-        return Some(Substream::Current(socket));
+    /// Runs a tunnel of version 2 or 1. Returns `None` if it does not open.
+    async fn run_older(&self) -> Option<()> {
+        if let Some(socket) = self.open(false).await.ok()? {
+            let muxer = Muxer::new(self.handle.clock(), None, &self.budget, None);
+            self.publish(TunnelVersion::Session(muxer.clone())).await;
+            substream::run_alone(muxer, socket).await;
+        } else {
+            let socket = self.open(true).await.ok()??;
+            let growth = self.handle.traffic().admission().borrow().window_growth;
+            let (tunnel, task) = LegacyTunnel::new(socket, growth);
+            self.publish(TunnelVersion::Legacy(tunnel)).await;
+            task.await;
+        }
+        Some(())
     }
-    let legacy = Substream::Legacy(open(true).await?);
-    // The first attempt also fails if its connection closes, so only a second one is conclusive.
-    Some(open(false).await.map_or(legacy, Substream::Current))
+
+    /// Returns `None` if the peer lacks that version.
+    async fn open(&self, is_legacy: bool) -> Result<Option<Stream>, Unreached> {
+        let peer = self.peer;
+        let opening = self
+            .handle
+            .ask(move |core| core.paths().open_older(peer, is_legacy));
+        let opening = opening.await.map_err(|_| Unreached::Unavailable)?;
+        let opened = timeout(OPEN_TIMEOUT, opening).await.ok();
+        opened.and_then(Result::ok).ok_or(Unreached::Unavailable)
+    }
+
+    async fn publish(&self, version: TunnelVersion) {
+        let peer = self.peer;
+        let is_direct = self.handle.ask(move |core| core.paths().is_direct(peer));
+        let via = if is_direct.await == Ok(true) {
+            Via::Direct
+        } else {
+            Via::Relay
+        };
+        self.version.send_replace(version);
+        self.path.send_replace(via);
+    }
 }

@@ -1,60 +1,59 @@
 //! The fuzz target for tunnels.
 
-use std::{future::poll_fn, sync::mpsc};
+use std::task::Poll;
 
-use opus_core::OverlayId;
-use tokio::io::{self, AsyncReadExt};
-use tokio_util::compat::TokioAsyncReadCompatExt;
+use opus_core::{OverlayId, Time};
+use opus_tunnel::{Budget, Session, Side, Slot};
 
-use super::{
-    Target,
-    budget::Budget,
-    end::{End, Space},
-    muxer::{Channel, Muxer},
-};
+use super::Target;
 
-/// Plays the input to both ends of a tunnel. Each must end with its substream, deliver only
-/// bytes that it received, and return all borrowed memory.
+/// Plays the input to both ends of a session, in both versions. Each must deliver only bytes that
+/// it received, and return all borrowed memory.
 pub(crate) fn frames(bytes: &[u8]) -> bool {
     let budget = Budget::default();
     let whole = budget.loan().share();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build();
-    let runtime = runtime.expect("a runtime without threads starts");
-    let is_valid = runtime.block_on(play(bytes, &budget));
+    let mut is_valid = false;
+    for side in [Side::Dialler, Side::Listener] {
+        let session = Session::new(Time::ZERO, side, None, &budget);
+        is_valid |= play(bytes, session, &[Slot::BULK]);
+        let session = Session::new(Time::ZERO, side, Some(1), &budget);
+        is_valid |= play(bytes, session, &[Slot::URGENT, Slot::URGENT, Slot::BULK]);
+    }
     assert_eq!(budget.loan().share(), whole);
     is_valid
 }
 
-/// Returns whether the input opened or accepted a channel.
-async fn play(bytes: &[u8], budget: &Budget) -> bool {
-    // Two reads, so that a header or a body can be split.
-    let (first, second) = bytes.split_at(bytes.len() / 3);
-    let socket = || io::join(first.chain(second), io::sink()).compat();
-
-    let (opened, accepted) = mpsc::sync_channel(bytes.len());
-    let accept = Box::new(move |channel: Channel, _| {
-        channel.reply(Ok(()));
-        opened.try_send(channel).expect("a frame opens one channel");
-    });
-    Muxer::new(budget.clone()).run(socket(), Some(accept)).await;
-    let mut channels: Vec<Channel> = accepted.try_iter().collect();
-
-    let dialler = Muxer::new(budget.clone());
-    let open = dialler.open(Target::first_of(OverlayId(7)));
-    let (channel, ()) = futures::join!(open, dialler.clone().run(socket(), None));
-    channels.extend(channel);
-
-    for channel in &mut channels {
-        let mut space = [0; 100];
-        let mut delivered = 0;
-        while let Ok(count @ 1..) =
-            poll_fn(|cx| channel.poll_read(cx, Space::Memory(&mut space))).await
-        {
-            delivered += count;
-            assert!(delivered < bytes.len());
+/// Plays the input on a substream for each of `slots`. Returns whether it connected a channel.
+fn play(bytes: &[u8], mut session: Session, slots: &[Slot]) -> bool {
+    let mut now = Time::ZERO;
+    let mut own = None;
+    if session.side() == Side::Dialler {
+        own = session.open(now, Target::first_of(OverlayId(7)), None);
+    }
+    let mut channels = Vec::new();
+    for &slot in slots {
+        let attachment = session.attach(slot, true);
+        // Several reads, so that a header or a body can be split.
+        for part in bytes.chunks(bytes.len() / 3 + 1) {
+            now = now + std::time::Duration::from_secs(1);
+            session.tick(now);
+            session.transmit(now, attachment);
+            assert!(session.receive(now, attachment, part) <= part.len());
+            while let Some(opened) = session.poll_opened() {
+                session.reply(opened.channel, Ok(()));
+                let _is_written = session.write(now, opened.channel, part).is_ready();
+                channels.push(opened.channel);
+            }
         }
+    }
+    channels.extend(own.filter(|&id| session.poll_reply(id) == Poll::Ready(Ok(()))));
+    for &channel in &channels {
+        let mut delivered = 0;
+        while let Poll::Ready(Ok(count @ 1..)) = session.read(channel, &mut [0; 100]) {
+            delivered += count;
+            assert!(delivered < slots.len() * bytes.len());
+        }
+        session.remove(channel);
     }
     !channels.is_empty()
 }

@@ -17,13 +17,17 @@ use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use opus_core::OverlayId;
 use opus_site::routes::Unreached;
 use opus_transport::traffic::Counted;
+use opus_tunnel::Cut;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{interval, timeout},
 };
 use yamux::{Config, Connection, Mode, Stream};
 
-use super::end::{Chunk, End, Space, cut};
+use super::{
+    end::{Chunk, End, Space},
+    muxer::error_of,
+};
 
 /// Reply: the program accepted the connection.
 pub(super) const ACCEPTED: u8 = 1;
@@ -195,7 +199,11 @@ impl End for LegacyStream {
             .as_ref()
             .is_some_and(|it| it.semaphore().is_closed());
         if is_reset || is_lost {
-            return Err(cut());
+            return Err(error_of(if is_lost {
+                Cut::NotResumable
+            } else {
+                Cut::Reset
+            }));
         }
         Ok(())
     }

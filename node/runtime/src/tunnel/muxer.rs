@@ -1,37 +1,39 @@
-//! Runs a tunnel of version 2 over its substream, and gives each client a handle to its channel.
+//! Shares a [`Session`] between the tasks of its clients, of its substreams and of its paths.
 
 use std::{
+    collections::BTreeMap,
     future::poll_fn,
     io,
-    pin::Pin,
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll, ready},
-    time::Duration,
+    task::{Context, Poll, Waker, ready},
 };
 
-use futures::{AsyncRead, AsyncWrite};
+use opus_core::Time;
 use opus_site::routes::{Target, Unreached};
+use opus_swarm::Clock;
 use opus_transport::traffic::{Payload, Traffic};
-use tokio::{task::coop, time::interval};
+use opus_tunnel::{Attachment, Budget, Cut, Opened, Session, Side, Wake};
+use tokio::sync::Notify;
 
-use super::{
-    budget::Budget,
-    channels::Channels,
-    end::{Chunk, End, Space},
-    frame::{Frame, HEADER},
-};
+use super::end::{Chunk, End, Space};
 
-/// Interval of the housekeeping. It also polls the substream, because closing a connection locally
-/// does not wake its readers.
-const TICK: Duration = Duration::from_secs(1);
-/// Ticks without a client after which the dialling node closes a tunnel.
-const UNUSED_TICKS_MAX: u32 = 60;
-/// Size of one read from the substream, bytes.
-const READ_BYTES: usize = 64 << 10;
+/// A session. Clones share it.
+#[derive(Clone)]
+pub(super) struct Muxer(Arc<SharedSession>);
 
-/// A tunnel. Clones share it.
-#[derive(Clone, Debug)]
-pub(super) struct Muxer(Arc<Mutex<Channels>>);
+struct SharedSession {
+    state: Mutex<MuxerState>,
+    clock: Clock,
+    acceptor: Option<Acceptor>,
+    paths: Notify,
+}
+
+struct MuxerState {
+    session: Session,
+    /// The task of each channel and of each slot.
+    tasks: BTreeMap<Wake, Waker>,
+}
 
 /// One client's channel.
 #[derive(Debug)]
@@ -43,57 +45,103 @@ pub(super) struct Channel {
 }
 
 /// Receives each channel that the peer opens.
-pub(super) type Acceptor = Box<dyn FnMut(Channel, Target) + Send>;
+pub(super) type Acceptor = Box<dyn Fn(Channel, Opened) + Send + Sync>;
+
+/// Closes a session when its task ends or is dropped.
+#[derive(Debug)]
+pub(super) struct Closer(pub(super) Muxer);
 
 impl Muxer {
-    pub(super) fn new(budget: Budget) -> Self {
-        Self(Arc::new(Mutex::new(Channels::new(budget))))
+    /// Creates a session of version 3, or without `id` of version 2. The dialler has no `acceptor`.
+    pub(super) fn new(
+        clock: Clock,
+        id: Option<u64>,
+        budget: &Budget,
+        acceptor: Option<Acceptor>,
+    ) -> Self {
+        let side = if acceptor.is_some() {
+            Side::Listener
+        } else {
+            Side::Dialler
+        };
+        let state = MuxerState {
+            session: Session::new(clock.now(), side, id, budget),
+            tasks: BTreeMap::new(),
+        };
+        Self(Arc::new(SharedSession {
+            state: Mutex::new(state),
+            clock,
+            acceptor,
+            paths: Notify::new(),
+        }))
     }
 
     /// Opens a channel, and waits until the peer has connected it to a replica.
-    pub(super) async fn open(&self, target: Target) -> Result<Channel, Unreached> {
-        let id = self.lock().open(target).ok_or(Unreached::Unavailable)?;
-        let channel = self.channel(id);
-        poll_fn(|cx| self.lock().poll_reply(id, cx)).await?;
+    pub(super) async fn open(
+        &self,
+        target: Target,
+        client: Option<SocketAddr>,
+    ) -> Result<Channel, Unreached> {
+        let id = self.with(|session| session.open(self.now(), target, client));
+        let channel = self.channel(id.ok_or(Unreached::Unavailable)?);
+        poll_fn(|cx| channel.poll(cx, Session::poll_reply)).await?;
         Ok(channel)
     }
 
-    /// Carries the frames. When it ends or is dropped, all channels are cut.
-    ///
-    /// The dialling node has no `acceptor`, and ends the tunnel when it is unused.
-    pub(super) async fn run(
-        self,
-        socket: impl AsyncRead + AsyncWrite + Unpin,
-        acceptor: Option<Acceptor>,
-    ) {
-        let mut driver = Driver {
-            muxer: self,
-            socket,
-            acceptor,
-            input: vec![0; READ_BYTES],
-            input_len: 0,
-            body: None,
-            batch: Vec::new(),
-            batch_sent: 0,
-        };
-        let mut ticks = interval(TICK);
-        let (mut last_id, mut unused_ticks) = (0, 0);
-        loop {
-            tokio::select! {
-                error = poll_fn(|cx| driver.poll(cx)) => {
-                    return tracing::debug!(%error, "tunnel closed");
-                }
-                _ = ticks.tick() => {}
+    /// Calls the session, and wakes the tasks that this affects.
+    pub(super) fn with<T>(&self, call: impl FnOnce(&mut Session) -> T) -> T {
+        let mut state = self.lock();
+        let result = call(&mut state.session);
+        self.wake_others(&mut state, None);
+        result
+    }
+
+    /// Like [`Self::with`], for the task of a substream. Returns `None` if that has been replaced.
+    pub(super) fn with_substream<T>(
+        &self,
+        cx: &Context<'_>,
+        attachment: Attachment,
+        call: impl FnOnce(&mut Session) -> T,
+    ) -> Option<T> {
+        let mut state = self.lock();
+        if !state.session.is_current(attachment) {
+            return None;
+        }
+        let result = call(&mut state.session);
+        self.wake_others(&mut state, Some((Wake::Substream(attachment.slot), cx)));
+        let opened: Vec<Opened> = std::iter::from_fn(|| state.session.poll_opened()).collect();
+        drop(state);
+        if let Some(accept) = &self.0.acceptor {
+            for opened in opened {
+                accept(self.channel(opened.channel), opened);
             }
-            driver.batch.shrink_to_fit();
-            let mut channels = driver.muxer.lock();
-            channels.tick();
-            let is_unused = channels.is_empty() && channels.last_id() == last_id;
-            unused_ticks = if is_unused { unused_ticks + 1 } else { 0 };
-            last_id = channels.last_id();
-            if unused_ticks > UNUSED_TICKS_MAX && driver.acceptor.is_none() {
-                return channels.close();
+        }
+        Some(result)
+    }
+
+    /// Waits until the paths need attention. Only one task may call this.
+    pub(super) async fn changed(&self) {
+        self.0.paths.notified().await;
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.0.clock.now()
+    }
+
+    /// Wakes the affected tasks other than the `caller`, which is registered for later wakes.
+    fn wake_others(&self, state: &mut MuxerState, caller: Option<(Wake, &Context<'_>)>) {
+        while let Some(wake) = state.session.poll_wake() {
+            if wake == Wake::Paths {
+                self.0.paths.notify_one();
+            } else if caller.is_none_or(|(own, _)| own != wake)
+                && let Some(task) = state.tasks.get(&wake)
+            {
+                task.wake_by_ref();
             }
+        }
+        if let Some((own, cx)) = caller {
+            let task = state.tasks.entry(own).or_insert_with(|| cx.waker().clone());
+            task.clone_from(cx.waker());
         }
     }
 
@@ -105,15 +153,27 @@ impl Muxer {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Channels> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MuxerState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Muxer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Muxer").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        self.0.with(|session| session.close(Cut::Stopping));
     }
 }
 
 impl Channel {
     /// Answers the peer's request to open this channel.
     pub(super) fn reply(&self, reply: Result<(), Unreached>) {
-        self.muxer.lock().reply(self.id, reply);
+        self.muxer.with(|session| session.reply(self.id, reply));
     }
 
     /// Records all bytes sent from now on as `payload`.
@@ -121,15 +181,27 @@ impl Channel {
         self.account = Some((traffic.clone(), payload));
         self
     }
+
+    fn poll<T>(&self, cx: &Context<'_>, call: impl FnOnce(&mut Session, u32) -> T) -> T {
+        let mut state = self.muxer.lock();
+        let result = call(&mut state.session, self.id);
+        self.muxer
+            .wake_others(&mut state, Some((Wake::Channel(self.id), cx)));
+        result
+    }
 }
 
 impl End for Channel {
     fn poll_read(&mut self, cx: &mut Context<'_>, to: Space<'_>) -> Poll<io::Result<usize>> {
-        self.muxer.lock().poll_read(self.id, cx, to.memory()?)
+        let to = to.memory()?;
+        self.poll(cx, |session, id| session.read(id, to))
+            .map_err(error_of)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, from: Chunk<'_>) -> Poll<io::Result<usize>> {
-        let count = ready!(self.muxer.lock().poll_write(self.id, cx, from.memory()?))?;
+        let from = from.memory()?;
+        let written = self.poll(cx, |session, id| session.write(self.muxer.now(), id, from));
+        let count = ready!(written).map_err(error_of)?;
         if let Some((traffic, payload)) = &self.account {
             let bytes = count as u64;
             traffic.note(Payload { bytes, ..*payload });
@@ -137,124 +209,26 @@ impl End for Channel {
         Poll::Ready(Ok(count))
     }
 
-    fn poll_finish(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.muxer.lock().finish(self.id))
+    fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.poll(cx, Session::finish).map_err(error_of))
     }
 
     fn check(&mut self) -> io::Result<()> {
-        self.muxer.lock().check(self.id)
+        self.muxer
+            .with(|session| session.check(self.id))
+            .map_err(error_of)
     }
 }
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        self.muxer.lock().remove(self.id);
+        let mut state = self.muxer.lock();
+        state.session.remove(self.id);
+        state.tasks.remove(&Wake::Channel(self.id));
+        self.muxer.wake_others(&mut state, None);
     }
 }
 
-/// The owner of the substream.
-struct Driver<T> {
-    muxer: Muxer,
-    socket: T,
-    acceptor: Option<Acceptor>,
-    input: Vec<u8>,
-    /// Bytes at the start of `input` that are an incomplete header.
-    input_len: usize,
-    /// The channel of the body that is arriving, and its missing bytes.
-    body: Option<(u32, usize)>,
-    /// Frames that are being sent.
-    batch: Vec<u8>,
-    batch_sent: usize,
+pub(super) fn error_of(cut: Cut) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionReset, cut)
 }
-
-impl<T: AsyncRead + AsyncWrite + Unpin> Driver<T> {
-    /// Ready with the reason when the tunnel has ended.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        loop {
-            let turn = ready!(coop::poll_proceed(cx));
-            match (self.poll_receive(cx), self.poll_send(cx)) {
-                (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => {
-                    return Poll::Ready(error);
-                }
-                (Poll::Pending, Poll::Pending) => return Poll::Pending,
-                _ => turn.made_progress(),
-            }
-        }
-    }
-
-    /// Sends a part of the queued frames.
-    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let socket = Pin::new(&mut self.socket);
-        if self.batch.is_empty()
-            && self
-                .muxer
-                .lock()
-                .poll_batch(cx, &mut self.batch)
-                .is_pending()
-        {
-            ready!(socket.poll_flush(cx))?;
-            return Poll::Pending;
-        }
-        match ready!(socket.poll_write(cx, &self.batch[self.batch_sent..]))? {
-            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            count => self.batch_sent += count,
-        }
-        if self.batch_sent == self.batch.len() {
-            self.batch.clear();
-            self.batch_sent = 0;
-        }
-        Poll::Ready(Ok(()))
-    }
-
-    /// Reads once, and handles the frames.
-    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let space = &mut self.input[self.input_len..];
-        let count = ready!(Pin::new(&mut self.socket).poll_read(cx, space))?;
-        if count == 0 {
-            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-        }
-        let mut input = std::mem::take(&mut self.input);
-        let end = self.input_len + count;
-        let rest = self.handle(&input[..end]);
-        let rest = rest.filter(|_| !self.muxer.lock().is_congested());
-        self.input_len = rest.ok_or_else(|| io::Error::other("the peer violated the protocol"))?;
-        input.copy_within(end - self.input_len..end, 0);
-        self.input = input;
-        Poll::Ready(Ok(()))
-    }
-
-    /// Returns the length of the incomplete header at the end, or `None` for an invalid frame.
-    fn handle(&mut self, mut input: &[u8]) -> Option<usize> {
-        loop {
-            if let Some((id, missing)) = self.body.take() {
-                let (part, rest) = input.split_at(missing.min(input.len()));
-                let frame = Frame::Data(part.len());
-                self.muxer.lock().on_frame(id, frame, part).then_some(())?;
-                self.body = (part.len() < missing).then_some((id, missing - part.len()));
-                input = rest;
-            }
-            let Some((header, rest)) = input.split_first_chunk::<HEADER>() else {
-                return Some(input.len());
-            };
-            input = rest;
-            match (Frame::decode(*header)?, &mut self.acceptor) {
-                ((id, Frame::Data(length)), _) => self.body = Some((id, length)),
-                ((id, Frame::Open(target)), Some(accept)) => {
-                    self.muxer.lock().insert(id).then_some(())?;
-                    accept(self.muxer.channel(id), target);
-                }
-                ((_, Frame::Open(_)), None) => return None,
-                ((id, frame), _) => self.muxer.lock().on_frame(id, frame, &[]).then_some(())?,
-            }
-        }
-    }
-}
-
-impl<T> Drop for Driver<T> {
-    fn drop(&mut self) {
-        self.muxer.lock().close();
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -8,13 +8,13 @@ use std::{
     time::Duration,
 };
 
+use opus_tunnel::Loan;
 use tokio::{
     task::coop,
     time::{Instant, sleep},
 };
 
 use super::{
-    budget::Loan,
     clients::Clients,
     end::{Chunk, End, Space},
     pipe::Pipe,

@@ -1,13 +1,18 @@
 //! The replica's end of a tunnel.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt, stream::select};
 use libp2p::Stream;
 use opus_core::{NodeId, OverlayId};
 use opus_site::routes::{Target, Unreached};
-use opus_transport::traffic::{Counted, Payload, SendReason};
-use tokio::{task::AbortHandle, time::timeout};
+use opus_swarm::streams::Inbound;
+use opus_transport::{
+    task::spawn,
+    traffic::{Counted, Payload, SendReason},
+};
+use opus_tunnel::{HEADER, Hello, Opened, Side, Slot, Via, unknown_session};
+use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 use super::{
     ClientOrigin, Tunnels,
@@ -15,12 +20,29 @@ use super::{
     muxer::{Channel, Muxer},
     program,
     proxy::proxy,
+    sessions::{Sessions, supervise},
+    substream,
 };
 
 /// Timeout for reading the service id of version 1.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the hello of version 3, which may wait behind a full line.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Substreams whose hello is awaited. Overflow: further ones wait in the swarm's queue.
+const HELLOS_MAX: usize = 2_048;
+/// Sessions of this node, which may outnumber its connections. Overflow: new ones are refused.
+const SESSIONS_MAX: usize = 4_096;
 
-/// The task of the tunnel from one peer. It ends when this is dropped.
+/// Ends the sessions of other nodes when it is dropped.
+struct InboundSessions(Arc<Sessions>);
+
+impl Drop for InboundSessions {
+    fn drop(&mut self) {
+        self.0.close_inbound();
+    }
+}
+
+/// The task of an older tunnel from one peer. It ends when this is dropped.
 struct InboundTunnel(AbortHandle);
 
 impl Drop for InboundTunnel {
@@ -31,17 +53,62 @@ impl Drop for InboundTunnel {
 
 /// Serves the tunnels of peers until dropped.
 pub async fn serve(tunnels: Tunnels) {
-    let inbound = tunnels.handle().ask(|core| core.replicas().take_inbound());
-    let Ok(Some((legacy, current))) = inbound.await else {
+    let inbound = tunnels.handle().ask(|core| core.paths().take_inbound());
+    let Ok(Some([first, second, third])) = inbound.await else {
         return;
     };
-    let mut inbound = select(legacy.map(|it| (it, true)), current.map(|it| (it, false)));
+    let _sessions = InboundSessions(Arc::clone(&tunnels.shared.sessions));
+    let current =
+        third.for_each_concurrent(HELLOS_MAX, |(peer, socket)| greet(&tunnels, peer, socket));
+    tokio::join!(current.boxed(), serve_older(&tunnels, first, second));
+}
+
+/// Passes a substream to the session that its hello names.
+async fn greet(tunnels: &Tunnels, peer: NodeId, mut socket: Stream) {
+    let mut header = [0; HEADER];
+    let read = timeout(HELLO_TIMEOUT, socket.read_exact(&mut header)).await;
+    let (Ok(Ok(())), Some(hello)) = (read, Hello::decode(header)) else {
+        return;
+    };
+    let sessions = &tunnels.shared.sessions;
+    let side = if hello.slot == Slot::QUERY {
+        Side::Dialler
+    } else {
+        Side::Listener
+    };
+    let muxer = match sessions.get(peer, side, hello.session) {
+        Some(muxer) => muxer,
+        None if hello.is_new && side == Side::Listener && sessions.len() < SESSIONS_MAX => {
+            start_session(tunnels, peer, hello.session)
+        }
+        None => return substream::finish(socket, &unknown_session()).await,
+    };
+    if let Some(attachment) = muxer.with(|session| session.accept(hello)) {
+        spawn(substream::run(muxer, attachment, socket));
+    }
+}
+
+fn start_session(tunnels: &Tunnels, peer: NodeId, id: u64) -> Muxer {
+    let muxer = listener(tunnels.clone(), peer, Some(id));
+    let path = watch::Sender::new(Via::Waiting);
+    tunnels
+        .shared
+        .sessions
+        .insert(peer, &muxer, path.subscribe());
+    let handle = tunnels.handle().clone();
+    let session = muxer.clone();
+    spawn(async move { supervise(&handle, peer, session, &path).map(drop).await });
+    muxer
+}
+
+async fn serve_older(tunnels: &Tunnels, first: Inbound, second: Inbound) {
+    let mut inbound = select(first.map(|it| (it, true)), second.map(|it| (it, false))).boxed();
     let mut open: BTreeMap<(NodeId, bool), InboundTunnel> = BTreeMap::new();
     while let Some(((peer, socket), is_legacy)) = inbound.next().await {
         let task = if is_legacy {
             accept_legacy(tunnels.clone(), peer, socket).boxed()
         } else {
-            accept(tunnels.clone(), peer, socket).boxed()
+            substream::run_alone(listener(tunnels.clone(), peer, None), socket).boxed()
         };
         open.retain(|_, tunnel| !tunnel.0.is_finished());
         // A peer has one tunnel, so a new one replaces its broken predecessor.
@@ -50,32 +117,34 @@ pub async fn serve(tunnels: Tunnels) {
     }
 }
 
-async fn accept(tunnels: Tunnels, peer: NodeId, socket: Stream) {
-    let muxer = Muxer::new(tunnels.clients().budget.clone());
-    let on_open = move |channel: Channel, target| {
+/// Creates the end of a session that connects each channel to a local replica.
+fn listener(tunnels: Tunnels, peer: NodeId, id: Option<u64>) -> Muxer {
+    let clock = tunnels.handle().clock();
+    let budget = tunnels.clients().budget.clone();
+    let on_open = move |channel: Channel, opened| {
         let Some(permit) = tunnels.clients().try_admit(tunnels.handle()) else {
             return channel.reply(Err(Unreached::Full));
         };
         let tunnels = tunnels.clone();
-        opus_transport::task::spawn(async move {
-            if let Err(error) = serve_channel(&tunnels, peer, channel, target).await {
+        spawn(async move {
+            if let Err(error) = serve_channel(&tunnels, peer, channel, opened).await {
                 tracing::debug!(?peer, %error, "failed to serve a tunnel client");
             }
             drop(permit);
         });
     };
-    muxer.run(socket, Some(Box::new(on_open))).await;
+    Muxer::new(clock, id, &budget, Some(Box::new(on_open)))
 }
 
 async fn serve_channel(
     tunnels: &Tunnels,
     peer: NodeId,
     channel: Channel,
-    target: Target,
+    Opened { target, client, .. }: Opened,
 ) -> io::Result<()> {
     let origin = ClientOrigin {
         node: peer,
-        address: None,
+        address: client,
     };
     let program = program::reach(tunnels.handle(), target, origin).await;
     channel.reply(program.as_ref().map(drop).map_err(|why| *why));
@@ -92,7 +161,7 @@ async fn accept_legacy(tunnels: Tunnels, peer: NodeId, socket: Stream) {
             return;
         };
         let tunnels = tunnels.clone();
-        opus_transport::task::spawn(async move {
+        spawn(async move {
             if let Err(error) = serve_stream(&tunnels, peer, stream).await {
                 tracing::debug!(?peer, %error, "failed to serve a tunnel client");
             }

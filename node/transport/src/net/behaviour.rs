@@ -26,7 +26,7 @@ use super::{
     corrected::{BestListeners, BoundedPunches, Corrected, DirectedTests, ReservationQuota},
     limits,
     peers::{self, MeshConfig},
-    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
+    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3},
     transport::Guard,
     twins,
 };
@@ -126,6 +126,8 @@ pub struct Opus {
     pub tunnels: streams::Behaviour,
     /// Tunnels of version 2.
     pub tunnels_2: streams::Behaviour,
+    /// Tunnels of version 3.
+    pub tunnels_3: streams::Behaviour,
     /// Messages to one member of a group.
     pub direct: streams::Behaviour,
 }
@@ -135,7 +137,7 @@ pub struct Opus {
 pub struct PublicQuota {
     /// Reservations: one idle connection each.
     pub reservations: usize,
-    /// Maximum concurrent circuits, each limited by [`CIRCUIT_BYTES_MAX`] and [`CIRCUIT_TIME_MAX`].
+    /// Maximum concurrent circuits. The meter limits their bytes.
     pub circuits: usize,
     /// Dial-backs per second for the reachability tests of other nodes.
     pub dial_backs_per_s: usize,
@@ -156,10 +158,8 @@ impl PublicQuota {
     };
 }
 
-/// Maximum bytes per circuit. Enough for control messages; frames do not use circuits.
-pub const CIRCUIT_BYTES_MAX: u64 = 4 << 20;
-/// Maximum lifetime of a circuit.
-pub const CIRCUIT_TIME_MAX: Duration = Duration::from_secs(1_800);
+/// Substreams of a tunnel session: two lanes, and the stripes for datagrams.
+const SESSION_SUBSTREAMS: u32 = 50;
 
 /// Which of libp2p's protocols run, and the limits.
 #[derive(Clone, Debug)]
@@ -379,6 +379,8 @@ impl Behaviour {
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
             tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local),
             tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local),
+            tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
+                .with_substreams(SESSION_SUBSTREAMS),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
         };
         let control = Control { links, opus, reach };
@@ -405,9 +407,8 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
         .with_max_pending_incoming(Some(256))
         .with_max_pending_outgoing(Some(64))
         .with_max_established(Some(options.connections_max))
-        // A circuit, the direct connection that replaces it, a dial from either end at the same
-        // moment, and a dial-back.
-        .with_max_established_per_peer(Some(4))
+        // Up to three circuits while hole punching is repeated, TCP and QUIC, and a dial-back.
+        .with_max_established_per_peer(Some(6))
 }
 
 fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
@@ -426,15 +427,16 @@ fn circuit_relay(me: PeerId, lending: PublicQuota) -> Corrected<ReservationQuota
         reservation_rate_limiters: Vec::new(),
         max_circuits: lending.circuits,
         max_circuits_per_peer: (lending.circuits / 4).max(4),
-        max_circuit_duration: CIRCUIT_TIME_MAX,
-        max_circuit_bytes: CIRCUIT_BYTES_MAX,
+        // No caps. A circuit ends with either connection, or when its nodes stop using it.
+        max_circuit_duration: Duration::from_secs(u32::MAX.into()),
+        max_circuit_bytes: 0,
         circuit_src_rate_limiters: Vec::new(),
         ..relay::Config::default()
     };
     let config = config
         .reservation_rate_per_peer(BURST, Duration::from_secs(10))
         .reservation_rate_per_ip(BURST_IP, Duration::from_secs(1))
-        .circuit_src_per_peer(BURST, Duration::from_secs(10))
+        .circuit_src_per_peer(BURST, Duration::from_secs(1))
         .circuit_src_per_ip(BURST_IP, Duration::from_secs(1));
     let mut relay = ReservationQuota::relay(me, config);
     relay.set_status(Some(relay::Status::Disable));

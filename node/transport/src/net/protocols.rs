@@ -3,8 +3,11 @@
 /// Version 1 of tunnels to replicas, the only one of `a2768d6`.
 pub const TUNNEL_PROTOCOL: &str = "/opus/tunnel/1";
 
-/// Version 2 of tunnels to replicas, which nodes try first.
+/// Version 2 of tunnels to replicas, the newest one of `79caafd0`.
 pub const TUNNEL_PROTOCOL_2: &str = "/opus/tunnel/2";
+
+/// Version 3, whose sessions outlive their connections. Nodes try it first.
+pub const TUNNEL_PROTOCOL_3: &str = "/opus/tunnel/3";
 
 /// Messages to one member of a group.
 pub const DIRECT_PROTOCOL: &str = "/opus/direct/1";

@@ -300,8 +300,8 @@ fn quic_windows(limit: Option<u64>) -> (u32, u32) {
     (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }
 
-/// Adds Noise and yamux to a byte stream transport that has no use for TLS: circuits, which carry
-/// few bytes, and emulated links.
+/// Adds Noise and yamux to a byte stream transport that has no use for TLS: circuits, whose relay
+/// bounds their speed, and emulated links.
 pub fn secure<T>(transport: T, keypair: &identity::Keypair) -> Result<Connections, TransportFailure>
 where
     T: Transport + Send + Unpin + 'static,

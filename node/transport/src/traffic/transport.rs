@@ -37,13 +37,15 @@ use super::{
 use crate::net::{
     expiry::LocalExpiry,
     keep::LIVENESS_PROTOCOL,
-    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2},
+    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3},
 };
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
 const FETCH_REQUEST_MAX: usize = 512;
 /// Longest control message that counts as a heartbeat.
 const HEARTBEAT_MAX: usize = 256;
+/// Longest read or write of this node's own circuit that counts as control, and not as a tunnel.
+const CIRCUIT_CONTROL_MAX: usize = 1_024;
 
 /// Meters all connections of `transport`, which must not lead through circuits.
 /// `ports` watches those over QUIC. `probes_mtu`: whether its QUIC probes the MTU of new paths.
@@ -110,6 +112,8 @@ enum StreamKind {
     Fetch,
     /// A circuit that this node relays for two others.
     Circuit,
+    /// A circuit between this node and another one. Its encryption hides the protocols within.
+    OwnCircuit,
     Ping,
     Control,
 }
@@ -132,17 +136,20 @@ impl StreamKind {
 
     fn of(protocol: &[u8], is_inbound: bool) -> Self {
         // A relay accepts `hop` from the source of a circuit, and opens `stop` to its destination.
-        let circuit = if is_inbound {
-            relay::HOP_PROTOCOL_NAME
+        let (circuit, own_circuit) = if is_inbound {
+            (relay::HOP_PROTOCOL_NAME, relay::STOP_PROTOCOL_NAME)
         } else {
-            relay::STOP_PROTOCOL_NAME
+            (relay::STOP_PROTOCOL_NAME, relay::HOP_PROTOCOL_NAME)
         };
         match str::from_utf8(protocol) {
             Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
             Ok(frames::COPY_PROTOCOL) => Self::Copies,
-            Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | DIRECT_PROTOCOL) => Self::Tunnel,
+            Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | TUNNEL_PROTOCOL_3 | DIRECT_PROTOCOL) => {
+                Self::Tunnel
+            }
             Ok(Fetch::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
+            Ok(name) if name == own_circuit.as_ref() => Self::OwnCircuit,
             Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,
             Ok(LIVENESS_PROTOCOL) => Self::Ping,
             Ok(_) | Err(_) => Self::Control,
@@ -154,11 +161,15 @@ impl StreamKind {
         matches!(self, Self::Frames | Self::Tunnel)
     }
 
-    fn read_priority(self) -> Priority {
+    /// The priority of the next read, after one of `previous` bytes.
+    fn read_priority(self, previous: usize) -> Priority {
         match self {
+            Self::OwnCircuit if previous > CIRCUIT_CONTROL_MAX => Priority::Local,
             Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
             Self::Copies | Self::Circuit => Priority::Others,
-            Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Control,
+            Self::Negotiating { .. } | Self::Ping | Self::Control | Self::OwnCircuit => {
+                Priority::Control
+            }
         }
     }
 
@@ -169,8 +180,11 @@ impl StreamKind {
             Self::Tunnel => Priority::Local,
             Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
             Self::Copies | Self::Fetch | Self::Circuit => Priority::Others,
-            Self::Control if bytes > HEARTBEAT_MAX => Priority::Control,
-            Self::Negotiating { .. } | Self::Ping | Self::Control => Priority::Heartbeat,
+            Self::OwnCircuit if bytes > CIRCUIT_CONTROL_MAX => Priority::Local,
+            Self::Control | Self::OwnCircuit if bytes > HEARTBEAT_MAX => Priority::Control,
+            Self::Negotiating { .. } | Self::Ping | Self::Control | Self::OwnCircuit => {
+                Priority::Heartbeat
+            }
         }
     }
 
@@ -179,9 +193,12 @@ impl StreamKind {
     fn negotiation_priority(self) -> Priority {
         match self {
             Self::Negotiating { .. } | Self::Ping | Self::Frames => Priority::Heartbeat,
-            Self::Copies | Self::Tunnel | Self::Fetch | Self::Circuit | Self::Control => {
-                Priority::Control
-            }
+            Self::Copies
+            | Self::Tunnel
+            | Self::Fetch
+            | Self::Circuit
+            | Self::OwnCircuit
+            | Self::Control => Priority::Control,
         }
     }
 }
@@ -254,6 +271,7 @@ impl AsyncRead for Substream {
         buf: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         let read = ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
+        self.inner.reads = self.kind.read_priority(read);
         if let Some(pulse) = &self.pulse {
             pulse.on_read(self.kind.is_payload());
         }
@@ -290,8 +308,9 @@ impl AsyncWrite for Substream {
         if let Some(pulse) = self.pulse.as_ref().filter(|_| kind.is_payload()) {
             pulse.on_payload_written();
         }
-        self.kind = kind;
-        self.inner.reads = kind.read_priority();
+        if std::mem::replace(&mut self.kind, kind) != kind {
+            self.inner.reads = kind.read_priority(0);
+        }
         Poll::Ready(Ok(written))
     }
 
@@ -333,8 +352,8 @@ mod tests {
             (&[HOP], true, StreamKind::Circuit),
             (&[HEADER, STOP], false, StreamKind::Circuit),
             // This node's own circuits, through another relay.
-            (&[HEADER, HOP], false, StreamKind::Control),
-            (&[STOP], true, StreamKind::Control),
+            (&[HEADER, HOP], false, StreamKind::OwnCircuit),
+            (&[STOP], true, StreamKind::OwnCircuit),
         ];
         for (lines, is_inbound, kind) in cases {
             let negotiated = StreamKind::negotiate(&messages(lines), is_inbound);

@@ -95,6 +95,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-site", "behaviours/site", Kind::Pure, "apps core dicast model overlay probe relay"),
     room("opus-stack", "behaviours/stack", Kind::Pure,
         "apps core dicast market model overlay probe relay site"),
+    room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, ""),
@@ -104,7 +105,7 @@ pub(super) const ROOMS: &[Room] = &[
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         stack swarm transport"),
+         stack swarm transport tunnel"),
     room("opus-node", "node", Kind::Network,
         "apps config core fetch fuzz-targets harness \
          ipc keys market model probe relay runtime samples \

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use libp2p::{Multiaddr, PeerId, Stream};
+use libp2p::{Multiaddr, PeerId};
 use opus_apps::AppRef;
 use opus_config::{Apps, LinkPrices, MarketOffer};
 use opus_core::{Contact, NodeId, OverlayId};
@@ -15,7 +15,7 @@ use opus_site::{
     AttachOptions, Carry, Command, DirectoryCommand, Ending, Refusal, Restraint, Role, access,
     keys::Program, routes::ReplicaReport,
 };
-use opus_swarm::streams::Inbound;
+use opus_swarm::streams::{Inbound, Requested};
 use opus_transport::{
     net::{Behaviour, NetOptions, endpoint::Endpoint},
     traffic::{Activity, AppTable},
@@ -358,7 +358,7 @@ impl Core {
     }
 
     /// Opens a substream for direct messages to a node, and dials it if necessary.
-    pub fn open_direct(&mut self, to: &Contact) -> futures::channel::oneshot::Receiver<Stream> {
+    pub fn open_direct(&mut self, to: &Contact) -> Requested {
         self.ctx.prepare_dial(to);
         self.ctx.behaviour().opus.direct.open(to.id)
     }

@@ -87,6 +87,7 @@ impl Core {
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "dial failed");
+                self.redials.on_dial_failed(self.ctx.now(), peer_id, &error);
                 self.health.on_dial_failed(&self.ctx, &error);
             }
             SwarmEvent::IncomingConnectionError {
@@ -151,6 +152,7 @@ impl Core {
                 OpusEvent::Fetch(event) => self.on_fetch_event(event),
                 OpusEvent::Tunnels(never)
                 | OpusEvent::Tunnels2(never)
+                | OpusEvent::Tunnels3(never)
                 | OpusEvent::Direct(never) => match never {},
             },
         }

@@ -1,10 +1,12 @@
-//! Two muxers over an in-memory connection.
+//! Two sessions of version 2 over an in-memory connection.
 
 use opus_core::{OverlayId, Seed};
+use opus_swarm::Clock;
 use opus_transport::task::spawn;
+use opus_tunnel::Budget;
 use rand::RngExt;
 use tokio::{
-    io::{AsyncWriteExt, duplex},
+    io::{AsyncWriteExt, DuplexStream, duplex},
     sync::mpsc,
     task::JoinHandle,
     time::{sleep, timeout},
@@ -12,10 +14,25 @@ use tokio::{
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::*;
-use crate::tunnel::window::WINDOW_MIN;
+use crate::tunnel::{
+    Target, Unreached,
+    end::{Chunk, End, Space},
+    muxer::{Acceptor, Channel},
+};
 
 const TARGET: Target = Target::first_of(OverlayId(7));
 const MINUTE: Duration = Duration::from_secs(60);
+/// The credit of a new channel, bytes.
+const WINDOW_MIN: usize = 32 << 10;
+/// Opens channel 1 to [`TARGET`].
+const OPEN: [u8; 16] = [1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7];
+
+fn listen(socket: DuplexStream, budget: &Budget, accept: Acceptor) -> JoinHandle<()> {
+    spawn(run_alone(
+        Muxer::new(Clock::new(), None, budget, Some(accept)),
+        socket.compat(),
+    ))
+}
 
 struct Pair {
     dialler: Muxer,
@@ -33,19 +50,18 @@ impl Pair {
             channel.reply(Ok(()));
             opened.try_send(channel).unwrap();
         };
-        let dialler = Muxer::new(budget.clone());
-        spawn(dialler.clone().run(near.compat(), None));
-        let listener = Muxer::new(budget.clone()).run(far.compat(), Some(Box::new(accept)));
+        let dialler = Muxer::new(Clock::new(), None, &budget, None);
+        spawn(run_alone(dialler.clone(), near.compat()));
         Self {
             dialler,
             accepted,
-            listener: spawn(listener),
+            listener: listen(far, &budget, Box::new(accept)),
             budget,
         }
     }
 
     async fn open(&mut self) -> (Channel, Channel) {
-        let near = self.dialler.open(TARGET).await.unwrap();
+        let near = self.dialler.open(TARGET, None).await.unwrap();
         (near, self.accepted.recv().await.unwrap())
     }
 }
@@ -113,7 +129,7 @@ async fn only_a_finished_channel_ends_cleanly() {
     pair.listener.abort();
     assert!(read(&mut near, usize::MAX).await.is_err());
     assert_eq!(read(&mut whole, usize::MAX).await.unwrap(), b"all of it");
-    assert!(pair.dialler.open(TARGET).await.is_err());
+    assert!(pair.dialler.open(TARGET, None).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,14 +152,13 @@ async fn invalid_frames_close_the_tunnel() {
     let mut rng = Seed::new(1).rng();
     for _ in 0..200 {
         let (mut near, far) = duplex(1 << 20);
-        let mut held = Vec::new();
-        let accept = Box::new(move |channel, _| held.push(channel));
-        let listener = spawn(Muxer::new(Budget::default()).run(far.compat(), Some(accept)));
-        let mut bytes = Frame::Open(TARGET).encode(1).to_vec();
+        let held = std::sync::Mutex::new(Vec::new());
+        let accept = Box::new(move |channel, _| held.lock().unwrap().push(channel));
+        let listener = listen(far, &Budget::default(), accept);
+        let mut bytes = OPEN.to_vec();
         for _ in 0..8 {
-            let mut header = Frame::Credit(rng.random_range(0..3 * WINDOW_MIN)).encode(1);
-            header[0] = rng.random_range(1..=8);
-            bytes.extend(header);
+            bytes.extend([rng.random_range(1..=8), 0, 0, 0, 0, 0, 0, 1]);
+            bytes.extend(rng.random_range(0..3 * WINDOW_MIN as u64).to_be_bytes());
         }
         // No frame is of kind 0, and no window holds this much.
         bytes.resize(4 * WINDOW_MIN, 0);
@@ -156,7 +171,7 @@ async fn invalid_frames_close_the_tunnel() {
 async fn peer_that_reads_no_replies_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     let refuse = Box::new(|channel: Channel, _| channel.reply(Err(Unreached::Full)));
-    spawn(Muxer::new(Budget::default()).run(far.compat(), Some(refuse)));
-    let opens = Frame::Open(TARGET).encode(1).repeat(1 << 19);
+    listen(far, &Budget::default(), refuse);
+    let opens = OPEN.repeat(1 << 19);
     assert!(near.write_all(&opens).await.is_err());
 }

@@ -4,18 +4,26 @@
 //! reader keeps up, with memory from the node's [`Budget`](super::budget::Budget). An idle sender
 //! releases its credit, which returns that memory.
 
-use std::{collections::VecDeque, io::Read};
+use std::collections::VecDeque;
+
+use bytes::Buf;
 
 use super::budget::Loan;
 
 /// The credit of a new channel in each direction, bytes. It is part of the protocol.
-pub(super) const WINDOW_MIN: usize = 32 << 10;
-/// Factor by which a window grows each time that half of it has been read.
+pub(crate) const WINDOW_MIN: usize = 32 << 10;
+/// Size of the length before each datagram of a channel, bytes.
+pub(crate) const PREFIX: usize = size_of::<u16>();
+/// Factor by which a window grows with each credit.
 const GROWTH: usize = 4;
+/// Read bytes that are credited even if they are less than half of the window.
+const CREDIT_STEP: usize = 512 << 10;
+/// Bytes of datagrams that wait for the reader. Overflow: the new one is dropped.
+const DATAGRAMS_MAX: usize = 1 << 20;
 
 /// A window. Its size is always the sum of `credit`, `consumed` and the length of `received`.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(crate) struct Window {
     received: VecDeque<u8>,
     /// Bytes that the sender may still send.
     credit: usize,
@@ -28,7 +36,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) const fn new(loan: Loan) -> Self {
+    pub(crate) const fn new(loan: Loan) -> Self {
         Self {
             received: VecDeque::new(),
             credit: WINDOW_MIN,
@@ -39,7 +47,7 @@ impl Window {
     }
 
     /// Stores received bytes. Returns `false` if they exceed the sender's credit.
-    pub(super) fn receive(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn receive(&mut self, bytes: &[u8]) -> bool {
         let Some(credit) = self.credit.checked_sub(bytes.len()) else {
             return false;
         };
@@ -48,9 +56,27 @@ impl Window {
         true
     }
 
+    /// Stores a datagram behind its length, if there is room. Datagrams need no credit.
+    pub(crate) fn receive_datagram(&mut self, body: &[u8]) {
+        let has_room = self.received.len() < DATAGRAMS_MAX.min(WINDOW_MIN + self.loan.share());
+        if has_room && let Ok(length) = u16::try_from(body.len()) {
+            self.received.extend(length.to_be_bytes());
+            self.received.extend(body);
+            self.settle();
+        }
+    }
+
+    /// Borrows exactly the memory of the waiting datagrams.
+    pub(crate) fn settle(&mut self) {
+        self.consumed = 0;
+        self.loan
+            .resize(self.received.len().saturating_sub(WINDOW_MIN));
+    }
+
     /// Moves received bytes to `to`, and returns their number.
-    pub(super) fn read(&mut self, to: &mut [u8]) -> usize {
-        let count = self.received.read(to).unwrap_or(0);
+    pub(crate) fn read(&mut self, to: &mut [u8]) -> usize {
+        let count = to.len().min(self.received.len());
+        self.received.copy_to_slice(&mut to[..count]);
         self.consumed += count;
         if self.received.is_empty() {
             // Restart at the front of the ring, which is in the processor's cache.
@@ -60,10 +86,10 @@ impl Window {
         count
     }
 
-    /// Returns the credit to send, once half of the window has been read.
-    pub(super) fn take_credit(&mut self) -> Option<usize> {
+    /// Returns the credit to send, once enough has been read.
+    pub(crate) fn take_credit(&mut self) -> Option<usize> {
         let size = self.size();
-        if self.consumed < size / 2 {
+        if self.consumed < CREDIT_STEP.min(size / 2) {
             return None;
         }
         let has_kept_up = std::mem::take(&mut self.has_kept_up);
@@ -77,7 +103,7 @@ impl Window {
     }
 
     /// Takes back unused credit. Returns `false` if that leaves less than [`WINDOW_MIN`].
-    pub(super) fn release(&mut self, bytes: usize) -> bool {
+    pub(crate) fn release(&mut self, bytes: usize) -> bool {
         if self.credit < bytes.saturating_add(WINDOW_MIN) {
             return false;
         }
@@ -89,11 +115,11 @@ impl Window {
     }
 
     /// Frees the memory that the waiting bytes do not need.
-    pub(super) fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.received.shrink_to_fit();
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.received.is_empty()
     }
 
@@ -105,7 +131,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tunnel::budget::Budget;
+    use crate::budget::Budget;
 
     /// Sends all credit and reads it, `rounds` times. Returns the sender's credit.
     fn transfer(window: &mut Window, mut credit: usize, rounds: usize) -> usize {

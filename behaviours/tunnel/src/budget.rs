@@ -8,14 +8,14 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-/// Largest budget, bytes. Its first share is 4 MiB: 330 Mbit/s at a round trip of 100 ms.
+/// Largest budget, bytes. Its first share is 8 MiB: 670 Mbit/s at a round trip of 100 ms.
 const BYTES_MAX: usize = 64 << 20;
 /// A borrower's share is the free memory divided by this.
-const SHARES: usize = 16;
+const SHARES: usize = 8;
 
 /// A budget in bytes. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Budget(Arc<Account>);
+pub struct Budget(Arc<Account>);
 
 #[derive(Debug)]
 struct Account {
@@ -25,7 +25,7 @@ struct Account {
 
 /// Borrowed bytes, which return to the budget when this is dropped.
 #[derive(Debug)]
-pub(super) struct Loan {
+pub struct Loan {
     budget: Budget,
     bytes: usize,
 }
@@ -41,12 +41,12 @@ impl Default for Budget {
 
 impl Budget {
     /// Changes the size of the budget. Loans shrink when they are next resized.
-    pub(super) fn set_limit(&self, bytes: usize) {
+    pub fn set_limit(&self, bytes: usize) {
         self.0.limit.store(bytes.min(BYTES_MAX), Relaxed);
     }
 
     /// Returns an empty loan.
-    pub(super) fn loan(&self) -> Loan {
+    pub fn loan(&self) -> Loan {
         Loan {
             budget: self.clone(),
             bytes: 0,
@@ -55,17 +55,17 @@ impl Budget {
 }
 
 impl Loan {
-    pub(super) const fn bytes(&self) -> usize {
+    pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The size that this loan may have now.
-    pub(super) fn share(&self) -> usize {
+    pub fn share(&self) -> usize {
         let Account { limit, lent } = &*self.budget.0;
         (limit.load(Relaxed) + self.bytes).saturating_sub(lent.load(Relaxed)) / SHARES
     }
 
-    pub(super) fn resize(&mut self, bytes: usize) {
+    pub fn resize(&mut self, bytes: usize) {
         self.budget.0.lent.fetch_add(bytes, Relaxed);
         self.budget.0.lent.fetch_sub(self.bytes, Relaxed);
         self.bytes = bytes;
@@ -92,7 +92,7 @@ mod tests {
         };
         let loans: Vec<Loan> = (0..5_000).map(borrow).collect();
         assert!(loans.iter().map(Loan::bytes).sum::<usize>() <= BYTES_MAX);
-        assert!(loans[20].bytes() > 1 << 20);
+        assert!(loans[20].bytes() > 1 << 19);
         drop(loans);
         assert_eq!(budget.loan().share(), BYTES_MAX / SHARES);
     }

@@ -1,0 +1,39 @@
+//! Tunnel sessions: the connections of all clients from one node to the replicas at another.
+//!
+//! A [`Session`] outlives the connections that carry it. Each client has a *channel*, whose frames
+//! travel on one of two *lanes*: `urgent` for small writes and control frames, and `bulk` for the
+//! rest. Each lane has a substream of its own, so a download does not delay a shell. The sender
+//! keeps a lane's frames until they are acknowledged, and repeats them on the lane's next
+//! substream, where the receiver skips those that it has. Datagrams are never repeated.
+//!
+//! [`Paths`] chooses the connections, and decides when to dial and when to give up. The client's
+//! node is the *dialler*: it opens all channels and substreams.
+//!
+//! Neither type is a `Machine`, because payload bypasses the event loop. They have the same
+//! contract: no clock, I/O or randomness. Version 2 of the protocol is a session with a single lane
+//! and no acknowledgements, which ends with its substream.
+
+#![forbid(unsafe_code)]
+
+mod budget;
+mod channels;
+mod cut;
+mod datagrams;
+mod flight;
+mod frame;
+mod outbox;
+mod paths;
+mod reader;
+mod session;
+#[cfg(test)]
+mod tests;
+mod window;
+
+pub use self::{
+    budget::{Budget, Loan},
+    cut::Cut,
+    frame::{HEADER, Hello, Slot, unknown_session},
+    outbox::Wake,
+    paths::{Carrier, Connection, PathAction, Paths, Via},
+    session::{Attachment, Opened, Session, Side},
+};

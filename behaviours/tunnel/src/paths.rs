@@ -1,0 +1,336 @@
+//! Chooses the connections of a session, and decides when to dial and when to give up.
+//!
+//! The bulk lane prefers TCP, where a download gets the kernel's congestion control as a direct one
+//! would. The urgent lane prefers QUIC, where it does not wait for the download's lost packets.
+//! A lane moves only once its new substream is open, which proves that the connection works.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_core::Time;
+
+use crate::{
+    cut::Cut,
+    frame::Slot,
+    session::{Attachment, Session, Side},
+};
+
+/// Silence after which a lane has lost its path: two intervals between pings.
+const SILENCE: Duration = Duration::from_secs(4);
+/// Time for which a session then waits for a path.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The same for the first path, and for a session without clients.
+const PATIENCE_UNUSED: Duration = Duration::from_secs(8);
+/// Time in which a lane may move to another connection before the session counts as waiting.
+const GRACE: Duration = Duration::from_secs(1);
+/// Time after the end of a connection in which a refused dial means that the peer has stopped.
+const REFUSAL_TIME: Duration = Duration::from_secs(15);
+/// Minimum interval between two substreams for one slot on one connection.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Stripes that are opened at once. A connection negotiates at most 32 substreams at a time.
+const STRIPES_OPENING_MAX: usize = 12;
+/// Bounds of the interval between two attempts at a better path: a quarter of the path's age.
+const IMPROVE_INTERVALS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(300));
+
+/// The path of a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    Direct,
+    /// Through a circuit relay.
+    Relay,
+    /// The tunnel has no path, and its clients wait for one.
+    Waiting,
+}
+
+/// The kind of a connection, in the bulk lane's order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Carrier {
+    /// TCP within one machine, which loses no packets and is cheapest for both lanes.
+    Loopback,
+    Tcp,
+    Quic,
+    Circuit,
+}
+
+/// A connection to the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Connection<Id> {
+    pub id: Id,
+    pub carrier: Carrier,
+}
+
+/// A request to the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PathAction<Id> {
+    /// Open a substream, and report success to [`Paths::on_opened`].
+    Open(Slot, Connection<Id>),
+    /// Dial the peer by all means. It repeats with each poll, so the driver limits the rate.
+    Search,
+    /// Close the connections to the peer and to its relays that do not answer a ping.
+    Check,
+    /// Dial the peer directly, and repeat the hole punching.
+    Punch,
+    /// Add a direct connection of this kind to the one of the other kind.
+    Add(Carrier),
+}
+
+/// The paths of one session.
+#[derive(Debug)]
+pub struct Paths<Id> {
+    /// At the dialler: the connection of each lane, and when the lane moved there.
+    lanes: [Option<(Connection<Id>, Time)>; 2],
+    /// The substreams requested within [`RETRY_INTERVAL`].
+    attempts: BTreeMap<(Slot, Id), Time>,
+    outage: Option<Outage>,
+    via: Via,
+    via_since: Time,
+    improve_at: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Time,
+    check_at: Time,
+    /// Whether a direct connection has ended without falling silent, as when a process dies.
+    is_abrupt: bool,
+}
+
+impl<Id> Default for Paths<Id> {
+    fn default() -> Self {
+        Self {
+            lanes: [None, None],
+            attempts: BTreeMap::new(),
+            outage: None,
+            via: Via::Waiting,
+            via_since: Time::ZERO,
+            improve_at: Time::ZERO,
+        }
+    }
+}
+
+impl<Id: Copy + Ord> Paths<Id> {
+    /// Decides from the current `connections`, and from the time of the last refused dial. Call it
+    /// after [`Self::interval`], and after each `Wake::Paths`.
+    pub fn poll(
+        &mut self,
+        now: Time,
+        session: &mut Session,
+        connections: &[Connection<Id>],
+        refused_at: Option<Time>,
+    ) -> Vec<PathAction<Id>> {
+        session.tick(now);
+        self.attempts
+            .retain(|_, at| now.since(*at) < RETRY_INTERVAL);
+        let mut actions = Vec::new();
+        if session.side() == Side::Dialler {
+            for lane in Slot::LANES {
+                self.move_lane(now, session, lane, connections, &mut actions);
+            }
+            self.open_stripes(now, session, &mut actions);
+        }
+        let heard_at = session
+            .heard_at(Slot::URGENT)
+            .min(session.heard_at(Slot::BULK));
+        let silence = now.since(heard_at);
+        if silence >= SILENCE + PATIENCE {
+            session.close(Cut::NoPath);
+        } else if silence >= PATIENCE_UNUSED && (session.is_new() || !session.is_used()) {
+            session.close(Cut::Unused);
+        } else if Slot::LANES
+            .iter()
+            .all(|&lane| self.works(now, session, lane))
+        {
+            self.outage = None;
+            actions.extend(self.improve(now, session, connections));
+        } else {
+            let outage = *self.outage.get_or_insert(Outage {
+                since: now,
+                check_at: now + SILENCE.saturating_sub(silence),
+                is_abrupt: self.via == Via::Direct && silence < SILENCE,
+            });
+            let refusals = outage.since..outage.since + REFUSAL_TIME;
+            let is_refused = refused_at.is_some_and(|at| refusals.contains(&at));
+            let is_lost = now.since(outage.since) >= GRACE || silence >= SILENCE;
+            if is_lost && is_refused && outage.is_abrupt && connections.is_empty() {
+                session.close(Cut::PeerStopped);
+            } else if is_lost {
+                self.search(now, session, connections, &mut actions);
+            } else if connections.is_empty() && !session.is_new() {
+                actions.push(PathAction::Search);
+            }
+        }
+        actions
+    }
+
+    /// Attaches a requested substream, unless a better one has opened meanwhile.
+    pub fn on_opened(
+        &mut self,
+        now: Time,
+        session: &mut Session,
+        slot: Slot,
+        on: Connection<Id>,
+    ) -> Option<Attachment> {
+        if slot.is_lane() {
+            if !self.prefers(now, session, slot, on) {
+                return None;
+            }
+            self.lanes[slot.index()] = Some((on, now));
+        } else if slot != Slot::QUERY && self.connection(Slot::URGENT) != Some(on) {
+            return None;
+        }
+        let is_shared = self.connection(Slot::URGENT) == self.connection(Slot::BULK);
+        Some(session.attach(slot, is_shared))
+    }
+
+    pub const fn via(&self) -> Via {
+        self.via
+    }
+
+    /// The longest time until the next [`Self::poll`]. New connections cause no wake.
+    pub fn interval(&self, now: Time) -> Duration {
+        let changed_at = self.outage.map_or(self.via_since, |outage| outage.since);
+        Duration::from_millis(match self.outage {
+            _ if now.since(changed_at) < 2 * GRACE => 25,
+            Some(_) => 200,
+            None => 1_000,
+        })
+    }
+
+    fn move_lane(
+        &mut self,
+        now: Time,
+        session: &mut Session,
+        lane: Slot,
+        connections: &[Connection<Id>],
+        actions: &mut Vec<PathAction<Id>>,
+    ) {
+        if self
+            .connection(lane)
+            .is_some_and(|it| !connections.contains(&it))
+        {
+            session.clear_slot(lane);
+        }
+        let mut better = connections.to_vec();
+        better.retain(|&it| self.prefers(now, session, lane, it));
+        better.sort_by_key(|it| rank(lane, it.carrier));
+        for on in better {
+            // A worse connection gets its attempt only if the better one is slow to answer.
+            if now.since(self.attempt(now, lane, on, actions)) < GRACE / 2 {
+                break;
+            }
+        }
+    }
+
+    fn open_stripes(&mut self, now: Time, session: &Session, actions: &mut Vec<PathAction<Id>>) {
+        if let Some(on) = self.connection(Slot::URGENT)
+            && on.carrier == Carrier::Quic
+            && self.works(now, session, Slot::URGENT)
+            && session.has_datagrams()
+        {
+            let missing = Slot::stripes().filter(|&slot| !session.is_attached(slot));
+            for stripe in missing.take(STRIPES_OPENING_MAX) {
+                self.attempt(now, stripe, on, actions);
+            }
+        }
+    }
+
+    /// Both nodes search, because only the one whose line has returned may be able to dial.
+    fn search(
+        &mut self,
+        now: Time,
+        session: &Session,
+        connections: &[Connection<Id>],
+        actions: &mut Vec<PathAction<Id>>,
+    ) {
+        // If one lane works, the other can join it.
+        if !Slot::LANES
+            .iter()
+            .any(|&lane| self.works(now, session, lane))
+        {
+            self.via = Via::Waiting;
+            actions.push(PathAction::Search);
+        }
+        if let Some(outage) = self.outage.as_mut().filter(|it| now >= it.check_at) {
+            outage.check_at = now + SILENCE;
+            actions.push(PathAction::Check);
+        }
+        if session.side() == Side::Listener {
+            for &on in connections {
+                self.attempt(now, Slot::QUERY, on, actions);
+            }
+        }
+    }
+
+    /// Updates the path of a working session, and asks for a better one from time to time.
+    fn improve(
+        &mut self,
+        now: Time,
+        session: &Session,
+        connections: &[Connection<Id>],
+    ) -> Option<PathAction<Id>> {
+        let best = connections.iter().map(|it| it.carrier).min()?;
+        let used = self.lanes.iter().flatten().map(|(it, _)| it.carrier).max();
+        let is_relayed = used.unwrap_or(best) == Carrier::Circuit;
+        let via = if is_relayed { Via::Relay } else { Via::Direct };
+        let (shortest, longest) = IMPROVE_INTERVALS;
+        if std::mem::replace(&mut self.via, via) != via {
+            self.via_since = now;
+            // A new circuit starts hole punching by itself.
+            self.improve_at = if is_relayed { now + shortest } else { now };
+        }
+        if now < self.improve_at {
+            return None;
+        }
+        self.improve_at = now + (now.since(self.via_since) / 4).clamp(shortest, longest);
+        let has_quic = connections.iter().any(|it| it.carrier == Carrier::Quic);
+        match best {
+            Carrier::Loopback => None,
+            Carrier::Tcp => (!has_quic).then_some(PathAction::Add(Carrier::Quic)),
+            Carrier::Quic => Some(PathAction::Add(Carrier::Tcp)),
+            Carrier::Circuit => (session.side() == Side::Dialler).then_some(PathAction::Punch),
+        }
+    }
+
+    /// Requests a substream, unless that was done recently. Returns the time of the request.
+    fn attempt(
+        &mut self,
+        now: Time,
+        slot: Slot,
+        on: Connection<Id>,
+        actions: &mut Vec<PathAction<Id>>,
+    ) -> Time {
+        *self.attempts.entry((slot, on.id)).or_insert_with(|| {
+            actions.push(PathAction::Open(slot, on));
+            now
+        })
+    }
+
+    fn prefers(&self, now: Time, session: &Session, lane: Slot, other: Connection<Id>) -> bool {
+        match self.connection(lane) {
+            Some(current) if self.works(now, session, lane) => {
+                rank(lane, other.carrier) < rank(lane, current.carrier)
+            }
+            Some(current) if session.is_attached(lane) => other != current,
+            Some(_) | None => true,
+        }
+    }
+
+    fn works(&self, now: Time, session: &Session, lane: Slot) -> bool {
+        let moved_at = self.lanes[lane.index()].map_or(Time::ZERO, |(_, at)| at);
+        session.is_attached(lane) && now.since(session.heard_at(lane).max(moved_at)) < SILENCE
+    }
+
+    fn connection(&self, lane: Slot) -> Option<Connection<Id>> {
+        self.lanes[lane.index()].map(|(connection, _)| connection)
+    }
+}
+
+/// The lowest rank is best.
+fn rank(lane: Slot, carrier: Carrier) -> u8 {
+    match carrier {
+        Carrier::Loopback => 0,
+        Carrier::Quic if lane == Slot::URGENT => 1,
+        Carrier::Tcp => 2,
+        Carrier::Quic => 3,
+        Carrier::Circuit => 4,
+    }
+}

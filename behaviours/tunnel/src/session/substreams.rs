@@ -1,0 +1,365 @@
+//! The substreams of a session: attaching them, and the frames that leave and arrive on them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use opus_core::Time;
+
+use super::{Opened, Session, Side};
+use crate::{
+    cut::Cut,
+    flight::Aim,
+    frame::{HEADER, Hello, LaneFrame, SessionFrame, Slot, decode_address},
+    outbox::{Wake, length},
+    reader::{FrameReader, Piece},
+};
+
+/// Bytes of the urgent lane, or of datagrams, that get an acknowledgement of their own.
+const ACK_BYTES: u64 = 4 << 10;
+/// Unlogged bytes that wait for all substreams together. Overflow: the new frame is dropped.
+const UNLOGGED_MAX: usize = 1 << 20;
+/// Backlog, plus a few frames for each channel, above which the peer has stopped reading.
+const BACKLOG_MAX: usize = 2 << 20;
+
+/// Identifies a substream of a session, until another one replaces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Attachment {
+    pub slot: Slot,
+    generation: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SubstreamState {
+    generation: u32,
+    reader: FrameReader,
+    /// The position of the current or next logged frame.
+    position: u64,
+    /// Frames that are lost with this substream.
+    unlogged: Vec<u8>,
+    /// The value of the ping to answer.
+    ping: Option<u64>,
+    /// Whether the first ping has left, which measures the path before data queues on it.
+    has_pinged: bool,
+}
+
+/// What has arrived of one lane, or of the datagrams.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Receipt {
+    /// The position up to which bytes were handled. It may lie within a body.
+    handled: u64,
+    /// The end of the last whole frame.
+    whole: u64,
+    acked: u64,
+    /// The position of the urgent lane that the next frame waits for.
+    after: u64,
+    /// The generation of the lane's newest substream.
+    generation: u32,
+    /// When the lane last proved to work.
+    heard_at: Time,
+}
+
+impl Receipt {
+    pub(super) fn new(now: Time) -> Self {
+        Self {
+            heard_at: now,
+            ..Self::default()
+        }
+    }
+
+    fn ack(&mut self, slot: Slot) -> [u8; HEADER] {
+        self.acked = self.whole;
+        SessionFrame::Ack(slot, self.whole).encode(0)
+    }
+
+    const fn unacked(&self) -> u64 {
+        self.whole - self.acked
+    }
+}
+
+impl Session {
+    /// Attaches a substream that this end has opened, or the only one of version 2 as the bulk lane.
+    pub fn attach(&mut self, slot: Slot, is_shared: bool) -> Attachment {
+        self.generation = self.generation.saturating_add(1);
+        let hello = Hello {
+            session: self.id.unwrap_or(0),
+            slot,
+            is_new: self.is_new,
+            is_shared,
+            generation: self.generation,
+        };
+        self.install(hello, &hello.encode())
+    }
+
+    /// Attaches a substream that the dialler has opened, unless a newer one has overtaken it.
+    pub fn accept(&mut self, hello: Hello) -> Option<Attachment> {
+        let newest = if hello.slot.is_lane() {
+            self.receipts[hello.slot.index()].generation
+        } else {
+            self.substreams
+                .get(&hello.slot)
+                .map_or(0, |it| it.generation)
+        };
+        let is_valid = self.side == Side::Listener && hello.slot != Slot::QUERY;
+        (is_valid && hello.generation > newest).then(|| self.install(hello, &[]))
+    }
+
+    /// Forgets a substream that has ended.
+    pub fn detach(&mut self, attachment: Attachment) {
+        if self.is_current(attachment) {
+            self.clear_slot(attachment.slot);
+        }
+    }
+
+    /// Whether a substream is still needed.
+    pub fn is_current(&self, attachment: Attachment) -> bool {
+        let current = self.substreams.get(&attachment.slot);
+        current.is_some_and(|it| it.generation == attachment.generation)
+    }
+
+    /// The next bytes for a substream, which must be written before the next call. May be empty.
+    pub fn transmit(&mut self, now: Time, attachment: Attachment) -> Bytes {
+        let Attachment { slot, generation } = attachment;
+        let state = self.substreams.get_mut(&slot);
+        let Some(state) = state.filter(|it| it.generation == generation) else {
+            return Bytes::new();
+        };
+        let mut bytes = std::mem::take(&mut state.unlogged);
+        if !slot.is_lane() || self.end.is_some() {
+            return bytes.into();
+        }
+        if self.out.is_resumable && !std::mem::replace(&mut state.has_pinged, true) {
+            bytes.extend(SessionFrame::Ping(now.as_micros()).encode(0));
+        }
+        if let Some(time) = state.ping.take() {
+            bytes.extend(SessionFrame::Pong(time).encode(0));
+        }
+        let batch = self.out.take(now, slot);
+        if slot == Slot::BULK {
+            self.channels.on_progress(&mut self.out);
+        }
+        // Adding an acknowledgement would copy a large batch.
+        let is_sending = !bytes.is_empty() || slot == Slot::URGENT && !batch.is_empty();
+        for of in [Slot::URGENT, Slot::BULK, Slot::DATAGRAMS] {
+            let rides_along = of == slot && is_sending && self.out.is_resumable;
+            if rides_along || self.due_ack(of) == Some(slot) {
+                bytes.extend(self.receipts[of.index()].ack(of));
+            }
+        }
+        if bytes.is_empty() {
+            return batch;
+        }
+        bytes.extend_from_slice(&batch);
+        bytes.into()
+    }
+
+    /// Handles bytes of a substream, and returns how many it took. The rest must wait for a wake.
+    pub fn receive(&mut self, now: Time, attachment: Attachment, input: &[u8]) -> usize {
+        if !self.is_current(attachment) || self.end.is_some() {
+            return input.len();
+        }
+        self.is_new = false;
+        if attachment.slot.is_lane() {
+            self.receipts[attachment.slot.index()].heard_at = now;
+        }
+        let was_blocked = self.is_bulk_blocked();
+        let mut rest = input;
+        if let Err(cut) = self.read_frames(now, attachment.slot, &mut rest) {
+            self.close(cut);
+        }
+        if self.out.unbounded_backlog() > BACKLOG_MAX + 8 * HEADER * self.clients() {
+            self.close(Cut::Violation);
+        }
+        if was_blocked && !self.is_bulk_blocked() {
+            self.out.woken.insert(Wake::Substream(Slot::BULK));
+        }
+        for of in [Slot::URGENT, Slot::BULK, Slot::DATAGRAMS] {
+            let lane = self.due_ack(of);
+            self.out.woken.extend(lane.map(Wake::Substream));
+        }
+        input.len() - rest.len()
+    }
+
+    pub(crate) fn clear_slot(&mut self, slot: Slot) {
+        if self.substreams.remove(&slot).is_none() {
+            return;
+        }
+        self.out.woken.extend([Wake::Substream(slot), Wake::Paths]);
+        self.datagrams.restart();
+        if !self.out.is_resumable {
+            self.close(Cut::NotResumable);
+        }
+    }
+
+    pub(crate) fn is_attached(&self, slot: Slot) -> bool {
+        self.substreams.contains_key(&slot)
+    }
+
+    pub(crate) const fn heard_at(&self, lane: Slot) -> Time {
+        self.receipts[lane.index()].heard_at
+    }
+
+    pub(super) fn send_unlogged(&mut self, slot: Slot, frame: &[u8]) {
+        let waiting: usize = self.substreams.values().map(|it| it.unlogged.len()).sum();
+        if waiting >= UNLOGGED_MAX {
+            // No acknowledgement would free the window of a dropped datagram.
+            self.datagrams.restart();
+        } else if self.out.is_resumable
+            && let Some(state) = self.substreams.get_mut(&slot)
+        {
+            state.unlogged.extend_from_slice(frame);
+            self.out.woken.insert(Wake::Substream(slot));
+        }
+    }
+
+    fn install(&mut self, hello: Hello, greeting: &[u8]) -> Attachment {
+        let Hello {
+            slot, generation, ..
+        } = hello;
+        let mut state = SubstreamState {
+            generation,
+            unlogged: greeting.to_vec(),
+            ..SubstreamState::default()
+        };
+        if !self.out.is_resumable {
+            state.unlogged.clear();
+        } else if slot.is_lane() {
+            if self.receipts.iter().all(|it| it.generation < generation) {
+                self.is_shared = hello.is_shared;
+            }
+            self.receipts[slot.index()].generation = generation;
+            state
+                .unlogged
+                .extend(SessionFrame::Start(self.out.rewind(slot)).encode(0));
+            // The last acknowledgements may have been lost with either lane.
+            for lane in Slot::LANES {
+                state.unlogged.extend(self.receipts[lane.index()].ack(lane));
+            }
+        }
+        if slot == Slot::URGENT {
+            // Stripes have no pings, so they stay on the connection of this lane.
+            Slot::stripes().for_each(|stripe| self.clear_slot(stripe));
+            self.datagrams.restart();
+        }
+        self.substreams.insert(slot, state);
+        self.out.woken.extend([Wake::Substream(slot), Wake::Paths]);
+        Attachment { slot, generation }
+    }
+
+    /// The lane that must acknowledge the bytes of `of` now, if any.
+    fn due_ack(&self, of: Slot) -> Option<Slot> {
+        let unacked = self.receipts[of.index()].unacked();
+        let is_due = unacked >= if of == Slot::BULK { 1 } else { ACK_BYTES };
+        // Behind an upload, the acknowledgements of a download would measure the wrong queue.
+        let is_bulk_free = of == Slot::BULK && self.out.backlog(Slot::BULK) == 0;
+        let lane = if is_bulk_free {
+            Slot::BULK
+        } else {
+            Slot::URGENT
+        };
+        (is_due && self.out.is_resumable).then_some(lane)
+    }
+
+    const fn is_bulk_blocked(&self) -> bool {
+        self.receipts[Slot::BULK.index()].after > self.receipts[Slot::URGENT.index()].whole
+    }
+
+    fn read_frames(&mut self, now: Time, slot: Slot, input: &mut &[u8]) -> Result<(), Cut> {
+        while !(slot == Slot::BULK && self.is_bulk_blocked())
+            && let Some(state) = self.substreams.get_mut(&slot)
+            && let Some(piece) = state.reader.next(input)?
+        {
+            match piece.frame {
+                SessionFrame::Logged(frame) if slot.is_lane() => {
+                    let start = state.position;
+                    if piece.offset + piece.body.len() == piece.frame.body() {
+                        state.position += HEADER as u64 + piece.frame.body() as u64;
+                    }
+                    let receipt = &mut self.receipts[slot.index()];
+                    receipt.whole = receipt.whole.max(state.position);
+                    self.on_logged(slot, start, frame, &piece)?;
+                }
+                _ if !self.out.is_resumable => return Err(Cut::Violation),
+                SessionFrame::Start(position)
+                    if slot.is_lane() && position <= self.receipts[slot.index()].whole =>
+                {
+                    state.position = position;
+                }
+                SessionFrame::Logged(_) | SessionFrame::Start(_) => return Err(Cut::Violation),
+                SessionFrame::Ack(of, position) => self.on_ack(now, of, position)?,
+                SessionFrame::Pong(time) => {
+                    let delay = Duration::from_micros(now.as_micros().saturating_sub(time));
+                    if slot == Slot::BULK {
+                        self.out.flight.on_round_trip(now, delay);
+                    }
+                }
+                SessionFrame::Ping(time) => {
+                    state.ping = Some(time);
+                    self.out.woken.insert(Wake::Substream(slot));
+                }
+                SessionFrame::Datagram { position, .. } => {
+                    let receipt = &mut self.receipts[Slot::DATAGRAMS.index()];
+                    receipt.whole = receipt.whole.max(position);
+                    self.channels
+                        .on_datagram(&mut self.out, piece.channel, &piece.body);
+                }
+                SessionFrame::Close(cut) => return Err(cut),
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the part of a piece that no earlier substream has delivered.
+    fn on_logged(
+        &mut self,
+        lane: Slot,
+        start: u64,
+        frame: LaneFrame,
+        piece: &Piece<'_>,
+    ) -> Result<(), Cut> {
+        let receipt = &mut self.receipts[lane.index()];
+        let body_start = start + HEADER as u64 + piece.offset as u64;
+        let end = body_start + piece.body.len() as u64;
+        if end <= receipt.handled {
+            return Ok(());
+        }
+        let body = &piece.body[length(receipt.handled.saturating_sub(body_start))..];
+        receipt.handled = end;
+        let channel = piece.channel;
+        let is_valid = if let LaneFrame::After(position) = frame {
+            receipt.after = position;
+            lane == Slot::BULK && self.out.is_resumable
+        } else if let LaneFrame::Open(target) | LaneFrame::OpenFor(target) = frame {
+            let is_new =
+                self.side == Side::Listener && self.channels.insert(&self.out, channel, target);
+            let client = decode_address(body);
+            self.opened.extend(is_new.then_some(Opened {
+                channel,
+                target,
+                client,
+            }));
+            is_new
+        } else {
+            self.channels.on_frame(&mut self.out, channel, frame, body)
+        };
+        is_valid.then_some(()).ok_or(Cut::Violation)
+    }
+
+    fn on_ack(&mut self, now: Time, of: Slot, position: u64) -> Result<(), Cut> {
+        if of == Slot::DATAGRAMS {
+            self.datagrams.on_ack(now, position);
+            self.send_datagrams(now);
+            return Ok(());
+        }
+        let has_company = self.is_shared && self.clients() > 1;
+        let aim = if has_company {
+            Aim::Delay
+        } else {
+            Aim::Throughput
+        };
+        if self.out.on_ack(now, of, position, aim)? {
+            self.receipts[of.index()].heard_at = now;
+            self.channels.on_progress(&mut self.out);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,345 @@
+//! The connections, substreams and dials that tunnels request ([`opus_tunnel::Paths`]).
+//!
+//! These dials ignore the address book's backoff and overlap each other, because a dial that began
+//! during an outage may not notice its end for ten seconds.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use libp2p::{
+    Multiaddr, PeerId,
+    core::{ConnectedPoint, Endpoint},
+    multiaddr::Protocol,
+    swarm::{
+        ConnectionId, DialError,
+        dial_opts::{DialOpts, PeerCondition},
+    },
+};
+use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
+use opus_swarm::{
+    peer_id,
+    streams::{self, Inbound, Requested},
+};
+use opus_transport::net::addr::{ip_of, is_relayed, relay_of, without_peer};
+use opus_tunnel::{Carrier, Connection, PathAction, Slot};
+
+use super::{bootstrap::innermost, ctx::RuntimeCtx};
+
+/// Minimum interval between two dials of one kind to one peer.
+const DIAL_INTERVAL: Duration = Duration::from_secs(2);
+/// The same for lookups in Kademlia, and the lifetime of all entries.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Dials of all tunnels per second, and at once. They leave a third of the 64 pending dials free.
+const DIALS_PER_S: u32 = 3;
+const DIALS_BURST: u32 = 12;
+/// Relays through which a peer is dialled: its own, and then others, to which it may have moved.
+const RELAYS_MAX: usize = 4;
+/// Circuits to one peer from which hole punching waits, until an unused one has closed.
+const CIRCUITS_MAX: usize = 3;
+
+/// The recent attempts to reach peers.
+#[derive(Debug)]
+pub(super) struct Redials {
+    /// A few entries for each tunnel without a path.
+    last: BTreeMap<(PeerId, Step), Time>,
+    dials: Bucket,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Introduce,
+    Direct,
+    Circuit,
+    Add,
+    Lookup,
+    Refusal,
+}
+
+/// Operations on the paths of tunnels, with the parts of the event loop that they need.
+pub(crate) struct PathControl<'a> {
+    redials: &'a mut Redials,
+    ctx: &'a mut RuntimeCtx,
+}
+
+/// The inputs of [`opus_tunnel::Paths::poll`].
+pub(crate) struct PathView {
+    pub(crate) connections: Vec<Connection<ConnectionId>>,
+    pub(crate) refused_at: Option<Time>,
+}
+
+impl Redials {
+    pub(super) fn new() -> Self {
+        Self {
+            last: BTreeMap::new(),
+            dials: Bucket::new(DIALS_PER_S, DIALS_BURST),
+        }
+    }
+
+    pub(super) const fn control<'a>(&'a mut self, ctx: &'a mut RuntimeCtx) -> PathControl<'a> {
+        PathControl { redials: self, ctx }
+    }
+
+    /// Records that a port of a wanted peer is closed.
+    pub(super) fn on_dial_failed(&mut self, now: Time, peer: Option<PeerId>, error: &DialError) {
+        // The transports hide the error's kind behind several layers.
+        if let (Some(peer), DialError::Transport(errors)) = (peer, error)
+            && self.last.contains_key(&(peer, Step::Direct))
+            && errors.iter().any(|(at, error)| {
+                !is_relayed(at)
+                    && innermost(error)
+                        .to_lowercase()
+                        .contains("connection refused")
+            })
+        {
+            self.last.insert((peer, Step::Refusal), now);
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        self.last.retain(|_, at| now.since(*at) < LOOKUP_INTERVAL);
+    }
+
+    /// Records a step, unless it is too early for it.
+    fn begin(&mut self, now: Time, peer: PeerId, step: Step) -> bool {
+        let last = self.last.get(&(peer, step));
+        let is_due = last.is_none_or(|&at| step != Step::Lookup && now.since(at) >= DIAL_INTERVAL)
+            && (step == Step::Introduce || self.dials.take(now));
+        if is_due {
+            self.last.insert((peer, step), now);
+        }
+        is_due
+    }
+}
+
+impl PathControl<'_> {
+    /// Takes the receivers of inbound substreams of versions 1 to 3; `None` after the first call.
+    pub(crate) fn take_inbound(&mut self) -> Option<[Inbound; 3]> {
+        let opus = &mut self.ctx.behaviour().opus;
+        Some([
+            opus.tunnels.inbound()?,
+            opus.tunnels_2.inbound()?,
+            opus.tunnels_3.inbound()?,
+        ])
+    }
+
+    /// Connects to a replica's node for a new client. Both nodes dial, since one may be at home.
+    pub(crate) fn introduce(&mut self, to: &Contact, service: OverlayId) {
+        if !self
+            .redials
+            .begin(self.ctx.now(), peer_id(&to.id), Step::Introduce)
+        {
+            return;
+        }
+        self.ctx.prepare_dial(to);
+        if !self.is_direct(to.id) {
+            self.ctx.behaviour().opus.tunnels_3.dial(to.id);
+            self.ctx.site_command(opus_site::Command::DialBack {
+                overlay: service,
+                replica: to.id,
+            });
+        }
+    }
+
+    /// Opens the substream of a tunnel of version 2, or of version 1.
+    pub(crate) fn open_older(&mut self, peer: NodeId, is_legacy: bool) -> Requested {
+        let opus = &mut self.ctx.behaviour().opus;
+        if is_legacy {
+            opus.tunnels.open(peer)
+        } else {
+            opus.tunnels_2.open(peer)
+        }
+    }
+
+    /// Carries out `actions`, and returns the substreams that are opening.
+    pub(crate) fn apply(
+        &mut self,
+        peer: NodeId,
+        actions: Vec<PathAction<ConnectionId>>,
+    ) -> Vec<(Slot, Connection<ConnectionId>, Requested)> {
+        let mut opening = Vec::new();
+        for action in actions {
+            match action {
+                PathAction::Open(slot, on) => {
+                    let streams = &mut self.ctx.behaviour().opus.tunnels_3;
+                    opening.push((slot, on, streams.open_on(peer, on.id)));
+                }
+                PathAction::Search => self.search(peer),
+                PathAction::Punch => self.dial_peer(peer),
+                PathAction::Add(carrier) => self.add(peer, carrier),
+                PathAction::Check => {
+                    let relays = self.relays_of(peer).into_iter().map(|(relay, _)| relay);
+                    for other in relays.chain([peer_id(&peer)]) {
+                        self.ctx.behaviour().links.peers.check(other);
+                    }
+                }
+            }
+        }
+        opening
+    }
+
+    pub(crate) fn view(&self, peer: NodeId) -> PathView {
+        let connections = self
+            .streams()
+            .connections(peer)
+            .map(|(id, end)| Connection {
+                id,
+                carrier: carrier_of(end),
+            });
+        PathView {
+            connections: connections.collect(),
+            refused_at: self
+                .redials
+                .last
+                .get(&(peer_id(&peer), Step::Refusal))
+                .copied(),
+        }
+    }
+
+    pub(crate) fn is_direct(&self, peer: NodeId) -> bool {
+        self.streams().reaches(peer)
+    }
+
+    fn search(&mut self, peer: NodeId) {
+        self.dial_peer(peer);
+        for (relay, circuit) in self.relays_of(peer) {
+            if !self.ctx.peers.has(&relay) {
+                let parts = circuit
+                    .iter()
+                    .take_while(|it| !matches!(it, Protocol::P2p(_)));
+                let mut addresses = self.direct_addresses(relay);
+                addresses.push(parts.collect());
+                self.dial(relay, Step::Direct, addresses, Endpoint::Dialer);
+            }
+        }
+        if self
+            .redials
+            .begin(self.ctx.now(), peer_id(&peer), Step::Lookup)
+        {
+            self.ctx.find_peers_near(peer_id(&peer));
+        }
+    }
+
+    /// Dials the peer directly, and through the relays that are connected.
+    fn dial_peer(&mut self, peer: NodeId) {
+        let id = peer_id(&peer);
+        self.dial(
+            id,
+            Step::Direct,
+            self.direct_addresses(id),
+            Endpoint::Dialer,
+        );
+        let ends = self.streams().connections(peer);
+        if ends.filter(|(_, end)| end.is_relayed()).count() < CIRCUITS_MAX {
+            let mut relays = self.relays_of(peer);
+            relays.retain(|(relay, _)| self.ctx.peers.has(relay));
+            let circuits = relays.into_iter().map(|(_, circuit)| circuit).collect();
+            self.dial(id, Step::Circuit, circuits, Endpoint::Dialer);
+        }
+    }
+
+    /// Repeats the dial of the best connection with another transport.
+    ///
+    /// With the same role, the new connection ranks behind the old one for all other protocols.
+    /// After hole punching both nodes have dialled, so they punch a second hole.
+    fn add(&mut self, peer: NodeId, carrier: Carrier) {
+        let best = self
+            .streams()
+            .connections(peer)
+            .next()
+            .map(|(_, end)| end.clone());
+        let Some(ConnectedPoint::Dialer {
+            address,
+            role_override,
+            ..
+        }) = best
+        else {
+            return;
+        };
+        let address = without_peer(address);
+        let mut addresses = self.direct_addresses(peer_id(&peer));
+        if !addresses.contains(&address) {
+            addresses.extend(twin_of(&address));
+        }
+        addresses.retain(|it| is_quic(it) == (carrier == Carrier::Quic));
+        if ip_of(&address).is_some() {
+            addresses.retain(|it| ip_of(it) == ip_of(&address));
+        }
+        if !self.ctx.guard.traffic().is_narrow() {
+            self.dial(peer_id(&peer), Step::Add, addresses, role_override);
+        }
+    }
+
+    fn dial(&mut self, peer: PeerId, step: Step, addresses: Vec<Multiaddr>, role: Endpoint) {
+        if addresses.is_empty() || !self.redials.begin(self.ctx.now(), peer, step) {
+            return;
+        }
+        let mut opts = DialOpts::peer_id(peer)
+            .condition(PeerCondition::Always)
+            .addresses(addresses);
+        if role == Endpoint::Listener {
+            opts = opts.override_role();
+        }
+        if let Err(error) = self.ctx.swarm.dial(opts.build()) {
+            tracing::debug!(%peer, %error, "failed to dial for a tunnel");
+        }
+    }
+
+    /// The relays that may lead to `peer`, each with the address of its circuit.
+    fn relays_of(&self, peer: NodeId) -> Vec<(PeerId, Multiaddr)> {
+        let peer = peer_id(&peer);
+        let guesses = self.ctx.peers.relays().filter_map(|(relay, ..)| {
+            let address = self.direct_addresses(relay).into_iter().next()?;
+            Some(
+                address
+                    .with(Protocol::P2p(relay))
+                    .with(Protocol::P2pCircuit),
+            )
+        });
+        let mut relays = Vec::new();
+        for circuit in self.ctx.book().addresses(&peer).into_iter().chain(guesses) {
+            let is_new = |it: &PeerId| *it != peer && relays.iter().all(|(other, _)| other != it);
+            let relay = relay_of(&circuit).filter(is_new);
+            relays.extend(relay.map(|relay| (relay, circuit)));
+            if relays.len() == RELAYS_MAX {
+                break;
+            }
+        }
+        relays
+    }
+
+    fn direct_addresses(&self, peer: PeerId) -> Vec<Multiaddr> {
+        let mut addresses = self.ctx.book().addresses(&peer);
+        addresses.retain(|address| !is_relayed(address));
+        addresses
+    }
+
+    fn streams(&self) -> &streams::Behaviour {
+        &self.ctx.swarm.behaviour().opus.tunnels_3
+    }
+}
+
+fn carrier_of(end: &ConnectedPoint) -> Carrier {
+    let address = end.get_remote_address();
+    if end.is_relayed() {
+        Carrier::Circuit
+    } else if is_quic(address) {
+        Carrier::Quic
+    } else if ip_of(address).is_some_and(|ip| ip.is_loopback()) {
+        Carrier::Loopback
+    } else {
+        Carrier::Tcp
+    }
+}
+
+fn is_quic(address: &Multiaddr) -> bool {
+    address.iter().any(|part| part == Protocol::QuicV1)
+}
+
+/// The same port for the other transport. Nodes listen on both, and many routers preserve ports.
+fn twin_of(address: &Multiaddr) -> Option<Multiaddr> {
+    let host = Multiaddr::from(ip_of(address)?);
+    match address.iter().nth(1) {
+        Some(Protocol::Tcp(port)) => Some(host.with(Protocol::Udp(port)).with(Protocol::QuicV1)),
+        Some(Protocol::Udp(port)) => Some(host.with(Protocol::Tcp(port))),
+        Some(_) | None => None,
+    }
+}
