@@ -13,7 +13,7 @@ use opus_ipc::{
 };
 use opus_runtime::service::KeptRun;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     args::Global,
@@ -27,6 +27,9 @@ use super::{
 
 /// Pause before a failed command starts again.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// Minimum time between two logged cuts, because all clients can be cut at once.
+const CUT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Options of `shares`.
 #[derive(Args, Clone, Debug)]
@@ -49,6 +52,14 @@ enum SharesCommand {
 enum KeptCommand {
     Share(ShareArgs),
     Forward(ForwardArgs),
+}
+
+/// The earlier events of a kept command.
+#[derive(Debug, Default)]
+struct SeenEvents {
+    /// The cause for each failing port.
+    unhealthy: BTreeMap<String, String>,
+    cut_at: Option<Instant>,
 }
 
 pub(super) async fn shares(
@@ -156,12 +167,12 @@ fn report_kept(line: &ShareLine, text: &str, output: &mut Output) -> Result<Exit
 pub(super) fn run_kept(run: &KeptRun) {
     let mut pause = Duration::ZERO;
     while !run.stop.is_cancelled() {
-        let mut unhealthy = BTreeMap::new();
+        let mut seen = SeenEvents::default();
         let mut has_started = false;
         let ended = run_in_node(
             run.socket.display().to_string(),
             run.stop.cancelled(),
-            |event| record_event(run, &mut unhealthy, event),
+            |event| record_event(run, &mut seen, event),
             async |session| {
                 has_started = true;
                 sleep(pause).await;
@@ -199,8 +210,8 @@ async fn serve(session: &Session, command: &ShareKeep) -> Result<(), Failure> {
     }
 }
 
-/// Derives a command's state from its events. `unhealthy`: the cause for each failing port.
-fn record_event(run: &KeptRun, unhealthy: &mut BTreeMap<String, String>, event: &Value) {
+/// Derives a command's state from its events.
+fn record_event(run: &KeptRun, seen: &mut SeenEvents, event: &Value) {
     let text = |key: &str| event[key].as_str().unwrap_or_default();
     let port = format!("{}/{}", event["port"], text("proto"));
     match text("event") {
@@ -208,16 +219,23 @@ fn record_event(run: &KeptRun, unhealthy: &mut BTreeMap<String, String>, event: 
             let listen = serde_json::from_value(event["listen"].clone()).unwrap_or_default();
             run.line.send_modify(|line| line.listen = listen);
         }
-        "unhealthy" => drop(unhealthy.insert(port, text("why").to_owned())),
-        "healthy" => drop(unhealthy.remove(&port)),
+        "unhealthy" => drop(seen.unhealthy.insert(port, text("why").to_owned())),
+        "healthy" => drop(seen.unhealthy.remove(&port)),
         "path" | "waiting" => {
             let path = event["via"].as_str().unwrap_or("waiting").to_owned();
             return run.line.send_modify(|line| line.path = Some(path));
         }
-        "cut" => return tracing::info!(app = run.command.app, why = text("why"), "connection cut"),
+        "cut"
+            if seen
+                .cut_at
+                .is_none_or(|at| at.elapsed() >= CUT_LOG_INTERVAL) =>
+        {
+            seen.cut_at = Some(Instant::now());
+            return tracing::info!(app = run.command.app, why = text("why"), "connection cut");
+        }
         _ => return,
     }
-    match unhealthy.values().next() {
+    match seen.unhealthy.values().next() {
         Some(why) => set_state(run, ShareState::Unhealthy, Some(why.clone())),
         None => set_state(run, ShareState::Ready, None),
     }

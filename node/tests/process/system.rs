@@ -44,6 +44,11 @@ async fn socket_returns_after_its_directory_was_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_of_a_system_service_have_their_roles() {
+    // An admin gets as far as the unknown application.
+    const HOSTS: &str = concat!(
+        r#"call app.attach {"app":"web","as":"replica","#,
+        r#""ports":[{"proto":"tcp","port":1}],"hosts":["localhost"]}"#
+    );
     if !Namespaces::MOUNTS_OF_ROOT.enter().await {
         return;
     }
@@ -77,6 +82,11 @@ async fn groups_of_a_system_service_have_their_roles() {
     let cases = [
         ("4250", "status", 4),
         ("4242", "status", 0),
+        ("4242", "shares", 0),
+        ("4242", "shares stop web", 4),
+        ("4242", "share 1 --keep", 4),
+        ("4242", HOSTS, 4),
+        ("4243", HOSTS, 1),
         ("4242", "drain", 4),
         ("4243", "drain", 0),
     ];

@@ -37,7 +37,9 @@ enum EarlyEnd {
 
 /// Carries the connection until both directions have ended. Errors: it was refused or cut.
 pub(super) async fn serve(opener: &Opener, target: &TunnelOpen) -> Result<(), Failure> {
-    let (tunnel, mut far) = opener.open(target, None).await?;
+    // With an address, the client keeps its replica, and ssh sees the same host key each time.
+    let client = ([127, 0, 0, 1], 0).into();
+    let (tunnel, mut far) = opener.open(target, Some(client)).await?;
     let message = match opener.follow(&mut far, exchange(tunnel)).await {
         Ok(None) => return Ok(()),
         Ok(Some(error)) => format!("cannot use standard input or output: {error}"),

@@ -226,8 +226,8 @@ mod tests {
         assert_eq!(expand("65534-65535/udp").unwrap(), "65534/udp 65535/udp");
         assert_eq!(expand("1-2:nas:8-9").unwrap(), "1:nas:8 2:nas:9");
         assert_eq!(expand("0:8-9").unwrap(), "0:8 0:9");
-        let invalid = "2-1 1-17 0-1 1-2:3 1- 1:2:3 nas:80 1:nas 1::2 1:::1:2 1:[]:2 1:a/b:2 1:nas:0 \
-                       1:unix: unix:/s 1:unix:/s/udp 1-2:unix:/s";
+        let invalid = "2-1 1-17 0-1 1-2:3 1- 1:2:3 nas:80 1:nas 1::2 1:::1:2 1:[]:2 1:a/b:2 \
+                       1:nas:0 1:unix: unix:/s 1:unix:/s/udp 1-2:unix:/s";
         for text in invalid.split(' ') {
             assert_eq!(expand(text), None, "{text}");
         }

@@ -61,7 +61,7 @@ async fn kept_commands_survive_restarts_until_they_are_stopped() {
         .fails("--socket a/s shares stop web", 1, "no share")
         .await;
     node.stop().await;
-    std::fs::write(bench.path("a/shares"), "corrupt").unwrap();
+    std::fs::write(bench.path("a/d/shares"), "corrupt").unwrap();
     node.start().await;
     assert_eq!(shares(&bench).await, json!([]));
     let status = bench.json("--socket a/s call node.status {}").await;
