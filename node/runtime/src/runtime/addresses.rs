@@ -13,7 +13,7 @@ use libp2p::{
 use opus_core::{NodeId, Rng, Time};
 use opus_dicast::Command;
 use opus_transport::net::{
-    addr::{self, Policy, Reach, ip_of, is_global, is_relayed, own_subnets, reach_of},
+    addr::{self, Policy, Reach, Stack, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
 
@@ -391,6 +391,14 @@ fn set_external_addresses(ctx: &mut RuntimeCtx, wanted: &BTreeSet<Multiaddr>) ->
         ctx.swarm.add_external_address(address.clone());
     }
     *wanted != before
+}
+
+/// Whether this node listens on an address of the family that may lead to the internet.
+fn has_family(ctx: &RuntimeCtx, is_v6: bool) -> bool {
+    ctx.swarm.listeners().any(|at| {
+        let is_routed = is_global(at) || (!is_v6 && reach_of(at) == Some(Reach::Private));
+        is_routed && Stack::of(at).is_some_and(|it| it.is_v6 == is_v6)
+    })
 }
 
 fn is_undiallable(address: &Multiaddr) -> bool {

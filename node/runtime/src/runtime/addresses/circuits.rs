@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use libp2p::{Multiaddr, PeerId, core::transport::ListenerId, multiaddr::Protocol};
 use opus_core::{Rng, Time};
-use opus_transport::net::addr::{block_of, ip_of, is_global, is_relayed, relay_of};
+use opus_transport::net::addr::{Stack, block_of, ip_of, is_global, is_relayed, relay_of};
 use rand::seq::IteratorRandom;
 
 use crate::runtime::{ctx::RuntimeCtx, event_log::Level};
@@ -63,7 +63,8 @@ impl Circuits {
         self.held.keys().copied().collect()
     }
 
-    /// Chooses the relay for a missing reservation. Prefers an address block without a reservation.
+    /// Chooses the relay for a missing reservation. Prefers IPv4, which most peers have, and then
+    /// an address block without a reservation.
     fn choose(&mut self, now: Time, relays: &[RelayPeer]) -> Option<RelayPeer> {
         self.refused
             .retain(|peer, until| *until > now && relays.iter().any(|relay| relay.peer == *peer));
@@ -75,11 +76,16 @@ impl Circuits {
         let blocks: Vec<Option<IpAddr>> = relays.iter().filter(held).map(block).collect();
         let free = |relay: &&RelayPeer| !held(relay) && !self.refused.contains_key(&relay.peer);
         let mut free: Vec<&RelayPeer> = relays.iter().filter(free).collect();
-        free.sort_by_key(|relay| (blocks.contains(&block(relay)), relay.rtt));
-        let best = blocks.contains(&block(free.first()?));
-        let near = free
-            .iter()
-            .filter(|relay| blocks.contains(&block(relay)) == best);
+        let rank = |relay: &RelayPeer| {
+            let block = block(relay);
+            (
+                block.is_some_and(|ip| ip.is_ipv6()),
+                blocks.contains(&block),
+            )
+        };
+        free.sort_by_key(|relay| (rank(relay), relay.rtt));
+        let best = rank(free.first()?);
+        let near = free.iter().filter(|relay| rank(relay) == best);
         let chosen = near.take(CANDIDATES_MAX).choose(&mut self.rng)?;
         Some((*chosen).clone())
     }
@@ -176,19 +182,15 @@ fn first_wait(ctx: &RuntimeCtx) -> Duration {
 
 /// The connected circuit relays that have a public address.
 fn connected_relays(ctx: &RuntimeCtx) -> Vec<RelayPeer> {
+    let prefers_v6 = !super::has_family(ctx, false);
     let book = ctx.book();
     let relays = ctx.peers.relays();
     let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {
         let known = dialled.into_iter().chain(book.addresses(&peer));
-        let mut known = known.filter(|address| is_global(address) && !is_relayed(address));
+        let known = known.filter(|address| is_global(address) && !is_relayed(address));
         // Few networks block TCP. Dialers that know the relay try its other addresses too.
-        let first = known.next()?;
-        let is_tcp = |address: &Multiaddr| address.iter().any(|it| matches!(it, Protocol::Tcp(_)));
-        let address = if is_tcp(&first) {
-            first
-        } else {
-            known.find(is_tcp).unwrap_or(first)
-        };
+        let address =
+            known.min_by_key(|at| Stack::of(at).map(|it| (it.is_v6 != prefers_v6, it.is_udp)))?;
         Some(RelayPeer {
             peer,
             address: opus_transport::net::addr::without_peer(address),
@@ -232,6 +234,16 @@ mod tests {
         assert_eq!(second, relays[3]);
         circuits.hold(&second);
         assert_eq!(circuits.choose(Time::ZERO, &relays), None);
+    }
+
+    #[test]
+    fn prefers_a_distant_relay_to_one_without_ipv4() {
+        let mut relays = [relay(1, 10), relay(2, 300)];
+        relays[0].address = "/ip6/3fff::1/tcp/1".parse().unwrap();
+        let mut circuits = circuits();
+        for _ in 0..20 {
+            assert_eq!(circuits.choose(Time::ZERO, &relays).unwrap(), relays[1]);
+        }
     }
 
     #[test]

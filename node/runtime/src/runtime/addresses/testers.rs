@@ -21,22 +21,30 @@ use crate::runtime::{ctx::RuntimeCtx, peers::PeerConnection};
 
 /// Maximum ports in one request.
 const PORTS_MAX: usize = 4;
-/// Interval between dials for a family without a server. An unused connection lasts a minute.
-const CONNECT_INTERVAL: Duration = Duration::from_secs(75);
+/// Waits after the first, second and later dials for a family without a server. A server that
+/// awaits a dial-back refuses a dial. An unused connection lasts a minute.
+const CONNECT_WAITS_S: [u64; 3] = [5, 15, 75];
 
 /// Starts tests, and connects to servers for the address family that has too few.
 #[derive(Debug)]
 pub(super) struct Testers {
     rng: Rng,
-    /// Time of the last dial over IPv4 and over IPv6.
-    dialled_at: [Option<Time>; 2],
+    /// For IPv4 and IPv6.
+    dials: [FamilyDials; 2],
+}
+
+#[derive(Debug, Default)]
+struct FamilyDials {
+    last_at: Option<Time>,
+    /// Index into [`CONNECT_WAITS_S`].
+    repeats: usize,
 }
 
 impl Testers {
-    pub(super) const fn new(rng: Rng) -> Self {
+    pub(super) fn new(rng: Rng) -> Self {
         Self {
             rng,
-            dialled_at: [None; 2],
+            dials: Default::default(),
         }
     }
 
@@ -58,16 +66,17 @@ impl Testers {
         if stacks.has_just_started(now) {
             return;
         }
-        for (is_v6, dialled_at) in [false, true].into_iter().zip(&mut self.dialled_at) {
-            let interval = match blocks_of(&possible, is_v6).other_blocks {
-                0 => CONNECT_INTERVAL,
+        for (is_v6, dials) in [false, true].into_iter().zip(&mut self.dials) {
+            let wait = match blocks_of(&possible, is_v6).other_blocks {
+                0 => Duration::from_secs(CONNECT_WAITS_S[dials.repeats]),
                 1..BLOCKS_MIN => RESULT_AGE_MAX,
                 _ => continue,
             };
-            if dialled_at.is_none_or(|at| now - at >= interval)
-                && connect(ctx, is_v6, &mut self.rng)
+            if dials.last_at.is_none_or(|at| now - at >= wait) && connect(ctx, is_v6, &mut self.rng)
             {
-                *dialled_at = Some(now);
+                if dials.last_at.replace(now).is_some() {
+                    dials.repeats = (dials.repeats + 1).min(CONNECT_WAITS_S.len() - 1);
+                }
                 return;
             }
         }
@@ -135,9 +144,14 @@ fn possible(ctx: &RuntimeCtx) -> Vec<ReachTest> {
     let dialled = ctx.guard.dialled_hosts();
     let mut tests = Vec::new();
     for (&server, state) in ctx.peers.iter().filter(|(_, it)| it.is_autonat_server) {
-        let ends = state.direct();
-        let ends = ends.filter_map(|end| Some((ip_of(&remote(ctx, &server, end)?)?, end.observed)));
-        let Some((ip, Some(own))) = ends.last() else {
+        let ips = state
+            .direct()
+            .filter_map(|end| ip_of(&remote(ctx, &server, end)?));
+        let Some(ip) = ips.last() else {
+            continue;
+        };
+        let observed = state.direct().filter_map(|end| end.observed);
+        let Some(own) = observed.filter(|own| own.is_ipv6() == ip.is_ipv6()).last() else {
             continue;
         };
         for &stack in stacks.iter().filter(|it| it.is_v6 == ip.is_ipv6()) {
@@ -169,11 +183,7 @@ fn renew_dialled_hosts(ctx: &RuntimeCtx) {
 /// Dials a connected server over the other address family, so that it can test that one. Returns
 /// whether a dial began.
 fn connect(ctx: &mut RuntimeCtx, is_v6: bool, rng: &mut Rng) -> bool {
-    let has_family = ctx.swarm.listeners().any(|at| {
-        let is_routed = is_global(at) || (!is_v6 && reach_of(at) == Some(Reach::Private));
-        is_routed && Stack::of(at).is_some_and(|it| it.is_v6 == is_v6)
-    });
-    if !has_family {
+    if !super::has_family(ctx, is_v6) {
         return false;
     }
     let servers = ctx.peers.iter().filter(|(_, it)| it.is_autonat_server);

@@ -12,6 +12,7 @@ use libp2p::{
 };
 
 use super::{Corrected, Correction, Output};
+use crate::net::addr::is_relayed;
 
 /// The holders of reservations, shared with the relay's rate limiter.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +61,10 @@ impl Correction for ReservationQuota {
         if let FromSwarm::ConnectionClosed(down) = event {
             self.holders().reservations.remove(&down.connection_id);
             return !down.endpoint.is_relayed();
+        }
+        // The relay would offer its own circuits to its holders, but circuits cannot be nested.
+        if let FromSwarm::ExternalAddrConfirmed(confirmed) = event {
+            return !is_relayed(confirmed.addr);
         }
         !matches!(event, FromSwarm::ConnectionEstablished(up) if up.endpoint.is_relayed())
     }
