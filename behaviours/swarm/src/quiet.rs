@@ -38,6 +38,8 @@ pub struct Quiet<B> {
     inner: B,
     /// See [`Quiet::busy`].
     is_busy: bool,
+    /// See [`Quiet::with_polls`].
+    polls: u8,
     /// Connections to close. Drained by each poll of the swarm.
     panicked: Vec<(PeerId, ConnectionId)>,
 }
@@ -54,6 +56,7 @@ pub struct QuietHandler<H> {
     /// Sets the flag. `None`: the handler is polled with its connection.
     waker: Option<Waker>,
     condition: Condition,
+    polls: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +88,7 @@ impl Wake for WakeFlag {
 }
 
 impl<H> QuietHandler<H> {
-    fn new(inner: H, is_busy: bool) -> Self {
+    fn new(inner: H, is_busy: bool, polls: u8) -> Self {
         let flag = Arc::new(WakeFlag {
             is_set: AtomicBool::new(true),
             task: AtomicWaker::new(),
@@ -95,6 +98,7 @@ impl<H> QuietHandler<H> {
             waker: (!is_busy).then(|| Waker::from(Arc::clone(&flag))),
             flag,
             condition: Condition::Sound,
+            polls,
         }
     }
 
@@ -122,7 +126,17 @@ impl<B> Quiet<B> {
         Self {
             inner: behaviour,
             is_busy: false,
+            polls: 1,
             panicked: Vec::new(),
+        }
+    }
+
+    /// Wraps a behaviour whose handlers return `Pending` with work left, and arrange no wake-up.
+    /// They count as idle only after `polls` polls without an event.
+    pub fn with_polls(behaviour: B, polls: u8) -> Self {
+        Self {
+            polls,
+            ..Self::new(behaviour)
         }
     }
 
@@ -173,7 +187,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
     ) -> Result<THandler<Self>, ConnectionDenied> {
         let inner = &mut self.inner;
         let handler = inner.handle_established_inbound_connection(id, peer, local, remote)?;
-        Ok(QuietHandler::new(handler, self.is_busy))
+        Ok(QuietHandler::new(handler, self.is_busy, self.polls))
     }
 
     fn handle_pending_outbound_connection(
@@ -198,7 +212,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         let inner = &mut self.inner;
         let handler =
             inner.handle_established_outbound_connection(id, peer, address, role, port)?;
-        Ok(QuietHandler::new(handler, self.is_busy))
+        Ok(QuietHandler::new(handler, self.is_busy, self.polls))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
@@ -260,7 +274,11 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
             }
         }
         let mut cx = Context::from_waker(self.waker.as_ref().unwrap_or(cx.waker()));
-        match self.condition.guard(|| self.inner.poll(&mut cx)) {
+        let mut steps = (0..self.polls).map(|_| self.inner.poll(&mut cx));
+        let step = self
+            .condition
+            .guard(|| steps.find(Poll::is_ready).unwrap_or(Poll::Pending));
+        match step {
             Some(Poll::Ready(event)) => {
                 // The handler may have more events.
                 self.flag.is_set.store(true, Release);
@@ -369,7 +387,7 @@ mod tests {
 
     #[test]
     fn polls_initially_and_after_events_or_wakes() {
-        let (mut handler, task) = (QuietHandler::new(Echo::default(), false), Arc::default());
+        let (mut handler, task) = (QuietHandler::new(Echo::default(), false, 1), Arc::default());
         assert_eq!(run(&mut handler, &task), (vec![], 1));
         assert_eq!(run(&mut handler, &task), (vec![], 1), "nothing happened");
         handler.on_behaviour_event(7);
@@ -386,7 +404,7 @@ mod tests {
     #[test]
     fn wake_reaches_the_task_that_polled_last() {
         let (mut handler, tasks) = (
-            QuietHandler::new(Echo::default(), false),
+            QuietHandler::new(Echo::default(), false, 1),
             [Arc::default(), Arc::<Task>::default()],
         );
         run(&mut handler, &tasks[0]);

@@ -50,7 +50,7 @@ impl QueryTarget {
     }
 }
 
-/// Decodes a message. If only its records are invalid, as with two OPT records, returns its question
+/// Decodes a message. If its records are invalid, as with two OPT records, returns its question
 /// marked with FORMERR. Silence would suggest that the server lacks EDNS (RFC 6891, section 7).
 pub(super) fn decode(bytes: &[u8]) -> Option<Message> {
     if let Ok(message) = Message::from_vec(bytes) {

@@ -362,7 +362,7 @@ impl Behaviour {
                 .is_some()
                 .then(|| Quiet::new(BoundedPunches::dcutr(me)))
                 .into(),
-            relay_client: relay_client.map(Quiet::new).into(),
+            relay_client: relay_client.map(circuit_client).into(),
             relay_server: options
                 .relay_server
                 .then(|| Quiet::new(circuit_relay(me, options.lending)))
@@ -414,6 +414,11 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
 fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
     let quota = options.lending.dial_backs_per_s;
     DirectedTests::autonat(me, if options.autonat_server { quota } else { 0 })
+}
+
+/// libp2p's client accepts up to ten circuits at once, but passes on only one in each poll.
+pub(super) fn circuit_client(client: relay::client::Behaviour) -> Quiet<relay::client::Behaviour> {
+    Quiet::with_polls(client, 10)
 }
 
 /// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow

@@ -1,6 +1,6 @@
 //! The hosts that this node has recently dialled from its listening ports.
 //!
-//! A router with address-dependent filtering (RFC 4787, section 5) admits these hosts and no others.
+//! A router with address-dependent filtering (RFC 4787, section 5) admits only these hosts.
 //! Their dial-backs therefore do not prove that strangers can dial the node.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};

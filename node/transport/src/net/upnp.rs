@@ -45,8 +45,9 @@ pub async fn keep_mapped(
         let wanted = listeners.borrow_and_update().clone();
         // A router that restarted may have another URL.
         if !wanted.is_empty() && (gateway.is_none() || mappings.failure.is_some()) {
+            let search = search_gateway(SearchOptions::default());
             tokio::select! {
-                found = search_gateway(SearchOptions::default()) => gateway = found.ok().or(gateway),
+                found = search => gateway = found.ok().or(gateway),
                 change = listeners.changed() => match change {
                     Ok(()) => continue,
                     Err(_) => break,

@@ -123,7 +123,7 @@ pub(super) fn on_probe(
     has_result
 }
 
-/// One listener of `stack` for each port. A server replaces the IP address with the one it observes.
+/// One listener of `stack` for each port. A server dials them at the IP address it observes.
 fn listeners(ctx: &RuntimeCtx, stack: Stack) -> Vec<Multiaddr> {
     let all = ctx.swarm.listeners();
     let own =

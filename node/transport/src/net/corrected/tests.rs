@@ -19,13 +19,14 @@ use libp2p::{
     },
 };
 use opus_core::Seed;
-use opus_swarm::Clock;
+use opus_swarm::{Clock, Quiet};
 use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::net::{
     Connections, Guard,
     addr::Policy,
+    behaviour::circuit_client,
     book::AddressBook,
     peers,
     transport::{real, secure},
@@ -66,16 +67,16 @@ async fn start_relay(reservation_duration: Duration) -> Multiaddr {
     format!("{address}/p2p-circuit").parse().unwrap()
 }
 
-fn relay_client(circuits: &Multiaddr) -> Swarm<relay::client::Behaviour> {
+fn relay_client(circuits: &Multiaddr) -> Swarm<Quiet<relay::client::Behaviour>> {
     let key = Keypair::generate_ed25519();
     let (transport, client) = real(&key, None, true, Guard::new(Policy::Any, &[])).unwrap();
-    let mut client = swarm(&key, transport, client.unwrap());
+    let mut client = swarm(&key, transport, circuit_client(client.unwrap()));
     client.listen_on(circuits.clone()).unwrap();
     client
 }
 
 /// Waits for the relay's next reply.
-async fn is_accepted(client: &mut Swarm<relay::client::Behaviour>) -> bool {
+async fn is_accepted(client: &mut Swarm<Quiet<relay::client::Behaviour>>) -> bool {
     loop {
         let event = timeout(Duration::from_secs(30), client.select_next_some())
             .await
@@ -110,6 +111,32 @@ async fn renews_in_time_although_the_expiry_seems_distant() {
     assert!(is_accepted(&mut client).await);
     skip_to_renewal().await;
     assert!(is_accepted(&mut client).await);
+}
+
+#[tokio::test]
+async fn accepts_all_circuits_that_arrive_together() {
+    let circuits = start_relay(Duration::from_secs(3_600)).await;
+    let mut holder = relay_client(&circuits);
+    assert!(is_accepted(&mut holder).await);
+    let mut caller = relay_client(&circuits);
+    assert!(!is_accepted(&mut caller).await);
+    let address = circuits.with_p2p(*holder.local_peer_id()).unwrap();
+    crate::task::spawn(holder.count());
+    for _ in 0..4 {
+        caller.dial(address.clone()).unwrap();
+    }
+    while caller
+        .network_info()
+        .connection_counters()
+        .num_established()
+        < 5
+    {
+        let event = caller.select_next_some().await;
+        assert!(
+            !matches!(event, SwarmEvent::OutgoingConnectionError { .. }),
+            "{event:?}"
+        );
+    }
 }
 
 #[test]
