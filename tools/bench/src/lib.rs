@@ -23,7 +23,7 @@
 //! takes no time, and samples are one second apart.
 //!
 //! [`relay`] is a separate benchmark that compares forwarding over real connections with other
-//! systems.
+//! systems. [`tunnel`] does the same for port forwarding.
 //!
 //! Source: design page dicast, section 10.
 
@@ -35,8 +35,10 @@ pub mod figures;
 pub mod gossip;
 pub mod relay;
 pub mod report;
+mod server;
 pub mod side;
 pub mod swim;
+pub mod tunnel;
 pub mod walk;
 mod wire;
 pub mod world;

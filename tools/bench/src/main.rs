@@ -12,6 +12,7 @@ use opus_bench::{
     report::{Report, Row, Table},
     side::Side,
     swim::{Numbers, Settings, Swim},
+    tunnel::{self, TunnelOptions},
     world::{LOSS, NODES_MAX, World},
 };
 
@@ -50,6 +51,8 @@ struct Args {
 enum Task {
     /// Compare forwarding through a chain of servers with other systems
     Relay(relay::Options),
+    /// Compare `forward` with `ssh -L` and rathole on loopback
+    Tunnel(TunnelOptions),
     /// Run a zenoh router for `relay`
     #[cfg(feature = "zenoh")]
     #[command(hide = true)]
@@ -99,6 +102,7 @@ fn main() -> ExitCode {
     }
     let done = match &args.task {
         Some(Task::Relay(options)) => relay::run(options),
+        Some(Task::Tunnel(options)) => tunnel::run(options),
         #[cfg(feature = "zenoh")]
         Some(Task::ZenohRouter { settings }) => relay::route(settings),
         None => run(&args),

@@ -30,8 +30,6 @@ mod opus;
 pub mod report;
 #[cfg(feature = "relay")]
 mod run;
-#[cfg(feature = "relay")]
-mod server;
 #[cfg(feature = "zenoh")]
 mod zenoh;
 

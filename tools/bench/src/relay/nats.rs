@@ -12,8 +12,8 @@ use anyhow::Context;
 use super::{
     certs::Certs,
     line::{Line, Meter},
-    server::{self, Server, free_ports},
 };
+use crate::server::{self, Server, free_ports};
 
 /// The server binary, and a hint on installing it.
 const PROGRAM: &str = "nats-server";

@@ -19,8 +19,8 @@ use zenoh::{
 use super::{
     certs::Certs,
     line::{Line, Meter, Publisher, Subscriber},
-    server::{Server, free_ports},
 };
+use crate::server::{Server, free_ports};
 
 const KEY: &str = "line";
 /// Startup timeout of a router.

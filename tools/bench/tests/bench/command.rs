@@ -30,13 +30,14 @@ fn small_run_prints_table_and_writes_json() {
 
 #[test]
 fn invalid_input_is_explained_and_exits_with_2() {
-    let rows: [(&[&str], &str); 6] = [
+    let rows: [(&[&str], &str); 7] = [
         (&["--nodes", "1"], "--nodes 1 must be between 2 and 5000"),
         (&["--nodes", "ten"], "invalid value 'ten'"),
         (&["--sides", "raft"], "foca-wan"),
         (&["--json", "/nowhere/at/all.json"], "cannot write"),
         (&["relay", "--sizes", "0"], "0 is not in 1..="),
         (&["relay", "--beside", "carrier-pigeons"], "nats"),
+        (&["tunnel", "--node", "/nowhere"], "cannot be started"),
     ];
     for (args, words) in rows {
         let output = bench(args);

@@ -19,7 +19,7 @@ const QUOTE_BYTES: usize = 1_000;
 
 /// A running process, killed and reaped on drop.
 #[derive(Debug)]
-pub(super) struct Server {
+pub(crate) struct Server {
     child: Child,
     log: PathBuf,
 }
@@ -34,7 +34,7 @@ impl Drop for Server {
 
 impl Server {
     /// Starts `command`, which writes to the file `log`.
-    pub(super) fn start(mut command: Command, log: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(mut command: Command, log: &Path) -> anyhow::Result<Self> {
         let out = File::create(log)?;
         command.stdin(Stdio::null());
         command.stdout(out.try_clone()?).stderr(out);
@@ -46,12 +46,13 @@ impl Server {
         })
     }
 
-    pub(super) fn id(&self) -> u32 {
+    #[cfg(feature = "relay")]
+    pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// Waits until the server accepts connections on `port`.
-    pub(super) async fn answers(&self, port: u16, limit: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn answers(&self, port: u16, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
             if began.elapsed() > limit {
@@ -67,7 +68,7 @@ impl Server {
 }
 
 /// Checks that `program` is on the path. The error includes `help`.
-pub(super) fn find(program: &str, help: &str) -> anyhow::Result<()> {
+pub(crate) fn find(program: &str, help: &str) -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
         return Ok(());
@@ -77,7 +78,7 @@ pub(super) fn find(program: &str, help: &str) -> anyhow::Result<()> {
 
 /// Returns unused loopback ports. Another process may take one first, in which case the server
 /// fails.
-pub(super) fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
+pub(crate) fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0"));
     let listeners: Vec<TcpListener> = listeners.collect::<Result<_, _>>()?;
     let ports = listeners.iter().map(|one| Ok(one.local_addr()?.port()));
