@@ -15,6 +15,8 @@ use crate::{
     plan::{App, Plan, StreamPlan},
 };
 
+mod connections;
+
 /// Time for which a frame may be on its way in the calm.
 const TRANSIT: Duration = Duration::from_secs(3);
 
@@ -63,9 +65,12 @@ impl fmt::Display for Breach {
 /// | `false-gap` | a reported gap in the complete class, although no frame is missing or in doubt |
 /// | `late` | a timed frame arrived after its deadline |
 /// | `spec-regressed` | a node went back to an older version of a spec |
+/// | `wrong-bytes` | a connection lost, repeated, reordered or changed bytes |
+/// | `needless-reset` | a connection was reset, although the nodes of both ends kept running |
+/// | `silent-cut` | a connection ended without a reset |
 pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Breach> {
     let facts = Facts::of(history);
-    let mut breaches = Vec::new();
+    let mut breaches = connections::check_safety(history, &facts.outages, slack);
     let mut versions = BTreeMap::new();
     for (at, record) in history {
         if let Observation::Version { app, node, version } = *record
@@ -127,6 +132,7 @@ pub fn check_tails(plan: &Plan, history: &History, slack: Duration) -> Vec<Breac
 /// | `spec-spread` | a live node lacks the newest version that was deployed or that another has |
 /// | `flows` | a receiver lacks a frame of the window that is over 3 s old, or half of all |
 /// | `served` | a client was not served, or made no request |
+/// | `stalled` | a long-lived connection had no echo in the last 3 s |
 pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach> {
     let mut live: BTreeSet<usize> = (0..plan.nodes.len()).collect();
     let mut deployed = BTreeMap::new();
@@ -174,6 +180,9 @@ pub fn check_recovery(plan: &Plan, history: &History, since: Time) -> Vec<Breach
                 }
             }
         }
+    }
+    for node in connections::stalled(history, end) {
+        report("stalled", node, "no echo on its connection".to_owned());
     }
     for &node in &plan.clients {
         let results = window.requests.get(&node).cloned().unwrap_or_default();
@@ -245,6 +254,7 @@ impl Facts {
                     }
                 }
                 Observation::Request { .. }
+                | Observation::Connection(..)
                 | Observation::Deployed { .. }
                 | Observation::Version { .. }
                 | Observation::Count { .. } => {}
@@ -448,6 +458,7 @@ impl RecoveryWindow {
                     window.versions.insert((app, node), version);
                 }
                 Observation::Attached { .. }
+                | Observation::Connection(..)
                 | Observation::Gap { .. }
                 | Observation::Unconfirmed { .. }
                 | Observation::Deployed { .. }

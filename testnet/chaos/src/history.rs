@@ -80,6 +80,8 @@ pub enum Observation {
         /// Whether a live replica answered.
         is_served: bool,
     },
+    /// An event of the long-lived connection that the client at this node holds.
+    Connection(usize, ConnectionEvent),
     /// A node reported the version of a spec.
     Version {
         /// The application.
@@ -102,6 +104,21 @@ pub enum Observation {
     Paused(usize),
     /// The node runs again, after a restart or a pause.
     Up(usize),
+}
+
+/// An event of a connection on which a replica echoes numbered lines. Neither end closes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionEvent {
+    /// The client asked for a new connection.
+    Requested,
+    /// The replica at this node answered.
+    Opened(usize),
+    /// The line with this number returned, or one that the client never sent.
+    Echoed(Option<u64>),
+    /// The connection ended with an error.
+    Reset,
+    /// The connection ended as if it were complete.
+    Closed,
 }
 
 impl FrameId {

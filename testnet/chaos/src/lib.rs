@@ -23,7 +23,7 @@ mod shrink;
 pub use crate::{
     check::{Breach, check_recovery, check_safety, check_tails},
     fault::{Disturbance, Fault, FaultKind, Shutdown},
-    history::{DEADLINE, FrameId, History, KEEP, Observation},
+    history::{ConnectionEvent, DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, FaultEdge, NodePlan, Plan, PlanBounds, StreamPlan},
     shrink::shrink,
 };

@@ -159,6 +159,7 @@ impl<T: Testbed> ChaosRun<'_, T> {
         }
         for &node in &plan.clients {
             self.spawn(node, WorkloadProgram::request).await?;
+            self.spawn(node, WorkloadProgram::hold).await?;
         }
         Ok(())
     }

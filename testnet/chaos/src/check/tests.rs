@@ -1,7 +1,7 @@
 //! Each promise fails for a history that breaks it, and for no other.
 
 use super::*;
-use crate::plan::PlanBounds;
+use crate::{history::ConnectionEvent, plan::PlanBounds};
 
 const SENDER: usize = 0;
 const RECEIVER: usize = 1;
@@ -50,6 +50,11 @@ fn history(app: App, text: &str) -> Vec<(Time, Observation)> {
             },
             "version" => Observation::Version { app, node, version },
             "deployed" => Observation::Deployed { app, node, version },
+            "request" => Observation::Connection(node, ConnectionEvent::Requested),
+            "open" => Observation::Connection(node, ConnectionEvent::Opened(index)),
+            "echo" => Observation::Connection(node, ConnectionEvent::Echoed(Some(number))),
+            "reset" => Observation::Connection(node, ConnectionEvent::Reset),
+            "close" => Observation::Connection(node, ConnectionEvent::Closed),
             "down" => Observation::Down(index),
             "paused" => Observation::Paused(index),
             _ => Observation::Up(index),
@@ -62,6 +67,41 @@ fn history(app: App, text: &str) -> Vec<(Time, Observation)> {
 fn promises(breaches: &[Breach]) -> String {
     let names: BTreeSet<_> = breaches.iter().map(|breach| breach.promise).collect();
     Vec::from_iter(names).join(" ")
+}
+
+#[test]
+fn judges_the_bytes_and_the_end_of_a_connection() {
+    let cases = [
+        ("6:echo=1 7:echo=2", ""),
+        ("6:echo=0", "wrong-bytes"),
+        ("6:echo=2", "wrong-bytes"),
+        ("6:reset=0", "needless-reset"),
+        ("6:down=3 7:reset=0", "needless-reset"),
+        ("6:paused=2 7:reset=0", "needless-reset"),
+        ("6:reset=0 7:down=2", "needless-reset"),
+        ("6:down=1 7:reset=0", ""),
+        ("6:down=2 7:up=2 9:reset=0 9:request=0 9:echo=0", ""),
+        ("6:down=2 7:close=0", "silent-cut"),
+    ];
+    for (end, expected) in cases {
+        let text = format!("1:down=2 2:up=2 5:request=0 5:open=2 5:echo=0 {end}");
+        let history = history(App::Timed, &text);
+        let breaches = check_safety(&plan(App::Timed), &history, Duration::ZERO);
+        assert_eq!(promises(&breaches), expected, "{end}");
+    }
+}
+
+#[test]
+fn connection_without_a_recent_echo_is_stalled() {
+    for (last, is_stalled) in [
+        ("8:echo=0", false),
+        ("2:echo=0", true),
+        ("8:request=0", true),
+    ] {
+        let history = history(App::Timed, &format!("{last} 9:up=0"));
+        let breaches = check_recovery(&plan(App::Timed), &history, Time::ZERO);
+        assert_eq!(promises(&breaches).contains("stalled"), is_stalled);
+    }
 }
 
 #[test]

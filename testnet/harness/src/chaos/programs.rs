@@ -1,19 +1,21 @@
 //! The programs of a chaos run. They record what they observe, and judge nothing.
 
 use std::{
+    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use opus_chaos::{App, FrameId, Observation};
+use opus_chaos::{App, ConnectionEvent, FrameId, Observation};
 use opus_core::Time;
 use opus_ipc::{
     client::{Batch, Client, Receiver, Sender, Warning, retry},
     message::{AppList, As, AttachParams, NodeStatus, Port, Proto, TunnelOpen},
+    tunnel::Tunnel,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
     sync::watch,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
@@ -28,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Time that a program waits for its node. No fault lasts that long.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The reply of a replica.
+/// The request of a client, which a replica echoes.
 const GREETING: &[u8] = b"hello";
 
 /// The history of a run, and its clock. Clones share both.
@@ -158,7 +160,7 @@ impl WorkloadProgram {
         }
     }
 
-    /// Greets each client of the service.
+    /// Answers each client of the service.
     pub(super) async fn serve(self, listener: TcpListener) -> anyhow::Result<()> {
         let mut params = AttachParams::new(name_of(App::Service), As::Replica);
         let (proto, port) = (Proto::Tcp, listener.local_addr()?.port());
@@ -166,25 +168,21 @@ impl WorkloadProgram {
         let replica = self.client.attach_with(params).await?;
         loop {
             tokio::select! {
-                // A client that is gone needs no reply.
-                accepted = listener.accept() => drop(accepted?.0.write_all(GREETING).await),
+                accepted = listener.accept() => drop(tokio::spawn(echo(accepted?.0, self.node))),
                 () = self.client.lost() => drop(retry(PATIENCE, || replica.reattach()).await?),
             }
         }
     }
 
-    /// Requests the greeting of any replica, through a tunnel.
+    /// Sends short requests to any replica, through a tunnel.
     #[expect(clippy::infinite_loop, reason = "the run aborts it")]
     pub(super) async fn request(self) -> anyhow::Result<()> {
-        let params = TunnelOpen {
-            app: name_of(App::Service),
-            port: None,
-            proto: None,
-        };
         let node = self.node;
         loop {
             let request = async {
-                let (_, mut tunnel) = self.client.tunnel(&params).await.ok()?;
+                let (_, mut tunnel) = self.open().await.ok()?;
+                tunnel.write_all(GREETING).await.ok()?;
+                tunnel.shutdown().await.ok()?;
                 let mut reply = Vec::new();
                 tunnel.read_to_end(&mut reply).await.ok()?;
                 Some(reply)
@@ -195,6 +193,64 @@ impl WorkloadProgram {
                 .record(Observation::Request { node, is_served });
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Holds a connection to any replica, and opens another when it ends.
+    #[expect(clippy::infinite_loop, reason = "the run aborts it")]
+    pub(super) async fn hold(self) -> anyhow::Result<()> {
+        loop {
+            self.record_connection(ConnectionEvent::Requested);
+            if let Ok(Ok((replica, tunnel))) = timeout(REQUEST_LIMIT, self.open()).await {
+                self.record_connection(ConnectionEvent::Opened(replica));
+                let end = self.exchange_lines(tunnel).await;
+                self.record_connection(
+                    end.map_or(ConnectionEvent::Reset, |()| ConnectionEvent::Closed),
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends numbered lines at a fixed rate, even while none return, until the connection ends.
+    async fn exchange_lines(&self, tunnel: Tunnel) -> io::Result<()> {
+        let (reader, mut writer) = tunnel.split();
+        let mut lines = BufReader::new(reader).split(b'\n');
+        let mut next = FrameId {
+            app: App::Service,
+            sender: self.node,
+            number: 0,
+        };
+        let mut ticks = interval(FRAME_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    writer.write_all((next.payload() + "\n").as_bytes()).await?;
+                    writer.flush().await?;
+                    next.number += 1;
+                }
+                line = lines.next_segment() => {
+                    let Some(line) = line? else { return Ok(()) };
+                    let own = FrameId::parse(&line).filter(|it| it.sender == self.node);
+                    self.record_connection(ConnectionEvent::Echoed(own.map(|it| it.number)));
+                }
+            }
+        }
+    }
+
+    /// Opens a tunnel, and returns it with the node of its replica.
+    async fn open(&self) -> anyhow::Result<(usize, Tunnel)> {
+        let params = TunnelOpen {
+            app: name_of(App::Service),
+            port: None,
+            proto: None,
+        };
+        let (_, mut tunnel) = self.client.tunnel(&params).await?;
+        Ok((tunnel.read_u64().await?.try_into()?, tunnel))
+    }
+
+    fn record_connection(&self, event: ConnectionEvent) {
+        self.recorder
+            .record(Observation::Connection(self.node, event));
     }
 
     /// Polls the node for the size of the network and the versions of the specs.
@@ -228,4 +284,13 @@ impl WorkloadProgram {
         }
         Ok(())
     }
+}
+
+/// Sends the number of the replica's node, and then echoes.
+async fn echo(mut stream: TcpStream, node: usize) -> io::Result<u64> {
+    // The kernel's timers do not follow the lab's clock.
+    stream.set_nodelay(true)?;
+    stream.write_u64(node as u64).await?;
+    let (mut reader, mut writer) = stream.split();
+    tokio::io::copy(&mut reader, &mut writer).await
 }
