@@ -68,7 +68,8 @@ impl Release {
         self.extract("state.tar.xz", to);
     }
 
-    fn unpack_programs(self, to: &Path) {
+    /// Unpacks its programs into a directory.
+    pub fn unpack_programs(self, to: &Path) {
         if self != Self::FIRST {
             return self.extract("programs.tar.xz", to);
         }
@@ -92,7 +93,8 @@ impl Release {
         );
     }
 
-    fn folder(self) -> PathBuf {
+    /// The folder of its archives.
+    pub fn folder(self) -> PathBuf {
         Path::new(&env::var_os("OPUS_RELEASES").unwrap_or(DEFAULT_FOLDER.into())).join(self.0)
     }
 }

@@ -27,11 +27,14 @@ use crate::{Home, Internet, Line, internet::PORT};
 /// Directory of nodes and files, in memory.
 const DIR: &str = "/run/bed";
 
+/// File in a host's directory with the output of its `share` or `forward`.
+pub(crate) const EVENTS: &str = "events";
+
 /// Pause between two requests for a status.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Limit for everything that a case needs but does not measure.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Settings of a node. A restart uses them again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -277,7 +280,7 @@ impl Bed {
     }
 
     /// A program on a host, with a clean environment.
-    fn program(&self, host: &str, program: &Path) -> anyhow::Result<Command> {
+    pub(crate) fn program(&self, host: &str, program: &Path) -> anyhow::Result<Command> {
         let mut command = Command::from(self.net.host(host)?.command(program));
         command
             .env_clear()
@@ -310,6 +313,10 @@ impl Bed {
         fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
         for host in self.nodes.keys() {
             fs::copy(directory(host).join("log"), to.join(format!("{host}.log")))?;
+            let events = directory(host).join(EVENTS);
+            if events.exists() {
+                fs::copy(events, to.join(format!("{host}.{EVENTS}")))?;
+            }
         }
         Ok(())
     }

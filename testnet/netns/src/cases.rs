@@ -6,6 +6,7 @@ use crate::Bed;
 
 mod chaos;
 mod cost;
+mod fairness;
 mod frames;
 mod groups;
 mod lending;
@@ -17,6 +18,9 @@ mod reach;
 mod recovery;
 mod released;
 mod services;
+mod sessions;
+pub(crate) mod soak;
+mod ssh;
 
 /// One megabyte.
 const MB: usize = 1_000_000;
@@ -91,6 +95,33 @@ cases! {
         "clients at any gateway reach a replica at home";
     "resolve", 120, services::resolve,
         "`resolve` returns no private address, and no address that the node has lost";
+
+    "relay-lost", 20, sessions::relay_lost,
+        "a relayed download of 60 MB survives the relay's death and the client's new address";
+    "gigabyte", 20, sessions::gigabyte,
+        "a relayed download of 1 GB survives the relay's death and the server's new address";
+    "to-direct", 60, sessions::to_direct,
+        "a busy connection leaves its relay once the homes can reach each other";
+    "ssh-short", 5, ssh::short,
+        "ssh continues after an outage of 12 s";
+    "ssh-outage", 5, ssh::direct,
+        "ssh continues after outages of 90 s, of the client's line and of the server's";
+    "ssh-relayed", 5, ssh::relayed,
+        "the same between routers with random ports";
+    "no-path", 135, sessions::no_path,
+        "after 120 s without a path, both ends see a reset, and `forward` names the cause";
+    "end-restart", 5, sessions::restart,
+        "the restart of either node resets both ends, and `forward` names the cause";
+    "echo-direct", 1, fairness::echo_direct,
+        "a download that fills a line delays the median echo by the line's queue and 50 ms";
+    "echo-relayed", 1, fairness::echo_relayed,
+        "the same through a relay";
+    "datagrams", 1, fairness::datagrams,
+        "with 2 % loss, at most 5 points more datagrams are lost or late than with plain UDP";
+    "relay-limit", 1, fairness::relay_limit,
+        "a relay keeps to `limits.up`, divides it between two circuits, and lets a third echo";
+    "soak", 10, soak::soak,
+        "connections last 100 minutes, and the nodes' memory and descriptors stay level";
 
     "reach", 60, reach::reach,
         "`status` reports whether strangers can dial the node";
@@ -174,4 +205,8 @@ cases! {
 
     "released", 60, released::released,
         "released and new nodes form one network and carry each other's frames";
+    "released-ends", 10, released::tunnel_ends,
+        "both released versions and this one reach each other's servers";
+    "released-relay", 10, released::tunnel_relay,
+        "a download of 10 MB between new nodes outlasts the circuits of released relays";
 }

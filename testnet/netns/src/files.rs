@@ -63,12 +63,20 @@ impl Bed {
         }
         for host in self.running() {
             for &(name, _) in specs {
-                let app = AppShow { app: name.into() };
-                let shown = poll_for(scaled(SPREAD), async || ask(&host, &app).await.ok()).await;
-                shown
-                    .with_context(|| format!("{host} does not learn of the application {name}"))?;
+                self.learns(&host, name).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Waits until the node on a host knows an application.
+    pub(crate) async fn learns(&self, host: &str, name: &str) -> anyhow::Result<()> {
+        let app = AppShow { app: name.into() };
+        let shown = poll_for(scaled(SPREAD), async || ask(host, &app).await.ok()).await;
+        ensure!(
+            shown.is_some(),
+            "{host} does not learn of the application {name}"
+        );
         Ok(())
     }
 

@@ -13,10 +13,13 @@ use std::{
 use anyhow::{Context, bail};
 use opus_harness::scaled;
 
-use crate::{Bed, CASES, Case, sandbox};
+use crate::{Bed, CASES, Case, cases::soak, sandbox};
 
 /// A case that takes longer hangs: all limits of a case together are shorter.
 const HANG: Duration = Duration::from_secs(900);
+
+/// The case that runs only by name, because of its length.
+const SOAK: &str = "soak";
 
 /// Link to the program that is tested.
 const NODE: &str = "/run/opus-node";
@@ -34,7 +37,7 @@ pub(crate) struct Missing {
 /// Choice of cases, and how to run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Names of cases; all if empty.
+    /// Names of cases; all but `soak` if empty.
     pub cases: Vec<String>,
     /// The program to test, which is called under the name `opus-node`.
     pub node: PathBuf,
@@ -83,7 +86,7 @@ pub fn run(options: &Options, inside: impl Fn(&Case) -> Vec<OsString>) -> anyhow
 
 fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Case>> {
     if names.is_empty() {
-        return Ok(CASES.iter().collect());
+        return Ok(CASES.iter().filter(|case| case.name != SOAK).collect());
     }
     let find = |name: &String| {
         let case = CASES.iter().find(|case| case.name == name);
@@ -101,7 +104,11 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
     // By its name, a program that contains a node knows what to run.
     symlink(&options.node, NODE)?;
     let mut bed = Bed::new(Path::new(NODE), options.log.clone())?;
-    let result = tokio::time::timeout(scaled(HANG), (case.run)(&mut bed, case.limit)).await;
+    let mut hang = scaled(HANG);
+    if case.name == SOAK {
+        hang += soak::duration()?;
+    }
+    let result = tokio::time::timeout(hang, (case.run)(&mut bed, case.limit)).await;
     let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the case hangs")));
     // A panic is the likely cause of any other failure.
     let result = bed.ensure_no_panic().and(result);
@@ -151,6 +158,6 @@ fn report(case: &Case, result: &anyhow::Result<Duration>, notes: &[String]) -> b
 }
 
 /// A closed terminal does not stop the cases: the exit code still reports the result.
-fn print(line: &str) {
+pub(crate) fn print(line: &str) {
     drop(writeln!(std::io::stdout(), "{line}"));
 }

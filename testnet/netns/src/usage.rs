@@ -20,7 +20,26 @@ pub(crate) struct Usage {
     pub(crate) sent: u64,
 }
 
+/// What a node holds at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Footprint {
+    /// Resident memory, without the pages of the program's file.
+    pub(crate) memory_kib: u64,
+    pub(crate) descriptors: usize,
+}
+
 impl Bed {
+    pub(crate) fn footprint(&self, host: &str) -> anyhow::Result<Footprint> {
+        let id = self.process_id(host)?;
+        let status = fs::read_to_string(format!("/proc/{id}/status"))?;
+        let mut words = status.split_whitespace().skip_while(|&it| it != "RssAnon:");
+        let memory = words.nth(1).with_context(|| format!("{host} has ended"))?;
+        Ok(Footprint {
+            memory_kib: memory.parse()?,
+            descriptors: fs::read_dir(format!("/proc/{id}/fd"))?.count(),
+        })
+    }
+
     /// Usage of the node on a host.
     pub(crate) fn usage(&self, host: &str) -> anyhow::Result<Usage> {
         let id = self.process_id(host)?;

@@ -1,7 +1,7 @@
 //! A service at home, and its clients at gateways.
 
 use std::{
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpListener},
     time::Duration,
 };
 
@@ -68,21 +68,8 @@ impl Bed {
                 drop(client.write_all(GREETING).await);
             }
         });
-        let client = Client::connect(&[socket(host)], "replica").await?;
-        let port = Port {
-            proto: Proto::Tcp,
-            port: REPLICA_PORT,
-        };
-        let attach = AppAttach {
-            app: SERVICE.to_owned(),
-            role: As::Replica,
-            lease: None,
-            ports: Some(vec![port]),
-            resume: None,
-        };
-        let attachment = client.attach(attach).await?;
         Ok(Replica {
-            attachment: (client, attachment),
+            attachment: attach_replica(host, SERVICE, REPLICA_PORT).await?,
             serving,
         })
     }
@@ -103,14 +90,8 @@ impl Bed {
     }
 
     async fn greeting(&self, host: &str) -> anyhow::Result<Vec<u8>> {
-        let gateway = (Ipv4Addr::LOCALHOST, GATEWAY_PORT);
-        let stream = self
-            .net
-            .host(host)?
-            .enter(|| TcpStream::connect(gateway))??;
-        stream.set_nonblocking(true)?;
         let mut greeting = Vec::new();
-        let mut stream = tokio::net::TcpStream::from_std(stream)?;
+        let mut stream = self.connect(host, GATEWAY_PORT)?;
         stream.read_to_end(&mut greeting).await?;
         Ok(greeting)
     }
@@ -125,4 +106,25 @@ impl Bed {
         let routes = ask(host, &request).await.context("resolve failed")?;
         Ok(routes.nodes.into_iter().flat_map(|node| node.at).collect())
     }
+}
+
+/// Announces a server as a replica, in a way that every released node understands.
+pub(crate) async fn attach_replica(
+    host: &str,
+    app: &str,
+    port: u16,
+) -> anyhow::Result<(Client, Attachment)> {
+    let client = Client::connect(&[socket(host)], "replica").await?;
+    let attach = AppAttach {
+        app: app.to_owned(),
+        role: As::Replica,
+        lease: None,
+        ports: Some(vec![Port {
+            proto: Proto::Tcp,
+            port,
+        }]),
+        resume: None,
+    };
+    let attachment = client.attach(attach).await?;
+    Ok((client, attachment))
 }

@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context, ensure};
-use opus_harness::scaled;
+use opus_harness::{Release, scaled};
 use opus_ipc::message::{NodeDoctor, OverlayShow};
 use tokio::time::Instant;
 
@@ -107,7 +107,7 @@ async fn overloaded() -> anyhow::Result<Option<String>> {
 /// A released source plans paths, and released sinks look for parents. Returns the time until all
 /// have joined.
 pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let program = released::unpack()?;
+    let program = released::unpack(Release::FIRST)?;
     let settings = |number| match number {
         2 => setting("carry=nothing"),
         _ => Start {

@@ -1,33 +1,27 @@
 //! Released and new nodes in one network.
 
-use std::{
-    env, fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fs, path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
-use opus_harness::scaled;
+use opus_harness::{Release, scaled};
 use opus_ipc::message::DicastShow;
 use tokio::time::{Instant, sleep};
 
 use super::MB;
 use crate::{
     Bed, Home, Line,
-    Nat::SamePort,
+    Nat::{RandomPort, SamePort},
     Start,
     bed::{POLL_INTERVAL, ask},
     run::Missing,
+    sharing::{FORWARD_PORT, RELAYS, unlimited},
+    traffic::SERVER_PORT,
+    web::attach_replica,
 };
-
-/// Path below the folder of releases.
-const PACKED: &str = "a2768d6/opus-node.xz";
 
 /// A released public node is the bootstrap node of a new one, and both have members at home.
 pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let program = unpack()?;
+    let program = unpack(Release::FIRST)?;
     let homes = [Home::new("a", SamePort, 1), Home::new("b", SamePort, 1)];
     bed.build(2, Line::V4, &homes)?;
     let old = Start {
@@ -44,8 +38,7 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     for (from, to) in [("p1", ["p2", "a1"]), ("p2", ["p1", "b1"])] {
         bed.send(from, &to, MB, limit).await?;
     }
-    let banned = bed.logged("PEER_ABUSE");
-    ensure!(banned.is_empty(), "{banned:?} banned a peer");
+    ensure_no_ban(bed)?;
     Ok(took)
 }
 
@@ -83,31 +76,85 @@ async fn is_led_by(bed: &mut Bed, host: &str) -> anyhow::Result<bool> {
     Ok(tree.cluster.is_some_and(|cluster| cluster.agent == id))
 }
 
-/// Unpacks the released program, and returns its path.
-pub(super) fn unpack() -> anyhow::Result<PathBuf> {
-    let releases = env::var_os("OPUS_RELEASES").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/releases"),
-        PathBuf::from,
-    );
-    let packed = releases.join(PACKED);
-    if !packed.exists() {
-        let what = format!("no released node: OPUS_RELEASES has no {PACKED}");
+/// Each version serves the two others. `a2768d6` has no `forward` and uses no relays, so clients
+/// use gateways, and that version runs on a public host. Returns the time of the slowest echo.
+pub(super) async fn tunnel_ends(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
+    let first = unpack(Release::FIRST)?;
+    let second = unpack(Release::SECOND)?;
+    // Each service has the name of its host.
+    let services = [("a1", 9_001), ("b1", 9_002), ("p2", 9_003)];
+    let gateways = services.map(|(app, port)| format!("{app}=127.0.0.1:{port}"));
+    let homes = ["a", "b"].map(|name| Home::new(name, RandomPort, 1));
+    let started = bed.start_homes(&homes, |host| Start {
+        program: match host {
+            "p2" => Some(first.clone()),
+            "b1" => Some(second.clone()),
+            _ => None,
+        },
+        flags: vec![format!("--set=gateway={}", gateways.join(","))],
+        ..Start::from(&RELAYS)
+    });
+    started.await?;
+    let specs = services.map(|(app, _)| (app, "kind = \"service\"\nversion = 1\n"));
+    bed.deploy_specs("p1", &specs).await?;
+    let mut replicas = Vec::new();
+    for (host, _) in services {
+        bed.echo_server(host)?;
+        replicas.push(attach_replica(host, host, SERVER_PORT).await?);
+    }
+    let mut slowest = Duration::ZERO;
+    for (server, port) in services {
+        for (client, _) in services.into_iter().filter(|&(host, _)| host != server) {
+            let mut stream = bed.echo_client(client, port).await?;
+            let echo = stream.echo(MB / 2).await;
+            slowest = slowest.max(echo.with_context(|| format!("{client} to {server}"))?);
+            stream.close().await?;
+        }
+    }
+    ensure_no_ban(bed)?;
+    Ok(slowest)
+}
+
+/// Relays of `79caafd0` end a circuit after 4 MiB, so the download needs several. Returns its
+/// longest pause. `a2768d6` does not confirm its public address, and therefore does not relay.
+pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
+    let old = Start {
+        program: Some(unpack(Release::SECOND)?),
+        ..Start::from(&RELAYS)
+    };
+    let homes = ["a", "b"].map(|name| Home::new(name, RandomPort, 1));
+    let started = bed.start_homes(&homes, |host| {
+        if RELAYS.contains(&host) {
+            old.clone()
+        } else {
+            unlimited()
+        }
+    });
+    started.await?;
+    bed.share_echo().await?;
+    bed.forward_via("b1", "relay").await?.close().await?;
+    let mut download = bed.download("b1", FORWARD_PORT, 10 * MB).await?;
+    let pause = download.receive(10 * MB).await?;
+    download.close().await?;
+    ensure_no_ban(bed)?;
+    Ok(pause)
+}
+
+fn ensure_no_ban(bed: &Bed) -> anyhow::Result<()> {
+    let banned = bed.logged("PEER_ABUSE");
+    ensure!(banned.is_empty(), "{banned:?} banned a peer");
+    Ok(())
+}
+
+/// Unpacks a released node, and returns its path.
+pub(super) fn unpack(release: Release) -> anyhow::Result<PathBuf> {
+    if !release.folder().exists() {
+        let what = format!("no released node: OPUS_RELEASES lacks {release:?}");
         let required = "OPUS_REQUIRE_DATA";
         return Err(Missing { what, required }.into());
     }
-    let mut command = Command::new("xz");
-    let output = command
-        .args(["--decompress", "--stdout"])
-        .arg(&packed)
-        .output();
-    let output = output.context("cannot run xz")?;
-    ensure!(
-        output.status.success(),
-        "xz cannot unpack {}",
-        packed.display()
-    );
-    let program = PathBuf::from("/run/released-node");
-    fs::write(&program, output.stdout)?;
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
-    Ok(program)
+    let dir = PathBuf::from("/run").join(release.folder().file_name().unwrap_or_default());
+    fs::create_dir(&dir)?;
+    release.unpack_programs(&dir);
+    Ok(dir.join("opus-node"))
 }
