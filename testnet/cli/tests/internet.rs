@@ -128,6 +128,46 @@ fn status_tells_own_bytes_from_carried_ones() {
     passes("accounts");
 }
 
+#[test]
+fn download_survives_a_lost_relay_and_a_new_address() {
+    passes("relay-lost");
+}
+
+#[test]
+fn connection_moves_from_its_relay_to_a_direct_path() {
+    passes("to-direct");
+}
+
+#[test]
+fn ssh_survives_an_outage() {
+    passes("ssh-short");
+}
+
+#[test]
+fn download_does_not_delay_a_relayed_echo() {
+    passes("echo-relayed");
+}
+
+#[test]
+fn lost_datagrams_delay_no_others() {
+    passes("datagrams");
+}
+
+#[test]
+fn tunnels_work_with_both_released_versions() {
+    passes("released-ends");
+}
+
+#[test]
+fn node_joins_once_its_bootstrap_name_resolves() {
+    passes("late-name");
+}
+
+#[test]
+fn node_with_a_clock_ahead_gets_a_reservation() {
+    passes("clock-ahead");
+}
+
 /// Processes that have `text` in their command line.
 fn processes(text: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap();

@@ -102,6 +102,8 @@ cases! {
         "a relayed download of 1 GB survives the relay's death and the server's new address";
     "to-direct", 60, sessions::to_direct,
         "a busy connection leaves its relay once the homes can reach each other";
+    "to-direct-late", 120, sessions::to_direct_late,
+        "the same after hole punching has failed for 45 s";
     "ssh-short", 5, ssh::short,
         "ssh continues after an outage of 12 s";
     "ssh-outage", 5, ssh::direct,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use opus_harness::scaled;
 use rustix::process::Signal;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::MB;
 use crate::{
@@ -18,6 +18,10 @@ use crate::{
 
 /// Time for which a session waits for a path.
 const PATH_WAIT: Duration = Duration::from_secs(120);
+/// Time after which the first attempts at hole punching have failed.
+const PUNCHING: Duration = Duration::from_secs(45);
+/// Pause between the echoes of a busy connection.
+const ECHO_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn relay_lost(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
     download_under_faults(bed, 60 * MB, "b").await
@@ -57,8 +61,16 @@ async fn download_under_faults(
     Ok(after_kill.max(after_move))
 }
 
-/// Returns the time from the first possible direct packet until the connection uses that path.
 pub(super) async fn to_direct(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    leave_relay(bed, Duration::ZERO, limit).await
+}
+
+pub(super) async fn to_direct_late(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    leave_relay(bed, PUNCHING, limit).await
+}
+
+/// Returns the time from the first possible direct packet until the connection uses that path.
+async fn leave_relay(bed: &mut Bed, apart: Duration, limit: Duration) -> anyhow::Result<Duration> {
     bed.net.core.nft(
         "table inet apart {
           chain homes {
@@ -70,11 +82,13 @@ pub(super) async fn to_direct(bed: &mut Bed, limit: Duration) -> anyhow::Result<
     two_homes(bed, SamePort).await?;
     let mut stream = bed.forward_via("b1", "relay").await?;
     stream.echo(MB).await?;
+    sleep(apart).await;
     bed.net.core.nft("delete table inet apart")?;
     let begun = Instant::now();
     while await_path("b1", "direct", Duration::ZERO).await.is_err() {
         ensure!(begun.elapsed() < scaled(limit), "the path stays relayed");
         stream.echo(MB / 10).await?;
+        sleep(ECHO_INTERVAL).await;
     }
     let took = begun.elapsed();
     let before: u64 = sent_by_relays(bed)?.iter().sum();
