@@ -77,17 +77,15 @@ pub(crate) async fn run(
     let (scraped, page) = metrics::start(&config, &service).await?;
     let frontends = frontends::open(&settings, service.tunnels()).await?;
     let mut stop_asked = service.stop_requested();
-    let about = about(&config, &identity);
-    let components = runner.start(service.clone(), about.clone());
-    let server = ipc_server(&config, &service, about);
+    let components = runner.start(service.clone(), about(&config, &identity));
+    let server = ipc_server(&config, &service, about(&config, &identity));
     let roles = Roles::of_this_machine().without(runner.barred().clone());
     let accept = socket::serve(bound, server.clone(), roles, handle.clone())?;
     let mut node = opus_transport::task::spawn(runtime.run());
     specs.restore(&handle).await;
     shares.start_all().await;
     let acceptor = opus_transport::task::spawn(accept);
-    let tunnels = service.tunnels();
-    let mut notifier = Notifier::start(service, handle.clone());
+    let mut notifier = Notifier::start(service.clone(), handle.clone());
     greeting::print(&config, &identity, files.is_fresh, page.as_deref());
     let asked = tokio::select! {
         () = signals.next() => None,
@@ -119,7 +117,7 @@ pub(crate) async fn run(
         () = drained => {}
         () = signals.next() => tracing::warn!("received a second signal, exiting immediately"),
     }
-    tunnels.close().await;
+    service.tunnels().close().await;
     scraped.abort();
     hangups.abort();
     acceptor.abort();

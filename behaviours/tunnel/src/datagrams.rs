@@ -1,8 +1,8 @@
 //! Sends the datagrams of a session's UDP channels, or drops them if the path is full.
 //!
-//! libp2p offers no datagrams. Over QUIC, however, a lost packet stalls only its own substream.
-//! Datagrams therefore take turns on many substreams, the *stripes*. Without QUIC they use the
-//! substream of the urgent lane.
+//! Datagrams use the [`PacketPath`] where it works. Otherwise they take turns on many substreams,
+//! the *stripes*, because over QUIC a lost packet stalls only its own substream. Without QUIC they
+//! use the substream of the urgent lane.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,16 +12,20 @@ use crate::{
     budget::Loan,
     flight::{Aim, Flight},
     frame::{HEADER, SessionFrame, Slot},
+    packets::PacketPath,
 };
 
 /// Longest wait for the window. It lets a burst pass, such as a key frame.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Time for which datagrams share a stripe, so that a burst stays in order.
 const STRIPE_TIME: Duration = Duration::from_millis(4);
+/// Bytes on substreams from which stripes are worth opening. The packet path needs a moment.
+const STRIPES_FROM: u64 = 8 << 10;
 
 /// The outgoing datagrams of a session.
 #[derive(Debug)]
 pub(crate) struct DatagramQueue {
+    pub(crate) packets: PacketPath,
     /// Bounded by the share of `loan`. Overflow: the new datagram is dropped.
     waiting: VecDeque<WaitingDatagram>,
     loan: Loan,
@@ -42,6 +46,7 @@ struct WaitingDatagram {
 impl DatagramQueue {
     pub(crate) fn new(loan: Loan) -> Self {
         Self {
+            packets: PacketPath::default(),
             waiting: VecDeque::new(),
             loan,
             flight: Flight::default(),
@@ -53,7 +58,7 @@ impl DatagramQueue {
     }
 
     pub(crate) fn push(&mut self, now: Time, channel: u32, body: Vec<u8>) {
-        if self.loan.bytes() <= self.loan.share() {
+        if !self.packets.send(now, channel, &body) && self.loan.bytes() <= self.loan.share() {
             self.loan.resize(self.loan.bytes() + HEADER + body.len());
             self.waiting.push_back(WaitingDatagram {
                 channel,
@@ -96,6 +101,10 @@ impl DatagramQueue {
     pub(crate) fn on_ack(&mut self, now: Time, position: u64) {
         self.acked = position.clamp(self.acked, self.sent);
         self.flight.on_acked(now, self.acked, Aim::Delay);
+    }
+
+    pub(crate) const fn wants_stripes(&self) -> bool {
+        self.sent >= STRIPES_FROM
     }
 
     /// Takes the datagrams in flight as lost, because a substream has ended.

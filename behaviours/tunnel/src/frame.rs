@@ -22,6 +22,7 @@
 //! | 15 | datagram | the bytes of all datagram frames so far. Extra: 0, and the body's length |
 //! | 16 | close | 0: unknown session; 1: stopping; 2: unused; 3: no path; otherwise a violation |
 //! | 17 | pong | the value of the last `ping` |
+//! | 18 | offer | the port of the sender's packets. The body is their key, 32 bytes |
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -34,6 +35,8 @@ use crate::cut::Cut;
 pub const HEADER: usize = 16;
 /// Size of a client's address, bytes.
 const ADDRESS: usize = 18;
+/// Size of the key in an offer, bytes.
+const KEY: usize = 32;
 const HELLO: u8 = 11;
 /// Stripes of a session. With a new one every 4 ms, each has 190 ms to repair a loss.
 const STRIPES: u8 = 48;
@@ -123,6 +126,7 @@ pub(crate) enum SessionFrame {
     Ack(Slot, u64),
     Ping(u64),
     Pong(u64),
+    Offer(u16),
     Datagram { length: u16, position: u64 },
     Close(Cut),
 }
@@ -159,6 +163,7 @@ impl SessionFrame {
             Self::Start(position) => header(12, [0; 3], 0, position),
             Self::Ack(slot, position) => header(13, [slot.0, 0, 0], 0, position),
             Self::Ping(time) => header(14, [0; 3], 0, time),
+            Self::Offer(port) => header(18, [0; 3], 0, port.into()),
             Self::Pong(time) => header(17, [0; 3], 0, time),
             Self::Datagram { length, position } => {
                 let [high, low] = length.to_be_bytes();
@@ -218,6 +223,7 @@ impl SessionFrame {
                 _ => Cut::Violation,
             }),
             17 => Self::Pong(value),
+            18 => Self::Offer(value.try_into().ok()?),
             _ => return None,
         };
         Some((u32::from_be_bytes([c0, c1, c2, c3]), frame))
@@ -228,6 +234,7 @@ impl SessionFrame {
         match self {
             Self::Logged(LaneFrame::Data(bytes)) => bytes,
             Self::Logged(LaneFrame::OpenFor(_)) => ADDRESS,
+            Self::Offer(_) => KEY,
             Self::Datagram { length, .. } => length as usize,
             Self::Logged(_)
             | Self::Start(_)

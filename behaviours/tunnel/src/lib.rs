@@ -22,6 +22,7 @@ mod datagrams;
 mod flight;
 mod frame;
 mod outbox;
+mod packets;
 mod paths;
 mod reader;
 mod session;
@@ -34,6 +35,7 @@ pub use self::{
     cut::Cut,
     frame::{HEADER, Hello, Slot, unknown_session},
     outbox::Wake,
+    packets::PacketOffer,
     paths::{Carrier, Connection, PathAction, Paths, Via},
     session::{Attachment, Opened, Session, Side},
 };

@@ -23,6 +23,7 @@ const TURN_MIN: usize = 4 << 10;
 pub enum Wake {
     Channel(u32),
     Substream(Slot),
+    Packets,
     Paths,
 }
 

@@ -185,6 +185,11 @@ impl<Id: Copy + Ord> Paths<Id> {
         self.via
     }
 
+    /// Whether the session should have a socket for packets.
+    pub fn wants_packets(&self, session: &Session) -> bool {
+        self.via == Via::Direct && session.has_datagrams()
+    }
+
     /// The longest time until the next [`Self::poll`]. New connections cause no wake.
     pub fn interval(&self, now: Time) -> Duration {
         let changed_at = self.outage.map_or(self.via_since, |outage| outage.since);
@@ -224,7 +229,7 @@ impl<Id: Copy + Ord> Paths<Id> {
         if let Some(on) = self.connection(Slot::URGENT)
             && on.carrier == Carrier::Quic
             && self.works(now, session, Slot::URGENT)
-            && session.has_datagrams()
+            && session.wants_stripes()
         {
             let missing = Slot::stripes().filter(|&slot| !session.is_attached(slot));
             for stripe in missing.take(STRIPES_OPENING_MAX) {

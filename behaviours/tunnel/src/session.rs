@@ -21,6 +21,7 @@ use crate::{
     datagrams::DatagramQueue,
     frame::{SessionFrame, Slot},
     outbox::{Outbox, Wake},
+    packets::PacketOffer,
 };
 
 /// Time without clients after which the dialler closes a session.
@@ -156,7 +157,7 @@ impl Session {
         }
         self.ping_at = now + PING_INTERVAL;
         self.channels.tick(now, &mut self.out);
-        self.send_datagrams(now);
+        self.probe_packets(now);
         if self.side == Side::Dialler {
             for lane in Slot::LANES {
                 self.send_unlogged(lane, &SessionFrame::Ping(now.as_micros()).encode(0));
@@ -177,6 +178,25 @@ impl Session {
         self.out.clear();
         let substreams = self.substreams.keys().copied().map(Wake::Substream);
         self.out.woken.extend(substreams.chain([Wake::Paths]));
+    }
+
+    /// Sets or removes this end's socket for packets. Each offer needs a fresh random key.
+    pub fn offer_packets(&mut self, now: Time, offer: Option<PacketOffer>) {
+        self.datagrams.packets.set_own(offer);
+        self.probe_packets(now);
+    }
+
+    /// Handles a packet that has come from `port` at the peer's address.
+    pub fn on_packet(&mut self, now: Time, port: u16, packet: &mut [u8]) {
+        if let Some((channel, body)) = self.datagrams.packets.receive(now, port, packet) {
+            self.channels.on_datagram(&mut self.out, channel, body);
+        }
+        self.send_datagrams(now);
+    }
+
+    /// The next packet for the socket, and the peer's port.
+    pub fn poll_packet(&mut self) -> Option<(Vec<u8>, u16)> {
+        self.datagrams.packets.pop()
     }
 
     pub fn poll_wake(&mut self) -> Option<Wake> {
@@ -219,7 +239,22 @@ impl Session {
         self.channels.has_datagrams()
     }
 
+    pub(crate) fn wants_stripes(&self) -> bool {
+        self.datagrams.wants_stripes() && self.has_datagrams()
+    }
+
+    fn probe_packets(&mut self, now: Time) {
+        if let Some(PacketOffer { port, key }) = self.datagrams.packets.probe(now) {
+            let header = SessionFrame::Offer(port).encode(0);
+            self.send_unlogged(Slot::URGENT, &[&header[..], &key].concat());
+        }
+        self.send_datagrams(now);
+    }
+
     fn send_datagrams(&mut self, now: Time) {
+        if self.datagrams.packets.has_packets() {
+            self.out.woken.insert(Wake::Packets);
+        }
         while let Some(frame) = self.datagrams.pop(now) {
             let slot = self
                 .datagrams

@@ -224,6 +224,10 @@ fn send_datagram(pair: &mut Pair, id: u32) {
 fn stalled_datagram_delays_no_other() {
     let (mut pair, ..) = connected(Carrier::Quic, 10);
     let id = pair.open(true);
+    for _ in 0..10 {
+        send_datagram(&mut pair, id);
+    }
+    pair.run(100);
     let mut pipes = pair.pipes.iter_mut();
     let first = pipes.find(|it| it.attachments[0].unwrap().slot == Slot::DATAGRAMS);
     first.unwrap().stalled_until = pair.now + Duration::from_secs(9);
@@ -232,7 +236,7 @@ fn stalled_datagram_delays_no_other() {
         pair.run(6);
     }
     pair.run(42);
-    assert_eq!(pair.received(1, id), 39_000);
+    assert_eq!(pair.received(1, id), 49_000);
 }
 
 #[test]

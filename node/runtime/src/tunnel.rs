@@ -28,6 +28,7 @@ mod hosts;
 mod legacy;
 mod listeners;
 mod muxer;
+mod packets;
 mod pipe;
 mod probe;
 mod program;

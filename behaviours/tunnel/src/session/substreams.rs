@@ -11,6 +11,7 @@ use crate::{
     flight::Aim,
     frame::{HEADER, Hello, LaneFrame, SessionFrame, Slot, decode_address},
     outbox::{Wake, length},
+    packets::PacketOffer,
     reader::{FrameReader, Piece},
 };
 
@@ -302,6 +303,13 @@ impl Session {
                     self.channels
                         .on_datagram(&mut self.out, piece.channel, &piece.body);
                 }
+                SessionFrame::Offer(port) => {
+                    let key = *piece.body.first_chunk().ok_or(Cut::Violation)?;
+                    self.datagrams
+                        .packets
+                        .on_offer(now, PacketOffer { port, key });
+                    self.send_datagrams(now);
+                }
                 SessionFrame::Close(cut) => return Err(cut),
             }
         }
@@ -331,6 +339,7 @@ impl Session {
         } else if let LaneFrame::Open(target) | LaneFrame::OpenFor(target) = frame {
             let is_new =
                 self.side == Side::Listener && self.channels.insert(&self.out, channel, target);
+            self.out.woken.extend(target.is_udp.then_some(Wake::Paths));
             let client = decode_address(body);
             self.opened.extend(is_new.then_some(Opened {
                 channel,

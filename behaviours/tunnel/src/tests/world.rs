@@ -203,6 +203,7 @@ impl Pair {
             let end = &mut self.ends[at];
             match end.woken.pop_first().or_else(|| end.session.poll_wake()) {
                 None => return,
+                Some(Wake::Packets) => panic!("no socket was offered"),
                 Some(Wake::Paths) => self.poll_paths(at),
                 Some(Wake::Substream(slot)) => self.transmit(at, slot),
                 Some(Wake::Channel(id)) => {

@@ -3,7 +3,7 @@
 //! These dials ignore the address book's backoff and overlap each other, because a dial that began
 //! during an outage may not notice its end for ten seconds.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use libp2p::{
     Multiaddr, PeerId,
@@ -16,6 +16,7 @@ use libp2p::{
 };
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_swarm::{
+    meter::Direction,
     peer_id,
     streams::{self, Inbound, Requested},
 };
@@ -64,6 +65,8 @@ pub(crate) struct PathControl<'a> {
 pub(crate) struct PathView {
     pub(crate) connections: Vec<Connection<ConnectionId>>,
     pub(crate) refused_at: Option<Time>,
+    /// The address with which the session may exchange packets.
+    pub(crate) packets_to: Option<IpAddr>,
 }
 
 impl Redials {
@@ -186,6 +189,7 @@ impl PathControl<'_> {
             });
         PathView {
             connections: connections.collect(),
+            packets_to: self.packets_to(peer),
             refused_at: self
                 .redials
                 .last
@@ -196,6 +200,18 @@ impl PathControl<'_> {
 
     pub(crate) fn is_direct(&self, peer: NodeId) -> bool {
         self.streams().reaches(peer)
+    }
+
+    fn packets_to(&self, peer: NodeId) -> Option<IpAddr> {
+        // Only a connection can hold its sender to the owner's download limit.
+        let limit = self.ctx.guard.traffic().meter().rate(Direction::Down);
+        let ends = self.streams().connections(peer).map(|(_, end)| end);
+        let direct = ends.filter(|end| !end.is_relayed());
+        // The lowest address, so that both nodes choose the same family.
+        let ip = direct
+            .filter_map(|end| ip_of(end.get_remote_address()))
+            .min()?;
+        (!ip.is_loopback() && limit.is_none_or(|it| it.is_default)).then_some(ip)
     }
 
     fn search(&mut self, peer: NodeId) {

@@ -187,7 +187,7 @@ mod tests {
         let mut due = Vec::new();
         for second in 0..130 {
             due.extend(warning.is_due().then_some(second));
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(due, [0, 60, 120]);
     }

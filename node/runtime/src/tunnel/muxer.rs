@@ -96,7 +96,20 @@ impl Muxer {
         result
     }
 
-    /// Like [`Self::with`], for the task of a substream. Returns `None` if that has been replaced.
+    /// Like [`Self::with`], and registers the calling task for `wake`.
+    pub(super) fn with_task<T>(
+        &self,
+        cx: &Context<'_>,
+        wake: Wake,
+        call: impl FnOnce(&mut Session) -> T,
+    ) -> T {
+        let mut state = self.lock();
+        let result = call(&mut state.session);
+        self.wake_others(&mut state, Some((wake, cx)));
+        result
+    }
+
+    /// The same for the task of a substream. Returns `None` if that has been replaced.
     pub(super) fn with_substream<T>(
         &self,
         cx: &Context<'_>,
@@ -183,11 +196,8 @@ impl Channel {
     }
 
     fn poll<T>(&self, cx: &Context<'_>, call: impl FnOnce(&mut Session, u32) -> T) -> T {
-        let mut state = self.muxer.lock();
-        let result = call(&mut state.session, self.id);
         self.muxer
-            .wake_others(&mut state, Some((Wake::Channel(self.id), cx)));
-        result
+            .with_task(cx, Wake::Channel(self.id), |session| call(session, self.id))
     }
 }
 

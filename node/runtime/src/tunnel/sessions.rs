@@ -14,6 +14,7 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{
     muxer::{Closer, Muxer},
+    packets::PacketSocket,
     substream,
 };
 use crate::runtime::{Handle, Level};
@@ -94,6 +95,7 @@ pub(super) async fn supervise(
     let _closer = Closer(muxer.clone());
     let mut paths = Paths::default();
     let mut opening = FuturesUnordered::new();
+    let mut packets: Option<PacketSocket> = None;
     while let Ok(view) = handle.ask(move |core| core.paths().view(peer)).await {
         let actions =
             muxer.with(|it| paths.poll(muxer.now(), it, &view.connections, view.refused_at));
@@ -111,6 +113,15 @@ pub(super) async fn supervise(
             break;
         }
         path.send_if_modified(|via| std::mem::replace(via, paths.via()) != paths.via());
+        let wanted = view
+            .packets_to
+            .filter(|_| muxer.with(|it| paths.wants_packets(it)));
+        packets.take_if(|socket| Some(socket.peer) != wanted);
+        if let Some(ip) = wanted.filter(|_| packets.is_none()) {
+            packets = PacketSocket::open(muxer.clone(), handle.traffic(), ip)
+                .await
+                .ok();
+        }
         if !actions.is_empty() {
             tracing::debug!(?peer, ?actions, "changing the paths of a tunnel");
             let requests = handle.ask(move |core| core.paths().apply(peer, actions));
