@@ -3,9 +3,9 @@
 //! A channel's frames stay in order across the lanes. It moves to the bulk lane behind an `after`
 //! frame, and back only when its frames there are acknowledged.
 
+use core::net::SocketAddr;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    net::SocketAddr,
     task::Poll,
     time::Duration,
 };
@@ -18,7 +18,7 @@ use crate::{
     cut::Cut,
     datagrams::DatagramQueue,
     frame::{LaneFrame, Slot, encode_address},
-    outbox::{Outbox, Wake},
+    outbox::{Outbox, SessionTask},
     window::{PREFIX, WINDOW_MIN, Window},
 };
 
@@ -235,7 +235,7 @@ impl Channels {
         let Some(state) = self.open.get_mut(&id) else {
             return true;
         };
-        out.woken.insert(Wake::Channel(id));
+        out.woken.insert(SessionTask::Channel(id));
         match frame {
             LaneFrame::Open(_) | LaneFrame::OpenFor(_) | LaneFrame::After(_) => return false,
             LaneFrame::Data(_) | LaneFrame::Release(_) if state.datagram.is_some() => return false,
@@ -256,7 +256,7 @@ impl Channels {
     pub(crate) fn on_datagram(&mut self, out: &mut Outbox, id: u32, body: &[u8]) {
         if let Some(state) = self.open.get_mut(&id).filter(|it| it.datagram.is_some()) {
             state.window.receive_datagram(body);
-            out.woken.insert(Wake::Channel(id));
+            out.woken.insert(SessionTask::Channel(id));
         }
     }
 
@@ -268,7 +268,8 @@ impl Channels {
                 .open
                 .get(id)
                 .is_none_or(|it| it.lane(out) == Slot::URGENT);
-            out.woken.extend(is_back.then_some(Wake::Channel(*id)));
+            out.woken
+                .extend(is_back.then_some(SessionTask::Channel(*id)));
             !is_back
         });
     }
@@ -292,7 +293,7 @@ impl Channels {
     pub(crate) fn close(&mut self, out: &mut Outbox, cut: Cut) {
         for (&id, state) in self.open.iter_mut().filter(|(_, it)| !it.is_complete()) {
             state.cut.get_or_insert(cut);
-            out.woken.insert(Wake::Channel(id));
+            out.woken.insert(SessionTask::Channel(id));
         }
     }
 
@@ -306,7 +307,7 @@ impl Channels {
 
     fn offer_turn(&self, out: &mut Outbox) {
         if let Some(&next) = self.waiting.front().filter(|_| out.turn().is_some()) {
-            out.woken.insert(Wake::Channel(next));
+            out.woken.insert(SessionTask::Channel(next));
         }
     }
 }

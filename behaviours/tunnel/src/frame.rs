@@ -24,7 +24,7 @@
 //! | 17 | pong | the value of the last `ping` |
 //! | 18 | offer | the port of the sender's packets. The body is their key, 32 bytes |
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use opus_core::OverlayId;
 use opus_site::routes::{Target, Unreached};

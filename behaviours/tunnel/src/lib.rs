@@ -26,6 +26,7 @@ mod packets;
 mod paths;
 mod reader;
 mod session;
+mod substream;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -34,8 +35,9 @@ pub use self::{
     budget::{Budget, Loan},
     cut::Cut,
     frame::{HEADER, Hello, Slot, unknown_session},
-    outbox::Wake,
+    outbox::SessionTask,
     packets::PacketOffer,
     paths::{Carrier, Connection, PathAction, Paths, Via},
-    session::{Attachment, Opened, Session, Side},
+    session::{Opened, Session, Side},
+    substream::SubstreamId,
 };

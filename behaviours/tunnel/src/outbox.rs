@@ -20,7 +20,7 @@ const TURN_MIN: usize = 4 << 10;
 
 /// A task whose last call may now have another result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wake {
+pub enum SessionTask {
     Channel(u32),
     Substream(Slot),
     Packets,
@@ -32,7 +32,7 @@ pub enum Wake {
 pub(crate) struct Outbox {
     /// Whether the peer acknowledges frames. Otherwise there is only the bulk lane.
     pub(crate) is_resumable: bool,
-    pub(crate) woken: BTreeSet<Wake>,
+    pub(crate) woken: BTreeSet<SessionTask>,
     lanes: [LaneLog; 2],
     /// The window of the bulk lane.
     pub(crate) flight: Flight,
@@ -70,7 +70,7 @@ impl Outbox {
         log.queue.reserve(HEADER + body.len());
         log.queue.extend_from_slice(&frame.encode(channel));
         log.queue.extend_from_slice(body);
-        self.woken.insert(Wake::Substream(lane));
+        self.woken.insert(SessionTask::Substream(lane));
         log.sent + log.queue.len() as u64
     }
 

@@ -11,7 +11,8 @@ use opus_core::Time;
 use crate::{
     cut::Cut,
     frame::Slot,
-    session::{Attachment, Session, Side},
+    session::{Session, Side},
+    substream::SubstreamId,
 };
 
 /// Silence after which a lane has lost its path: two intervals between pings.
@@ -109,7 +110,7 @@ impl<Id> Default for Paths<Id> {
 
 impl<Id: Copy + Ord> Paths<Id> {
     /// Decides from the current `connections`, and from the time of the last refused dial. Call it
-    /// after [`Self::interval`], and after each `Wake::Paths`.
+    /// after [`Self::interval`], and after each `SessionTask::Paths`.
     pub fn poll(
         &mut self,
         now: Time,
@@ -168,7 +169,7 @@ impl<Id: Copy + Ord> Paths<Id> {
         session: &mut Session,
         slot: Slot,
         on: Connection<Id>,
-    ) -> Option<Attachment> {
+    ) -> Option<SubstreamId> {
         if slot.is_lane() {
             if !self.prefers(now, session, slot, on) {
                 return None;
@@ -246,14 +247,13 @@ impl<Id: Copy + Ord> Paths<Id> {
         connections: &[Connection<Id>],
         actions: &mut Vec<PathAction<Id>>,
     ) {
-        // If one lane works, the other can join it.
         if !Slot::LANES
             .iter()
             .any(|&lane| self.works(now, session, lane))
         {
             self.via = Via::Waiting;
-            actions.push(PathAction::Search);
         }
+        actions.push(PathAction::Search);
         if let Some(outage) = self.outage.as_mut().filter(|it| now >= it.check_at) {
             outage.check_at = now + SILENCE;
             actions.push(PathAction::Check);

@@ -2,9 +2,9 @@
 
 mod substreams;
 
+use core::net::SocketAddr;
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::SocketAddr,
     task::Poll,
     time::Duration,
 };
@@ -12,16 +12,15 @@ use std::{
 use opus_core::Time;
 use opus_site::routes::{Target, Unreached};
 
-pub use self::substreams::Attachment;
-use self::substreams::{Receipt, SubstreamState};
 use crate::{
     budget::Budget,
     channels::Channels,
     cut::Cut,
     datagrams::DatagramQueue,
     frame::{SessionFrame, Slot},
-    outbox::{Outbox, Wake},
+    outbox::{Outbox, SessionTask},
     packets::PacketOffer,
+    substream::{Receipt, SubstreamState},
 };
 
 /// Time without clients after which the dialler closes a session.
@@ -98,7 +97,7 @@ impl Session {
         }
         self.used_at = now;
         if target.is_udp {
-            self.out.woken.insert(Wake::Paths);
+            self.out.woken.insert(SessionTask::Paths);
         }
         Some(self.channels.open(&mut self.out, target, client))
     }
@@ -143,7 +142,7 @@ impl Session {
         self.channels.remove(&mut self.out, channel);
     }
 
-    /// Sends pings, frees unused memory, and ends an unused session. Call it at least once a second.
+    /// Sends pings, frees memory, and ends an unused session. Call it at least once a second.
     pub fn tick(&mut self, now: Time) {
         if self.is_used() {
             self.used_at = now;
@@ -151,7 +150,9 @@ impl Session {
             self.close(Cut::Unused);
         }
         // Closing a connection locally does not wake its readers.
-        self.out.woken.extend(Slot::LANES.map(Wake::Substream));
+        self.out
+            .woken
+            .extend(Slot::LANES.map(SessionTask::Substream));
         if now < self.ping_at {
             return;
         }
@@ -176,8 +177,10 @@ impl Session {
         self.end = Some(cut);
         self.channels.close(&mut self.out, cut);
         self.out.clear();
-        let substreams = self.substreams.keys().copied().map(Wake::Substream);
-        self.out.woken.extend(substreams.chain([Wake::Paths]));
+        let substreams = self.substreams.keys().copied().map(SessionTask::Substream);
+        self.out
+            .woken
+            .extend(substreams.chain([SessionTask::Paths]));
     }
 
     /// Sets or removes this end's socket for packets. Each offer needs a fresh random key.
@@ -199,7 +202,7 @@ impl Session {
         self.datagrams.packets.pop()
     }
 
-    pub fn poll_wake(&mut self) -> Option<Wake> {
+    pub fn poll_wake(&mut self) -> Option<SessionTask> {
         self.out.woken.pop_first()
     }
 
@@ -253,7 +256,7 @@ impl Session {
 
     fn send_datagrams(&mut self, now: Time) {
         if self.datagrams.packets.has_packets() {
-            self.out.woken.insert(Wake::Packets);
+            self.out.woken.insert(SessionTask::Packets);
         }
         while let Some(frame) = self.datagrams.pop(now) {
             let slot = self

@@ -229,7 +229,7 @@ fn stalled_datagram_delays_no_other() {
     }
     pair.run(100);
     let mut pipes = pair.pipes.iter_mut();
-    let first = pipes.find(|it| it.attachments[0].unwrap().slot == Slot::DATAGRAMS);
+    let first = pipes.find(|it| it.substreams[0].unwrap().slot == Slot::DATAGRAMS);
     first.unwrap().stalled_until = pair.now + Duration::from_secs(9);
     for _ in 0..40 {
         send_datagram(&mut pair, id);

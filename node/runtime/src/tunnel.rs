@@ -52,7 +52,10 @@ use opus_ipc::tunnel::Tunnel;
 use opus_site::routes::Replica;
 pub use opus_site::routes::{Target, Unreached};
 pub use opus_tunnel::Via;
-use tokio::{net::TcpStream, sync::watch};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
 
 pub(crate) use self::socket::has_left;
 use self::{
@@ -121,6 +124,11 @@ impl Tunnels {
     pub(crate) fn new(handle: Handle) -> Self {
         let shared = Arc::default();
         Self { handle, shared }
+    }
+
+    /// Returns the next client of `listener` and its address. Errors: the socket does not listen.
+    pub async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+        self.clients().accept(&self.handle, listener).await
     }
 
     /// Waits until the limits admit another client.

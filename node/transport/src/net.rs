@@ -4,6 +4,7 @@ pub mod addr;
 mod ahead;
 pub mod behaviour;
 pub mod book;
+mod connections;
 pub mod contacts;
 pub mod contain;
 mod corrected;
@@ -28,5 +29,6 @@ pub use self::{
         Behaviour, BehaviourEvent, ControlEvent, KAD_RECORD_TTL, KAD_RECORDS_MAX, LinksEvent,
         Machines, NetOptions, OpusEvent, PublicQuota, ReachEvent,
     },
-    transport::{Connections, Guard},
+    connections::Connections,
+    transport::Guard,
 };

@@ -10,9 +10,10 @@ use crate::{
     cut::Cut,
     flight::Aim,
     frame::{HEADER, Hello, LaneFrame, SessionFrame, Slot, decode_address},
-    outbox::{Wake, length},
+    outbox::{SessionTask, length},
     packets::PacketOffer,
-    reader::{FrameReader, Piece},
+    reader::Piece,
+    substream::{SubstreamId, SubstreamState},
 };
 
 /// Bytes of the urgent lane, or of datagrams, that get an acknowledgement of their own.
@@ -22,64 +23,9 @@ const UNLOGGED_MAX: usize = 1 << 20;
 /// Backlog, plus a few frames for each channel, above which the peer has stopped reading.
 const BACKLOG_MAX: usize = 2 << 20;
 
-/// Identifies a substream of a session, until another one replaces it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attachment {
-    pub slot: Slot,
-    generation: u32,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct SubstreamState {
-    generation: u32,
-    reader: FrameReader,
-    /// The position of the current or next logged frame.
-    position: u64,
-    /// Frames that are lost with this substream.
-    unlogged: Vec<u8>,
-    /// The value of the ping to answer.
-    ping: Option<u64>,
-    /// Whether the first ping has left, which measures the path before data queues on it.
-    has_pinged: bool,
-}
-
-/// What has arrived of one lane, or of the datagrams.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Receipt {
-    /// The position up to which bytes were handled. It may lie within a body.
-    handled: u64,
-    /// The end of the last whole frame.
-    whole: u64,
-    acked: u64,
-    /// The position of the urgent lane that the next frame waits for.
-    after: u64,
-    /// The generation of the lane's newest substream.
-    generation: u32,
-    /// When the lane last proved to work.
-    heard_at: Time,
-}
-
-impl Receipt {
-    pub(super) fn new(now: Time) -> Self {
-        Self {
-            heard_at: now,
-            ..Self::default()
-        }
-    }
-
-    fn ack(&mut self, slot: Slot) -> [u8; HEADER] {
-        self.acked = self.whole;
-        SessionFrame::Ack(slot, self.whole).encode(0)
-    }
-
-    const fn unacked(&self) -> u64 {
-        self.whole - self.acked
-    }
-}
-
 impl Session {
-    /// Attaches a substream that this end has opened, or the only one of version 2 as the bulk lane.
-    pub fn attach(&mut self, slot: Slot, is_shared: bool) -> Attachment {
+    /// Attaches a substream that this end has opened, or that of version 2 as the bulk lane.
+    pub fn attach(&mut self, slot: Slot, is_shared: bool) -> SubstreamId {
         self.generation = self.generation.saturating_add(1);
         let hello = Hello {
             session: self.id.unwrap_or(0),
@@ -92,7 +38,7 @@ impl Session {
     }
 
     /// Attaches a substream that the dialler has opened, unless a newer one has overtaken it.
-    pub fn accept(&mut self, hello: Hello) -> Option<Attachment> {
+    pub fn accept(&mut self, hello: Hello) -> Option<SubstreamId> {
         let newest = if hello.slot.is_lane() {
             self.receipts[hello.slot.index()].generation
         } else {
@@ -105,21 +51,21 @@ impl Session {
     }
 
     /// Forgets a substream that has ended.
-    pub fn detach(&mut self, attachment: Attachment) {
-        if self.is_current(attachment) {
-            self.clear_slot(attachment.slot);
+    pub fn detach(&mut self, substream: SubstreamId) {
+        if self.is_current(substream) {
+            self.clear_slot(substream.slot);
         }
     }
 
     /// Whether a substream is still needed.
-    pub fn is_current(&self, attachment: Attachment) -> bool {
-        let current = self.substreams.get(&attachment.slot);
-        current.is_some_and(|it| it.generation == attachment.generation)
+    pub fn is_current(&self, substream: SubstreamId) -> bool {
+        let current = self.substreams.get(&substream.slot);
+        current.is_some_and(|it| it.generation == substream.generation)
     }
 
     /// The next bytes for a substream, which must be written before the next call. May be empty.
-    pub fn transmit(&mut self, now: Time, attachment: Attachment) -> Bytes {
-        let Attachment { slot, generation } = attachment;
+    pub fn transmit(&mut self, now: Time, substream: SubstreamId) -> Bytes {
+        let SubstreamId { slot, generation } = substream;
         let state = self.substreams.get_mut(&slot);
         let Some(state) = state.filter(|it| it.generation == generation) else {
             return Bytes::new();
@@ -154,28 +100,28 @@ impl Session {
     }
 
     /// Handles bytes of a substream, and returns how many it took. The rest must wait for a wake.
-    pub fn receive(&mut self, now: Time, attachment: Attachment, input: &[u8]) -> usize {
-        if !self.is_current(attachment) || self.end.is_some() {
+    pub fn receive(&mut self, now: Time, substream: SubstreamId, input: &[u8]) -> usize {
+        if !self.is_current(substream) || self.end.is_some() {
             return input.len();
         }
         self.is_new = false;
-        if attachment.slot.is_lane() {
-            self.receipts[attachment.slot.index()].heard_at = now;
+        if substream.slot.is_lane() {
+            self.receipts[substream.slot.index()].heard_at = now;
         }
         let was_blocked = self.is_bulk_blocked();
         let mut rest = input;
-        if let Err(cut) = self.read_frames(now, attachment.slot, &mut rest) {
+        if let Err(cut) = self.read_frames(now, substream.slot, &mut rest) {
             self.close(cut);
         }
         if self.out.unbounded_backlog() > BACKLOG_MAX + 8 * HEADER * self.clients() {
             self.close(Cut::Violation);
         }
         if was_blocked && !self.is_bulk_blocked() {
-            self.out.woken.insert(Wake::Substream(Slot::BULK));
+            self.out.woken.insert(SessionTask::Substream(Slot::BULK));
         }
         for of in [Slot::URGENT, Slot::BULK, Slot::DATAGRAMS] {
             let lane = self.due_ack(of);
-            self.out.woken.extend(lane.map(Wake::Substream));
+            self.out.woken.extend(lane.map(SessionTask::Substream));
         }
         input.len() - rest.len()
     }
@@ -184,7 +130,9 @@ impl Session {
         if self.substreams.remove(&slot).is_none() {
             return;
         }
-        self.out.woken.extend([Wake::Substream(slot), Wake::Paths]);
+        self.out
+            .woken
+            .extend([SessionTask::Substream(slot), SessionTask::Paths]);
         self.datagrams.restart();
         if !self.out.is_resumable {
             self.close(Cut::NotResumable);
@@ -208,11 +156,11 @@ impl Session {
             && let Some(state) = self.substreams.get_mut(&slot)
         {
             state.unlogged.extend_from_slice(frame);
-            self.out.woken.insert(Wake::Substream(slot));
+            self.out.woken.insert(SessionTask::Substream(slot));
         }
     }
 
-    fn install(&mut self, hello: Hello, greeting: &[u8]) -> Attachment {
+    fn install(&mut self, hello: Hello, greeting: &[u8]) -> SubstreamId {
         let Hello {
             slot, generation, ..
         } = hello;
@@ -242,8 +190,10 @@ impl Session {
             self.datagrams.restart();
         }
         self.substreams.insert(slot, state);
-        self.out.woken.extend([Wake::Substream(slot), Wake::Paths]);
-        Attachment { slot, generation }
+        self.out
+            .woken
+            .extend([SessionTask::Substream(slot), SessionTask::Paths]);
+        SubstreamId { slot, generation }
     }
 
     /// The lane that must acknowledge the bytes of `of` now, if any.
@@ -295,7 +245,7 @@ impl Session {
                 }
                 SessionFrame::Ping(time) => {
                     state.ping = Some(time);
-                    self.out.woken.insert(Wake::Substream(slot));
+                    self.out.woken.insert(SessionTask::Substream(slot));
                 }
                 SessionFrame::Datagram { position, .. } => {
                     let receipt = &mut self.receipts[Slot::DATAGRAMS.index()];
@@ -339,7 +289,9 @@ impl Session {
         } else if let LaneFrame::Open(target) | LaneFrame::OpenFor(target) = frame {
             let is_new =
                 self.side == Side::Listener && self.channels.insert(&self.out, channel, target);
-            self.out.woken.extend(target.is_udp.then_some(Wake::Paths));
+            self.out
+                .woken
+                .extend(target.is_udp.then_some(SessionTask::Paths));
             let client = decode_address(body);
             self.opened.extend(is_new.then_some(Opened {
                 channel,

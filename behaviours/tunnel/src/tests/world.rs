@@ -13,8 +13,8 @@ use opus_site::routes::Target;
 use rand::RngExt;
 
 use crate::{
-    Attachment, Budget, Carrier, Connection, Cut, HEADER, Hello, PathAction, Paths, Session, Side,
-    Slot, Wake,
+    Budget, Carrier, Connection, Cut, HEADER, Hello, PathAction, Paths, Session, SessionTask, Side,
+    Slot, SubstreamId,
 };
 
 const STEP: Duration = Duration::from_millis(2);
@@ -35,7 +35,7 @@ pub(super) struct TestEnd {
     pub(super) paths: Paths<usize>,
     pub(super) programs: BTreeMap<u32, TestProgram>,
     pub(super) actions: Vec<PathAction<usize>>,
-    woken: BTreeSet<Wake>,
+    woken: BTreeSet<SessionTask>,
     poll_at: Time,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct TestWire {
 /// A substream. Each queue holds the bytes on their way to that end.
 pub(super) struct TestPipe {
     wire: usize,
-    pub(super) attachments: [Option<Attachment>; 2],
+    pub(super) substreams: [Option<SubstreamId>; 2],
     queues: [VecDeque<(Time, Vec<u8>)>; 2],
     is_blocked: [bool; 2],
     pub(super) stalled_until: Time,
@@ -107,8 +107,8 @@ impl Pair {
     pub(super) fn disconnect(&mut self, id: usize) {
         self.wires.remove(&id);
         for pipe in self.pipes.extract_if(.., |pipe| pipe.wire == id) {
-            for (end, attachment) in self.ends.iter_mut().zip(pipe.attachments) {
-                attachment.inspect(|&it| end.session.detach(it));
+            for (end, substream) in self.ends.iter_mut().zip(pipe.substreams) {
+                substream.inspect(|&it| end.session.detach(it));
             }
         }
     }
@@ -125,7 +125,7 @@ impl Pair {
     }
 
     pub(super) fn program(&mut self, end: usize, id: u32) -> &mut TestProgram {
-        self.ends[end].woken.insert(Wake::Channel(id));
+        self.ends[end].woken.insert(SessionTask::Channel(id));
         self.ends[end].programs.entry(id).or_default()
     }
 
@@ -170,13 +170,13 @@ impl Pair {
                 && !self.wires[&pipe.wire].is_silent
             {
                 let mut taken = HEADER;
-                if let Some(attachment) = pipe.attachments[to] {
-                    taken = end.session.receive(self.now, attachment, bytes);
+                if let Some(substream) = pipe.substreams[to] {
+                    taken = end.session.receive(self.now, substream, bytes);
                     pipe.is_blocked[to] = taken < bytes.len();
                 } else {
                     let hello = Hello::decode(*bytes.first_chunk().unwrap()).unwrap();
-                    pipe.attachments[to] = end.session.accept(hello);
-                    pipe.is_blocked[to] = pipe.attachments[to].is_none();
+                    pipe.substreams[to] = end.session.accept(hello);
+                    pipe.is_blocked[to] = pipe.substreams[to].is_none();
                 }
                 bytes.drain(..taken);
                 if bytes.is_empty() {
@@ -203,10 +203,10 @@ impl Pair {
             let end = &mut self.ends[at];
             match end.woken.pop_first().or_else(|| end.session.poll_wake()) {
                 None => return,
-                Some(Wake::Packets) => panic!("no socket was offered"),
-                Some(Wake::Paths) => self.poll_paths(at),
-                Some(Wake::Substream(slot)) => self.transmit(at, slot),
-                Some(Wake::Channel(id)) => {
+                Some(SessionTask::Packets) => panic!("no socket was offered"),
+                Some(SessionTask::Paths) => self.poll_paths(at),
+                Some(SessionTask::Substream(slot)) => self.transmit(at, slot),
+                Some(SessionTask::Channel(id)) => {
                     if let Some(program) = end.programs.get_mut(&id) {
                         program.run(self.now, &mut end.session, id);
                     }
@@ -232,11 +232,11 @@ impl Pair {
             if let PathAction::Open(slot, on) = action
                 && slot != Slot::QUERY
                 && !self.wires[&on.id].is_silent
-                && let Some(attachment) = end.paths.on_opened(self.now, &mut end.session, slot, on)
+                && let Some(substream) = end.paths.on_opened(self.now, &mut end.session, slot, on)
             {
                 self.pipes.push(TestPipe {
                     wire: on.id,
-                    attachments: [Some(attachment), None],
+                    substreams: [Some(substream), None],
                     queues: Default::default(),
                     is_blocked: [false; 2],
                     stalled_until: Time::ZERO,
@@ -249,9 +249,9 @@ impl Pair {
     fn transmit(&mut self, from: usize, slot: Slot) {
         for pipe in &mut self.pipes {
             let wire = self.wires.get_mut(&pipe.wire).unwrap();
-            while let Some(attachment) = pipe.attachments[from].filter(|it| it.slot == slot) {
+            while let Some(substream) = pipe.substreams[from].filter(|it| it.slot == slot) {
                 pipe.is_blocked[from] = false;
-                let bytes = self.ends[from].session.transmit(self.now, attachment);
+                let bytes = self.ends[from].session.transmit(self.now, substream);
                 if bytes.is_empty() {
                     break;
                 }

@@ -41,12 +41,12 @@ const CIRCUITS_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) struct Redials {
     /// A few entries for each tunnel without a path.
-    last: BTreeMap<(PeerId, Step), Time>,
+    last: BTreeMap<(PeerId, RedialStep), Time>,
     dials: Bucket,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
+enum RedialStep {
     Introduce,
     Direct,
     Circuit,
@@ -85,7 +85,7 @@ impl Redials {
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: Option<PeerId>, error: &DialError) {
         // The transports hide the error's kind behind several layers.
         if let (Some(peer), DialError::Transport(errors)) = (peer, error)
-            && self.last.contains_key(&(peer, Step::Direct))
+            && self.last.contains_key(&(peer, RedialStep::Direct))
             && errors.iter().any(|(at, error)| {
                 !is_relayed(at)
                     && innermost(error)
@@ -93,7 +93,7 @@ impl Redials {
                         .contains("connection refused")
             })
         {
-            self.last.insert((peer, Step::Refusal), now);
+            self.last.insert((peer, RedialStep::Refusal), now);
         }
     }
 
@@ -102,10 +102,11 @@ impl Redials {
     }
 
     /// Records a step, unless it is too early for it.
-    fn begin(&mut self, now: Time, peer: PeerId, step: Step) -> bool {
+    fn begin(&mut self, now: Time, peer: PeerId, step: RedialStep) -> bool {
         let last = self.last.get(&(peer, step));
-        let is_due = last.is_none_or(|&at| step != Step::Lookup && now.since(at) >= DIAL_INTERVAL)
-            && (step == Step::Introduce || self.dials.take(now));
+        let is_due = last
+            .is_none_or(|&at| step != RedialStep::Lookup && now.since(at) >= DIAL_INTERVAL)
+            && (step == RedialStep::Introduce || self.dials.take(now));
         if is_due {
             self.last.insert((peer, step), now);
         }
@@ -128,7 +129,7 @@ impl PathControl<'_> {
     pub(crate) fn introduce(&mut self, to: &Contact, service: OverlayId) {
         if !self
             .redials
-            .begin(self.ctx.now(), peer_id(&to.id), Step::Introduce)
+            .begin(self.ctx.now(), peer_id(&to.id), RedialStep::Introduce)
         {
             return;
         }
@@ -193,7 +194,7 @@ impl PathControl<'_> {
             refused_at: self
                 .redials
                 .last
-                .get(&(peer_id(&peer), Step::Refusal))
+                .get(&(peer_id(&peer), RedialStep::Refusal))
                 .copied(),
         }
     }
@@ -223,12 +224,12 @@ impl PathControl<'_> {
                     .take_while(|it| !matches!(it, Protocol::P2p(_)));
                 let mut addresses = self.direct_addresses(relay);
                 addresses.push(parts.collect());
-                self.dial(relay, Step::Direct, addresses, Endpoint::Dialer);
+                self.dial(relay, RedialStep::Direct, addresses, Endpoint::Dialer);
             }
         }
         if self
             .redials
-            .begin(self.ctx.now(), peer_id(&peer), Step::Lookup)
+            .begin(self.ctx.now(), peer_id(&peer), RedialStep::Lookup)
         {
             self.ctx.find_peers_near(peer_id(&peer));
         }
@@ -239,7 +240,7 @@ impl PathControl<'_> {
         let id = peer_id(&peer);
         self.dial(
             id,
-            Step::Direct,
+            RedialStep::Direct,
             self.direct_addresses(id),
             Endpoint::Dialer,
         );
@@ -248,7 +249,7 @@ impl PathControl<'_> {
             let mut relays = self.relays_of(peer);
             relays.retain(|(relay, _)| self.ctx.peers.has(relay));
             let circuits = relays.into_iter().map(|(_, circuit)| circuit).collect();
-            self.dial(id, Step::Circuit, circuits, Endpoint::Dialer);
+            self.dial(id, RedialStep::Circuit, circuits, Endpoint::Dialer);
         }
     }
 
@@ -280,11 +281,11 @@ impl PathControl<'_> {
             addresses.retain(|it| ip_of(it) == ip_of(&address));
         }
         if !self.ctx.guard.traffic().is_narrow() {
-            self.dial(peer_id(&peer), Step::Add, addresses, role_override);
+            self.dial(peer_id(&peer), RedialStep::Add, addresses, role_override);
         }
     }
 
-    fn dial(&mut self, peer: PeerId, step: Step, addresses: Vec<Multiaddr>, role: Endpoint) {
+    fn dial(&mut self, peer: PeerId, step: RedialStep, addresses: Vec<Multiaddr>, role: Endpoint) {
         if addresses.is_empty() || !self.redials.begin(self.ctx.now(), peer, step) {
             return;
         }

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Tunnels, socket};
+use super::socket;
 use crate::runtime::{Handle, Level};
 
 /// Minimum time between two log lines about one limit.
@@ -114,19 +114,20 @@ impl Clients {
         let idle_s = self.idle_s.load(Relaxed);
         (idle_s > 0).then(|| Duration::from_secs(idle_s))
     }
-}
 
-impl Tunnels {
-    /// Returns the next client of `listener` and its address. Logs a lack of descriptors, and waits
-    /// for its end. Errors: the socket does not listen.
-    pub async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    /// Accepts a client. Logs a lack of descriptors, and waits for its end.
+    pub(super) async fn accept(
+        &self,
+        handle: &Handle,
+        listener: &TcpListener,
+    ) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             let error = match socket::accept(listener).await {
                 Err(error) if error.kind() != io::ErrorKind::InvalidInput => error,
                 done => return done,
             };
             let at = listener.local_addr()?;
-            self.clients().accept_warning.log(self.handle(), || {
+            self.accept_warning.log(handle, || {
                 format!("failed to accept clients at {at}: {error}; check the limit on files")
             });
             sleep(RECHECK_INTERVAL).await;

@@ -13,7 +13,7 @@ use opus_core::Time;
 use opus_site::routes::{Target, Unreached};
 use opus_swarm::Clock;
 use opus_transport::traffic::{Payload, Traffic};
-use opus_tunnel::{Attachment, Budget, Cut, Opened, Session, Side, Wake};
+use opus_tunnel::{Budget, Cut, Opened, Session, SessionTask, Side, SubstreamId};
 use tokio::sync::Notify;
 
 use super::end::{Chunk, End, Space};
@@ -32,7 +32,7 @@ struct SharedSession {
 struct MuxerState {
     session: Session,
     /// The task of each channel and of each slot.
-    tasks: BTreeMap<Wake, Waker>,
+    tasks: BTreeMap<SessionTask, Waker>,
 }
 
 /// One client's channel.
@@ -100,7 +100,7 @@ impl Muxer {
     pub(super) fn with_task<T>(
         &self,
         cx: &Context<'_>,
-        wake: Wake,
+        wake: SessionTask,
         call: impl FnOnce(&mut Session) -> T,
     ) -> T {
         let mut state = self.lock();
@@ -113,15 +113,18 @@ impl Muxer {
     pub(super) fn with_substream<T>(
         &self,
         cx: &Context<'_>,
-        attachment: Attachment,
+        substream: SubstreamId,
         call: impl FnOnce(&mut Session) -> T,
     ) -> Option<T> {
         let mut state = self.lock();
-        if !state.session.is_current(attachment) {
+        if !state.session.is_current(substream) {
             return None;
         }
         let result = call(&mut state.session);
-        self.wake_others(&mut state, Some((Wake::Substream(attachment.slot), cx)));
+        self.wake_others(
+            &mut state,
+            Some((SessionTask::Substream(substream.slot), cx)),
+        );
         let opened: Vec<Opened> = std::iter::from_fn(|| state.session.poll_opened()).collect();
         drop(state);
         if let Some(accept) = &self.0.acceptor {
@@ -142,9 +145,9 @@ impl Muxer {
     }
 
     /// Wakes the affected tasks other than the `caller`, which is registered for later wakes.
-    fn wake_others(&self, state: &mut MuxerState, caller: Option<(Wake, &Context<'_>)>) {
+    fn wake_others(&self, state: &mut MuxerState, caller: Option<(SessionTask, &Context<'_>)>) {
         while let Some(wake) = state.session.poll_wake() {
-            if wake == Wake::Paths {
+            if wake == SessionTask::Paths {
                 self.0.paths.notify_one();
             } else if caller.is_none_or(|(own, _)| own != wake)
                 && let Some(task) = state.tasks.get(&wake)
@@ -197,7 +200,9 @@ impl Channel {
 
     fn poll<T>(&self, cx: &Context<'_>, call: impl FnOnce(&mut Session, u32) -> T) -> T {
         self.muxer
-            .with_task(cx, Wake::Channel(self.id), |session| call(session, self.id))
+            .with_task(cx, SessionTask::Channel(self.id), |session| {
+                call(session, self.id)
+            })
     }
 }
 
@@ -234,7 +239,7 @@ impl Drop for Channel {
     fn drop(&mut self) {
         let mut state = self.muxer.lock();
         state.session.remove(self.id);
-        state.tasks.remove(&Wake::Channel(self.id));
+        state.tasks.remove(&SessionTask::Channel(self.id));
         self.muxer.wake_others(&mut state, None);
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use opus_swarm::meter::{Direction, Gate, Priority, Transport};
 use opus_transport::{task::spawn, traffic::Traffic};
-use opus_tunnel::{PacketOffer, Session, Wake};
+use opus_tunnel::{PacketOffer, Session, SessionTask};
 use rand::{TryRng, rngs::SysRng};
 use socket2::SockRef;
 use tokio::{io::ReadBuf, net::UdpSocket, task::AbortHandle};
@@ -81,7 +81,7 @@ impl PacketDriver {
         loop {
             while let Some((packet, port)) =
                 self.muxer
-                    .with_task(cx, Wake::Packets, Session::poll_packet)
+                    .with_task(cx, SessionTask::Packets, Session::poll_packet)
             {
                 // A packet that cannot leave at once is dropped.
                 let to = SocketAddr::new(self.peer, port).into();

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use opus_tunnel::{Attachment, Slot};
+use opus_tunnel::{Slot, SubstreamId};
 use tokio::{task::coop, time::timeout};
 
 use super::muxer::{Closer, Muxer};
@@ -27,29 +27,29 @@ const TICK: Duration = Duration::from_secs(1);
 /// Carries frames until the substream ends or is replaced, or the session ends.
 pub(super) async fn run(
     muxer: Muxer,
-    attachment: Attachment,
+    substream: SubstreamId,
     socket: impl AsyncRead + AsyncWrite + Unpin,
 ) {
-    let size = if attachment.slot == Slot::BULK {
+    let size = if substream.slot == Slot::BULK {
         READ_BYTES_BULK
     } else {
         READ_BYTES
     };
     let mut driver = Driver {
         muxer: &muxer,
-        attachment,
+        substream,
         socket,
         input: vec![0; size],
         unhandled: 0..0,
         output: Bytes::new(),
     };
     let error = poll_fn(|cx| driver.poll(cx)).await;
-    tracing::debug!(?attachment, %error, "tunnel substream ended");
+    tracing::debug!(?substream, %error, "tunnel substream ended");
     let last = muxer.with(|session| {
         let last = session
             .end()
-            .map(|_| session.transmit(muxer.now(), attachment));
-        session.detach(attachment);
+            .map(|_| session.transmit(muxer.now(), substream));
+        session.detach(substream);
         last
     });
     if let Some(last) = last.filter(|last| !last.is_empty()) {
@@ -60,8 +60,8 @@ pub(super) async fn run(
 /// Runs a session of version 2. When this ends or is dropped, all channels are cut.
 pub(super) async fn run_alone(muxer: Muxer, socket: impl AsyncRead + AsyncWrite + Unpin) {
     let _closer = Closer(muxer.clone());
-    let attachment = muxer.with(|session| session.attach(Slot::BULK, true));
-    let mut running = pin!(run(muxer.clone(), attachment, socket));
+    let substream = muxer.with(|session| session.attach(Slot::BULK, true));
+    let mut running = pin!(run(muxer.clone(), substream, socket));
     while timeout(TICK, &mut running).await.is_err() {
         muxer.with(|session| session.tick(muxer.now()));
     }
@@ -79,7 +79,7 @@ pub(super) async fn finish(mut socket: impl AsyncRead + AsyncWrite + Unpin, last
 
 struct Driver<'a, T> {
     muxer: &'a Muxer,
-    attachment: Attachment,
+    substream: SubstreamId,
     socket: T,
     input: Vec<u8>,
     /// The part of `input` that the session has not taken.
@@ -112,13 +112,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Driver<'_, T> {
         }
         let input = &self.input[self.unhandled.clone()];
         let mut taken = 0;
-        let end = self.muxer.with_substream(cx, self.attachment, |session| {
+        let end = self.muxer.with_substream(cx, self.substream, |session| {
             let now = self.muxer.now();
             if !input.is_empty() {
-                taken = session.receive(now, self.attachment, input);
+                taken = session.receive(now, self.substream, input);
             }
             if self.output.is_empty() && session.end().is_none() {
-                self.output = session.transmit(now, self.attachment);
+                self.output = session.transmit(now, self.substream);
             }
             session.end()
         });

@@ -25,7 +25,7 @@ use libp2p::{
     },
 };
 
-use super::transport::Connections;
+use super::connections::Connections;
 
 type Handshake = <Connections as Transport>::Dial;
 type Polled<T> = Poll<io::Result<T>>;

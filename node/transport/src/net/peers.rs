@@ -200,6 +200,11 @@ impl Behaviour {
         self.testers.insert(server, now);
     }
 
+    /// Ends that expectation after a failed test, so that the server's next connection is kept.
+    pub fn forget_dial_back(&mut self, server: PeerId) {
+        self.testers.remove(&server);
+    }
+
     /// Schedules an immediate mesh check, for example after new addresses were learned.
     pub fn maintain_now(&mut self) {
         self.check_timer = Delay::new(Duration::ZERO);

@@ -18,7 +18,7 @@ use libp2p::{
         Transport,
         muxing::StreamMuxerBox,
         transport::{
-            Boxed, DialOpts, ListenerId, PortUse, TransportError, TransportEvent,
+            DialOpts, ListenerId, PortUse, TransportError, TransportEvent,
             timeout::TransportTimeout,
         },
     },
@@ -33,6 +33,7 @@ use opus_swarm::meter::{Transport::Quic, Zone};
 use self::names::Resolvers;
 use super::{
     addr::{Policy, ip_of, is_global, is_name, peer_of, without_peer},
+    connections::{Connections, Dial},
     contacts::DialledHosts,
     limits::Lists,
     security::Security,
@@ -56,9 +57,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// Under a narrow upload limit, a dial over QUIC waits this long, so that one over TCP wins.
 const QUIC_DELAY_NARROW: Duration = Duration::from_millis(1_500);
-
-/// Transport of authenticated, multiplexed connections.
-pub type Connections = Boxed<(PeerId, StreamMuxerBox)>;
 
 tokio::task_local! {
     /// Set during a dial to an address from the configuration. The dial may resolve a name, and the
@@ -340,8 +338,6 @@ struct Guarded {
     guard: Guard,
     ports: Ports,
 }
-
-type Dial = <Connections as Transport>::Dial;
 
 impl Marked {
     fn dial(

@@ -102,6 +102,9 @@ pub(super) fn on_probe(
         } => (peer, Err(error)),
         OutboundProbeEvent::Error { peer: None, .. } => return false,
     };
+    if outcome.is_err() {
+        ctx.behaviour().links.peers.forget_dial_back(server);
+    }
     let Some(test) = stacks.on_ended(ctx.now(), server) else {
         return false;
     };

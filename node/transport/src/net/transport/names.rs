@@ -16,7 +16,7 @@ use libp2p::{
 };
 use web_time::Instant;
 
-use super::{Connections, Dial};
+use crate::net::connections::{Connections, Dial};
 
 /// Minimum interval between two readings of the settings.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
