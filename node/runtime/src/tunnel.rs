@@ -20,6 +20,7 @@ mod blocks;
 mod clients;
 mod connect;
 mod datagrams;
+mod diag;
 mod dial;
 mod end;
 #[cfg(any(test, feature = "testing"))]

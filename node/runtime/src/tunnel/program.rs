@@ -27,6 +27,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::{
     ClientOrigin,
     datagrams::Datagrams,
+    diag::confirms_listener,
     end::{Chunk, End, Plain, Space, cut},
     hosts::{connect_any, resolve_host},
     listeners::{Listeners, check_unix_listener, find_process, is_running},
@@ -126,7 +127,9 @@ async fn connect_stream(
     };
     prepare(&socket)?;
     let address = socket.peer_addr()?;
-    let listener = (is_listening(address) == Some(true)).then(|| ServerListener {
+    let is_local = port.host == ServerHost::Local || address.ip().is_loopback();
+    let is_known = is_local && confirms_listener(address) || is_listening(address) == Some(true);
+    let listener = is_known.then(|| ServerListener {
         address: ListenerAddress::Tcp(address),
         pid: process_of(port, address),
     });
@@ -214,7 +217,9 @@ impl ServerListener {
     fn is_closed(&self) -> bool {
         use io::ErrorKind::{ConnectionRefused, NotFound};
         match &self.address {
-            ListenerAddress::Tcp(address) => is_listening(*address) == Some(false),
+            ListenerAddress::Tcp(address) => {
+                !confirms_listener(*address) && is_listening(*address) == Some(false)
+            }
             ListenerAddress::Unix(path) => check_unix_listener(path)
                 .is_err_and(|it| matches!(it.kind(), ConnectionRefused | NotFound)),
         }

@@ -1,0 +1,80 @@
+//! Looks up a TCP listener in constant time, with Linux's `sock_diag(7)`.
+//!
+//! A test with `bind` walks all closed connections of the port, and a busy server has thousands.
+
+use std::{
+    io::Read,
+    net::{IpAddr, SocketAddr},
+};
+
+use socket2::{Domain, Socket, Type};
+
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+const AF_NETLINK: i32 = 16;
+const IPPROTO_TCP: u8 = 6;
+const NETLINK_SOCK_DIAG: i32 = 4;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLM_F_REQUEST: u16 = 1;
+
+thread_local! {
+    /// The kernel replies within the call that sends a request, so threads must not share this.
+    static NETLINK: Option<Socket> = open();
+}
+
+/// Whether the kernel confirms a listener at the local `address`. Not every kernel can.
+pub(super) fn confirms_listener(address: SocketAddr) -> bool {
+    NETLINK.with(|socket| {
+        let mut reply = [0; 256];
+        socket.as_ref().is_some_and(|mut socket| {
+            socket.send(&request(address)).is_ok()
+                && socket.read(&mut reply).is_ok()
+                && reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()
+        })
+    })
+}
+
+fn open() -> Option<Socket> {
+    if !cfg!(target_os = "linux") {
+        return None;
+    }
+    let protocol = Some(NETLINK_SOCK_DIAG.into());
+    let socket = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, protocol).ok()?;
+    socket.set_nonblocking(true).ok()?;
+    Some(socket)
+}
+
+/// An `nlmsghdr` and an `inet_diag_req_v2`. Only a listener matches their empty remote address.
+fn request(address: SocketAddr) -> [u8; 72] {
+    let mut request = [0; 72];
+    request[..4].copy_from_slice(&72_u32.to_ne_bytes());
+    request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    request[6..8].copy_from_slice(&NLM_F_REQUEST.to_ne_bytes());
+    request[16] = if address.is_ipv4() { AF_INET } else { AF_INET6 };
+    request[17] = IPPROTO_TCP;
+    request[24..26].copy_from_slice(&address.port().to_be_bytes());
+    match address.ip() {
+        IpAddr::V4(ip) => request[28..32].copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) => request[28..44].copy_from_slice(&ip.octets()),
+    }
+    // `INET_DIAG_NOCOOKIE`: any socket at that address.
+    request[64..].fill(0xff);
+    request
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn confirms_only_a_socket_that_listens() {
+        let listener = TcpListener::bind("127.0.0.9:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = TcpStream::connect(address).unwrap();
+        assert!(confirms_listener(address));
+        assert!(!confirms_listener(client.local_addr().unwrap()));
+        assert!(!confirms_listener(([127, 0, 0, 10], address.port()).into()));
+    }
+}
