@@ -20,7 +20,7 @@ use opus_swarm::{
     peer_id,
     streams::{self, Inbound, Requested},
 };
-use opus_transport::net::addr::{ip_of, is_relayed, relay_of, without_peer};
+use opus_transport::net::addr::{ip_of, is_relayed, relay_of, twin_of, without_peer};
 use opus_tunnel::{Carrier, Connection, PathAction, Slot};
 
 use super::{bootstrap::innermost, ctx::RuntimeCtx};
@@ -34,8 +34,8 @@ const DIALS_PER_S: u32 = 3;
 const DIALS_BURST: u32 = 12;
 /// Relays through which a peer is dialled: its own, and then others, to which it may have moved.
 const RELAYS_MAX: usize = 4;
-/// Circuits to one peer from which hole punching waits, until an unused one has closed.
-const CIRCUITS_MAX: usize = 3;
+/// Circuits to one peer from which no further one is dialled.
+const CIRCUITS_MAX: usize = 4;
 
 /// The recent attempts to reach peers.
 #[derive(Debug)]
@@ -167,7 +167,7 @@ impl PathControl<'_> {
                     opening.push((slot, on, streams.open_on(peer, on.id)));
                 }
                 PathAction::Search => self.search(peer),
-                PathAction::Punch => self.dial_peer(peer),
+                PathAction::Punch => self.punch(peer),
                 PathAction::Add(carrier) => self.add(peer, carrier),
                 PathAction::Check => {
                     let relays = self.relays_of(peer).into_iter().map(|(relay, _)| relay);
@@ -233,6 +233,16 @@ impl PathControl<'_> {
         {
             self.ctx.find_peers_near(peer_id(&peer));
         }
+    }
+
+    /// libp2p punches only on a new circuit. It replaces that of the last attempt.
+    fn punch(&mut self, peer: NodeId) {
+        let spares = self.streams().connections(peer).skip(1);
+        let own = spares.filter(|(_, end)| end.is_relayed() && end.is_dialer());
+        if let Some((last, _)) = own.last() {
+            self.ctx.swarm.close_connection(last);
+        }
+        self.dial_peer(peer);
     }
 
     /// Dials the peer directly, and through the relays that are connected.
@@ -349,14 +359,4 @@ fn carrier_of(end: &ConnectedPoint) -> Carrier {
 
 fn is_quic(address: &Multiaddr) -> bool {
     address.iter().any(|part| part == Protocol::QuicV1)
-}
-
-/// The same port for the other transport. Nodes listen on both, and many routers preserve ports.
-fn twin_of(address: &Multiaddr) -> Option<Multiaddr> {
-    let host = Multiaddr::from(ip_of(address)?);
-    match address.iter().nth(1) {
-        Some(Protocol::Tcp(port)) => Some(host.with(Protocol::Udp(port)).with(Protocol::QuicV1)),
-        Some(Protocol::Udp(port)) => Some(host.with(Protocol::Tcp(port))),
-        Some(_) | None => None,
-    }
 }

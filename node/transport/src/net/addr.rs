@@ -170,6 +170,16 @@ pub fn block_of(ip: IpAddr) -> IpAddr {
     }
 }
 
+/// The same port for the other transport. Nodes listen on both, and many routers preserve ports.
+pub fn twin_of(address: &Multiaddr) -> Option<Multiaddr> {
+    let host = Multiaddr::from(ip_of(address)?);
+    match address.iter().nth(1) {
+        Some(Protocol::Tcp(port)) => Some(host.with(Protocol::Udp(port)).with(Protocol::QuicV1)),
+        Some(Protocol::Udp(port)) => Some(host.with(Protocol::Tcp(port))),
+        Some(_) | None => None,
+    }
+}
+
 /// Whether the address goes through a circuit relay.
 pub fn is_relayed(address: &Multiaddr) -> bool {
     address

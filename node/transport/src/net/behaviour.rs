@@ -407,7 +407,7 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
         .with_max_pending_incoming(Some(256))
         .with_max_pending_outgoing(Some(64))
         .with_max_established(Some(options.connections_max))
-        // Up to three circuits while hole punching is repeated, TCP and QUIC, and a dial-back.
+        // TCP, QUIC, and up to four circuits after both ends have searched for a path.
         .with_max_established_per_peer(Some(6))
 }
 
