@@ -19,7 +19,7 @@
 //! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
 //! therefore wait in the plane, which knows which of them may be dropped.
 //!
-//! Relayed connections do not carry frames, because a circuit relay closes them after a few MiB,
+//! Relayed connections do not carry frames, because released relays close them after a few MiB,
 //! possibly in the middle of a file.
 //!
 //! A lost packet stalls the frames behind it. When the plane reports such stalls, the peer repeats
