@@ -26,7 +26,7 @@ const PROBE_ROUNDS: u8 = 2;
 /// Timed batches in flight. Overflow: further ones are not timed.
 const MARKS_MAX: usize = 1_024;
 
-/// What a window favours.
+/// The priority of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Aim {
     /// Other clients wait in the same queue.

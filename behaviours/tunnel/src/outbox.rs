@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use opus_core::Time;
 
 use crate::{
-    budget::Loan,
+    budget::{Budget, Loan},
     cut::Cut,
     flight::{Aim, FLIGHT_MIN, Flight},
     frame::{HEADER, LaneFrame, Slot},
@@ -17,6 +17,9 @@ const BATCH: usize = 128 << 10;
 /// Turns into which the bulk lane's window is divided, and the smallest turn in bytes.
 const TURNS: u64 = 16;
 const TURN_MIN: usize = 4 << 10;
+/// Backlog that data alone can cause, bytes, and the most that control frames may add to it.
+const BACKLOG_FREE: usize = 3 * BATCH;
+const EXCESS_MAX: usize = 1 << 20;
 
 /// A task whose last call may now have another result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,13 +41,15 @@ pub(crate) struct Outbox {
     pub(crate) flight: Flight,
     /// The bulk lane's bytes in flight.
     loan: Loan,
+    /// The backlog beyond [`BACKLOG_FREE`].
+    excess: Loan,
 }
 
 #[derive(Debug, Default)]
 struct LaneLog {
     /// The frames from `acked` to `sent`.
     unacked: VecDeque<Bytes>,
-    /// Those that the current substream has still to repeat.
+    /// The part of them that the current substream has still to repeat.
     repeats: VecDeque<Bytes>,
     /// The frames after `sent`.
     queue: Vec<u8>,
@@ -53,13 +58,14 @@ struct LaneLog {
 }
 
 impl Outbox {
-    pub(crate) fn new(is_resumable: bool, loan: Loan) -> Self {
+    pub(crate) fn new(is_resumable: bool, budget: &Budget) -> Self {
         Self {
             is_resumable,
             woken: BTreeSet::new(),
             lanes: Default::default(),
             flight: Flight::default(),
-            loan,
+            loan: budget.loan(),
+            excess: budget.loan(),
         }
     }
 
@@ -146,9 +152,13 @@ impl Outbox {
         length(log.sent - log.acked) + log.queue.len()
     }
 
-    /// The same without the bytes that the bulk lane's window bounds.
-    pub(crate) fn unbounded_backlog(&self) -> usize {
-        self.backlog(Slot::URGENT) + self.lanes[Slot::BULK.index()].queue.len()
+    /// Whether the peer keeps causing replies without taking them. The bulk lane's frames in flight
+    /// do not count, because its window bounds them.
+    pub(crate) fn is_congested(&mut self, channels: usize) -> bool {
+        let backlog = self.backlog(Slot::URGENT) + self.lanes[Slot::BULK.index()].queue.len();
+        let excess = backlog.saturating_sub(BACKLOG_FREE + 8 * HEADER * channels);
+        self.excess.resize(excess);
+        excess > self.excess.share().min(EXCESS_MAX)
     }
 
     /// The bytes that the next channel may write to the bulk lane. `None` while that is full.

@@ -56,7 +56,7 @@ pub struct Session {
     out: Outbox,
     datagrams: DatagramQueue,
     substreams: BTreeMap<Slot, SubstreamState>,
-    /// What has arrived of both lanes and of the datagrams.
+    /// The received positions of both lanes and of the datagrams.
     receipts: [Receipt; 3],
     opened: VecDeque<Opened>,
     /// The generation of the newest substream that this end has opened.
@@ -64,6 +64,8 @@ pub struct Session {
     is_new: bool,
     /// Whether both lanes use one connection.
     is_shared: bool,
+    /// Whether a client has ever got a channel.
+    has_served: bool,
     used_at: Time,
     ping_at: Time,
     end: Option<Cut>,
@@ -76,7 +78,7 @@ impl Session {
             side,
             id,
             channels: Channels::new(budget.clone()),
-            out: Outbox::new(id.is_some(), budget.loan()),
+            out: Outbox::new(id.is_some(), budget),
             datagrams: DatagramQueue::new(budget.loan()),
             substreams: BTreeMap::new(),
             receipts: [Receipt::new(now); 3],
@@ -84,6 +86,7 @@ impl Session {
             generation: 0,
             is_new: side == Side::Dialler,
             is_shared: true,
+            has_served: side == Side::Dialler,
             used_at: now,
             ping_at: now + PING_INTERVAL,
             end: None,
@@ -104,6 +107,7 @@ impl Session {
 
     /// Answers the peer's request to open a channel.
     pub fn reply(&mut self, channel: u32, reply: Result<(), Unreached>) {
+        self.has_served |= reply.is_ok();
         self.channels.reply(&mut self.out, channel, reply);
     }
 
@@ -230,7 +234,8 @@ impl Session {
 
     /// Whether ending the session would cut a client, or lose the last frames of one.
     pub(crate) fn is_used(&self) -> bool {
-        self.clients() > 0 || Slot::LANES.iter().any(|&lane| self.out.backlog(lane) > 0)
+        self.clients() > 0
+            || self.has_served && Slot::LANES.iter().any(|&lane| self.out.backlog(lane) > 0)
     }
 
     /// Whether the listener has never answered.

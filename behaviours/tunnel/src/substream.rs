@@ -28,7 +28,7 @@ pub(crate) struct SubstreamState {
     pub(crate) has_pinged: bool,
 }
 
-/// What has arrived of one lane, or of the datagrams.
+/// The received positions of one lane, or of the datagrams.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Receipt {
     /// The position up to which bytes were handled. It may lie within a body.

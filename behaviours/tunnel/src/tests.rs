@@ -83,6 +83,57 @@ fn bytes_arrive_once_and_in_order_under_drawn_faults() {
 }
 
 #[test]
+fn channels_open_end_and_reset_under_drawn_faults() {
+    let first = test_seed(0);
+    for seed in first..first + 100 {
+        let mut pair = Pair::new(seed);
+        pair.connect(Carrier::Circuit, 10, 20);
+        pair.open(false);
+        let mut opening = Vec::new();
+        let mut expected = Vec::new();
+        for step in 0..60 {
+            if step < 40 {
+                opening.push(pair.request(false));
+                draw_fault(&mut pair);
+            } else if step == 40 {
+                pair.connect(Carrier::Tcp, 10, 20);
+            }
+            let pause_ms = if step < 40 {
+                1 << pair.rng.random_range(0..10)
+            } else {
+                1_000
+            };
+            pair.run(pause_ms);
+            let session = &mut pair.ends[0].session;
+            let accepted: Vec<u32> = opening
+                .extract_if(.., |id| session.poll_reply(*id).is_ready())
+                .collect();
+            for id in accepted {
+                let end = pair.rng.random_range(0..2);
+                let count = 3_usize.pow(pair.rng.random_range(0..11));
+                let is_clean = pair.rng.random();
+                pair.send(end, id, count);
+                pair.program(end, id).wants_end = is_clean;
+                expected.push((1 - end, id, is_clean, pair.program(end, id).sent.clone()));
+                pair.run(2);
+                if !is_clean {
+                    pair.ends[end].programs.remove(&id);
+                    pair.ends[end].session.remove(id);
+                }
+            }
+        }
+        assert_eq!(expected.len(), 40, "seed {seed}");
+        for (end, id, is_clean, sent) in expected {
+            let receiver = &pair.ends[end].programs[&id];
+            let result = is_clean.then_some(()).ok_or(Cut::Reset);
+            assert_eq!(receiver.result, Some(result), "seed {seed}");
+            assert!(sent.starts_with(&receiver.received), "seed {seed}");
+            assert!(!is_clean || sent == receiver.received, "seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn session_waits_120_s_for_a_path_and_then_resets() {
     let (mut pair, wire, id) = connected(Carrier::Quic, 10);
     pair.wire(wire).is_silent = true;

@@ -67,7 +67,7 @@ mod keys;
 mod leases;
 mod limits;
 mod market;
-mod paths;
+pub(crate) mod paths;
 mod peers;
 mod prices;
 mod records;

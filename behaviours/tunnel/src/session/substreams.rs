@@ -20,8 +20,6 @@ use crate::{
 const ACK_BYTES: u64 = 4 << 10;
 /// Unlogged bytes that wait for all substreams together. Overflow: the new frame is dropped.
 const UNLOGGED_MAX: usize = 1 << 20;
-/// Backlog, plus a few frames for each channel, above which the peer has stopped reading.
-const BACKLOG_MAX: usize = 2 << 20;
 
 impl Session {
     /// Attaches a substream that this end has opened, or that of version 2 as the bulk lane.
@@ -113,7 +111,7 @@ impl Session {
         if let Err(cut) = self.read_frames(now, substream.slot, &mut rest) {
             self.close(cut);
         }
-        if self.out.unbounded_backlog() > BACKLOG_MAX + 8 * HEADER * self.clients() {
+        if self.out.is_congested(self.channels.len()) {
             self.close(Cut::Violation);
         }
         if was_blocked && !self.is_bulk_blocked() {

@@ -115,11 +115,16 @@ impl Pair {
 
     /// Opens a channel, and runs until it is accepted.
     pub(super) fn open(&mut self, is_udp: bool) -> u32 {
+        let id = self.request(is_udp);
+        self.until(30, |it| it.ends[0].session.poll_reply(id).is_ready());
+        id
+    }
+
+    pub(super) fn request(&mut self, is_udp: bool) -> u32 {
         let mut target = Target::first_of(OverlayId(7));
         target.is_udp = is_udp;
         let client = "192.0.2.1:5".parse().ok();
         let id = self.ends[0].session.open(self.now, target, client).unwrap();
-        self.until(30, |it| it.ends[0].session.poll_reply(id).is_ready());
         self.program(0, id);
         id
     }

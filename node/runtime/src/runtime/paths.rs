@@ -23,7 +23,7 @@ use opus_swarm::{
 use opus_transport::net::addr::{ip_of, is_relayed, relay_of, twin_of, without_peer};
 use opus_tunnel::{Carrier, Connection, PathAction, Slot};
 
-use super::{bootstrap::innermost, ctx::RuntimeCtx};
+use super::{bootstrap::innermost, ctx::RuntimeCtx, event_log::Level};
 
 /// Minimum interval between two dials of one kind to one peer.
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,6 +36,8 @@ const DIALS_BURST: u32 = 12;
 const RELAYS_MAX: usize = 4;
 /// Circuits to one peer from which no further one is dialled.
 const CIRCUITS_MAX: usize = 4;
+/// Time for which a full relay is reported.
+const REPORT_TIME: Duration = Duration::from_secs(60);
 
 /// The recent attempts to reach peers.
 #[derive(Debug)]
@@ -43,6 +45,9 @@ pub(super) struct Redials {
     /// A few entries for each tunnel without a path.
     last: BTreeMap<(PeerId, RedialStep), Time>,
     dials: Bucket,
+    /// The last peer to which a relay has denied a circuit.
+    relay_full: Option<(PeerId, Time)>,
+    warn_at: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,6 +79,8 @@ impl Redials {
         Self {
             last: BTreeMap::new(),
             dials: Bucket::new(DIALS_PER_S, DIALS_BURST),
+            relay_full: None,
+            warn_at: Time::ZERO,
         }
     }
 
@@ -81,24 +88,41 @@ impl Redials {
         PathControl { redials: self, ctx }
     }
 
-    /// Records that a port of a wanted peer is closed.
+    /// Records that all ports of a wanted peer are closed, or that its relay is full.
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: Option<PeerId>, error: &DialError) {
-        // The transports hide the error's kind behind several layers.
-        if let (Some(peer), DialError::Transport(errors)) = (peer, error)
-            && self.last.contains_key(&(peer, RedialStep::Direct))
-            && errors.iter().any(|(at, error)| {
-                !is_relayed(at)
-                    && innermost(error)
-                        .to_lowercase()
-                        .contains("connection refused")
-            })
+        let (Some(peer), DialError::Transport(errors)) = (peer, error) else {
+            return;
+        };
+        if self.last.contains_key(&(peer, RedialStep::Direct))
+            && errors
+                .iter()
+                .all(|(at, error)| !is_relayed(at) && has_cause(error, "connection refused"))
         {
             self.last.insert((peer, RedialStep::Refusal), now);
+        }
+        if self.last.contains_key(&(peer, RedialStep::Circuit))
+            && errors
+                .iter()
+                .any(|(_, error)| has_cause(error, "resource limit"))
+        {
+            self.relay_full = Some((peer, now));
+        }
+    }
+
+    /// Logs that this node's own relay is full, at most once a minute.
+    pub(super) fn on_circuit_denied(&mut self, ctx: &RuntimeCtx) {
+        if ctx.now() >= self.warn_at {
+            self.warn_at = ctx.now() + REPORT_TIME;
+            let msg = "denied a circuit between two other nodes, because this relay is at its \
+                       limit; use the profile `server`, or add a public node";
+            ctx.log.record(Level::Warn, "limits", msg.to_owned());
         }
     }
 
     pub(super) fn expire(&mut self, now: Time) {
         self.last.retain(|_, at| now.since(*at) < LOOKUP_INTERVAL);
+        self.relay_full
+            .take_if(|(_, at)| now.since(*at) >= REPORT_TIME);
     }
 
     /// Records a step, unless it is too early for it.
@@ -199,6 +223,28 @@ impl PathControl<'_> {
         }
     }
 
+    /// A wanted peer that has no connection because its relay is full.
+    pub(crate) fn behind_full_relay(&self) -> Option<PeerId> {
+        let (peer, _) = self.redials.relay_full?;
+        (!self.ctx.peers.has(&peer)).then_some(peer)
+    }
+
+    /// The cause and the fix, if this node has no connection to any of `nodes`.
+    pub(crate) fn obstacle(&self, nodes: &[NodeId]) -> Option<(String, &'static str)> {
+        let peers: Vec<PeerId> = nodes.iter().map(peer_id).collect();
+        if nodes.contains(&self.ctx.me) || peers.iter().any(|it| self.ctx.peers.has(it)) {
+            return None;
+        }
+        if let Some(peer) = self.behind_full_relay().filter(|it| peers.contains(it)) {
+            return Some(full_relay(peer));
+        }
+        let cause = format!("there is no path to {}", peers.first()?);
+        Some((
+            cause,
+            "run `opus-node doctor` at both nodes; two homes also need a public node",
+        ))
+    }
+
     pub(crate) fn is_direct(&self, peer: NodeId) -> bool {
         self.streams().reaches(peer)
     }
@@ -235,7 +281,7 @@ impl PathControl<'_> {
         }
     }
 
-    /// libp2p punches only on a new circuit. It replaces that of the last attempt.
+    /// libp2p punches only on a new circuit. It replaces the last attempt's circuit.
     fn punch(&mut self, peer: NodeId) {
         let spares = self.streams().connections(peer).skip(1);
         let own = spares.filter(|(_, end)| end.is_relayed() && end.is_dialer());
@@ -342,6 +388,20 @@ impl PathControl<'_> {
     fn streams(&self) -> &streams::Behaviour {
         &self.ctx.swarm.behaviour().opus.tunnels_3
     }
+}
+
+/// The cause and the fix for a peer behind a full relay.
+pub(crate) fn full_relay(peer: PeerId) -> (String, &'static str) {
+    let cause = format!("there is no path to {peer}, because its circuit relay is full");
+    (
+        cause,
+        "add a public node with the profile `server`, or forward the node's port at a router",
+    )
+}
+
+/// The transports hide an error's kind behind several layers, which leaves only its text.
+fn has_cause(error: &dyn std::error::Error, text: &str) -> bool {
+    innermost(error).to_lowercase().contains(text)
 }
 
 fn carrier_of(end: &ConnectedPoint) -> Carrier {

@@ -36,7 +36,11 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
         .collect();
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
-    checks.extend(tunnels::check(&ctx.tunnels.paths()));
+    let blocked = ctx
+        .handle
+        .ask(|core| core.paths().behind_full_relay())
+        .await?;
+    checks.extend(tunnels::check(&ctx.tunnels.paths(), blocked));
     checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
     checks.extend(clock::check(ctx).await?);
     checks.extend(files::all(ctx, disk).await);

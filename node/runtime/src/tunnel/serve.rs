@@ -32,6 +32,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const HELLOS_MAX: usize = 2_048;
 /// Sessions of this node, which may outnumber its connections. Overflow: new ones are refused.
 const SESSIONS_MAX: usize = 4_096;
+/// Sessions that any node admits, if only to refuse their clients with the right cause.
+const SESSIONS_MIN: usize = 16;
 
 /// Ends the sessions of other nodes when it is dropped.
 struct InboundSessions(Arc<Sessions>);
@@ -76,9 +78,17 @@ async fn greet(tunnels: &Tunnels, peer: NodeId, mut socket: Stream) {
     } else {
         Side::Listener
     };
+    // A node that is short of memory admits no clients, and so needs no further session.
+    let limit = tunnels
+        .handle()
+        .traffic()
+        .admission()
+        .borrow()
+        .clients_max
+        .clamp(SESSIONS_MIN, SESSIONS_MAX);
     let muxer = match sessions.get(peer, side, hello.session) {
         Some(muxer) => muxer,
-        None if hello.is_new && side == Side::Listener && sessions.len() < SESSIONS_MAX => {
+        None if hello.is_new && side == Side::Listener && sessions.len() < limit => {
             start_session(tunnels, peer, hello.session)
         }
         None => return substream::finish(socket, &unknown_session()).await,

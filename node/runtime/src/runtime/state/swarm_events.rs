@@ -216,6 +216,10 @@ impl Core {
                     self.ctx.log.record(Level::Info, "reach", msg);
                 }
             }
+            ReachEvent::RelayServer(relay::Event::CircuitReqDenied {
+                status: relay::StatusCode::ResourceLimitExceeded,
+                ..
+            }) => self.redials.on_circuit_denied(&self.ctx),
             ReachEvent::Mdns(mdns::Event::Expired(_))
             | ReachEvent::AutonatV2(_)
             | ReachEvent::RelayClient(_)

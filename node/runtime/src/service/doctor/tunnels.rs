@@ -1,12 +1,16 @@
 //! The `doctor` check for the paths of this node's clients.
 
+use libp2p::PeerId;
 use opus_core::NodeId;
 use opus_ipc::message::Check;
 
-use crate::tunnel::Via;
+use crate::{runtime::paths::full_relay, service::checks::bad, tunnel::Via};
 
 /// Fails while clients wait for a path. A circuit relay is a mere note.
-pub(super) fn check(paths: &[(NodeId, Via)]) -> Option<Check> {
+pub(super) fn check(paths: &[(NodeId, Via)], behind_full_relay: Option<PeerId>) -> Option<Check> {
+    if let Some((cause, fix)) = behind_full_relay.map(full_relay) {
+        return Some(bad("tunnels", cause, fix.to_owned()));
+    }
     let waiting = paths.iter().find(|(_, via)| *via == Via::Waiting);
     let (peer, _) = waiting.or_else(|| paths.iter().find(|(_, via)| *via == Via::Relay))?;
     let peer = opus_swarm::peer_id(peer);

@@ -118,6 +118,22 @@ pub(super) async fn reach(
         is_udp: params.proto == Some(Proto::Udp),
     };
     let replica = ctx.tunnels.connect(service, target, client).await;
+    if matches!(replica, Err(Unreached::Unavailable)) {
+        let nodes: Vec<_> = service
+            .watch()
+            .borrow()
+            .replicas
+            .iter()
+            .map(|it| it.contact.id)
+            .collect();
+        let obstacle = ctx.handle.ask(move |core| core.paths().obstacle(&nodes));
+        if let Ok(Some((cause, fix))) = obstacle.await {
+            let msg = format!("no replica of {} accepts clients: {cause}", service.app);
+            return Err(Fault::new(Code::Unavailable, msg)
+                .retry_ms(RETRY_MS)
+                .help(fix));
+        }
+    }
     replica.map_err(|why| fault_of(why, service, target))
 }
 
