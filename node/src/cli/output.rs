@@ -111,14 +111,25 @@ pub(super) fn print_error(text: &str) {
     write_stderr(Level::ERROR, &line, &json!({"message": text}));
 }
 
+thread_local! {
+    /// Whether this thread runs a command inside the node, whose warnings and notes go to the log.
+    pub(super) static IS_IN_NODE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// Writes a warning to standard error.
 pub(super) fn warn(text: &str) {
+    if IS_IN_NODE.get() {
+        return tracing::warn!("{}", text.replace("\n ", ";"));
+    }
     let line = format!("opus-node: warning: {text}");
     write_stderr(Level::WARN, &line, &json!({"message": text}));
 }
 
 /// Writes an informational line to standard error.
 pub(super) fn note(text: &str) {
+    if IS_IN_NODE.get() {
+        return tracing::info!("{}", text.replace("\n ", ";"));
+    }
     write_stderr(Level::INFO, text, &json!({"message": text}));
 }
 

@@ -5,6 +5,7 @@
 
 mod args;
 mod health;
+mod locate;
 pub(super) mod lookup;
 pub(super) mod port;
 
@@ -25,6 +26,7 @@ use tokio::{
 pub(super) use self::args::ShareArgs;
 use self::{
     health::{Check, Checker, Health},
+    locate::Locator,
     lookup::{find_permitted, find_service, require_feature},
     port::{PortMap, ServerPort},
 };
@@ -61,6 +63,7 @@ struct Replica<'a> {
     session: &'a Session,
     client: Client,
     args: &'a ShareArgs,
+    checker: &'a Checker,
     service: Service,
     /// The latest attachment, which may have ended.
     attachment: Option<Attachment>,
@@ -82,6 +85,17 @@ pub(super) async fn to_kept(
     args: &ShareArgs,
 ) -> Result<(ShareKeep, String), Failure> {
     let service = choose_service(client, args).await?;
+    // Decided once, because later another program may be the only one with the port.
+    let mut kept = client.shares().await?.shares;
+    kept.retain(|it| it.kind == "share" && it.app == service.app);
+    let mut ports: Vec<_> = args.ports().cloned().collect();
+    let mut locator = Locator::new(client, false);
+    for port in &mut ports {
+        if !kept.iter().any(|it| it.ports.contains(&port.to_string())) {
+            locator.pin(port).await;
+        }
+    }
+    let servers = Locator::new(client, true).servers(ports.iter()).await;
     let mut options = vec![
         format!("--check={}", args.check),
         format!("--drain={}", args.drain),
@@ -97,10 +111,10 @@ pub(super) async fn to_kept(
     let command = ShareKeep {
         kind: "share".to_owned(),
         app: service.app.clone(),
-        ports: args.ports().map(ToString::to_string).collect(),
+        ports: ports.iter().map(ToString::to_string).collect(),
         options,
     };
-    Ok((command, instructions(&service, args)))
+    Ok((command, instructions(&service, args, &servers)))
 }
 
 /// Runs a kept share of `app`. It reads no key and deploys nothing.
@@ -125,10 +139,12 @@ async fn serve(
     args: &ShareArgs,
     service: Service,
 ) -> Result<(), Failure> {
+    let checker = Checker::new(args.proxy_protocol, Locator::new(&client, args.keep));
     let mut replica = Replica {
         session,
         client,
         args,
+        checker: &checker,
         service,
         attachment: None,
     };
@@ -138,7 +154,7 @@ async fn serve(
     let stop = session.defer_stop();
     tokio::select! {
         Err(failure) = replica.serve(is_healthy) => return Err(failure),
-        _ = check_all(session, args, &health) => {}
+        _ = check_all(session, args, &checker, &health) => {}
         () = stop => {}
     }
     replica.drain(Duration::from_secs(args.drain)).await;
@@ -238,7 +254,7 @@ impl Replica<'_> {
             attachment.set_health(is_ready, Some(down)).await?;
             if is_ready && !is_announced {
                 is_announced = true;
-                self.announce(&attachment.attached().node);
+                self.announce(&attachment.attached().node).await;
             }
             tokio::select! {
                 biased;
@@ -287,23 +303,30 @@ impl Replica<'_> {
         }
     }
 
-    fn announce(&self, node: &str) {
-        let ports = self.args.ports();
-        let ports = ports
-            .map(|it| json!({"port": it.map.client, "proto": it.map.proto, "to": it.server()}));
+    async fn announce(&self, node: &str) {
+        let servers = self
+            .checker
+            .locator
+            .lock()
+            .await
+            .servers(self.args.ports())
+            .await;
+        let ports = self.args.ports().zip(&servers);
+        let ports =
+            ports.map(|(it, to)| json!({"port": it.map.client, "proto": it.map.proto, "to": to}));
         let ports: Vec<_> = ports.collect();
         let fields = json!({"app": self.service.app, "node": node, "ports": ports});
-        let text = instructions(&self.service, self.args);
+        let text = instructions(&self.service, self.args, &servers);
         self.session.event("ready", fields, &text);
     }
 }
 
 /// Describes the ports, and the commands for clients and further replicas.
-fn instructions(service: &Service, args: &ShareArgs) -> String {
+fn instructions(service: &Service, args: &ShareArgs, servers: &[String]) -> String {
     let app = &service.app;
     let (mut lines, mut forwarded, mut shared) = (Vec::new(), String::new(), String::new());
-    for port in args.ports() {
-        let (client, suffix, server) = (port.map.client, port.map.suffix(), port.server());
+    for (port, server) in args.ports().zip(servers) {
+        let (client, suffix) = (port.map.client, port.map.suffix());
         lines.push(format!(
             "{app}: port {client}{suffix} is served from {server}"
         ));
@@ -335,9 +358,9 @@ fn instructions(service: &Service, args: &ShareArgs) -> String {
 async fn check_all(
     session: &Session,
     args: &ShareArgs,
+    checker: &Checker,
     all: &watch::Sender<Vec<Option<bool>>>,
 ) -> Vec<Infallible> {
-    let checker = Checker::new(args.proxy_protocol);
     let checks = args.ports().enumerate().map(|(index, port)| {
         let check = match (port.map.proto, &args.check) {
             (Proto::Udp, Check::Tcp) => Check::Listen,
@@ -349,7 +372,7 @@ async fn check_all(
                 std::mem::replace(&mut all[index], is_healthy) != is_healthy
             });
         };
-        check_port(session, &checker, port, check, publish)
+        check_port(session, checker, port, check, publish)
     });
     join_all(checks).await
 }

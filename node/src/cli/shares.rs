@@ -20,7 +20,7 @@ use super::{
     connect::connect,
     exit::{Exit, Failure},
     forward::{self, ForwardArgs},
-    output::{Output, table, warn},
+    output::{IS_IN_NODE, Output, note, table, warn},
     session::{Session, SessionArgs, run_in_node},
     share::{self, ShareArgs, lookup::require_feature},
 };
@@ -84,10 +84,7 @@ fn show(to: &mut dyn Write, lines: &[ShareLine]) -> io::Result<()> {
         return writeln!(to, "nothing is kept; add --keep to share or forward");
     }
     let rows = lines.iter().cloned().map(|line| {
-        let mut ports = line.ports.join(" ");
-        if !line.listen.is_empty() {
-            ports = format!("{ports} at {}", line.listen.join(" "));
-        }
+        let ports = describe_ports(&line);
         let path = line.path.unwrap_or_else(|| "-".to_owned());
         vec![
             line.name,
@@ -111,6 +108,35 @@ fn show(to: &mut dyn Write, lines: &[ShareLine]) -> io::Result<()> {
     Ok(())
 }
 
+fn describe_ports(line: &ShareLine) -> String {
+    let ports = line.ports.join(" ");
+    if line.listen.is_empty() {
+        return ports;
+    }
+    format!("{ports} at {}", line.listen.join(" "))
+}
+
+/// Lets the node keep `command`, and prints the commands that it replaces.
+async fn keep(client: &Client, command: &ShareKeep) -> Result<ShareLine, Failure> {
+    let before = client.shares().await?.shares;
+    let line = client.keep_share(command).await?;
+    let after = client.shares().await?.shares;
+    for old in before {
+        let ShareLine { name, kind, .. } = &old;
+        let ports = describe_ports(&old);
+        if *name == line.name && ports == describe_ports(&line) {
+            note(&format!(
+                "{name} was already kept with these ports; this command's options apply"
+            ));
+        } else if *name == line.name || after.iter().all(|it| it.name != *name) {
+            note(&format!(
+                "replaced the kept {kind} {name}, which had {ports}"
+            ));
+        }
+    }
+    Ok(line)
+}
+
 pub(super) async fn keep_share(
     global: &Global,
     args: &ShareArgs,
@@ -119,7 +145,7 @@ pub(super) async fn keep_share(
     args.validate()?;
     let client = connect_as_admin(global, &args.session).await?;
     let (command, instructions) = share::to_kept(&client, args).await?;
-    report_kept(&client.keep_share(&command).await?, &instructions, output)
+    report_kept(&keep(&client, &command).await?, &instructions, output)
 }
 
 pub(super) async fn keep_forward(
@@ -129,9 +155,7 @@ pub(super) async fn keep_forward(
 ) -> Result<Exit, Failure> {
     args.validate()?;
     let client = connect_as_admin(global, &args.session).await?;
-    let line = client
-        .keep_share(&forward::to_kept(&client, args).await?)
-        .await?;
+    let line = keep(&client, &forward::to_kept(&client, args).await?).await?;
     let text = format!("{} leads to {}", line.listen.join(", "), line.app);
     report_kept(&line, &text, output)
 }
@@ -165,6 +189,7 @@ fn report_kept(line: &ShareLine, text: &str, output: &mut Output) -> Result<Exit
 
 /// Runs a kept command inside the node until it must end, and again after each failure.
 pub(super) fn run_kept(run: &KeptRun) {
+    IS_IN_NODE.set(true);
     let mut pause = Duration::ZERO;
     while !run.stop.is_cancelled() {
         let mut seen = SeenEvents::default();
@@ -202,7 +227,10 @@ async fn serve(session: &Session, command: &ShareKeep) -> Result<(), Failure> {
     words.extend((command.kind == "forward").then_some(&command.app));
     words.extend(command.ports.iter().chain(&command.options));
     match KeptCommand::try_parse_from(words) {
-        Ok(KeptCommand::Share(args)) => share::serve_kept(session, &command.app, &args).await,
+        Ok(KeptCommand::Share(mut args)) => {
+            args.keep = true;
+            share::serve_kept(session, &command.app, &args).await
+        }
         Ok(KeptCommand::Forward(args)) => forward::serve(session, &args).await,
         Err(error) => Err(Failure::usage(
             error.to_string().lines().next().unwrap_or_default(),

@@ -14,7 +14,7 @@ use opus_site::routes::{
 };
 use opus_stack::wiring::{WiredNode, Wiring};
 
-pub(crate) use self::shared::{RecentChoices, ReplicaChoice, SharedPort};
+pub(crate) use self::shared::{LOOP_CAUSE, RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
 use super::ctx::RuntimeCtx;
 
@@ -31,6 +31,8 @@ pub(super) struct Replicas {
     detached: Vec<Weak<SharedReplica>>,
     /// Listen addresses of this node's gateways.
     gateways: Vec<SocketAddr>,
+    /// The service and the address of each listener that a program has passed.
+    forwards: Vec<Weak<(String, SocketAddr)>>,
 }
 
 /// Operations on the local replicas, with the parts of the event loop that they need.
@@ -49,6 +51,8 @@ pub(crate) struct RefusingPort {
     pub(crate) addresses: Vec<SocketAddr>,
     /// Whether it accepts at another address, so that tunnels reach it.
     pub(crate) is_reachable: bool,
+    /// Whether `addresses` belong to a router, and the program accepts at all others.
+    pub(crate) is_external: bool,
 }
 
 impl Replicas {
@@ -128,6 +132,12 @@ impl ReplicaControl<'_> {
         self.replicas.gateways = gateways;
     }
 
+    /// Keeps the replicas of a service from connecting to a listener for its own clients.
+    pub(crate) fn add_forward(&mut self, forward: Weak<(String, SocketAddr)>) {
+        self.replicas.forwards.retain(|it| it.strong_count() > 0);
+        self.replicas.forwards.push(forward);
+    }
+
     /// Removes a replica that has detached. Its clients stay until its program is gone.
     pub(super) fn detach(&mut self, att: u32) {
         self.wiring.replicas.remove(att);
@@ -182,7 +192,11 @@ impl ReplicaControl<'_> {
         ips.sort_by_key(|ip| !listening.contains(ip));
         let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, port.port));
         let addresses = addresses.filter(|&at| !self.replicas.is_gateway(port, at));
+        let forwards = self.replicas.forwards.iter().filter_map(Weak::upgrade);
+        let forwards = forwards
+            .filter(|it| it.1.port() == port.port && it.0 == self.ctx.name_of(target.service));
         let choice = ReplicaChoice {
+            forwards: forwards.map(|it| it.1.ip()).collect(),
             replica: Arc::clone(replica),
             port: Arc::clone(&replica.ports[port_index]),
             addresses: addresses.collect(),
@@ -205,13 +219,12 @@ impl ReplicaControl<'_> {
         Some(all.filter(|at| !is_gateway(at)).collect())
     }
 
-    /// Describes a server on another host or a Unix socket that the node has just failed to reach.
+    /// Describes a recent failure to reach a server, unless [`Self::refusing_ports`] covers it.
     pub(crate) fn unreachable_server(&self) -> Option<String> {
         self.wiring.replicas.ready().find_map(|replica| {
-            let mut ports = self
-                .replicas
-                .ports_of(replica.att)
-                .filter(|it| it.host != ServerHost::Local);
+            let mut ports = self.replicas.ports_of(replica.att).filter(|it| {
+                it.host != ServerHost::Local || it.failure().as_deref() == Some(LOOP_CAUSE)
+            });
             let (port, error) = ports.find_map(|it| Some((it, it.failure()?)))?;
             let app = self.ctx.name_of(replica.overlay);
             let server = port.host.with_port(port.port.port);
@@ -224,6 +237,7 @@ impl ReplicaControl<'_> {
     /// The ports of ready replicas that refuse connections at addresses of this node.
     pub(crate) fn refusing_ports(&self) -> Vec<RefusingPort> {
         let ips = self.ctx.addresses().for_clients();
+        let own = self.ctx.addresses().own();
         let mut refusing = Vec::new();
         for replica in self.wiring.replicas.ready() {
             let Some(accepted) = self.replicas.listening.get(&replica.att) else {
@@ -231,7 +245,10 @@ impl ReplicaControl<'_> {
             };
             for port in self.replicas.local_ports_of(replica.att) {
                 let closed = ips.iter().filter(|&&ip| !accepted.contains(&(port, ip)));
+                let is_external = !closed.clone().any(|ip| own.contains(ip));
+                let closed = closed.filter(|ip| is_external || own.contains(ip));
                 refusing.push(RefusingPort {
+                    is_external,
                     app: self.ctx.name_of(replica.overlay),
                     port,
                     addresses: closed.map(|&ip| SocketAddr::new(ip, port.port)).collect(),

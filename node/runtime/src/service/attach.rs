@@ -1,10 +1,10 @@
 //! `app.attach` and `app.detach`: local programs join and leave applications.
 
-use std::{sync::Arc, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use opus_apps::{AppRef, Permit};
 use opus_ipc::{
-    message::{self, As, AttachParams, Attached, Code, Empty, Fault, Lease, LeaseKind},
+    message::{self, As, AttachParams, Attached, Code, Empty, Fault, Lease, LeaseKind, ServerHost},
     serve::{Conn, Reply},
 };
 use opus_site::{AttachOptions, Ending, Role};
@@ -51,7 +51,7 @@ async fn request(
 ) -> Result<Option<runtime::Attached>, Fault> {
     in_scope(conn, &params.app)?;
     let app: AppRef = parse_app(&params.app)?;
-    check_params(conn, params)?;
+    check_params(ctx, conn, params)?;
     let (role, mut options) = (role_of(params.role), options_of(params));
     // Components run as the node's user, but act for an application's owner.
     let is_user = conn.peer.role != message::Role::Component;
@@ -103,7 +103,7 @@ fn with_node_id(ctx: &ServiceCtx, mut fault: Fault) -> Fault {
 }
 
 /// Rejects parameters that do not fit the program or its role.
-fn check_params(conn: &Conn, params: &AttachParams) -> Result<(), Fault> {
+fn check_params(ctx: &ServiceCtx, conn: &Conn, params: &AttachParams) -> Result<(), Fault> {
     if params.lease.is_some() && conn.peer.role != message::Role::Component {
         let msg = "only a component that the node started has a lease; attach without one";
         return Err(Fault::new(Code::Denied, msg));
@@ -115,6 +115,15 @@ fn check_params(conn: &Conn, params: &AttachParams) -> Result<(), Fault> {
             "only an admin shares another host or a Unix socket",
         );
         return Err(fault.help("run it as the node's user, or join the group opus-admin"));
+    }
+    for host in &params.hosts {
+        if let ServerHost::Unix(path) = host
+            && let Ok(own) = fs::canonicalize(&ctx.process.socket)
+            && fs::canonicalize(path).is_ok_and(|it| it == own)
+        {
+            let msg = format!("{path} is the node's own socket; every client would be an admin");
+            return Err(Fault::new(Code::Denied, msg));
+        }
     }
     if params.role != As::Replica && !params.ports.is_empty() {
         let msg = "only a replica of a service names ports; attach as replica";

@@ -2,7 +2,7 @@
 //!
 //! Each runs on a thread of its own, as a client of the node's socket like any other command.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use opus_config::state::{FileKind, Loaded, StateDir};
 use opus_ipc::message::{
@@ -113,6 +113,16 @@ impl KeptShares {
     pub(super) async fn keep(&self, command: ShareKeep) -> Result<ShareLine, Fault> {
         let mut stored = self.stored.lock().await;
         let stored = stored.as_mut().ok_or_else(|| self.unreadable())?;
+        // Repeating a command must not cut its clients. A failed one has none, and starts again.
+        let mut lines = self.list().shares.into_iter();
+        if let Some(line) = lines.find(|it| stored.get(&it.name) == Some(&command))
+            && line.state != ShareState::Failed
+        {
+            if self.defect.borrow().is_some() {
+                self.save(stored, stored.clone()).await?;
+            }
+            return Ok(line);
+        }
         let (replaced, mut next): (BTreeMap<_, _>, BTreeMap<_, _>) = stored
             .clone()
             .into_iter()
@@ -277,7 +287,21 @@ fn replaces(new: &ShareKeep, old: &ShareKeep) -> bool {
     let is_claimed = |port| old.ports.iter().any(|it| client_port(it) == port);
     new.kind == old.kind
         && new.app == old.app
+        && listen_ip(new)
+            .zip(listen_ip(old))
+            .is_none_or(|(new, old)| overlaps(new, old))
         && new.ports.iter().map(|it| client_port(it)).any(is_claimed)
+}
+
+fn listen_ip(command: &ShareKeep) -> Option<IpAddr> {
+    let mut options = command.options.iter();
+    options.find_map(|it| it.strip_prefix("--listen=")?.parse().ok())
+}
+
+/// Whether two listeners cannot have the same port. `::` includes IPv4.
+fn overlaps(one: IpAddr, other: IpAddr) -> bool {
+    let covers = |all: IpAddr, ip: IpAddr| all.is_unspecified() && (all.is_ipv6() || ip.is_ipv4());
+    one == other || covers(one, other) || covers(other, one)
 }
 
 /// The client's part of a port argument, and whether it is UDP. Free ports differ by their target.

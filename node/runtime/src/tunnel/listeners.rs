@@ -65,6 +65,21 @@ impl Listeners {
         sockets.map(|(at, _)| at.ip())
     }
 
+    /// The addresses of the server that is named by its `port` alone: those among the node's `own`
+    /// with a socket, or else one other address of this machine.
+    ///
+    /// `is_settled`: the server is known to use `own`. While it is down, a socket at another address
+    /// belongs to another program, and must not get its clients.
+    pub fn find_server(&self, port: u16, own: &[IpAddr], is_settled: &mut bool) -> Vec<IpAddr> {
+        let mut found = own.to_vec();
+        found.retain(|&ip| self.accepts((ip, port).into()));
+        *is_settled |= !found.is_empty();
+        if !*is_settled {
+            found.extend(self.ips(port).filter(|ip| !ip.is_unspecified()).min());
+        }
+        found
+    }
+
     /// Whether a socket receives the clients of the local `address`.
     pub fn accepts(&self, address: SocketAddr) -> bool {
         self.inode(address).is_some()

@@ -4,7 +4,7 @@
 //! test the address of a router, or any address on a system without that list.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
@@ -30,8 +30,9 @@ const EXTERNAL_ROUNDS: u32 = 15;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Tests the addresses of the replica `att` until it ends. `is_quiet` rules out connections.
-pub async fn probe(handle: Handle, att: u32, is_quiet: bool) {
-    let mut settled = BTreeSet::new();
+/// `is_settled`: see [`Listeners::find_server`].
+pub async fn probe(handle: Handle, att: u32, is_quiet: bool, is_settled: bool) {
+    let mut settled = BTreeMap::new();
     let (mut accepted, mut external_round) = (Accepted::new(), 0);
     for round in 0..=u32::MAX {
         let addresses = handle.ask(move |core| core.replicas().probe_addresses(att));
@@ -39,6 +40,9 @@ pub async fn probe(handle: Handle, att: u32, is_quiet: bool) {
             return;
         };
         let (external, own): (Vec<_>, Vec<_>) = addresses.iter().partition(|at| at.is_external);
+        for at in &addresses {
+            settled.entry(at.port).or_insert(is_settled);
+        }
         let mut found = match find_listed(&own, &mut settled).await {
             Some(found) => found,
             None => test_unlisted(&own, &accepted, is_quiet).await,
@@ -67,14 +71,10 @@ pub async fn probe(handle: Handle, att: u32, is_quiet: bool) {
     }
 }
 
-/// Returns those of `addresses` at which the kernel lists a socket. For a port without any, returns
-/// the other local addresses with that port.
-///
-/// `settled`: the ports that have had a socket at `addresses`. If such a server stops, a socket at
-/// another address belongs to another program, and must not get its clients.
+/// Finds the server of each port of `settled` in the kernel's list.
 async fn find_listed(
     addresses: &[&ProbeAddress],
-    settled: &mut BTreeSet<Port>,
+    settled: &mut BTreeMap<Port, bool>,
 ) -> Option<Accepted> {
     let mut found = Accepted::new();
     for is_udp in [false, true] {
@@ -83,15 +83,13 @@ async fn find_listed(
             continue;
         }
         let listeners = Listeners::read(is_udp).await?;
-        for at in addresses().filter(|at| listeners.accepts(socket_address((at.port, at.ip)))) {
-            found.insert((at.port, at.ip));
-            settled.insert(at.port);
-        }
-        for at in addresses().filter(|at| !settled.contains(&at.port)) {
-            let ips = listeners
-                .ips(at.port.port)
-                .filter(|ip| !ip.is_unspecified());
-            found.extend(ips.map(|ip| (at.port, ip)));
+        for (&port, is_settled) in settled.iter_mut().filter(|(port, _)| port.udp == is_udp) {
+            let own: Vec<_> = addresses()
+                .filter(|at| at.port == port)
+                .map(|at| at.ip)
+                .collect();
+            let ips = listeners.find_server(port.port, &own, is_settled);
+            found.extend(ips.into_iter().map(|ip| (port, ip)));
         }
     }
     Some(found)

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::runtime::{
     Handle,
-    replicas::{ReplicaChoice, ReplicaClient, SharedPort},
+    replicas::{LOOP_CAUSE, ReplicaChoice, ReplicaClient, SharedPort},
 };
 
 /// Timeouts for connecting to a program whose backlog is full: the last replica, and earlier ones.
@@ -72,10 +72,14 @@ pub(super) async fn reach(
         } else {
             CONNECT_TIMEOUT
         };
-        let connected = if target.is_udp {
-            timeout(limit, connect_udp(&choice, client)).await
-        } else {
+        let connected = if !target.is_udp {
             timeout(limit, connect_stream(&choice, client, origin)).await
+        } else if origin.node == handle.me()
+            && origin.address.is_some_and(|at| choice.port.has_flow(at))
+        {
+            Ok(Err(io::Error::other(LOOP_CAUSE)))
+        } else {
+            timeout(limit, connect_udp(&choice, client)).await
         };
         let connected = connected.unwrap_or_else(|late| Err(late.into()));
         choice.port.set_failure(connected.as_ref().err());
@@ -121,8 +125,10 @@ async fn connect_stream(
         Vec::new()
     };
     let mut socket = match &port.host {
-        ServerHost::Local => TcpStream::connect(&choice.addresses[..]).await?,
-        ServerHost::Named(host) => connect_any(&resolve_host(host, port.port.port).await?).await?,
+        ServerHost::Local => connect_tcp(choice, choice.addresses.clone()).await?,
+        ServerHost::Named(host) => {
+            connect_tcp(choice, resolve_host(host, port.port.port).await?).await?
+        }
         ServerHost::Unix(path) => return connect_unix(path, client, &header).await,
     };
     prepare(&socket)?;
@@ -135,6 +141,29 @@ async fn connect_stream(
     });
     socket.write_all(&header).await?;
     Ok(Box::new(ReplicaSocket::new(socket, client, listener)))
+}
+
+/// Connects to one of `addresses` that does not lead back to the service.
+async fn connect_tcp(
+    choice: &ReplicaChoice,
+    mut addresses: Vec<SocketAddr>,
+) -> io::Result<TcpStream> {
+    let count = addresses.len();
+    for &ip in &choice.forwards {
+        addresses.retain(|&at| {
+            let is_covered = ip.is_unspecified() && (ip.is_ipv6() || at.is_ipv4());
+            !(ip == at.ip() || is_covered && is_listening(at).is_some())
+        });
+    }
+    let connected = if choice.port.host == ServerHost::Local {
+        TcpStream::connect(&addresses[..]).await
+    } else {
+        connect_any(&addresses).await
+    };
+    if connected.is_err() && addresses.len() < count {
+        return Err(io::Error::other(LOOP_CAUSE));
+    }
+    connected
 }
 
 async fn connect_unix(
@@ -184,9 +213,11 @@ async fn connect_udp(choice: &ReplicaChoice, client: ReplicaClient) -> io::Resul
     };
     let socket = UdpSocket::bind(SocketAddr::new(from, 0)).await?;
     socket.connect(address).await?;
+    let source = choice.port.add_flow(socket.local_addr()?);
     let flow = Datagrams::of_socket(socket);
     Ok(Box::new(ReplicaSocket {
         idle: Some(Box::pin(sleep(FLOW_IDLE))),
+        _source: Some(source),
         ..ReplicaSocket::new(flow, client, None)
     }))
 }
@@ -240,6 +271,8 @@ struct ReplicaSocket<T> {
     has_ended: bool,
     /// For a UDP flow: expires after [`FLOW_IDLE`] without a datagram.
     idle: Option<Pin<Box<Sleep>>>,
+    /// For a UDP flow: see [`SharedPort::add_flow`].
+    _source: Option<Arc<SocketAddr>>,
 }
 
 impl<T: End> ReplicaSocket<T> {
@@ -253,6 +286,7 @@ impl<T: End> ReplicaSocket<T> {
             ending: None,
             has_ended: false,
             idle: None,
+            _source: None,
         }
     }
 

@@ -1,6 +1,11 @@
 //! The UDP ports of `forward`: one tunnel for each client address, until the client falls silent.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use opus_ipc::{
@@ -8,6 +13,7 @@ use opus_ipc::{
     tunnel::{DATAGRAM_MAX, Tunnel},
 };
 use opus_runtime::tunnel::{Asker, ReplySocket};
+use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::AsyncWriteExt,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -18,6 +24,12 @@ use super::opener::Opener;
 
 /// Clients of one port. A further one ends the tunnel of the longest silent client.
 const CLIENTS_MAX: usize = 1_024;
+
+/// File descriptors of one client of a kept forward: both ends of its tunnel and of its events.
+const FILES_PER_CLIENT: usize = 4;
+
+/// Counts the UDP ports of this process, each of which holds a clone.
+static PORTS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// Bytes that wait for their tunnels, per port. Overflow: new datagrams are dropped.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -55,6 +67,7 @@ struct Flow {
 #[expect(clippy::infinite_loop, reason = "until the command ends")]
 pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, target: TunnelOpen) {
     let socket = Arc::new(socket);
+    let ports = Arc::clone(&PORTS);
     let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
     let mut flows = BTreeMap::<Asker, Flow>::new();
     let (mut buffer, mut count) = (vec![0; DATAGRAM_MAX], 0);
@@ -70,7 +83,7 @@ pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, target: Tunn
             }
         };
         if flows.get(&from).is_none_or(|flow| flow.queue.is_closed()) {
-            make_room(&mut flows);
+            make_room(&mut flows, clients_max(Arc::strong_count(&ports) - 1));
             let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
             let (socket, opener) = (Arc::clone(&socket), Arc::clone(&opener));
             let target = target.clone();
@@ -90,9 +103,18 @@ pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, target: Tunn
     }
 }
 
-fn make_room(flows: &mut BTreeMap<Asker, Flow>) {
+/// The clients of each of `ports`, so that together they use at most half of the limit on files.
+fn clients_max(ports: usize) -> usize {
+    let files = getrlimit(Resource::Nofile).current;
+    let files = files
+        .and_then(|it| usize::try_from(it).ok())
+        .unwrap_or(usize::MAX);
+    (files / 2 / FILES_PER_CLIENT / ports).clamp(1, CLIENTS_MAX)
+}
+
+fn make_room(flows: &mut BTreeMap<Asker, Flow>, limit: usize) {
     flows.retain(|_, flow| !flow.queue.is_closed());
-    if flows.len() >= CLIENTS_MAX
+    while flows.len() >= limit
         && let Some((&oldest, _)) = flows.iter().min_by_key(|(_, flow)| flow.latest)
     {
         flows.remove(&oldest);

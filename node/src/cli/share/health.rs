@@ -1,26 +1,21 @@
 //! Health checks of a shared server.
 
-use std::{
-    fmt, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    str::FromStr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, io, net::SocketAddr, str::FromStr, time::Duration};
 
 use opus_ipc::message::{Proto, ServerHost};
-use opus_runtime::tunnel::{
-    Listeners, PROXY_HEADER_LOCAL, check_unix_listener, connect_any, resolve_host,
-};
+use opus_runtime::tunnel::{PROXY_HEADER_LOCAL, check_unix_listener, connect_any, resolve_host};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Take},
     net::{TcpStream, UnixStream},
     sync::Mutex,
-    time::{Instant, timeout},
+    time::timeout,
 };
 use tokio_util::either::Either;
 
-use super::port::ServerPort;
+use super::{
+    locate::{LOOPBACK, Locator, is_local},
+    port::ServerPort,
+};
 
 /// Time between the starts of two checks, and the time limit of each.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
@@ -38,10 +33,6 @@ const RESPONSE_MAX: u64 = 64 << 10;
 /// earlier.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Age up to which the ports share one list of listeners, which takes milliseconds to read.
-const LIST_AGE_MAX: Duration = Duration::from_millis(200);
-
-type TimedList = (Instant, Arc<Listeners>);
 type ServerStream = BufReader<Take<Either<TcpStream, UnixStream>>>;
 
 /// How to check a port.
@@ -61,15 +52,14 @@ pub(super) enum Check {
 #[derive(Debug)]
 pub(super) struct Checker {
     has_proxy_header: bool,
-    /// The latest lists for TCP and for UDP, each with its time.
-    lists: Mutex<[Option<TimedList>; 2]>,
+    pub(super) locator: Mutex<Locator>,
 }
 
 impl Checker {
-    pub(super) fn new(has_proxy_header: bool) -> Self {
+    pub(super) fn new(has_proxy_header: bool, locator: Locator) -> Self {
         Self {
             has_proxy_header,
-            lists: Mutex::default(),
+            locator: Mutex::new(locator),
         }
     }
 
@@ -104,8 +94,8 @@ impl Checker {
             (_, ServerHost::Unix(path)) => Either::Right(UnixStream::connect(path).await?),
             (_, ServerHost::Local | ServerHost::Named(_)) => {
                 let is_udp = port.map.proto == Proto::Udp;
-                let list = self.listeners(is_udp).await;
-                let addresses = addresses_of(port, list.as_deref()).await?;
+                let list = self.locator.lock().await.listeners(is_udp).await;
+                let addresses = self.addresses_of(port).await?;
                 if let (Check::Listen, Some(list)) = (check, list)
                     && addresses.iter().all(|&at| is_local(at))
                 {
@@ -126,15 +116,15 @@ impl Checker {
         Ok(Some(BufReader::new(socket.take(RESPONSE_MAX))))
     }
 
-    async fn listeners(&self, is_udp: bool) -> Option<Arc<Listeners>> {
-        let latest = &mut self.lists.lock().await[usize::from(is_udp)];
-        if latest
-            .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() > LIST_AGE_MAX)
-        {
-            *latest = Some((Instant::now(), Arc::new(Listeners::read(is_udp).await?)));
+    /// The addresses at which the server of `port` may listen.
+    async fn addresses_of(&self, port: &ServerPort) -> io::Result<Vec<SocketAddr>> {
+        let number = port.map.target;
+        if let ServerHost::Named(host) = &port.host {
+            return resolve_host(host, number).await;
         }
-        latest.as_ref().map(|(_, list)| Arc::clone(list))
+        let found = self.locator.lock().await.find(port.map).await;
+        let ips = found.as_deref().unwrap_or(&LOOPBACK);
+        Ok(ips.iter().map(|&ip| SocketAddr::new(ip, number)).collect())
     }
 }
 
@@ -206,30 +196,6 @@ impl Health {
             FIRST_INTERVAL
         }
     }
-}
-
-/// The addresses at which the server of `port` may listen.
-async fn addresses_of(port: &ServerPort, list: Option<&Listeners>) -> io::Result<Vec<SocketAddr>> {
-    let number = port.map.target;
-    if let ServerHost::Named(host) = &port.host {
-        return resolve_host(host, number).await;
-    }
-    let mut ips: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    for ip in list.iter().flat_map(|list| list.ips(number)) {
-        if !ips.contains(&ip) && !ip.is_unspecified() && is_local((ip, number).into()) {
-            ips.push(ip);
-        }
-    }
-    Ok(ips
-        .into_iter()
-        .map(|ip| SocketAddr::new(ip, number))
-        .collect())
-}
-
-/// Whether `address` belongs to this machine.
-fn is_local(mut address: SocketAddr) -> bool {
-    address.set_port(0);
-    address.ip().is_loopback() || UdpSocket::bind(address).is_ok()
 }
 
 /// Requests `path`, and returns the first line of the response.

@@ -3,8 +3,11 @@
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::server::{WebServer, echo, echo_of};
-use crate::bench::{Bench, Running, eventually};
+use super::{
+    server::{WebServer, assert_echoes, echo, echo_of},
+    verb::start_forward,
+};
+use crate::bench::{Bench, Running, assert_has, eventually};
 
 async fn shares(bench: &Bench) -> Value {
     bench.json("--socket a/s shares").await["shares"].take()
@@ -90,4 +93,58 @@ async fn patience_covers_a_node_that_has_not_started() {
     .await;
     let _nodes = bench.nodes(["a"], "").await;
     share.event("ready").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kept_share_never_moves_to_another_program_with_its_port() {
+    let bench = Bench::new();
+    let [mut node] = bench.nodes(["a"], "").await;
+    let usual = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = usual.local_addr().unwrap().port();
+    let private = TcpListener::bind(("127.0.0.77", port)).await.unwrap();
+    let keep = |rest| format!("--socket a/s share {port} --keep --name {rest}");
+    bench.json(&keep("checked")).await;
+    bench.json(&keep("unchecked --check none")).await;
+    drop(usual);
+    node.stop().await;
+    node.start().await;
+    eventually("the server counts as down", async || {
+        (shares(&bench).await[0]["state"] == "unhealthy").then_some(())
+    })
+    .await;
+    assert_eq!(bench.json(&keep("checked")).await["state"], "unhealthy");
+    let (_forward, at) = start_forward(&bench, "a", "unchecked 0").await;
+    tokio::select! {
+        reply = echo(at) => assert!(reply.is_err()),
+        _ = private.accept() => panic!("a client has reached the private server"),
+    }
+    assert_has(&bench.text(&keep("alias")).await, "served from 127.0.0.77");
+    assert_eq!(
+        shares(&bench).await[0]["ports"][0],
+        format!("{port}:127.0.0.77:{port}")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_command_cuts_nobody_and_a_replacement_is_named() {
+    let bench = Bench::new();
+    let _nodes = bench.nodes(["a"], "").await;
+    let server = WebServer::start("web").await;
+    let share = format!(
+        "--socket a/s share 80:{} --name web --drain 0 --keep",
+        server.port
+    );
+    let forward = "--socket a/s forward web 0:80 --keep";
+    bench.json(&share).await;
+    let kept = bench.json(forward).await;
+    let at = kept["listen"][0].as_str().unwrap().parse().unwrap();
+    let mut client = echo_of(at, 'w').await;
+    bench.json(&share).await;
+    bench.json(forward).await;
+    let second = bench.json(&format!("{forward} --listen 127.0.0.9")).await;
+    assert_eq!(second["name"], "web-3");
+    assert_echoes(&mut client).await;
+    let output = bench.run("--socket a/s forward web 0:80-81 --keep").await;
+    let note = format!("replaced the kept forward web-2, which had 0:80 at {at}");
+    assert_has(&String::from_utf8_lossy(&output.stderr), &note);
 }

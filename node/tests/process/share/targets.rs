@@ -13,7 +13,7 @@ use super::{
     server::{WebServer, assert_reset, echo, echo_of},
     verb::{start_forward, with_permit},
 };
-use crate::bench::{Bench, Running, ends, eventually, new_client};
+use crate::bench::{Bench, Running, ends, eventually, free_address, new_client};
 
 fn address(ready: &Value, index: usize) -> SocketAddr {
     ready["listen"][index].as_str().unwrap().parse().unwrap()
@@ -35,13 +35,24 @@ async fn first_connection_of_each_kind_of_server_is_a_client() {
     }
     let [usual, unusual, named] = [0, 1, 2].map(|it| servers[it].local_addr().unwrap().port());
     let unix = UnixListener::bind(bench.path("app.sock")).unwrap();
+    let alias = bench.path("link");
+    std::os::unix::fs::symlink("a/s", &alias).unwrap();
+    bench
+        .fails("--socket a/s share 1:unix:link", 4, "own socket")
+        .await;
+    std::fs::remove_file(&alias).unwrap();
     let udp = UdpSocket::bind("127.0.0.6:0").await.unwrap();
     let line = format!(
-        "share 1:{usual} 2:{unusual} 3:localhost:{named} 4:unix:app.sock 5:unix:a/s 6:{}/udp \
+        "share 1:{usual} 2:{unusual} 3:localhost:{named} 4:unix:app.sock 5:unix:link 6:{}/udp \
          --name all",
         udp.local_addr().unwrap()
     );
-    let (mut share, _) = Running::ready(&bench, "a", &line).await;
+    let mut share = Running::start(&bench, &format!("--socket a/s {line} --json"));
+    assert_eq!(share.event("unhealthy").await["port"], 5);
+    let ready = share.event("ready").await;
+    assert_eq!(ready["ports"][1]["to"], format!("127.0.0.5:{unusual}"));
+    std::os::unix::fs::symlink("a/s", &alias).unwrap();
+    assert_eq!(share.event("healthy").await["port"], 5);
     let (_forward, ready) = Running::ready(&bench, "a", "forward all 0:1-5 0:6/udp").await;
     for (index, server) in servers.iter().enumerate() {
         let _client = send_byte(address(&ready, index)).await;
@@ -156,4 +167,25 @@ async fn client_keeps_its_replica_until_that_one_stops() {
     })
     .await;
     assert_eq!(visit(0).await, 1 - kept);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forward_on_the_port_of_its_own_server_is_refused_as_a_loop() {
+    let bench = Bench::new();
+    let _nodes = bench.nodes(["a"], "").await;
+    for (host, proto) in [("", "tcp"), ("localhost:", "tcp"), ("", "udp")] {
+        let port = free_address().port();
+        let line = format!("share 1:{host}{port}/{proto} --name web --check none");
+        let _share = Running::ready(&bench, "a", &line).await;
+        let (_forward, at) = start_forward(&bench, "a", &format!("web {port}:1/{proto}")).await;
+        let _client = TcpStream::connect(at).await;
+        let sender = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        sender.send_to(b"x", at).await.unwrap();
+        let cause = format!("{port}: a forward of the same service");
+        eventually("doctor names the loop", async || {
+            let checks = bench.json("--socket a/s call node.doctor {}").await;
+            checks.to_string().contains(&cause).then_some(())
+        })
+        .await;
+    }
 }

@@ -3,9 +3,9 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
 };
@@ -14,6 +14,10 @@ use opus_ipc::message::ServerHost;
 use opus_site::routes::{ClientKey, Port};
 use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+
+/// The error for a server's address that leads back to the replica.
+pub(crate) const LOOP_CAUSE: &str =
+    "a forward of the same service listens there, which is a loop; give it another port";
 
 /// Time for which `doctor` reports a failed connection to a server.
 const FAILURE_TIME: Duration = Duration::from_secs(60);
@@ -56,6 +60,8 @@ pub(crate) struct ServerState {
     failure: Option<(Instant, String)>,
     pid: Option<i32>,
     searched_at: Option<Instant>,
+    /// The source addresses of the node's UDP flows to the server; one for each client.
+    flows: Vec<Weak<SocketAddr>>,
 }
 
 /// The replica that a client should try next.
@@ -65,6 +71,8 @@ pub(crate) struct ReplicaChoice {
     pub(crate) port: Arc<SharedPort>,
     /// The addresses at which a local server may listen, in the order to try.
     pub(crate) addresses: Vec<SocketAddr>,
+    /// The addresses at which forwards of the same service listen on the server's TCP port.
+    pub(crate) forwards: Vec<IpAddr>,
     /// Whether no other replica is left to try.
     pub(crate) is_last: bool,
 }
@@ -112,6 +120,24 @@ impl SharedPort {
     pub(super) fn failure(&self) -> Option<String> {
         let (at, error) = lock(&self.seen).failure.clone()?;
         (at.elapsed() < FAILURE_TIME).then_some(error)
+    }
+
+    /// Records the source of a UDP flow to the server, until the result is dropped.
+    pub(crate) fn add_flow(&self, source: SocketAddr) -> Arc<SocketAddr> {
+        let source = Arc::new(source);
+        let flows = &mut lock(&self.seen).flows;
+        flows.retain(|it| it.strong_count() > 0);
+        flows.push(Arc::downgrade(&source));
+        source
+    }
+
+    pub(crate) fn has_flow(&self, mut source: SocketAddr) -> bool {
+        source.set_ip(source.ip().to_canonical());
+        lock(&self.seen)
+            .flows
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|it| *it == source)
     }
 
     /// Returns whether the caller should search for the server's process now.

@@ -21,7 +21,9 @@ pub(super) fn check(core: &mut Core) -> Option<Check> {
     ports.sort_by_key(|port| port.is_reachable);
     let ok = ports.first()?.is_reachable;
     let causes: Vec<String> = ports.iter().take(PORTS_MAX).map(describe).collect();
-    let fix = if ok {
+    let fix = if ok && ports.iter().all(|port| port.is_external) {
+        "if the router forwards a TCP port, give share --check tcp, so that the node tests it"
+    } else if ok {
         "for clients that use resolve or DNS, let the program listen on all addresses; \
          for the address of a router, also give share --check tcp"
     } else {
@@ -42,8 +44,14 @@ fn describe(refusing: &RefusingPort) -> String {
         return format!("{app}: nothing listens on {proto} port {}", port.port);
     }
     let addresses: Vec<String> = refusing.addresses.iter().map(ToString::to_string).collect();
+    let finding = if refusing.is_external {
+        "is not known to accept"
+    } else {
+        "refuses"
+    };
     format!(
-        "{app} refuses {proto} at {}, so resolve and DNS omit that; gateways and forward reach it",
+        "{app} {finding} {proto} at {}, so resolve and DNS omit that; \
+         gateways and forward reach it",
         addresses.join(", ")
     )
 }

@@ -178,6 +178,16 @@ struct ForwardedPort {
 impl ForwardedPort {
     /// Serves clients until the listener fails. Dropping the future resets them.
     async fn accept(self: &Arc<Self>, listener: &TcpListener) -> io::Error {
+        let entry = match listener.local_addr() {
+            Ok(address) => Arc::new((self.target.app.clone(), address)),
+            Err(error) => return error,
+        };
+        let weak = Arc::downgrade(&entry);
+        self.ctx
+            .handle
+            .ask(move |core| core.replicas().add_forward(weak))
+            .await
+            .ok();
         let mut clients = JoinSet::new();
         loop {
             let (socket, address) = match self.ctx.tunnels.accept(listener).await {

@@ -72,13 +72,15 @@ pub(in crate::service) async fn serve(
         leased,
         offer: offer_of(conn, params),
     };
+    // A kept share runs in this process, and has stored its server's address if that is unusual.
+    let is_kept = conn.peer.pid == Some(std::process::id().cast_signed());
     let conn = conn.id;
     let inserted = ctx
         .handle
         .ask(move |core| core.replicas().insert(conn, replica, shared));
     if inserted.await.is_ok() && is_tested {
         let is_quiet = params.quiet || params.proxy_protocol;
-        opus_transport::task::spawn(probe(ctx.handle.clone(), att, is_quiet));
+        opus_transport::task::spawn(probe(ctx.handle.clone(), att, is_quiet, is_kept));
     }
 }
 
