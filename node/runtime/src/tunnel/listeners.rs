@@ -68,7 +68,7 @@ impl Listeners {
     /// The addresses of the server that is named by its `port` alone: those among the node's `own`
     /// with a socket, or else one other address of this machine.
     ///
-    /// `is_settled`: the server is known to use `own`. While it is down, a socket at another address
+    /// `is_settled`: the server is known to use `own`. While it is down, a socket elsewhere
     /// belongs to another program, and must not get its clients.
     pub fn find_server(&self, port: u16, own: &[IpAddr], is_settled: &mut bool) -> Vec<IpAddr> {
         let mut found = own.to_vec();
