@@ -160,6 +160,24 @@ async fn reports_path_and_cut_of_a_udp_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn first_datagram_of_each_client_arrives_promptly() {
+    let net = Fixture::start().await;
+    let (_forward, at) = net.forward("b", "0:53/udp").await;
+    for number in 0..=u8::MAX {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let sent = tokio::time::Instant::now();
+        client.send_to(&[number], at).await.unwrap();
+        let mut received = [0];
+        ends("the datagram", net.udp.recv(&mut received))
+            .await
+            .unwrap();
+        assert_eq!(received, [number]);
+        // A lost descriptor costs the node's timeout. The first client also waits for the route.
+        assert!(number == 0 || sent.elapsed() < Duration::from_secs(5));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_bypass_the_command_and_end_with_it() {
     let net = Fixture::start().await;
     let (forward, at) = net.forward("b", "0").await;

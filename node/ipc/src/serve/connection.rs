@@ -175,6 +175,9 @@ async fn write_out<W: AsyncWrite + Unpin>(shared: &Arc<SharedConnection>, write:
         match closing {
             Some(Closing::Now) => break,
             Some(Closing::Flush | Closing::HandOver) => {
+                // The closing thread may not have woken the reader yet. It must not take the
+                // program's next byte, whose descriptor would be lost.
+                shared.reader.notify_one();
                 let limit = Duration::from_millis(shared.config.flush_ms_max);
                 let flushed = timeout(limit, write.write_all(&chunk)).await;
                 if !matches!(flushed, Ok(Ok(()))) {
