@@ -72,9 +72,13 @@ pub(crate) async fn clock_ahead(bed: &mut Bed, limit: Duration) -> anyhow::Resul
         .context("no program")?
         .display();
     let script = directory("ahead");
+    // A killed faketime leaves a semaphore, which fails the next one with the same process id.
     fs::write(
         &script,
-        format!("#!/bin/sh\nexec faketime -m --exclude-monotonic -f +2h '{node}' \"$@\"\n"),
+        format!(
+            "#!/bin/sh\nmount -t tmpfs none /dev/shm\n\
+             exec faketime -m --exclude-monotonic -f +2h '{node}' \"$@\"\n"
+        ),
     )?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
     bed.start(
