@@ -532,6 +532,8 @@ impl<M: Machine + 'static> NetworkBehaviour for Behaviour<M> {
             if let Some(action) = self.actions.pop_front() {
                 return Poll::Ready(action);
             }
+            // A burst of events would otherwise keep its memory for good.
+            self.actions.shrink_to(4);
             // After the events, which may supply the addresses.
             let is_wanted = |id: &_| node_id(id).is_some_and(|it| self.peers.is_dialling(it));
             if let Some(opts) = self.dials.poll(is_wanted) {

@@ -42,6 +42,7 @@ impl Dials {
                 return Some(opts);
             }
         }
+        self.queued.shrink_to_fit();
         None
     }
 
@@ -63,6 +64,8 @@ impl Dials {
             return false;
         };
         let (_, peer) = self.shared.swap_remove(index);
+        // A dozen behaviours have this table, and a burst of dials is rare.
+        self.shared.shrink_to(2 * self.shared.len());
         !self.queued.contains(&peer)
     }
 }

@@ -31,8 +31,8 @@ pub(crate) struct Mailbox {
 struct MailboxState {
     active: Option<ConnectionId>,
     wanted: bool,
-    control: Queue,
-    bulk: Queue,
+    /// Control and bulk. Allocated only while a message waits, because most mailboxes are idle.
+    queues: Option<Box<[Queue; 2]>>,
     /// Number of messages in the last batch, which may be only partly written.
     writing: u64,
     /// One waker per polled connection. A map would waste memory, since there is usually only one.
@@ -61,10 +61,11 @@ impl Mailbox {
     /// Enqueues an encoded message. Returns the number of older messages dropped.
     pub(crate) fn enqueue(&self, lane: Lane, message: Vec<u8>) -> u64 {
         let mut shared = self.lock();
+        let [control, bulk] = &mut **shared.queues.get_or_insert_default();
         let queue = match lane {
-            Lane::Control => &mut shared.control,
+            Lane::Control => control,
             // Datagrams go to the node's socket and never reach the mailbox.
-            Lane::Bulk | Lane::Datagram => &mut shared.bulk,
+            Lane::Bulk | Lane::Datagram => bulk,
         };
         let dropped = queue.push(message, self.limits);
         shared.wake_active();
@@ -91,7 +92,8 @@ impl Mailbox {
     /// Messages that the active connection has not written yet.
     pub(crate) fn unsent(&self) -> u64 {
         let shared = self.lock();
-        let waiting = shared.control.messages.len() + shared.bulk.messages.len();
+        let queues = shared.queues.as_deref().into_iter().flatten();
+        let waiting: usize = queues.map(|it| it.messages.len()).sum();
         shared.writing + waiting as u64
     }
 
@@ -129,8 +131,7 @@ impl Mailbox {
         shared.active = active;
         shared.writing = 0;
         if active.is_none() {
-            shared.control = Queue::default();
-            shared.bulk = Queue::default();
+            shared.queues = None;
         }
         shared.wake_all();
     }
@@ -149,11 +150,14 @@ impl Mailbox {
 
 impl MailboxState {
     fn pop(&mut self) -> Option<Vec<u8>> {
-        self.control.pop().or_else(|| self.bulk.pop())
+        let message = self.queues.as_mut()?.iter_mut().find_map(Queue::pop);
+        self.queues
+            .take_if(|queues| queues.iter().all(|it| it.messages.is_empty()));
+        message
     }
 
     fn is_empty(&self) -> bool {
-        self.control.messages.is_empty() && self.bulk.messages.is_empty()
+        self.queues.is_none()
     }
 
     fn wake_active(&self) {

@@ -76,6 +76,7 @@ pub struct Behaviour {
     protocol: StreamProtocol,
     local: NodeId,
     substreams: u32,
+    is_passive: bool,
     /// Bounded by the swarm's connection limits.
     peers: BTreeMap<NodeId, Connections<ConnectedPoint>>,
     waiting: Vec<PendingOpen>,
@@ -103,6 +104,7 @@ impl Behaviour {
             protocol: StreamProtocol::new(protocol),
             local,
             substreams: SUBSTREAMS,
+            is_passive: false,
             peers: BTreeMap::new(),
             waiting: Vec::new(),
             dials: Dials::default(),
@@ -116,6 +118,14 @@ impl Behaviour {
     #[must_use]
     pub const fn with_substreams(mut self, count: u32) -> Self {
         self.substreams = count;
+        self
+    }
+
+    /// Tracks no connections or dials, to save memory. Only [`Self::open_on`] then works, with the
+    /// connections of another behaviour.
+    #[must_use]
+    pub const fn passive(mut self) -> Self {
+        self.is_passive = true;
         self
     }
 
@@ -205,7 +215,7 @@ impl Behaviour {
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
-        if is_dial_back(event.endpoint) {
+        if self.is_passive || is_dial_back(event.endpoint) {
             return;
         }
         let relayed = event.endpoint.is_relayed();
@@ -274,7 +284,9 @@ impl NetworkBehaviour for Behaviour {
         addresses: &[Multiaddr],
         _: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
-        self.dials.on_started(id, peer, addresses);
+        if !self.is_passive {
+            self.dials.on_started(id, peer, addresses);
+        }
         Ok(Vec::new())
     }
 

@@ -167,14 +167,16 @@ impl PathControl<'_> {
         }
     }
 
-    /// Opens the substream of a tunnel of version 2, or of version 1.
-    pub(crate) fn open_older(&mut self, peer: NodeId, is_legacy: bool) -> Requested {
+    /// Opens the substream of a tunnel of version 2, or of version 1, on the best connection.
+    pub(crate) fn open_older(&mut self, peer: NodeId, is_legacy: bool) -> Option<Requested> {
+        let (best, _) = self.streams().connections(peer).next()?;
         let opus = &mut self.ctx.behaviour().opus;
-        if is_legacy {
-            opus.tunnels.open(peer)
+        let streams = if is_legacy {
+            &mut opus.tunnels
         } else {
-            opus.tunnels_2.open(peer)
-        }
+            &mut opus.tunnels_2
+        };
+        Some(streams.open_on(peer, best))
     }
 
     /// Carries out `actions`, and returns the substreams that are opening.

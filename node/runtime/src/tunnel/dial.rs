@@ -10,6 +10,7 @@ use std::{
 use libp2p::Stream;
 use opus_core::NodeId;
 use opus_site::routes::{Replica, Target, Unreached};
+use opus_swarm::streams::DIRECT_WAIT;
 use opus_transport::traffic::{Counted, Payload, SendReason};
 use opus_tunnel::{Budget, Via};
 use tokio::{
@@ -146,6 +147,13 @@ impl TunnelTask {
 
     /// Runs a tunnel of version 2 or 1. Returns `None` if it does not open.
     async fn run_older(&self) -> Option<()> {
+        // These versions cannot leave a circuit, so hole punching gets a moment.
+        let direct = async {
+            while !self.is_direct().await {
+                sleep(DIRECT_WAIT / 30).await;
+            }
+        };
+        timeout(DIRECT_WAIT, direct).await.ok();
         if let Some(socket) = self.open(false).await.ok()? {
             let muxer = Muxer::new(self.handle.clock(), None, &self.budget, None);
             self.publish(TunnelVersion::Session(muxer.clone())).await;
@@ -166,15 +174,21 @@ impl TunnelTask {
         let opening = self
             .handle
             .ask(move |core| core.paths().open_older(peer, is_legacy));
-        let opening = opening.await.map_err(|_| Unreached::Unavailable)?;
+        let opening = opening.await.ok().flatten().ok_or(Unreached::Unavailable)?;
         let opened = timeout(OPEN_TIMEOUT, opening).await.ok();
         opened.and_then(Result::ok).ok_or(Unreached::Unavailable)
     }
 
-    async fn publish(&self, version: TunnelVersion) {
+    async fn is_direct(&self) -> bool {
         let peer = self.peer;
-        let is_direct = self.handle.ask(move |core| core.paths().is_direct(peer));
-        let via = if is_direct.await == Ok(true) {
+        self.handle
+            .ask(move |core| core.paths().is_direct(peer))
+            .await
+            == Ok(true)
+    }
+
+    async fn publish(&self, version: TunnelVersion) {
+        let via = if self.is_direct().await {
             Via::Direct
         } else {
             Via::Relay

@@ -377,8 +377,8 @@ impl Behaviour {
             access: opus_swarm::Behaviour::new(Exchange::default(), clock, swarm),
             trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
-            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local),
-            tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local),
+            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local).passive(),
+            tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local).passive(),
             tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
                 .with_substreams(SESSION_SUBSTREAMS),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
