@@ -4,7 +4,7 @@
 //! travel on one of two *lanes*: `urgent` for small writes and control frames, and `bulk` for the
 //! rest. Each lane has a substream of its own, so a download does not delay a shell. The sender
 //! keeps a lane's frames until they are acknowledged, and repeats them on the lane's next
-//! substream, where the receiver skips those that it has. Datagrams are never repeated.
+//! substream, where the receiver skips duplicates. Datagrams are never repeated.
 //!
 //! [`Paths`] chooses the connections, and decides when to dial and when to give up. The client's
 //! node is the *dialler*: it opens all channels and substreams.

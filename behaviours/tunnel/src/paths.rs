@@ -70,7 +70,7 @@ pub enum PathAction<Id> {
     Check,
     /// Dial the peer directly, and repeat the hole punching.
     Punch,
-    /// Add a direct connection of this kind to the one of the other kind.
+    /// Add a second direct connection, with this carrier.
     Add(Carrier),
 }
 
@@ -239,7 +239,7 @@ impl<Id: Copy + Ord> Paths<Id> {
         }
     }
 
-    /// Both nodes search, because only the one whose line has returned may be able to dial.
+    /// Both nodes search, because a node has no reservation just after its own outage.
     fn search(
         &mut self,
         now: Time,

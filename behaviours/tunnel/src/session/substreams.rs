@@ -22,7 +22,7 @@ const ACK_BYTES: u64 = 4 << 10;
 const UNLOGGED_MAX: usize = 1 << 20;
 
 impl Session {
-    /// Attaches a substream that this end has opened, or that of version 2 as the bulk lane.
+    /// Attaches a substream that this end has opened. Version 2 has only the bulk lane.
     pub fn attach(&mut self, slot: Slot, is_shared: bool) -> SubstreamId {
         self.generation = self.generation.saturating_add(1);
         let hello = Hello {
