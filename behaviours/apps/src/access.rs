@@ -2,6 +2,9 @@
 
 use std::{fmt, str::FromStr};
 
+/// Maximum number of revoked nodes. They take 6,800 of a spec's 8,192 bytes.
+pub const REVOKED_MAX: usize = 200;
+
 /// The owner's access policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
@@ -11,6 +14,9 @@ pub struct Access {
     pub serve: Allowed,
     /// The nodes that may subscribe.
     pub receive: Allowed,
+    /// The nodes that may connect to a service. Their permits have the role of receiving, because
+    /// released nodes cannot decode a fourth role.
+    pub connect: Allowed,
     /// Permits with a lower serial are revoked.
     pub serial: u64,
 }
@@ -41,6 +47,7 @@ impl Access {
         send: Allowed::Owner,
         serve: Allowed::Owner,
         receive: Allowed::Any,
+        connect: Allowed::Any,
         serial: 1,
     };
 

@@ -33,6 +33,8 @@ pub struct Delivery {
     /// Maximum number of neighbours that a sending node feeds, 1 to 12. With a value, frames follow
     /// only the tree, whose shape depends on the members' uplinks instead of the knob.
     pub sender_copies: Option<u8>,
+    /// Whether senders' nodes sign each frame, and all nodes verify it.
+    pub signed: bool,
 }
 
 /// A source's reaction to a receiver that falls behind.
@@ -56,6 +58,7 @@ impl Delivery {
             },
             keep_s: KEEP_S_DEFAULT,
             sender_copies: None,
+            signed: false,
         }
     }
 

@@ -203,6 +203,11 @@ impl TryFrom<Document> for Spec {
                 .map(SignedGrant::parse)
                 .transpose()?,
             delivery: None,
+            revoked: document
+                .access
+                .as_ref()
+                .map(AccessTable::revoked)
+                .unwrap_or_default(),
             access: document.access.map(|it| it.parse()).transpose()?,
         };
         if let Some(table) = document.delivery {
@@ -233,7 +238,7 @@ impl From<Spec> for Document {
             sla: Some(write_sla(spec.sla)),
             grant: spec.grant.as_ref().map(SignedGrant::text),
             delivery: spec.delivery.map(DeliveryTable::from),
-            access: spec.access.map(AccessTable::from),
+            access: spec.access.map(|it| AccessTable::new(it, spec.revoked)),
         }
     }
 }

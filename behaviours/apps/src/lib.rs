@@ -18,6 +18,7 @@ mod delivery;
 mod document;
 mod error;
 mod grant;
+mod peer;
 mod permit;
 mod signature;
 mod signed;
@@ -26,12 +27,13 @@ mod spec;
 pub use opus_model::availability::Consistency;
 
 pub use self::{
-    access::{Access, Allowed, PermitRole},
+    access::{Access, Allowed, PermitRole, REVOKED_MAX},
     appref::{AppRef, AppRefError, overlay_of},
     delivery::{Behind, Delivery},
     document::SPEC_BYTES_MAX,
     error::SpecError,
     grant::{GrantClaim, SignedGrant},
+    peer::PeerName,
     permit::{EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, Proof},
     signature::owner_of,
     signed::{App, SignedApp, SignedError},

@@ -27,6 +27,7 @@ use crate::{
     appref::overlay_of,
     signature::{is_signed, owner_of, sign},
     signed::App,
+    spec::Spec,
 };
 
 /// Time for which verifiers accept an expired permit, in seconds, because clocks differ.
@@ -85,6 +86,9 @@ pub enum PermitError {
         /// The spec's serial.
         spec: u64,
     },
+    /// The spec lists the node as revoked.
+    #[error("the owner has revoked the permits of this node")]
+    NodeRevoked,
     /// The expiry and the tolerance have passed.
     #[error("the permit has expired")]
     Expired,
@@ -100,17 +104,20 @@ impl PermitClaim {
         Some(until_s.saturating_add(EXPIRY_TOLERANCE_S + 1))
     }
 
-    /// Checks the serial against the spec's, and the expiry against `now_s`, in seconds since the
-    /// Unix epoch.
+    /// Checks the node and the serial against `spec`, and the expiry against `now_s`, in seconds
+    /// since the Unix epoch.
     ///
     /// A higher serial is accepted, because a permit can arrive before the spec that it belongs to.
     ///
-    /// Errors: [`PermitError::Revoked`], [`PermitError::Expired`].
-    pub fn check_current(&self, serial: u64, now_s: u64) -> Result<(), PermitError> {
-        if self.serial < serial {
+    /// Errors: [`PermitError::NodeRevoked`], [`PermitError::Revoked`], [`PermitError::Expired`].
+    pub fn check_current(&self, spec: &Spec, now_s: u64) -> Result<(), PermitError> {
+        if spec.revoked.contains(&self.node) {
+            return Err(PermitError::NodeRevoked);
+        }
+        if self.serial < spec.serial() {
             return Err(PermitError::Revoked {
                 permit: self.serial,
-                spec: serial,
+                spec: spec.serial(),
             });
         }
         match self.rejected_from_s() {
@@ -200,7 +207,7 @@ impl Permit {
         if !self.claim.role.includes(role) {
             return Err(PermitError::OtherRole(self.claim.role));
         }
-        self.claim.check_current(app.spec.serial(), now_s)?;
+        self.claim.check_current(&app.spec, now_s)?;
         let message = self.message(&app.spec.name, network);
         let is_signed = is_signed(app.signed.owner(), &message, &self.signature);
         is_signed.then_some(()).ok_or(PermitError::Signature)

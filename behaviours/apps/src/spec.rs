@@ -1,7 +1,8 @@
 //! The validated spec of an application.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use opus_core::NodeId;
 use opus_model::{
     Class,
     availability::Consistency,
@@ -13,7 +14,7 @@ use opus_model::{
 };
 
 use crate::{
-    access::{Access, Allowed, PermitRole},
+    access::{Access, Allowed, PermitRole, REVOKED_MAX},
     delivery::Delivery,
     error::{SpecError, check_range},
     grant::SignedGrant,
@@ -63,6 +64,8 @@ pub struct Spec {
     pub delivery: Option<Delivery>,
     /// The roles that need a permit. With `None`, no role does.
     pub access: Option<Access>,
+    /// The nodes whose permits are void. The list is part of `[access]`, and needs that table.
+    pub revoked: BTreeSet<NodeId>,
 }
 
 /// Communication pattern of an application.
@@ -150,6 +153,16 @@ impl Spec {
     pub fn requires(&self, role: PermitRole) -> bool {
         self.access
             .is_some_and(|access| access.allowed(role) == Allowed::Owner)
+    }
+
+    /// Returns whether clients need a permit to connect.
+    pub fn is_private(&self) -> bool {
+        self.access.is_some_and(|it| it.connect == Allowed::Owner)
+    }
+
+    /// Returns whether frames carry their sender's signature.
+    pub fn is_signed(&self) -> bool {
+        self.delivery.is_some_and(|it| it.signed)
     }
 
     /// Returns the lowest serial that a valid permit can have.
@@ -253,6 +266,7 @@ impl Spec {
             grant: None,
             delivery: None,
             access: None,
+            revoked: BTreeSet::new(),
         };
         spec.check()?;
         Ok(spec)
@@ -289,7 +303,32 @@ impl Spec {
         self.check_regions()?;
         self.delivery.as_ref().map_or(Ok(()), Delivery::check)?;
         self.sla.check()?;
+        self.check_access()?;
         self.check_sender_copies()
+    }
+
+    fn check_access(&self) -> Result<(), SpecError> {
+        if self.is_private() && self.kind != AppKind::Service {
+            return Err(SpecError::field(
+                "access.connect",
+                "needs kind = \"service\"",
+            ));
+        }
+        if self.is_private() && !self.requires(PermitRole::Serve) {
+            let problem = "needs serve = \"owner\", or any node could pose as the service";
+            return Err(SpecError::field("access.connect", problem));
+        }
+        if self.revoked.len() > REVOKED_MAX {
+            let problem = format!(
+                "may list at most {REVOKED_MAX} nodes; raise access.serial, which voids all \
+                 permits, and empty the list"
+            );
+            return Err(SpecError::field("access.revoked", problem));
+        }
+        if !self.revoked.is_empty() && self.access.is_none() {
+            return Err(SpecError::field("access.revoked", "needs [access]"));
+        }
+        Ok(())
     }
 
     fn check_sender_copies(&self) -> Result<(), SpecError> {

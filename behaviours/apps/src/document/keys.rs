@@ -25,8 +25,9 @@ const DELIVERY: &[&str] = &[
     "keep_kib",
     "keep_s",
     "sender_copies",
+    "signed",
 ];
-const ACCESS: &[&str] = &["send", "serve", "receive", "serial"];
+const ACCESS: &[&str] = &["send", "serve", "receive", "connect", "serial", "revoked"];
 const COMPONENT: &[&str] = &["start", "digest"];
 const REGION: &[&str] = &["name", "rate"];
 const CEILING: &[&str] = &["slots", "price", "budget"];

@@ -41,8 +41,8 @@ fn normalize_value(key: &str, value: &Value) -> Value {
     }
     let normal = match key {
         "kind" | "start" | "digest" | "curve" | "consistency" | "behind" | "send" | "serve"
-        | "receive" => value.as_str().map(|text| Value::String(keyword(text))),
-        "retired" => boolean(value).map(Value::Boolean),
+        | "receive" | "connect" => value.as_str().map(|text| Value::String(keyword(text))),
+        "retired" | "signed" => boolean(value).map(Value::Boolean),
         "version" | "serial" | "floor" | "slots" | "tier" | "sender_copies" => {
             whole(value, &[], 1.0)
         }

@@ -1,5 +1,8 @@
 //! The serialized form of the tables `[delivery]` and `[access]`.
 
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
 use opus_model::Class;
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +10,7 @@ use crate::{
     access::{Access, Allowed},
     delivery::{Behind, Delivery},
     error::{SpecError, narrow},
+    peer::PeerName,
 };
 
 /// An unvalidated `[delivery]`. Omitted keys are `None`.
@@ -18,6 +22,8 @@ pub(super) struct DeliveryTable {
     keep_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sender_copies: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signed: Option<bool>,
 }
 
 /// An unvalidated `[access]`. Omitted keys are `None`.
@@ -26,7 +32,11 @@ pub(super) struct AccessTable {
     send: Option<String>,
     serve: Option<String>,
     receive: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connect: Option<String>,
     serial: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<PeerName>,
 }
 
 impl DeliveryTable {
@@ -49,6 +59,7 @@ impl DeliveryTable {
             sender_copies: self
                 .sender_copies
                 .map(|it| u8::try_from(it).unwrap_or(u8::MAX)),
+            signed: self.signed.unwrap_or_default(),
         })
     }
 }
@@ -61,6 +72,7 @@ impl From<Delivery> for DeliveryTable {
             keep_kib: Some(delivery.keep_kib.into()),
             keep_s: Some(delivery.keep_s.into()),
             sender_copies: delivery.sender_copies.map(u64::from),
+            signed: delivery.signed.then_some(true),
         }
     }
 }
@@ -71,18 +83,25 @@ impl AccessTable {
             send: parse_allowed("access.send", self.send.as_deref())?,
             serve: parse_allowed("access.serve", self.serve.as_deref())?,
             receive: parse_allowed("access.receive", self.receive.as_deref())?,
+            connect: parse_allowed("access.connect", self.connect.as_deref())?,
             serial: self.serial.unwrap_or(Access::default().serial),
         })
     }
-}
 
-impl From<Access> for AccessTable {
-    fn from(access: Access) -> Self {
+    pub(super) fn revoked(&self) -> BTreeSet<NodeId> {
+        self.revoked.iter().map(|it| it.0).collect()
+    }
+
+    /// Omits the defaults of `connect` and `revoked`, so that released tools sign the same bytes.
+    pub(super) fn new(access: Access, revoked: BTreeSet<NodeId>) -> Self {
+        let is_private = access.connect == Allowed::Owner;
         Self {
             send: Some(access.send.name().to_owned()),
             serve: Some(access.serve.name().to_owned()),
             receive: Some(access.receive.name().to_owned()),
+            connect: is_private.then(|| access.connect.name().to_owned()),
             serial: Some(access.serial),
+            revoked: revoked.into_iter().map(PeerName).collect(),
         }
     }
 }

@@ -37,6 +37,8 @@ fn permit_is_bound_to_all_that_it_names() {
     use PermitRole::{Receive, Send, Serve};
     let (news, me, other) = (app("news", 2), node(), NodeId::from_index(1));
     let revoked = Revoked { permit: 2, spec: 3 };
+    let mut listed = news.clone();
+    listed.spec.revoked.insert(me);
     for (app, network, node, role, now_s, expected) in [
         (&news, "main", me, Send, 1_060, Ok(())),
         (&news, "main", me, Receive, 0, Ok(())),
@@ -47,6 +49,7 @@ fn permit_is_bound_to_all_that_it_names() {
         (&news, "test", me, Send, 0, Err(Signature)),
         (&app("sport", 2), "main", me, Send, 0, Err(OtherApp)),
         (&app("news", 3), "main", me, Send, 0, Err(revoked)),
+        (&listed, "main", me, Send, 0, Err(PermitError::NodeRevoked)),
     ] {
         assert_eq!(permit().verify(app, network, node, role, now_s), expected);
     }

@@ -12,7 +12,7 @@ const COMPLETE: &str = "sla.reliability = 1\n";
 #[test]
 fn tables_survive_signing() {
     let tables = "[delivery]\nbehind = \"skip\"\npatience_ms = 5\nkeep_kib = 6\nkeep_s = 7\n\
-                  sender_copies = 2\n\
+                  sender_copies = 2\nsigned = true\n\
                   [access]\nsend = \"owner\"\nreceive = \"owner\"\nserial = 9";
     let signed = SignedApp::sign(&spec("multicast", tables), "main", &SECRET).unwrap();
     let spec = signed.verify("main").unwrap().spec;
@@ -22,6 +22,7 @@ fn tables_survive_signing() {
         keep_kib: 6,
         keep_s: 7,
         sender_copies: Some(2),
+        signed: true,
     };
     assert_eq!(spec.delivery, Some(delivery));
     let required = PermitRole::ALL.map(|role| spec.requires(role));
@@ -55,6 +56,8 @@ fn error_names_invalid_key_of_a_table() {
         ("delivery.patience_ms = 0", "delivery.patience_ms must be"),
         ("delivery.keep_kib = 9999999", "delivery.keep_kib must be"),
         ("access.send = \"me\"", "access.send must be owner or any"),
+        ("access.connect = \"owner\"", "access.connect needs"),
+        ("access.revoked = [\"12D3KooW\"]", "must be a whole peer id"),
         ("access.sent = \"owner\"", "did you mean access.send?"),
     ] {
         let error = parse_error(&with("[sla]", &format!("{table}\n[sla]")));
@@ -174,4 +177,17 @@ fn rejects_spellings_with_several_meanings() {
         let error = parse_error(&with("drain_ms = 10000", line));
         assert!(error.contains("drain_ms"), "{line}: {error}");
     }
+}
+
+#[test]
+fn full_list_of_revoked_nodes_survives_signing() {
+    let name = |index| PeerName(opus_core::NodeId::from_index(index)).to_string();
+    let names: Vec<String> = (0..200).map(name).collect();
+    assert!(names[0].starts_with("12D3KooW"));
+    let table = format!("[access]\nserve = \"owner\"\nconnect = \"owner\"\nrevoked = {names:?}");
+    let signed = SignedApp::sign(&spec("service", &table), "main", &SECRET).unwrap();
+    let mut spec = signed.verify("main").unwrap().spec;
+    assert!(spec.is_private() && spec.revoked.len() == REVOKED_MAX);
+    spec.revoked.insert(opus_core::NodeId::from_index(200));
+    assert!(spec.check().is_err());
 }

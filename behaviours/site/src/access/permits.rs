@@ -285,8 +285,8 @@ impl Permits {
     fn expire(&mut self, directory: &Directory) {
         let (now_s, mut next_s, mut affected) = (self.now_s(), None, BTreeSet::new());
         let mut review = |overlay, claim: &PermitClaim| {
-            let serial = directory.spec(overlay).map(Spec::serial);
-            let is_valid = serial.is_some_and(|it| claim.check_current(it, now_s).is_ok());
+            let spec = directory.spec(overlay);
+            let is_valid = spec.is_some_and(|it| claim.check_current(it, now_s).is_ok());
             if !is_valid || needs_renewal(claim, now_s) {
                 affected.insert(overlay);
             }

@@ -144,6 +144,7 @@ const PURE_EXTERNAL: [&str; 17] = [
     "branches",
     "bytes",
     "cbor4ii",
+    "bs58",
     "data-encoding",
     "ed25519-dalek",
     "libm",

@@ -74,8 +74,7 @@ impl Holder {
         ];
         let is_granted = |role| {
             let mut claims = self.claims.iter();
-            claims
-                .any(|it| it.role.includes(role) && it.check_current(spec.serial(), now_s).is_ok())
+            claims.any(|it| it.role.includes(role) && it.check_current(spec, now_s).is_ok())
         };
         let mut needed = needed.into_iter().flatten();
         needed.find(|&role| spec.requires(role) && !is_granted(role))
@@ -85,7 +84,7 @@ impl Holder {
     fn lapse(&self, app: &App, now_s: u64) -> Option<String> {
         let role = self.missing_role(&app.spec, now_s)?;
         let claim = self.claims.iter().find(|it| it.role.includes(role));
-        let error = claim.and_then(|it| it.check_current(app.spec.serial(), now_s).err());
+        let error = claim.and_then(|it| it.check_current(&app.spec, now_s).err());
         Some(match error {
             Some(error) => error.to_string(),
             None => format!("the application now requires a permit to {role}"),
