@@ -72,7 +72,12 @@ pub fn main() -> ExitCode {
     {
         catch_hangups();
     }
-    let cli = match Cli::try_parse() {
+    // For a file in UTF-16, "$(cat FILE)" drops the zero bytes but keeps the byte-order mark.
+    let words = std::env::args_os().map(|word| match word.as_encoded_bytes() {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => word.to_string_lossy().into_owned().into(),
+        _ => word,
+    });
+    let cli = match Cli::try_parse_from(words) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };

@@ -148,15 +148,7 @@ impl Invite {
 impl Access {
     /// Reads the key file of a private network. Errors: it is unreadable, or has another format.
     pub fn from_key_file(path: &Path) -> io::Result<Self> {
-        let key: PreSharedKey = fs::read_to_string(path)?
-            .parse()
-            .map_err(io::Error::other)?;
-        // libp2p reveals the bytes only as the last line of a key file.
-        let text = key.to_key_file();
-        let bytes = text.lines().last().and_then(opus_config::programs::digest);
-        bytes
-            .map(Self::Key)
-            .ok_or_else(|| io::ErrorKind::InvalidData.into())
+        opus_config::identity::read_psk(path).map(Self::Key)
     }
 }
 

@@ -9,6 +9,8 @@ use crate::spec::check_label;
 
 /// Length of an owner's key in base32: 32 bytes at 5 bits per character.
 const OWNER_LETTERS: usize = 52;
+/// Length of the shortest owner that a table shows.
+const OWNER_LETTERS_MIN: usize = 6;
 
 /// `name.owner`: a name and its owner's ed25519 key in lower-case base32 without padding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,6 +19,8 @@ pub struct AppRef {
     pub name: String,
     /// The owner's public key, or `None` if the user gave only the name.
     pub owner: Option<[u8; 32]>,
+    /// The first letters of the owner, if the user gave only those.
+    owner_prefix: Option<Box<str>>,
 }
 
 /// Error from parsing an application reference.
@@ -36,12 +40,38 @@ impl AppRef {
         Self {
             name: name.to_owned(),
             owner: Some(owner),
+            owner_prefix: None,
         }
+    }
+
+    /// Like [`str::parse`], but also accepts an owner that is shortened as in tables.
+    pub fn from_input(text: &str) -> Result<Self, AppRefError> {
+        let (name, owner) = text.split_once('.').unwrap_or((text, ""));
+        if !(OWNER_LETTERS_MIN..OWNER_LETTERS).contains(&owner.len()) || !is_base32(owner) {
+            return text.parse();
+        }
+        let owner_prefix = Some(owner.into());
+        Ok(Self {
+            owner_prefix,
+            ..name.parse()?
+        })
+    }
+
+    /// Returns whether it has an owner, whole or shortened.
+    pub const fn names_owner(&self) -> bool {
+        self.owner.is_some() || self.owner_prefix.is_some()
+    }
+
+    /// Returns whether the user's `input` refers to the full name `full`.
+    pub fn refers_to(input: &str, full: &str) -> bool {
+        Self::from_input(input).is_ok_and(|it| full.parse().is_ok_and(|full| it.matches(&full)))
     }
 
     /// Returns whether `self`, which may lack the owner, refers to `full`.
     pub fn matches(&self, full: &Self) -> bool {
-        self.name == full.name && (self.owner.is_none() || self.owner == full.owner)
+        self.name == full.name
+            && (self.owner.is_none() || self.owner == full.owner)
+            && (self.owner_prefix.is_none() || full.to_string().starts_with(&self.to_string()))
     }
 }
 
@@ -50,6 +80,8 @@ impl fmt::Display for AppRef {
         f.write_str(&self.name)?;
         if let Some(owner) = &self.owner {
             write!(f, ".{}", BASE32_NOPAD.encode(owner).to_ascii_lowercase())?;
+        } else if let Some(prefix) = &self.owner_prefix {
+            write!(f, ".{prefix}")?;
         }
         Ok(())
     }
@@ -67,6 +99,7 @@ impl FromStr for AppRef {
         Ok(Self {
             name: name.to_owned(),
             owner,
+            owner_prefix: None,
         })
     }
 }
@@ -84,8 +117,7 @@ pub fn overlay_of(name: &str, owner: &[u8; 32]) -> OverlayId {
 }
 
 fn parse_owner(text: &str) -> Result<[u8; 32], AppRefError> {
-    let is_base32 = |byte: u8| byte.is_ascii_lowercase() || (b'2'..=b'7').contains(&byte);
-    if text.len() != OWNER_LETTERS || !text.bytes().all(is_base32) {
+    if text.len() != OWNER_LETTERS || !is_base32(text) {
         return Err(AppRefError::Owner);
     }
     BASE32_NOPAD
@@ -93,4 +125,9 @@ fn parse_owner(text: &str) -> Result<[u8; 32], AppRefError> {
         .ok()
         .and_then(|bytes| bytes.try_into().ok())
         .ok_or(AppRefError::Owner)
+}
+
+fn is_base32(text: &str) -> bool {
+    text.bytes()
+        .all(|it| matches!(it, b'a'..=b'z' | b'2'..=b'7'))
 }

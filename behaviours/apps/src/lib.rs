@@ -18,6 +18,7 @@ mod delivery;
 mod document;
 mod error;
 mod grant;
+pub mod pasted;
 mod peer;
 mod permit;
 mod signature;

@@ -5,12 +5,32 @@ use std::{fmt, str::FromStr};
 use opus_core::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::pasted::{self, PasteError, TokenGaps};
+
 /// The bytes before the key in a peer id: an identity multihash of a protobuf ed25519 key.
 const PREFIX: [u8; 6] = [0, 36, 8, 1, 18, 32];
 
 /// A node that is a peer id in text, and 32 bytes in CBOR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerName(pub NodeId);
+
+impl PeerName {
+    /// Finds a whole peer id in [`pasted`] text or in an address. Errors: the cause and the remedy.
+    pub fn from_input(text: &str) -> Result<Self, &'static str> {
+        // The id before this part of an address is the circuit relay's.
+        let text = text.rsplit("/p2p-circuit").next().unwrap_or(text);
+        let found = pasted::find(text, "12D3KooW", TokenGaps::LineBreaks, |it| {
+            it.parse().ok()
+        });
+        found.map_err(|error| match error {
+            PasteError::Missing => "is not the peer id of a node (12D3KooW...)",
+            PasteError::Damaged => {
+                "is shortened or mistyped; copy all 52 characters of the peer id"
+            }
+            PasteError::Several => "has several peer ids; pass only one",
+        })
+    }
+}
 
 impl fmt::Display for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

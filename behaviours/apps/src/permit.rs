@@ -25,6 +25,7 @@ use serde_bytes::{ByteArray, ByteBuf};
 use crate::{
     access::PermitRole,
     appref::overlay_of,
+    pasted::{self, PasteError, TokenGaps},
     signature::{is_signed, owner_of, sign},
     signed::App,
     spec::Spec,
@@ -69,6 +70,9 @@ pub enum PermitError {
     /// The bytes are not a permit.
     #[error("the permit is incomplete or not the text that `opus-node app permit` printed")]
     Malformed,
+    /// The text has different permits.
+    #[error("the text has several permits; pass only the one for this node")]
+    Several,
     /// The permit names another application.
     #[error("the permit is for another application")]
     OtherApp,
@@ -171,6 +175,12 @@ impl Permit {
         parse().ok_or(PermitError::Malformed)
     }
 
+    /// Encodes a permit that a local program passed as text. Returns other bytes unchanged.
+    pub fn input_bytes(given: &[u8]) -> Vec<u8> {
+        let pasted = String::from_utf8_lossy(given).parse::<Self>();
+        pasted.map_or_else(|_| given.to_vec(), |permit| permit.encode())
+    }
+
     /// Returns the form that is stored and sent, [`Permit::BYTES`] long.
     pub fn encode(&self) -> Vec<u8> {
         [&self.fields()[..], &self.signature].concat()
@@ -259,11 +269,15 @@ impl fmt::Display for Permit {
 impl FromStr for Permit {
     type Err = PermitError;
 
-    /// Ignores white space, which mail programs insert into long lines.
+    /// Finds the permit in [`pasted`] text, by its format and the first digit of its role.
     fn from_str(text: &str) -> Result<Self, PermitError> {
-        let digits: String = text.split_whitespace().collect();
-        let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes());
-        Self::decode(&bytes.map_err(|_| PermitError::Malformed)?)
+        let found = pasted::find(text, "010", TokenGaps::Any, |digits| {
+            Self::decode(&HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()?).ok()
+        });
+        found.map_err(|error| match error {
+            PasteError::Several => PermitError::Several,
+            PasteError::Missing | PasteError::Damaged => PermitError::Malformed,
+        })
     }
 }
 

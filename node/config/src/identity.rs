@@ -2,9 +2,10 @@
 //!
 //! The node creates its key on the first start. A corrupt file stops the node.
 
-use std::path::Path;
+use std::{fs, io, path::Path};
 
 use libp2p::{PeerId, identity, pnet::PreSharedKey};
+use opus_apps::pasted::{self, TokenGaps};
 use opus_core::NodeId;
 use opus_keys::{Key, random_secret, write_new};
 pub use opus_keys::{KeyError as IdentityError, NODE_KEY_FILE as FILE};
@@ -75,6 +76,19 @@ pub fn create_psk(path: &Path) -> Result<PreSharedKey, IdentityError> {
     let key = PreSharedKey::new(random_secret()?);
     write_new(path, key.to_key_file().as_bytes())?;
     Ok(key)
+}
+
+/// Reads the key of a private network, even if a mail or an editor has changed its file.
+///
+/// Errors: the file is unreadable, or has no such key.
+pub fn read_psk(path: &Path) -> io::Result<[u8; 32]> {
+    /// The letters of libp2p's header, `/key/swarm/psk/1.0.0/` and `/base16/`.
+    const HEADER: &str = "keyswarmpsk100base16";
+    let text = crate::text::decode(&fs::read(path)?).to_ascii_lowercase();
+    let key = pasted::find(&text, HEADER, TokenGaps::LineBreaks, |it| {
+        crate::programs::digest(it.strip_prefix(HEADER)?)
+    });
+    key.map_err(|_| io::Error::other("it is not a libp2p key file (two header lines, 64 digits)"))
 }
 
 #[cfg(test)]

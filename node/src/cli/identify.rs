@@ -1,15 +1,20 @@
-//! `id`: the identity of a node, and the keys of owners and private networks.
+//! `id`: the identity of a node, and the keys of owners and private networks. Also reads
+//! the nodes that other commands take as arguments.
 
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE32_NOPAD;
+use opus_apps::PeerName;
 use opus_config::{
     identity::{self, Identity},
     keys,
     layers::Values,
 };
 use opus_core::NodeId;
-use opus_ipc::message::NodeConfig;
+use opus_ipc::{
+    client::Client,
+    message::{NodeConfig, NodePeers},
+};
 use serde_json::json;
 
 use super::{
@@ -20,6 +25,55 @@ use super::{
     output::Output,
     sources::load_config,
 };
+
+/// Shortest accepted start of a peer id. The first eight characters are the same for all nodes.
+const ID_LETTERS_MIN: usize = 12;
+
+/// Reads a whole peer id. Commands that grant a right need it, because any node can generate keys
+/// until its id matches a shortened one.
+pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
+    let name = PeerName::from_input(text).map_err(|why| {
+        Failure::usage(format!("{text:?} {why}")).help("opus-node status, at that node")
+    })?;
+    Ok(name.0)
+}
+
+/// Like [`parse_node`], but also accepts the start of an id, or its form in debug logs, if it
+/// matches exactly one of this node, its peers and `known`.
+pub(super) async fn find_node(
+    client: &Client,
+    text: &str,
+    known: &[NodeId],
+) -> Result<NodeId, Failure> {
+    let whole = parse_node(text);
+    let short = text.trim_matches(|it: char| !it.is_ascii_alphanumeric());
+    if whole.is_ok() || short.len() < ID_LETTERS_MIN {
+        return whole;
+    }
+    let mut nodes = [known, &[client.welcome().id]].concat();
+    let peers = client.call(&NodePeers {}).await?;
+    nodes.extend(peers.iter().flat_map(|it| parse_node(&it.peer)));
+    nodes.retain(|&it| PeerName(it).to_string().starts_with(short) || it.short() == short);
+    nodes.sort_unstable();
+    nodes.dedup();
+    if nodes.len() > 1 {
+        let ids: Vec<_> = nodes.iter().map(|&it| PeerName(it).to_string()).collect();
+        let message = format!("{short} is ambiguous; use one of {}", ids.join(", "));
+        return Err(Failure::usage(message));
+    }
+    nodes.pop().map_or(whole, Ok)
+}
+
+/// Like [`find_node`], for a parameter of a call. The node rejects text that resembles no peer id.
+pub(super) async fn complete_peer(client: &Client, text: &str) -> Result<String, Failure> {
+    match find_node(client, text, &[]).await {
+        Ok(node) => Ok(PeerName(node).to_string()),
+        Err(failure) if text.contains("12D3KooW") => {
+            Err(Failure::new(Exit::Failed, failure.message).help("opus-node peers"))
+        }
+        Err(_) => Ok(text.to_owned()),
+    }
+}
 
 /// `id show` and `id new`.
 pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<Exit, Failure> {

@@ -34,7 +34,7 @@ const LISTEN_ATTEMPTS: u32 = 30;
 const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum bytes that `join -` reads; the longest code has under 1,000.
-const INPUT_BYTES_MAX: u64 = 4_096;
+const INPUT_BYTES_MAX: u64 = 65_536;
 
 /// Options of `invite`.
 #[derive(Clone, Debug, clap::Args)]
@@ -109,7 +109,7 @@ pub(super) async fn invite(
 /// Stores the settings of a code next to the user's configuration, and runs the node.
 pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let sources = run::prepare(global, &args.run)?;
-    let mut invite = parse(&args.code.concat())?;
+    let mut invite = parse(&args.code.join(" "))?;
     let dir = sources.directories.config_dir().ok_or_else(|| {
         Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
     })?;
@@ -237,22 +237,20 @@ fn parse(code: &str) -> Result<Invite, Failure> {
     if code != "-" {
         return Ok(code.parse()?);
     }
-    let mut text = String::new();
-    let mut parsed = Err(CodeError::Prefix);
-    for line in io::stdin()
-        .lock()
-        .take(INPUT_BYTES_MAX)
-        .lines()
-        .map_while(Result::ok)
-    {
-        text.push_str(&line);
-        parsed = text.parse();
-        // Only a code that is cut short can continue on the next line.
-        if parsed != Err(CodeError::Checksum) && !text.trim().is_empty() {
-            break;
+    if io::stdin().is_terminal() {
+        note("paste the code; Ctrl-D ends the input");
+    }
+    let mut input = io::stdin().lock().take(INPUT_BYTES_MAX);
+    let mut bytes = Vec::new();
+    // A terminal or a pipe may stay open after the code.
+    loop {
+        let count = bytes.write(input.fill_buf().unwrap_or_default())?;
+        input.consume(count);
+        match opus_config::text::decode(&bytes).parse() {
+            Err(CodeError::Prefix | CodeError::Checksum) if count > 0 => {}
+            parsed => return Ok(parsed?),
         }
     }
-    Ok(parsed?)
 }
 
 /// The settings that a proposal would replace. Flags and variables last for one run only.

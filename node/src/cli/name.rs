@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use opus_apps::AppRef;
 use opus_ipc::message::{Empty, NameLine, Names};
 
 use super::{
@@ -36,6 +37,9 @@ pub(super) async fn name(
             output.result(&line, |to| writeln!(to, "{} means {}", line.name, line.app))?;
         }
         (Some(name), None) if args.forget => {
+            let mut pins = client.names().await?.into_iter();
+            let pin = pins.find(|pin| AppRef::refers_to(&name, &pin.app));
+            let name = pin.map_or(name, |pin| pin.name);
             client.forget_name(&name).await?;
             output.result(&Empty {}, |to| writeln!(to, "{name} is no longer pinned"))?;
         }
@@ -43,9 +47,11 @@ pub(super) async fn name(
             let names = client.names().await?;
             let mut pins = Names { names };
             if let Some(name) = only {
-                pins.names.retain(|line| line.name == name);
+                pins.names
+                    .retain(|line| AppRef::refers_to(&name, &line.app));
                 if pins.names.is_empty() {
                     let message = format!("the name {name:?} is not pinned");
+                    let name = name.split('.').next().unwrap_or_default();
                     let help = format!("opus-node name {name} {name}.OWNER");
                     return Err(Failure::new(Exit::Failed, message).help(help));
                 }

@@ -9,6 +9,7 @@ use super::{
     args::{Global, finite},
     connect::connect,
     exit::{Exit, Failure},
+    identify::complete_peer,
     output::{Output, columns},
 };
 
@@ -74,7 +75,13 @@ pub(super) async fn prices(
     let client = connect(global).await?;
     let view = match &args.command {
         None => client.call(&OverlayPrices {}).await?,
-        Some(PricesCommand::Set(args)) => client.call(&change(args)).await?,
+        Some(PricesCommand::Set(args)) => {
+            let mut change = change(args);
+            for link in &mut change.link {
+                link.peer = complete_peer(&client, &link.peer).await?;
+            }
+            client.call(&change).await?
+        }
         Some(PricesCommand::Reset) => {
             let reset = OverlayPriceSet {
                 reset: Some(true),

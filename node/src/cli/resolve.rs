@@ -12,6 +12,7 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
+    identify::complete_peer,
     output::{Output, table},
     share::lookup::require_feature,
 };
@@ -54,7 +55,10 @@ pub(super) async fn resolve(
         return Ok(Exit::Done);
     }
     let mut params = ResolveParams::new(&args.app);
-    (params.n, params.near, params.client) = (args.count, args.near.clone(), args.client);
+    (params.n, params.client) = (args.count, args.client);
+    if let Some(near) = &args.near {
+        params.near = Some(complete_peer(&client, near).await?);
+    }
     if !args.watch {
         let routes = client.call(&params).await?;
         output.result(&routes, |to| show(to, &routes))?;

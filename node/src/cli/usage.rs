@@ -44,7 +44,9 @@ pub(super) async fn usage(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    let app = args.app.clone();
+    // The node lists an application without a spec as `#ID`, but filters only by name.
+    let id = args.app.as_ref().filter(|app| app.starts_with('#'));
+    let app = args.app.clone().filter(|_| id.is_none());
     let by = match args.by {
         None => None,
         Some(Grouping::Epoch) => Some(UsageBy::Epoch),
@@ -53,13 +55,15 @@ pub(super) async fn usage(
             return Err(Failure::usage("--since cannot be used with --by month"));
         }
         Some(Grouping::Month) => {
-            let lines = client.call(&NodeTraffic { app }).await?;
+            let mut lines = client.call(&NodeTraffic { app }).await?;
+            lines.retain(|line| id.is_none_or(|id| line.app == *id));
             output.result(&lines, |to| show_months(to, &lines))?;
             return Ok(Exit::Done);
         }
     };
     let since = args.since;
-    let lines = client.call(&NodeUsage { app, by, since }).await?;
+    let mut lines = client.call(&NodeUsage { app, by, since }).await?;
+    lines.retain(|line| id.is_none_or(|id| line.app == *id));
     output.result(&lines, |to| show(to, by, &lines))?;
     Ok(Exit::Done)
 }

@@ -180,12 +180,11 @@ fn read_psk(path: &Path) -> Result<PreSharedKey, RunError> {
         path: path.display().to_string(),
         why,
     };
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    let key = opus_config::identity::read_psk(path).map_err(|error| failed(error.to_string()))?;
     let mode = std::fs::metadata(path).map_or(0, |metadata| metadata.mode());
     if mode & 0o077 != 0 {
         let path = path.display();
         tracing::warn!("other users can read the private network key; run: chmod 600 {path}");
     }
-    let parsed = text.parse::<PreSharedKey>();
-    parsed.map_err(|error| failed(format!("it is not a libp2p key file ({error})")))
+    Ok(PreSharedKey::new(key))
 }

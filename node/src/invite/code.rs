@@ -18,10 +18,8 @@ use std::{net::IpAddr, str::FromStr};
 
 use data_encoding::BASE32_NOPAD;
 use libp2p::{Multiaddr, multiaddr::Protocol};
-use opus_config::{
-    keys::ValueKind,
-    text::{is_invisible, is_quote},
-};
+use opus_apps::pasted::{self, PasteError, TokenGaps};
+use opus_config::keys::ValueKind;
 use opus_core::NodeId;
 use opus_transport::net::addr::{peer_of, without_peer};
 
@@ -64,6 +62,9 @@ pub enum CodeError {
     /// The checksum does not match.
     #[error("the invitation code is truncated or mistyped: its checksum fails; copy it again")]
     Checksum,
+    /// The text has different codes.
+    #[error("the text has several invitation codes; pass only one")]
+    Several,
     /// The checksum matches, but this version does not accept the content.
     #[error("the invitation code has content that this version does not accept; update opus-node")]
     Content,
@@ -125,25 +126,31 @@ impl Invite {
 impl FromStr for Invite {
     type Err = CodeError;
 
-    /// Ignores letter case, spaces, line breaks, the `>` of quoted mail, and surrounding quotes.
+    /// Finds the code in [`pasted`] text. Ignores letter case.
     fn from_str(text: &str) -> Result<Self, CodeError> {
-        let is_noise = |it: char| it.is_whitespace() || is_invisible(it) || it == '>';
-        let text = text.replace(is_noise, "").to_ascii_lowercase();
-        let text = text.trim_matches(|it| is_quote(it) || "`<().,".contains(it));
-        let data = text.strip_prefix(PREFIX).ok_or(CodeError::Prefix)?;
-        let mut letters = data.chars().zip(PREFIX.len() + 1..);
-        if let Some((letter, at)) = letters.find(|(it, _)| !matches!(it, 'a'..='z' | '2'..='7')) {
-            return Err(CodeError::Character(letter, at));
-        }
-        let bytes = BASE32_NOPAD.decode(data.to_ascii_uppercase().as_bytes());
-        let bytes = bytes.map_err(|_| CodeError::Checksum)?;
-        match bytes.split_last_chunk() {
-            Some((content, sum)) if *sum == checksum(content) => {
-                decode(Fields(content)).ok_or(CodeError::Content)
-            }
-            Some(_) | None => Err(CodeError::Checksum),
+        let found = pasted::find(text, PREFIX, TokenGaps::Any, |code| {
+            let data = code.get(PREFIX.len()..)?.to_ascii_uppercase();
+            let bytes = BASE32_NOPAD.decode(data.as_bytes()).ok()?;
+            let (content, sum) = bytes.split_last_chunk()?;
+            (*sum == checksum(content)).then(|| content.to_vec())
+        });
+        match found {
+            Ok(content) => decode(Fields(&content)).ok_or(CodeError::Content),
+            Err(PasteError::Missing) => Err(CodeError::Prefix),
+            Err(PasteError::Several) => Err(CodeError::Several),
+            Err(PasteError::Damaged) => Err(wrong_letter(text).unwrap_or(CodeError::Checksum)),
         }
     }
+}
+
+/// Finds a letter outside the alphabet in the code's first word. Later words may be a sentence.
+fn wrong_letter(text: &str) -> Option<CodeError> {
+    let text = text.to_ascii_lowercase();
+    let mut letters = text.split_once(PREFIX)?.1.chars().zip(PREFIX.len() + 1..);
+    let (letter, at) = letters.find(|(it, _)| !matches!(it, 'a'..='z' | '2'..='7'))?;
+    letter
+        .is_alphanumeric()
+        .then_some(CodeError::Character(letter, at))
 }
 
 /// The length or the short form of an address, and its bytes. `None`: it is empty or too long.

@@ -107,6 +107,7 @@ fn pasted_code_is_read() {
         format!(" {code}\r\n"),
         format!("> {head}\n> {tail}"),
         format!("“{head}\u{200b}{tail}”."),
+        format!("Run:\n> > `opus-node join {head}\n> > {tail} --yes` today"),
         code.to_uppercase(),
     ] {
         assert_eq!(pasted.parse(), Ok(small()), "{pasted}");

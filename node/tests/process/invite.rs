@@ -60,13 +60,16 @@ async fn proposals_that_lend_more_need_consent() {
 async fn code_with_key_joins_a_private_network_for_good() {
     let (host, guest) = (Bench::new(), Bench::new());
     host.json("id new --psk --out psk").await;
+    let key = fs::read_to_string(host.path("psk")).unwrap();
+    fs::write(host.path("psk"), key.replace('\n', "\r\n> ")).unwrap();
     let member = host
         .node("a", &format!("--listen {TCP} --psk-file psk"))
         .await;
     assert!(invite(&host, "").await.1.contains("--with-key"));
     let (line, warning) = invite(&host, "--with-key").await;
     assert!(warning.contains("secret"), "{warning}");
-    join(&guest, "-", &line, &member).await.kill().await;
+    let mail = format!("\u{feff}Hello,\r\n\r\n```\r\n{line}\r\n```\r\n");
+    join(&guest, "-", &mail, &member).await.kill().await;
     let key = fs::metadata(guest.path(".config/opus/joined.psk")).unwrap();
     assert_eq!(key.permissions().mode() & 0o777, 0o600);
     let later = guest.local("h", "").await;

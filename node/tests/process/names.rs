@@ -54,6 +54,11 @@ async fn pin_survives_a_stranger_and_a_restart_until_the_operator_changes_it() {
     a.kill().await;
     a.start().await;
     assert_eq!(meaning(&bench, "web").await, web);
+    // Tables shorten the owner to six or eight letters.
+    assert_eq!(meaning(&bench, &stranger[..10]).await, stranger);
+    let id = a.id().await;
+    let link = format!("--socket a/s prices set --link {}…=5", &id[..16]);
+    assert_eq!(bench.json(&link).await["now"]["link"][0]["peer"], id);
     let pins = bench.json("--socket a/s name").await;
     assert_eq!(pins["names"][0]["app"], local);
     assert_eq!(pins["names"][1]["app"], web);
@@ -65,7 +70,7 @@ async fn pin_survives_a_stranger_and_a_restart_until_the_operator_changes_it() {
         assert!(errors(&refused).contains(part), "{}", errors(&refused));
     }
     assert_ne!(code(&bench.run("--socket a/s name web web").await), 0);
-    let pin = format!("--socket a/s name web {stranger}");
+    let pin = format!("--socket a/s name web {}", &stranger[..12]);
     bench.json(&pin).await;
     a.kill().await;
     a.start().await;

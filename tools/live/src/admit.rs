@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, PermitRole};
+use opus_apps::{AppRef, PeerName, PermitRole};
 use opus_core::NodeId;
 use opus_ipc::client::Client;
 
@@ -10,11 +10,6 @@ use crate::{failure::Failure, node::parse_name, output, owner::KeyArgs, specs};
 
 /// Longest wait for a spec that was just deployed through another node.
 const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
-
-const BASE58: &[u8] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
-
-/// The bytes of a peer id before its ed25519 key. Source: libp2p specs, peer-ids.
-const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -53,26 +48,7 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
 
 /// Reads a peer id, or an address that ends in one.
 fn parse_peer(text: &str) -> Result<NodeId, &'static str> {
-    let id = text.trim().rsplit('/').next().unwrap_or_default();
-    let bytes = decode_base58::<38>(id);
-    let key = bytes.and_then(|bytes| bytes.strip_prefix(&PEER_ID_PREFIX)?.try_into().ok());
-    key.map(NodeId)
-        .ok_or("expected the peer id of a node (12D3KooW...)")
-}
-
-/// Decodes a big-endian number of at most `N` bytes.
-fn decode_base58<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut bytes = [0; N];
-    for letter in text.bytes() {
-        let mut carry = BASE58.iter().position(|&digit| digit == letter)?;
-        for byte in bytes.iter_mut().rev() {
-            carry += usize::from(*byte) * BASE58.len();
-            *byte = carry.to_le_bytes()[0];
-            carry >>= 8;
-        }
-        (carry == 0).then_some(())?;
-    }
-    Some(bytes)
+    PeerName::from_input(text).map(|name| name.0)
 }
 
 #[cfg(test)]
@@ -84,7 +60,8 @@ mod tests {
     #[test]
     fn reads_a_peer_id_alone_or_in_an_address() {
         assert_eq!(parse_peer(PEER), Ok(NodeId([7; 32])));
-        let address = format!("/ip4/192.0.2.1/tcp/1/p2p/{PEER}\n");
+        let relay = PeerName(NodeId([8; 32]));
+        let address = format!("/ip4/192.0.2.1/tcp/1/p2p/{relay}/p2p-circuit/p2p/{PEER}\n");
         assert_eq!(parse_peer(&address), Ok(NodeId([7; 32])));
         for text in ["", "é", &PEER[..51], &format!("{PEER}1"), &PEER.repeat(2)] {
             assert!(parse_peer(text).is_err(), "{text}");

@@ -75,7 +75,7 @@ impl fmt::Display for Event {
 
 /// Parses `hall1` or `hall1.OWNER` on the command line.
 pub(crate) fn parse_name(text: &str) -> Result<AppRef, String> {
-    let app = text.parse::<AppRef>().map_err(|error| error.to_string())?;
+    let app = AppRef::from_input(text).map_err(|error| error.to_string())?;
     if app.name.len() > NAME_MAX {
         return Err(format!("an event's name has at most {NAME_MAX} characters"));
     }

@@ -29,7 +29,7 @@ pub(crate) struct Owner {
 impl KeyArgs {
     /// Loads the key. Creates a missing one, unless `app` already names an owner.
     pub(crate) fn open(&self, app: &AppRef) -> Result<Owner, Failure> {
-        if app.owner.is_some() {
+        if app.names_owner() {
             return self.load(app);
         }
         let path = self.path()?;
@@ -71,7 +71,7 @@ impl KeyArgs {
 
     fn own(&self, app: &AppRef, key: Key) -> Result<Owner, Failure> {
         let owner = *key.public();
-        if app.owner.is_some_and(|named| named != owner) {
+        if !app.matches(&AppRef::new(&app.name, owner)) {
             let message = format!(
                 "{app} is not owned by the key in {}",
                 self.path()?.display()

@@ -14,6 +14,7 @@ mod waiting;
 
 use std::{
     convert::Infallible,
+    ffi::{OsStr, OsString},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -61,7 +62,7 @@ pub(crate) struct Args {
     url: Option<String>,
     /// Permit from `opus-live admit`, for an event with --closed
     #[arg(long)]
-    permit: Option<String>,
+    permit: Option<OsString>,
     /// Maximum connections from one /24 or /48; with --url, local addresses are exempt [default:
     /// 512, and none for localhost]
     #[arg(long, value_name = "N")]
@@ -243,8 +244,8 @@ fn parse_url(url: &str, name: &str) -> Result<String, Failure> {
     })
 }
 
-fn parse_permit(text: &str) -> Result<Vec<u8>, Failure> {
-    let permit = text.trim().parse::<Permit>().map_err(|error| {
+fn parse_permit(text: &OsStr) -> Result<Vec<u8>, Failure> {
+    let permit = text.to_string_lossy().parse::<Permit>().map_err(|error| {
         let help = "copy the whole line that `opus-live admit` printed";
         Failure::usage(format!("--permit: {error}")).help(help)
     })?;

@@ -6,6 +6,8 @@
 
 use toml::{Table, Value};
 
+use crate::pasted::{TokenGaps, join_words};
+
 /// Values of `kind` and `curve` that contain a hyphen.
 const HYPHENATED: [&str; 3] = ["multi-sender", "alpha-fair", "sat-exp"];
 /// Units of time in milliseconds, and of size in bytes. "kB" and "MB" have two common meanings.
@@ -42,6 +44,9 @@ fn normalize_value(key: &str, value: &Value) -> Value {
     let normal = match key {
         "kind" | "start" | "digest" | "curve" | "consistency" | "behind" | "send" | "serve"
         | "receive" | "connect" => value.as_str().map(|text| Value::String(keyword(text))),
+        "grant" => value
+            .as_str()
+            .map(|text| join_words(text, TokenGaps::Any).0.into()),
         "retired" | "signed" => boolean(value).map(Value::Boolean),
         "version" | "serial" | "floor" | "slots" | "tier" | "sender_copies" => {
             whole(value, &[], 1.0)

@@ -70,11 +70,23 @@ fn no_changed_permit_is_valid() {
 }
 
 #[test]
-fn text_form_tolerates_case_and_line_breaks() {
-    let mut text = permit().to_string().to_uppercase();
-    text.insert(72, '\n');
-    assert_eq!(text.parse(), Ok(permit()));
-    assert_eq!("xyz".parse::<Permit>(), Err(PermitError::Malformed));
+fn finds_pasted_permits_and_peer_ids_unless_damaged() {
+    let peer = PeerName(permit().claim().node);
+    for form in [
+        "\u{feff}“{head}\u{ad}\u{200b}{tail}”.",
+        "On 01-05, Ann wrote:\r\n> > ```text\r\n> > {head}=\r\n> &gt; {tail}\r\n> > ```",
+        "run `opus-node x --y <{head}{tail}> 80`, or add {head}-\n{tail} be fed",
+    ] {
+        let paste = |it: &str| form.replace("{head}", &it[..2]).replace("{tail}", &it[2..]);
+        let (text, id) = (permit().to_string().to_uppercase(), peer.to_string());
+        assert_eq!(paste(&text).parse(), Ok(permit()), "{form}");
+        let other = paste(&text) + " " + &text.replace('F', "E");
+        assert_eq!(other.parse::<Permit>(), Err(PermitError::Several));
+        let cut = paste(&text[..200]).parse::<Permit>();
+        assert_eq!(cut, Err(PermitError::Malformed));
+        assert_eq!(PeerName::from_input(&paste(&id)), Ok(peer));
+        assert!(PeerName::from_input(&paste(&id[..50])).is_err());
+    }
 }
 
 #[test]

@@ -264,7 +264,7 @@ impl Directory {
             Ok(overlay) => {
                 let known = self.apps.get_mut(&overlay)?;
                 known.local_claim = known.local_claim.max(Some(Claim::Requested));
-                if app.owner.is_none() {
+                if !app.names_owner() {
                     self.revision += u64::from(self.names.pin_if_free(&known.app.app));
                 }
                 None

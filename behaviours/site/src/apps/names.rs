@@ -30,12 +30,14 @@ impl Default for Names {
 }
 
 impl Names {
-    /// Adds the pinned owner to a name that has none.
+    /// Adds the pinned owner to a name that lacks it, or that has its first letters.
     pub(super) fn expand(&self, app: &AppRef) -> AppRef {
-        AppRef {
-            name: app.name.clone(),
-            owner: app.owner.or_else(|| self.pins.get(&app.name).copied()),
-        }
+        let pin = self
+            .pins
+            .get(&app.name)
+            .map(|&it| AppRef::new(&app.name, it));
+        pin.filter(|pin| app.matches(pin))
+            .unwrap_or_else(|| app.clone())
     }
 
     /// Pins the name of `app`, in place of an earlier pin. Returns whether the table changed.

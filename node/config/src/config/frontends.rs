@@ -71,7 +71,7 @@ impl FromStr for Gate {
     fn from_str(text: &str) -> Result<Self, String> {
         let (app, listen) = text.split_once('=').ok_or("must be APP=IP:PORT")?;
         Ok(Self {
-            app: app.parse().map_err(|error| format!("{app:?}: {error}"))?,
+            app: AppRef::from_input(app).map_err(|error| format!("{app:?}: {error}"))?,
             listen: listen
                 .parse()
                 .map_err(|_| format!("{listen:?} is not an address and port"))?,

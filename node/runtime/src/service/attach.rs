@@ -85,7 +85,7 @@ async fn request(
     };
     let attached = attached.map_err(|refusal| with_node_id(ctx, refused(refusal)))?;
     let given = params.permit.as_deref().filter(|_| is_user);
-    if let Some(Ok(permit)) = given.map(Permit::decode) {
+    if let Some(Ok(permit)) = given.map(|it| Permit::decode(&Permit::input_bytes(it))) {
         let app = attached.app.clone();
         let valid = move |core: &mut Core| core.is_valid_permit(&app, &permit).then_some(permit);
         if let Some(permit) = ctx.handle.ask(valid).await? {
@@ -139,7 +139,11 @@ fn options_of(params: &AttachParams) -> AttachOptions {
         last: u32::try_from(params.last.unwrap_or(0)).unwrap_or(u32::MAX),
         name: params.name.clone(),
         standby: params.standby,
-        permits: params.permit.iter().cloned().collect(),
+        permits: params
+            .permit
+            .iter()
+            .map(|it| Permit::input_bytes(it))
+            .collect(),
         since: Duration::from_millis(params.since_ms.unwrap_or(0)),
     }
 }

@@ -10,7 +10,7 @@ use crate::runtime::Stopped;
 const SPEC_RETRY_MS: u64 = 500;
 
 pub(super) fn parse_app(text: &str) -> Result<AppRef, Fault> {
-    text.parse()
+    AppRef::from_input(text)
         .map_err(|error| Fault::new(Code::BadRequest, format!("{text:?}: {error}")))
 }
 

@@ -4,7 +4,10 @@ use opus_apps::AppRef;
 use opus_ipc::message::{Code, Empty, Fault, NameForget, NameLine, NameSet, Names};
 use opus_site::DirectoryCommand;
 
-use super::{ctx::ServiceCtx, faults::parse_app};
+use super::{
+    ctx::ServiceCtx,
+    faults::{parse_app, refused},
+};
 use crate::runtime::Core;
 
 pub(super) async fn list(ctx: &ServiceCtx) -> Result<Names, Fault> {
@@ -15,7 +18,11 @@ pub(super) async fn list(ctx: &ServiceCtx) -> Result<Names, Fault> {
 /// Pins a name. The spec need not have arrived, so that a node can be prepared in advance.
 pub(super) async fn set(ctx: &ServiceCtx, params: NameSet) -> Result<NameLine, Fault> {
     let (NameSet { name, app }, help) = (params, "opus-node app list");
-    let app = parse_app(&app)?;
+    let mut app = parse_app(&app)?;
+    if app.owner.is_none() && app.names_owner() {
+        let full = move |core: &mut Core| core.site().app(&app).map(|row| row.app.app.clone());
+        app = ctx.handle.ask(full).await?.map_err(refused)?;
+    }
     if app.owner.is_none() {
         let msg = format!("{app} lacks its owner; a pin needs the full name, {app}.OWNER");
         return Err(Fault::new(Code::BadRequest, msg).help(help));

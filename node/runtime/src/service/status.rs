@@ -1,6 +1,7 @@
 //! `node.status` and `node.traffic`. The `status` command, the page and the metrics all render the
 //! same value.
 
+use opus_apps::AppRef;
 use opus_ipc::message::{
     Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, UplinkStatus, Verdict,
 };
@@ -97,8 +98,7 @@ pub(super) async fn traffic(
     let mut lines = limiter.months().await;
     let current = lines.last().map(|line| line.month.clone());
     if let Some(app) = &params.app {
-        let name = |line: &TrafficLine| line.app.split('.').next().map(str::to_owned);
-        lines.retain(|line| line.app == *app || name(line).as_ref() == Some(app));
+        lines.retain(|line| AppRef::refers_to(app, &line.app));
     }
     let add_receivers = move |core: &mut Core| {
         let activity = core.activity();

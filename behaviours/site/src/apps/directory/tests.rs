@@ -132,8 +132,7 @@ fn full_name(owner: u8, name: &str) -> AppRef {
 }
 
 fn meaning(directory: &Directory, name: &str) -> Result<AppRef, Refusal> {
-    let (name, owner) = (name.to_owned(), None);
-    let known = directory.find(&AppRef { name, owner })?;
+    let known = directory.find(&name.parse().unwrap())?;
     Ok(known.app.app.clone())
 }
 

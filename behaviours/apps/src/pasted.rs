@@ -1,0 +1,78 @@
+//! Finds a *token*, such as a permit, a code or a peer id, in text from a mail or a chat.
+//!
+//! Tokens consist of ASCII letters and digits, so all other characters only separate words. This
+//! covers quotes, markup and invisible characters without a list of them. A token is a run of whole
+//! words that its parser accepts.
+
+/// Longest token, in letters.
+const LETTERS_MAX: usize = 4_096;
+/// Maximum number of words with the prefix. Overflow: later ones are not tried.
+const STARTS_MAX: usize = 64;
+
+/// The gaps that a token may contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenGaps {
+    /// All, because a checksum or a signature exposes a wrong reading.
+    Any,
+    /// No spaces within a line, because the next word could complete a truncated token.
+    LineBreaks,
+}
+
+/// The reason why a text yields no token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PasteError {
+    /// No word begins with the prefix.
+    Missing,
+    /// The parser accepts no run of words.
+    Damaged,
+    /// The text has different tokens.
+    Several,
+}
+
+/// Returns the only token that begins with `prefix`, in either case, and that `parse` accepts.
+pub fn find<T: PartialEq>(
+    text: &str,
+    prefix: &str,
+    gaps: TokenGaps,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<T, PasteError> {
+    let (letters, bounds) = join_words(text, gaps);
+    let starts = bounds.iter().enumerate().filter(|&(_, &start)| {
+        let head = letters[start..].get(..prefix.len());
+        head.is_some_and(|head| head.eq_ignore_ascii_case(prefix))
+    });
+    let mut found = Err(PasteError::Missing);
+    for (index, &start) in starts.take(STARTS_MAX) {
+        let runs = bounds[index..].iter().map(|&end| &letters[start..end]);
+        let token = runs
+            .take_while(|run| run.len() <= LETTERS_MAX)
+            .find_map(&parse);
+        found = match (found, token) {
+            (Ok(first), Some(token)) if first != token => return Err(PasteError::Several),
+            (Ok(token), _) | (Err(_), Some(token)) => Ok(token),
+            (Err(_), None) => Err(PasteError::Damaged),
+        };
+    }
+    found
+}
+
+/// Returns the joined words, and the offsets of their starts and ends. A forbidden gap stays as a
+/// space, which no parser accepts.
+pub(crate) fn join_words(text: &str, gaps: TokenGaps) -> (String, Vec<usize>) {
+    let mut letters = String::new();
+    let mut bounds = Vec::new();
+    for line in text.replace("&gt;", ">").split(['\n', '\r']) {
+        let line = line.trim_matches(|it: char| !it.is_ascii_alphanumeric());
+        for (index, part) in line.split_whitespace().enumerate() {
+            if index > 0 && gaps == TokenGaps::LineBreaks {
+                letters.push(' ');
+            }
+            for word in part.split(|it: char| !it.is_ascii_alphanumeric()) {
+                bounds.extend([letters.len(), letters.len() + word.len()]);
+                letters.push_str(word);
+            }
+        }
+    }
+    bounds.dedup();
+    (letters, bounds)
+}
