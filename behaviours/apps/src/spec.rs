@@ -222,6 +222,9 @@ impl Spec {
             "[access]"
         } else if self.delivery.is_some() && next.delivery.is_none() && needs_delivery {
             "[delivery]"
+        } else if self.is_signed() != next.is_signed() {
+            let problem = "cannot change after the first version; deploy under another name";
+            return Err(SpecError::field("delivery.signed", problem));
         } else {
             return Ok(());
         };

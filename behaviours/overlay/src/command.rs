@@ -113,6 +113,13 @@ pub enum Command {
         /// Initially `false`.
         is_silent: bool,
     },
+    /// Reports a forged frame. The member avoids its sender, and leaves it if it is the parent.
+    Forged {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The neighbour that sent the frame.
+        peer: NodeId,
+    },
     /// Reports that a flow has advanced at this node. Send it about five times a second.
     Progress {
         /// The overlay.
@@ -408,6 +415,8 @@ pub enum AvoidReason {
     Starved,
     /// It is or was a child, and its own children reported that it starved them.
     Reported,
+    /// It sent this member a frame with an invalid signature.
+    Forged,
 }
 
 /// Delay and cost of a tree edge.

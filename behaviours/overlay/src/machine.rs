@@ -108,6 +108,9 @@ impl Overlay {
                 peer,
                 is_silent,
             } => self.on_member(overlay, |it, local| it.on_liveness(local, peer, is_silent)),
+            Command::Forged { overlay, peer } => {
+                self.on_member(overlay, |member, local| member.on_forged(local, peer));
+            }
             Command::Progress {
                 overlay,
                 progress,

@@ -219,11 +219,11 @@ impl Starvation {
     }
 }
 
-/// Whether another parent could help. All paths lead to the root, and frames bypass the tree of a
-/// spanner. A parent's claim that it has lost the root is no excuse.
+/// Whether another parent could help. All paths lead to the root. A parent's claim that it has lost
+/// the root is no excuse.
 fn is_watched(cx: &Ctx<'_>) -> bool {
     let parent = cx.tree.parent_id();
-    parent.is_some_and(|id| id != cx.tree.root().id) && !cx.tree.is_spanner()
+    parent.is_some_and(|id| id != cx.tree.root().id)
 }
 
 /// Removes a `lag` that has ended or has lasted too long. Returns whether it has lasted too long.

@@ -1,6 +1,6 @@
 //! Commands to the forwarding core, and the events and deliveries that it emits.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use opus_core::{NodeId, OverlayId};
@@ -79,6 +79,8 @@ pub enum Command {
         overlay: OverlayId,
         /// The ids of all sending programs, including local ones.
         senders: Vec<NodeId>,
+        /// The node that signs for each program whose id is not that of its node.
+        nodes: BTreeMap<NodeId, NodeId>,
         /// Target number of eager peers. With 2, the failure of one loses no frames.
         copies: usize,
     },
@@ -328,6 +330,13 @@ pub enum Event {
         /// The limit or conflict.
         reason: &'static str,
     },
+    /// A neighbour sent a frame with an invalid signature.
+    Forged {
+        /// Overlay of the frame.
+        overlay: OverlayId,
+        /// The neighbour.
+        peer: NodeId,
+    },
     /// A peer violated the protocol.
     Offence {
         /// The offending peer.
@@ -348,8 +357,8 @@ pub enum FrameResult {
     Late,
     /// The flow is unknown, the sender is not an edge, or the buffers are full.
     Dropped,
-    /// The tag is invalid, and `Event::Offence` is emitted. The peer may only have relayed the
-    /// frame, so the channel can stay open.
+    /// The tag or the signature is invalid, and `Event::Offence` or `Event::Forged` is emitted. The
+    /// peer may only have relayed the frame, so the channel can stay open.
     Forged,
     /// The peer violated the protocol, and `Event::Offence` is emitted. Close the substream.
     Offence,

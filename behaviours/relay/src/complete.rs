@@ -167,7 +167,7 @@ pub(crate) struct Complete {
     gap: GapState,
     pub(crate) role: Role,
     window: SourceWindow,
-    stats: FlowStats,
+    pub(crate) stats: FlowStats,
     /// Bytes of `ring` included in the node's total.
     counted_bytes: usize,
 }
@@ -548,6 +548,10 @@ impl Complete {
         *ctx.ring_bytes -= self.counted_bytes;
         self.counted_bytes = 0;
         ctx.timers.clear(Timer::Gap(self.name.at));
+    }
+
+    pub(crate) fn holds(&self, seq: u64) -> bool {
+        self.ring.get(seq).is_some()
     }
 
     pub(crate) const fn tag(&self) -> u64 {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::signature::FrameKeys;
+
 /// Limits and timeouts. Nodes run with the defaults; tests use smaller values.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -31,6 +33,8 @@ pub struct Config {
     pub buffers: BufferConfig,
     /// Flow control for local sinks.
     pub sink: SinkConfig,
+    /// Keys for signed overlays.
+    pub keys: FrameKeys,
 }
 
 impl Config {
@@ -57,6 +61,7 @@ impl Default for Config {
             timed: TimedConfig::default(),
             buffers: BufferConfig::default(),
             sink: SinkConfig::default(),
+            keys: FrameKeys::default(),
         }
     }
 }

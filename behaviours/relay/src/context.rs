@@ -1,6 +1,6 @@
 //! The node state that all flows share, and the timers and output queues in it.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{borrow::Cow, collections::VecDeque, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Offence, Time, Timers};
@@ -9,7 +9,7 @@ use crate::{
     command::{Delivery, Event, Notice},
     config::Config,
     flow::FlowRef,
-    header::{FrameKind, Header, is_authentic, resealed},
+    header::{BODY_BYTES, FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
     policy::Policy,
 };
@@ -38,6 +38,8 @@ pub(crate) enum Timer {
     Keepalive(u16),
     /// Queries that measure the line are due.
     Line,
+    /// The senders in the overlay of this slot may sign frames again.
+    Signing(u16),
 }
 
 impl Timer {
@@ -47,6 +49,7 @@ impl Timer {
             Self::Sweep => "kept frames",
             Self::Silence(_) => "silent flow",
             Self::Keepalive(_) => "keepalives",
+            Self::Signing(_) => "limit of signed frames",
             Self::Line => "line queries",
             Self::Gap(_) => "gap in a flow",
             Self::Reorder(_) => "missing timed frame",
@@ -131,9 +134,25 @@ impl Ctx<'_> {
         own > buffers.share_bytes / 2 && own + others > buffers.total_bytes / 8 * eighths
     }
 
-    /// Verifies the tag of `frame` against the current and the previous key.
+    /// The bytes that follow `header` in a new frame: `payload` and its signature, if it needs one.
+    pub(crate) fn content<'p>(&self, header: &Header, payload: &'p [u8]) -> Cow<'p, [u8]> {
+        if self.policy.is_signed {
+            self.config.keys.sign(header, payload).into()
+        } else {
+            payload.into()
+        }
+    }
+
+    /// The part of an accepted data `frame` that programs receive.
+    pub(crate) fn payload(&self, frame: &Bytes) -> Bytes {
+        frame.slice(BODY_BYTES..frame.len() - self.policy.trailer_bytes())
+    }
+
+    /// Verifies the tag of `frame` against the current and the previous key. A signed overlay has
+    /// verified the signature instead.
     pub(crate) fn is_authentic(&self, frame: &[u8]) -> bool {
-        is_authentic(&self.key, frame)
+        self.policy.is_signed
+            || is_authentic(&self.key, frame)
             || self
                 .former_key
                 .as_ref()

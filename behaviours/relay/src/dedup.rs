@@ -102,6 +102,12 @@ impl Dedup {
         *self = wide;
     }
 
+    /// Whether [`Self::mark`] would find a first copy.
+    pub(crate) fn is_new(&self, seq: u64) -> bool {
+        let (word, bit) = self.at(seq);
+        seq > self.top || (self.top - seq < self.bits() && self.words[word] & bit == 0)
+    }
+
     /// Marks `seq` as seen.
     pub fn mark(&mut self, seq: u64) -> DedupResult {
         if seq > self.top {

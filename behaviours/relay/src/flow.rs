@@ -40,6 +40,6 @@ pub(crate) struct FlowRef {
 pub(crate) struct FlowName {
     pub(crate) at: FlowRef,
     pub(crate) id: FlowId,
-    /// [`crate::flow_tag`] of `id`.
+    /// [`crate::header::wire_tag`] of `id`.
     pub(crate) tag: u64,
 }

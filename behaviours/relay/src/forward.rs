@@ -82,7 +82,7 @@ impl Forward {
             sinks: SinkTable::default(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
-            timers: Timers::new(3 + config.overlays_max + 5 * flows),
+            timers: Timers::new(3 + 2 * config.overlays_max + 5 * flows),
             ticking: false,
             ring_bytes: 0,
             keep_share: usize::MAX,
@@ -127,8 +127,9 @@ impl Forward {
             Command::Senders {
                 overlay,
                 senders,
+                nodes,
                 copies,
-            } => self.set_senders(now, overlay, &senders, copies),
+            } => self.set_senders(now, overlay, &senders, &nodes, copies),
             Command::ChildMoved { overlay, child } => {
                 self.with(now, overlay, |overlay, ctx| overlay.child_moved(ctx, child));
             }
@@ -318,8 +319,8 @@ impl Forward {
     /// Sends frames from the local source of `overlay` that has the id of this node.
     ///
     /// With `partial_ok`, accepts as many frames as fit, and at least one. Otherwise accepts all or
-    /// none. `last` marks the final frame of `frames` as the end of its stream. Timed flows never
-    /// block: late frames are dropped along the path.
+    /// none. `last` marks the final frame of `frames` as the end of its stream. Timed flows block
+    /// only at the rate limit of signed frames: late frames are dropped along the path.
     ///
     /// Errors: [`SendError`]; state is unchanged.
     pub fn send(
@@ -421,6 +422,11 @@ impl Forward {
                 Timer::Tick => self.on_tick(now),
                 Timer::Sweep => self.on_sweep(now),
                 Timer::Line => self.on_line_timer(now),
+                Timer::Signing(slot) => {
+                    self.with_slot(now, slot, |it, ctx| {
+                        ctx.out.emit(Event::WindowOpen { overlay: it.id });
+                    });
+                }
                 Timer::Silence(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_silence(ctx, at));
                 }

@@ -13,14 +13,16 @@ use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
 
-use crate::config::Config;
+use crate::{config::Config, signature::SIGNATURE_BYTES};
 
 /// Header size including the length field.
 pub const HEADER_BYTES: usize = 64;
 /// Header size without the length field, which the transport strips.
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
-/// Maximum value of the length field.
-pub const FRAME_MAX: usize = BODY_BYTES + Config::PAYLOAD_MAX;
+/// Maximum value of the length field, which only a signed frame may reach.
+pub const FRAME_MAX: usize = BODY_BYTES + Config::PAYLOAD_MAX + SIGNATURE_BYTES;
+/// Position of the fields that no hop changes, in a header without its length field.
+pub(crate) const SOURCE_FIELDS: Range<usize> = 16..44;
 
 /// Position of the authentication tag in a header without its length field.
 pub(crate) const TAG_FIELD: Range<usize> = 44..60;
@@ -301,6 +303,13 @@ pub fn flow_tag(overlay: OverlayId, source: NodeId, flow: u8) -> u64 {
     u64_at(hasher.finalize().as_bytes(), 0)
 }
 
+/// The [`flow_tag`], inverted in a signed overlay. A node that expects no signatures thus ignores
+/// signed frames, and cannot deliver a signature as payload.
+pub(crate) fn wire_tag(overlay: OverlayId, source: NodeId, flow: u8, is_signed: bool) -> u64 {
+    let tag = flow_tag(overlay, source, flow);
+    if is_signed { !tag } else { tag }
+}
+
 /// MAC state over header bytes 20 to 47 and the payload. For 1 KiB, AEGIS-256 takes an eighth of
 /// the time of keyed BLAKE3.
 fn frame_mac(key: &[u8; 32], body: &[u8]) -> Aegis256Mac<16> {
@@ -308,7 +317,7 @@ fn frame_mac(key: &[u8; 32], body: &[u8]) -> Aegis256Mac<16> {
 }
 
 fn absorb(mut mac: Aegis256Mac<16>, body: &[u8]) -> Aegis256Mac<16> {
-    mac.update(&body[16..44]);
+    mac.update(&body[SOURCE_FIELDS]);
     mac.update(&body[BODY_BYTES..]);
     mac
 }

@@ -73,8 +73,8 @@
 //!
 //! Frames carry an authentication tag under the overlay's key. A node verifies it before delivery,
 //! and before a frame moves a window by more than its width. Relays can drop and delay frames. They
-//! also hold the key, so a malicious member can forge frames. Applications that need protection
-//! from members must seal their payloads end to end.
+//! also hold the key, so a malicious member can forge frames. [`Policy::with_signatures`] prevents
+//! that. Hop fields and control frames are never authenticated.
 //!
 //! # Out of scope
 //!
@@ -95,7 +95,7 @@
 //!   up to 2 s under a policy.
 //! - A relay without sinks does not verify tags, so a forged frame occupies its sequence number
 //!   there. A node with sinks detects this and reports its parent, but cannot obtain the real
-//!   frame.
+//!   frame. Signed overlays verify at every node.
 //! - Remaining time is only as accurate as the link delays from [`Command::Delay`].
 //! - A planned frame counts as lost once three later frames have arrived on its link. Deeper
 //!   reordering causes needless retransmissions.
@@ -124,6 +124,7 @@ mod queue;
 mod replay;
 mod route;
 mod segments;
+mod signature;
 mod sink;
 mod source;
 mod split;
@@ -145,6 +146,7 @@ pub use crate::{
     line::{LineCommand, LineEstimate, Uploaded},
     policy::{Behind, Policy},
     predecessor::Predecessor,
+    signature::FrameKeys,
     sink::start::SinkStart,
     source::{SendError, SendOptions, SentBatch},
     split::{PlanParams, split_plan},

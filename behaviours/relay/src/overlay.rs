@@ -11,12 +11,13 @@ use self::{
     failover::Failover,
     flows::{Flow, SourceFlows, close_stream},
     mesh::Mesh,
+    signed::SigningLimit,
 };
 use crate::{
     complete::{Complete, Role},
     context::Ctx,
     flow::{FlowId, FlowName, FlowRef},
-    header::flow_tag,
+    header::wire_tag,
     peer::PeerIndex,
     policy::Policy,
     sink::LocalSink,
@@ -30,6 +31,7 @@ mod mesh;
 mod plans;
 mod programs;
 pub(crate) mod senders;
+mod signed;
 
 /// State of one open overlay.
 #[derive(Debug)]
@@ -58,6 +60,9 @@ pub(crate) struct OpenOverlay {
     pub(crate) failover: Option<Box<Failover>>,
     pub(crate) policy: Policy,
     pub(crate) sinks: Vec<LocalSink>,
+    signing: SigningLimit,
+    /// Received frames with an invalid signature.
+    pub(crate) forged: u64,
 }
 
 impl OpenOverlay {
@@ -84,6 +89,8 @@ impl OpenOverlay {
             failover: None,
             policy,
             sinks: Vec::new(),
+            signing: SigningLimit::default(),
+            forged: 0,
         }
     }
 
@@ -111,6 +118,9 @@ impl OpenOverlay {
     /// Sets the policy, which may start or stop the failover.
     pub(crate) fn set_policy(&mut self, ctx: &mut Ctx<'_>, mut policy: Policy) {
         policy.has_failover &= self.class != Class::Complete;
+        if self.streams.iter().any(Option::is_some) {
+            policy.is_signed = self.policy.is_signed;
+        }
         self.policy = policy;
         if policy.has_failover == self.failover.is_some() {
             return;
@@ -199,7 +209,7 @@ impl OpenOverlay {
         let name = FlowName {
             at,
             id,
-            tag: flow_tag(id.overlay, source, at.flow),
+            tag: wire_tag(id.overlay, source, at.flow, self.policy.is_signed),
         };
         let deadline = match self.class {
             Class::Timed { deadline } => deadline,
@@ -439,7 +449,7 @@ impl OpenOverlay {
                 &self.neighbours
             };
             busy |= stream.retired.is_some();
-            if self.mesh.is_none() || self.failover.is_some() {
+            if self.mesh.is_none() || self.failover.is_some() || self.policy.is_signed {
                 stream.report_progress(ctx, self.id);
             }
             for flow in stream.flows.iter_mut().flatten() {

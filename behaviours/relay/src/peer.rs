@@ -10,13 +10,16 @@ pub(crate) mod table;
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{NodeId, Time};
+use opus_core::{Bucket, NodeId, Time};
 
 use self::{line_link::LineLink, losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
 use crate::{config::Config, flow::FlowRef, header::Header, queue::Queue};
 
 /// Longest time in transit that excuses a stray frame: the windows of a few links on a slow line.
 const STRAY_TRANSIT_MAX: Duration = Duration::from_secs(20);
+
+/// Invalid signatures per second that a node checks for one neighbour: 0.1 % of a core.
+const FORGERIES_PER_S: u32 = 20;
 
 /// Index of a neighbour in [`table::Peers`].
 pub(crate) type PeerIndex = u32;
@@ -86,6 +89,8 @@ pub(crate) struct RelayPeer {
     /// which the first frames on a new edge cannot afford.
     opens: bool,
     stray: Option<StrayRun>,
+    /// Its allowance of invalid signatures. Overflow: its signed frames are dropped unverified.
+    pub(crate) forgeries: Bucket,
     /// Number of overlay edges and plan links that refer to this neighbour.
     pub(crate) edges: u32,
     /// The source whose plan added this neighbour, while only plans refer to it.
@@ -113,6 +118,7 @@ impl RelayPeer {
             receiver: HopReceiver::default(),
             losses: LinkLosses::default(),
             line: None,
+            forgeries: Bucket::new(FORGERIES_PER_S, FORGERIES_PER_S),
             delay: Duration::ZERO,
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use opus_model::Class;
 
-use crate::config::Config;
+use crate::{config::Config, signature::SIGNATURE_BYTES};
 
 /// Maximum kept frames per flow, since the byte limit alone would not bound tiny frames: 8 MiB of
 /// 32-byte payloads. Overflow: the oldest is dropped.
@@ -49,6 +49,8 @@ pub struct Policy {
     pub(crate) keep_for: Option<Duration>,
     /// See [`Self::with_failover`].
     pub(crate) has_failover: bool,
+    /// See [`Self::with_signatures`].
+    pub(crate) is_signed: bool,
 }
 
 impl Policy {
@@ -68,6 +70,7 @@ impl Policy {
             keep_frames: KEEP_FRAMES_MAX,
             keep_for: Some(keep_for),
             has_failover: false,
+            is_signed: false,
         }
     }
 
@@ -80,6 +83,19 @@ impl Policy {
     pub const fn with_failover(mut self) -> Self {
         self.has_failover = true;
         self
+    }
+
+    /// This policy with signed frames, which every node verifies. An overlay ignores a change of
+    /// this setting once it knows a source.
+    #[must_use]
+    pub const fn with_signatures(mut self) -> Self {
+        self.is_signed = true;
+        self
+    }
+
+    /// Bytes that follow the payload of each data frame.
+    pub(crate) const fn trailer_bytes(&self) -> usize {
+        if self.is_signed { SIGNATURE_BYTES } else { 0 }
     }
 
     /// The policy for a spec that states none.
@@ -113,6 +129,7 @@ impl Policy {
             keep_frames: config.complete.frames_max(usize::MAX),
             keep_for: None,
             has_failover: false,
+            is_signed: false,
         }
     }
 

@@ -41,7 +41,7 @@ impl Replay {
             if left == 0 || !is_kept {
                 break;
             }
-            if delivery_flags(frame) & DELIVERY_CONTINUED == 0 && !is_end_marker(frame) {
+            if delivery_flags(frame) & DELIVERY_CONTINUED == 0 && !is_end_marker(frame, policy) {
                 start = Some(seq);
                 left -= 1;
             }
@@ -55,11 +55,11 @@ impl Replay {
 
 /// The delivery flags of an earlier `frame` that has a successor, or `None` to omit it. The end of
 /// an earlier stream would make the program stop before it has seen the later ones.
-pub(crate) fn flags_without_end(frame: &[u8]) -> Option<u8> {
-    (!is_end_marker(frame)).then(|| delivery_flags(frame) & !DELIVERY_LAST)
+pub(crate) fn flags_without_end(frame: &[u8], policy: &Policy) -> Option<u8> {
+    (!is_end_marker(frame, policy)).then(|| delivery_flags(frame) & !DELIVERY_LAST)
 }
 
-fn is_end_marker(frame: &[u8]) -> bool {
-    frame.len() == BODY_BYTES
+fn is_end_marker(frame: &[u8], policy: &Policy) -> bool {
+    frame.len() == BODY_BYTES + policy.trailer_bytes()
         && delivery_flags(frame) & (DELIVERY_LAST | DELIVERY_CONTINUED) == DELIVERY_LAST
 }

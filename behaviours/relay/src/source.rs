@@ -22,7 +22,7 @@ pub struct SentBatch {
 /// Why no frame was accepted. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The window is full. `Event::WindowOpen` follows when it has space.
+    /// The window is full, or signed frames exceed their rate. `Event::WindowOpen` follows.
     #[error("the slowest sink is a whole window behind")]
     Blocked,
     /// A payload over 64 KiB, or a batch over its limits.

@@ -128,6 +128,11 @@ impl Timed {
             .map_or(self.window.top(), |next| next.saturating_sub(1))
     }
 
+    /// Whether frame `seq` from a neighbour would be a first copy.
+    pub(crate) fn is_new(&self, seq: u64) -> bool {
+        self.source.next().is_none() && self.window.is_new(seq)
+    }
+
     /// Limits a frame's remaining time to the flow's deadline.
     pub(crate) fn clamp(&self, left: Duration) -> Duration {
         left.min(self.deadline)
@@ -150,6 +155,14 @@ impl Timed {
             self.stats.forged += 1;
             ctx.offence(from, Offence::Forged);
             return FrameResult::Forged;
+        }
+        // The remaining time is not signed, so a late copy must not displace one on another path.
+        if ctx.policy.is_signed
+            && item.expires <= ctx.now
+            && (self.eager.is_some() || self.route.is_some())
+            && self.is_new(header.seq)
+        {
+            return FrameResult::Late;
         }
         // Our own frames can return over a mesh or from a new neighbour.
         let is_own = self.source.next().is_some();
@@ -334,7 +347,7 @@ impl Timed {
                 flow: self.name.id,
                 seq,
                 flags: delivery_flags(frame),
-                data: frame.slice(BODY_BYTES..),
+                data: ctx.payload(frame),
             };
             if ctx.policy.has_failover {
                 sink.allow(ctx.config, delivery.data.len());
@@ -370,7 +383,8 @@ impl Timed {
                 epoch,
                 ..data_header(&self.name, seq, left, flags, ms)
             };
-            let frame = sealed(&ctx.key, &header, payload);
+            let payload = ctx.content(&header, payload);
+            let frame = sealed(&ctx.key, &header, &payload);
             self.stats.bytes += payload.len() as u64;
             self.keep(ctx, seq, &frame, Duration::ZERO, sinks);
             self.deliver(ctx, seq, &frame, sinks);

@@ -200,6 +200,7 @@ impl Site {
                 rate,
                 accepted,
                 former,
+                verifies,
             } => {
                 let welcome = Welcome {
                     generation,
@@ -209,6 +210,7 @@ impl Site {
                     rate,
                     accepted,
                     former,
+                    verifies,
                 };
                 joins::on_welcome(self, now, from, overlay, welcome);
             }
@@ -252,14 +254,17 @@ impl Site {
             } => self.plans().on_enlist(now, from, overlay, &enlistment),
             Message::Enlisted {
                 overlay,
-                refused: true,
+                refused,
+                verifies,
                 ..
-            } => self.plans().on_refusal(now, from, overlay),
+            } if refused || verifies != self.ctx.directory.is_signed(overlay) => {
+                self.plans().on_refusal(now, from, overlay);
+            }
             Message::Enlisted {
                 overlay,
                 place,
                 mates,
-                refused: false,
+                ..
             } => self.plans().on_enlisted(from, overlay, place, mates),
             Message::Links { states } => self.plans().on_links(now, from, &states),
             Message::Install { part } => self.plans().on_install(now, from, part),

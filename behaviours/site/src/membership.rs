@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 
 use opus_apps::AppRef;
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_model::Class;
 
 use self::{
     helper_state::{HelperLease, HelperSearch},
@@ -100,7 +99,7 @@ pub(crate) struct Edges {
 #[derive(Debug, Default)]
 struct Registration {
     /// Tag key, class and whether many programs send, while the relay has the overlay open.
-    relay: Option<([u8; 32], (Class, bool))>,
+    relay: Option<([u8; 32], forward::RelayMode)>,
     /// The delivery policy that the relay received last.
     policy: Option<opus_relay::Policy>,
     /// Whether the root that admitted this node runs a release without programs and censuses.

@@ -136,6 +136,9 @@ pub enum Message {
         /// The previous source, while its frames are kept.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         former: Option<FormerSource>,
+        /// Whether the root signs and verifies this application's frames.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        verifies: bool,
     },
     /// Refuses a `Join`.
     Refuse {
@@ -215,6 +218,9 @@ pub enum Message {
         /// Whether the sender refuses or resigns because of its policy or limits.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         refused: bool,
+        /// Whether the node verifies the signatures of this application's frames.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        verifies: bool,
     },
     /// To the roots that enlisted the sender: the state of its links.
     Links {

@@ -187,6 +187,7 @@ impl Runtime {
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let epoch = parts.machines.probe.epoch;
         parts.machines.site.access = opus_site::access::Config { secret, epoch };
+        parts.machines.relay.keys = opus_relay::FrameKeys::new(&secret);
         configure_trader(&mut parts.machines, network, secret);
         let authority = parts.machines.authority;
         let prices = std::mem::take(&mut parts.machines.prices);

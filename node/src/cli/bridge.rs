@@ -101,9 +101,14 @@ impl Ends {
             app.clone_from(&source.attached().app);
             sender = Some(source);
         }
+        let spec = read_spec(client, &app).await?;
+        if args.signed && !spec.is_signed() {
+            let message = format!("{app} was deployed without signed frames, which cannot change");
+            return Err(Failure::new(Exit::Failed, message).help("use --signed with a new name"));
+        }
         Ok(Self {
-            spec: read_spec(client, &app).await?,
             app,
+            spec,
             sender,
             receiver,
         })

@@ -142,6 +142,9 @@ fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
             "  below      {peer}  {rtt_ms:.1} ms, {covered} in its branch"
         )?;
     }
+    if let (Some(true), Some(forged)) = (line.signed, place.forged) {
+        writeln!(to, "  frames     signed; {forged} forged ones discarded")?;
+    }
     for avoided in place.avoided.iter().flatten() {
         let (peer, why, for_s) = (&avoided.peer, &avoided.why, avoided.for_s);
         writeln!(to, "  avoided    {peer}  {why}, for {for_s} s")?;
@@ -211,6 +214,7 @@ mod tests {
         };
         OverlayView {
             line: OverlayLine {
+                signed: None,
                 app: "ticker.abcdefghij".to_owned(),
                 kind: "tree".to_owned(),
                 root: "12D3root".to_owned(),
@@ -219,6 +223,7 @@ mod tests {
                 sums,
             },
             place: Place {
+                forged: None,
                 path: Vec::new(),
                 avoided: None,
                 rtt_ms: None,

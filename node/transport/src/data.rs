@@ -272,6 +272,7 @@ impl Data {
             | Event::Installed { .. }
             | Event::FlowCounts { .. }
             | Event::Refused { .. }
+            | Event::Forged { .. }
             | Event::Offence { .. } => {
                 if inner.events.len() >= EVENTS_MAX {
                     inner.events_dropped += 1;

@@ -9,7 +9,7 @@ use opus_core::{Contact, NodeId};
 
 use super::Member;
 use crate::{
-    Event, FlowProgress,
+    AvoidReason, Event, FlowProgress,
     ctx::Ctx,
     local::{Local, Timer},
     search::ParentSearch,
@@ -164,6 +164,15 @@ impl Member {
         self.review_starvation(local);
     }
 
+    /// Handles the node's report that `peer` has sent a forged frame.
+    pub(crate) fn on_forged(&mut self, local: &mut Local, peer: NodeId) {
+        // All paths lead to the root.
+        if peer != self.tree.root().id {
+            self.tree.avoid(local.now, peer, AvoidReason::Forged);
+            self.review_starvation(local);
+        }
+    }
+
     /// Searches while the parent starves this member. The member stays until another accepts it.
     pub(crate) fn review_starvation(&mut self, local: &mut Local) {
         self.starvation
@@ -178,7 +187,8 @@ impl Member {
         if self.failover.is_parent_silent(&self.tree) {
             return;
         }
-        let wants_to_leave = self.starvation.wants_to_leave(local.now);
+        let wants_to_leave =
+            self.starvation.wants_to_leave(local.now) || self.tree.has_forged(local.now, parent);
         if wants_to_leave && !is_leaving {
             self.search = Some(self.urgent_search(local).starved(parent));
             self.abandon_switch(local);
@@ -191,8 +201,10 @@ impl Member {
     /// Starts the comparison afresh after a switch. `starved_by`: the previous parent, if it was
     /// left for that reason.
     pub(super) fn on_new_parent(&mut self, local: &Local, starved_by: Option<NodeId>) {
+        // A forgery is no reason to suspect the member's own line.
+        let starved_by = starved_by.filter(|&id| !self.tree.has_forged(local.now, id));
         if let Some(id) = starved_by {
-            self.tree.avoid(local.now, id);
+            self.tree.avoid(local.now, id, AvoidReason::Starved);
         }
         self.tree.feed_mut().restart(local.now);
         self.starvation.on_attached(local.now, starved_by.is_some());

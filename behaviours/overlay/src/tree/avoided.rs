@@ -1,4 +1,4 @@
-//! Members that have starved this one, or their own children.
+//! Members that have forged frames, or starved this one or their own children.
 
 use std::{collections::VecDeque, time::Duration};
 

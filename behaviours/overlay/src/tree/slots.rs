@@ -59,8 +59,13 @@ impl TreeState {
         }
     }
 
-    pub(crate) fn avoid(&mut self, now: Time, peer: NodeId) {
-        self.delivery.avoided.add(now, peer, AvoidReason::Starved);
+    pub(crate) fn avoid(&mut self, now: Time, peer: NodeId, why: AvoidReason) {
+        self.delivery.avoided.add(now, peer, why);
+    }
+
+    pub(crate) fn has_forged(&self, now: Time, peer: NodeId) -> bool {
+        self.avoided(now)
+            .any(|it| it.peer == peer && it.why == AvoidReason::Forged)
     }
 
     /// Whether `peer` is a parent of last resort.

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     command::{Delivery, Event, Notice},
     context::Ctx,
-    header::{BODY_BYTES, DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags},
+    header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags},
     replay::flags_without_end,
     segments::{Segments, incarnation, incarnation_start},
     sink::{LocalSink, start::FlowStart},
@@ -241,7 +241,7 @@ impl Complete {
         let flags = if seq >= cursor.live || self.ring.get(seq + 1).is_none() {
             Some(delivery_flags(&entry.frame))
         } else {
-            flags_without_end(&entry.frame)
+            flags_without_end(&entry.frame, &ctx.policy)
         };
         let Some(flags) = flags else { return true };
         if seq >= self.stats.progress.next.max(cursor.live) {
@@ -260,7 +260,7 @@ impl Complete {
             flow: self.name.id,
             seq,
             flags: flags | u8::from(entry.repaired) | gap | sink.take_lost(),
-            data: entry.frame.slice(BODY_BYTES..),
+            data: ctx.payload(&entry.frame),
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
             cursor.handed = seq;

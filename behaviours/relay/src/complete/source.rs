@@ -77,7 +77,8 @@ impl Complete {
         for (seq, (index, payload)) in (first..).zip(batch.frames[..fit].iter().enumerate()) {
             let flags = FLAG_COMPLETE | batch.flags(index);
             let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
-            let frame = sealer.seal(&header, payload);
+            let payload = ctx.content(&header, payload);
+            let frame = sealer.seal(&header, &payload);
             self.window.bytes += frame.len();
             self.window.opening.on_sent(frame.len());
             self.stats.bytes += payload.len() as u64;
@@ -136,7 +137,7 @@ impl Complete {
         let bytes_max = bytes_max.min(ctx.config.complete.window_bytes);
         let mut fit = 0;
         for (count, payload) in (ahead..).zip(frames) {
-            let len = payload.len() + BODY_BYTES;
+            let len = payload.len() + BODY_BYTES + ctx.policy.trailer_bytes();
             let full =
                 count >= ctx.config.complete.frames_max(bytes + len) || bytes + len > bytes_max;
             if (full && count > 0) || len > allowance {

@@ -10,7 +10,7 @@ use crate::{
     command::FrameResult,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, FrameKind, Header, LEFT_UNIT_US, low, u64_at},
+    header::{BODY_BYTES, FrameKind, Header, LEFT_UNIT_US, low, sealed, u64_at},
     overlay::failover::wire::EdgeMessage,
     peer::{PeerIndex, stalls::FrameTiming},
     predecessor::Statement,
@@ -22,6 +22,24 @@ impl Forward {
     /// frames, because only the latest report is kept.
     pub fn poll_stalled(&mut self) -> Option<NodeId> {
         self.out.stalled.take()
+    }
+
+    /// Number of frames with an invalid signature or tag that the open `overlay` has received.
+    pub fn forged(&self, overlay: OverlayId) -> u64 {
+        let flows = self
+            .flows()
+            .into_iter()
+            .filter(|(id, _)| id.overlay == overlay);
+        let tags: u64 = flows.map(|(_, stats)| stats.forged).sum();
+        let open = self.overlays.iter().flatten().find(|it| it.id == overlay);
+        tags + open.map_or(0, |it| it.forged)
+    }
+
+    /// Builds a frame of a known flow with a valid tag, as any member can. For simulated forgers.
+    pub fn tagged(&self, header: &Header, content: &[u8]) -> Option<Bytes> {
+        let slot = self.tags.get(&header.flow)?.overlay;
+        let overlay = self.overlays[slot as usize].as_ref()?;
+        Some(sealed(&overlay.key, header, content))
     }
 
     /// Passes the timing of a frame from `peer` to the link's stall detector.

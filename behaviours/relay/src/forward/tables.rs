@@ -1,6 +1,6 @@
 //! Updates the tables of overlays, flow tags, plans and local sinks.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Class;
@@ -10,7 +10,7 @@ use crate::{
     command::Event,
     config::Config,
     flow::{FlowId, FlowRef},
-    header::flow_tag,
+    header::wire_tag,
     install::{Install, InstallError},
     overlay::{OpenOverlay, flows::SourceFlows},
     policy::Policy,
@@ -161,8 +161,9 @@ impl Forward {
         let Some(&slot) = self.slots.get(&id) else {
             return false;
         };
+        let is_signed = self.is_signed(slot);
         let clash = (0..Config::FLOWS)
-            .filter_map(|flow| self.tags.get(&flow_tag(id, source, flow)))
+            .filter_map(|flow| self.tags.get(&wire_tag(id, source, flow, is_signed)))
             .any(|at| at.overlay != slot);
         if clash {
             let reason = "a flow tag collides with one of another overlay";
@@ -182,7 +183,7 @@ impl Forward {
         if is_new && let Some(overlay) = &self.overlays[slot as usize] {
             for flow in 0..Config::FLOWS {
                 self.tags
-                    .insert(flow_tag(id, source, flow), overlay.at(flow));
+                    .insert(wire_tag(id, source, flow, is_signed), overlay.at(flow));
             }
         }
         true
@@ -194,18 +195,20 @@ impl Forward {
         now: Time,
         id: OverlayId,
         senders: &[NodeId],
+        nodes: &BTreeMap<NodeId, NodeId>,
         copies: usize,
     ) {
         let Some(&slot) = self.slots.get(&id) else {
             return;
         };
+        let is_signed = self.is_signed(slot);
         let clashes = |sender: &NodeId| {
-            let mut tags = (0..Config::FLOWS).map(|flow| flow_tag(id, *sender, flow));
+            let mut tags = (0..Config::FLOWS).map(|flow| wire_tag(id, *sender, flow, is_signed));
             tags.any(|tag| self.tags.get(&tag).is_some_and(|at| at.overlay != slot))
         };
         let senders: Vec<NodeId> = senders.iter().filter(|id| !clashes(id)).copied().collect();
         let changed = self.with_slot(now, slot, |overlay, ctx| {
-            overlay.set_senders(ctx, &senders, copies)
+            overlay.set_senders(ctx, &senders, nodes, copies)
         });
         let Some(changed) = changed else { return };
         for stream in &changed.removed {
@@ -218,9 +221,14 @@ impl Forward {
                     stream,
                     flow,
                 };
-                self.tags.insert(flow_tag(id, sender, flow), at);
+                self.tags.insert(wire_tag(id, sender, flow, is_signed), at);
             }
         }
+    }
+
+    fn is_signed(&self, slot: u16) -> bool {
+        let overlay = self.overlays[slot as usize].as_ref();
+        overlay.is_some_and(|it| it.policy.is_signed)
     }
 
     /// Removes a source's flow tags, and records the sequence numbers used by the local source.
@@ -230,6 +238,8 @@ impl Forward {
         }
         for tag in stream.tags(overlay) {
             self.tags.remove(&tag);
+            // The form that a signed overlay uses.
+            self.tags.remove(&!tag);
         }
     }
 

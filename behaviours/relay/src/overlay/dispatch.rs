@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{NodeId, Time};
+use opus_core::{NodeId, Offence, Time};
 
 use super::{
     OpenOverlay, STREAMS,
@@ -12,10 +12,11 @@ use super::{
 use crate::{
     command::FrameResult,
     complete::ring::RingEntry,
+    config::Config,
     context::Ctx,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{DelayBound, FrameKind, Header, LEFT_UNIT_US, is_kept},
+    header::{BODY_BYTES, DelayBound, FrameKind, Header, LEFT_UNIT_US, is_kept},
     peer::PeerIndex,
     queue::Queued,
     stats::FlowStats,
@@ -34,6 +35,14 @@ impl OpenOverlay {
     ) -> FrameResult {
         if self.flow(ctx, at).is_none() || header.hop_limit == 0 {
             return FrameResult::Dropped;
+        }
+        if self.policy.is_signed {
+            if let Err(result) = self.verify(ctx, at, from, header, &frame) {
+                return result;
+            }
+        } else if frame.len() > BODY_BYTES + Config::PAYLOAD_MAX {
+            ctx.offence(from, Offence::Malformed);
+            return FrameResult::Offence;
         }
         // A planned frame can arrive from any node. The parent has its own supply, so skip it.
         let is_down = header.epoch != 0 && at.stream as usize == self.current;

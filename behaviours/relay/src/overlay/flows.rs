@@ -1,5 +1,6 @@
 //! The flows of one source in an overlay.
 
+use ed25519_dalek::VerifyingKey;
 use opus_core::{NodeId, OverlayId, Time};
 
 use crate::{
@@ -59,6 +60,10 @@ impl Flow {
 #[derive(Debug)]
 pub(crate) struct SourceFlows {
     pub(crate) source: NodeId,
+    /// The source's node.
+    pub(super) node: NodeId,
+    /// Its public key, from the first signed frame on.
+    pub(super) key: Option<Box<VerifyingKey>>,
     /// Expiry time, if this is a former source or a delisted sender.
     pub(crate) retired: Option<Time>,
     /// The local program that sends these flows, while it is attached.
@@ -74,6 +79,8 @@ impl SourceFlows {
     pub(super) fn new(source: NodeId) -> Self {
         Self {
             source,
+            node: source,
+            key: None,
             retired: None,
             local: None,
             is_own: false,

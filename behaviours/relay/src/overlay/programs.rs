@@ -58,6 +58,9 @@ impl OpenOverlay {
     ) -> Result<SentBatch, SendError> {
         let at = self.own_at(id).ok_or(SendError::NoSource)?;
         self.flow(ctx, at).ok_or(SendError::NoSource)?;
+        if self.policy.is_signed {
+            self.check_signing(ctx, frames.len())?;
+        }
         let targets = self.targets(at.stream as usize).to_vec();
         let stream = self.streams[at.stream as usize].as_mut();
         let stream = stream.ok_or(SendError::NoSource)?;
@@ -76,6 +79,10 @@ impl OpenOverlay {
             None => Err(SendError::NoSource),
         }?;
         *continues = options.more && sent.n == frames.len();
+        if self.policy.is_signed {
+            let count = u32::try_from(sent.n).unwrap_or(u32::MAX);
+            self.signing.frames.overdraw(ctx.now, count);
+        }
         if let Some(failover) = &mut self.failover {
             failover.on_frame(ctx);
         }

@@ -7,6 +7,8 @@
 //! digest, which it does as soon as it loses its own way to the sender. Acknowledgements, holds and
 //! repair then work as they do for a single source.
 
+use std::collections::BTreeMap;
+
 use opus_core::NodeId;
 use opus_model::Class;
 
@@ -71,6 +73,7 @@ impl OpenOverlay {
         &mut self,
         ctx: &mut Ctx<'_>,
         senders: &[NodeId],
+        nodes: &BTreeMap<NodeId, NodeId>,
         copies: usize,
     ) -> SenderChanges {
         let senders = &senders[..senders.len().min(Config::SENDERS)];
@@ -94,6 +97,12 @@ impl OpenOverlay {
             }
             let at = u8::try_from(at).expect("senders are far below 254");
             changed.added.push((at, sender));
+        }
+        for stream in self.streams.iter_mut().flatten() {
+            if let Some(&node) = nodes.get(&stream.source).filter(|&&it| it != stream.node) {
+                stream.node = node;
+                stream.key = None;
+            }
         }
         self.mesh.get_or_insert_default().set_copies(copies);
         self.each_mesh_flow(|flow| flow.set_copies(copies));

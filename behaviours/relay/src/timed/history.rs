@@ -207,7 +207,7 @@ impl History {
         sink.allow(ctx.config, bytes.sum());
         for kept in self.kept.starting_at(from) {
             let flags = if kept.seq < live.min(last) {
-                flags_without_end(&kept.frame)
+                flags_without_end(&kept.frame, &ctx.policy)
             } else {
                 Some(delivery_flags(&kept.frame))
             };
@@ -217,7 +217,7 @@ impl History {
                 flow: self.name.id,
                 seq: kept.seq,
                 flags,
-                data: kept.frame.slice(BODY_BYTES..),
+                data: ctx.payload(&kept.frame),
             };
             sink.offer(ctx.now, ctx.config, self.name.at, delivery, ctx.out);
         }

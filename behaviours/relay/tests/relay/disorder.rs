@@ -111,6 +111,7 @@ fn command(rng: &mut Rng, net: &Net, node: usize, class: Class, is_group: bool) 
             children: some(rng),
         },
         6 if is_group => Command::Senders {
+            nodes: [].into(),
             overlay,
             senders: some(rng),
             copies: 1,

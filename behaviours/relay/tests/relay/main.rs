@@ -21,4 +21,5 @@ mod policy;
 mod restarts;
 mod schedules;
 mod senders;
+mod signed;
 mod timed;

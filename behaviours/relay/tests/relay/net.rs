@@ -182,7 +182,9 @@ impl Net {
     }
 
     fn fresh(&self, node: usize) -> Forward {
-        let mut forward = Forward::new(self.config.clone(), id(node));
+        let mut config = self.config.clone();
+        config.keys = opus_relay::FrameKeys::simulated(id(node));
+        let mut forward = Forward::new(config, id(node));
         forward.command(self.now, open(self.class, KEY));
         forward
     }

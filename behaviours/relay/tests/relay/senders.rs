@@ -32,6 +32,7 @@ fn net(copies: usize, loss: f64) -> Net {
         net.mesh(node, ends);
         let senders: Vec<NodeId> = SENDERS.iter().map(|&node| id(node)).collect();
         let command = Command::Senders {
+            nodes: [].into(),
             overlay: OVERLAY,
             senders,
             copies,

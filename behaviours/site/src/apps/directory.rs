@@ -342,6 +342,10 @@ impl Directory {
         self.spec(overlay).is_some_and(Spec::has_many_senders)
     }
 
+    pub(crate) fn is_signed(&self, overlay: OverlayId) -> bool {
+        self.spec(overlay).is_some_and(Spec::is_signed)
+    }
+
     pub(crate) fn is_timed(&self, overlay: OverlayId) -> bool {
         self.deadline(overlay).is_some()
     }

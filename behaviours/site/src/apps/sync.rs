@@ -28,6 +28,7 @@ pub(crate) struct SpecChange {
     pub(crate) retired: bool,
     /// The new knob in thousandths, if the owner changed its setting.
     pub(crate) knob_milli: Option<u32>,
+    /// Whether the class or the signing of frames has changed.
     pub(crate) class_changed: bool,
 }
 
@@ -156,7 +157,9 @@ fn spread_spec(
         overlay,
         retired: spec.retired,
         knob_milli: knob_changed.then(|| spec.knob_milli()),
-        class_changed: replaced.is_some_and(|old| old.spec.class() != spec.class()),
+        class_changed: replaced.is_some_and(|old| {
+            old.spec.class() != spec.class() || old.spec.is_signed() != spec.is_signed()
+        }),
     };
     let state = if spec.retired { "retired" } else { "known" };
     let msg = format!("{app} version {} is {state}", spec.version);

@@ -39,6 +39,7 @@ fn helpers(net: &mut Net<Help>, at: u32, helpers: &[u32]) {
 fn call(root: u32) -> HelpRequest {
     HelpRequest {
         group_epoch: None,
+        signed_epoch: None,
         overlay: OVERLAY,
         root: Contact::bare(node(root)),
         epoch: 1,

@@ -52,22 +52,29 @@ pub struct HelpRequest {
     /// wire, see `masked`.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub group_epoch: Option<u64>,
+    /// Replaces `group_epoch` if frames are signed, which still fewer releases can carry.
+    #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
+    pub signed_epoch: Option<u64>,
 }
 
 impl HelpRequest {
     /// Returns the request as it is sent. Earlier releases cannot forward a reliable group, so its
     /// root is inverted and its epoch is 0. They then refuse because they know another root.
     pub(super) fn masked(mut self) -> Self {
-        if self.group_epoch.is_some() {
+        if self.masked_epoch().is_some() {
             self.root.id.0 = self.root.id.0.map(|byte| !byte);
             self.epoch = 0;
         }
         self
     }
 
+    fn masked_epoch(&self) -> Option<u64> {
+        self.group_epoch.or(self.signed_epoch)
+    }
+
     /// Reverses [`Self::masked`].
     pub(super) fn unmasked(self) -> Self {
-        let epoch = self.group_epoch.unwrap_or(self.epoch);
+        let epoch = self.masked_epoch().unwrap_or(self.epoch);
         Self {
             epoch,
             ..self.masked()
@@ -112,7 +119,7 @@ impl Wire for Message {
     fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Ask { call } => {
-                if call.epoch.max(call.group_epoch.unwrap_or(0)) > EPOCH_MAX {
+                if call.epoch.max(call.masked_epoch().unwrap_or(0)) > EPOCH_MAX {
                     return Err(Malformed::Invalid("epoch too high"));
                 }
                 call.root.check()?;

@@ -266,15 +266,14 @@ impl Site {
                 let why = Ending::Other("the application allows only one source");
                 self.end_attachment(now, att, why);
             }
-        } else if is_rooted
-            && ctx
-                .directory
-                .spec(overlay)
-                .is_some_and(Spec::is_reliable_group)
-        {
+        }
+        let needs_current = |spec: &Spec| spec.is_reliable_group() || spec.is_signed();
+        if is_rooted && self.spec(overlay).is_some_and(needs_current) {
             // All members join again, and those of earlier releases are refused.
-            membership.announce_root(ctx);
-            census::update(membership, ctx, now);
+            self.if_member(overlay, |membership, ctx| {
+                membership.announce_root(ctx);
+                census::update(membership, ctx, now);
+            });
         }
     }
 

@@ -290,6 +290,10 @@ impl Site {
                     deadline,
                 });
             }
+            &opus_relay::Event::Forged { overlay, peer } => {
+                self.ctx
+                    .overlay(opus_overlay::Command::Forged { overlay, peer });
+            }
             opus_relay::Event::Backlog { overlay } => self.on_backlog(now, *overlay),
             opus_relay::Event::Lost { overlay, seq } => {
                 let what = format!("lost frames before sequence {seq}");

@@ -76,6 +76,7 @@ fn admit(
         rate,
         accepted: welcome.accepted,
         former: welcome.former,
+        verifies: welcome.verifies,
     })
 }
 
@@ -99,13 +100,11 @@ pub(super) fn on_welcome(
     }
     let ctx = &mut site.ctx;
     let is_old = welcome.accepted.is_none();
-    if is_old
-        && ctx
-            .directory
-            .spec(overlay)
-            .is_some_and(Spec::is_reliable_group)
-    {
-        // An earlier release cannot carry the group. Sinks wait until a sender replaces it.
+    let is_too_old = |spec: &Spec| {
+        (spec.is_reliable_group() && is_old) || (spec.is_signed() && !welcome.verifies)
+    };
+    if ctx.directory.spec(overlay).is_some_and(is_too_old) {
+        // An earlier release cannot carry the frames. Sinks wait until a sender replaces it.
         membership.log(
             ctx,
             "warn",

@@ -8,11 +8,19 @@ use opus_relay::{Command, Policy};
 use super::{Edges, Membership, census};
 use crate::{command::Event, ctx::Ctx, plans::needs_redundancy, timer::Timer, wire::FormerSource};
 
+/// The properties of a spec that the relay cannot change while the overlay is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RelayMode {
+    class: Class,
+    has_many_senders: bool,
+    is_signed: bool,
+}
+
 impl Membership {
     /// Opens the overlay in the relay with `key`, for frames from `root`.
     pub(crate) fn open_relay(&mut self, ctx: &mut Ctx, key: [u8; 32], root: NodeId) {
         let overlay = self.overlay;
-        let Some(mode @ (class, _)) = ctx.directory.spec(overlay).map(mode) else {
+        let Some(mode @ RelayMode { class, .. }) = ctx.directory.spec(overlay).map(mode) else {
             return;
         };
         let before = self.registration.relay.replace((key, mode));
@@ -53,8 +61,8 @@ impl Membership {
         }
     }
 
-    /// Applies a new spec. Returns whether that changed the class or the number of senders, so that
-    /// the overlay was reopened.
+    /// Applies a new spec. Returns whether that changed the [`RelayMode`], so that the overlay was
+    /// reopened.
     pub(crate) fn apply_spec(&mut self, ctx: &mut Ctx, now: Time) -> bool {
         let (Some(key), Some((root, _))) = (self.key(), self.current_root(ctx.me.id)) else {
             return false;
@@ -63,6 +71,9 @@ impl Membership {
         if current == ctx.directory.spec(self.overlay).map(mode) {
             self.configure_delivery(ctx);
             return false;
+        }
+        if current.is_some_and(|it| it.is_signed) && !ctx.directory.is_signed(self.overlay) {
+            self.log(ctx, "warn", "has a new version whose frames are not signed");
         }
         self.root.end_plan(ctx, self.overlay);
         self.open_relay(ctx, key, root);
@@ -189,10 +200,13 @@ impl Membership {
         let listed = list.ids().iter().zip(self.senders.rows());
         let permitted =
             listed.filter(|(_, row)| ctx.access.check_sender(&ctx.directory, overlay, &row.node));
-        let senders = permitted.map(|(&id, _)| id).collect();
+        let mut nodes: Vec<_> = permitted.map(|(&id, row)| (id, row.node.id)).collect();
+        let senders = nodes.iter().map(|&(id, _)| id).collect();
+        nodes.retain(|(id, node)| id != node);
         ctx.relay(Command::Senders {
             overlay,
             senders,
+            nodes: nodes.into_iter().collect(),
             copies: if two_copies { 2 } else { 1 },
         });
         // Frames need an edge, and a tag key that will last.
@@ -217,9 +231,12 @@ impl Membership {
     }
 }
 
-/// Returns the properties of a spec that the relay cannot change while the overlay is open.
-fn mode(spec: &Spec) -> (Class, bool) {
-    (spec.class(), spec.has_many_senders())
+fn mode(spec: &Spec) -> RelayMode {
+    RelayMode {
+        class: spec.class(),
+        has_many_senders: spec.has_many_senders(),
+        is_signed: spec.is_signed(),
+    }
 }
 
 /// Returns the relay's form of the spec's table `[delivery]`.
@@ -231,12 +248,15 @@ fn policy(spec: &Spec) -> Policy {
         Behind::Wait => opus_relay::Behind::Wait,
         Behind::Skip => opus_relay::Behind::Skip,
     };
-    let policy = Policy::new(
+    let mut policy = Policy::new(
         behind,
         delivery.patience(),
         delivery.keep_bytes(),
         delivery.keep_for(),
     );
+    if delivery.signed {
+        policy = policy.with_signatures();
+    }
     match spec.sender_copies() {
         Some(_) => policy.with_failover(),
         None => policy,

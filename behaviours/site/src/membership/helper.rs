@@ -99,13 +99,15 @@ impl Membership {
             .directory
             .spec(self.overlay)
             .is_some_and(Spec::is_reliable_group);
+        let is_signed = ctx.directory.is_signed(self.overlay);
         let call = HelpRequest {
             overlay: self.overlay,
             root,
             epoch,
             key: key.into(),
             members,
-            group_epoch: is_group.then_some(epoch),
+            group_epoch: (is_group && !is_signed).then_some(epoch),
+            signed_epoch: is_signed.then_some(epoch),
         };
         self.helper_search.request(ctx, call);
     }

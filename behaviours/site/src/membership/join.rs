@@ -46,6 +46,7 @@ pub(crate) struct Welcome {
     pub(crate) rate: Option<Rate>,
     pub(crate) accepted: Option<Vec<u16>>,
     pub(crate) former: Option<FormerSource>,
+    pub(crate) verifies: bool,
 }
 
 impl Membership {
@@ -92,7 +93,10 @@ impl Membership {
             generation: self.reports.generation(),
             uplink,
             stranded: self.share.reports.is_stranded(),
-            programs: Some(self.programs.declare()),
+            programs: Some(Programs {
+                verifies: ctx.directory.is_signed(self.overlay),
+                ..self.programs.declare()
+            }),
             permit: ctx
                 .access
                 .own_permit(&ctx.directory, self.overlay)
@@ -182,13 +186,10 @@ impl Membership {
         if let Some(programs) = join.programs.as_mut().filter(|_| role == Role::Sink) {
             programs.senders.clear();
         }
+        self.check_release(ctx, &join)?;
         let spec = ctx.directory.spec(self.overlay);
         let is_unicast = spec.is_some_and(|spec| spec.kind == AppKind::Unicast);
         let is_current = join.programs.is_some();
-        if !is_current && spec.is_some_and(Spec::is_reliable_group) {
-            // Earlier releases would expect a single source, and can decode no better reason.
-            return Err(JoinRefusal::Full);
-        }
         let roster = &mut self.root.roster;
         if is_unicast && roster.iter().any(|(other, _)| other != id) {
             return Err(JoinRefusal::Taken);
@@ -243,7 +244,25 @@ impl Membership {
             key,
             members,
             rate: None,
+            verifies: ctx.directory.is_signed(self.overlay),
         })
+    }
+
+    /// Refuses a node whose release cannot carry the application. It can decode no better reason.
+    fn check_release(&self, ctx: &mut Ctx, join: &JoinRequest) -> Result<(), JoinRefusal> {
+        let (spec, programs) = (ctx.directory.spec(self.overlay), join.programs.as_ref());
+        let lacks = if spec.is_some_and(Spec::is_signed) && !programs.is_some_and(|it| it.verifies)
+        {
+            "signed frames"
+        } else if spec.is_some_and(Spec::is_reliable_group) && programs.is_none() {
+            "complete groups"
+        } else {
+            return Ok(());
+        };
+        let node = join.contact.id;
+        let what = format!("refuses {node:?}, whose release lacks {lacks}; update that node");
+        self.log(ctx, "warn", &what);
+        Err(JoinRefusal::Full)
     }
 
     /// Announces this node as the root, with an epoch above all known ones.

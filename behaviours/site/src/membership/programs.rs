@@ -110,6 +110,7 @@ impl LocalPrograms {
             senders: self.senders.values().map(|it| it.program.clone()).collect(),
             listens: self.listens(),
             ended: self.ended.clone(),
+            verifies: false,
         }
     }
 }

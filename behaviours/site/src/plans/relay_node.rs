@@ -12,7 +12,7 @@ use opus_probe::{
     outage::Prior,
     state::{LinkStates, Probability},
 };
-use opus_relay::{Command, FlowId, Install, InstallError};
+use opus_relay::{Command, FlowId, Install, InstallError, Policy};
 
 use super::handle::Plans;
 use crate::wire::{Enlistment, Message, NAMED_MAX, PEERS_MAX};
@@ -44,6 +44,7 @@ impl Plans<'_> {
             return;
         };
         let class = spec.class();
+        let verifies = spec.is_signed();
         let is_external = !self.is_open_as_member(overlay);
         let rate = enlistment.rate.map(u64::from);
         let links = self.link_budget(overlay, from, rate);
@@ -57,10 +58,12 @@ impl Plans<'_> {
                 class,
                 key: *enlistment.key,
             });
-            self.ctx.relay(Command::Root {
-                overlay,
-                source: from,
-            });
+            if verifies {
+                let policy = Policy::implied(class).with_signatures();
+                self.ctx.relay(Command::Policy { overlay, policy });
+            }
+            let source = from;
+            self.ctx.relay(Command::Root { overlay, source });
         }
         if let Some([loss, outage]) = enlistment.prior {
             let chance = |billionths| {
@@ -97,6 +100,7 @@ impl Plans<'_> {
                 place,
                 mates,
                 refused: false,
+                verifies,
             };
             self.ctx.send(from, reply);
         }
@@ -218,6 +222,7 @@ impl Plans<'_> {
                 place: None,
                 mates: Vec::new(),
                 refused: true,
+                verifies: false,
             };
             self.ctx.send(root, refusal);
         }

@@ -42,6 +42,9 @@ pub struct Programs {
     /// restarted knows them from nowhere else.
     #[serde(rename = "e", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ended: BTreeSet<u16>,
+    /// Whether the node signs and verifies this application's frames.
+    #[serde(rename = "v", default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifies: bool,
 }
 
 /// One entry of a sender list.

@@ -9,8 +9,8 @@ pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
 /// The protocol name of copies. The receiver of the frames opens this substream.
 pub const COPY_PROTOCOL: &str = "/opus/frames/1/copy";
 
-/// Maximum frame size without the prefix: 64 bytes of header and 64 KiB of payload.
-pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10);
+/// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload and a signature.
+pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10) + 64;
 
 /// Size of the length prefix, bytes.
 pub const PREFIX_BYTES: usize = 4;

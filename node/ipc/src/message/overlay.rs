@@ -97,6 +97,9 @@ pub struct OverlayLine {
     pub epoch: u64,
     /// Metrics of the whole overlay or of this node's subtree.
     pub sums: OverlaySums,
+    /// Whether frames carry their sender's signature. Absent in replies of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signed: Option<bool>,
 }
 
 /// A child of this node in a tree.
@@ -137,6 +140,9 @@ pub struct Place {
     /// nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub avoided: Option<Vec<AvoidedLine>>,
+    /// Forged frames that it has received and discarded. Absent in replies of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forged: Option<u64>,
 }
 
 /// An avoided member.
@@ -145,6 +151,7 @@ pub struct AvoidedLine {
     /// Its peer id.
     pub peer: String,
     /// `starved`: it starved this node. `reported`: its children reported that it starved them.
+    /// `forged`: it sent a frame with an invalid signature.
     pub why: String,
     /// Seconds until it is no longer avoided.
     pub for_s: u64,

@@ -185,6 +185,7 @@ mod tests {
 
     fn line(app: &str) -> OverlayLine {
         OverlayLine {
+            signed: None,
             app: app.to_owned(),
             kind: "tree".to_owned(),
             root: "12D3root".to_owned(),

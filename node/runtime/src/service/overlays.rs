@@ -66,6 +66,7 @@ fn line(core: &Core, row: &AppRow<'_>, status: &Status) -> OverlayLine {
         root: opus_swarm::peer_id(&status.root).to_string(),
         knob: f64::from(status.alpha_milli) / 1e3,
         epoch: status.epoch.into(),
+        signed: Some(row.app.spec.is_signed()),
         sums: sums(&status.sums, whole.then(|| listed(core, row))),
     }
 }
@@ -138,6 +139,7 @@ fn place(core: &Core, status: &Status) -> Place {
                 covered: covered.into(),
             })
             .collect(),
+        forged: Some(core.forged(status.overlay)),
         avoided: Some(
             core.overlay()
                 .starvation(status.overlay)
@@ -153,6 +155,7 @@ fn avoided(avoided: &opus_overlay::Avoided) -> opus_ipc::message::AvoidedLine {
     let why = match avoided.why {
         opus_overlay::AvoidReason::Starved => "starved",
         opus_overlay::AvoidReason::Reported => "reported",
+        opus_overlay::AvoidReason::Forged => "forged",
     };
     opus_ipc::message::AvoidedLine {
         peer: name(&avoided.peer),

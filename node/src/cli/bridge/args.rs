@@ -28,6 +28,9 @@ pub(in crate::cli) struct BridgeArgs {
     /// Fraction of frames in time in a new application; 1 loses none [default: 0.999]
     #[arg(long, value_name = "R", value_parser = fraction)]
     pub(super) reliability: Option<f64>,
+    /// Sign the frames of a new application, and refuse an existing one without signatures
+    #[arg(long)]
+    pub(super) signed: bool,
     /// The owner's key, created if missing [default: opus/owner.key in the configuration directory]
     #[arg(long, value_name = "FILE", conflicts_with = "permit")]
     pub(super) key: Option<PathBuf>,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use opus_apps::{Access, AppKind, PermitRole, Spec, SpecError};
+use opus_apps::{Access, AppKind, Delivery, PermitRole, Spec, SpecError};
 use opus_ipc::client::Client;
 
 use super::{address::Address, args::BridgeArgs};
@@ -127,6 +127,12 @@ fn spec_for(name: &str, args: &BridgeArgs) -> Result<Spec, SpecError> {
     spec.sla.latency_ms = spec.sla.deadline_ms;
     spec.access = Some(Access::OWNER_ONLY);
     spec.add_default_delivery();
+    if args.signed {
+        spec.delivery = Some(Delivery {
+            signed: true,
+            ..Delivery::default_for(spec.class())
+        });
+    }
     spec.check()?;
     Ok(spec)
 }

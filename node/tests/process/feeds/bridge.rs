@@ -182,3 +182,33 @@ async fn refusals_have_their_exit_codes() {
     first.signal(Signal::TERM);
     assert_eq!(first.exit().await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signed_frames_arrive_and_the_setting_cannot_change() {
+    let bench = Bench::new();
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    let ((caller, _), (listener, target)) = (udp().await, udp().await);
+    let flags = format!("--in udp://127.0.0.1:0 --signed --key owner.key {LENIENT}");
+    let (_in, entry) = bridge(&bench, "a", &flags).await;
+    let (_out, _) = bridge(&bench, "b", &format!("--out udp://{target}")).await;
+    connect(&caller, entry, &listener, "probe").await;
+    caller.send_to(&noise(65_507), entry).await.unwrap();
+    assert!(datagram(&listener).await == noise(65_507));
+    let view = bench.json("--socket b/s overlays feed").await;
+    assert_eq!(view["line"]["signed"], true);
+    assert_eq!(view["place"]["forged"], 0);
+
+    let unsigned = "name = 'feed'\nkind = 'multicast'\nversion = 2\n[access]\n[delivery]";
+    bench.sign("feed", unsigned).await;
+    bench
+        .fails("--socket a/s app update feed.app", 1, "cannot change")
+        .await;
+    bench.deploy_film("a").await;
+    bench
+        .fails(
+            &format!("--socket a/s bridge film {flags}"),
+            1,
+            "cannot change",
+        )
+        .await;
+}

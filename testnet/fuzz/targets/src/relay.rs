@@ -16,6 +16,8 @@ use opus_relay::{
 
 use crate::drive;
 
+mod signed;
+
 const OVERLAY: OverlayId = OverlayId(1);
 const KEY: [u8; 32] = [7; 32];
 
@@ -26,18 +28,22 @@ const FIRST: u64 = 1 << 40 | 1;
 const FRAMES_MAX: usize = 4_000;
 
 /// Runs an arbitrary sequence of commands, link events, received and published frames, and time
-/// steps.
+/// steps, with unsigned and with signed frames.
 pub fn core(bytes: &[u8]) -> bool {
-    drive::run(bytes, script)
+    drive::run(bytes, |bytes| {
+        script(bytes, None) ^ script(bytes, Some(signed::Source::new()))
+    })
 }
 
 struct CoreUnderTest {
     forward: Forward,
     now: Time,
     output_hash: DefaultHasher,
+    /// Present if frames are signed.
+    source: Option<signed::Source>,
 }
 
-fn script(bytes: &[u8]) -> u64 {
+fn script(bytes: &[u8], source: Option<signed::Source>) -> u64 {
     let mut draw = Draw::new(bytes);
     let config = Config {
         complete: opus_relay::CompleteConfig {
@@ -54,6 +60,7 @@ fn script(bytes: &[u8]) -> u64 {
             queue_bytes: 16 << 10,
             ..Default::default()
         },
+        keys: opus_relay::FrameKeys::simulated(NodeId::from_index(0)),
         ..Config::default()
     };
     let (queue_frames, queue_bytes) = (config.timed.queue_frames, config.timed.queue_bytes);
@@ -62,6 +69,7 @@ fn script(bytes: &[u8]) -> u64 {
         forward: Forward::new(config, NodeId::from_index(0)),
         now: Time(1),
         output_hash: DefaultHasher::new(),
+        source,
     };
     node.begin(&mut draw);
     while !draw.is_empty() {
@@ -89,7 +97,7 @@ impl CoreUnderTest {
             class,
             key,
         };
-        self.forward.command(self.now, open);
+        self.command(open);
         let source = NodeId::from_index(1);
         self.forward
             .command(self.now, Command::Root { overlay, source });
@@ -102,10 +110,7 @@ impl CoreUnderTest {
 
     fn step(&mut self, draw: &mut Draw<'_>) {
         match draw.below(16) {
-            0..3 => {
-                let command = command(draw);
-                self.forward.command(self.now, command);
-            }
+            0..3 => self.command(command(draw)),
             3 => self.forward.link_up(self.now, draw.peer()),
             4 => self.forward.link_down(self.now, draw.peer()),
             5 => {
@@ -127,9 +132,20 @@ impl CoreUnderTest {
             }
             _ => {
                 let from = draw.peer();
-                let frame = frame(draw);
+                let mut frame = frame(draw);
+                if let Some(source) = &mut self.source {
+                    frame = source.adapt(self.now, &frame);
+                }
                 self.receive(from, frame);
             }
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        if self.source.is_some() {
+            signed::command(&mut self.forward, self.now, command);
+        } else {
+            self.forward.command(self.now, command);
         }
     }
 
@@ -187,6 +203,8 @@ impl CoreUnderTest {
             out.hash(&mut self.output_hash);
         }
         while let Some(delivery) = self.forward.poll_deliver() {
+            let is_verified = self.source.is_some() && delivery.flow.source != self.forward.me();
+            assert!(!is_verified || delivery.data == signed::PAYLOAD);
             format!("{delivery:?}").hash(&mut self.output_hash);
         }
         while let Some(event) = self.forward.poll_event() {
@@ -292,6 +310,7 @@ fn program_command(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
             Command::Policy { overlay, policy }
         }
         1 => Command::Senders {
+            nodes: [].into(),
             overlay,
             senders: (0..draw.below(4)).map(|_| draw.node()).collect(),
             copies: 1,

@@ -114,6 +114,7 @@ impl Net {
     /// Lists `senders` at `node`.
     pub(crate) fn list(&mut self, node: usize, senders: &[NodeId]) {
         let command = Command::Senders {
+            nodes: [].into(),
             overlay: OVERLAY,
             senders: senders.to_vec(),
             copies: 1,

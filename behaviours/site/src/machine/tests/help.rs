@@ -7,6 +7,7 @@ use crate::help::{self, HelpRequest, Refusal};
 fn ask(net: &mut Net<Site>, overlay: OverlayId) {
     let call = HelpRequest {
         group_epoch: None,
+        signed_epoch: None,
         overlay,
         root: Contact::bare(node(0)),
         epoch: 1,

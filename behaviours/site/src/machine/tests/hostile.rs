@@ -183,6 +183,7 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
         programs: rng.random::<bool>().then(|| Programs {
             senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),
+            verifies: false,
             ended: (0..rng.random_range(0..3)).map(|_| rng.random()).collect(),
         }),
     }
@@ -195,6 +196,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
         epoch: wild_number(rng),
         key: [rng.random(); 32].into(),
         former: None,
+        verifies: false,
         accepted: rng
             .random::<bool>()
             .then(|| (0..rng.random_range(0..3)).collect()),
@@ -454,6 +456,7 @@ fn largest_valid_messages_fit_limits() {
         Message::Welcome {
             rate: None,
             former: None,
+            verifies: false,
             accepted: Some(vec![u16::MAX; SENDERS_MAX]),
             overlay,
             generation: u64::MAX,

@@ -177,6 +177,7 @@ fn second_program_takes_over_from_an_old_root() {
             members: Vec::new(),
             rate: None,
             former: None,
+            verifies: false,
             accepted: None,
         };
         receive(net, 1, 0, welcome);
@@ -300,4 +301,35 @@ fn first_sender_replaces_the_root_when_its_connection_closes() {
             "{at}"
         );
     }
+}
+
+#[test]
+fn version_with_signatures_reopens_the_relay_and_excludes_old_nodes() {
+    let (mut net, overlay) = net_with_source_and_sink(3);
+    let mut second = spec("a", 2);
+    second
+        .delivery
+        .get_or_insert(Delivery::default_for(second.class()))
+        .signed = true;
+    deploy(&mut net, 0, &second);
+    assert!(matches!(refusals(&net, 0)[..], [Refusal::Spec(_)]));
+    // A node that never saw the first version passes it on.
+    let message = Message::Have {
+        signed: Some(signed(&second).into()),
+        root: None,
+    };
+    receive(&mut net, 0, 2, message);
+    net.run_for(2 * SECOND);
+    for at in 0..2 {
+        let policies = events(&net, at, |event| match event {
+            Event::Relay(opus_relay::Command::Policy { policy, .. }) => {
+                Some(*policy == policy.with_signatures())
+            }
+            _ => None,
+        });
+        assert_eq!((policies, ended(&net, at)), (vec![false, true], vec![]));
+    }
+    old_join(&mut net, 2, overlay, Role::Sink);
+    let members = net.machine(node(0)).members(overlay);
+    assert!(members.iter().all(|it| it.contact.id != node(2)));
 }

@@ -129,6 +129,11 @@ impl Core {
         self.ctx.data.command(opus_relay::Command::Line(restore));
     }
 
+    /// Number of forged frames that this node has discarded in `overlay`.
+    pub fn forged(&self, overlay: OverlayId) -> u64 {
+        self.ctx.data.inspect(|forward| forward.forged(overlay))
+    }
+
     /// Whether frames wait for the line.
     pub fn is_line_full(&self) -> bool {
         self.ctx
