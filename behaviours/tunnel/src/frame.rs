@@ -139,6 +139,7 @@ impl LaneFrame {
             Self::Refuse(Unreached::Unavailable) => (3, 0),
             Self::Refuse(Unreached::NoPort) => (3, 1),
             Self::Refuse(Unreached::Full) => (3, 2),
+            Self::Refuse(Unreached::Denied) => (3, 3),
             Self::Data(bytes) => (4, bytes as u64),
             Self::End => (5, 0),
             Self::Reset => (6, 0),
@@ -199,6 +200,7 @@ impl SessionFrame {
             3 => Self::Logged(LaneFrame::Refuse(match value {
                 1 => Unreached::NoPort,
                 2 => Unreached::Full,
+                3 => Unreached::Denied,
                 _ => Unreached::Unavailable,
             })),
             4 => Self::Logged(LaneFrame::Data(bytes?)),

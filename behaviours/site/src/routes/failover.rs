@@ -26,6 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time for a replica with a new port to become known, after all others have denied having it.
 const NO_PORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a private replica to fetch this node's permit, also over a full line.
+const DENIED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a node that did not answer is tried last.
 const SILENT_TIME: Duration = Duration::from_secs(10);
 
@@ -91,6 +93,7 @@ impl Failover {
             let why = self.verdict(replicas);
             let limit = match why {
                 Unreached::NoPort => NO_PORT_TIMEOUT,
+                Unreached::Denied => DENIED_TIMEOUT,
                 Unreached::Unavailable | Unreached::Full => CONNECT_TIMEOUT,
             };
             if now.since(self.started) >= limit {
@@ -146,12 +149,16 @@ impl Failover {
 
     /// The reason to report if the client gives up now.
     fn verdict(&self, replicas: &[Replica]) -> Unreached {
-        let lacks_port =
-            |it: &Replica| self.refusals.get(&it.contact.id) == Some(&Unreached::NoPort);
+        let all_reply = |why| {
+            let mut nodes = replicas.iter().map(|it| it.contact.id);
+            !replicas.is_empty() && nodes.all(|it| self.refusals.get(&it) == Some(&why))
+        };
         if self.refusals.values().any(|why| *why == Unreached::Full) {
             Unreached::Full
-        } else if !replicas.is_empty() && replicas.iter().all(lacks_port) {
+        } else if all_reply(Unreached::NoPort) {
             Unreached::NoPort
+        } else if all_reply(Unreached::Denied) {
+            Unreached::Denied
         } else {
             Unreached::Unavailable
         }
@@ -197,12 +204,13 @@ mod tests {
 
     #[test]
     fn fails_over_at_once_hedges_silence_and_gives_up_in_time() {
-        use Unreached::{Full, NoPort, Unavailable};
+        use Unreached::{Denied, Full, NoPort, Unavailable};
         let mut silent = SilentNodes::default();
         for (replies, expected) in [
             ([Some(Ok(())), Some(Ok(()))], (Ok(1), 0)),
             ([Some(Err(Full)), Some(Ok(()))], (Ok(2), 0)),
             ([Some(Err(NoPort)); 2], (Err(NoPort), 1_000)),
+            ([Some(Err(Denied)); 2], (Err(Denied), 5_000)),
             ([Some(Err(Full)), Some(Err(NoPort))], (Err(Full), 8_000)),
             ([None, None], (Err(Unavailable), 8_000)),
             ([None, Some(Ok(()))], (Ok(2), 400)),

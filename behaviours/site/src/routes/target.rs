@@ -36,4 +36,8 @@ pub enum Unreached {
     /// The node has reached its limit on clients.
     #[error("the replica's node has reached its limit on clients")]
     Full,
+    /// The service is private, and the node knows no valid permit of the client's node. It has
+    /// requested one, so a later attempt may succeed.
+    #[error("the replica's node has no valid permit of the client's node")]
+    Denied,
 }

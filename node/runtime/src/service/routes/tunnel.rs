@@ -154,6 +154,10 @@ fn fault_of(why: Unreached, service: &Subscription, target: Target) -> Fault {
             Fault::new(Code::NotFound, format!("no replica of {app} has {port}"))
                 .help("use a port that the replicas offer, as `opus-node share` prints it")
         }
+        Unreached::Denied => {
+            let msg = format!("the replicas of {app} are private, and refuse this node");
+            Fault::new(Code::Denied, msg).help("ask the owner for a permit with --role connect")
+        }
         Unreached::Full => {
             let msg = format!("the replicas of {app} have reached their limit on clients");
             let fault = Fault::new(Code::Quota, msg).retry_ms(RETRY_MS);
