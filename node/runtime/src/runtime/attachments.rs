@@ -202,6 +202,10 @@ impl Attachments {
 pub(super) fn copy_members(ctx: &RuntimeCtx, overlay: OverlayId) {
     let list = ctx.site().member_list(overlay);
     ctx.data.members().update(ctx.now(), overlay, list);
+    if let Some(spec) = ctx.site().spec(overlay) {
+        let may_send = |node| ctx.site().allows(overlay, node, spec.sending_role());
+        ctx.data.members().retain_departed(overlay, may_send);
+    }
 }
 
 /// Drops the copied member lists that no attachment needs.

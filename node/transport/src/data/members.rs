@@ -46,6 +46,16 @@ impl MemberLists {
         });
     }
 
+    /// Refuses the last direct messages of departed senders whose nodes have lost their permits.
+    pub fn retain_departed(&self, overlay: OverlayId, may_send: impl Fn(NodeId) -> bool) {
+        self.0.send_if_modified(|overlays| {
+            if let Some(group) = overlays.get_mut(&overlay) {
+                group.departed.retain(|it| may_send(it.1));
+            }
+            false
+        });
+    }
+
     /// Signals a change of a single sink.
     pub fn touch(&self, overlay: OverlayId) {
         self.0.send_if_modified(|overlays| {
