@@ -10,7 +10,7 @@ use opus_apps::AppRef;
 use opus_config::Gate;
 use opus_runtime::{
     Subscription,
-    tunnel::{self, Target, Tunnels},
+    tunnel::{self, Target, Tunnels, Unreached},
 };
 use opus_site::Refusal;
 use opus_transport::traffic::{Admission, Counted, Payload, SendReason, metered_socket};
@@ -103,6 +103,9 @@ async fn serve(
         let service = follow(app, tunnels).await?;
         let target = Target::first_of(service.overlay);
         let replica = tunnels.connect(&service, target, Some(address)).await;
+        if let Err(why @ Unreached::Denied) = &replica {
+            tunnels.warn_of_name(|| format!("the gateway for {app} is refused: {why}"));
+        }
         let replica = replica.map_err(io::Error::other)?;
         let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
         let client = Counted::new(client, traffic, payload);
@@ -118,14 +121,18 @@ async fn serve(
 
 /// Subscribes to the service, waiting for its spec to reach this node if necessary.
 ///
-/// Errors: the name is ambiguous, unknown, retired or no service. The cause is logged.
+/// Errors: the name is ambiguous, unknown, retired or no service, or a permit is missing. The cause
+/// is logged.
 async fn follow(app: &AppRef, tunnels: &Tunnels) -> io::Result<Arc<Subscription>> {
     let (handle, deadline) = (tunnels.handle(), Instant::now() + SPEC_WAIT);
     let cause = loop {
         let name = app.clone();
         let followed = handle.ask(move |core| core.subscribe(&name)).await;
         match followed.map_err(io::Error::other)? {
-            Ok(service) => return Ok(service),
+            Ok(service) => match tunnels.authorize_gateway(&service).await {
+                Ok(()) => return Ok(service),
+                Err(refusal) => break refusal.to_string(),
+            },
             Err(refusal @ Refusal::Ambiguous(_)) => {
                 break format!("{refusal}; choose one with: opus-node name {app} {app}.OWNER");
             }

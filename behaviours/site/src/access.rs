@@ -9,6 +9,7 @@
 //! | sender in a group | its permit, in the join and in the sender list | its frames are dropped |
 //! | replica | its permit, and its signature of its addresses | it gets no clients |
 //! | receiver | its permit, in the join | the root refuses it |
+//! | client of a private service | its permit, on request | the replica's node refuses it |
 //!
 //! Evidence travels in optional fields, which nodes of earlier releases drop. A node then requests
 //! it over `/opus/permit/1` ([`Exchange`]) from the root, or from the node that it concerns.

@@ -150,6 +150,8 @@ pub struct AttachOptions {
     pub standby: bool,
     /// Encoded permits, of which one must be valid if the spec requires a permit for the role.
     pub permits: Vec<Vec<u8>>,
+    /// For replicas: clients need a permit at this node, whatever the spec.
+    pub private: bool,
 }
 
 /// An event for the node, or a command for another machine.

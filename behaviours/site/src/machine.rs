@@ -108,6 +108,7 @@ impl Site {
                 self.router().request_page(now, overlay, after);
             }
             Command::Serving { overlay, serving } => {
+                let serving = serving.map(|it| permits::published(self, overlay, it));
                 self.router().on_serving(now, overlay, serving);
             }
             Command::DialBack { overlay, replica } => {

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 1 | open | the service. Extra: 1 for UDP, and the port; port 0 is the first |
 //! | 2 | accept | 0 |
-//! | 3 | refuse | 1: no such port; 2: too many clients; otherwise unavailable |
+//! | 3 | refuse | 1: no such port; 2: too many clients; 3: no permit; otherwise unavailable |
 //! | 4 | data | the length of the body, at most the sender's credit |
 //! | 5 | end | 0. The sender's direction has ended cleanly |
 //! | 6 | reset | 0. Both directions are cut |

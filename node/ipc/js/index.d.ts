@@ -77,7 +77,7 @@ export interface Node extends AsyncDisposable {
   /** Makes a server on this machine a replica of `app`, until closed. */
   serve(app: string, ports: Port | Port[], options?: ServeOptions): Promise<Replica>;
   /** Returns a TCP socket that leads to a replica. If the replica dies, the socket is reset. */
-  dial(app: string, port?: number): Promise<Socket>;
+  dial(app: string, port?: number, options?: { permit?: Uint8Array | string }): Promise<Socket>;
   /**
    * Calls any method of opus-ipc. Waits for a node that restarts, but never repeats a call: a lost
    * one rejects with {@link Interrupted}.

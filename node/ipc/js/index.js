@@ -61,13 +61,17 @@ class Node {
     return this.#attach(params, options, [serving]);
   }
 
-  dial(app, port) {
+  dial(app, port, { permit } = {}) {
     return patiently(this.#patience, async () => {
       const wire = await this.#openWire();
       let tunnel;
       try {
+        if (permit && !wire.has("private")) {
+          const msg = "the node is too old for private services";
+          throw new Refused({ code: "unsupported", msg });
+        }
         if (!wire.has("tunnel")) return await connectDirectly(wire, app, port);
-        tunnel = await openTunnel(wire, app, port);
+        tunnel = await openTunnel(wire, app, port, toPermit(permit));
       } finally {
         if (!tunnel) wire.close();
       }

@@ -34,7 +34,7 @@ pub use self::{
         LeaseKind, MemberItem, MemberState, MembershipWatch, PlanSink, PlanView, Port, ProgramKept,
         Proto, Quote, Resume, Value,
     },
-    attach::{After, AttachParams, ServedPort},
+    attach::{After, AttachParams, PRIVATE_FEATURE, ServedPort, TunnelPermit},
     config::{
         ConfigView, LimitsSet, NodeConfig, NodeConfigCheck, NodeLimitSet, NodeReload, Reloaded,
         Setting,

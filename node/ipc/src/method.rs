@@ -236,6 +236,8 @@ pub enum AddedMethod {
     ShareList,
     /// `share.stop`
     ShareStop,
+    /// `tunnel.permit`
+    TunnelPermit,
 }
 
 impl AddedMethod {
@@ -250,6 +252,7 @@ impl AddedMethod {
         Self::ShareKeep,
         Self::ShareList,
         Self::ShareStop,
+        Self::TunnelPermit,
     ];
 
     /// Returns the name used on the wire.
@@ -264,6 +267,7 @@ impl AddedMethod {
             Self::ShareKeep => "share.keep",
             Self::ShareList => "share.list",
             Self::ShareStop => "share.stop",
+            Self::TunnelPermit => "tunnel.permit",
         }
     }
 
@@ -278,7 +282,7 @@ impl AddedMethod {
         match self {
             Self::NameList | Self::TunnelForward | Self::ShareList => Role::App,
             Self::NameSet | Self::NameForget | Self::ShareKeep | Self::ShareStop => Role::Admin,
-            Self::TunnelOpen | Self::RouteList => Role::Component,
+            Self::TunnelOpen | Self::RouteList | Self::TunnelPermit => Role::Component,
         }
     }
 }

@@ -90,6 +90,7 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::NameForget, message::Empty>("name.forget"),
     types::<message::TunnelForward, message::TunnelOpened>("tunnel.forward"),
     types::<message::TunnelOpen, message::TunnelOpened>("tunnel.open"),
+    types::<message::TunnelPermit, message::Empty>("tunnel.permit"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use opus_apps::Permit;
 use opus_config::state::{FileKind, Loaded, StateDir};
+use opus_core::OverlayId;
 use serde::{Deserialize, Serialize};
 
 /// Maximum stored permits. Overflow: the oldest one of the user with the most is dropped.
@@ -23,6 +24,15 @@ const KIND: FileKind = FileKind {
 /// The stored permits. Cheap to clone. The default is kept in memory only.
 #[derive(Clone, Debug, Default)]
 pub struct PermitStore(Arc<StoreState>);
+
+/// The stored permits that a client of a service may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PermitScope {
+    /// Those of all users: for gateways, and for admins, who can open gateways.
+    All,
+    /// Those of one user.
+    User(Option<u32>),
+}
 
 #[derive(Debug, Default)]
 struct StoreState {
@@ -71,6 +81,16 @@ impl PermitStore {
         let permits = lock(&self.0.permits);
         let own = permits.iter().filter(|(user, _)| *user == uid);
         own.map(|(_, permit)| permit.clone()).collect()
+    }
+
+    /// The encoded permits for one service, newest first.
+    pub(crate) fn of_service(&self, service: OverlayId, scope: PermitScope) -> Vec<Vec<u8>> {
+        let permits = lock(&self.0.permits);
+        let usable = permits.iter().rev().filter(|(user, permit)| {
+            permit.overlay() == service
+                && [PermitScope::All, PermitScope::User(*user)].contains(&scope)
+        });
+        usable.map(|(_, permit)| permit.encode()).collect()
     }
 
     /// Stores a verified permit, unless the user has one that lasts as long. Returns once it is on
@@ -156,6 +176,13 @@ mod tests {
         let store = PermitStore::open(&dir);
         assert_eq!(store.of_user(Some(1_000)), [permit("web", 2, Some(9))]);
         assert!(store.of_user(Some(1_001)).is_empty());
+        let web = permit("web", 1, None).overlay();
+        assert!(
+            store
+                .of_service(web, PermitScope::User(Some(1_001)))
+                .is_empty()
+        );
+        assert_eq!(store.of_service(web, PermitScope::All).len(), 1);
     }
 
     #[test]

@@ -13,7 +13,8 @@ use std::{
 
 use opus_ipc::{
     message::{
-        Code, Empty, FORWARD_FEATURE, Fault, Role, SHARES_FEATURE, Status, attach::GAPS_FEATURE,
+        Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role, SHARES_FEATURE, Status,
+        attach::GAPS_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -83,7 +84,7 @@ impl NodeService {
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(ServiceCtx {
-                tunnels: Tunnels::new(handle.clone()),
+                tunnels: Tunnels::new(handle.clone(), process.permits.clone()),
                 direct: Arc::new(Direct::start(handle.clone())),
                 flow_ends: process
                     .state
@@ -174,7 +175,12 @@ impl Service for NodeService {
         static ALL: LazyLock<Vec<&str>> = LazyLock::new(|| {
             [
                 &ADDED_FEATURES[..],
-                &[GAPS_FEATURE, FORWARD_FEATURE, SHARES_FEATURE],
+                &[
+                    GAPS_FEATURE,
+                    FORWARD_FEATURE,
+                    SHARES_FEATURE,
+                    PRIVATE_FEATURE,
+                ],
             ]
             .concat()
         });
@@ -283,7 +289,13 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::AppReport(params, reply) => {
             reply.end(routes::report_with(ctx, atts, &state.served, conn, params).await);
         }
-        Extended::TunnelOpen(params, reply) => routes::open_tunnel(ctx, conn, params, reply).await,
+        Extended::TunnelOpen(params, reply) => {
+            routes::open_tunnel(ctx, conn, params, None, reply).await;
+        }
+        Extended::TunnelOpenWith(params, permit, reply) => {
+            routes::open_tunnel(ctx, conn, params, Some(permit), reply).await;
+        }
+        Extended::TunnelPermit(params, reply) => reply.end(routes::permit(ctx, conn, params).await),
         Extended::TunnelForward(params, reply) => routes::forward(ctx, conn, params, reply).await,
         Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
         Extended::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,

@@ -13,6 +13,9 @@
 //! Tunnels reach only the ports that a replica has registered. For programs that the node started,
 //! they reach only the ports that the node opened for them.
 //!
+//! Every client passes `program::reach`, which gets the site manager's verdict on the client's node
+//! before it connects to a private service.
+//!
 //! The program sees the node as its client. The node connects from its own address if the program
 //! listens there, and otherwise from loopback, which some programs trust unconditionally.
 
@@ -46,16 +49,18 @@ use std::{
     io,
     net::SocketAddr,
     sync::{Arc, LazyLock, Mutex},
+    time::Duration,
 };
 
 use opus_core::NodeId;
 use opus_ipc::tunnel::Tunnel;
-use opus_site::routes::Replica;
 pub use opus_site::routes::{Target, Unreached};
+use opus_site::{Refusal, routes::Replica};
 pub use opus_tunnel::Via;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
+    time::{Instant, sleep},
 };
 
 pub(crate) use self::socket::has_left;
@@ -74,13 +79,21 @@ pub use self::{
     socket::{accept, listen, prepare},
     verify::verify,
 };
-use crate::runtime::{Handle, Subscription};
+use crate::{
+    permits::{PermitScope, PermitStore},
+    runtime::{Handle, Subscription},
+};
+
+/// How long a client with a permit waits for the spec, and the interval of its checks.
+const SPEC_WAIT: Duration = Duration::from_secs(5);
+const SPEC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node's access to replicas. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tunnels {
     handle: Handle,
     shared: Arc<TunnelState>,
+    permits: PermitStore,
 }
 
 /// The state that all clients of a node share.
@@ -122,9 +135,13 @@ impl std::fmt::Debug for Reached {
 
 impl Tunnels {
     /// Creates the tunnels of a node. All its entry points must share them.
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: Handle, permits: PermitStore) -> Self {
         let shared = Arc::default();
-        Self { handle, shared }
+        Self {
+            handle,
+            shared,
+            permits,
+        }
     }
 
     /// Returns the next client of `listener` and its address. Errors: the socket does not listen.
@@ -135,6 +152,39 @@ impl Tunnels {
     /// Waits until the limits admit another client.
     pub async fn admit(&self) -> ClientPermit {
         self.clients().admit(&self.handle).await
+    }
+
+    /// Checks the encoded `permits` of a client, before [`Self::connect`]. With any, it waits for
+    /// the spec, because a replica from Kademlia could be an impostor.
+    pub(crate) async fn authorize(
+        &self,
+        service: &Subscription,
+        permits: Vec<Vec<u8>>,
+    ) -> Result<(), Refusal> {
+        if permits.is_empty() && !service.is_private() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + SPEC_WAIT;
+        loop {
+            let app = service.app.clone();
+            let permits = permits.clone();
+            match self
+                .handle
+                .ask(move |core| core.admit_client(&app, &permits))
+                .await
+            {
+                Ok(Err(Refusal::NotFound(_))) if Instant::now() < deadline => {
+                    sleep(SPEC_INTERVAL).await;
+                }
+                verdict => return verdict.unwrap_or(Err(Refusal::Draining)),
+            }
+        }
+    }
+
+    /// Errors: the service is private, and the node has stored no valid permit.
+    pub async fn authorize_gateway(&self, service: &Subscription) -> Result<(), Refusal> {
+        let permits = self.permits.of_service(service.overlay, PermitScope::All);
+        self.authorize(service, permits).await
     }
 
     /// Connects to a replica of `service`, trying all of them for some seconds.
@@ -184,7 +234,7 @@ impl Tunnels {
         proxy(&mut *client, &mut *replica.end, self.clients()).await
     }
 
-    /// Logs why a gateway's name leads to no service, at most once a minute.
+    /// Logs why a gateway refuses its clients, at most once a minute.
     pub fn warn_of_name(&self, message: impl FnOnce() -> String) {
         self.shared.bad_name.log(&self.handle, message);
     }

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use opus_apps::PermitRole;
 
 use super::args::finite;
 
@@ -68,8 +67,10 @@ pub(super) enum AppCommand {
     List,
     /// Grant weight to an application, as the network's authority
     Grant(GrantArgs),
-    /// Print a permit that lets another node send, serve or receive
+    /// Print a permit that lets another node send, serve, receive or connect
     Permit(PermitArgs),
+    /// Void all permits of a node, and cut its connections
+    Revoke(RevokeArgs),
     /// Explain an application's slots, and the price of more
     Why {
         /// Application, as name or name.owner
@@ -171,9 +172,9 @@ pub(super) struct PermitArgs {
     /// Peer id of the node that gets the permit
     #[arg(long, value_name = "PEER")]
     pub(super) node: String,
-    /// Role of that node: send, serve or receive
-    #[arg(long)]
-    pub(super) role: PermitRole,
+    /// Role of that node; connect is for the clients of a private service
+    #[arg(long, ignore_case = true, value_parser = ["send", "serve", "receive", "connect"])]
+    pub(super) role: String,
     /// Key file of the owner
     #[arg(long, value_name = "FILE")]
     pub(super) key: PathBuf,
@@ -183,4 +184,17 @@ pub(super) struct PermitArgs {
     /// Serial of the spec, to sign offline [default: the serial in force at the node]
     #[arg(long, value_name = "N")]
     pub(super) serial: Option<u64>,
+}
+
+/// Options of `app revoke`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct RevokeArgs {
+    /// Application, as name or name.owner
+    pub(super) app: String,
+    /// Peer id of the node that loses its permits; may be repeated
+    #[arg(long, value_name = "PEER", required = true)]
+    pub(super) node: Vec<String>,
+    /// Key file of the owner
+    #[arg(long, value_name = "FILE")]
+    pub(super) key: PathBuf,
 }

@@ -8,10 +8,13 @@ use std::{
 };
 
 use data_encoding::BASE32_NOPAD;
-use opus_apps::{AppRef, GrantClaim, PermitRole, SignedApp, SignedGrant, Spec, overlay_of};
+use opus_apps::{
+    AppRef, GrantClaim, PeerName, PermitRole, SignedApp, SignedGrant, Spec, overlay_of,
+};
 use opus_config::{identity::Identity, wall_clock::since_1970};
 use opus_ipc::{
     Raw,
+    client::Client,
     message::{AppDeploy, AppLine, AppList, AppRetire, AppUpdate},
 };
 use opus_runtime::service::clock;
@@ -21,7 +24,7 @@ use super::{
     app_args::{AppArgs, AppCommand, AppKind, GrantArgs, SignedArgs},
     args::Global,
     components,
-    connect::{connect, network, view_of},
+    connect::{connect, network, spec_in, spec_of, view_of},
     deploy::{current_spec, deployed, sign_next, unreadable},
     executor::blocking,
     exit::{Exit, Failure},
@@ -46,6 +49,7 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::List => blocking(list(global, output)),
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
+        AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),
     }
@@ -110,8 +114,10 @@ deadline_ms = 1000  # older frames are dropped, if reliability is below 1.0
 # [access]
 # send = "owner"  # publishers: "owner" requires a permit, "any" does not
 # serve = "owner"  # replicas of a service
-# receive = "any"  # subscribers; "owner" makes the application private
+# receive = "any"  # subscribers; "owner" does not make frames secret, so seal confidential ones
+# connect = "any"  # clients of a service; "owner" makes it private, and needs serve = "owner"
 # serial = 1  # raise it to revoke all earlier permits
+# revoked = []  # peer ids whose permits are void; `opus-node app revoke` adds one
 "#
     )
 }
@@ -157,8 +163,8 @@ fn access_gap(spec: &Spec) -> Option<&'static str> {
         (receive && !send && spec.has_many_senders()).then_some(
             "every node may join as a sender and then gets all frames; set access.send = \"owner\"",
         )
-    } else if receive {
-        Some("access.receive does not restrict the clients of a service")
+    } else if receive && !spec.is_private() {
+        Some("access.receive does not restrict the clients of a service; access.connect does")
     } else {
         (send && !serve).then_some("every node may add a replica; set access.serve = \"owner\"")
     }
@@ -206,6 +212,7 @@ async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
+    warn_of_opening(&client, &params.signed).await;
     components::upload_program(&client, args, &params.signed).await?;
     deployed(&client.call(&params).await?, args.dry_run, output)
 }
@@ -216,8 +223,32 @@ async fn update(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
+    warn_of_opening(&client, &params.signed).await;
     components::upload_program(&client, args, &params.signed).await?;
     deployed(&client.call(&params).await?, args.dry_run, output)
+}
+
+/// Warns if a spec undoes `share --private` or `app revoke`, which change no spec file.
+async fn warn_of_opening(client: &Client, signed: &[u8]) {
+    let network = client.welcome().network;
+    let new = SignedApp::decode(signed)
+        .ok()
+        .and_then(|it| it.verify(&network).ok());
+    if let Some(new) = new
+        && let Some(old) = spec_of(client, &new.app.to_string()).await
+        && old.version < new.spec.version
+    {
+        if old.is_private() && !new.spec.is_private() {
+            warn("this version opens a private service to every node; it lacks access.connect");
+        }
+        let restored = old.revoked.difference(&new.spec.revoked);
+        for &node in restored.filter(|_| new.spec.serial() <= old.serial()) {
+            let node = PeerName(node);
+            warn(&format!(
+                "{node} is missing in access.revoked, so its permits are valid again"
+            ));
+        }
+    }
 }
 
 /// Deploys the next version of the current spec, marked as retired.
@@ -249,7 +280,10 @@ async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
 async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let view = view_of(&client, app).await?;
-    let document = opus_ipc::json::from_raw(&Raw::of(&view)).map_err(unreadable)?;
+    let mut document = opus_ipc::json::from_raw(&Raw::of(&view)).map_err(unreadable)?;
+    if let (Some(list), Ok(spec)) = (document.pointer_mut("/spec/access/revoked"), spec_in(&view)) {
+        *list = json!(show::revoked_names(&spec));
+    }
     output.result(&document, |to| show::view(to, &view))?;
     Ok(Exit::Done)
 }

@@ -2,6 +2,7 @@
 //!
 //! The command binds the ports itself, because the node opens no address on behalf of a program.
 
+mod access;
 mod opener;
 mod report;
 mod stdio;
@@ -26,6 +27,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use self::{
+    access::{AccessArgs, denial, explain},
     opener::Opener,
     report::{Reporter, describe},
     tcp::SharedListener,
@@ -36,7 +38,7 @@ use super::{
     output::note,
     session::{self, Session, SessionArgs},
     share::{
-        lookup::{find_service, has_replica, require_feature, retirement},
+        lookup::{has_replica, require_feature, retirement},
         port::{PortMap, PortRange, check_distinct},
     },
 };
@@ -61,6 +63,8 @@ pub(super) struct ForwardArgs {
     /// The address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     listen: IpAddr,
+    #[command(flatten)]
+    access: AccessArgs,
     /// Let the node run this forward, now and at each start; see `shares`
     #[arg(long)]
     pub(super) keep: bool,
@@ -77,6 +81,7 @@ impl ForwardArgs {
                 "- carries one connection; give no other port, and no --keep",
             ));
         }
+        self.access.permit()?;
         check_distinct(&ports)
     }
 
@@ -132,31 +137,36 @@ pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failu
     session::run_to(io::stderr(), global, &args.session, async |session| {
         let client = session.connect().await?;
         require_feature(&client, "tunnel")?;
-        let app = find_service(&client, &args.app).await?;
+        let app = args.access.enter(&client, &args.app).await?;
         session.event("ready", json!({"app": app, "listen": ["-"]}), "");
         let opener = Opener::new(client, Reporter::new(session, true));
-        stdio::serve(&opener, &target_of(&app, args.ports()[0])).await
+        match stdio::serve(&opener, &target_of(&app, args.ports()[0])).await {
+            Ok(()) => Ok(()),
+            Err(failure) => Err(explain(&opener.node, &app, failure).await),
+        }
     })
 }
 
-/// The command for the node to keep. It has the full name, whose meaning cannot change.
+/// The command for the node to keep. It has the full name, whose meaning cannot change. It needs
+/// no permit, because the node has stored that.
 pub(super) async fn to_kept(client: &Client, args: &ForwardArgs) -> Result<ShareKeep, Failure> {
     Ok(ShareKeep {
         kind: "forward".to_owned(),
-        app: find_service(client, &args.app).await?,
+        app: args.access.enter(client, &args.app).await?,
         ports: args.ports().iter().map(ToString::to_string).collect(),
         options: vec![format!("--listen={}", args.listen)],
     })
 }
 
-/// Serves the ports. Errors: one cannot be bound, the node stays away, or the service is retired.
+/// Serves the ports. Errors: one cannot be bound, the node stays away, the service is retired, or
+/// a permit is missing.
 pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), Failure> {
     let client = session.connect().await?;
     require_feature(&client, "tunnel")?;
     let ports = args.ports();
     let listeners = ports.iter().map(|&port| bind(args, port));
     let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
-    let app = find_service(&client, &args.app).await?;
+    let app = args.access.enter(&client, &args.app).await?;
     let opener = Arc::new(Opener::new(client.clone(), Reporter::new(session, false)));
     let (mut addresses, mut lines) = (Vec::new(), Vec::new());
     for ((listener, at), &port) in listeners.into_iter().zip(&ports) {
@@ -175,6 +185,7 @@ pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), F
     tokio::select! {
         lost = watch_node(&client, session.patience()) => lost,
         retired = retirement(&client, &app) => Err(retired),
+        denied = denial(&client, &app) => Err(denied),
     }
 }
 

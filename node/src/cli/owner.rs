@@ -1,11 +1,12 @@
 //! The owner's key, for subcommands that deploy an application or sign a permit for their node.
 
 use std::{
+    fmt::Display,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use opus_apps::{AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec};
+use opus_apps::{Allowed, AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -106,6 +107,10 @@ impl Owner {
             // Permits from before the retirement must not become valid again.
             if let Some(access) = &mut spec.access {
                 access.serial = retired.serial().saturating_add(1);
+                spec.revoked.clone_from(&retired.revoked);
+                if retired.is_private() && spec.kind == AppKind::Service {
+                    access.connect = Allowed::Owner;
+                }
             }
         }
         let signed = SignedApp::sign(&spec, &client.welcome().network, self.key.secret());
@@ -124,6 +129,39 @@ impl Owner {
             return existing(app, known, spec.kind);
         }
         Ok(OwnedApp { app, spec })
+    }
+
+    /// Deploys the next version with `change`, unless that changes nothing. Starts again whenever
+    /// another command of the owner was faster.
+    pub(super) async fn amend(
+        &self,
+        client: &Client,
+        app: &mut OwnedApp,
+        change: impl Fn(&mut Spec),
+    ) -> Result<(), Failure> {
+        loop {
+            let mut next = app.spec.clone();
+            change(&mut next);
+            if next == app.spec {
+                return Ok(());
+            }
+            next.version = next.version.saturating_add(1);
+            let signed = SignedApp::sign(&next, &client.welcome().network, self.key.secret());
+            let signed = signed.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+            let update = AppUpdate {
+                signed: signed.encode(),
+                dry_run: None,
+            };
+            app.spec = match client.call(&update).await {
+                Ok(_) => next,
+                Err(error) => {
+                    let known = fetch(client, &app.app, Duration::ZERO).await?;
+                    known
+                        .filter(|it| it.version > app.spec.version)
+                        .ok_or(error)?
+                }
+            };
+        }
     }
 
     /// Finds one of the owner's applications. Waits up to 5 s for its spec to reach the node.
@@ -158,7 +196,7 @@ impl Owner {
     }
 
     /// The command that prints a permit for another node.
-    pub(super) fn permit_command(&self, app: &OwnedApp, role: PermitRole) -> String {
+    pub(super) fn permit_command(&self, app: &OwnedApp, role: impl Display) -> String {
         let (app, key) = (&app.app, self.path.display().to_string());
         let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
         let key = if key.chars().all(is_plain) {

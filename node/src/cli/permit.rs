@@ -1,24 +1,30 @@
 //! `app permit`: signs a permit for another node, so that the key stays with the owner.
+//! `app revoke`: voids the permits of a node.
 
 use libp2p::PeerId;
-use opus_apps::{PermitClaim, PermitRole};
+use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole};
 use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
+use opus_ipc::message::PRIVATE_FEATURE;
 use serde_json::json;
 use time::{Date, Month, Time};
 
 use super::{
-    app_args::PermitArgs,
+    app_args::{PermitArgs, RevokeArgs},
     args::Global,
     connect::{connect, network},
     executor::blocking,
     exit::{Exit, Failure},
     output::{Output, warn},
-    owner::Owner,
+    owner::{OwnedApp, Owner},
+    show::revoked_names,
 };
 
 /// Smallest number that `--until` reads as Unix time (2001). Smaller ones may be years or dates.
 const UNIX_TIME_MIN: u64 = 1_000_000_000;
+
+const PUBLIC_WARNING: &str =
+    "the service is public, so every node can connect; restrict it with share --private";
 
 /// Prints a permit as hexadecimal text. Asks the node for the serial, unless `--serial` gives it.
 pub(super) fn permit(
@@ -27,29 +33,66 @@ pub(super) fn permit(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let node = parse_node(&args.node)?;
+    let role = args.role.to_ascii_lowercase();
     let until_s = args.until.as_deref().map(parse_until).transpose()?;
     let owner = Owner::load(&args.key)?;
     let app = owner.app(&args.app)?;
     let (network, serial) = match args.serial {
         Some(serial) => (network(global)?, serial),
-        None => blocking(ask_node(global, &owner, args))?,
+        None => blocking(ask_node(global, &owner, &args.app, node, &role))?,
     };
     if until_s.is_some_and(|until_s| until_s < since_1970().as_secs()) {
         warn("--until is in the past");
     }
-    let role = args.role;
     let claim = PermitClaim {
         node,
-        role,
+        // Released nodes could not decode `connect` as a fourth role.
+        role: role.parse().unwrap_or(PermitRole::Receive),
         serial,
         until_s,
     };
     let permit = owner.sign(claim, &app.name, &network).to_string();
     let document = json!({
         "permit": permit, "app": app.to_string(), "network": network, "node": args.node,
-        "role": role.name(), "serial": serial, "until": until_s,
+        "role": role, "serial": serial, "until": until_s,
     });
     output.result(&document, |to| writeln!(to, "{permit}"))?;
+    Ok(Exit::Done)
+}
+
+/// Deploys the next version of the spec, which lists the nodes as revoked.
+pub(super) async fn revoke(
+    global: &Global,
+    args: &RevokeArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let nodes = args.node.iter().map(|it| parse_node(it));
+    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    let owner = Owner::load(&args.key)?;
+    let client = connect(global).await?;
+    let mut found = owner.find(&client, &args.app).await?;
+    if found.spec.access.is_none() {
+        let message = format!("{} has no [access], so no node needs a permit", found.app);
+        return Err(Failure::new(Exit::Failed, message).help("add that table with app update"));
+    }
+    owner
+        .amend(&client, &mut found, |spec| spec.revoked.extend(&nodes))
+        .await?;
+    let OwnedApp { app, spec } = found;
+    if !client.has_feature(PRIVATE_FEATURE) {
+        warn("this node runs an older version, which passes revocations on but ignores them");
+    }
+    if spec.kind == AppKind::Service && !spec.is_private() {
+        warn(PUBLIC_WARNING);
+    }
+    let revoked = revoked_names(&spec);
+    let document = json!({"app": app, "version": spec.version, "revoked": revoked});
+    output.result(&document, |to| {
+        writeln!(to, "{app}  version {} is in force", spec.version)?;
+        nodes
+            .iter()
+            .try_for_each(|&it| writeln!(to, "  revoked  {}", PeerName(it)))
+    })?;
     Ok(Exit::Done)
 }
 
@@ -57,14 +100,24 @@ pub(super) fn permit(
 async fn ask_node(
     global: &Global,
     owner: &Owner,
-    args: &PermitArgs,
+    app: &str,
+    node: NodeId,
+    role: &str,
 ) -> Result<(String, u64), Failure> {
     let client = connect(global).await.map_err(|failure| {
         failure.help("start the node, or add --serial N with the serial of the spec")
     })?;
-    let found = owner.find(&client, &args.app).await?;
+    let found = owner.find(&client, app).await?;
     let sending = found.spec.sending_role();
-    if args.role != sending && args.role != PermitRole::Receive {
+    let is_client = role == "connect" && found.spec.kind == AppKind::Service;
+    if found.spec.revoked.contains(&node) {
+        warn(
+            "this node is revoked, so the permit is void until `app update` removes the node \
+             from access.revoked",
+        );
+    } else if is_client && !found.spec.is_private() {
+        warn(PUBLIC_WARNING);
+    } else if !is_client && role != sending.name() && role != "receive" {
         let (app, kind) = (&found.app, found.spec.kind.name());
         warn(&format!(
             "{app} has kind {kind}, which needs --role {sending}"

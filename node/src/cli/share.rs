@@ -8,11 +8,12 @@ mod health;
 mod locate;
 pub(super) mod lookup;
 pub(super) mod port;
+mod service;
 
-use std::{convert::Infallible, fmt::Write, pin::pin, time::Duration};
+use std::{convert::Infallible, pin::pin, time::Duration};
 
 use futures::future::join_all;
-use opus_apps::{Access, AppKind, AppRef, Permit, PermitRole, Spec};
+use opus_apps::Permit;
 use opus_ipc::{
     client::{Attachment, CallError, Client},
     message::{Proto, SHARES_FEATURE, ShareKeep},
@@ -27,35 +28,19 @@ pub(super) use self::args::ShareArgs;
 use self::{
     health::{Check, Checker, Health},
     locate::Locator,
-    lookup::{find_permitted, find_service, require_feature},
+    lookup::is_private,
     port::{PortMap, ServerPort},
+    service::{Service, choose_service, instructions},
 };
 use super::{
     args::Global,
     exit::{Exit, Failure},
     output::note,
-    owner::Owner,
     session::{self, Session},
 };
 
 /// Interval of the queries for the remaining clients, and pause before attaching again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Only root may listen below this port.
-const UNPRIVILEGED_MIN: u16 = 1_024;
-
-/// Added to a privileged port to suggest one for `forward`, so that 80 becomes 8080.
-const UNPRIVILEGED_OFFSET: u16 = 8_000;
-
-/// The service that the server joins.
-#[derive(Debug)]
-struct Service {
-    /// The full name.
-    app: String,
-    permit: Option<Vec<u8>>,
-    /// The command that prints a permit for another node, if the owner's key is at hand.
-    permit_command: Option<String>,
-}
 
 /// A replica that follows the health of its server.
 #[derive(Debug)]
@@ -105,6 +90,7 @@ pub(super) async fn to_kept(
         .as_deref()
         .and_then(|it| Permit::decode(it).ok());
     options.extend(permit.map(|it| format!("--permit={it}")));
+    options.extend(service.is_private.then(|| "--private".to_owned()));
     options.extend(args.capacity.map(|it| format!("--capacity={it}")));
     options.extend(args.url.as_ref().map(|it| format!("--url={it}")));
     options.extend(args.proxy_protocol.then(|| "--proxy-protocol".to_owned()));
@@ -125,11 +111,7 @@ pub(super) async fn serve_kept(
 ) -> Result<(), Failure> {
     args.validate()?;
     let client = session.connect().await?;
-    let service = Service {
-        app: find_service(&client, app).await?,
-        permit: args.permit()?,
-        permit_command: None,
-    };
+    let service = Service::find(&client, app, args).await?;
     serve(session, client, args, service).await
 }
 
@@ -161,53 +143,12 @@ async fn serve(
     Ok(())
 }
 
-/// Deploys the service if it is the user's own, and otherwise looks it up.
-async fn choose_service(client: &Client, args: &ShareArgs) -> Result<Service, Failure> {
-    require_feature(client, "ports")?;
-    for feature in args.params("").features() {
-        require_feature(client, feature)?;
-    }
-    let permit = args.permit()?;
-    let name = match (&args.name, &permit) {
-        (Some(name), _) => name.clone(),
-        (None, Some(permit)) => find_permitted(client, permit).await?,
-        (None, None) => format!("port-{}", args.ports[0].0[0].map.client),
-    };
-    let invalid = |error: String| Failure::usage(format!("--name {name:?}: {error}"));
-    let given = name
-        .parse::<AppRef>()
-        .map_err(|error| invalid(error.to_string()))?;
-    let mut spec =
-        Spec::new(&given.name, AppKind::Service, 1).map_err(|error| invalid(error.to_string()))?;
-    // A new key could not own a full name, so only a short name creates one.
-    let owner = match (&permit, &args.key, given.owner) {
-        (Some(_), ..) => None,
-        (None, key, None) => Some(Owner::open(key.as_deref())?),
-        (None, Some(key), Some(_)) => Some(Owner::load(key)?),
-        // Without the key, the service may be open, or the node may have stored a permit.
-        (None, None, Some(_)) => Owner::load_default()?.filter(|owner| owner.app(&name).is_ok()),
-    };
-    let Some(owner) = owner else {
-        return Ok(Service {
-            app: find_service(client, &name).await?,
-            permit,
-            permit_command: None,
-        });
-    };
-    owner.app(&name)?;
-    spec.access = Some(Access::OWNER_ONLY);
-    let deployed = owner.deploy_unless_deployed(client, spec).await?;
-    Ok(Service {
-        permit: Some(owner.permit(client, &deployed, PermitRole::Serve)),
-        permit_command: Some(owner.permit_command(&deployed, PermitRole::Serve)),
-        app: deployed.app,
-    })
-}
-
 impl Replica<'_> {
     async fn attach(&mut self) -> Result<(), Failure> {
         let mut params = self.args.params(&self.service.app);
         params.permit.clone_from(&self.service.permit);
+        self.service.is_private |= is_private(&self.client, &self.service.app).await;
+        params.private = self.service.is_private;
         let attach = || self.client.attach_with(params.clone());
         self.attachment = Some(self.client.retry_for(&params.app, attach).await?);
         Ok(())
@@ -315,43 +256,13 @@ impl Replica<'_> {
         let ports =
             ports.map(|(it, to)| json!({"port": it.map.client, "proto": it.map.proto, "to": to}));
         let ports: Vec<_> = ports.collect();
-        let fields = json!({"app": self.service.app, "node": node, "ports": ports});
+        let fields = json!({
+            "app": self.service.app, "node": node, "ports": ports,
+            "private": self.service.is_private,
+        });
         let text = instructions(&self.service, self.args, &servers);
         self.session.event("ready", fields, &text);
     }
-}
-
-/// Describes the ports, and the commands for clients and further replicas.
-fn instructions(service: &Service, args: &ShareArgs, servers: &[String]) -> String {
-    let app = &service.app;
-    let (mut lines, mut forwarded, mut shared) = (Vec::new(), String::new(), String::new());
-    for (port, server) in args.ports().zip(servers) {
-        let (client, suffix) = (port.map.client, port.map.suffix());
-        lines.push(format!(
-            "{app}: port {client}{suffix} is served from {server}"
-        ));
-        let offset = match client {
-            0..UNPRIVILEGED_MIN => UNPRIVILEGED_OFFSET,
-            _ => 0,
-        };
-        let remote = PortMap {
-            client: client + offset,
-            target: client,
-            ..port.map
-        };
-        write!(forwarded, " {remote}").expect("writing into memory cannot fail");
-        write!(shared, " {port}").expect("writing into memory cannot fail");
-    }
-    lines.push(format!(
-        "  clients at any node:  opus-node forward {app}{forwarded}"
-    ));
-    lines.push(format!(
-        "  another replica:      opus-node share{shared} --name {app} --permit PERMIT   \
-         (from opus-node app permit)"
-    ));
-    let permit = service.permit_command.iter();
-    lines.extend(permit.map(|command| format!("  its permit:           {command}")));
-    lines.join("\n")
 }
 
 /// Checks all ports forever, and publishes whether each is healthy, once that is decided.

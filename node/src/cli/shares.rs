@@ -22,7 +22,10 @@ use super::{
     forward::{self, ForwardArgs},
     output::{IS_IN_NODE, Output, note, table, warn},
     session::{Session, SessionArgs, run_in_node},
-    share::{self, ShareArgs, lookup::require_feature},
+    share::{
+        self, ShareArgs,
+        lookup::{is_private, require_feature},
+    },
 };
 
 /// Pause before a failed command starts again.
@@ -145,7 +148,13 @@ pub(super) async fn keep_share(
     args.validate()?;
     let client = connect_as_admin(global, &args.session).await?;
     let (command, instructions) = share::to_kept(&client, args).await?;
-    report_kept(&keep(&client, &command).await?, &instructions, output)
+    let is_private = command.options.iter().any(|it| it == "--private");
+    report_kept(
+        &keep(&client, &command).await?,
+        is_private,
+        &instructions,
+        output,
+    )
 }
 
 pub(super) async fn keep_forward(
@@ -157,7 +166,7 @@ pub(super) async fn keep_forward(
     let client = connect_as_admin(global, &args.session).await?;
     let line = keep(&client, &forward::to_kept(&client, args).await?).await?;
     let text = format!("{} leads to {}", line.listen.join(", "), line.app);
-    report_kept(&line, &text, output)
+    report_kept(&line, is_private(&client, &line.app).await, &text, output)
 }
 
 /// Fails before a key is created or a service deployed in vain.
@@ -171,12 +180,18 @@ async fn connect_as_admin(global: &Global, args: &SessionArgs) -> Result<Client,
     Ok(client)
 }
 
-fn report_kept(line: &ShareLine, text: &str, output: &mut Output) -> Result<Exit, Failure> {
+fn report_kept(
+    line: &ShareLine,
+    is_private: bool,
+    text: &str,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
     if let Some(why) = &line.why {
         warn(why);
     }
     let mut event = json!(line);
     event["event"] = json!(line.state);
+    event["private"] = json!(is_private);
     let name = &line.name;
     output.item(&event, |to| {
         writeln!(

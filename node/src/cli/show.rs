@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use opus_apps::Spec;
+use opus_apps::{PeerName, Spec};
 use opus_core::codec;
 use opus_ipc::message::{AppView, Availability, FlowLine, PlanSink, PlanView};
 
@@ -30,24 +30,35 @@ fn show_tables(to: &mut dyn Write, spec: &Spec) -> io::Result<()> {
     if let Some(delivery) = &spec.delivery {
         writeln!(
             to,
-            "  delivery behind {}, patience {} ms, keep {} KiB for {} s",
+            "  delivery behind {}, patience {} ms, keep {} KiB for {} s{}",
             delivery.behind.name(),
             delivery.patience_ms,
             delivery.keep_kib,
-            delivery.keep_s
+            delivery.keep_s,
+            if delivery.signed { ", signed" } else { "" }
         )?;
     }
     if let Some(access) = &spec.access {
         writeln!(
             to,
-            "  access   send {}, serve {}, receive {}, serial {}",
+            "  access   send {}, serve {}, receive {}, serial {}, connect {}",
             access.send.name(),
             access.serve.name(),
             access.receive.name(),
-            access.serial
+            access.serial,
+            access.connect.name()
         )?;
     }
-    Ok(())
+    revoked_names(spec)
+        .iter()
+        .try_for_each(|it| writeln!(to, "  revoked  {it}"))
+}
+
+pub(super) fn revoked_names(spec: &Spec) -> Vec<String> {
+    spec.revoked
+        .iter()
+        .map(|&it| PeerName(it).to_string())
+        .collect()
 }
 
 fn show_plan(to: &mut dyn Write, plan: &PlanView) -> io::Result<()> {

@@ -306,3 +306,19 @@ async fn clients_reach_only_permitted_replicas() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocations_end_a_running_receiver_and_sender() {
+    let network = Network::start("nnn").await.unwrap();
+    let tables = format!("{SEND}receive = \"owner\"");
+    network.deploy("multicast", 1, &tables).await;
+    let mut sender = network.spawn(1, "publish news --key owner.key");
+    let mut receiver = network.spawn(2, "subscribe news --key owner.key");
+    receiver.until("on", &mut [(&mut sender, "on")]).await;
+    for (at, mut program) in [(2, receiver), (1, sender)] {
+        let peer = network.nodes[at].id().await;
+        let line = format!("app revoke news --key owner.key --node {peer}");
+        assert_eq!(network.exit_code(0, &line).await, 0);
+        assert_eq!(program.exit_code().await, DENIED);
+    }
+}

@@ -16,6 +16,7 @@ use crate::bench::{Bench, Release, Running, TCP, ends, eventually, noise};
 
 mod bars;
 mod kept;
+mod private;
 mod server;
 mod targets;
 mod verb;
@@ -34,6 +35,7 @@ async fn printed_command_carries_many_clients_and_half_closes() {
     let hint = share.line().await;
     let (_, command) = hint.split_once("opus-node forward ").unwrap();
     assert_eq!(command, format!("{app} {port}"));
+    assert!(share.line().await.contains("every node of the network"));
 
     // The server has this port at 127.0.0.1.
     let (forward, at) = start_forward(&bench, "b", &format!("{command} --listen 127.0.0.2")).await;

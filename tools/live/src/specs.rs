@@ -127,13 +127,17 @@ fn successor(known: &Spec, wanted: &Spec) -> Result<Spec, Failure> {
     if known.retired {
         // Permits from before the retirement must not become valid again.
         let serial = known.serial().saturating_add(1);
+        let private = known
+            .access
+            .filter(|_| known.is_private() && known.kind == wanted.kind);
         let access = Some(Access {
             serial,
-            ..wanted.access.unwrap_or_default()
+            ..private.or(wanted.access).unwrap_or_default()
         });
         return Ok(Spec {
             version,
             access,
+            revoked: known.revoked.clone(),
             ..wanted.clone()
         });
     }

@@ -1,8 +1,8 @@
 //! The permits that a node knows: their verification and expiry.
 //!
 //! The verdicts are in the submodules: `programs.rs` for local programs, `roots.rs` for root
-//! announcements, and `members.rs` for senders, replicas and receivers. `fetch.rs` requests missing
-//! evidence, and answers such requests.
+//! announcements, `members.rs` for senders, replicas and receivers, and `clients.rs` for the
+//! clients of private services. `fetch.rs` requests missing evidence, and answers such requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,6 +14,7 @@ use opus_apps::{
 };
 use opus_core::{Contact, Deadline, NodeId, OverlayId, Time};
 
+use self::clients::UnknownClients;
 pub(crate) use self::roots::RootReview;
 use super::{
     exchange::{Command, Event},
@@ -23,6 +24,7 @@ use super::{
 };
 use crate::{apps::Directory, wire::Role, wire::RootAnnouncement};
 
+mod clients;
 mod fetch;
 mod members;
 mod programs;
@@ -54,6 +56,16 @@ pub enum Input {
         /// The replica's node.
         node: Contact,
     },
+    /// From the node: a local replica has a client. Requests its permit, if that is needed and is
+    /// missing or about to lapse.
+    Client {
+        /// The service's overlay.
+        overlay: OverlayId,
+        /// The client's node.
+        node: NodeId,
+    },
+    /// From the node: a local client has this permit. If it is valid, replicas get it on request.
+    Own(Box<Permit>),
     /// From the [`Exchange`](super::Exchange).
     Received(Event),
 }
@@ -72,6 +84,8 @@ pub(crate) enum Effect {
     },
     /// Review the attachments, the root, the senders and the replicas of an overlay.
     Changed(OverlayId),
+    /// Log a warning.
+    Warn(String),
 }
 
 /// The permits that this node knows. See the [module documentation](super).
@@ -89,8 +103,9 @@ pub(crate) struct Permits {
     holders: BTreeMap<u32, Holder>,
     requests: Requests,
     rivals: Rivals,
-    /// The `[access]` of the specs in force. Bounded by the directory.
-    tables: BTreeMap<OverlayId, Access>,
+    unknown_clients: UnknownClients,
+    /// The `[access]` and the revoked nodes of the specs in force. Bounded by the directory.
+    tables: BTreeMap<OverlayId, (Access, BTreeSet<NodeId>)>,
     /// Overlays with a new `[access]`, whose members must join again if this node is the root.
     new_tables: BTreeSet<OverlayId>,
     /// The next Unix second at which a permit needs renewal or lapses.
@@ -106,6 +121,9 @@ struct Holder {
     overlay: OverlayId,
     role: Role,
     claims: Vec<PermitClaim>,
+    /// For a replica that attached as private: the revoked nodes of the last private spec. An older
+    /// tool drops both `connect` and `revoked` when it signs the next version.
+    private: Option<BTreeSet<NodeId>>,
 }
 
 impl Permits {
@@ -119,6 +137,7 @@ impl Permits {
             holders: BTreeMap::new(),
             requests: Requests::default(),
             rivals: Rivals::default(),
+            unknown_clients: UnknownClients::default(),
             tables: BTreeMap::new(),
             new_tables: BTreeSet::new(),
             expiry_s: None,
@@ -151,14 +170,27 @@ impl Permits {
             Input::Request { overlay, node } => {
                 self.check_sender(directory, overlay, &node);
             }
+            Input::Client { overlay, node } => self.on_client(directory, overlay, node),
+            Input::Own(permit) => {
+                if let Some(app) = app(directory, permit.overlay()) {
+                    self.accept(app, &permit, self.me, PermitRole::Receive);
+                }
+            }
             Input::Received(Event { from, message }) => self.on_message(directory, from, message),
         }
     }
 
     /// Applies a new version of a spec.
     pub(crate) fn on_spec(&mut self, directory: &Directory, overlay: OverlayId) {
-        let access = directory.spec(overlay).and_then(|spec| spec.access);
-        let before = match access {
+        let spec = directory.spec(overlay);
+        if let Some(spec) = spec.filter(|it| it.is_private()) {
+            let holders = self.holders.values_mut().filter(|it| it.overlay == overlay);
+            for revoked in holders.filter_map(|it| it.private.as_mut()) {
+                revoked.clone_from(&spec.revoked);
+            }
+        }
+        let access = spec.and_then(|spec| Some((spec.access?, spec.revoked.clone())));
+        let before = match access.clone() {
             Some(access) => self.tables.insert(overlay, access),
             None => self.tables.remove(&overlay),
         };

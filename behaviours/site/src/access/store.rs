@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use opus_apps::{Permit, PermitClaim, PermitRole};
 use opus_core::{NodeId, OverlayId};
 
-/// Maximum number of permits, about 6 MB. The root of a private application holds one for each
+/// Maximum number of permits, about 6 MB. With `receive = "owner"`, a root holds one for each
 /// member. Overflow: the application with the most permits loses one of another node, so a flood in
 /// one application does not affect the others.
 const PERMITS_MAX: usize = 32_768;
@@ -73,7 +73,12 @@ impl PermitStore {
         self.get(permit.overlay(), permit.claim().node, permit.claim().role) == Some(permit)
     }
 
-    fn get(&self, overlay: OverlayId, node: NodeId, role: PermitRole) -> Option<&Permit> {
+    pub(super) fn get(
+        &self,
+        overlay: OverlayId,
+        node: NodeId,
+        role: PermitRole,
+    ) -> Option<&Permit> {
         self.by_overlay.get(&overlay)?.get(&(node, role))
     }
 

@@ -356,6 +356,45 @@ fn missing_permit_of_a_replica_is_fetched() {
     assert!(serves(&world, 1) && !serves(&world, 3));
 }
 
+#[test]
+fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
+    use PermitRole::{Receive, Send, Serve};
+    let mut private = Access::OWNER_ONLY;
+    private.connect = Allowed::Owner;
+    let valid = permit(1, Receive, 1, Some(200));
+    for (node, shown, is_admitted) in [
+        (1, permit(1, Serve, 1, Some(200)), true),
+        (1, permit(1, Send, 1, None), false),
+        (1, permit(1, Receive, 0, None), false),
+        (1, permit(1, Receive, 1, Some(1)), false),
+        (1, Permit::sign(*valid.claim(), "b", "main", &OWNER), false),
+        (1, Permit::sign(*valid.claim(), "a", "test", &OWNER), false),
+        (3, permit(3, Receive, 1, None), false),
+        (2, valid.clone(), false),
+        (1, valid, true),
+    ] {
+        let mut world = World::restricted(AppKind::Service);
+        world.spec.revoked.insert(id(3));
+        world.update(Some(private));
+        world.net.run_for(100 * SECOND);
+        let (overlay, node) = (overlay(), id(node));
+        // A request for each client would count as a flood.
+        let client = Command::Access(super::Input::Client { overlay, node });
+        (0..1_100).for_each(|_| world.net.command(id(0), client.clone()));
+        let message = TestMessage::Access(Message::Reply {
+            overlay,
+            permit: Some(Box::new(shown.clone())),
+            root: None,
+        });
+        let from = node;
+        world.net.input(id(0), Input::Received { from, message });
+        let admits = |world: &World| world.net.machine(id(0)).site.may_connect(overlay, node);
+        assert_eq!(admits(&world), is_admitted, "{shown:?}");
+        world.net.run_for(170 * SECOND);
+        assert!(!admits(&world) && world.net.penalties.is_empty());
+    }
+}
+
 fn request() -> Message {
     Message::Request {
         overlay: overlay(),

@@ -9,7 +9,8 @@ use crate::wire::{EPOCH_MAX, Rank, RootAnnouncement};
 /// A request for evidence, or the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Requests a node's permit to send or serve, and the signed root announcement.
+    /// Requests a node's permit to send or serve, and the signed root announcement. A client
+    /// of a service replies with its own permit to connect.
     Request {
         /// The application's overlay.
         overlay: OverlayId,

@@ -85,7 +85,7 @@ impl Site {
         let has_many_senders = known.spec.has_many_senders();
         self.ctx
             .access
-            .admit(&self.ctx.directory, att, overlay, role, &options.permits)?;
+            .admit(&self.ctx.directory, att, overlay, role, &options)?;
         let programs = self.memberships.get(overlay).map(|it| &it.programs);
         let senders = programs.map_or(0, |it| {
             it.senders.len() + usize::from(it.claimant.is_some())

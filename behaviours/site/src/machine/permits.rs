@@ -7,6 +7,7 @@ use crate::{
     access::{Effect, RootReview},
     command::{Ending, Event},
     membership::{Membership, census},
+    routes::{Offer, Offers, Serving},
 };
 
 /// Carries out the effects that the last input had on the permits.
@@ -17,8 +18,20 @@ pub(super) fn apply_effects(site: &mut Site, now: Time) {
             Effect::Command(command) => site.ctx.emit(Event::Access(command)),
             Effect::Root { from, announcement } => site.on_announcement(now, from, &announcement),
             Effect::Changed(overlay) => review(site, now, overlay),
+            Effect::Warn(msg) => site.ctx.log("warn", "peer", msg),
         }
     }
+}
+
+/// Removes the addresses and URLs of a private service, at which clients would bypass its node.
+pub(super) fn published(site: &Site, overlay: OverlayId, mut serving: Serving) -> Serving {
+    if site.is_private(overlay) {
+        serving.ports.clear();
+        serving.listing = None;
+        let offers = serving.offers.iter();
+        serving.offers = Offers::new(offers.map(|(index, it)| (index, Offer { url: None, ..*it })));
+    }
+    serving
 }
 
 fn review(site: &mut Site, now: Time, overlay: OverlayId) {
@@ -49,7 +62,10 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
             census::update(membership, ctx, now);
         }
         membership.configure_mesh(ctx);
-        ctx.emit(Event::Members { overlay });
     });
+    // The node then reviews its replicas' clients, which may outlast the membership.
+    if site.memberships.get(overlay).is_some() || site.is_private(overlay) {
+        site.ctx.emit(Event::Members { overlay });
+    }
     site.router().on_permits_changed(now, overlay);
 }

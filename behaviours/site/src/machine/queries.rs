@@ -98,6 +98,26 @@ impl Site {
             .allows(&self.ctx.directory, overlay, node, role)
     }
 
+    /// Returns whether the spec or a local replica makes a service private.
+    pub fn is_private(&self, service: OverlayId) -> bool {
+        self.ctx.access.is_private(&self.ctx.directory, service)
+    }
+
+    /// Returns whether the clients at `node` may reach the local replicas of a service.
+    /// [`crate::Event::Members`] follows each change that ends this right.
+    pub fn may_connect(&self, service: OverlayId, node: NodeId) -> bool {
+        self.ctx
+            .access
+            .may_connect(&self.ctx.directory, service, node)
+    }
+
+    /// Errors: the service is private, and none of a local client's encoded `permits` is valid.
+    pub fn check_client(&self, service: OverlayId, permits: &[Vec<u8>]) -> Result<(), Refusal> {
+        self.ctx
+            .access
+            .check_client(&self.ctx.directory, service, permits)
+    }
+
     /// Returns all local attachments, ordered by id.
     pub fn attachments(&self) -> Vec<AttachmentRow> {
         let rows = self

@@ -14,8 +14,8 @@ const CHUNK_BYTES = 64 << 10;
 const LINGER_MS = 2000;
 
 /** Turns a fresh connection into a tunnel. Returns the program's `socket`, `done` and `close`. */
-async function openTunnel(wire, app, port) {
-  await request(wire, "tunnel.open", { app, port });
+async function openTunnel(wire, app, port, permit) {
+  await request(wire, "tunnel.open", { app, port, permit });
   const [socket, near] = await socketPair();
   const cut = () => {
     wire.close();

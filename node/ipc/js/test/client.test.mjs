@@ -182,6 +182,18 @@ check("dial reaches a replica", {}, async (a, b) => {
   assert.ok((await buffer(socket.end(sent))).equals(sent));
 });
 
+check("dialling a private service needs the permit", { needs: "private" }, async (a, b) => {
+  const app = await lab.deploy("service", '[access]\nserve = "owner"\nconnect = "owner"\n');
+  const line = `--socket a.sock app permit ${app} --key owner.key`;
+  const permit = async (node, role) =>
+    lab.run(`${line} --role ${role} --node ${(await node.call("node.status")).peer_id}`);
+  const [, port] = await service(b);
+  await b.serve(app, port, { permit: await permit(b, "serve") });
+  await assert.rejects(a.dial(app), { code: "denied" });
+  const socket = await a.dial(app, port, { permit: await permit(a, "connect") });
+  assert.equal(`${await buffer(socket.end("?"))}`, "?");
+});
+
 check("a replica states its capacity and URL", { needs: "routes" }, async (a, b) => {
   const offer = { capacity: 1e10, url: "https://example.org" };
   const [{ app }] = await service(b, "", offer);

@@ -278,12 +278,14 @@ class Node(_Blocking):
         options.update(capacity=capacity, url=url)
         return Replica(self._run(lambda: self._inner.serve(app, port, *ports, **options)))
 
-    def dial(self, app: str, port: int | None = None) -> socket.socket:
+    def dial(
+        self, app: str, port: int | None = None, *, permit: bytes | str | None = None
+    ) -> socket.socket:
         """Returns a TCP socket that leads to a replica, while this node is open.
 
         If the replica dies, the socket is reset.
         """
-        sock = self._run(lambda: self._inner.dial(app, port))
+        sock = self._run(lambda: self._inner.dial(app, port, permit=permit))
         sock.settimeout(socket.getdefaulttimeout())
         return sock
 

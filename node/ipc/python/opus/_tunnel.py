@@ -75,9 +75,12 @@ class Tunnel:
         self._near.shutdown(socket.SHUT_WR)
 
 
-async def open_tunnel(wire: Wire, app: str, port: int | None) -> Tunnel:
+async def open_tunnel(wire: Wire, app: str, port: int | None, permit: bytes | str | None) -> Tunnel:
     """Turns a fresh connection into a tunnel."""
-    await _request(wire, "tunnel.open", {"app": app, **({} if port is None else {"port": port})})
+    if isinstance(permit, str):
+        permit = bytes.fromhex(permit)
+    params = {"app": app, "port": port, "permit": permit}
+    await _request(wire, "tunnel.open", {key: it for key, it in params.items() if it is not None})
     return Tunnel(wire)
 
 

@@ -149,7 +149,9 @@ class Node:
         params.update(capacity=capacity, url=url)
         return Opening(self._attach(Replica, params, patience))
 
-    async def dial(self, app: str, port: int | None = None) -> socket.socket:
+    async def dial(
+        self, app: str, port: int | None = None, *, permit: bytes | str | None = None
+    ) -> socket.socket:
         """Returns a non-blocking TCP socket that leads to a replica, while this node is open.
 
         Pass it to `asyncio.open_connection(sock=...)`. If the replica dies, the socket is reset.
@@ -159,9 +161,11 @@ class Node:
             wire = await Wire.open(self._paths)
             tunnel = None
             try:
+                if permit is not None and not wire.has("private"):
+                    raise Refused("unsupported", "the node is too old for private services")
                 if not wire.has("tunnel"):
                     return await connect_directly(wire, app, port)
-                tunnel = await open_tunnel(wire, app, port)
+                tunnel = await open_tunnel(wire, app, port, permit)
             finally:
                 if not tunnel:
                     wire.close()

@@ -220,6 +220,19 @@ class Services(Case):
             self.pool.submit(lambda: (sock.sendall(sent), sock.shutdown(socket.SHUT_WR)))
             self.assertTrue(replies.read() == sent)
 
+    def test_dialling_a_private_service_needs_the_permit(self):
+        self.needs("private")
+        app = lab.deploy("service", '[access]\nserve = "owner"\nconnect = "owner"\n')
+
+        def permit(node, role):
+            line = f"--socket a.sock app permit {app} --role {role} --key owner.key --node "
+            return lab.run(line + node.call("node.status")["peer_id"]).decode()
+
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            with self.b.serve(app, server.getsockname()[1], permit=permit(self.b, "serve")):
+                self.assertEqual(self.refusal(self.a.dial, app).code, "denied")
+                self.a.dial(app, permit=permit(self.a, "connect")).close()
+
     def test_replica_states_its_capacity_and_url(self):
         self.needs("routes")
         offer = {"capacity": 10**10, "url": "https://example.org"}

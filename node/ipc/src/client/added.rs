@@ -9,7 +9,7 @@ use crate::{
     message::{
         Code, Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine,
         NameList, NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
-        TunnelOpen, TunnelOpened, frame::Named,
+        TunnelOpen, TunnelOpened, TunnelPermit, frame::Named,
     },
     method::AddedMethod,
     tunnel::{Transport, Tunnel},
@@ -82,10 +82,23 @@ impl Client {
     /// like any call.
     ///
     /// Fails with `unavailable` if no replica accepts, and with `not_found` if none has the port.
+    /// A private service needs [`Self::permit_tunnels`] first, and otherwise fails with `denied`.
     pub async fn tunnel(&self, params: &TunnelOpen) -> Result<(TunnelOpened, Tunnel), CallError> {
         self.link().await?.require("tunnel")?;
         self.take_over(AddedMethod::TunnelOpen, Raw::of(params))
             .await
+    }
+
+    /// Lets the node store `permit`, for this user's tunnels to `app` and for its gateways.
+    ///
+    /// Fails with `denied` if the service is private, and neither this nor a stored permit is valid.
+    pub async fn permit_tunnels(&self, app: &str, permit: Option<&[u8]>) -> Result<(), CallError> {
+        let params = TunnelPermit {
+            app: app.to_owned(),
+            permit: permit.map(<[u8]>::to_vec),
+        };
+        let Empty {} = self.call_added(AddedMethod::TunnelPermit, &params).await?;
+        Ok(())
     }
 
     /// Calls a method that takes over its connection, on a new one.

@@ -22,6 +22,9 @@ pub const POSITIONS_MAX: usize = 64;
 /// The feature of [`AttachParams::notices`] and [`AttachParams::after`]. Other nodes ignore both.
 pub const GAPS_FEATURE: &str = "gaps";
 
+/// The feature of [`AttachParams::private`] and [`TunnelPermit`].
+pub const PRIVATE_FEATURE: &str = "private";
+
 /// `app.attach`: an [`AppAttach`] with the parameters of later features.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -94,6 +97,10 @@ pub struct AttachParams {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "flag")]
     pub quiet: bool,
+    /// Feature `private`: the replica's clients need a permit, whatever the spec.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub private: bool,
 }
 
 /// The last frame that a sender will not resend. Receivers that lack it see a gap.
@@ -130,6 +137,7 @@ impl AttachParams {
             hosts: Vec::new(),
             proxy_protocol: false,
             quiet: false,
+            private: false,
         }
     }
 
@@ -141,6 +149,7 @@ impl AttachParams {
             ("standby", self.standby),
             ("ports", self.ports.iter().any(|port| port.public.is_some())),
             ("permit", self.permit.is_some()),
+            (PRIVATE_FEATURE, self.private),
             ("routes", self.capacity.is_some() || self.url.is_some()),
             (
                 SHARES_FEATURE,
@@ -217,7 +226,26 @@ impl From<Port> for ServedPort {
     }
 }
 
-bodies!(AttachParams => attach);
+/// `tunnel.permit`: stores a permit for tunnels, and fails with `denied` unless the program may
+/// connect to the service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TunnelPermit {
+    /// `name.owner`, or a local name.
+    pub app: String,
+    /// The owner's permit for this node. The stored permits of the same user count too.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "serde_bytes")]
+    pub permit: Option<Vec<u8>>,
+}
+
+bodies!(AttachParams => attach, TunnelPermit => permit);
+
+fn permit(params: &TunnelPermit) -> Result<(), Malformed> {
+    if params.permit.as_ref().map_or(0, Vec::len) > PERMIT_MAX {
+        return Err(Malformed::Invalid("permit has at most 1024 bytes"));
+    }
+    appref(&params.app)
+}
 
 fn attach(params: &AttachParams) -> Result<(), Malformed> {
     appref(&params.app)?;
@@ -243,6 +271,8 @@ fn attach(params: &AttachParams) -> Result<(), Malformed> {
         "standby is for a source"
     } else if (params.capacity.is_some() || params.url.is_some()) && params.role != As::Replica {
         "capacity and url are for a replica"
+    } else if params.private && params.role != As::Replica {
+        "private is for a replica"
     } else if params.capacity == Some(0) {
         "capacity is at least 1"
     } else if let Some(Err(rule)) = params.url.as_deref().map(check_url) {

@@ -10,7 +10,7 @@ use crate::{
         AttachParams, Attached, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
         NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
         ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine, ShareStop,
-        Shares, TunnelForward, TunnelOpen,
+        Shares, TunnelForward, TunnelOpen, TunnelPermit,
     },
     method::{AddedMethod, Method},
 };
@@ -53,6 +53,10 @@ pub enum Extended {
     ShareList(Empty, Reply<Shares>),
     /// `share.stop`
     ShareStop(ShareStop, Reply<Empty>),
+    /// `tunnel.permit`
+    TunnelPermit(TunnelPermit, Reply<Empty>),
+    /// `tunnel.open` with a permit
+    TunnelOpenWith(TunnelOpen, Vec<u8>, TunnelReply),
 }
 
 impl Extended {
@@ -66,7 +70,8 @@ impl Extended {
             Self::NameList(..) => AddedMethod::NameList.name(),
             Self::NameSet(..) => AddedMethod::NameSet.name(),
             Self::NameForget(..) => AddedMethod::NameForget.name(),
-            Self::TunnelOpen(..) => AddedMethod::TunnelOpen.name(),
+            Self::TunnelPermit(..) => AddedMethod::TunnelPermit.name(),
+            Self::TunnelOpen(..) | Self::TunnelOpenWith(..) => AddedMethod::TunnelOpen.name(),
             Self::TunnelForward(..) => AddedMethod::TunnelForward.name(),
             Self::RouteResolve(..) => Method::RouteResolve.name(),
             Self::RouteWatch(..) => Method::RouteWatch.name(),
@@ -83,7 +88,8 @@ impl Extended {
             Self::AppAttach(params, _) => Some(&params.app),
             Self::NameSet(params, _) => Some(&params.app),
             Self::TunnelForward(params, _) => Some(&params.app),
-            Self::TunnelOpen(params, _) => Some(&params.app),
+            Self::TunnelPermit(params, _) => Some(&params.app),
+            Self::TunnelOpen(params, _) | Self::TunnelOpenWith(params, ..) => Some(&params.app),
             Self::RouteResolve(params, _) | Self::RouteWatch(params, _) => Some(&params.app),
             Self::RouteList(params, _) => Some(&params.app),
             Self::FramesSend(..)
@@ -106,10 +112,14 @@ impl Extended {
             Self::AppReport(_, reply) => reply.err(fault),
             Self::ShareKeep(_, reply) => reply.err(fault),
             Self::ShareList(_, reply) => reply.err(fault),
-            Self::NameForget(_, reply) | Self::ShareStop(_, reply) => reply.err(fault),
+            Self::NameForget(_, reply)
+            | Self::ShareStop(_, reply)
+            | Self::TunnelPermit(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
-            Self::TunnelOpen(_, reply) | Self::TunnelForward(_, reply) => reply.err(fault),
+            Self::TunnelOpen(_, reply)
+            | Self::TunnelForward(_, reply)
+            | Self::TunnelOpenWith(.., reply) => reply.err(fault),
             Self::RouteResolve(_, reply) => reply.err(fault),
             Self::RouteWatch(_, sink) => sink.err(fault),
             Self::RouteList(_, reply) => reply.err(fault),
@@ -145,6 +155,8 @@ impl Extended {
             | Self::NameSet(..)
             | Self::NameForget(..)
             | Self::TunnelForward(..)
+            | Self::TunnelPermit(..)
+            | Self::TunnelOpenWith(..)
             | Self::TunnelOpen(..) => Err(self),
         }
     }
@@ -187,7 +199,14 @@ impl Extended {
             AddedMethod::ShareList => Self::ShareList(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::ShareStop => Self::ShareStop(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::TunnelOpen => {
-                Self::TunnelOpen(Body::read(params)?, TunnelReply::new(ticket()))
+                let open = Body::read(params)?;
+                match TunnelPermit::read(params)?.permit {
+                    Some(permit) => Self::TunnelOpenWith(open, permit, TunnelReply::new(ticket())),
+                    None => Self::TunnelOpen(open, TunnelReply::new(ticket())),
+                }
+            }
+            AddedMethod::TunnelPermit => {
+                Self::TunnelPermit(Body::read(params)?, Reply::new(ticket()))
             }
         })
     }

@@ -83,7 +83,10 @@ impl Endpoints {
             return;
         }
         let now = ctx.now();
-        for (service, ports) in wiring.replicas.poll_records(now) {
+        for (service, mut ports) in wiring.replicas.poll_records(now) {
+            if ctx.site().is_private(service) {
+                ports.clear();
+            }
             self.write_endpoint(ctx, service, ports);
         }
         let searches = &self.searches;

@@ -8,11 +8,16 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use opus_core::{NodeId, OverlayId};
 use opus_ipc::message::ServerHost;
-use opus_site::routes::{
-    Accepted, ClientKey, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached,
+use opus_site::{
+    Command, access,
+    routes::{
+        Accepted, ClientKey, HostedChoice, NewReplica, Port, ProbeAddress, Target, Unreached,
+    },
 };
 use opus_stack::wiring::{WiredNode, Wiring};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::shared::{LOOP_CAUSE, RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
@@ -33,6 +38,8 @@ pub(super) struct Replicas {
     gateways: Vec<SocketAddr>,
     /// The service and the address of each listener that a program has passed.
     forwards: Vec<Weak<(String, SocketAddr)>>,
+    /// The token that cuts the clients of one service from one node. Bounded by `limits.clients`.
+    admitted: BTreeMap<(OverlayId, NodeId), Weak<CancellationToken>>,
 }
 
 /// Operations on the local replicas, with the parts of the event loop that they need.
@@ -167,13 +174,50 @@ impl ReplicaControl<'_> {
         self.wiring.announce(self.ctx);
     }
 
-    /// Chooses a ready replica that is not among `tried`, and counts the client there.
+    /// Cuts the clients that may no longer connect, and renews the permits of the others.
+    pub(super) fn review_clients(&mut self, service: OverlayId) {
+        self.replicas.admitted.retain(|&(overlay, node), denied| {
+            let Some(denied) = denied.upgrade() else {
+                return false;
+            };
+            if overlay == service && !may_connect(self.ctx, service, node) {
+                denied.cancel();
+            }
+            !denied.is_cancelled()
+        });
+    }
+
+    /// Returns the token that cuts the clients of `node`. Errors: it may not connect.
+    fn admit(
+        &mut self,
+        service: OverlayId,
+        node: NodeId,
+    ) -> Result<Arc<CancellationToken>, Unreached> {
+        if !self.wiring.replicas.ready().any(|it| it.overlay == service) {
+            return Err(Unreached::Unavailable);
+        }
+        if !may_connect(self.ctx, service, node) {
+            return Err(Unreached::Denied);
+        }
+        let admitted = &mut self.replicas.admitted;
+        let known = admitted.get(&(service, node)).and_then(Weak::upgrade);
+        Ok(known.unwrap_or_else(|| {
+            let denied = Arc::default();
+            admitted.retain(|_, it| it.strong_count() > 0);
+            admitted.insert((service, node), Arc::downgrade(&denied));
+            denied
+        }))
+    }
+
+    /// Chooses a ready replica that is not among `tried`, and counts the client of `node` there.
     pub(crate) fn choose(
         &mut self,
         target: Target,
+        node: NodeId,
         client: Option<ClientKey>,
         tried: &[u32],
     ) -> Result<(Arc<ReplicaChoice>, ReplicaClient), Unreached> {
+        let denied = self.admit(target.service, node)?;
         let (serving, hosted) = (&self.replicas.serving, &mut self.wiring.replicas);
         let clients = |att| serving.get(&att).map_or(0, |it| it.clients());
         let HostedChoice {
@@ -182,7 +226,9 @@ impl ReplicaControl<'_> {
             port_index,
             is_last,
         } = hosted.choose_for(RuntimeCtx::now(self.ctx), target, client, tried, clients)?;
-        let replica = serving.get(&att).ok_or(Unreached::Unavailable)?;
+        // An ended attachment is private no more, and the event of its end may still be queued.
+        let replica = self.ctx.site().program_id(att).and(serving.get(&att));
+        let replica = replica.ok_or(Unreached::Unavailable)?;
         let listening = self.replicas.listening.get(&att).into_iter().flatten();
         let listening: Vec<_> = listening.filter(|it| it.0 == port).map(|it| it.1).collect();
         let mut ips = self.ctx.addresses().own();
@@ -195,14 +241,16 @@ impl ReplicaControl<'_> {
         let forwards = self.replicas.forwards.iter().filter_map(Weak::upgrade);
         let forwards = forwards
             .filter(|it| it.1.port() == port.port && it.0 == self.ctx.name_of(target.service));
-        let choice = ReplicaChoice {
+        let choice = Arc::new(ReplicaChoice {
+            denied,
             forwards: forwards.map(|it| it.1.ip()).collect(),
             replica: Arc::clone(replica),
             port: Arc::clone(&replica.ports[port_index]),
             addresses: addresses.collect(),
             is_last,
-        };
-        Ok((Arc::new(choice), ReplicaClient::of(replica)))
+        });
+        let client = ReplicaClient::of(&choice);
+        Ok((choice, client))
     }
 
     /// The addresses to test for a replica, or `None` if it has ended.
@@ -244,6 +292,10 @@ impl ReplicaControl<'_> {
                 continue;
             };
             for port in self.replicas.local_ports_of(replica.att) {
+                let is_reachable = accepted.iter().any(|(it, _)| *it == port);
+                if is_reachable && self.ctx.site().is_private(replica.overlay) {
+                    continue;
+                }
                 let closed = ips.iter().filter(|&&ip| !accepted.contains(&(port, ip)));
                 let is_external = !closed.clone().any(|ip| own.contains(ip));
                 let closed = closed.filter(|ip| is_external || own.contains(ip));
@@ -252,7 +304,7 @@ impl ReplicaControl<'_> {
                     app: self.ctx.name_of(replica.overlay),
                     port,
                     addresses: closed.map(|&ip| SocketAddr::new(ip, port.port)).collect(),
-                    is_reachable: accepted.iter().any(|(it, _)| *it == port),
+                    is_reachable,
                 });
             }
         }
@@ -265,6 +317,14 @@ impl std::fmt::Debug for ReplicaControl<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.replicas.fmt(f)
     }
+}
+
+/// The site manager's verdict on the clients of `node`. It requests a permit that it lacks.
+fn may_connect(ctx: &mut RuntimeCtx, overlay: OverlayId, node: NodeId) -> bool {
+    if ctx.site().is_private(overlay) {
+        ctx.site_command(Command::Access(access::Input::Client { overlay, node }));
+    }
+    ctx.site().may_connect(overlay, node)
 }
 
 /// Whether a listener bound to `gateway` accepts connections to `address`.

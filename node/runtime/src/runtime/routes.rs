@@ -12,9 +12,12 @@ use std::{
     },
 };
 
-use opus_apps::AppRef;
+use opus_apps::{AppRef, Permit, PermitRole};
 use opus_core::{OverlayId, Rng, Seed};
-use opus_site::routes::{Replica, Subscriptions, latency_ms, weigh};
+use opus_site::{
+    Command, Refusal, access,
+    routes::{Replica, Subscriptions, latency_ms, weigh},
+};
 use rand::RngExt;
 use tokio::sync::watch;
 
@@ -68,11 +71,39 @@ impl Routes {
                 latency_ms: AtomicU32::new(latency_ms(ctx.site(), overlay)),
                 lookups: AtomicU64::new(0),
                 idle: AtomicBool::new(false),
+                private: AtomicBool::new(false),
                 found: watch::channel(ReplicaSet::default()).0,
                 rng: Mutex::new(Seed::from_entropy(self.rng.random()).rng()),
             })
         });
+        service
+            .private
+            .store(ctx.site().is_private(overlay), Ordering::Relaxed);
         Arc::clone(service)
+    }
+
+    /// See [`super::Core::admit_client`].
+    pub(super) fn admit_client(
+        &self,
+        ctx: &mut RuntimeCtx,
+        app: &AppRef,
+        permits: &[Vec<u8>],
+    ) -> Result<(), Refusal> {
+        let overlay = ctx.site().overlay_of(app)?;
+        for permit in permits.iter().filter_map(|it| Permit::decode(it).ok()) {
+            ctx.site_command(Command::Access(access::Input::Own(Box::new(permit))));
+        }
+        // Replicas that were found before the spec arrived are unverified until the next poll.
+        if let Some(service) = self.subscribed.get(&overlay) {
+            let found = Arc::clone(&service.found.borrow().replicas);
+            let may_serve =
+                |it: &Replica| ctx.site().allows(overlay, it.contact.id, PermitRole::Serve);
+            if !found.iter().all(may_serve) {
+                let verified: Vec<_> = found.iter().filter(|it| may_serve(it)).cloned().collect();
+                set_replicas(ctx, service, &verified);
+            }
+        }
+        ctx.site().check_client(overlay, permits)
     }
 
     /// Passes on the lookups since the last call. A subscription stays while another task holds it.

@@ -83,7 +83,7 @@ async fn request(
             return Ok(None);
         }
     };
-    let attached = attached.map_err(|refusal| with_node_id(ctx, refused(refusal)))?;
+    let attached = attached.map_err(refused)?;
     let given = params.permit.as_deref().filter(|_| is_user);
     if let Some(Ok(permit)) = given.map(|it| Permit::decode(&Permit::input_bytes(it))) {
         let app = attached.app.clone();
@@ -93,13 +93,6 @@ async fn request(
         }
     }
     Ok(Some(attached))
-}
-
-/// Completes the command in a denial with this node's peer id, which `site` cannot format.
-fn with_node_id(ctx: &ServiceCtx, mut fault: Fault) -> Fault {
-    let node = format!("--node {}", opus_swarm::peer_id(&ctx.handle.me()));
-    fault.msg = fault.msg.replace("--node PEER", &node);
-    fault
 }
 
 /// Rejects parameters that do not fit the program or its role.
@@ -144,6 +137,7 @@ fn options_of(params: &AttachParams) -> AttachOptions {
             .iter()
             .map(|it| Permit::input_bytes(it))
             .collect(),
+        private: params.private,
         since: Duration::from_millis(params.since_ms.unwrap_or(0)),
     }
 }

@@ -20,6 +20,7 @@ mod capacity;
 mod delivery;
 mod files;
 mod overlays;
+mod permits;
 mod replicas;
 mod tunnels;
 
@@ -36,6 +37,7 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
         .collect();
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
+    checks.extend(permits::check(ctx).await?);
     let blocked = ctx
         .handle
         .ask(|core| core.paths().behind_full_relay())

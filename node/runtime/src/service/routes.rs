@@ -14,7 +14,7 @@ pub(super) use self::{
     forward::forward,
     list::list,
     replica::{report_with, serve},
-    tunnel::open_tunnel,
+    tunnel::{open_tunnel, permit},
 };
 use super::{
     ctx::ServiceCtx,

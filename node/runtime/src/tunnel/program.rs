@@ -14,6 +14,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
+use opus_core::NodeId;
 use opus_ipc::message::ServerHost;
 use opus_site::routes::{ClientKey, Target, Unreached};
 use tokio::{
@@ -65,22 +66,27 @@ pub(super) async fn reach(
     });
     let mut tried = Vec::new();
     loop {
-        let (choice, client) = choose(handle, target, key, tried.clone()).await?;
+        let (choice, client) = choose(handle, target, origin.node, key, tried.clone()).await?;
         tried.push(choice.replica.att);
         let limit = if choice.is_last {
             CONNECT_TIMEOUT_LAST
         } else {
             CONNECT_TIMEOUT
         };
-        let connected = if !target.is_udp {
-            timeout(limit, connect_stream(&choice, client, origin)).await
-        } else if origin.node == handle.me()
-            && origin.address.is_some_and(|at| choice.port.has_flow(at))
-        {
-            Ok(Err(io::Error::other(LOOP_CAUSE)))
-        } else {
-            timeout(limit, connect_udp(&choice, client)).await
+        let denied = client.denied().clone();
+        let connecting = async {
+            if !target.is_udp {
+                connect_stream(&choice, client, origin).await
+            } else if origin.node == handle.me()
+                && origin.address.is_some_and(|at| choice.port.has_flow(at))
+            {
+                Err(io::Error::other(LOOP_CAUSE))
+            } else {
+                connect_udp(&choice, client).await
+            }
         };
+        let connected = denied.run_until_cancelled(timeout(limit, connecting)).await;
+        let connected = connected.ok_or(Unreached::Denied)?;
         let connected = connected.unwrap_or_else(|late| Err(late.into()));
         choice.port.set_failure(connected.as_ref().err());
         match connected {
@@ -94,6 +100,7 @@ pub(super) async fn reach(
 async fn choose(
     handle: &Handle,
     target: Target,
+    node: NodeId,
     key: Option<ClientKey>,
     tried: Vec<u32>,
 ) -> Result<(Arc<ReplicaChoice>, ReplicaClient), Unreached> {
@@ -104,7 +111,7 @@ async fn choose(
     {
         return Ok(repeated);
     }
-    let next = handle.ask(move |core| core.replicas().choose(target, key, &tried));
+    let next = handle.ask(move |core| core.replicas().choose(target, node, key, &tried));
     let (choice, client) = next.await.map_err(|_| Unreached::Unavailable)??;
     if let Some(key) = key {
         recent.insert(key, &choice);
@@ -257,11 +264,12 @@ impl ServerListener {
     }
 }
 
-/// A connection to a replica, which is cut when the replica dies.
+/// A connection to a replica, which is cut when the replica dies or the client loses its permit.
 struct ReplicaSocket<T> {
     socket: T,
     client: ReplicaClient,
     died: Pin<Box<WaitForCancellationFutureOwned>>,
+    denied: Pin<Box<WaitForCancellationFutureOwned>>,
     /// The listener of a live program, if that can be tested.
     listener: Option<ServerListener>,
     /// When reads began to wait.
@@ -280,6 +288,7 @@ impl<T: End> ReplicaSocket<T> {
         Self {
             socket,
             died: Box::pin(client.replica().died.clone().cancelled_owned()),
+            denied: Box::pin(client.denied().clone().cancelled_owned()),
             client,
             listener,
             paused_at: None,
@@ -343,7 +352,7 @@ async fn confirm_alive(listener: Option<ServerListener>) -> io::Result<()> {
 impl<T: End> End for ReplicaSocket<T> {
     fn poll_read(&mut self, cx: &mut Context<'_>, to: Space<'_>) -> Poll<io::Result<usize>> {
         if self.ending.is_none() {
-            if self.died.poll_unpin(cx).is_ready() {
+            if self.died.poll_unpin(cx).is_ready() || self.denied.poll_unpin(cx).is_ready() {
                 return Poll::Ready(Err(cut()));
             }
             let Poll::Ready(count) = self.socket.poll_read(cx, to)? else {
@@ -365,6 +374,9 @@ impl<T: End> End for ReplicaSocket<T> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, from: Chunk<'_>) -> Poll<io::Result<usize>> {
+        if self.client.denied().is_cancelled() {
+            return Poll::Ready(Err(cut()));
+        }
         self.restart_idle_timer();
         self.socket.poll_write(cx, from)
     }
@@ -378,7 +390,8 @@ impl<T: End> End for ReplicaSocket<T> {
     }
 
     fn check(&mut self) -> io::Result<()> {
-        if !self.has_ended && self.client.replica().died.is_cancelled() {
+        let has_died = !self.has_ended && self.client.replica().died.is_cancelled();
+        if has_died || self.client.denied().is_cancelled() {
             return Err(cut());
         }
         self.socket.check()

@@ -23,14 +23,16 @@ pub async fn verify(tunnels: Tunnels) {
 
 async fn attempt(candidate: EndpointCandidate, tunnels: &Tunnels) {
     let (replica, service) = (candidate.replica(), candidate.service.overlay);
-    // Only a node with a ready replica denies having a port, and its server notices nothing.
+    // Only a node with a ready replica denies a port or a client, and its server notices nothing.
     let target = Target {
         service,
         port: Some(u16::MAX),
         is_udp: true,
     };
     let reach = async { tunnels.reach(&replica, target, None).await.map(drop) };
-    if let Ok(Ok(()) | Err(Unreached::NoPort)) = timeout(CONNECT_TIMEOUT, reach).await {
+    if let Ok(Ok(()) | Err(Unreached::NoPort | Unreached::Denied)) =
+        timeout(CONNECT_TIMEOUT, reach).await
+    {
         let report = move |core: &mut Core| core.on_endpoint_reached(service, candidate.endpoint);
         tunnels.handle().order(report);
     }

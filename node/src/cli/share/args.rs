@@ -29,6 +29,10 @@ pub(in crate::cli) struct ShareArgs {
     /// Add a replica without the owner's key, with a permit from `app permit`
     #[arg(long, value_name = "P", conflicts_with = "key")]
     pub(super) permit: Option<String>,
+    /// Admit only nodes with a permit from `app permit --role connect`. Without it, every node of
+    /// the network can connect, unless the service is private already
+    #[arg(long)]
+    pub(super) private: bool,
     /// Health check: listen (connects only to other hosts), tcp, none, or `http:/PATH` for the
     /// first TCP port and listen for the others
     #[arg(long, value_name = "CHECK", default_value = "listen")]
@@ -86,6 +90,7 @@ impl ShareArgs {
         if self.ports().any(|port| port.host != ServerHost::Local) {
             params.hosts = self.ports().map(|port| port.host.clone()).collect();
         }
+        params.private = self.private;
         params.capacity = self.capacity;
         params.url.clone_from(&self.url);
         params.proxy_protocol = self.proxy_protocol;

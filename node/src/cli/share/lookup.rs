@@ -38,16 +38,11 @@ pub(in crate::cli) fn require_feature(client: &Client, feature: &str) -> Result<
 
 /// Returns the full name of the application that `permit` is for. Errors: it is unknown.
 pub(super) async fn find_permitted(client: &Client, permit: &[u8]) -> Result<String, Failure> {
-    let overlay = Permit::decode(permit).ok().map(|permit| permit.overlay());
-    let is_permitted = |app: &str| {
-        let app = app.parse::<AppRef>();
-        app.is_ok_and(|app| app.owner.map(|owner| overlay_of(&app.name, &owner)) == overlay)
-    };
     let search = async {
         let mut list = AppList::default();
         loop {
             let mut page = client.call(&list).await?;
-            if let Some(line) = page.iter().find(|line| is_permitted(&line.app)) {
+            if let Some(line) = page.iter().find(|line| is_permit_for(permit, &line.app)) {
                 return Ok(line.app.clone());
             }
             list.after = page.pop().map(|line| line.app);
@@ -62,6 +57,13 @@ pub(super) async fn find_permitted(client: &Client, permit: &[u8]) -> Result<Str
     })
 }
 
+/// Whether `permit` names the application with the full name `app`.
+pub(in crate::cli) fn is_permit_for(permit: &[u8], app: &str) -> bool {
+    let overlay = Permit::decode(permit).ok().map(|permit| permit.overlay());
+    let app = app.parse::<AppRef>();
+    app.is_ok_and(|app| app.owner.map(|owner| overlay_of(&app.name, &owner)) == overlay)
+}
+
 /// Waits until the owner retires `app`, and returns that as an error.
 pub(in crate::cli) async fn retirement(client: &Client, app: &str) -> Failure {
     loop {
@@ -70,6 +72,11 @@ pub(in crate::cli) async fn retirement(client: &Client, app: &str) -> Failure {
             return retired(app);
         }
     }
+}
+
+/// Whether the spec that the node has makes `app` private.
+pub(in crate::cli) async fn is_private(client: &Client, app: &str) -> bool {
+    spec_of(client, app).await.is_some_and(|it| it.is_private())
 }
 
 /// Returns the full name of the service `app`.

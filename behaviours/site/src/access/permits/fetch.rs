@@ -1,6 +1,6 @@
 //! Requests for missing evidence, and replies to the requests of other nodes.
 
-use opus_apps::Permit;
+use opus_apps::{AppKind, Permit};
 use opus_core::{Contact, NodeId, OverlayId};
 
 use super::{Effect, Permits, needs_renewal, restricted};
@@ -25,6 +25,7 @@ impl Permits {
             } => {
                 let root = root.filter(|it| it.overlay == overlay && it.proof.is_some());
                 if let Some(permit) = permit {
+                    self.on_client_permit(directory, from, &permit);
                     let shown = root.as_deref().map(RootAnnouncement::rank);
                     self.on_permit(directory, overlay, &permit, shown);
                 }
@@ -81,16 +82,24 @@ impl Permits {
         node: NodeId,
         rival: Option<Rank>,
     ) {
-        if restricted(directory, overlay).is_none() {
+        let is_restricted = restricted(directory, overlay).is_some();
+        let is_service = directory
+            .spec(overlay)
+            .is_some_and(|it| it.kind == AppKind::Service);
+        let own = self
+            .client_permit(overlay, node)
+            .filter(|_| is_service && node == self.me)
+            .cloned();
+        if !is_restricted && own.is_none() {
             return;
         }
-        if let Some(rival) = rival {
+        if let Some(rival) = rival.filter(|_| is_restricted) {
             self.rivals.record(self.now, overlay, rival);
         }
         let permit = self.sending_permit(directory, overlay, node);
         let reply = Message::Reply {
             overlay,
-            permit: permit.cloned().map(Box::new),
+            permit: permit.cloned().or(own).map(Box::new),
             root: directory.root(overlay).cloned().map(Box::new),
         };
         self.send(from, reply);
@@ -115,7 +124,7 @@ impl Permits {
         }
     }
 
-    fn send(&mut self, to: NodeId, message: Message) {
+    pub(super) fn send(&mut self, to: NodeId, message: Message) {
         let command = Command { to, message };
         self.effects.push_back(Effect::Command(command));
     }

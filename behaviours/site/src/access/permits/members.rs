@@ -35,15 +35,15 @@ impl Permits {
             self.accept(app, permit, node, permit.claim().role);
         }
         // With a single source, only the root sends.
-        let is_private = !self.allows(directory, overlay, node, PermitRole::Receive);
+        let lacks_permit = !self.allows(directory, overlay, node, PermitRole::Receive);
         let may_send = self.may_send(directory, overlay, node)
-            && (!is_private || directory.has_many_senders(overlay));
+            && (!lacks_permit || directory.has_many_senders(overlay));
         if role != Role::Sink && may_send {
             return Some(role);
         }
         let spec = directory.spec(overlay);
         let is_service = spec.is_some_and(|spec| spec.kind == AppKind::Service);
-        (!is_private && (may_send || !is_service)).then_some(Role::Sink)
+        (!lacks_permit && (may_send || !is_service)).then_some(Role::Sink)
     }
 
     /// Returns the permits that travel with a list of the senders `nodes`.

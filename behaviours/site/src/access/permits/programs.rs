@@ -1,13 +1,17 @@
 //! Verdicts on local programs.
 
-use opus_apps::{App, Permit, PermitError, PermitRole, Spec};
-use opus_core::OverlayId;
+use opus_apps::{App, PeerName, Permit, PermitError, PermitRole, Spec};
+use opus_core::{NodeId, OverlayId};
 
-use super::{Holder, Permits, app};
-use crate::{apps::Directory, command::Refusal, wire::Role};
+use super::{Holder, Permits, app, clients::CLIENT_ROLES};
+use crate::{
+    apps::Directory,
+    command::{AttachOptions, Refusal},
+    wire::Role,
+};
 
 impl Permits {
-    /// Checks the encoded `permits` of a local program, and keeps the valid ones.
+    /// Checks the permits of a local program, and keeps the valid ones.
     ///
     /// Only these count, because other permits of this node may belong to another user.
     ///
@@ -18,32 +22,67 @@ impl Permits {
         att: u32,
         overlay: OverlayId,
         role: Role,
-        permits: &[Vec<u8>],
+        options: &AttachOptions,
     ) -> Result<(), Refusal> {
         let Some(app) = app(directory, overlay) else {
             return Ok(());
         };
-        let verify = |bytes: &Vec<u8>| {
-            let permit = Permit::decode(bytes)?;
-            self.verify(app, &permit, self.me, permit.claim().role)?;
-            Ok(permit)
-        };
-        let verified: Vec<Result<Permit, PermitError>> = permits.iter().map(verify).collect();
+        let verified = self.verify_own(app, &options.permits);
         let claims = verified.iter().flatten().map(|it| *it.claim()).collect();
         let holder = Holder {
             overlay,
             role,
             claims,
+            private: options.private.then(|| app.spec.revoked.clone()),
         };
         if let Some(missing) = holder.missing_role(&app.spec, self.now_s()) {
-            let denial = denial(app, missing, verified.first());
+            let denial = denial(app, self.me, missing.name(), verified.first());
             return Err(Refusal::Denied(denial));
         }
         self.holders.insert(att, holder);
         for permit in verified.iter().flatten() {
             self.keep(permit);
         }
+        if options.private {
+            self.changed(overlay);
+        }
         Ok(())
+    }
+
+    /// Checks the encoded `permits` of a local client. Errors: as for [`Self::admit`].
+    pub(crate) fn check_client(
+        &self,
+        directory: &Directory,
+        overlay: OverlayId,
+        permits: &[Vec<u8>],
+    ) -> Result<(), Refusal> {
+        let Some(app) = app(directory, overlay).filter(|_| self.is_private(directory, overlay))
+        else {
+            return Ok(());
+        };
+        let verified = self.verify_own(app, permits);
+        if verified
+            .iter()
+            .flatten()
+            .any(|it| CLIENT_ROLES.contains(&it.claim().role))
+        {
+            return Ok(());
+        }
+        Err(Refusal::Denied(denial(
+            app,
+            self.me,
+            "connect",
+            verified.first(),
+        )))
+    }
+
+    fn verify_own(&self, app: &App, permits: &[Vec<u8>]) -> Vec<Result<Permit, PermitError>> {
+        let verify = |bytes: &Vec<u8>| {
+            let permit = Permit::decode(bytes)?;
+            self.verify(app, &permit, self.me, permit.claim().role)?;
+            Ok(permit)
+        };
+        permits.iter().map(verify).collect()
     }
 
     /// Forgets a local program.
@@ -93,17 +132,27 @@ impl Holder {
 }
 
 /// Explains why a program may not take `role`. `first` is the result of verifying its first permit.
-///
-/// The node replaces `PEER` with its peer id, which only libp2p can format.
-fn denial(app: &App, role: PermitRole, first: Option<&Result<Permit, PermitError>>) -> String {
+fn denial(
+    app: &App,
+    node: NodeId,
+    role: &str,
+    first: Option<&Result<Permit, PermitError>>,
+) -> String {
     let cause = match first {
         None => String::new(),
         Some(Ok(permit)) => format!(", and {}", PermitError::OtherRole(permit.claim().role)),
         Some(Err(error)) => format!(", and {error}"),
     };
     let name = &app.app;
+    if app.spec.revoked.contains(&node) {
+        return format!(
+            "{name}: {}; ask the owner to remove it from access.revoked",
+            PermitError::NodeRevoked
+        );
+    }
+    let node = PeerName(node);
     format!(
         "{name} requires its owner's permit to {role}{cause}; the owner prints one with: \
-         opus-node app permit {name} --node PEER --role {role} --key FILE"
+         opus-node app permit {name} --node {node} --role {role} --key FILE"
     )
 }

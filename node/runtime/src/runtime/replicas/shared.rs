@@ -69,6 +69,8 @@ pub(crate) struct ServerState {
 pub(crate) struct ReplicaChoice {
     pub(crate) replica: Arc<SharedReplica>,
     pub(crate) port: Arc<SharedPort>,
+    /// Cancelled when the client's node may no longer connect.
+    pub(super) denied: Arc<CancellationToken>,
     /// The addresses at which a local server may listen, in the order to try.
     pub(crate) addresses: Vec<SocketAddr>,
     /// The addresses at which forwards of the same service listen on the server's TCP port.
@@ -84,7 +86,7 @@ pub(crate) struct RecentChoices(Mutex<BTreeMap<ClientKey, (Instant, Arc<ReplicaC
 
 /// Counts one client of a replica until dropped.
 #[derive(Debug)]
-pub struct ReplicaClient(Arc<SharedReplica>);
+pub struct ReplicaClient(Arc<ReplicaChoice>);
 
 impl SharedReplica {
     pub(super) fn new(att: u32, conn: u64, ports: Vec<SharedPort>) -> Self {
@@ -174,27 +176,32 @@ impl RecentChoices {
     pub(crate) fn repeat(&self, key: ClientKey) -> Option<(Arc<ReplicaChoice>, ReplicaClient)> {
         let (at, choice) = lock(&self.0).get(&key)?.clone();
         // Counted first, so that a replica that starts to drain now waits for this client.
-        let client = (at.elapsed() < CHOICE_TIME).then(|| ReplicaClient::of(&choice.replica))?;
+        let client = (at.elapsed() < CHOICE_TIME).then(|| ReplicaClient::of(&choice))?;
         let is_open = choice.replica.is_ready() && !choice.replica.died.is_cancelled();
-        is_open.then_some((choice, client))
+        (is_open && !choice.denied.is_cancelled()).then_some((choice, client))
     }
 }
 
 impl ReplicaClient {
-    pub(super) fn of(replica: &Arc<SharedReplica>) -> Self {
-        replica.clients.fetch_add(1, SeqCst);
-        Self(Arc::clone(replica))
+    pub(super) fn of(choice: &Arc<ReplicaChoice>) -> Self {
+        choice.replica.clients.fetch_add(1, SeqCst);
+        Self(Arc::clone(choice))
+    }
+
+    /// Cancelled when the client's node may no longer connect.
+    pub(crate) fn denied(&self) -> &CancellationToken {
+        &self.0.denied
     }
 
     /// The client's replica.
     pub fn replica(&self) -> &SharedReplica {
-        &self.0
+        &self.0.replica
     }
 }
 
 impl Drop for ReplicaClient {
     fn drop(&mut self) {
-        self.0.clients.fetch_sub(1, SeqCst);
+        self.0.replica.clients.fetch_sub(1, SeqCst);
     }
 }
 

@@ -31,6 +31,7 @@ pub struct Subscription {
     pub(super) lookups: AtomicU64,
     /// Whether there has been no recent lookup.
     pub(super) idle: AtomicBool,
+    pub(super) private: AtomicBool,
     pub(super) found: watch::Sender<ReplicaSet>,
     pub(super) rng: Mutex<Rng>,
 }
@@ -94,6 +95,11 @@ impl Subscription {
     /// Whether there has been no lookup for a minute.
     pub fn is_idle(&self) -> bool {
         self.idle.load(Ordering::Relaxed)
+    }
+
+    /// Whether the service was private when a client last subscribed.
+    pub(crate) fn is_private(&self) -> bool {
+        self.private.load(Ordering::Relaxed)
     }
 
     /// Waits until there is a replica, for at most `limit`.

@@ -115,6 +115,13 @@ impl Core {
         Ok(self.routes.share(&self.ctx, app, service))
     }
 
+    /// Checks the encoded `permits` of a local client, and keeps them for the replicas' requests.
+    ///
+    /// Errors: the spec is unknown, or the service is private and no permit is valid.
+    pub fn admit_client(&mut self, app: &AppRef, permits: &[Vec<u8>]) -> Result<(), Refusal> {
+        self.routes.admit_client(&mut self.ctx, app, permits)
+    }
+
     /// Requests the page of a subscribed service's replicas that follows the node `after`. The
     /// reply may never come. The channel closes if too many requests wait.
     pub fn list_replicas(

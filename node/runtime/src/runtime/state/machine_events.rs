@@ -100,7 +100,10 @@ impl Core {
                 self.ctx.log.record(level, kind, msg);
             }
             SiteEvent::Member { overlay, .. } => self.ctx.data.members().touch(overlay),
-            SiteEvent::Members { overlay } => attachments::copy_members(&self.ctx, overlay),
+            SiteEvent::Members { overlay } => {
+                attachments::copy_members(&self.ctx, overlay);
+                self.replicas().review_clients(overlay);
+            }
             SiteEvent::Deployed { id, app, version } => {
                 self.attachments.on_deployed(id, app, version);
             }

@@ -44,14 +44,14 @@ type Events = mpsc::Sender<TunnelEvent>;
 
 pub(in crate::service) async fn forward(
     ctx: &Arc<ServiceCtx>,
-    conn: &Conn,
+    conn: &Arc<Conn>,
     params: TunnelForward,
     reply: TunnelReply,
 ) {
     let served = if !params.listen {
-        serve_client(ctx, &params, reply).await
+        serve_client(ctx, conn, &params, reply).await
     } else if conn.peer.role == Role::Admin {
-        serve_listener(ctx, params.target(), reply).await
+        serve_listener(ctx, conn, params.target(), reply).await
     } else {
         // The program shares the listener's flags, so it could make `accept` block the node.
         return reply.err(Fault::new(Code::Denied, "only admins may pass a listener"));
@@ -63,6 +63,7 @@ pub(in crate::service) async fn forward(
 
 async fn serve_client(
     ctx: &ServiceCtx,
+    conn: &Conn,
     params: &TunnelForward,
     reply: TunnelReply,
 ) -> io::Result<()> {
@@ -71,7 +72,15 @@ async fn serve_client(
     if is_udp {
         SockRef::from(&theirs).set_send_buffer_size(DATAGRAM_BUFFER)?;
     }
-    let Some(connected) = connect(ctx, &params.target(), params.client_address(), reply).await
+    let Some(connected) = connect(
+        ctx,
+        conn,
+        &params.target(),
+        None,
+        params.client_address(),
+        reply,
+    )
+    .await
     else {
         return Ok(());
     };
@@ -96,6 +105,7 @@ async fn serve_client(
 /// Accepts clients until the program closes its connection, and then resets them.
 async fn serve_listener(
     ctx: &Arc<ServiceCtx>,
+    conn: &Arc<Conn>,
     target: TunnelOpen,
     reply: TunnelReply,
 ) -> io::Result<()> {
@@ -111,6 +121,7 @@ async fn serve_listener(
     let (events, queue) = mpsc::channel(EVENTS_MAX);
     let port = Arc::new(ForwardedPort {
         ctx: Arc::clone(ctx),
+        conn: Arc::clone(conn),
         target,
         service: OnceCell::new(),
         events,
@@ -167,6 +178,7 @@ async fn write_events(
 /// The state that the clients of one listener share.
 struct ForwardedPort {
     ctx: Arc<ServiceCtx>,
+    conn: Arc<Conn>,
     target: TunnelOpen,
     /// Kept from the first client on, so that later ones do not wait for the event loop.
     service: OnceCell<Arc<Subscription>>,
@@ -241,7 +253,7 @@ impl ForwardedPort {
     async fn reach(&self, client: SocketAddr) -> Result<Reached, Fault> {
         let service = self
             .service
-            .get_or_try_init(|| service_of(&self.ctx, &self.target.app));
+            .get_or_try_init(|| service_of(&self.ctx, &self.conn, &self.target.app, None));
         reach(&self.ctx, service.await?, &self.target, Some(client)).await
     }
 

@@ -2,8 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use opus_apps::Permit;
 use opus_ipc::{
-    message::{Code, Fault, Proto, ResolveParams, TunnelOpen, TunnelOpened},
+    message::{
+        Code, Empty, Fault, Proto, ResolveParams, Role, TunnelOpen, TunnelOpened, TunnelPermit,
+    },
     serve::{Conn, TunnelReply},
     tunnel::Tunnel,
 };
@@ -11,8 +14,9 @@ use tokio::time::timeout;
 
 use super::{FIRST_WAIT, ensure_known, subscribe};
 use crate::{
-    runtime::Subscription,
-    service::ctx::ServiceCtx,
+    permits::PermitScope,
+    runtime::{Core, Subscription},
+    service::{ctx::ServiceCtx, faults::refused},
     tunnel::{ClientPermit, Reached, Target, Unreached},
 };
 
@@ -34,6 +38,7 @@ pub(in crate::service) async fn open_tunnel(
     ctx: &ServiceCtx,
     conn: &Conn,
     params: TunnelOpen,
+    permit: Option<Vec<u8>>,
     reply: TunnelReply,
 ) {
     if let Some(scope) = conn.peer.scope.as_ref().filter(|it| **it != params.app) {
@@ -41,7 +46,7 @@ pub(in crate::service) async fn open_tunnel(
         return reply.err(Fault::new(Code::Denied, msg));
     }
     let is_udp = params.proto == Some(Proto::Udp);
-    let Some(connected) = connect(ctx, &params, None, reply).await else {
+    let Some(connected) = connect(ctx, conn, &params, permit, None, reply).await else {
         return;
     };
     let carried = ctx
@@ -55,12 +60,14 @@ pub(in crate::service) async fn open_tunnel(
 /// Connects one client, and replies. Returns `None` after a fault, or if the program has left.
 pub(super) async fn connect(
     ctx: &ServiceCtx,
+    conn: &Conn,
     params: &TunnelOpen,
+    given: Option<Vec<u8>>,
     client: Option<SocketAddr>,
     reply: TunnelReply,
 ) -> Option<Connected> {
     let attempt = async {
-        let service = service_of(ctx, &params.app).await?;
+        let service = service_of(ctx, conn, &params.app, given).await?;
         let permit = admit(ctx).await?;
         let replica = reach(ctx, &service, params, client).await?;
         Ok((service, permit, replica))
@@ -87,12 +94,51 @@ pub(super) async fn connect(
     })
 }
 
-/// Subscribes to a service. Errors: it is unknown.
-pub(super) async fn service_of(ctx: &ServiceCtx, app: &str) -> Result<Arc<Subscription>, Fault> {
+/// Handles `tunnel.permit`.
+pub(in crate::service) async fn permit(
+    ctx: &ServiceCtx,
+    conn: &Conn,
+    params: TunnelPermit,
+) -> Result<Empty, Fault> {
+    service_of(ctx, conn, &params.app, params.permit).await?;
+    Ok(Empty {})
+}
+
+/// Subscribes to a service, and stores the `given` permit if it is valid.
+///
+/// Errors: the service is unknown, or the program may not connect.
+pub(super) async fn service_of(
+    ctx: &ServiceCtx,
+    conn: &Conn,
+    app: &str,
+    given: Option<Vec<u8>>,
+) -> Result<Arc<Subscription>, Fault> {
     let (service, _) = subscribe(ctx, &ResolveParams::new(app)).await?;
     if service.watch().borrow().replicas.is_empty() && ensure_known(ctx, &service).await.is_err() {
         service.wait(FIRST_WAIT).await;
         ensure_known(ctx, &service).await?;
+    }
+    let store = &ctx.process.permits;
+    let stored = match conn.peer.role {
+        Role::Admin => store.of_service(service.overlay, PermitScope::All),
+        Role::App => store.of_service(service.overlay, PermitScope::User(conn.peer.uid)),
+        // Components run as the node's user, but act for an application's owner.
+        Role::Component => Vec::new(),
+    };
+    let new = given
+        .as_ref()
+        .filter(|it| conn.peer.role != Role::Component && !stored.contains(it));
+    let permits = given.iter().cloned().chain(stored).collect();
+    ctx.tunnels
+        .authorize(&service, permits)
+        .await
+        .map_err(refused)?;
+    if let Some(Ok(permit)) = new.map(|it| Permit::decode(it)) {
+        let app = service.app.clone();
+        let valid = move |core: &mut Core| core.is_valid_permit(&app, &permit).then_some(permit);
+        if let Some(permit) = ctx.handle.ask(valid).await? {
+            store.keep(conn.peer.uid, permit).await;
+        }
     }
     Ok(service)
 }
