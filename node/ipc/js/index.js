@@ -171,7 +171,7 @@ function iterable(opening) {
 function toPermit(permit) {
   if (typeof permit !== "string") return permit;
   if (/^([0-9a-f]{2})+$/i.test(permit.trim())) return Buffer.from(permit.trim(), "hex");
-  throw new TypeError("a permit is hexadecimal text, as `opus-node app permit` prints it");
+  return Buffer.from(permit); // The node finds the permit in pasted text.
 }
 
 function toPort(text) {

@@ -172,9 +172,13 @@ fn access_gap(spec: &Spec) -> Option<&'static str> {
 
 /// Signs a grant for an application. Works offline.
 fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let app: AppRef = args.app.parse().map_err(|error| {
+    let mut app = AppRef::from_input(&args.app).map_err(|error| {
         Failure::usage(format!("{}: {error}", args.app)).help("opus-node app list")
     })?;
+    if app.owner.is_none() && app.names_owner() {
+        let view = blocking(async { Ok(view_of(&connect(global).await?, &args.app).await?) })?;
+        app = view.app.parse().unwrap_or(app);
+    }
     let Some(owner) = app.owner else {
         let message = format!("{app} has no owner; use name.owner");
         return Err(Failure::usage(message).help("opus-node app list"));

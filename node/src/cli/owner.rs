@@ -74,7 +74,7 @@ impl Owner {
 
     /// Completes `web` to `web.OWNER`. Errors: the name is invalid, or has another owner.
     pub(super) fn app(&self, name: &str) -> Result<AppRef, Failure> {
-        let parsed = name.parse::<AppRef>();
+        let parsed = AppRef::from_input(name);
         let given = parsed.map_err(|error| Failure::usage(format!("{name:?}: {error}")))?;
         let full = AppRef::new(&given.name, *self.key.public());
         if !given.matches(&full) {

@@ -1,7 +1,6 @@
 //! `app permit`: signs a permit for another node, so that the key stays with the owner.
 //! `app revoke`: voids the permits of a node.
 
-use libp2p::PeerId;
 use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole};
 use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
@@ -15,6 +14,7 @@ use super::{
     connect::{connect, network},
     executor::blocking,
     exit::{Exit, Failure},
+    identify::{find_node, parse_node},
     output::{Output, warn},
     owner::{OwnedApp, Owner},
     show::revoked_names,
@@ -53,8 +53,8 @@ pub(super) fn permit(
     };
     let permit = owner.sign(claim, &app.name, &network).to_string();
     let document = json!({
-        "permit": permit, "app": app.to_string(), "network": network, "node": args.node,
-        "role": role, "serial": serial, "until": until_s,
+        "permit": permit, "app": app.to_string(), "network": network, "serial": serial,
+        "node": PeerName(node).to_string(), "role": role, "until": until_s,
     });
     output.result(&document, |to| writeln!(to, "{permit}"))?;
     Ok(Exit::Done)
@@ -66,10 +66,12 @@ pub(super) async fn revoke(
     args: &RevokeArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let nodes = args.node.iter().map(|it| parse_node(it));
-    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     let owner = Owner::load(&args.key)?;
     let client = connect(global).await?;
+    let mut nodes = Vec::new();
+    for text in &args.node {
+        nodes.push(find_node(&client, text, &[]).await?);
+    }
     let mut found = owner.find(&client, &args.app).await?;
     if found.spec.access.is_none() {
         let message = format!("{} has no [access], so no node needs a permit", found.app);
@@ -124,18 +126,6 @@ async fn ask_node(
         ));
     }
     Ok((client.welcome().network, found.spec.serial()))
-}
-
-/// Reads a peer id, or an address that ends in one.
-fn parse_node(text: &str) -> Result<NodeId, Failure> {
-    let id = text.trim().rsplit('/').next().unwrap_or_default();
-    let peer = id.parse::<PeerId>().ok();
-    peer.as_ref().and_then(opus_swarm::node_id).ok_or_else(|| {
-        Failure::usage(format!(
-            "--node {text:?} is not the peer id of a node (12D3KooW...)"
-        ))
-        .help("opus-node status, at that node")
-    })
 }
 
 /// Reads an expiry as seconds since the Unix epoch. A date without a time means the end of that

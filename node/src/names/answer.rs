@@ -98,7 +98,7 @@ pub(super) fn read(request: &Message, zone: &Name) -> QueryTarget {
     let Some(labels) = labels.collect::<Option<Vec<String>>>() else {
         return QueryTarget::Nothing;
     };
-    let app = |labels: &[String]| labels.join(".").parse::<AppRef>().ok();
+    let app = |labels: &[String]| AppRef::from_input(&labels.join(".")).ok();
     let target = match &labels[..] {
         [] => Some(QueryTarget::Zone(kind)),
         [owner] if format!("a.{owner}").parse::<AppRef>().is_ok() => Some(QueryTarget::Owner),

@@ -78,7 +78,7 @@ class Tunnel:
 async def open_tunnel(wire: Wire, app: str, port: int | None, permit: bytes | str | None) -> Tunnel:
     """Turns a fresh connection into a tunnel."""
     if isinstance(permit, str):
-        permit = bytes.fromhex(permit)
+        permit = permit.encode()  # The node finds the permit in the text.
     params = {"app": app, "port": port, "permit": permit}
     await _request(wire, "tunnel.open", {key: it for key, it in params.items() if it is not None})
     return Tunnel(wire)

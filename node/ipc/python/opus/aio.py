@@ -218,7 +218,10 @@ class Node:
         self, kind: type[A], params: dict[str, Any], patience: float | None, follow: bool = True
     ) -> A:
         if isinstance(params["permit"], str):
-            params["permit"] = bytes.fromhex(params["permit"])
+            try:
+                params["permit"] = bytes.fromhex(params["permit"])
+            except ValueError:  # The node finds the permit in pasted text.
+                params["permit"] = params["permit"].encode()
         patience = self._patience if patience is None else patience
         attachment = kind(self._paths, patience, params, follow)
 

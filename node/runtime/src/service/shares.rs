@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, thread, time::Duration};
 
+use opus_apps::AppRef;
 use opus_config::state::{FileKind, Loaded, StateDir};
 use opus_ipc::message::{
     Check, Code, Empty, Fault, ShareKeep, ShareLine, ShareState, Shares, shares::KEPT_BYTES_MAX,
@@ -167,9 +168,9 @@ impl KeptShares {
     pub(super) async fn stop(&self, name: &str) -> Result<Empty, Fault> {
         let mut stored = self.stored.lock().await;
         let stored = stored.as_mut().ok_or_else(|| self.unreadable())?;
-        let mut found = stored
-            .iter()
-            .filter(|(key, it)| *key == name || it.app == name);
+        let mut found = stored.iter().filter(|(key, it)| {
+            *key == name || (name.contains('.') && AppRef::refers_to(name, &it.app))
+        });
         let (Some((name, _)), None) = (found.next(), found.next()) else {
             let msg = format!("no share or forward is kept under the name {name:?}");
             return Err(Fault::new(Code::NotFound, msg).help("opus-node shares"));

@@ -50,18 +50,16 @@ pub(super) async fn choose_service(client: &Client, args: &ShareArgs) -> Result<
         (None, None) => format!("port-{}", args.ports[0].0[0].map.client),
     };
     let invalid = |error: String| Failure::usage(format!("--name {name:?}: {error}"));
-    let given = name
-        .parse::<AppRef>()
-        .map_err(|error| invalid(error.to_string()))?;
+    let given = AppRef::from_input(&name).map_err(|error| invalid(error.to_string()))?;
     let mut spec =
         Spec::new(&given.name, AppKind::Service, 1).map_err(|error| invalid(error.to_string()))?;
     // A new key could not own a full name, so only a short name creates one.
-    let owner = match (&permit, &args.key, given.owner) {
+    let owner = match (&permit, &args.key, given.names_owner()) {
         (Some(_), ..) => None,
-        (None, key, None) => Some(Owner::open(key.as_deref())?),
-        (None, Some(key), Some(_)) => Some(Owner::load(key)?),
+        (None, key, false) => Some(Owner::open(key.as_deref())?),
+        (None, Some(key), true) => Some(Owner::load(key)?),
         // Without the key, the service may be open, or the node may have stored a permit.
-        (None, None, Some(_)) => Owner::load_default()?.filter(|owner| owner.app(&name).is_ok()),
+        (None, None, true) => Owner::load_default()?.filter(|owner| owner.app(&name).is_ok()),
     };
     let Some(owner) = owner else {
         return Service::find(client, &name, args).await;

@@ -118,6 +118,7 @@ pub(super) async fn service_of(
         service.wait(FIRST_WAIT).await;
         ensure_known(ctx, &service).await?;
     }
+    let given = given.as_deref().map(Permit::input_bytes);
     let store = &ctx.process.permits;
     let stored = match conn.peer.role {
         Role::Admin => store.of_service(service.overlay, PermitScope::All),
