@@ -395,6 +395,21 @@ fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
     }
 }
 
+#[test]
+fn replica_fetches_a_renewed_permit_before_the_old_one_lapses() {
+    let mut private = Access::OWNER_ONLY;
+    private.connect = Allowed::Owner;
+    let mut world = World::new(AppKind::Service, Some(private));
+    let (overlay, node) = (overlay(), id(1));
+    for until_s in [Some(100), None] {
+        let own = Box::new(permit(1, PermitRole::Receive, 1, until_s));
+        world.command(1, Command::Access(super::Input::Own(own)));
+        world.command(0, Command::Access(super::Input::Client { overlay, node }));
+        world.net.run_for(140 * SECOND);
+        assert!(world.net.machine(id(0)).site.may_connect(overlay, node));
+    }
+}
+
 fn request() -> Message {
     Message::Request {
         overlay: overlay(),

@@ -91,7 +91,7 @@ impl Client {
 
     /// Lets the node store `permit`, for this user's tunnels to `app` and for its gateways.
     ///
-    /// Fails with `denied` if the service is private, and neither this nor a stored permit is valid.
+    /// Fails with `denied` if the service is private, and no given or stored permit is valid.
     pub async fn permit_tunnels(&self, app: &str, permit: Option<&[u8]>) -> Result<(), CallError> {
         let params = TunnelPermit {
             app: app.to_owned(),

@@ -157,7 +157,8 @@ pub(super) fn instructions(service: &Service, args: &ShareArgs, servers: &[Strin
     } else {
         lines.push(format!(
             "  clients at any node:  opus-node forward {app}{forwarded}\n  \
-             public:               every node of the network can connect; restrict it with --private"
+             public:               every node of the network can connect; restrict it \
+             with --private"
         ));
     }
     lines.push(format!(

@@ -144,6 +144,10 @@ mod tests {
             senders,
             ..MemberList::default()
         };
+        lists.update(Time::ZERO, overlay, list.clone());
+        lists.update(Time::ZERO, overlay, MemberList::default());
+        lists.retain_departed(overlay, |it| it != node);
+        assert!(!lists.hosts(overlay, node, id), "it has lost its permit");
         lists.update(Time::ZERO, overlay, list);
         assert!(lists.hosts(overlay, node, id));
         assert!(!lists.hosts(overlay, NodeId([3; 32]), id));

@@ -19,9 +19,9 @@ pub(super) const CLIENT_ROLES: [PermitRole; 2] = [PermitRole::Receive, PermitRol
 
 /// Minimum time between two requests to one node, which bans a peer that floods it.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for which a request is remembered, and the minimum between two warnings.
-const MEMORY_TIME: Duration = Duration::from_secs(60);
-/// Time after the first request from which a refusal is logged.
+/// Minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Time for which a node must keep trying until its refusal is logged.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of remembered requests. Overflow: the oldest is forgotten.
 const REQUESTS_MAX: usize = 1_024;
@@ -80,7 +80,7 @@ impl Permits {
         let warned_at = &mut self.unknown_clients.warned_at;
         if let Some(app) = app(directory, overlay).filter(|_| claim.is_none())
             && self.now.since(first) >= WARNING_DELAY
-            && warned_at.is_none_or(|at| self.now.since(at) >= MEMORY_TIME)
+            && warned_at.is_none_or(|at| self.now.since(at) >= WARNING_INTERVAL)
         {
             *warned_at = Some(self.now);
             self.effects.push_back(Effect::Warn(format!(
@@ -130,7 +130,7 @@ impl UnknownClients {
     fn request(&mut self, now: Time, overlay: OverlayId, node: NodeId) -> Option<Time> {
         let first = match self.requests.get(&(overlay, node)) {
             Some(times) if now.since(times.last) < REQUEST_INTERVAL => return None,
-            Some(times) if now.since(times.last) < MEMORY_TIME => times.first,
+            Some(times) if now.since(times.last) < WARNING_DELAY => times.first,
             Some(_) | None => now,
         };
         self.requests
