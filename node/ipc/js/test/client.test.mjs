@@ -14,7 +14,8 @@ const isReleased = "NODE_IS_RELEASED" in process.env;
 
 /** Defines a test whose body gets a connection to each node. */
 function check(title, { needs, skip, patience = TIMEOUT_S }, body) {
-  skip ||= isReleased && needs && !features.includes(needs);
+  const mayLack = isReleased || needs === process.env.NODE_LACKS;
+  skip ||= mayLack && needs && !features.includes(needs);
   test(title, { skip: Boolean(skip), timeout: 2000 * TIMEOUT_S }, async (t) => {
     await lab.start("b");
     const nodes = await Promise.all(["a", "b"].map((it) => connect(lab.socket(it), { patience })));

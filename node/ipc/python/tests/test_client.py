@@ -47,7 +47,8 @@ class Case(unittest.TestCase):
 
     def needs(self, feature):
         if feature not in self.a.features:
-            self.assertIn("NODE_IS_RELEASED", os.environ, f"the node lacks {feature}")
+            if feature != os.environ.get("NODE_LACKS"):
+                self.assertIn("NODE_IS_RELEASED", os.environ, f"the node lacks {feature}")
             self.skipTest(f"the node lacks {feature}")
 
     def refusal(self, action, *args, **options):
