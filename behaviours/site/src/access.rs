@@ -22,6 +22,7 @@
 //! unless they are sealed. A node whose only peers run earlier releases learns no root while they
 //! follow a rival that cannot be outranked.
 
+mod clients;
 mod exchange;
 mod permits;
 mod requests;

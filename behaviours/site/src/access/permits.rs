@@ -1,8 +1,8 @@
 //! The permits that a node knows: their verification and expiry.
 //!
 //! The verdicts are in the submodules: `programs.rs` for local programs, `roots.rs` for root
-//! announcements, `members.rs` for senders, replicas and receivers, and `clients.rs` for the
-//! clients of private services. `fetch.rs` requests missing evidence, and answers such requests.
+//! announcements, and `members.rs` for senders, replicas, receivers and clients. `fetch.rs`
+//! requests missing evidence, and answers such requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,9 +14,9 @@ use opus_apps::{
 };
 use opus_core::{Contact, Deadline, NodeId, OverlayId, Time};
 
-use self::clients::UnknownClients;
 pub(crate) use self::roots::RootReview;
 use super::{
+    clients::UnknownClients,
     exchange::{Command, Event},
     requests::Requests,
     rivals::Rivals,
@@ -24,7 +24,6 @@ use super::{
 };
 use crate::{apps::Directory, wire::Role, wire::RootAnnouncement};
 
-mod clients;
 mod fetch;
 mod members;
 mod programs;

@@ -1,12 +1,15 @@
-//! Verdicts on the other members of an overlay: receivers, senders and replicas.
+//! Verdicts on other nodes: receivers, senders, replicas, and the clients of private services.
 
 use std::collections::BTreeSet;
 
-use opus_apps::{AppKind, Permit, PermitRole, Proof};
+use opus_apps::{AppKind, PeerName, Permit, PermitRole, Proof, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
 
-use super::{Permits, app, needs_renewal, restricted};
-use crate::{apps::Directory, wire::Role};
+use super::{Effect, Permits, app, needs_renewal, restricted};
+use crate::{access::wire::Message, apps::Directory, wire::Role};
+
+/// The roles that include connecting. A permit to connect has the role of receiving.
+pub(super) const CLIENT_ROLES: [PermitRole; 2] = [PermitRole::Receive, PermitRole::Serve];
 
 impl Permits {
     /// Returns the permit for this node's join, if the application needs any.
@@ -107,5 +110,83 @@ impl Permits {
         restricted(directory, overlay).is_none_or(|app| {
             self.accept_proof(app, node, &[b"replica", addresses].concat(), proof)
         })
+    }
+
+    /// Returns whether the spec or a local replica makes a service private.
+    pub(crate) fn is_private(&self, directory: &Directory, overlay: OverlayId) -> bool {
+        directory.spec(overlay).is_some_and(Spec::is_private)
+            || self.marks(overlay).next().is_some()
+    }
+
+    /// Returns whether the clients at `node` may reach the local replicas of a service.
+    pub(crate) fn may_connect(
+        &self,
+        directory: &Directory,
+        overlay: OverlayId,
+        node: NodeId,
+    ) -> bool {
+        !self.is_private(directory, overlay)
+            || self.client_permit(overlay, node).is_some()
+                && !self.marks(overlay).any(|revoked| revoked.contains(&node))
+    }
+
+    /// Handles [`super::Input::Client`].
+    pub(super) fn on_client(&mut self, directory: &Directory, overlay: OverlayId, node: NodeId) {
+        let claim = self.client_permit(overlay, node).map(|it| *it.claim());
+        let is_current = claim.is_some_and(|it| !needs_renewal(&it, self.now_s()));
+        if is_current || node == self.me || !self.is_private(directory, overlay) {
+            return;
+        }
+        let Some(first) = self.unknown_clients.request(self.now, overlay, node) else {
+            return;
+        };
+        let rival = None;
+        self.send(
+            node,
+            Message::Request {
+                overlay,
+                node,
+                rival,
+            },
+        );
+        if let Some(app) = app(directory, overlay).filter(|_| claim.is_none())
+            && self.unknown_clients.take_warning(self.now, first)
+        {
+            self.effects.push_back(Effect::Warn(format!(
+                "{} refuses the clients of {}, which shows no valid permit; that node needs a \
+                 current version, and a permit with --role connect",
+                app.app,
+                PeerName(node)
+            )));
+        }
+    }
+
+    /// Keeps a client's permit, if it was requested and is valid.
+    pub(super) fn on_client_permit(
+        &mut self,
+        directory: &Directory,
+        from: NodeId,
+        permit: &Permit,
+    ) {
+        if self.unknown_clients.is_requested(permit.overlay(), from)
+            && let Some(app) = app(directory, permit.overlay())
+        {
+            self.accept(app, permit, from, PermitRole::Receive);
+        }
+    }
+
+    pub(super) fn client_permit(&self, overlay: OverlayId, node: NodeId) -> Option<&Permit> {
+        CLIENT_ROLES
+            .into_iter()
+            .find_map(|role| self.store.get(overlay, node, role))
+    }
+
+    /// The revoked nodes of each local replica that attached as private.
+    fn marks(&self, overlay: OverlayId) -> impl Iterator<Item = &BTreeSet<NodeId>> {
+        let holders = self
+            .holders
+            .values()
+            .filter(move |it| it.overlay == overlay);
+        holders.filter_map(|it| it.private.as_ref())
     }
 }

@@ -3,7 +3,7 @@
 use opus_apps::{App, PeerName, Permit, PermitError, PermitRole, Spec};
 use opus_core::{NodeId, OverlayId};
 
-use super::{Holder, Permits, app, clients::CLIENT_ROLES};
+use super::{Holder, Permits, app, members::CLIENT_ROLES};
 use crate::{
     apps::Directory,
     command::{AttachOptions, Refusal},
