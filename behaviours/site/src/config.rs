@@ -92,6 +92,8 @@ pub struct CellConfig {
     /// Maximum number of concurrent liveness checks. Overflow: the overlay's own timeouts detect
     /// the failure.
     pub suspects_max: usize,
+    /// Time for which a node subscribes at a service's root after its agent has failed.
+    pub bypass_time: Duration,
 }
 
 impl Default for Config {
@@ -129,6 +131,7 @@ impl Default for Config {
                 members_max: 64,
                 refresh_interval: Duration::from_secs(60),
                 suspects_max: 64,
+                bypass_time: Duration::from_secs(60),
             },
         }
     }

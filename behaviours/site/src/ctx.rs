@@ -85,6 +85,8 @@ pub(crate) enum Interest {
     Uplink,
     /// It roots an overlay, and receives our heartbeats.
     Watch,
+    /// Its replica confirms the list from our agent.
+    Witness,
 }
 
 impl Ctx {

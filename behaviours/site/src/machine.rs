@@ -321,6 +321,7 @@ impl Site {
             Timer::Help(overlay) => self.if_member(overlay, |it, ctx| it.on_help_timer(ctx, now)),
             Timer::Plan(overlay) => self.plans().on_timer(now, overlay),
             Timer::Assignments => self.plans().expire_assignments(now),
+            Timer::Bypass => self.router().on_bypass_timer(now),
             Timer::Routes => self.router().on_timer(now),
             Timer::Census(overlay) => {
                 self.if_member(overlay, |it, ctx| census::update(it, ctx, now));

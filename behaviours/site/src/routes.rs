@@ -4,7 +4,7 @@
 //! the root, whose table is authoritative. A node with clients *subscribes* at the agent of its
 //! cell, which subscribes at the root for the whole cell. Changes are then pushed to both. A dead
 //! replica is thus removed as soon as the root loses its connection, and the root serves cells
-//! rather than nodes.
+//! rather than nodes. A node whose agent fails subscribes at the root (`bypass.rs`).
 //!
 //! Subscribers report how often their clients look the service up. From that and the replicas'
 //! request rates, the root estimates the slots needed for one lookup per second. Each node derives
@@ -43,6 +43,7 @@ pub use self::{
 };
 
 mod balance;
+mod bypass;
 mod clients;
 mod demand;
 mod dial_back;

@@ -6,7 +6,7 @@ use opus_core::OverlayId;
 
 /// Number of [`Timer`] variants that exist once per overlay, and once per node.
 const TIMERS_PER_OVERLAY: usize = 12;
-const TIMERS_PER_NODE: usize = 6;
+const TIMERS_PER_NODE: usize = 7;
 /// Maximum number of doublings in a backoff. Any configured maximum is reached earlier.
 const DOUBLINGS_MAX: u32 = 16;
 
@@ -49,6 +49,8 @@ pub(crate) enum Timer {
     Confirm(OverlayId),
     /// Answer the claims that wait for the previous source's last frames.
     Handover(OverlayId),
+    /// An agent's replica list, or its confirmation, is overdue.
+    Bypass,
 }
 
 impl Timer {
@@ -97,6 +99,7 @@ impl Timer {
             Self::Settle(_) => "settle",
             Self::Confirm(_) => "confirm",
             Self::Handover(_) => "handover",
+            Self::Bypass => "bypass",
         }
     }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use opus_core::{NodeId, OverlayId, Time};
 
 use super::{
+    bypass::WITNESS_CURSOR,
     replica::Replica,
+    route::ServiceRoute,
     router::Router,
     wire::{Cursor, Page, RouteMessage},
 };
@@ -48,14 +50,22 @@ impl Router<'_> {
         }
     }
 
-    /// At the root: replies with a page.
+    /// Replies with a page, as the root or as a witness.
     pub(super) fn on_page_request(&mut self, from: NodeId, overlay: OverlayId, cursor: Cursor) {
+        let after = cursor.after;
         let route = self.services.routes.get(&overlay);
-        if let Some(route) = route.filter(|_| self.is_root(overlay)) {
-            let (replicas, page) = route.page(cursor.after);
+        let found = if cursor == WITNESS_CURSOR {
+            let is_serving = self.services.replicas.contains_key(&overlay);
+            is_serving.then_some((Vec::new(), Page { after, next: None }))
+        } else {
+            route
+                .filter(|_| self.is_root(overlay))
+                .map(|it| it.page(after))
+        };
+        if let Some((replicas, page)) = found {
             let reply = RouteMessage::Found {
                 replicas,
-                need: route.need(),
+                need: route.map_or(0.0, ServiceRoute::need),
                 settled: false,
                 page: Some(page),
             };
@@ -71,9 +81,13 @@ impl Router<'_> {
         mut replicas: Vec<Replica>,
         page: Page,
     ) {
-        let route = self.services.routes.get(&overlay);
+        let Some(route) = self.services.routes.get_mut(&overlay) else {
+            return;
+        };
         let advances = page.next.is_none() || page.next > page.after;
-        if advances && route.is_some_and(|route| route.dialled == Some(from)) {
+        if page.after == WITNESS_CURSOR.after {
+            route.awaits_witness &= route.witness != Some(from);
+        } else if advances && route.dialled == Some(from) {
             replicas.retain(|replica| self.verify(overlay, replica));
             self.emit_page(overlay, replicas, page);
         }

@@ -56,6 +56,14 @@ pub(crate) struct ServiceRoute {
     pub(super) dialled: Option<NodeId>,
     /// Until then, this node subscribes at the root rather than at its agent.
     pub(super) bypass_until: Time,
+    /// Until then, an agent's list must have a replica in common with the root's last one.
+    pub(super) root_list_until: Time,
+    /// Deadline of the agent's next list.
+    pub(super) list_due: Option<Time>,
+    /// The replica that confirms the agent's list, and the deadline of its last request.
+    pub(super) witness: Option<NodeId>,
+    pub(super) witness_due: Time,
+    pub(super) awaits_witness: bool,
     /// Slots needed for one lookup per second.
     need: f32,
     /// At the root: the estimate from which `need` is updated.
@@ -93,6 +101,11 @@ impl ServiceRoute {
             upstream: None,
             dialled: None,
             bypass_until: Time::ZERO,
+            root_list_until: Time::ZERO,
+            list_due: None,
+            witness: None,
+            witness_due: Time::ZERO,
+            awaits_witness: false,
             need: DemandEstimate::default().need(),
             estimate: DemandEstimate::default(),
         }
@@ -316,7 +329,7 @@ impl ServiceRoute {
         )
     }
 
-    fn replicas(&self) -> impl Iterator<Item = &Replica> {
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.table.values().map(|it| &it.replica).chain(&self.cache)
     }
 

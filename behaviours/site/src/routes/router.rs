@@ -129,6 +129,8 @@ impl<'a> Router<'a> {
                 self.register(now, overlay);
             } else if interest == Interest::Route {
                 self.subscribe_upstream(now, overlay);
+            } else if interest == Interest::Witness {
+                self.ask_witness(peer, overlay);
             }
         }
     }
@@ -221,6 +223,7 @@ impl<'a> Router<'a> {
     }
 
     fn remove_route(&mut self, overlay: OverlayId) {
+        self.release_witness(overlay);
         let route = self.services.routes.remove(&overlay);
         if let Some(root) = route.and_then(|route| route.dialled) {
             self.ctx.unwant(root, overlay, Interest::Route);

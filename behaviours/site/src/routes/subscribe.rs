@@ -7,18 +7,19 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
+    bypass::LIST_TIMEOUT,
     replica::Replica,
     router::{Router, SETTLE_TIME},
     sample::Requester,
     wire::RouteMessage,
 };
-use crate::{command::Event, ctx::Interest};
+use crate::{command::Event, ctx::Interest, timer::Timer};
 
 /// Lifetime of a cached list without a reply from upstream. A root can fail together with all its
 /// possible successors, and no message reports that.
 const CACHE_TTL: Duration = Duration::from_secs(20);
-/// Time for which a node subscribes at the root after its agent has sent an incomplete entry.
-const BYPASS_TIME: Duration = Duration::from_secs(300);
+/// Time for which the root's list overrules an agent's. It spans the return from a bypass.
+const ROOT_LIST_TIME: Duration = Duration::from_secs(4);
 
 impl Router<'_> {
     /// Subscribes to a service for this node's clients.
@@ -35,10 +36,11 @@ impl Router<'_> {
             self.subscribe_upstream(now, overlay);
             self.emit_replicas(now, overlay);
         }
+        self.check_witness(now, overlay, rate);
         self.schedule_refresh(now);
     }
 
-    /// Subscribes at the cell's agent, or at the root if this node is the agent or cannot reach it.
+    /// Subscribes at the cell's agent, or at the root if this node is the agent or bypasses it.
     pub(super) fn subscribe_upstream(&mut self, now: Time, overlay: OverlayId) {
         let (me, place) = (self.ctx.me.id, self.ctx.position);
         let root = self
@@ -53,8 +55,11 @@ impl Router<'_> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
-        let agent = agent.filter(|_| now >= route.bypass_until);
+        let needs_root = agent.is_none() || now < route.bypass_until;
         let root_id = root.as_ref().map(|root| root.id);
+        // The agent stays until the root is connected, because this node may be unable to dial it.
+        let has_root = root_id.is_some_and(|root| self.ctx.is_connected(root));
+        let agent = agent.filter(|_| !(needs_root && has_root));
         let is_root = root_id == Some(me);
         let upstream = agent.or(root_id).filter(|_| !is_root);
         if let Some(upstream) = upstream {
@@ -78,7 +83,13 @@ impl Router<'_> {
             return;
         };
         let former_upstream = std::mem::replace(&mut route.upstream, upstream);
-        let dialled = (agent.is_none() && !is_root).then_some(root.id);
+        let dialled = (needs_root && !is_root).then_some(root.id);
+        if is_root || upstream == root_id {
+            route.list_due = None;
+        } else {
+            let due = *route.list_due.get_or_insert(now + LIST_TIMEOUT);
+            self.ctx.timers.set_earliest(Timer::Bypass, due);
+        }
         let before = std::mem::replace(&mut route.dialled, dialled);
         if let Some(before) = before.filter(|_| before != dialled) {
             self.ctx.unwant(before, overlay, Interest::Route);
@@ -122,14 +133,24 @@ impl Router<'_> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
+        route.list_due = None;
+        let root = self.ctx.directory.live_root(overlay);
+        let is_from_root = root.is_some_and(|it| it.root.id == from);
+        let is_from_agent = root.is_some() && !is_from_root;
+        let is_known = |new: &Replica| route.replicas().any(|it| it.contact.id == new.contact.id);
         // An older agent drops proofs and offers. The root of such a list is not older.
-        let is_bypassed = (replicas.len() < listed || lacks_offers) && route.dialled.is_none();
-        if route.update_cache(now, replicas, need, settled && !is_bypassed) {
+        let is_incomplete = is_from_agent && (replicas.len() < listed || lacks_offers);
+        let differs = is_incomplete || (route.has_cache() && !replicas.iter().any(is_known));
+        if is_from_root {
+            route.root_list_until = now + ROOT_LIST_TIME;
+        } else if is_from_agent && differs && now < route.root_list_until {
+            return self.bypass(now, overlay, "sends another list than the root");
+        }
+        if route.update_cache(now, replicas, need, settled && !is_incomplete) {
             self.push_replicas(now, overlay);
         }
-        if is_bypassed && let Some(route) = self.services.routes.get_mut(&overlay) {
-            route.bypass_until = now + BYPASS_TIME;
-            self.subscribe_upstream(now, overlay);
+        if is_incomplete || (is_from_agent && listed == 0) {
+            self.bypass(now, overlay, "sends an empty or incomplete list");
         }
     }
 

@@ -98,8 +98,10 @@ fn subscriber_learns_of_new_and_crashed_replicas() {
 fn agent_subscribes_for_cell_and_forwards_departures() {
     let (mut net, overlay) = service(5, &[0, 1]);
     form_cell(&mut net, 3);
-    subscribe(&mut net, overlay, 4, 1.0);
-    net.run_for(Duration::from_secs(1));
+    for _ in 0..10 {
+        subscribe(&mut net, overlay, 4, 1.0);
+        net.run_for(Duration::from_secs(1));
+    }
     assert_eq!(replicas(&net, 4), [node(0), node(1)]);
     assert_eq!(
         subscribers(&net, overlay),
@@ -109,6 +111,37 @@ fn agent_subscribes_for_cell_and_forwards_departures() {
     net.command(node(1), Command::Detach { att: 1 });
     net.run_for(Duration::from_millis(500));
     assert_eq!(replicas(&net, 4), [node(0)]);
+}
+
+#[test]
+fn empty_list_starts_a_bypass_if_the_root_is_reachable() {
+    for is_reachable in [true, false] {
+        let (mut net, overlay) = service(5, &[0]);
+        if !is_reachable {
+            net.dials_connect = false;
+            net.disconnect(node(0), node(4));
+        }
+        form_cell(&mut net, 3);
+        subscribe(&mut net, overlay, 4, 0.0);
+        net.run_for(Duration::from_secs(1));
+        let word = RouteMessage::Found {
+            replicas: Vec::new(),
+            need: 1.0,
+            settled: true,
+            page: None,
+        };
+        let empty = Message::Route { overlay, word };
+        plans::receive(&mut net, 4, 3, empty.clone());
+        net.run_for(Duration::from_secs(30));
+        assert_eq!(subscribers(&net, overlay).contains(&node(4)), is_reachable);
+        assert_eq!(replicas(&net, 4), [node(0)]);
+
+        // Just after the bypass, the root's list overrules the agent's.
+        subscribe(&mut net, overlay, 4, 0.0);
+        net.run_for(Duration::from_secs(32));
+        plans::receive(&mut net, 4, 3, empty);
+        assert_eq!(replicas(&net, 4).len(), usize::from(is_reachable));
+    }
 }
 
 #[test]
