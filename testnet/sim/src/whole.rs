@@ -13,6 +13,7 @@
 //! time. Senders do not resend frames after a restart of their node. They never fall silent,
 //! because the nodes pass on no notices of gaps.
 
+mod agents;
 mod faults;
 mod invariants;
 mod network;
@@ -27,6 +28,7 @@ use opus_core::Seed;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
+pub use self::agents::AgentFault;
 use self::{network::Variant, run::WholeRun};
 use crate::kind::{RunOptions, ScenarioError, ScenarioKind, within};
 
@@ -43,6 +45,9 @@ pub struct Scenario {
     pub faulty_s: u64,
     /// Seconds after the start, and after the last fault, from which everything must work.
     pub recovery_s: u64,
+    /// Faults of agents. Each gets a run of its own, in place of the drawn faults.
+    #[serde(default)]
+    pub faulty: Vec<AgentFault>,
 }
 
 /// The measurements of one seed.
@@ -56,6 +61,8 @@ pub struct WholeOutcome {
     pub faults: usize,
     /// Seconds of calm after which everything worked, or `None` if it never did.
     pub recovered_s: Option<u64>,
+    /// Longest wait of a client under the faults of agents, in milliseconds.
+    pub longest_wait_ms: u64,
     /// Penalties that the nodes issued, although all are honest.
     pub penalties: u64,
     /// Length of the run in virtual seconds.
@@ -88,11 +95,24 @@ impl Scenario {
             faulty: Duration::from_secs(self.faulty_s),
             kinds,
         };
-        Plan::draw(seed, &bounds)
+        let mut plan = Plan::draw(seed, &bounds);
+        if !self.faulty.is_empty() {
+            plan.schedule.clear();
+            // The promise needs a root that clients can dial.
+            plan.replicas
+                .retain(|&it| it > Plan::SURVIVOR && !plan.nodes[it].is_behind_router);
+            plan.replicas.push(Plan::SURVIVOR);
+        }
+        plan
     }
 
     fn play(&self, plan: &Plan, variant: Variant) -> (WholeOutcome, Vec<Breach>) {
-        WholeRun::new(plan, variant).play(Duration::from_secs(self.recovery_s))
+        let recovery = Duration::from_secs(self.recovery_s);
+        let run = |agents| WholeRun::new(plan, variant).play(recovery, agents);
+        let runs = self.faulty.iter().map(|&fault| run(Some(fault)));
+        let worst =
+            runs.max_by_key(|(it, breaches)| (breaches.len(), it.penalties, it.longest_wait_ms));
+        worst.unwrap_or_else(|| run(None))
     }
 
     /// Shrinks a plan that causes `breach`, and describes the result.

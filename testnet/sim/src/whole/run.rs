@@ -13,6 +13,7 @@ use opus_stack::NodeEvent;
 
 use super::{
     WholeOutcome,
+    agents::AgentFault,
     faults::ActiveFaults,
     invariants::{Invariants, check_hierarchy},
     network::{Variant, WholeNetwork},
@@ -28,6 +29,8 @@ const TICK: Duration = Duration::from_millis(1_000 / TICKS_PER_S);
 const START_INTERVAL: Duration = Duration::from_millis(70);
 /// Time for which everything must work.
 const WINDOW: Duration = Duration::from_secs(10);
+/// Interval at which faulty agents lose their roles, and a further node gets a client.
+const AGENT_INTERVAL: Duration = Duration::from_secs(5);
 /// Tolerance of the checker. The relay estimates the age of a frame from measured delays.
 const SLACK: Duration = Duration::from_millis(500);
 
@@ -58,9 +61,13 @@ impl<'a> WholeRun<'a> {
     }
 
     /// Runs the plan. Returns its measurements, and the breaches in order of time.
-    pub(super) fn play(mut self, recovery: Duration) -> (WholeOutcome, Vec<Breach>) {
+    pub(super) fn play(
+        mut self,
+        recovery: Duration,
+        agents: Option<AgentFault>,
+    ) -> (WholeOutcome, Vec<Breach>) {
         // A panic is a finding like any other, and needs its seed and its schedule.
-        let recovered = catch_unwind(AssertUnwindSafe(|| self.run_phases(recovery)));
+        let recovered = catch_unwind(AssertUnwindSafe(|| self.run_phases(recovery, agents)));
         let (plan, driver) = (self.network.plan, &self.network.driver);
         let mut breaches = self.breaches;
         if recovered.is_err() {
@@ -78,6 +85,8 @@ impl<'a> WholeRun<'a> {
             height: Hierarchy::of(driver).census(driver, size_min).height,
             faults: plan.schedule.len(),
             recovered_s: recovered.ok().flatten().map(|after| after.as_secs()),
+            longest_wait_ms: agents
+                .map_or(0, |_| self.clients.longest_wait_ticks * 1_000 / TICKS_PER_S),
             penalties: driver.counts().penalties,
             virtual_s: driver.now().since(Time::ZERO).as_secs(),
             events: driver.trace.events(),
@@ -88,7 +97,7 @@ impl<'a> WholeRun<'a> {
     }
 
     /// Returns the time of calm after which everything worked.
-    fn run_phases(&mut self, recovery: Duration) -> Option<Duration> {
+    fn run_phases(&mut self, recovery: Duration, agents: Option<AgentFault>) -> Option<Duration> {
         let plan = self.network.plan;
         for node in 0..plan.nodes.len() {
             self.network.start(node);
@@ -100,6 +109,19 @@ impl<'a> WholeRun<'a> {
         self.settle(recovery)?;
 
         let begin = self.network.driver.now();
+        if let Some(fault) = agents {
+            self.clients.longest_wait_ticks = 0;
+            while self.network.driver.now() < begin + plan.faulty {
+                fault.inject(&mut self.network);
+                self.clients.add(plan);
+                self.run_until(self.network.driver.now() + AGENT_INTERVAL);
+            }
+            let failing = check_recovery(plan, &self.network.history, begin);
+            // Counts may waver while agents change.
+            self.breaches
+                .extend(failing.into_iter().filter(|it| it.promise != "count"));
+            return Some(Duration::ZERO);
+        }
         for edge in plan.edges() {
             self.run_until(begin + edge.at);
             let (network, programs) = (&mut self.network, &mut self.programs);

@@ -22,26 +22,40 @@ pub(super) struct ServiceClients {
     rng: Rng,
     /// Lookups per second at each node with a client.
     lookups: u64,
+    pub(super) longest_wait_ticks: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ServiceClient {
     node: usize,
     request: Option<Failover>,
     silent: SilentNodes,
+    /// Ticks since a request was last served.
+    wait_ticks: u64,
 }
 
 impl ServiceClients {
     pub(super) fn new(plan: &Plan, rng: Rng) -> Self {
         let client = |&node: &usize| ServiceClient {
             node,
-            request: None,
-            silent: SilentNodes::default(),
+            ..ServiceClient::default()
         };
         Self {
             clients: plan.clients.iter().map(client).collect(),
             rng,
             lookups: 3 * LOOKUPS_PER_SLOT,
+            longest_wait_ticks: 0,
+        }
+    }
+
+    /// Starts a client at a node that has none.
+    pub(super) fn add(&mut self, plan: &Plan) {
+        let is_free = |&node: &usize| self.clients.iter().all(|it| it.node != node);
+        if let Some(node) = (0..plan.nodes.len()).rfind(is_free) {
+            self.clients.push(ServiceClient {
+                node,
+                ..ServiceClient::default()
+            });
         }
     }
 
@@ -66,10 +80,12 @@ impl ServiceClients {
                     }
                 });
             });
+            client.wait_ticks += 1;
             if let Some(is_served) = client.poll(network, &mut self.rng) {
                 let node = client.node;
                 network.record(Observation::Request { node, is_served });
             }
+            self.longest_wait_ticks = self.longest_wait_ticks.max(client.wait_ticks);
         }
     }
 
@@ -106,6 +122,7 @@ impl ServiceClient {
             match attempt(network, self.node, id.index() as usize) {
                 Some(Ok(())) => {
                     request.on_accepted(now, id, &mut self.silent);
+                    self.wait_ticks = 0;
                     return Some(true);
                 }
                 Some(Err(why)) => request.on_refused(now, id, why),

@@ -12,15 +12,17 @@ const SEEDS_TO_FIND: u64 = 40;
 const NEVER: Duration = Duration::from_secs(86_400);
 
 /// The settings of `whole.toml`.
-const SCENARIO: Scenario = Scenario {
+static SCENARIO: Scenario = Scenario {
     nodes: [8, 60],
     faulty_s: 60,
     recovery_s: 60,
+    faulty: Vec::new(),
 };
 
 /// Networks that run faster.
 const SMALL: Scenario = Scenario {
     nodes: [8, 16],
+    faulty: Vec::new(),
     ..SCENARIO
 };
 
@@ -102,6 +104,19 @@ fn finds_a_market_that_counts_demand_twice() {
         }
     });
     assert_found("slots", defect);
+}
+
+#[test]
+fn clients_of_faulty_agents_need_the_bypass() {
+    use AgentFault::{DeadReplicas, EmptyLists, MuteAgent};
+    let defect = configured(|config| config.overlays.site.cell.bypass_time = Duration::ZERO);
+    for fault in [MuteAgent, EmptyLists, DeadReplicas] {
+        let mut trial = SMALL;
+        trial.faulty.push(fault);
+        let wait_ms = |variant| trial.play(&trial.plan(0), variant).0.longest_wait_ms;
+        assert!(wait_ms(Variant::default()) <= 5_000, "{fault:?}");
+        assert!(wait_ms(defect) > 5_000, "{fault:?}");
+    }
 }
 
 fn assert_passes(seed: u64) -> WholeOutcome {
