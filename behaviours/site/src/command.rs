@@ -85,6 +85,8 @@ pub enum Command {
         /// The last node of the previous page.
         after: Option<NodeId>,
     },
+    /// Reports that no listed replica of this service accepts a client.
+    Unserved(OverlayId),
     /// Reports the status of this node's replica of a service.
     Serving {
         /// The service's overlay.

@@ -104,6 +104,7 @@ impl Site {
             Command::InSlot { att } => self.ctx.attachments.mark_in_slot(att),
             Command::Detach { att } => self.on_detach(now, att),
             Command::Subscribe { overlay, asks } => self.router().subscribe(now, overlay, asks),
+            Command::Unserved(overlay) => self.router().on_unserved(now, overlay),
             Command::ListReplicas { overlay, after } => {
                 self.router().request_page(now, overlay, after);
             }

@@ -1,8 +1,8 @@
 //! Checks of the cell's agent. A node subscribes at the root while its agent fails them.
 //!
-//! The agent must answer each subscription in time, with at least one replica. While the node has
-//! lookups, one listed replica, the *witness*, must also confirm that it serves. Failed tunnels
-//! would not suffice as a sign, because clients of DNS and `resolve` connect on their own.
+//! The agent must answer each subscription in time, with a replica that accepts tunnels. Clients of
+//! DNS and `resolve` connect on their own, and report no failures. So while the node has lookups,
+//! one listed replica, the *witness*, must also confirm that it serves.
 
 use std::time::Duration;
 
@@ -106,6 +106,10 @@ impl Router<'_> {
         }
     }
 
+    pub(crate) fn on_unserved(&mut self, now: Time, overlay: OverlayId) {
+        self.bypass(now, overlay, "lists no replica that accepts clients");
+    }
+
     /// Subscribes at the root. `why` completes "the agent ...".
     pub(super) fn bypass(&mut self, now: Time, overlay: OverlayId, why: &str) {
         let time = self.ctx.config.cell.bypass_time;
@@ -113,10 +117,9 @@ impl Router<'_> {
         let Some(route) = route.filter(|it| now >= it.bypass_until && !time.is_zero()) else {
             return;
         };
-        let Some(agent) = route
-            .upstream
-            .filter(|_| self.ctx.directory.live_root(overlay).is_some())
-        else {
+        let root = self.ctx.directory.live_root(overlay);
+        let is_agent = |&id: &NodeId| root.is_some_and(|it| it.root.id != id);
+        let Some(agent) = route.upstream.filter(is_agent) else {
             return;
         };
         route.bypass_until = now + time;

@@ -20,6 +20,8 @@ use super::{
 
 /// Delay before the next replica is tried in parallel. Most replicas accept sooner.
 const HEDGE_DELAY: Duration = Duration::from_millis(400);
+/// Wait after which a client suspects the list. It ends before [`NO_PORT_TIMEOUT`].
+const STALL_TIME: Duration = Duration::from_millis(900);
 /// Delay between two rounds.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for reaching any replica. It covers the replacement of the service's root.
@@ -73,6 +75,11 @@ impl Failover {
     /// The time of the next [`Self::poll`].
     pub const fn due(&self) -> Time {
         self.due
+    }
+
+    /// Whether the client has waited long enough for [`crate::Command::Unserved`].
+    pub fn is_stalled(&self, now: Time) -> bool {
+        now.since(self.started) >= STALL_TIME
     }
 
     /// Returns the replica to try now, if any. `weights` has one value for each of `replicas`.

@@ -132,7 +132,9 @@ fn full_name(owner: u8, name: &str) -> AppRef {
 }
 
 fn meaning(directory: &Directory, name: &str) -> Result<AppRef, Refusal> {
-    let known = directory.find(&name.parse().unwrap())?;
+    let mut app = AppRef::new(name, [0; 32]);
+    app.owner = None;
+    let known = directory.find(&app)?;
     Ok(known.app.app.clone())
 }
 

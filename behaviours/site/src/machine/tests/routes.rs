@@ -111,6 +111,9 @@ fn agent_subscribes_for_cell_and_forwards_departures() {
     net.command(node(1), Command::Detach { att: 1 });
     net.run_for(Duration::from_millis(500));
     assert_eq!(replicas(&net, 4), [node(0)]);
+    net.command(node(4), Command::Unserved(overlay));
+    net.run_for(Duration::from_millis(500));
+    assert_eq!(subscribers(&net, overlay), [node(3), node(4)]);
 }
 
 #[test]
