@@ -4,6 +4,7 @@ use std::{fmt, ops::Range, time::Duration};
 
 use opus_core::Rng;
 use rand::{RngExt, seq::IndexedRandom};
+use serde::{Deserialize, Serialize};
 
 use crate::plan::{App, Plan};
 
@@ -46,7 +47,7 @@ pub enum FaultKind {
 }
 
 /// One entry of a schedule. Its nodes have no other fault meanwhile, except in a split or while
-/// a line shrinks.
+/// a line shrinks or a member is faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Position in the drawn schedule, from 1. Shrinking does not change it.
@@ -105,6 +106,26 @@ pub enum Disturbance {
         /// The remaining rate.
         kbit_per_s: u32,
     },
+    /// The node, which has no sender, is a faulty member of its overlays.
+    Faulty(Misconduct),
+}
+
+/// What a faulty member does with data frames. It follows all other protocols.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Misconduct {
+    /// It loses a third of the frames that it forwards.
+    Weak,
+    /// It forwards none.
+    Withholds,
+    /// It forwards them 3 s late.
+    Delays,
+    /// It changes their payload, and renews their tag.
+    Alters,
+    /// It raises their sequence number by 2^32, and renews their tag.
+    Jumps,
+    /// It loses a third of the frames that it receives, and blames its parents.
+    Complains,
 }
 
 /// How a node stops.
@@ -195,13 +216,35 @@ pub(crate) fn draw_schedule(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     }
 }
 
-/// Draws up to two lines that shrink, whatever kinds of faults the plan has. They follow its other
-/// faults in the schedule.
+/// Draws up to two lines that shrink, whatever kinds of faults the plan has.
 pub(crate) fn draw_shrinks(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     let all: Vec<usize> = (0..plan.nodes.len()).collect();
     let count = rng.random_range(0..=2) * usize::from(!plan.schedule.is_empty());
-    let nodes: Vec<usize> = all.sample(rng, count).copied().collect();
-    let shrink = |(number, node)| {
+    let nodes = all.sample(rng, count).copied().collect();
+    draw_additional(plan, nodes, rng, |rng| Disturbance::Shrink {
+        kbit_per_s: rng.random_range(300..=2_000),
+    })
+}
+
+/// Draws a fifth of the nodes as faulty members.
+pub(crate) fn draw_faulty(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    use Misconduct::{Alters, Complains, Delays, Jumps, Weak, Withholds};
+    let kinds = [Weak, Withholds, Delays, Alters, Jumps, Complains];
+    let mut nodes: Vec<usize> = (0..plan.nodes.len()).collect();
+    nodes.retain(|&node| !plan.sends(node) && rng.random_ratio(1, 5));
+    draw_additional(plan, nodes, rng, |rng| {
+        Disturbance::Faulty(kinds[rng.random_range(0..kinds.len())])
+    })
+}
+
+/// Draws a fault for each of the `nodes`. They follow the plan's other faults in the schedule.
+fn draw_additional(
+    plan: &Plan,
+    nodes: Vec<usize>,
+    rng: &mut Rng,
+    effect: impl Fn(&mut Rng) -> Disturbance,
+) -> Vec<Fault> {
+    let fault = |(number, node)| {
         let at = plan.faulty * rng.random_range(0..900) / 1_000;
         let drawn = Duration::from_millis(rng.random_range(5_000..35_000));
         Fault {
@@ -209,12 +252,10 @@ pub(crate) fn draw_shrinks(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
             at,
             lasts: drawn.min(plan.faulty.saturating_sub(at)),
             nodes: vec![node],
-            what: Disturbance::Shrink {
-                kbit_per_s: rng.random_range(300..=2_000),
-            },
+            what: effect(rng),
         }
     };
-    (plan.schedule.len() + 1..).zip(nodes).map(shrink).collect()
+    (plan.schedule.len() + 1..).zip(nodes).map(fault).collect()
 }
 
 /// Draws the effect of a fault, and returns it with the `nodes` that it can affect.

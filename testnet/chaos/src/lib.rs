@@ -22,7 +22,7 @@ mod shrink;
 
 pub use crate::{
     check::{Breach, check_recovery, check_safety, check_tails},
-    fault::{Disturbance, Fault, FaultKind, Shutdown},
+    fault::{Disturbance, Fault, FaultKind, Misconduct, Shutdown},
     history::{ConnectionEvent, DEADLINE, FrameId, History, KEEP, Observation},
     plan::{App, FaultEdge, NodePlan, Plan, PlanBounds, StreamPlan},
     shrink::shrink,

@@ -5,7 +5,7 @@ use std::{fmt, ops::RangeInclusive, time::Duration};
 use opus_core::{Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
 
-use crate::fault::{Fault, FaultKind, draw_schedule, draw_shrinks};
+use crate::fault::{Fault, FaultKind, draw_faulty, draw_schedule, draw_shrinks};
 
 /// What a driver can run.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub struct Plan {
     pub faulty: Duration,
     /// The faults, ordered by their start.
     pub schedule: Vec<Fault>,
+    /// Whether all frames are signed.
+    pub is_signed: bool,
 }
 
 /// One node and its line.
@@ -140,11 +142,19 @@ impl Plan {
             kinds: choose(&bounds.kinds, count.min(1)..=count, rng),
             faulty: bounds.faulty,
             schedule: Vec::new(),
+            is_signed: false,
         };
         plan.schedule = draw_schedule(&plan, rng);
         let shrinks = draw_shrinks(&plan, &mut rng_for("chaos lines"));
         plan.schedule.extend(shrinks);
         plan
+    }
+
+    /// Adds faulty members, and signs all frames, so that every promise still holds.
+    pub fn add_faulty_members(&mut self) {
+        let rng = &mut Seed::new(self.seed).derive("chaos members", 0).rng();
+        self.schedule.extend(draw_faulty(self, rng));
+        self.is_signed = true;
     }
 
     /// This plan with only the faults that have these numbers.

@@ -23,6 +23,7 @@ mod connections;
 mod datagrams;
 mod drain;
 mod faults;
+pub(crate) mod misconduct;
 mod nat_and_tampering;
 mod packets;
 mod prefetch;
@@ -80,6 +81,7 @@ pub struct Driver<H: Host> {
     stalls: Stalls<H::Command>,
     /// Nodes whose outgoing messages are modified.
     tampers: BTreeMap<usize, (Tamper<H::Message>, Rng)>,
+    faulty: BTreeMap<usize, misconduct::FaultyNode<H>>,
     connections: u32,
     events: VecDeque<(usize, H::Event)>,
     keeps_event: EventFilter<H::Event>,
@@ -110,6 +112,7 @@ impl<H: Host> Driver<H> {
             silent_since: BTreeMap::new(),
             stalls: Stalls::default(),
             tampers: BTreeMap::new(),
+            faulty: BTreeMap::new(),
             connections: 0,
             events: VecDeque::new(),
             keeps_event: |_| true,

@@ -18,5 +18,5 @@ mod uplink;
 pub use self::{
     lateness::LateBranch,
     outcome::LiveOutcome,
-    scenario::{Scenario, SourceLoss, World},
+    scenario::{Faulty, Scenario, SourceLoss, World},
 };

@@ -63,7 +63,7 @@ pub struct WholeOutcome {
     pub recovered_s: Option<u64>,
     /// Longest wait of a client under the faults of agents, in milliseconds.
     pub longest_wait_ms: u64,
-    /// Penalties that the nodes issued, although all are honest.
+    /// Penalties that the nodes issued against honest ones.
     pub penalties: u64,
     /// Length of the run in virtual seconds.
     pub virtual_s: u64,
@@ -102,6 +102,9 @@ impl Scenario {
             plan.replicas
                 .retain(|&it| it > Plan::SURVIVOR && !plan.nodes[it].is_behind_router);
             plan.replicas.push(Plan::SURVIVOR);
+        } else if seed % 5 == 2 {
+            // The other seeds test unsigned frames, which faulty members can forge.
+            plan.add_faulty_members();
         }
         plan
     }

@@ -169,6 +169,7 @@ impl Testbed for LabTestbed {
             | Disturbance::Leave(_)
             | Disturbance::Deploy(_)
             | Disturbance::CarryNothing
+            | Disturbance::Faulty(_)
             | Disturbance::Limit { .. } => bail!("the lab cannot inject it"),
         }
         Ok(())

@@ -115,6 +115,7 @@ impl Testbed for Namespaces<'_> {
             | Disturbance::Leave(_)
             | Disturbance::Deploy(_)
             | Disturbance::CarryNothing
+            | Disturbance::Faulty(_)
             | Disturbance::Limit { .. } => bail!("namespaces cannot inject it"),
         };
         net.separate(fault.number, &side, lost_percent)?;

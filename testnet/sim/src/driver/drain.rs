@@ -98,7 +98,8 @@ impl<H: Host> Driver<H> {
             Output::Dial(peer) => self.on_dial(node, peer),
             Output::Release(peer) => self.on_release(node, peer),
             Output::Penalise(peer, offence) => {
-                self.counts.penalties += 1;
+                let faulty = self.index_of(peer).and_then(|it| self.faulty.get(&it));
+                self.counts.penalties += u64::from(faulty.is_none());
                 if self.trace.remembers() {
                     let text = format!("penalises {peer:?} for {offence:?}");
                     self.trace.remark(self.now, node, &text);

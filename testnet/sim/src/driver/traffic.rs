@@ -134,18 +134,27 @@ impl<H: Host> Driver<H> {
     fn write(&mut self, from: usize, to: usize, connection: u32, mut frames: Bytes) {
         self.counts.writes += 1;
         self.counts.frame_bytes += frames.len() as u64;
+        let is_faulty = self.faulty.contains_key(&from) || self.faulty.contains_key(&to);
         while !frames.is_empty() {
             let length = match self.options.transport {
-                Transport::Streams => frames.len(),
-                Transport::Datagrams => first_frame(&frames),
+                Transport::Streams if !is_faulty => frames.len(),
+                Transport::Streams | Transport::Datagrams => first_frame(&frames),
             };
             let content = frames.split_to(length);
             self.nodes[from].traffic.frames_sent += wire_bytes(length);
+            let arriving = if is_faulty {
+                self.mistreat(from, to, content)
+            } else {
+                Some((content, Duration::ZERO))
+            };
+            let Some((content, delay)) = arriving else {
+                continue;
+            };
             let packet = self.packets.put(Packet {
                 bytes: Vec::new(),
                 content: Content::Frames(content),
             });
-            self.transmit(from, to, connection, packet);
+            self.transmit_late(from, to, connection, packet, delay);
         }
     }
 
@@ -174,6 +183,17 @@ impl<H: Host> Driver<H> {
     }
 
     pub(super) fn transmit(&mut self, from: usize, to: usize, connection: u32, packet: PacketKey) {
+        self.transmit_late(from, to, connection, packet, Duration::ZERO);
+    }
+
+    fn transmit_late(
+        &mut self,
+        from: usize,
+        to: usize,
+        connection: u32,
+        packet: PacketKey,
+        delay: Duration,
+    ) {
         let Packet { bytes, content } = self.packets.get(packet);
         let bytes = match content {
             Content::Message(_) | Content::Encoded if connection == NO_CONNECTION => {
@@ -206,7 +226,7 @@ impl<H: Host> Driver<H> {
                     self.packets.discard(packet);
                 }
             }
-            Fate::Deliver(at) => self.schedule(at, arrival(packet)),
+            Fate::Deliver(at) => self.schedule(at + delay, arrival(packet)),
             Fate::Twice(first, second) => {
                 let again = self.packets.duplicate(packet);
                 self.schedule(first, arrival(packet));
@@ -312,8 +332,8 @@ impl<H: Host> Driver<H> {
     /// may disagree for longer than the grace period for frames.
     fn on_refused(&mut self, to: usize, from: NodeId) {
         self.counts.refused += 1;
-        if self.options.transport == Transport::Streams {
-            let sender = self.index_of(from).unwrap_or(to);
+        let sender = self.index_of(from).unwrap_or(to);
+        if self.options.transport == Transport::Streams && !self.faulty.contains_key(&sender) {
             self.defect(
                 sender,
                 "a peer's frames are lawful",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use opus_chaos::Misconduct;
 use opus_core::Time;
 
 /// The nodes of the source and the standby. All others are relays.
@@ -19,6 +20,7 @@ pub(super) struct Life {
     pub(super) up_mbit: f64,
     pub(super) started: Time,
     pub(super) death: Option<Death>,
+    pub(super) misconduct: Option<Misconduct>,
 }
 
 /// The end of a node.
@@ -48,6 +50,8 @@ pub(super) struct Segment {
 pub(super) struct Audience {
     pub(super) lives: Vec<Life>,
     pub(super) segments: Vec<Segment>,
+    /// Deliveries of frames that no sender has sent.
+    pub(super) forged: u64,
 }
 
 impl Segment {
@@ -95,11 +99,13 @@ impl Segment {
 }
 
 impl Audience {
-    /// The relays that are owed `segment`: they have started up, and live until it is late.
+    /// The honest relays that are owed `segment`: they have started up, and live until it is late.
     pub(super) fn owed(&self, segment: &Segment, within: Duration) -> impl Iterator<Item = usize> {
         let due = segment.due;
         let is_owed = move |life: &Life| {
-            life.started + STARTUP <= due && life.death.is_none_or(|it| it.at > due + within)
+            life.misconduct.is_none()
+                && life.started + STARTUP <= due
+                && life.death.is_none_or(|it| it.at > due + within)
         };
         let relays = self.lives.iter().enumerate().skip(SENDERS);
         relays.filter_map(move |(node, life)| is_owed(life).then_some(node))

@@ -62,6 +62,12 @@ pub struct LiveOutcome {
     pub late_pairs: BTreeMap<&'static str, usize>,
     /// The largest late branches of each cause.
     pub late_branches: Vec<LateBranch>,
+    /// Forged frames that programs received, in the whole run.
+    pub forged_delivered: u64,
+    /// Forged frames that the living nodes discarded, in the whole run.
+    pub forged_discarded: u64,
+    /// Penalties against honest nodes, in the whole run.
+    pub penalties: u64,
     /// Violations of the machines' contract.
     pub defects: Vec<String>,
 }
@@ -88,6 +94,7 @@ impl LiveOutcome {
         Self {
             deaths: audience.lives.iter().filter_map(|life| life.death).count(),
             pairs: count,
+            forged_delivered: audience.forged,
             in_time: share(delays.partition_point(|&delay| delay <= within)),
             never: share(count - delays.len()),
             delay_ms: percentiles(&delays),

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use opus_apps::{AppRef, SignedApp, Spec, overlay_of, owner_of};
+use opus_chaos::Misconduct;
 use opus_core::{Contact, Input, Machine, OverlayId, Rng, Seed, Time};
 use opus_net::{Network, Parameters, Topology, TransitStub};
-use opus_relay::Delivery;
+use opus_relay::{Delivery, FrameKeys};
 use opus_site::{AppState, AttachOptions, Command, Event, Role};
 use opus_stack::{MachineCommand, NodeEvent, OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
@@ -19,7 +20,7 @@ use super::{
     uplink::wire_bytes,
 };
 use crate::{
-    driver::{Driver, DriverOptions, Snapshot, id_of},
+    driver::{Driver, DriverOptions, Snapshot, id_of, misconduct::JUMP},
     kind::ScenarioError,
     programs::{NETWORK, RETRY},
 };
@@ -57,6 +58,7 @@ enum Action {
 
 /// A run in progress.
 struct Run<'a> {
+    scenario: &'a Scenario,
     world: &'a World,
     seed: Seed,
     driver: Driver<LimitedNode>,
@@ -81,7 +83,7 @@ struct Run<'a> {
 
 /// Runs a valid scenario with one seed.
 pub(super) fn run(scenario: &Scenario, seed: u64) -> Result<LiveOutcome, ScenarioError> {
-    let mut run = Run::new(scenario, Seed::new(seed))?;
+    let mut run = Run::new(scenario, &scenario.app_spec(seed)?, Seed::new(seed))?;
     while let Some((&(at, _), _)) = run.agenda.first_key_value() {
         if run.step(at) {
             continue;
@@ -96,8 +98,8 @@ pub(super) fn run(scenario: &Scenario, seed: u64) -> Result<LiveOutcome, Scenari
 
 impl<'a> Run<'a> {
     /// Starts the senders, deploys the application and schedules all actions.
-    fn new(scenario: &'a Scenario, seed: Seed) -> Result<Self, ScenarioError> {
-        let (world, spec) = (&scenario.world, scenario.app_spec()?);
+    fn new(scenario: &'a Scenario, spec: &Spec, seed: Seed) -> Result<Self, ScenarioError> {
+        let world = &scenario.world;
         let deaths = fault_times(
             world,
             world.deaths_per_min,
@@ -111,6 +113,7 @@ impl<'a> Run<'a> {
         let driver = Driver::new(network, options);
         let secret = seed.derive("owner", 0).bytes();
         let mut run = Self {
+            scenario,
             world,
             seed,
             baseline: (driver.traffic(), 0),
@@ -131,7 +134,7 @@ impl<'a> Run<'a> {
             departed: BTreeMap::new(),
         };
         run.start(Duration::ZERO);
-        run.deploy(&spec, &secret)?;
+        run.deploy(spec, &secret)?;
         run.start(RETRY);
         let mut rng = seed.derive("joins", 0).rng();
         for _ in 0..world.relays {
@@ -139,11 +142,13 @@ impl<'a> Run<'a> {
             run.schedule(at, Action::StartRelay);
         }
         run.schedule(at_s(world.measured_s), Action::BeginMeasurement);
-        for due in (world.stream_s..world.duration_s).step_by(world.segment_s as usize) {
-            run.schedule(
-                at_s(if world.is_file { world.stream_s } else { due }),
-                Action::Encode,
-            );
+        let (first, period) = (
+            at_s(world.stream_s),
+            Duration::from_secs_f64(world.segment_s),
+        );
+        let times = (0..).map(|number| first + period * number);
+        for due in times.take_while(|&due| due < at_s(world.duration_s)) {
+            run.schedule(if world.is_file { first } else { due }, Action::Encode);
         }
         for (at, silent) in deaths.into_iter().zip([true, false].into_iter().cycle()) {
             run.schedule(at, Action::Replace { silent });
@@ -205,7 +210,9 @@ impl<'a> Run<'a> {
 
     fn on_delivery(&mut self, node: usize, delivery: &Delivery) {
         let (now, count) = (self.driver.now(), self.frames_per_segment());
-        if let Some(&[low, high, index]) = delivery.data.first_chunk() {
+        if delivery.seq & JUMP != 0 || delivery.data.get(3).is_some_and(|&it| it != 0) {
+            self.audience.forged += 1;
+        } else if let Some(&[low, high, index]) = delivery.data.first_chunk() {
             let number = usize::from(u16::from_le_bytes([low, high]));
             self.audience.segments[number].on_frame(now, node, index, count);
         }
@@ -263,8 +270,15 @@ impl<'a> Run<'a> {
         let (node, now) = (self.audience.lives.len(), self.driver.now());
         let seed = self.seed.derive("node", node as u64);
         let mut rng = seed.derive("home", 0).rng();
+        let relay = node.checked_sub(SENDERS);
+        let misconduct = relay.and_then(|it| self.scenario.misconduct(it));
         let up_mbit = if node < SENDERS {
             self.world.source_up_mbit
+        } else if misconduct.is_some() {
+            let rng = seed.derive("misconduct", 0).rng();
+            self.driver
+                .misbehave(node, misconduct, |it| it.node.relay(), rng);
+            1_000.0
         } else {
             rng.random_range(self.world.up_mbit.0..=self.world.up_mbit.1)
         };
@@ -273,6 +287,7 @@ impl<'a> Run<'a> {
         }
         let mut config = OverlayConfig::default();
         config.site.secret = seed.derive("secret", 0).bytes();
+        config.relay.keys = FrameKeys::simulated(id_of(node));
         let host = OverlayNode::new(config, Contact::bare(id_of(node)), &seed, 0);
         let host = LimitedNode::new(host, bytes_of(up_mbit), self.world.limits_known, now);
         self.driver.start(node, host);
@@ -280,6 +295,7 @@ impl<'a> Run<'a> {
             up_mbit,
             started: now,
             death: None,
+            misconduct,
         });
         self.schedule(now + delay, Action::Attach(node));
     }
@@ -312,14 +328,29 @@ impl<'a> Run<'a> {
             site(node).is_some_and(|site| site.state(self.overlay) == AppState::Rooted)
         };
         let segment = Segment::new(now, (0..SENDERS).find(is_root), parents);
+        self.complain(&segment);
         self.audience.segments.push(segment);
         if self.world.is_file {
             self.publish_file();
         } else if self.driver.is_running(self.sender) {
             self.publish(self.audience.segments.len() - 1);
         } else {
-            let overdue = Duration::from_secs(self.world.segment_s.into()) / 4 + OVERDUE;
+            let overdue = Duration::from_secs_f64(self.world.segment_s) / 4 + OVERDUE;
             self.schedule(now + overdue, Action::TakeOver);
+        }
+    }
+
+    /// Lets each relay that complains accuse its parent.
+    fn complain(&mut self, segment: &Segment) {
+        for (node, life) in self.audience.lives.iter().enumerate() {
+            if let (Some(Misconduct::Complains), Some(parent)) =
+                (life.misconduct, segment.parents[node])
+            {
+                let (overlay, peer) = (self.overlay, id_of(parent));
+                let accusation = opus_overlay::Command::Forged { overlay, peer };
+                self.driver
+                    .command(node, MachineCommand::Overlay(accusation));
+            }
         }
     }
 
@@ -361,7 +392,7 @@ impl<'a> Run<'a> {
     /// Sends a segment, and returns whether the node took it. Each frame starts with the segment's
     /// number and its own index.
     fn publish(&mut self, number: usize) -> bool {
-        let number = u16::try_from(number).expect("a run has at most 3,600 segments");
+        let number = u16::try_from(number).expect("a run has at most 36,000 segments");
         let bytes = self.segment_bytes();
         let frame = |(offset, index): (usize, u8)| {
             let mut payload = [&number.to_le_bytes()[..], &[index]].concat();
@@ -384,7 +415,7 @@ impl<'a> Run<'a> {
     }
 
     fn segment_bytes(&self) -> usize {
-        bytes_of(self.world.stream_mbit) as usize * self.world.segment_s as usize
+        bytes_of(self.world.stream_mbit * self.world.segment_s) as usize
     }
 
     fn frames_per_segment(&self) -> usize {
@@ -412,9 +443,12 @@ impl<'a> Run<'a> {
         let segments = self.audience.segments.iter().filter(|it| it.due >= since);
         let stream_bytes = segments.count().max(1) * self.segment_bytes();
         let control = self.driver.traffic().usage(&self.baseline.0, self.living());
+        let relays = self.driver.hosts().map(|(_, host)| host.node.relay());
         let defects = self.driver.defects().iter();
         LiveOutcome {
             nodes: world.relays,
+            forged_discarded: relays.map(|it| it.forged(self.overlay)).sum(),
+            penalties: self.driver.counts().penalties,
             virtual_s: self.end().since(Time::ZERO).as_secs(),
             events: self.driver.trace.events(),
             trace_hash: self.driver.trace.hash(),

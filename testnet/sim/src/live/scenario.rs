@@ -1,6 +1,7 @@
 //! The TOML format of scenarios with `kind = "live"`.
 
 use opus_apps::Spec;
+use opus_chaos::Misconduct;
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,22 @@ pub struct Scenario {
     /// The failure of the source's node, if any.
     #[serde(default)]
     pub source_loss: Option<SourceLoss>,
+    /// The faulty relays. The first relay to start is of the first kind.
+    #[serde(default)]
+    pub faulty: Vec<Faulty>,
+    /// Replacements for keys of `spec`. A run takes the one at its seed, modulo their number.
+    #[serde(default)]
+    pub variant: Vec<toml::Table>,
+}
+
+/// Relays that claim 1 Gbit/s and misbehave from their start. No segment is owed to them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Faulty {
+    /// Their misconduct. One that complains also accuses each of its parents of forgery.
+    pub kind: Misconduct,
+    /// Their share of the relays.
+    pub percent: u8,
 }
 
 /// Relays, uplinks and the stream. Times are seconds since the start.
@@ -42,7 +59,7 @@ pub struct World {
     /// Payload rate of the stream, Mbit/s.
     pub stream_mbit: f64,
     /// Duration of a segment in seconds.
-    pub segment_s: u32,
+    pub segment_s: f64,
     /// Whether all segments are due at the start of the stream, as the parts of a file.
     #[serde(default)]
     pub is_file: bool,
@@ -78,10 +95,14 @@ impl ScenarioKind for Scenario {
     type Outcome = LiveOutcome;
 
     const KIND: &str = "live";
-    const INVARIANTS: &[&str] = &["defects"];
+    const INVARIANTS: &[&str] = &["defects", "forged_delivered"];
 
     fn check(&self) -> Result<(), ScenarioError> {
-        let has_standby = self.app_spec()?.has_many_senders();
+        let mut has_standby = true;
+        for seed in 0..=self.variant.len() as u64 {
+            has_standby &= self.app_spec(seed)?.has_many_senders();
+        }
+        within("faulty.percent", self.faulty_slots().count(), 0..=50)?;
         let world = &self.world;
         within("world.relays", world.relays, 1..=10_000)?;
         let (up_min, up_max) = world.up_mbit;
@@ -89,8 +110,9 @@ impl ScenarioKind for Scenario {
         within("world.up_mbit", up_max, up_min..=1e4)?;
         within("world.source_up_mbit", world.source_up_mbit, 0.5..=1e4)?;
         within("world.stream_mbit", world.stream_mbit, 0.5..=1e4)?;
-        let segment_mbit = f64::from(world.segment_s) * world.stream_mbit;
-        within("world.segment_s * stream_mbit", segment_mbit, 1.0..=100.0)?;
+        within("world.segment_s", world.segment_s, 0.1..=200.0)?;
+        let segment_mbit = world.segment_s * world.stream_mbit;
+        within("world.segment_s * stream_mbit", segment_mbit, 0.0..=100.0)?;
         within("world.within_s", world.within_s, 0.001..=8.0)?;
         within("world.deaths_per_min", world.deaths_per_min, 0.0..=1.0)?;
         within(
@@ -128,8 +150,24 @@ impl ScenarioKind for Scenario {
 }
 
 impl Scenario {
-    /// Parses the table `spec`.
-    pub(super) fn app_spec(&self) -> Result<Spec, ScenarioError> {
-        Spec::from_toml(&self.spec.to_string()).map_err(|error| ScenarioError::new("spec", error))
+    /// Parses the table `spec`, with the variant of `seed`.
+    pub(super) fn app_spec(&self, seed: u64) -> Result<Spec, ScenarioError> {
+        let mut spec = self.spec.clone();
+        if let Some(index) = seed.checked_rem(self.variant.len() as u64) {
+            spec.extend(self.variant[usize::try_from(index).unwrap_or(0)].clone());
+        }
+        Spec::from_toml(&spec.to_string()).map_err(|error| ScenarioError::new("spec", error))
+    }
+
+    /// The misconduct of the relay with this number. A stride of 61 spreads the faulty ones evenly.
+    pub(super) fn misconduct(&self, relay: usize) -> Option<Misconduct> {
+        self.faulty_slots().nth(relay * 61 % 100)
+    }
+
+    /// One entry for each faulty relay among a hundred.
+    fn faulty_slots(&self) -> impl Iterator<Item = Misconduct> {
+        self.faulty
+            .iter()
+            .flat_map(|it| std::iter::repeat_n(it.kind, it.percent.into()))
     }
 }

@@ -93,6 +93,7 @@ impl ActiveFaults {
                 };
                 network.lend(node, limited);
             }
+            Disturbance::Faulty(conduct) => network.misbehave(node, Some(conduct)),
             Disturbance::Renumber => unreachable!("the plan does not enable it"),
         }
     }
@@ -122,6 +123,7 @@ impl ActiveFaults {
                     network.start(node);
                 }
             }
+            Disturbance::Faulty(_) => network.misbehave(node, None),
             Disturbance::Pause => network.record(Observation::Up(node)),
             Disturbance::Leave(app) => programs.end_receiver(network, app, node, true),
             Disturbance::CarryNothing | Disturbance::Limit { .. } => {

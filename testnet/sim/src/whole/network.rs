@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use opus_apps::{AppKind, AppRef, Component, SignedApp, Spec, overlay_of, owner_of};
-use opus_chaos::{App, DEADLINE, Observation, Plan};
+use opus_apps::{AppKind, AppRef, Component, Delivery, SignedApp, Spec, overlay_of, owner_of};
+use opus_chaos::{App, DEADLINE, Misconduct, Observation, Plan};
 use opus_core::{Contact, OverlayId, Seed, Time};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Shape};
@@ -100,6 +100,7 @@ impl<'a> WholeNetwork<'a> {
         let helpers = self.driver.kept(node).map(id_of).map(Contact::bare);
         let mut config = self.config.clone();
         config.overlays.site.secret = seed.derive("secret", 0).bytes();
+        config.overlays.relay.keys = opus_relay::FrameKeys::simulated(id_of(node));
         config.surroundings = Surroundings {
             bootstrap: vec![id_of(0)],
             has_other_addresses: boots > 1,
@@ -150,6 +151,10 @@ impl<'a> WholeNetwork<'a> {
         spec.sla.deadline_ms = u32::try_from(DEADLINE.as_millis()).expect("it is short");
         spec.sla.knob_milli = Some(1_500 + 500 * (self.serial % 3));
         spec.add_default_delivery();
+        if self.plan.is_signed {
+            let default = Delivery::default_for(spec.class());
+            spec.delivery.get_or_insert(default).signed = true;
+        }
         if app == App::Service {
             // Only a service with a program has a demand for slots.
             spec.components = vec![Component::Wasm([1; 32])];
@@ -188,6 +193,11 @@ impl<'a> WholeNetwork<'a> {
         self.driver.mutate(node, |host, now| {
             host.wired(now, |wiring, machines| wiring.lend(machines, lending));
         });
+    }
+
+    pub(super) fn misbehave(&mut self, node: usize, conduct: Option<Misconduct>) {
+        let rng = self.seed.derive("misconduct", node as u64).rng();
+        self.driver.misbehave(node, conduct, Node::relay, rng);
     }
 
     /// Lowers the rate of all links from `node`.

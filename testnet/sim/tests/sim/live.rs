@@ -62,3 +62,15 @@ fn rejects_values_out_of_range() {
     let error = error::<Scenario>("live-relays", "segment_s = 2", "segment_s = 0");
     assert!(error.starts_with("world.segment_s"), "{error}");
 }
+
+#[test]
+fn forged_frames_reach_programs_only_without_signatures() {
+    for is_signed in [true, false] {
+        let mut scenario = full::<Scenario>("trust-forged").settings;
+        scenario.spec["delivery"]["signed"] = is_signed.into();
+        scenario.world.relays = 30;
+        scenario.world.duration_s = 45;
+        let outcome = outcome(&scenario, 0);
+        assert_eq!(outcome.forged_delivered == 0, is_signed, "{outcome:#?}");
+    }
+}
