@@ -12,6 +12,7 @@ use opus_core::{Contact, NodeId, Time};
 use rand::seq::IndexedRandom;
 
 use crate::{
+    Shape,
     ctx::Ctx,
     tree::Opening,
     wire::{Body, BranchShape, Gossip, Invitation, Purpose},
@@ -108,6 +109,7 @@ impl Shaping {
             .as_ref()
             .filter(|_| is_due && cx.tree.is_rooted(cx.local))
             && let Some(opening) = cx.tree.opening()
+            && (opening.strength_min <= Shape::STRENGTH_MIN || !cx.tree.is_wary(cx.local.now))
         {
             self.invite(cx, branch, opening);
         }
@@ -138,6 +140,7 @@ impl Shaping {
             && Some(host.id) != cx.tree.parent_id()
             && host.id != cx.local.id
             && !cx.tree.avoids(cx.local.now, host.id)
+            && !cx.tree.is_wary(cx.local.now)
             && !cx.local.rtts.unreachable(cx.local.now, host.id);
         if !is_wanted {
             if admit(&mut self.forwarded, cx.local.now, FORWARDS_MAX) {
@@ -207,7 +210,7 @@ impl Shaping {
 
     fn publish_standing(&self, cx: &mut Ctx<'_>, is_busy: bool, host: Option<NodeId>) {
         let has_climbs = self.rested_at.since(cx.local.now) < CLIMB_INTERVAL * (CLIMBS_MAX - 1);
-        let is_free = !is_busy && self.host.is_none();
+        let is_free = !is_busy && self.host.is_none() && !cx.tree.is_wary(cx.local.now);
         let may_climb = has_climbs && is_free && cx.tree.explores() && !is_helper(cx);
         let seems_unreachable = !self.has_had_child && cx.local.now < self.doubted_until;
         cx.tree.set_standing(may_climb, seems_unreachable, host);

@@ -34,6 +34,8 @@ const STEADY_REPORTS: u8 = 5;
 const EVIDENCE_FOR: Duration = Duration::from_secs(3);
 /// A member that is starved this soon after it left a parent suspects its own line.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
+/// Relapses in a row that cause no wait, if the parent is their likely cause.
+const EXCUSES_MAX: u8 = 4;
 /// First and longest wait before such a member leaves again.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
@@ -58,6 +60,7 @@ pub(crate) struct Starvation {
     left_at: Option<Time>,
     /// Parents in a row that starved it, not counting the first.
     relapses: u32,
+    excuses: u8,
     leaves_from: Time,
 }
 
@@ -129,7 +132,7 @@ impl Starvation {
             self.is_parent_behind = !misses_less && !is_ahead;
         }
         if is_near && misses_less {
-            self.starve(now);
+            self.starve(cx);
         }
         if is_ahead {
             let lag = if is_near {
@@ -165,11 +168,12 @@ impl Starvation {
         let is_starved = judge(cx, &mut self.near, patience, rate, self.deadline)
             | judge(cx, &mut self.far, patience.max(PATIENCE_LONG), rate, None);
         if is_starved {
-            self.starve(now);
+            self.starve(cx);
         }
 
         if now.since(self.starved_until.max(self.attached_at)) > RELAPSE_WITHIN {
             self.relapses = 0;
+            self.excuses = 0;
         }
         let silence = now.since(self.progressed_at);
         let expects_frames = self.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
@@ -179,8 +183,10 @@ impl Starvation {
         } else {
             ASK_INTERVAL.max(silence / 2)
         };
+        let has_just_left =
+            !cx.tree.feed().is_bulk() && self.left_at.is_some_and(|at| now.since(at) <= ASKS_FOR);
         let has_doubts = self.has_evidence(now)
-            || (self.far.is_some() && silence >= SILENCE)
+            || ((self.far.is_some() || has_just_left) && silence >= SILENCE)
             || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
             || (expects_frames
                 && cx.tree.is_shaped()
@@ -201,7 +207,8 @@ impl Starvation {
             .is_some_and(|(_, last)| now.since(last) < EVIDENCE_FOR)
     }
 
-    fn starve(&mut self, now: Time) {
+    fn starve(&mut self, cx: &Ctx<'_>) {
+        let now = cx.local.now;
         let first = self.evidence.filter(|_| self.has_evidence(now));
         let first = first.map_or(now, |(first, _)| first);
         self.evidence = Some((first, now));
@@ -209,8 +216,15 @@ impl Starvation {
         if self.is_parent_behind && now.since(first) < PATIENCE_LONG {
             return;
         }
-        let left_at = self.left_at.take();
-        if left_at.is_some_and(|at| now.since(at) <= RELAPSE_WITHIN) {
+        let is_relapse = self
+            .left_at
+            .take()
+            .is_some_and(|at| now.since(at) <= RELAPSE_WITHIN);
+        // A weak line of its own would still pass some frames.
+        let is_cut_off = now.since(self.progressed_at) >= PATIENCE && !cx.tree.feed().is_bulk();
+        if is_relapse && is_cut_off && self.excuses < EXCUSES_MAX {
+            self.excuses += 1;
+        } else if is_relapse {
             let pause = BACKOFF.0 * (1 << self.relapses.min(8));
             self.leaves_from = now + pause.min(BACKOFF.1);
             self.relapses += 1;

@@ -253,7 +253,9 @@ impl Timed {
         for &target in targets {
             let eager = self.eager.as_ref();
             let is_pruned = eager.is_some_and(|eager| eager.is_pruned_by(ctx.now, target));
-            let is_served = self.served.has(ctx.now, target, copy.epoch);
+            let is_served = self.served.has(ctx.now, target, copy.epoch)
+// A path through other nodes may lead through a forger.
+&& (!ctx.policy.is_signed || self.route.as_ref().is_some_and(|it| it.is_outbound(target)));
             if Some(target) == copy.from || is_served || is_pruned {
                 continue;
             }

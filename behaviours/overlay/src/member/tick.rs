@@ -139,7 +139,8 @@ impl Member {
 
     /// Takes one step towards a better parent, unless a switch or a search is in progress.
     pub(super) fn improve(&mut self, local: &mut Local) {
-        if self.is_busy() {
+        let stays = self.tree.is_wary(local.now) && !self.tree.violates();
+        if self.is_busy() || stays {
             return;
         }
         let cx = &mut Ctx::new(local, &mut self.tree);

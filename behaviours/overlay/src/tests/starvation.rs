@@ -173,9 +173,7 @@ fn members_keep_their_parents_when_the_source_pauses() {
 fn member_with_a_weak_line_of_its_own_backs_off() {
     let mut world = settled(5);
     let mut stream = Stream::start(&mut world);
-    let leaf = (1..NODES)
-        .find(|&it| children_of(&world, it).is_empty())
-        .unwrap();
+    let leaf = leaf_of(&world);
     let before = world.status(leaf).unwrap().moves;
     stream.run(&mut world, 60, |_, child| {
         if child == leaf { 5 } else { FRAMES_PER_REPORT }
@@ -188,4 +186,39 @@ fn member_with_a_weak_line_of_its_own_backs_off() {
         "{}",
         status.moves - before
     );
+}
+
+fn leaf_of(world: &World) -> usize {
+    (1..NODES)
+        .find(|&it| children_of(world, it).is_empty())
+        .unwrap()
+}
+
+#[test]
+fn member_leaves_a_forger_and_then_follows_no_invitation() {
+    let mut world = settled(5);
+    let leaf = leaf_of(&world);
+    let forger = world.parents()[&leaf].unwrap();
+    let (overlay, peer) = (OVERLAY, id(forger));
+    world.command(leaf, Command::Forged { overlay, peer });
+    world.run_secs(1);
+    assert_ne!(world.parents()[&leaf], Some(forger));
+    assert!(avoids(&world, leaf, forger, AvoidReason::Forged));
+    world.run_secs(20);
+    let parent = world.parents()[&leaf];
+    set_strength(&mut world, leaf, 2_000);
+    world.run_secs(60);
+    assert_eq!(world.parents()[&leaf], parent);
+}
+
+#[test]
+fn member_without_any_frames_tries_several_parents_before_it_waits() {
+    let mut world = settled(5);
+    let mut stream = Stream::start(&mut world);
+    let leaf = leaf_of(&world);
+    stream.run(&mut world, 10, |_, child| {
+        FRAMES_PER_REPORT * u64::from(child != leaf)
+    });
+    let avoided = world.net.machine(id(leaf)).starvation(OVERLAY).avoided;
+    assert!((3..=5).contains(&avoided.len()), "{avoided:?}");
 }

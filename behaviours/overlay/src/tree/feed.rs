@@ -16,6 +16,9 @@ const PERIOD_FRAMES: u64 = 8;
 /// A larger step of the sequence numbers is a restart of the source, and no loss.
 const STEP_MAX: u64 = 1 << 20;
 
+/// Mean frame size from which a stream is bulk. Segments and files fill frames of about 64 KiB.
+const BULK_FRAME_BYTES: u64 = 16 << 10;
+
 /// The progress of the flows in one overlay.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
@@ -26,6 +29,7 @@ pub(crate) struct Feed {
     bytes: u64,
     /// Percent of the frames that were missed in the last periods, newest first.
     missed: [u8; 3],
+    is_bulk: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +73,7 @@ impl Feed {
         let missed = in_time.map_or(0, |(end, start)| {
             due.saturating_sub(end.saturating_sub(start))
         });
+        self.is_bulk = progress.bytes.saturating_sub(start.bytes) / due >= BULK_FRAME_BYTES;
         self.missed.rotate_right(1);
         self.missed[0] = u8::try_from(missed * 100 / due).unwrap_or(100);
     }
@@ -88,6 +93,11 @@ impl Feed {
 
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Whether the frames are so large that an honest, slow parent seems to withhold them.
+    pub(crate) const fn is_bulk(&self) -> bool {
+        self.is_bulk
     }
 
     /// The percentage that both of the last two periods have missed. One alone may be an outage.

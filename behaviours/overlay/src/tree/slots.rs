@@ -63,6 +63,14 @@ impl TreeState {
         self.delivery.avoided.add(now, peer, why);
     }
 
+    /// Whether claims have recently proved false here. A *wary* member gives up no working edge for
+    /// a claim, because every false one would interrupt its branch again. Bulk streams need the
+    /// strongest members at the top, so only a forgery counts there.
+    pub(crate) fn is_wary(&self, now: Time) -> bool {
+        self.avoided(now)
+            .any(|it| it.why == AvoidReason::Forged || !self.feed().is_bulk())
+    }
+
     pub(crate) fn has_forged(&self, now: Time, peer: NodeId) -> bool {
         self.avoided(now)
             .any(|it| it.peer == peer && it.why == AvoidReason::Forged)
