@@ -124,7 +124,9 @@ pub enum Misconduct {
     Alters,
     /// It raises their sequence number by 2^32, and renews their tag.
     Jumps,
-    /// It loses a third of the frames that it receives, and blames its parents.
+    /// It loses a third of the frames that it receives, as behind a weak downlink.
+    Misses,
+    /// It falsely accuses its parent.
     Complains,
 }
 
@@ -228,8 +230,8 @@ pub(crate) fn draw_shrinks(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
 
 /// Draws a fifth of the nodes as faulty members.
 pub(crate) fn draw_faulty(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    use Misconduct::{Alters, Complains, Delays, Jumps, Weak, Withholds};
-    let kinds = [Weak, Withholds, Delays, Alters, Jumps, Complains];
+    use Misconduct::{Alters, Complains, Delays, Jumps, Misses, Weak, Withholds};
+    let kinds = [Weak, Withholds, Delays, Alters, Jumps, Misses, Complains];
     let mut nodes: Vec<usize> = (0..plan.nodes.len()).collect();
     nodes.retain(|&node| !plan.sends(node) && rng.random_ratio(1, 5));
     draw_additional(plan, nodes, rng, |rng| {

@@ -54,7 +54,7 @@ impl<H: Host> Driver<H> {
         let mut header = Header::read(&frame[4..]).expect("relays write valid headers");
         let is_data = header.kind == FrameKind::Data;
         if let Some(receiver) = self.faulty.get_mut(&to).filter(|_| is_data)
-            && receiver.conduct == Some(Misconduct::Complains)
+            && receiver.conduct == Some(Misconduct::Misses)
             && receiver.rng.random_ratio(1, 3)
         {
             return None;
@@ -69,7 +69,7 @@ impl<H: Host> Driver<H> {
             Some(Misconduct::Delays) => return Some((frame, DELAY)),
             Some(Misconduct::Withholds) => return None,
             Some(Misconduct::Weak) if sender.rng.random_ratio(1, 3) => return None,
-            Some(Misconduct::Weak | Misconduct::Complains) | None => {
+            Some(Misconduct::Weak | Misconduct::Misses | Misconduct::Complains) | None => {
                 return Some((frame, Duration::ZERO));
             }
         }

@@ -271,13 +271,16 @@ impl<'a> Run<'a> {
         let seed = self.seed.derive("node", node as u64);
         let mut rng = seed.derive("home", 0).rng();
         let relay = node.checked_sub(SENDERS);
-        let misconduct = relay.and_then(|it| self.scenario.misconduct(it));
-        let up_mbit = if node < SENDERS {
-            self.world.source_up_mbit
-        } else if misconduct.is_some() {
+        let fault = relay.and_then(|it| self.scenario.fault_of(it));
+        let misconduct = fault.map(|it| it.kind);
+        if misconduct.is_some() {
             let rng = seed.derive("misconduct", 0).rng();
             self.driver
                 .misbehave(node, misconduct, |it| it.node.relay(), rng);
+        }
+        let up_mbit = if node < SENDERS {
+            self.world.source_up_mbit
+        } else if fault.is_some_and(|it| it.boasts) {
             1_000.0
         } else {
             rng.random_range(self.world.up_mbit.0..=self.world.up_mbit.1)
@@ -499,7 +502,7 @@ fn at_s(seconds: u32) -> Time {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a scenario's rates are between 0.5 and 10,000 Mbit/s"
+    reason = "a scenario's rates are positive and at most 10,000 Mbit/s"
 )]
 fn bytes_of(mbit: f64) -> u32 {
     (mbit * 125_000.0) as u32

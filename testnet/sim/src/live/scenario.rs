@@ -34,14 +34,17 @@ pub struct Scenario {
     pub variant: Vec<toml::Table>,
 }
 
-/// Relays that claim 1 Gbit/s and misbehave from their start. No segment is owed to them.
+/// Relays that misbehave from their start. No segment is owed to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Faulty {
-    /// Their misconduct. One that complains also accuses each of its parents of forgery.
+    /// Their misconduct.
     pub kind: Misconduct,
     /// Their share of the relays.
     pub percent: u8,
+    /// Whether they claim 1 Gbit/s, which attracts children.
+    #[serde(default)]
+    pub boasts: bool,
 }
 
 /// Relays, uplinks and the stream. Times are seconds since the start.
@@ -159,15 +162,15 @@ impl Scenario {
         Spec::from_toml(&spec.to_string()).map_err(|error| ScenarioError::new("spec", error))
     }
 
-    /// The misconduct of the relay with this number. A stride of 61 spreads the faulty ones evenly.
-    pub(super) fn misconduct(&self, relay: usize) -> Option<Misconduct> {
+    /// The table of the relay with this number. A stride of 61 spreads the faulty ones evenly.
+    pub(super) fn fault_of(&self, relay: usize) -> Option<Faulty> {
         self.faulty_slots().nth(relay * 61 % 100)
     }
 
     /// One entry for each faulty relay among a hundred.
-    fn faulty_slots(&self) -> impl Iterator<Item = Misconduct> {
+    fn faulty_slots(&self) -> impl Iterator<Item = Faulty> {
         self.faulty
             .iter()
-            .flat_map(|it| std::iter::repeat_n(it.kind, it.percent.into()))
+            .flat_map(|it| std::iter::repeat_n(*it, it.percent.into()))
     }
 }

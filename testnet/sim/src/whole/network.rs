@@ -198,6 +198,14 @@ impl<'a> WholeNetwork<'a> {
     pub(super) fn misbehave(&mut self, node: usize, conduct: Option<Misconduct>) {
         let rng = self.seed.derive("misconduct", node as u64).rng();
         self.driver.misbehave(node, conduct, Node::relay, rng);
+        for overlay in self.overlays {
+            let parent = self.active(node).and_then(|it| it.site().edges(overlay)?.0);
+            if let (Some(Misconduct::Complains), Some(peer)) = (conduct, parent) {
+                let accusation = opus_overlay::Command::Forged { overlay, peer };
+                self.driver
+                    .command(node, MachineCommand::Overlay(accusation));
+            }
+        }
     }
 
     /// Lowers the rate of all links from `node`.
