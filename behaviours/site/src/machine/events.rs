@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use opus_apps::PeerName;
 use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 use opus_probe::{Frames, outage::Acks};
@@ -112,7 +113,7 @@ impl Site {
         }
         self.ctx.overlay(opus_overlay::Command::Retire(peer));
         if count > 0 {
-            let msg = format!("{peer:?} is dead; overlays affected: {count}");
+            let msg = format!("{} is dead; overlays affected: {count}", PeerName(peer));
             self.ctx.log("info", "member", msg);
         }
     }
@@ -258,7 +259,7 @@ impl Site {
                 }
             }
             opus_relay::Event::SlowBranch { overlay, child } => {
-                let what = format!("no longer waits for the branch of {child:?}");
+                let what = format!("no longer waits for the branch of {}", PeerName(*child));
                 self.log_overlay(*overlay, "warn", &what);
             }
             &opus_relay::Event::Liveness {
@@ -366,7 +367,7 @@ impl Site {
                 helper,
                 why,
             } => {
-                let what = format!("was refused help by {helper:?}: {why}");
+                let what = format!("was refused help by {}: {why}", PeerName(helper));
                 self.log_overlay(overlay, "info", &what);
             }
         }
