@@ -1,6 +1,8 @@
 //! Joining an overlay, admitting others as its root, and leaving it.
 
-use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, Permit, Spec};
+use std::time::Duration;
+
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Permit, Spec};
 use opus_core::{Contact, NodeId, Time};
 use opus_overlay::{Command, Rate};
 use opus_relay::program_id;
@@ -22,6 +24,8 @@ use crate::{
 
 /// Unanswered joins after which a sender suspects that the root is dead, and starts a claim.
 const UNANSWERED_MAX: u32 = 2;
+/// Minimum interval between warnings about refused releases, which retry ten times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The contents of a [`Message::Join`].
 #[derive(Debug)]
@@ -186,7 +190,7 @@ impl Membership {
         if let Some(programs) = join.programs.as_mut().filter(|_| role == Role::Sink) {
             programs.senders.clear();
         }
-        self.check_release(ctx, &join)?;
+        self.check_release(ctx, now, &join)?;
         let spec = ctx.directory.spec(self.overlay);
         let is_unicast = spec.is_some_and(|spec| spec.kind == AppKind::Unicast);
         let is_current = join.programs.is_some();
@@ -249,7 +253,12 @@ impl Membership {
     }
 
     /// Refuses a node whose release cannot carry the application. It can decode no better reason.
-    fn check_release(&self, ctx: &mut Ctx, join: &JoinRequest) -> Result<(), JoinRefusal> {
+    fn check_release(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        join: &JoinRequest,
+    ) -> Result<(), JoinRefusal> {
         let (spec, programs) = (ctx.directory.spec(self.overlay), join.programs.as_ref());
         let lacks = if spec.is_some_and(Spec::is_signed) && !programs.is_some_and(|it| it.verifies)
         {
@@ -259,9 +268,12 @@ impl Membership {
         } else {
             return Ok(());
         };
-        let node = join.contact.id;
-        let what = format!("refuses {node:?}, whose release lacks {lacks}; update that node");
-        self.log(ctx, "warn", &what);
+        if self.root.next_warning <= now {
+            self.root.next_warning = now + WARNING_INTERVAL;
+            let node = PeerName(join.contact.id);
+            let what = format!("refuses {node}, whose release lacks {lacks}; update that node");
+            self.log(ctx, "warn", &what);
+        }
         Err(JoinRefusal::Full)
     }
 
