@@ -62,6 +62,11 @@ impl Feed {
         state.at = now;
         let (start, since) = state.period;
         let due = progress.top.wrapping_sub(start.top);
+        let frame_bytes = match progress.in_time {
+            Some(frames) => progress.bytes.checked_div(frames),
+            None => progress.bytes.saturating_sub(start.bytes).checked_div(due),
+        };
+        self.is_bulk = frame_bytes.map_or(self.is_bulk, |it| it >= BULK_FRAME_BYTES);
         if now.since(since) < PERIOD || due < PERIOD_FRAMES {
             return;
         }
@@ -73,7 +78,6 @@ impl Feed {
         let missed = in_time.map_or(0, |(end, start)| {
             due.saturating_sub(end.saturating_sub(start))
         });
-        self.is_bulk = progress.bytes.saturating_sub(start.bytes) / due >= BULK_FRAME_BYTES;
         self.missed.rotate_right(1);
         self.missed[0] = u8::try_from(missed * 100 / due).unwrap_or(100);
     }
