@@ -51,6 +51,8 @@ const FORWARDS_MAX: u8 = 20;
 /// messages. Overflow: the next heartbeat carries the change.
 const REPORTS_MAX: u8 = 20;
 
+/// Largest tree that the root interrupts for a stronger child while small frames flow.
+const SWAP_MEMBERS_MAX: u32 = 32;
 /// Edges that an invitation may cross: up and down a deep tree.
 const HOPS_MAX: u8 = 16;
 
@@ -109,7 +111,7 @@ impl Shaping {
             .as_ref()
             .filter(|_| is_due && cx.tree.is_rooted(cx.local))
             && let Some(opening) = cx.tree.opening()
-            && (opening.strength_min <= Shape::STRENGTH_MIN || !cx.tree.is_wary(cx.local.now))
+            && (opening.strength_min <= Shape::STRENGTH_MIN || may_displace(cx))
         {
             self.invite(cx, branch, opening);
         }
@@ -323,6 +325,12 @@ fn strongest(invitation: &Invitation, depth: u8, climbers: &[u16]) -> Option<u16
 
 const fn is_near(strength: u16, best: u16) -> bool {
     strength >= best - best / TOLERANCE_DIVISOR
+}
+
+/// Whether a claim of more strength is worth the risk of replacing a fit child.
+fn may_displace(cx: &Ctx<'_>) -> bool {
+    let risks_many = cx.tree.is_root(cx.local) && cx.tree.branch_size() > SWAP_MEMBERS_MAX;
+    !cx.tree.is_wary(cx.local.now) && (!risks_many || cx.tree.feed().is_bulk())
 }
 
 fn is_upper(cx: &Ctx<'_>) -> bool {

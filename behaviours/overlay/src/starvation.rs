@@ -183,8 +183,8 @@ impl Starvation {
         } else {
             ASK_INTERVAL.max(silence / 2)
         };
-        let has_just_left =
-            !cx.tree.feed().is_bulk() && self.left_at.is_some_and(|at| now.since(at) <= ASKS_FOR);
+        let has_just_left = (self.excuses > 0 || !cx.tree.feed().is_bulk())
+            && self.left_at.is_some_and(|at| now.since(at) <= ASKS_FOR);
         let has_doubts = self.has_evidence(now)
             || ((self.far.is_some() || has_just_left) && silence >= SILENCE)
             || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
@@ -221,7 +221,9 @@ impl Starvation {
             .take()
             .is_some_and(|at| now.since(at) <= RELAPSE_WITHIN);
         // A weak line of its own would still pass some frames.
-        let is_cut_off = now.since(self.progressed_at) >= PATIENCE && !cx.tree.feed().is_bulk();
+        let feed = cx.tree.feed();
+        let is_cut_off =
+            feed.bytes() == 0 || (now.since(self.progressed_at) >= PATIENCE && !feed.is_bulk());
         if is_relapse && is_cut_off && self.excuses < EXCUSES_MAX {
             self.excuses += 1;
         } else if is_relapse {

@@ -29,7 +29,8 @@ pub(crate) struct Feed {
     bytes: u64,
     /// Percent of the frames that were missed in the last periods, newest first.
     missed: [u8; 3],
-    is_bulk: bool,
+    /// Mean payload of a frame; `None` before the first one.
+    frame_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -66,7 +67,7 @@ impl Feed {
             Some(frames) => progress.bytes.checked_div(frames),
             None => progress.bytes.saturating_sub(start.bytes).checked_div(due),
         };
-        self.is_bulk = frame_bytes.map_or(self.is_bulk, |it| it >= BULK_FRAME_BYTES);
+        self.frame_bytes = frame_bytes.or(self.frame_bytes);
         if now.since(since) < PERIOD || due < PERIOD_FRAMES {
             return;
         }
@@ -99,9 +100,9 @@ impl Feed {
         self.bytes
     }
 
-    /// Whether the frames are so large that an honest, slow parent seems to withhold them.
-    pub(crate) const fn is_bulk(&self) -> bool {
-        self.is_bulk
+    /// Whether the frames may be so large that an honest, slow parent seems to withhold them.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.frame_bytes.is_none_or(|it| it >= BULK_FRAME_BYTES)
     }
 
     /// The percentage that both of the last two periods have missed. One alone may be an outage.
