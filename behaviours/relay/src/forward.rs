@@ -423,9 +423,7 @@ impl Forward {
                 Timer::Sweep => self.on_sweep(now),
                 Timer::Line => self.on_line_timer(now),
                 Timer::Signing(slot) => {
-                    self.with_slot(now, slot, |it, ctx| {
-                        ctx.out.emit(Event::WindowOpen { overlay: it.id });
-                    });
+                    self.with_slot(now, slot, |it, ctx| it.on_signing_timer(ctx));
                 }
                 Timer::Silence(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_silence(ctx, at));

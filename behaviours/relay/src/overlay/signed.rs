@@ -69,6 +69,11 @@ impl OpenOverlay {
         Err(SendError::Blocked)
     }
 
+    /// Wakes the senders that wait for the rate limit.
+    pub(crate) fn on_signing_timer(&self, ctx: &mut Ctx<'_>) {
+        ctx.out.emit(Event::WindowOpen { overlay: self.id });
+    }
+
     /// Verifies a data frame of the open flow `at`, unless that will discard it as a repeat.
     ///
     /// Errors: the result of a frame that must not reach the flow.
