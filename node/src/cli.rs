@@ -14,6 +14,7 @@ mod command;
 mod components;
 mod configure;
 mod connect;
+mod create;
 mod deploy;
 mod dicast;
 mod doctor;
@@ -27,7 +28,9 @@ mod join;
 mod keys;
 mod limit;
 mod market;
+mod members;
 mod name;
+mod network_key;
 mod output;
 mod overlays;
 mod owner;
@@ -45,6 +48,7 @@ mod slowed;
 mod sources;
 mod status;
 mod subscribe;
+mod ticket;
 mod tune;
 mod usage;
 
@@ -61,7 +65,7 @@ use self::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::daemon::{flush_log, write_stderr};
+use crate::daemon::{StartedBy, flush_log, write_stderr};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -101,9 +105,12 @@ pub fn main() -> ExitCode {
 fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     let global = &cli.global;
     match &cli.command {
-        Command::Run(args) => run::run(global, args),
+        Command::Run(args) => run::run(global, args, StartedBy::Run),
+        Command::Create(args) => create::create(global, args),
         Command::Join(args) => invite::join(global, args),
         Command::Invite(args) => blocking(invite::invite(global, args, output)),
+        Command::Members => blocking(members::members(global, output)),
+        Command::Expel(args) => blocking(members::expel(global, args, output)),
         Command::Limit(args) => blocking(limit::limit(global, args, output)),
         Command::Reload => blocking(limit::reload(global, output)),
         Command::Config(args) => configure::config(global, args, output),

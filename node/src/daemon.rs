@@ -6,6 +6,7 @@
 //! anchors are saved. A second signal ends the process at once. After `kill -9` at any moment, the
 //! next start reads all files.
 
+mod admission;
 mod anchors;
 mod clock;
 mod error;
@@ -35,7 +36,8 @@ use opus_runtime::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{anchors::Anchors, error::system, files::Files};
+pub(crate) use self::admission::StartedBy;
+use self::{admission::Entrance, anchors::Anchors, error::system, files::Files};
 use crate::{runner::Runner, systemd::Notifier};
 
 #[cfg(any(test, feature = "testing"))]
@@ -50,22 +52,23 @@ pub use self::{
 /// `run_kept` runs a kept `share` or `forward`.
 pub(crate) async fn run(
     settings: Settings,
+    started_by: StartedBy,
     log: Option<Arc<dyn LogControl>>,
     run_kept: fn(&KeptRun),
 ) -> Result<ExitCode, RunError> {
     // First: a client that finds the socket may send a signal.
     let mut signals = Signals::new()?;
     opus_transport::task::PanicWatch::start().include_threads();
-    let hangups = settings
-        .reload_on_hangup()
-        .map_err(system("listen to signals"))?;
+    let hangups = settings.reload_on_hangup();
+    let hangups = hangups.map_err(system("listen to signals"))?;
     let config = settings.current();
     let dir = StateDir::open(&config.data_dir)?;
     let bound = socket::bind(&config)?;
     let mut files = Files::open(&dir, &config)?;
     settings.record_socket(&dir);
-    let (identity, anchors) = (files.identity.clone(), files.anchors.saved());
-    let (runtime, handle) = parts::build(&config, &identity, files.boots, anchors)?;
+    let identity = files.identity.clone();
+    let mut entrance = Entrance::open(&dir, &config, &identity, started_by).await?;
+    let (runtime, handle) = parts::build(&config, &files, entrance.gatekeeper.clone())?;
     files.hand_over(&dir, &handle).await;
     let runner = Runner::new(handle.clone(), settings.clone(), dir.clone());
     let specs = Specs::open(&dir, &config.network, &handle).await;
@@ -95,6 +98,7 @@ pub(crate) async fn run(
             return Err(RunError::Ended(why.unwrap_or_else(|| "no handle left".to_owned())));
         }
         () = files.keep(&dir, &settings, &handle) => None,
+        () = entrance.follow(&handle) => None,
         () = parts::follow(&settings, &handle) => None,
         () = clock::follow(&handle, since_1970) => None,
     };
@@ -106,10 +110,8 @@ pub(crate) async fn run(
     let drained = async {
         // Components that remain after the limit end with the node.
         let components = tokio::time::timeout(limit, components);
-        let ((), _) = tokio::join!(
-            drain(&handle, &server, &mut files.anchors, limit),
-            components
-        );
+        let overlays = drain(&handle, &server, &mut files.anchors, limit);
+        let ((), _) = tokio::join!(overlays, components);
         files.uplink.save(&handle).await;
         tokio::join!(specs.flush(&handle), files.close(), limiter.close());
     };
@@ -123,7 +125,7 @@ pub(crate) async fn run(
     acceptor.abort();
     // The task removes the socket when it ends.
     drop(acceptor.await);
-    stop_loop(node).await
+    entrance.result().and(stop_loop(node).await)
 }
 
 /// Ends the event loop. Errors: it had panicked, during the drain or as the cause of it.

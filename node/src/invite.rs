@@ -20,15 +20,20 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use data_encoding::BASE32_NOPAD;
+use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use libp2p::{Multiaddr, pnet::PreSharedKey};
 use opus_config::keys::{self, Key};
+use opus_core::NodeId;
+use opus_member::Ticket;
 
 pub use self::{code::CodeError, proposal::Proposal};
 pub use opus_config::JOINED_FILE;
 
 /// The file next to [`JOINED_FILE`] that holds the key of a private network.
 pub const KEY_FILE: &str = "joined.psk";
+
+/// The file next to [`JOINED_FILE`] that holds the inviter and the secret of a ticket, in hex.
+pub const TICKET_FILE: &str = "joined.ticket";
 
 /// Maximum addresses in an invitation.
 pub const ADDRESSES_MAX: usize = 3;
@@ -44,6 +49,10 @@ pub struct Invite {
     pub authority: Option<[u8; 32]>,
     /// Whether the network needs a key.
     pub access: Access,
+    /// The public key of a closed network.
+    pub network_key: Option<[u8; 32]>,
+    /// The ticket for that network. Its inviter has the first address.
+    pub ticket: Option<Ticket>,
     /// Proposed settings; at most one for each key.
     pub proposals: Vec<Proposal>,
 }
@@ -66,6 +75,8 @@ pub struct Stored {
     pub config: PathBuf,
     /// [`KEY_FILE`], mode 0600, if the invitation has a key.
     pub key: Option<PathBuf>,
+    /// [`TICKET_FILE`], mode 0600, if the network is closed.
+    pub ticket: Option<PathBuf>,
     /// [`KEY_FILE`], if it held the key of an earlier invitation and the new network is open.
     pub removed_key: Option<PathBuf>,
 }
@@ -84,18 +95,21 @@ impl Invite {
     /// The keys and values that the invitation sets, if its files are in `dir`.
     pub fn settings(&self, dir: &Path) -> Vec<(Key, toml::Value)> {
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        let mut settings = vec![
-            (keys::NETWORK.key, self.network.as_str().into()),
-            (keys::BOOTSTRAP.key, addresses.into()),
-        ];
-        if let Some(authority) = &self.authority {
-            let text = BASE32_NOPAD.encode(authority).to_lowercase();
-            settings.push((keys::MARKET_AUTHORITY.key, text.into()));
+        let mut settings = vec![(keys::NETWORK.key, self.network.as_str().into())];
+        if !addresses.is_empty() {
+            settings.push((keys::BOOTSTRAP.key, addresses.into()));
+        }
+        for (key, public) in [
+            (keys::MARKET_AUTHORITY.key, self.authority),
+            (keys::NETWORK_KEY.key, self.network_key),
+        ] {
+            settings.extend(public.map(|it| (key, BASE32_NOPAD.encode(&it).to_lowercase().into())));
         }
         if let Access::Key(_) = self.access {
-            let file = dir.join(KEY_FILE);
-            let file = path::absolute(&file).unwrap_or(file);
-            settings.push((keys::PSK_FILE.key, file.to_string_lossy().as_ref().into()));
+            settings.push((keys::PSK_FILE.key, path_setting(dir.join(KEY_FILE))));
+        }
+        if self.ticket.is_some() {
+            settings.push((keys::TICKET_FILE.key, path_setting(dir.join(TICKET_FILE))));
         }
         settings.extend(
             self.proposals
@@ -130,6 +144,11 @@ impl Invite {
             }
             Access::Open | Access::Private => None,
         };
+        let ticket = self.ticket.map(|it| {
+            let text = HEXLOWER.encode(&[&it.inviter.0[..], &it.secret].concat());
+            replace(dir, TICKET_FILE, &text, 0o600)
+        });
+        let ticket = ticket.transpose()?;
         let config = replace(dir, JOINED_FILE, &self.to_toml(dir), 0o644)?;
         // A private network keeps the file: the invitation may be a second one, without the key.
         let path = dir.join(KEY_FILE);
@@ -140,6 +159,7 @@ impl Invite {
         Ok(Stored {
             config,
             key,
+            ticket,
             removed_key,
         })
     }
@@ -160,6 +180,48 @@ impl fmt::Debug for Access {
             Self::Key(_) => "Key(..)",
         })
     }
+}
+
+/// The files of the current invitation, for the case that the next one is refused.
+pub(crate) struct Backup([(&'static str, Option<String>); 3]);
+
+impl Backup {
+    pub(crate) fn of(dir: &Path) -> Self {
+        let names = [KEY_FILE, TICKET_FILE, JOINED_FILE];
+        Self(names.map(|name| (name, fs::read_to_string(dir.join(name)).ok())))
+    }
+
+    pub(crate) fn restore(self, dir: &Path) -> Result<(), StoreError> {
+        for (name, text) in self.0 {
+            let path = dir.join(name);
+            if let Some(text) = text {
+                let mode = if name == JOINED_FILE { 0o644 } else { 0o600 };
+                replace(dir, name, &text, mode)?;
+            } else if path.exists() {
+                fs::remove_file(&path).map_err(|error| StoreError { path, error })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads a [`TICKET_FILE`]. Errors: it is unreadable, or has another format.
+pub(crate) fn read_ticket(path: &Path) -> io::Result<Ticket> {
+    let bytes = HEXLOWER
+        .decode(fs::read(path)?.trim_ascii())
+        .map_err(io::Error::other)?;
+    let (inviter, secret) = bytes
+        .split_first_chunk()
+        .ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Ticket {
+        inviter: NodeId(*inviter),
+        secret: secret.try_into().map_err(|_| io::ErrorKind::InvalidData)?,
+    })
+}
+
+fn path_setting(file: PathBuf) -> toml::Value {
+    let file = path::absolute(&file).unwrap_or(file);
+    file.to_string_lossy().as_ref().into()
 }
 
 fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<PathBuf, StoreError> {

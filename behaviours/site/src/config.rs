@@ -13,6 +13,8 @@ pub struct Config {
     /// Maximum number of known applications. Overflow: a retired one is evicted, or else the new
     /// one is refused.
     pub apps_max: usize,
+    /// The charter of a closed network. It spreads like an application, but has a place of its own.
+    pub charter: Option<opus_apps::AppRef>,
     /// Maximum number of local attachments. Overflow: refused.
     pub attachments_max: usize,
     /// Maximum number of overlays that this node is a member of. Overflow: the attachment is
@@ -102,6 +104,7 @@ impl Default for Config {
             network: "main".to_owned(),
             secret: [0; 32],
             apps_max: 1_024,
+            charter: None,
             attachments_max: 1_024,
             overlays_max: 64,
             routes_max: 256,

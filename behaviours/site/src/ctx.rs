@@ -99,7 +99,7 @@ impl Ctx {
             me,
             position: None,
             draining: false,
-            directory: Directory::new(&config.network, config.apps_max),
+            directory: Directory::new(&config.network, config.apps_max, config.charter.clone()),
             attachments: Attachments::new(config.attachments_max),
             policy: Lending::default(),
             line: None,

@@ -16,6 +16,7 @@ pub mod logs;
 pub mod market;
 pub mod members;
 pub mod names;
+pub mod network;
 pub mod node;
 pub mod overlay;
 pub mod replicas;

@@ -238,6 +238,10 @@ pub enum AddedMethod {
     ShareStop,
     /// `tunnel.permit`
     TunnelPermit,
+    /// `network.show`
+    NetworkShow,
+    /// `network.update`
+    NetworkUpdate,
 }
 
 impl AddedMethod {
@@ -253,6 +257,8 @@ impl AddedMethod {
         Self::ShareList,
         Self::ShareStop,
         Self::TunnelPermit,
+        Self::NetworkShow,
+        Self::NetworkUpdate,
     ];
 
     /// Returns the name used on the wire.
@@ -268,6 +274,8 @@ impl AddedMethod {
             Self::ShareList => "share.list",
             Self::ShareStop => "share.stop",
             Self::TunnelPermit => "tunnel.permit",
+            Self::NetworkShow => "network.show",
+            Self::NetworkUpdate => "network.update",
         }
     }
 
@@ -281,7 +289,12 @@ impl AddedMethod {
     pub fn role(self) -> Role {
         match self {
             Self::NameList | Self::TunnelForward | Self::ShareList => Role::App,
-            Self::NameSet | Self::NameForget | Self::ShareKeep | Self::ShareStop => Role::Admin,
+            Self::NameSet
+            | Self::NameForget
+            | Self::ShareKeep
+            | Self::ShareStop
+            | Self::NetworkShow
+            | Self::NetworkUpdate => Role::Admin,
             Self::TunnelOpen | Self::RouteList | Self::TunnelPermit => Role::Component,
         }
     }

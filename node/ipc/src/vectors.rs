@@ -85,6 +85,8 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::ShareKeep, message::ShareLine>("share.keep"),
     types::<message::Empty, message::Shares>("share.list"),
     types::<message::ShareStop, message::Empty>("share.stop"),
+    types::<message::Empty, message::network::NetworkView>("network.show"),
+    types::<message::network::NetworkUpdate, message::Empty>("network.update"),
     types::<message::NameList, message::Names>("name.list"),
     types::<message::NameSet, message::NameLine>("name.set"),
     types::<message::NameForget, message::Empty>("name.forget"),

@@ -14,6 +14,7 @@ pub const TARGETS: &[Target] = &[
     ("direct_wire", crate::direct::fuzz::records),
     ("kademlia_records", records),
     ("length_prefixes", length_prefixes),
+    ("member_exchange", crate::admission::fuzz::stranger),
     ("tunnel_frames", crate::tunnel::fuzz::frames),
 ];
 

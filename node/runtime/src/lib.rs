@@ -5,6 +5,7 @@
 //! their [`direct`] messages. A [`tunnel`] leads a client to a replica. The other modules hold what
 //! the service reports and stores.
 
+pub mod admission;
 pub mod components;
 pub mod direct;
 #[cfg(any(test, feature = "testing"))]

@@ -48,11 +48,13 @@ pub use self::{
 use self::{
     ctx::RuntimeCtx, handle::LoopRequest, keys::Keys, limits::LimitState, peers::PeerTable,
 };
+use crate::admission::{Gatekeeper, exchange::members_only};
 
 mod addresses;
 mod attachments;
 mod availability;
 mod bootstrap;
+mod charter;
 mod ctx;
 mod datagrams;
 mod directory;
@@ -104,6 +106,8 @@ pub struct Parts {
     pub relay_client: Option<libp2p::relay::client::Behaviour>,
     /// The dial policy, shared with the transport if that enforces it too.
     pub guard: Guard,
+    /// Present in a closed network.
+    pub gatekeeper: Option<Gatekeeper>,
     /// Protocols and limits.
     pub options: NetOptions,
     /// Settings of the machines.
@@ -189,6 +193,10 @@ impl Runtime {
         parts.machines.site.access = opus_site::access::Config { secret, epoch };
         parts.machines.relay.keys = opus_relay::FrameKeys::new(&secret);
         configure_trader(&mut parts.machines, network, secret);
+        if let Some(gatekeeper) = &parts.gatekeeper {
+            parts.machines.site.charter = Some(gatekeeper.read().network().charter());
+            parts.transport = members_only(parts.transport, gatekeeper.clone());
+        }
         let authority = parts.machines.authority;
         let prices = std::mem::take(&mut parts.machines.prices);
         let machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
@@ -214,6 +222,7 @@ impl Runtime {
             parts.boots,
             clock,
             log.clone(),
+            parts.gatekeeper.clone(),
         );
         let ctx = RuntimeCtx {
             me,
@@ -227,6 +236,7 @@ impl Runtime {
             swarm,
             data,
             guard: parts.guard,
+            gatekeeper: parts.gatekeeper,
             datagrams,
             peers: PeerTable::new(),
             hint: Hint::default(),

@@ -14,7 +14,7 @@ use std::{
 use opus_ipc::{
     message::{
         Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role, SHARES_FEATURE, Status,
-        attach::GAPS_FEATURE,
+        attach::GAPS_FEATURE, network::NETWORK_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -50,6 +50,7 @@ mod market;
 mod members;
 mod metrics;
 mod names;
+pub mod network;
 mod node;
 mod outbox;
 mod overlays;
@@ -180,6 +181,7 @@ impl Service for NodeService {
                     FORWARD_FEATURE,
                     SHARES_FEATURE,
                     PRIVATE_FEATURE,
+                    NETWORK_FEATURE,
                 ],
             ]
             .concat()
@@ -306,6 +308,10 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         }
         Extended::ShareStop(params, reply) => {
             reply.end(async { ctx.shares()?.stop(&params.name).await }.await);
+        }
+        Extended::NetworkShow(_, reply) => reply.end(network::show(&ctx.handle)),
+        Extended::NetworkUpdate(params, reply) => {
+            reply.end(network::update(&ctx.handle, params).await);
         }
         request => request.refuse(out_of_order()),
     }

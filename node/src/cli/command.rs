@@ -10,10 +10,12 @@ use super::{
     },
     bridge::BridgeArgs,
     components::ComponentArgs,
+    create::CreateArgs,
     forward::ForwardArgs,
     invite::{InviteArgs, JoinArgs},
     limit::LimitArgs,
     market::MarketArgs,
+    members::ExpelArgs,
     name::NameArgs,
     prices::PricesArgs,
     publish::PublishArgs,
@@ -45,10 +47,16 @@ pub(super) struct Cli {
 pub(super) enum Command {
     /// Run a node in the foreground
     Run(RunArgs),
+    /// Create a closed network, and run its first node
+    Create(CreateArgs),
     /// Join a network with an invitation code, and run a node
     Join(JoinArgs),
     /// Print an invitation code for this node's network
     Invite(InviteArgs),
+    /// List the nodes that this node has admitted, and its open codes
+    Members,
+    /// Remove nodes from a closed network
+    Expel(ExpelArgs),
     /// Show node status
     Status(StatusArgs),
     /// Show or change resource limits

@@ -24,10 +24,15 @@ use super::{
     connect::connect,
     exit::{Exit, Failure},
     join::{self, without_invitations},
+    network_key::require_closed,
     output::{Output, note, warn},
     run,
+    ticket::{self, TicketArgs},
 };
-use crate::invite::{ADDRESSES_MAX, Access, CodeError, Invite, Proposal, addresses};
+use crate::{
+    daemon::StartedBy,
+    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, Proposal, addresses},
+};
 
 /// A node's socket answers shortly before its listeners are up; `invite` waits this often.
 const LISTEN_ATTEMPTS: u32 = 30;
@@ -48,6 +53,8 @@ pub(super) struct InviteArgs {
     /// Use this address instead of the node's own choice; up to three
     #[arg(long, value_name = "MULTIADDR")]
     address: Vec<Multiaddr>,
+    #[command(flatten)]
+    ticket: TicketArgs,
 }
 
 /// Options of `join`.
@@ -81,7 +88,15 @@ pub(super) async fn invite(
         return Err(Failure::usage("a code holds at most three addresses"));
     }
     let client = connect(global).await?;
+    if args.ticket.has_any() {
+        require_closed(&client).await?;
+    }
+    if let Some(id) = &args.ticket.cancel {
+        return args.ticket.end(&client, id, output).await;
+    }
     let config = client.call(&NodeConfig {}).await?;
+    let network_key = config.text(keys::NETWORK_KEY.name).and_then(public_key);
+    let ticket = network_key.map(|_| ticket::draw(&client)).transpose()?;
     let invite = Invite {
         network: client.welcome().network,
         addresses: choose_addresses(&client, &config, &args.address).await?,
@@ -89,19 +104,29 @@ pub(super) async fn invite(
             .text(keys::MARKET_AUTHORITY.name)
             .and_then(public_key),
         access: access(&config, args.with_key)?,
+        network_key,
+        ticket,
         proposals,
     };
     let code = invite.to_code().map_err(Failure::usage)?;
     // The code may hold fewer addresses.
     let invite: Invite = code.parse()?;
-    explain(&invite);
+    if invite.ticket != ticket {
+        return Err(Failure::usage(
+            "the first --address must be this node's, which admits the guests",
+        ));
+    }
     let addresses: Vec<String> = invite.addresses.iter().map(ToString::to_string).collect();
-    let document = json!({
+    let mut document = json!({
         "code": code,
         "network": invite.network,
         "addresses": addresses,
-        "secret": matches!(invite.access, Access::Key(_)),
+        "secret": ticket.is_some() || matches!(invite.access, Access::Key(_)),
     });
+    if let Some(ticket) = &ticket {
+        args.ticket.register(&client, ticket, &mut document).await?;
+    }
+    explain(&invite);
     output.result(&document, |to| writeln!(to, "{code}"))?;
     Ok(Exit::Done)
 }
@@ -110,12 +135,11 @@ pub(super) async fn invite(
 pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let sources = run::prepare(global, &args.run)?;
     let mut invite = parse(&args.code.join(" "))?;
-    let dir = sources.directories.config_dir().ok_or_else(|| {
-        Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
-    })?;
+    let dir = join::config_dir(&sources)?;
     // An error in the other settings must not leave a stored invitation behind.
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
     confirm(&mut invite, args.yes, sources.clone());
+    let backup = Backup::of(&dir);
     let file = join::store(&invite, &dir, &sources)?;
     if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {
         warn(
@@ -124,7 +148,10 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
         );
     }
     warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
-    run::run(global, &args.run).map_err(|mut failure| {
+    run::run(global, &args.run, StartedBy::Join).map_err(|mut failure| {
+        if failure.exit == Exit::Denied && backup.restore(&dir).is_ok() {
+            return failure.help("ask for a new code; your settings are as before");
+        }
         failure.message = format!(
             "{}\n  the invitation stays in {}: remove the cause and start the node with \
              `opus-node run`, or delete that file",
@@ -161,8 +188,10 @@ async fn choose_addresses(
         };
         return Ok(given.iter().map(complete).collect());
     }
+    // In a closed network, only this node can admit the guest.
     let bootstrap = config
         .get(keys::BOOTSTRAP.name)
+        .filter(|_| config.text(keys::NETWORK_KEY.name).is_none())
         .and_then(|it| it.value.as_array());
     let bootstrap = bootstrap.into_iter().flatten();
     let bootstrap: Vec<Multiaddr> = bootstrap
@@ -211,7 +240,11 @@ fn access(config: &ConfigView, with_key: bool) -> Result<Access, Failure> {
 /// Reports whether the code is secret, and where it works.
 fn explain(invite: &Invite) {
     match invite.access {
-        Access::Open => {}
+        Access::Open if invite.ticket.is_some() => {}
+        Access::Open => note(
+            "the network is open: any node that reaches a member can join, even without a code; \
+             `opus-node create` starts a closed one",
+        ),
         Access::Private => note("the network is private: new nodes also need its key (--with-key)"),
         Access::Key(_) => warn("this code is secret: it contains the key of the private network"),
     }

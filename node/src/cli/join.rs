@@ -120,3 +120,10 @@ pub(super) fn without_invitations(mut sources: Sources) -> Sources {
     sources.files.retain(|path| !path.ends_with(JOINED_FILE));
     sources.without_pipe()
 }
+
+/// The directory of `joined.toml`.
+pub(super) fn config_dir(sources: &Sources) -> Result<PathBuf, Failure> {
+    sources.directories.config_dir().ok_or_else(|| {
+        Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
+    })
+}

@@ -13,10 +13,10 @@ use super::{
     output::warn,
     sources::{run_flags, sources},
 };
-use crate::daemon;
+use crate::daemon::{self, RunError, StartedBy};
 
 /// Runs a node until a signal or a client stops it.
-pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
+pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit, Failure> {
     catch_hangups();
     let settings = Settings::load(prepare(global, args)?)?;
     for warning in &settings.merged().warnings {
@@ -33,11 +33,15 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<Exit, Failure> {
     runtime.spawn(log.clone().follow(settings.watch()));
     let ended = runtime.block_on(daemon::run(
         settings,
+        by,
         Some(Arc::new(log)),
         super::shares::run_kept,
     ));
     // A blocked thread must not delay the exit.
     runtime.shutdown_background();
+    if let Err(error @ RunError::Refused(_)) = &ended {
+        return Err(Failure::new(Exit::Denied, error.to_string()));
+    }
     ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     Ok(Exit::Done)
 }
@@ -53,10 +57,13 @@ pub(super) fn prepare(global: &Global, args: &RunArgs) -> Result<Sources, Failur
     sources
 }
 
-/// Gives an error in the command line of `run` or `join` the format of the node's log.
+/// Gives an error in the command line of `run`, `join` or `create` the format of the node's log.
 /// Returns whether that format is JSON.
 pub(super) fn adopt_log_format_of(words: &[String]) -> bool {
-    if !words.iter().any(|word| word == "run" || word == "join") {
+    if !words
+        .iter()
+        .any(|word| matches!(word.as_str(), "run" | "join" | "create"))
+    {
         return false;
     }
     let line = words.join("=").to_lowercase();

@@ -141,8 +141,8 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
             super::join::keep_limits(&old.data_dir, &config.data_dir)?;
         }
         let stored = invite.store(&config_dir)?;
-        if let Some(key) = stored.key {
-            manager.give_to_service(&key)?;
+        for secret in stored.key.iter().chain(&stored.ticket) {
+            manager.give_to_service(secret)?;
         }
         if let Some(key) = stored.removed_key {
             let key = key.display();

@@ -145,6 +145,9 @@ fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()
         writeln!(to, "  listen   {address}")?;
     }
     writeln!(to, "  network  {} ({})", status.network, status.profile)?;
+    if let Some(membership) = status.membership.as_ref().filter(|it| *it != "open") {
+        writeln!(to, "  closed   {membership}")?;
+    }
     if let Some(nodes) = &status.nodes {
         writeln!(to, "  nodes    {}", node_count(nodes))?;
     }

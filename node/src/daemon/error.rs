@@ -31,6 +31,12 @@ pub enum RunError {
     /// A listen address.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    /// The inviter has refused the code of `join`.
+    #[error("the invitation is refused: {0}")]
+    Refused(#[from] opus_member::Refusal),
+    /// The key of `create`.
+    #[error(transparent)]
+    Appoint(#[from] opus_member::AppointError),
     /// The private network key.
     #[error(
         "cannot use {path} as the private network key: {why}; copy the key file of another node, \

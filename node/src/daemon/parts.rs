@@ -3,13 +3,10 @@
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 use libp2p::{identity::Keypair, multiaddr::Protocol, pnet::PreSharedKey};
-use opus_config::{
-    Config, PrivateAddresses, Profile, identity::Identity, settings::Settings,
-    wall_clock::since_1970,
-};
+use opus_config::{Config, PrivateAddresses, Profile, settings::Settings, wall_clock::since_1970};
 use opus_core::Seed;
 use opus_model::money::micro;
-use opus_runtime::{Handle, MachineConfigs, Parts, Runtime, limits};
+use opus_runtime::{Handle, MachineConfigs, Parts, Runtime, admission::Gatekeeper, limits};
 use opus_transport::net::{
     Guard, NetOptions, PublicQuota,
     addr::Policy,
@@ -20,29 +17,28 @@ use opus_transport::net::{
 };
 use rand::{TryRng, rngs::SysRng};
 
-use super::{RunError, error::system, listen};
+use super::{RunError, error::system, files::Files, listen};
 
 /// Neighbours that a node with a narrow uplink dials. Each new connection fills such an uplink for
 /// half a second; its cluster and its overlays give the node further neighbours.
 const MESH_MIN_NARROW: usize = 2;
 
-/// Builds a node that listens, but does not run yet. `anchors`: peers of the last run.
+/// Builds a node that listens, but does not run yet.
 pub(super) fn build(
     config: &Config,
-    identity: &Identity,
-    boots: u32,
-    anchors: &[libp2p::Multiaddr],
+    files: &Files,
+    gatekeeper: Option<Gatekeeper>,
 ) -> Result<(Runtime, Handle), RunError> {
     let mut entropy = [0; 32];
     SysRng
         .try_fill_bytes(&mut entropy)
         .map_err(|error| system("draw random numbers")(std::io::Error::other(error.to_string())))?;
-    let keypair: Keypair = identity.keypair();
+    let keypair: Keypair = files.identity.keypair();
     let psk = config.net.psk_file.as_deref().map(read_psk).transpose()?;
     let reserved = listen::reserve(config)?;
     let mut options = net_options(config);
     options.listen.clone_from(&reserved.addresses);
-    options.known = anchors.to_vec();
+    options.known = files.anchors.saved().to_vec();
     let guard = Guard::new(policy(config), &config.net.bootstrap).with_lists(options.lists.clone());
     limits::set_rates(guard.traffic().meter(), &config.limits);
     if guard.traffic().is_narrow() {
@@ -61,6 +57,7 @@ pub(super) fn build(
         line,
         relay_client,
         guard,
+        gatekeeper,
         options,
         machines: MachineConfigs {
             prices: config.prices.clone(),
@@ -85,7 +82,7 @@ pub(super) fn build(
             },
             ..MachineConfigs::default()
         },
-        boots,
+        boots: files.boots,
         seed: Seed::from_entropy(entropy),
     };
     let started = Runtime::new(parts)?;

@@ -51,7 +51,7 @@ fn rank(address: &Multiaddr, is_own: bool, reach: &str) -> Option<u8> {
     opus_swarm::node_id(&peer_of(address)?)?;
     let ip = ip_of(address);
     let is_link_local = matches!(ip, Some(IpAddr::V6(ip)) if ip.is_unicast_link_local());
-    // A circuit ends with its reservation, and a code does not expire.
+    // A circuit ends with its reservation, and a code lasts longer.
     if is_relayed(address) || is_link_local {
         return None;
     }

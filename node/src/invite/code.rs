@@ -2,9 +2,10 @@
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | flags: 1 authority, 2 private, 4 key; the number of addresses in bits 4 and 5 |
+//! | 1 | flags: 1 authority, 2 private, 4 key, 8 closed; the number of addresses in bits 4 and 5 |
 //! | 1 + n | network name; empty for `main` |
 //! | 32, 32 | authority and key, if flagged |
+//! | 32, 16 | public network key and ticket, if closed |
 //! | 1 + n (+ 32) | each address. Bit 7 of the length: a node id follows, else the last one holds |
 //! | 1 | number of proposals |
 //! | 1 + n | each proposal: four bits each of key and length (15: the length follows), value |
@@ -21,6 +22,7 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_apps::pasted::{self, PasteError, TokenGaps};
 use opus_config::keys::ValueKind;
 use opus_core::NodeId;
+use opus_member::Ticket;
 use opus_transport::net::addr::{peer_of, without_peer};
 
 use super::{ADDRESSES_MAX, Access, Invite, Proposal};
@@ -37,6 +39,7 @@ const DEFAULT_NETWORK: &str = "main";
 const AUTHORITY: u8 = 1;
 const PRIVATE: u8 = 2;
 const KEY: u8 = 4;
+const CLOSED: u8 = 8;
 const NEW_NODE: u8 = 0x80;
 
 const SHORT_FORM: u8 = 120;
@@ -101,6 +104,10 @@ impl Invite {
         let mut bytes = vec![flags, length(network.len())];
         bytes.extend(network.bytes());
         bytes.extend(self.authority.iter().chain(key).flatten());
+        if let Some((network_key, ticket)) = self.network_key.zip(self.ticket) {
+            bytes[0] |= CLOSED;
+            bytes.extend(network_key.iter().chain(&ticket.secret));
+        }
         let mut last = None;
         for address in &self.addresses[..count] {
             let node = peer_of(address).as_ref().and_then(opus_swarm::node_id);
@@ -212,13 +219,18 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
     } else {
         Some(fields.array()?)
     };
-    let access = match flags & 0x0f & !AUTHORITY {
+    let access = match flags & (PRIVATE | KEY) {
         0 => Access::Open,
         PRIVATE => Access::Private,
         both if both == PRIVATE | KEY => Access::Key(fields.array()?),
         _ => return None,
     };
-    let (mut addresses, mut peer) = (Vec::new(), None);
+    let closed = match flags & CLOSED {
+        0 => None,
+        _ => Some((fields.array()?, fields.array()?)),
+    };
+    let mut addresses = Vec::new();
+    let mut peer = None;
     for _ in 0..flags >> 4 {
         let head = fields.byte()?;
         let location = fields.location(head & !NEW_NODE)?;
@@ -245,11 +257,14 @@ fn decode(mut fields: Fields<'_>) -> Option<Invite> {
         proposals.push(proposal);
     }
     let is_complete = (1..=ADDRESSES_MAX).contains(&addresses.len());
+    let inviter = opus_swarm::node_id(&peer_of(addresses.first()?)?)?;
     is_complete.then_some(Invite {
         network,
         addresses,
         authority,
         access,
+        network_key: closed.map(|(key, _)| key),
+        ticket: closed.map(|(_, secret)| Ticket { inviter, secret }),
         proposals,
     })
 }

@@ -21,6 +21,8 @@ fn small() -> Invite {
         addresses: at(1, &["/ip4/11.0.0.1/tcp/4801"]),
         authority: None,
         access: Access::Open,
+        network_key: None,
+        ticket: None,
         proposals: Vec::new(),
     }
 }

@@ -35,6 +35,7 @@ impl Node {
             line: line.map(|line| Box::new(line) as Box<dyn DatagramTransport>),
             relay_client: None,
             guard,
+            gatekeeper: None,
             options: NetOptions {
                 listen,
                 mesh: MeshConfig {

@@ -8,6 +8,7 @@
 mod bench;
 mod cli;
 mod clients;
+mod closed;
 mod complete;
 mod components;
 mod crowd;

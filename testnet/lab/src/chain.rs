@@ -83,6 +83,7 @@ fn build(index: usize, listen: Multiaddr) -> anyhow::Result<(Runtime, Handle)> {
         ..NetOptions::isolated()
     };
     Ok(Runtime::new(Parts {
+        gatekeeper: None,
         keypair,
         transport,
         line: None,

@@ -26,6 +26,18 @@ pub struct LabConfig {
     pub connections_max: u32,
     /// Whether the nodes run Kademlia, as servers.
     pub kademlia: bool,
+    /// Closes the network.
+    pub closed: Option<ClosedLab>,
+}
+
+/// A closed network, in which all nodes have the same ticket and also dial its inviter.
+#[derive(Clone, Debug)]
+pub struct ClosedLab {
+    pub network: opus_member::ClosedNetwork,
+    /// The secret of the ticket. Its inviter is node 0.
+    pub secret: [u8; 16],
+    /// Holds each node's state.
+    pub dir: std::path::PathBuf,
 }
 
 /// An error from starting a lab. No nodes are left running.
@@ -63,6 +75,7 @@ impl LabConfig {
             machines: MachineConfigs::default(),
             connections_max: 200,
             kademlia: false,
+            closed: None,
         }
     }
 

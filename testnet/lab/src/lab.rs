@@ -10,11 +10,14 @@ use std::{
 
 use futures::future::join;
 use libp2p::{Multiaddr, core::transport::MemoryTransport, identity::Keypair, multiaddr::Protocol};
+use opus_config::state::{StateDir, StateError};
 use opus_core::{NodeId, Seed};
 use opus_ipc::serve::{About, Roles, Server};
+use opus_member::{Admission, Ticket};
 use opus_net::Network;
 use opus_runtime::{
     Core, Handle, Parts, Runtime,
+    admission::Gatekeeper,
     service::{NodeService, ProcessInfo},
     tunnel,
 };
@@ -58,6 +61,7 @@ impl Drop for Lab {
 #[derive(Debug)]
 struct Slot {
     keypair: Keypair,
+    secret: [u8; 32],
     id: NodeId,
     boots: u32,
     /// The specs that a killed node knew, which a daemon keeps in its data directory.
@@ -111,6 +115,9 @@ impl Lab {
     fn launch(&mut self, node: usize) -> Result<(), LabError> {
         let failed = |reason: String| LabError::Node { node, reason };
         let options = self.options(node);
+        let gatekeeper = self
+            .gatekeeper(node)
+            .map_err(|error| failed(error.to_string()))?;
         let slot = &mut self.nodes[node];
         let emulated = EmulatedTransport::new(MemoryTransport::default(), node, self.wires.clone());
         let transport = transport::secure(emulated, &slot.keypair)
@@ -124,6 +131,7 @@ impl Lab {
             line: Some(Box::new(EmulatedLine::new(node, self.wires.clone()))),
             relay_client: None,
             guard: Guard::new(Policy::Any, &[]),
+            gatekeeper,
             options,
             machines,
             boots: slot.boots,
@@ -157,12 +165,30 @@ impl Lab {
         Ok(())
     }
 
+    fn gatekeeper(&self, node: usize) -> Result<Option<Gatekeeper>, StateError> {
+        let Some(closed) = &self.config.closed else {
+            return Ok(None);
+        };
+        let ticket = Ticket {
+            inviter: self.id(0),
+            secret: closed.secret,
+        };
+        let admission = Admission::new(
+            closed.network.clone(),
+            self.nodes[node].secret,
+            Some(ticket),
+        );
+        let dir = StateDir::open(&closed.dir.join(node.to_string()))?;
+        Ok(Some(Gatekeeper::open(&dir, admission)?.0))
+    }
+
     fn options(&self, node: usize) -> NetOptions {
         let mut rng = self.config.seed.derive("bootstrap", node as u64).rng();
         let count = self.config.bootstraps.min(self.nodes.len() - 1);
         let others = index::sample(&mut rng, self.nodes.len() - 1, count).into_iter();
         let bootstrap = others
             .map(|other| if other >= node { other + 1 } else { other })
+            .chain(self.config.closed.as_ref().map(|_| 0))
             .map(|other| self.full_address(other))
             .collect();
         NetOptions {
@@ -306,6 +332,7 @@ impl Slot {
         let id = id.ok_or(LabError::Node { node, reason })?;
         Ok(Self {
             keypair,
+            secret,
             id,
             boots: 1,
             stored: Vec::new(),

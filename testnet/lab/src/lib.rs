@@ -22,7 +22,7 @@ mod tree;
 
 pub use crate::{
     bytes::{Counted, LabBytes},
-    config::{LabConfig, LabError},
+    config::{ClosedLab, LabConfig, LabError},
     emulated::{EmulatedStream, EmulatedTransport, OnLinks, Wires},
     lab::Lab,
     live::{run_live, run_paused},

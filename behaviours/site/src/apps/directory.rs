@@ -25,6 +25,8 @@ const CANDIDATES_MAX: usize = 8;
 pub(crate) struct Directory {
     network: String,
     apps: BoundedMap<OverlayId, KnownApp>,
+    /// Never evicted, and not listed.
+    charter: Option<AppRef>,
     names: Names,
     evicted: Evicted,
     /// Counts the changes of [`Directory::local`].
@@ -80,10 +82,11 @@ pub(crate) enum Rejected {
 }
 
 impl Directory {
-    pub(crate) fn new(network: &str, apps_max: usize) -> Self {
+    pub(crate) fn new(network: &str, apps_max: usize, charter: Option<AppRef>) -> Self {
         Self {
             network: network.to_owned(),
-            apps: BoundedMap::new(apps_max),
+            apps: BoundedMap::new(apps_max + usize::from(charter.is_some())),
+            charter,
             names: Names::default(),
             evicted: Evicted::default(),
             revision: 0,
@@ -188,6 +191,7 @@ impl Directory {
     fn contender<'a>(&self, app: &'a App, local: Option<Claim>, is_running: bool) -> Contender<'a> {
         let pinned = self.names.is_pinned(&app.app).then_some(Claim::Requested);
         let claim = match (app.spec.retired, local.max(pinned)) {
+            _ if self.is_charter(app) => Claim::Reserved,
             (true, None) => Claim::Retired,
             // Its name must go on reporting the retirement, but active applications come first.
             (true, Some(_)) => Claim::Running,
@@ -372,7 +376,11 @@ impl Directory {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &KnownApp> {
-        self.apps.values()
+        self.apps.values().filter(|it| !self.is_charter(&it.app))
+    }
+
+    fn is_charter(&self, app: &App) -> bool {
+        self.charter.as_ref() == Some(&app.app)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -193,6 +193,8 @@ fn net(merged: &MergedConfig) -> Result<NetConfig, ConfigError> {
         listen_is_default: is_default(merged, &keys::LISTEN),
         ping_port: merged.of(&keys::PING).then(|| merged.of(&keys::PING_PORT)),
         psk_file: merged.get(&keys::PSK_FILE),
+        network_key: merged.get(&keys::NETWORK_KEY),
+        ticket_file: merged.get(&keys::TICKET_FILE),
         bootstrap: merged.of(&keys::BOOTSTRAP),
         mdns: merged.of(&keys::MDNS),
         kademlia: merged.of(&keys::KADEMLIA),

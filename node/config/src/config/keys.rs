@@ -93,6 +93,10 @@ keys! {
         "never connect to these peers and address blocks";
     PSK_FILE: PathBuf = plain("psk_file", Path),
         "key of a private network, from `id new --psk`; turns QUIC off";
+    NETWORK_KEY: [u8; 32] = custom("network_key", PublicKey, |it| public_key(it.as_str()?)),
+        "public key of a closed network; `create` and `join` set it";
+    TICKET_FILE: PathBuf = plain("ticket_file", Path),
+        "secret of the code with which this node joins a closed network; `join` sets it";
     DRAIN_MS: u64 = plain("drain_ms", Count(0, 3_600_000)).or("30000"),
         "longest time for a drain, milliseconds";
     CARRY: Carry = custom("carry", Choice(&Carry::NAMES), |it| Carry::parse(it.as_str()?))

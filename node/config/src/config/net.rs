@@ -18,6 +18,10 @@ pub struct NetConfig {
     pub ping_port: Option<u16>,
     /// A 32-byte private network key in libp2p's key file format; QUIC is off then.
     pub psk_file: Option<PathBuf>,
+    /// The public key of a closed network.
+    pub network_key: Option<[u8; 32]>,
+    /// The ticket for that network. The node removes the file once it is a member.
+    pub ticket_file: Option<PathBuf>,
     /// Addresses to dial first, with or without a final `/p2p/ID`.
     pub bootstrap: Vec<Multiaddr>,
     /// Whether to discover nodes in the local network.

@@ -9,7 +9,9 @@ use crate::{
     message::{
         Code, Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine,
         NameList, NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
-        TunnelOpen, TunnelOpened, TunnelPermit, frame::Named,
+        TunnelOpen, TunnelOpened, TunnelPermit,
+        frame::Named,
+        network::{NetworkUpdate, NetworkView},
     },
     method::AddedMethod,
     tunnel::{Transport, Tunnel},
@@ -57,6 +59,17 @@ impl Client {
             name: name.to_owned(),
         };
         let Empty {} = self.call_added(AddedMethod::ShareStop, &params).await?;
+        Ok(())
+    }
+
+    /// Returns the members and codes of a closed network. For admins.
+    pub async fn network(&self) -> Result<NetworkView, CallError> {
+        self.call_added(AddedMethod::NetworkShow, &Empty {}).await
+    }
+
+    /// Changes the charter or the codes of a closed network. For admins.
+    pub async fn update_network(&self, params: &NetworkUpdate) -> Result<(), CallError> {
+        let Empty {} = self.call_added(AddedMethod::NetworkUpdate, params).await?;
         Ok(())
     }
 

@@ -117,6 +117,9 @@ pub struct Status {
     /// The active limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<NodeLimits>,
+    /// `open`, or in a closed network `joining`, `member` or `expelled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<String>,
     /// The estimate of the line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<super::UplinkStatus>,

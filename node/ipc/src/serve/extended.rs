@@ -11,6 +11,7 @@ use crate::{
         NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
         ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine, ShareStop,
         Shares, TunnelForward, TunnelOpen, TunnelPermit,
+        network::{NetworkUpdate, NetworkView},
     },
     method::{AddedMethod, Method},
 };
@@ -57,6 +58,10 @@ pub enum Extended {
     TunnelPermit(TunnelPermit, Reply<Empty>),
     /// `tunnel.open` with a permit
     TunnelOpenWith(TunnelOpen, Vec<u8>, TunnelReply),
+    /// `network.show`
+    NetworkShow(Empty, Reply<NetworkView>),
+    /// `network.update`
+    NetworkUpdate(NetworkUpdate, Reply<Empty>),
 }
 
 impl Extended {
@@ -79,6 +84,8 @@ impl Extended {
             Self::ShareKeep(..) => AddedMethod::ShareKeep.name(),
             Self::ShareList(..) => AddedMethod::ShareList.name(),
             Self::ShareStop(..) => AddedMethod::ShareStop.name(),
+            Self::NetworkShow(..) => AddedMethod::NetworkShow.name(),
+            Self::NetworkUpdate(..) => AddedMethod::NetworkUpdate.name(),
         }
     }
 
@@ -98,6 +105,8 @@ impl Extended {
             | Self::ShareKeep(..)
             | Self::ShareList(..)
             | Self::ShareStop(..)
+            | Self::NetworkShow(..)
+            | Self::NetworkUpdate(..)
             | Self::NameList(..)
             | Self::NameForget(..) => None,
         }
@@ -114,7 +123,9 @@ impl Extended {
             Self::ShareList(_, reply) => reply.err(fault),
             Self::NameForget(_, reply)
             | Self::ShareStop(_, reply)
-            | Self::TunnelPermit(_, reply) => reply.err(fault),
+            | Self::TunnelPermit(_, reply)
+            | Self::NetworkUpdate(_, reply) => reply.err(fault),
+            Self::NetworkShow(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
             Self::TunnelOpen(_, reply)
@@ -151,6 +162,8 @@ impl Extended {
             | Self::ShareKeep(..)
             | Self::ShareList(..)
             | Self::ShareStop(..)
+            | Self::NetworkShow(..)
+            | Self::NetworkUpdate(..)
             | Self::NameList(..)
             | Self::NameSet(..)
             | Self::NameForget(..)
@@ -198,6 +211,12 @@ impl Extended {
             AddedMethod::ShareKeep => Self::ShareKeep(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::ShareList => Self::ShareList(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::ShareStop => Self::ShareStop(Body::read(params)?, Reply::new(ticket())),
+            AddedMethod::NetworkShow => {
+                Self::NetworkShow(Body::read(params)?, Reply::new(ticket()))
+            }
+            AddedMethod::NetworkUpdate => {
+                Self::NetworkUpdate(Body::read(params)?, Reply::new(ticket()))
+            }
             AddedMethod::TunnelOpen => {
                 let open = Body::read(params)?;
                 match TunnelPermit::read(params)?.permit {

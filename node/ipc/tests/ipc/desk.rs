@@ -67,6 +67,7 @@ pub(crate) fn status() -> Status {
         reach: "unknown".to_owned(),
         draining: false,
         peers_relayed: None,
+        membership: None,
         uplink: None,
         limited_by: None,
         carry: None,

@@ -64,6 +64,7 @@ fn title(name: &str) -> &str {
         "ports" => "network ports",
         "peers" => "connections to other nodes",
         "tree" => "membership in the network",
+        "membership" => "admission to the closed network",
         "reach" => "connections from other nodes",
         "overlays" => "membership in applications",
         "panics" => "internal errors",

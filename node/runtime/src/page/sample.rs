@@ -25,6 +25,7 @@ pub fn status() -> Status {
         draining: false,
         nodes: None,
         peers_relayed: Some(2),
+        membership: None,
         uplink: Some(opus_ipc::message::UplinkStatus {
             bits_per_s: 18_400_000,
             state: "measured".to_owned(),

@@ -173,7 +173,7 @@ pub fn carry(policy: &str) -> Option<&'static str> {
 }
 
 /// `1 application`, `2 applications`.
-pub(crate) fn count(number: u64, noun: &str) -> String {
+pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 

@@ -14,6 +14,8 @@ pub(super) enum BootstrapFailure {
         /// The innermost error.
         why: String,
     },
+    /// The node ends connections before it has identified itself.
+    Closes { address: Multiaddr },
     /// Another node answered.
     Identity {
         address: Multiaddr,
@@ -49,6 +51,7 @@ impl BootstrapFailure {
     pub(super) const fn address(&self) -> &Multiaddr {
         match self {
             Self::Unreachable { address, .. }
+            | Self::Closes { address }
             | Self::Identity { address, .. }
             | Self::Network { address, .. } => address,
         }
@@ -62,6 +65,13 @@ impl BootstrapFailure {
                 "check that it runs, that its port is open, and that both nodes have the same \
                  `psk_file` or none; or add another bootstrap address"
                     .to_owned(),
+            ),
+            Self::Closes { .. } => (
+                format!(
+                    "no peer is connected; the bootstrap node at {at} ends each connection: its \
+                     network is closed, or it is full or denies this node"
+                ),
+                "ask its operator for an invitation, and run `opus-node join CODE`".to_owned(),
             ),
             Self::Identity { obtained, .. } if *obtained == me => (
                 format!(

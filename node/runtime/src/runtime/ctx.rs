@@ -46,6 +46,7 @@ pub(super) struct RuntimeCtx {
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) data: Arc<Data>,
     pub(super) guard: Guard,
+    pub(super) gatekeeper: Option<crate::admission::Gatekeeper>,
     pub(super) datagrams: Option<Datagrams>,
     pub(super) peers: PeerTable,
     /// The addresses at which other nodes can dial this one.

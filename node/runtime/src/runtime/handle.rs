@@ -8,6 +8,7 @@ use opus_transport::{data::Data, traffic::Traffic};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{event_log::EventLog, replicas::RecentChoices, state::Core};
+use crate::admission::Gatekeeper;
 
 /// A closure that the loop runs between two events, with access to its state.
 pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
@@ -37,6 +38,7 @@ pub struct Handle {
     boots: u32,
     clock: Clock,
     log: EventLog,
+    gatekeeper: Option<Gatekeeper>,
     recent_choices: Arc<RecentChoices>,
 }
 
@@ -48,6 +50,7 @@ impl Handle {
         boots: u32,
         clock: Clock,
         log: EventLog,
+        gatekeeper: Option<Gatekeeper>,
     ) -> Self {
         Self {
             requests,
@@ -56,6 +59,7 @@ impl Handle {
             boots,
             clock,
             log,
+            gatekeeper,
             recent_choices: Arc::default(),
         }
     }
@@ -105,6 +109,11 @@ impl Handle {
     /// The meter and the accounts.
     pub fn traffic(&self) -> &Traffic {
         self.data.traffic()
+    }
+
+    /// The state in a closed network.
+    pub fn gatekeeper(&self) -> Option<&Gatekeeper> {
+        self.gatekeeper.as_ref()
     }
 
     /// This node.

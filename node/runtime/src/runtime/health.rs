@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use libp2p::{Multiaddr, swarm::DialError};
+use libp2p::{Multiaddr, PeerId, swarm::DialError};
 use opus_core::{OverlayId, Time};
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_transport::{
@@ -24,7 +24,7 @@ const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// The current problems, each with its start time.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// Whether a peer has been connected since the start.
+    /// Whether a peer has identified itself since the start.
     joined: bool,
     /// Why the last dial of a bootstrap address failed.
     bootstrap_failure: Option<BootstrapFailure>,
@@ -34,6 +34,9 @@ pub(super) struct Health {
     alone: Option<Time>,
     missing: Option<(Time, u64, u64)>,
     peak: PeakSize,
+    /// The number of expelled nodes at the first poll, and the time of each later expulsion.
+    expelled_at_start: Option<usize>,
+    expulsions: Vec<Time>,
     /// Overlays in which local programs have no path to the root. Bounded by the attachments.
     unjoined: BTreeMap<OverlayId, Time>,
     /// Number of panics that were logged.
@@ -66,13 +69,14 @@ impl Health {
     pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.now();
         let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
+        let expelled = self.recent_expulsions(ctx);
         let (count, missing) = members.map_or((0, 0), |it| {
             let lack = self.peak.lack(now, it.count, it.double_max);
-            (it.count, lack.min(it.missing_max))
+            (it.count, lack.saturating_sub(expelled).min(it.missing_max))
         });
         let outside = !ctx.is_in_cluster();
         let alone = ctx.peers.is_empty() || count <= 1;
-        self.joined |= !ctx.peers.is_empty();
+        self.joined |= ctx.peers.iter().any(|(_, it)| !it.version.is_empty());
         let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
         self.outside = since(self.outside, outside);
         self.alone = since(self.alone, alone);
@@ -91,6 +95,31 @@ impl Health {
         {
             self.panics_logged = panics.count;
             ctx.log.record(Level::Warn, "life", panics.to_string());
+        }
+    }
+
+    /// The number of nodes that dicast may still miss, although they were expelled.
+    fn recent_expulsions(&mut self, ctx: &RuntimeCtx) -> u64 {
+        let all = ctx
+            .gatekeeper
+            .as_ref()
+            .map_or(0, |it| it.read().expelled().len());
+        let since_start = all.saturating_sub(*self.expelled_at_start.get_or_insert(all));
+        self.expulsions.resize(since_start, ctx.now());
+        let ages = self.expulsions.iter().map(|&at| ctx.now() - at);
+        ages.filter(|&age| age < MISSING_FOR + GRACE_PERIOD).count() as u64
+    }
+
+    /// Records the end of a connection to a bootstrap node that has not identified itself.
+    pub(super) fn on_closed(&mut self, ctx: &RuntimeCtx, peer: PeerId, address: &Multiaddr) {
+        let is_unknown = ctx.peers.get(&peer).is_some_and(|it| it.version.is_empty());
+        let has_cause = matches!(
+            self.bootstrap_failure,
+            Some(BootstrapFailure::Network { .. })
+        );
+        if is_unknown && !has_cause && is_bootstrap(ctx, address) {
+            let address = address.clone();
+            self.bootstrap_failure = Some(BootstrapFailure::Closes { address });
         }
     }
 

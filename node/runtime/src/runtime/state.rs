@@ -117,6 +117,7 @@ impl Core {
 
     /// Polls the wiring, between reading the clients' counters and passing on its results.
     pub(super) fn tick_wiring(&mut self) {
+        self.sync_charter();
         let is_public = self.addresses.reach(&self.ctx) == Reachability::Yes;
         let relays = self.addresses.reserved_relays();
         let connectivity = self.helpers.connectivity(&self.ctx, is_public, &relays);
@@ -125,6 +126,11 @@ impl Core {
         self.endpoints.poll(&mut self.ctx, &mut self.wiring);
         self.routes
             .sync(&mut self.ctx, &mut self.wiring.subscriptions);
+    }
+
+    /// Spreads or enforces a new charter.
+    pub(crate) fn sync_charter(&mut self) {
+        super::charter::sync(&mut self.ctx);
     }
 
     /// Withdraws the values of local programs whose keys have changed.

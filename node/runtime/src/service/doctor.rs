@@ -28,13 +28,9 @@ mod tunnels;
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
-    // `status` reports the first failure. The limits come first, because they explain many others.
-    let mut checks: Vec<Check> = ctx
-        .process
-        .limiter
-        .iter()
-        .flat_map(Limiter::checks)
-        .collect();
+    // `status` reports the first failure. Membership and limits explain many others.
+    let mut checks = Vec::from_iter(ctx.handle.gatekeeper().map(super::network::check));
+    checks.extend(ctx.process.limiter.iter().flat_map(Limiter::checks));
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);

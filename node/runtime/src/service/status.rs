@@ -30,6 +30,12 @@ pub(super) async fn status(
     let meter = ctx.handle.traffic().meter().clone();
     // A component is untrusted, so it does not see other applications.
     let sees_all = role != Role::Component;
+    let membership = super::network::membership(&ctx.handle);
+    let verdict = match failed {
+        _ if membership == "expelled" => Verdict::Down,
+        Some(_) => Verdict::Degraded,
+        None => Verdict::Ok,
+    };
     let read = move |core: &mut Core| {
         let (now, totals) = (core.now(), meter.totals());
         let activity = core.activity();
@@ -46,7 +52,8 @@ pub(super) async fn status(
             peer_id: core.peer_id().to_string(),
             listen: core.addresses().iter().map(ToString::to_string).collect(),
             peers: core.peer_count() as u64,
-            verdict: failed.as_ref().map_or(Verdict::Ok, |_| Verdict::Degraded),
+            verdict,
+            membership: Some(membership.to_owned()),
             cause: failed.as_ref().and_then(|check| check.cause.clone()),
             fix: failed.and_then(|check| check.fix),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -4,6 +4,7 @@
 
 mod cell;
 mod chaos;
+mod closed;
 mod common;
 mod complete;
 mod connections;

@@ -92,6 +92,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-market", "behaviours/market", Kind::Pure, "apps core model"),
     room("opus-relay", "behaviours/relay", Kind::Pure, "core model"),
     room("opus-apps", "behaviours/apps", Kind::Pure, "core model"),
+    room("opus-member", "behaviours/member", Kind::Pure, "apps core"),
     room("opus-site", "behaviours/site", Kind::Pure, "apps core dicast model overlay probe relay"),
     room("opus-stack", "behaviours/stack", Kind::Pure,
         "apps core dicast market model overlay probe relay site"),
@@ -105,9 +106,9 @@ pub(super) const ROOMS: &[Room] = &[
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         stack swarm transport tunnel"),
+         member stack swarm transport tunnel"),
     room("opus-node", "node", Kind::Network,
-        "apps config core fetch fuzz-targets harness \
+        "apps config core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
          site swarm transport"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
@@ -118,7 +119,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps chaos core dicast market model net optimum overlay probe relay site stack"),
     room("opus-lab", "testnet/lab", Kind::Network,
         "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
-         samples site swarm transport"),
+         config member samples site swarm transport"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
     room("opus-demo", "testnet/demo", Kind::Network,
         "apps core ipc lab model net report runtime samples"),

@@ -30,7 +30,7 @@ fn announcement(directory: &Directory, name: &str, epoch: u64, root: u32) -> Roo
 
 #[test]
 fn only_higher_version_replaces_spec() {
-    let mut directory = Directory::new("main", 4);
+    let mut directory = Directory::new("main", 4, None);
     assert!(matches!(
         directory.offer(&signed("a", 2, false), Origin::Idle),
         Ok(Offered::Fresh { replaced: None, .. })
@@ -51,7 +51,7 @@ fn only_higher_version_replaces_spec() {
 
 #[test]
 fn dry_run_changes_nothing() {
-    let mut directory = Directory::new("main", 4);
+    let mut directory = Directory::new("main", 4, None);
     directory
         .offer(&signed("a", 1, false), Origin::DryRun)
         .unwrap();
@@ -60,7 +60,7 @@ fn dry_run_changes_nothing() {
 
 #[test]
 fn retired_app_gives_way_and_its_old_versions_stay_out() {
-    let mut directory = Directory::new("main", 1);
+    let mut directory = Directory::new("main", 1, None);
     accept(&mut directory, &signed("a", 5, true), Origin::Idle);
     accept(&mut directory, &signed("b", 1, false), Origin::Idle);
     assert_eq!(directory.iter().count(), 1);
@@ -71,7 +71,7 @@ fn retired_app_gives_way_and_its_old_versions_stay_out() {
     accept(&mut directory, &signed("b", 2, true), Origin::Idle);
     let replayed = directory.offer(&signed("a", 4, false), Origin::Idle);
     assert_eq!(replayed, Err(Rejected::Stale { have: 5 }));
-    let mut restarted = Directory::new("main", 1);
+    let mut restarted = Directory::new("main", 1, None);
     restarted.restore(&directory.local());
     let replayed = restarted.offer(&signed("a", 4, false), Origin::Idle);
     assert_eq!(replayed, Err(Rejected::Stale { have: 5 }));
@@ -80,7 +80,7 @@ fn retired_app_gives_way_and_its_old_versions_stay_out() {
 #[test]
 fn higher_root_announcement_wins_in_any_order() {
     let learn = |order: [(u64, u32); 3]| {
-        let mut directory = Directory::new("main", 1);
+        let mut directory = Directory::new("main", 1, None);
         accept(&mut directory, &signed("a", 1, false), Origin::Idle);
         for (epoch, root) in order {
             let announcement = announcement(&directory, "a", epoch, root);
@@ -96,7 +96,7 @@ fn higher_root_announcement_wins_in_any_order() {
 
 #[test]
 fn digest_pages_list_each_app_once() {
-    let mut full = Directory::new("main", 100);
+    let mut full = Directory::new("main", 100, None);
     for index in 0..40 {
         accept(
             &mut full,
@@ -104,7 +104,7 @@ fn digest_pages_list_each_app_once() {
             Origin::Idle,
         );
     }
-    let empty = Directory::new("main", 100);
+    let empty = Directory::new("main", 100, None);
     let (mut after, mut seen) = (None, 0);
     loop {
         let (entries, more) = full.page(after);
@@ -147,7 +147,7 @@ fn flood(directory: &mut Directory, origin: Origin) {
 
 #[test]
 fn name_keeps_its_meaning_once_used() {
-    let mut directory = Directory::new("main", 8);
+    let mut directory = Directory::new("main", 8, None);
     accept(&mut directory, &signed_by(1, "web"), Origin::Idle);
     directory.use_name(&"web".parse().unwrap());
     accept(&mut directory, &signed_by(2, "web"), Origin::Idle);
@@ -167,7 +167,7 @@ fn name_keeps_its_meaning_once_used() {
 
 #[test]
 fn local_deployment_pins_a_name_that_others_use() {
-    let mut directory = Directory::new("main", 8);
+    let mut directory = Directory::new("main", 8, None);
     accept(&mut directory, &signed_by(2, "web"), Origin::Idle);
     accept(&mut directory, &signed_by(1, "web"), Origin::Idle);
     accept(&mut directory, &signed_by(1, "web"), Origin::Local);
@@ -176,7 +176,7 @@ fn local_deployment_pins_a_name_that_others_use() {
 
 #[test]
 fn restored_pin_does_not_match_another_owner() {
-    let mut directory = Directory::new("main", 8);
+    let mut directory = Directory::new("main", 8, None);
     directory.restore(&LocalDirectory {
         pins: vec![full_name(1, "web")],
         evicted: Vec::new(),
@@ -191,7 +191,7 @@ fn restored_pin_does_not_match_another_owner() {
 
 #[test]
 fn local_applications_find_a_place_and_keep_it_in_a_flood() {
-    let mut directory = Directory::new("main", 4);
+    let mut directory = Directory::new("main", 4, None);
     flood(&mut directory, Origin::Idle);
     accept(&mut directory, &signed_by(1, "mine"), Origin::Local);
     let wanted = signed_by(2, "wanted");
@@ -205,7 +205,7 @@ fn local_applications_find_a_place_and_keep_it_in_a_flood() {
 
 #[test]
 fn one_owner_cannot_keep_others_out() {
-    let mut directory = Directory::new("main", 4);
+    let mut directory = Directory::new("main", 4, None);
     let spam = |directory: &mut Directory| {
         for index in 0..8 {
             drop(directory.offer(&signed_by(9, &format!("spam{index}")), Origin::Idle));

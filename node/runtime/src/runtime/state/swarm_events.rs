@@ -47,8 +47,11 @@ impl Core {
             SwarmEvent::ConnectionClosed {
                 peer_id,
                 connection_id,
+                endpoint,
                 ..
             } => {
+                self.health
+                    .on_closed(&self.ctx, peer_id, endpoint.get_remote_address());
                 self.ctx.peers.remove(&peer_id, connection_id);
                 self.addresses.refresh_seclusion(&mut self.ctx);
             }

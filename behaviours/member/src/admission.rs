@@ -1,0 +1,336 @@
+//! One node's membership, and its decisions about peers.
+
+use std::collections::BTreeSet;
+
+use opus_apps::{App, Permit, PermitRole, Proof, REVOKED_MAX, owner_of};
+use opus_core::{Limits, Malformed, NodeId, codec};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::{
+    charter::ClosedNetwork,
+    roster::{Invitation, InviteError, Roster, Ticket},
+    wire::{Hello, HelloReply, Refusal},
+};
+
+/// Maximum expelled nodes of all charters. Overflow: only the next charter's nodes remain.
+const EXPELLED_MAX: usize = 4 * REVOKED_MAX;
+
+/// A node's relation to its network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Membership {
+    /// It has neither a certificate nor a ticket.
+    Uninvited,
+    /// It waits for its inviter.
+    Joining,
+    /// The inviter has refused its ticket.
+    Refused(Refusal),
+    Member,
+    Expelled,
+    /// Its certificate is void, but another inviter may admit it.
+    InviterExpelled,
+}
+
+/// The permit does not make this node an inviter. State is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the permit is not from this network's key, or this node is expelled")]
+pub struct AppointError;
+
+/// The state of one node in a closed network. All times are seconds since the Unix epoch.
+pub struct Admission {
+    network: ClosedNetwork,
+    me: NodeId,
+    secret: [u8; 32],
+    ticket: Option<Ticket>,
+    /// The inviter's answer to the ticket.
+    refusal: Option<Refusal>,
+    /// The newest charter, without its list. Signatures are thus checked apart from expulsions.
+    charter: Option<App>,
+    /// The list of the newest charter.
+    listed: BTreeSet<NodeId>,
+    stored: StoredAdmission,
+    /// Counts the changes of `stored`.
+    revision: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct StoredAdmission {
+    charter: Option<ByteBuf>,
+    /// The nodes that any charter has listed. A charter from the other side of a partition may
+    /// lack some, and must not readmit them.
+    expelled: BTreeSet<NodeId>,
+    certificate: Option<Proof>,
+    joined_s: Option<u64>,
+    roster: Roster,
+}
+
+impl Admission {
+    /// Bounds on the result of [`Self::encode`].
+    pub const LIMITS: Limits = Limits {
+        bytes: 2 << 20,
+        depth: 8,
+        items: 1 << 17,
+        text_keys: true,
+    };
+
+    /// Creates the state of the node with the ed25519 seed `secret`.
+    pub fn new(network: ClosedNetwork, secret: [u8; 32], ticket: Option<Ticket>) -> Self {
+        Self {
+            network,
+            me: NodeId(owner_of(&secret)),
+            secret,
+            ticket,
+            refusal: None,
+            charter: None,
+            listed: BTreeSet::new(),
+            stored: StoredAdmission::default(),
+            revision: 0,
+        }
+    }
+
+    /// Adopts the result of [`Self::encode`]. Drops the certificate of another identity.
+    pub fn restore(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+        self.stored = codec::decode(bytes, Self::LIMITS)?;
+        if let Some(charter) = self.stored.charter.take() {
+            self.learn(&charter);
+        }
+        let certificate = self.stored.certificate.take();
+        self.stored.certificate = certificate.filter(|it| self.signer(self.me, it).is_some());
+        Ok(())
+    }
+
+    /// Returns the first message for `peer`.
+    pub fn hello(&self, peer: NodeId) -> Hello {
+        Hello {
+            network: self.network.id(),
+            version: self.version(),
+            certificate: self.stored.certificate.clone(),
+            ticket: self.ticket_for(peer).map(|it| it.secret.into()),
+        }
+    }
+
+    /// Answers the first message of `peer`.
+    pub fn answer(&mut self, now_s: u64, peer: NodeId, hello: &Hello) -> HelloReply {
+        let mut reply = HelloReply::default();
+        let inviter = hello
+            .certificate
+            .as_ref()
+            .and_then(|it| self.signer(peer, it));
+        if hello.network != self.network.id() {
+            reply.refusal = Some(Refusal::OtherNetwork);
+        } else if let Some(secret) = hello.ticket {
+            match self.admit(now_s, peer, secret.into_array()) {
+                Ok(certificate) => reply.certificate = Some(certificate),
+                Err(refusal) => reply.refusal = Some(refusal),
+            }
+        } else if self.ticket_for(peer).is_none() {
+            // A new node can check its inviter only with the charter from the reply.
+            let checked = inviter.map_or(Err(Refusal::Stranger), |it| self.check(peer, it));
+            reply.refusal = checked.err();
+        }
+        let is_known = inviter.is_some() || reply.certificate.is_some();
+        if is_known && hello.version < self.version() {
+            reply.charter.clone_from(&self.stored.charter);
+        }
+        reply
+    }
+
+    /// Ends the exchange with `peer`, whose `hello` got the reply `sent`. Returns the peer's
+    /// inviter if the connection may be used.
+    pub fn conclude(
+        &mut self,
+        now_s: u64,
+        peer: NodeId,
+        hello: &Hello,
+        sent: &HelloReply,
+        received: HelloReply,
+    ) -> Result<NodeId, Refusal> {
+        if let Some(charter) = &received.charter {
+            self.learn(charter);
+        }
+        if self.ticket_for(peer).is_some() {
+            self.refusal = received.refusal;
+            if let Some(certificate) = received.certificate {
+                self.adopt(now_s, certificate)
+                    .map_err(|_| Refusal::Stranger)?;
+            }
+        }
+        if let Some(refusal) = received.refusal.or(sent.refusal) {
+            return Err(refusal);
+        }
+        let certificate = sent.certificate.as_ref().or(hello.certificate.as_ref());
+        let inviter = certificate.and_then(|it| self.signer(peer, it));
+        let inviter = inviter.ok_or(Refusal::Stranger)?;
+        self.check(peer, inviter).map(|()| inviter)
+    }
+
+    /// Applies a signed charter. Returns whether the network key has signed it.
+    pub fn learn(&mut self, signed: &[u8]) -> bool {
+        let Some(mut charter) = self.network.verify_charter(signed) else {
+            return false;
+        };
+        let listed = std::mem::take(&mut charter.spec.revoked);
+        if self.stored.expelled.len() > EXPELLED_MAX {
+            self.stored.expelled.clone_from(&self.listed);
+        }
+        for &node in &listed {
+            if self.stored.expelled.insert(node) {
+                self.stored.roster.cancel_code_of(node);
+                self.revision += 1;
+            }
+        }
+        if charter.spec.version > self.version() {
+            self.stored.charter = Some(signed.to_vec().into());
+            self.charter = Some(charter);
+            self.listed = listed;
+            self.revision += 1;
+        }
+        true
+    }
+
+    /// Makes this node an inviter, which signs its own certificate. It must know a charter.
+    pub fn appoint(&mut self, now_s: u64, permit: Permit) -> Result<(), AppointError> {
+        self.adopt(now_s, Proof::sign(permit, &self.me.0, &self.secret))
+    }
+
+    /// Registers a code.
+    pub fn invite(&mut self, now_s: u64, invitation: Invitation) -> Result<(), InviteError> {
+        self.permit().ok_or(InviteError::NotInviter)?;
+        self.stored.roster.add(now_s, invitation)?;
+        self.revision += 1;
+        Ok(())
+    }
+
+    /// Ends a code. Returns whether it is known.
+    pub fn cancel(&mut self, id: &str) -> bool {
+        let is_known = self.stored.roster.cancel(id);
+        self.revision += u64::from(is_known);
+        is_known
+    }
+
+    /// Checks that a connection may continue to `peer`, whose certificate is from `inviter`.
+    pub fn check(&self, peer: NodeId, inviter: NodeId) -> Result<(), Refusal> {
+        if self.expelled().contains(&peer) || self.expelled().contains(&inviter) {
+            Err(Refusal::Expelled)
+        } else if self.membership() == Membership::Member {
+            Ok(())
+        } else {
+            Err(Refusal::Stranger)
+        }
+    }
+
+    /// Returns this node's relation to the network.
+    pub fn membership(&self) -> Membership {
+        match self.inviter() {
+            _ if self.expelled().contains(&self.me) => Membership::Expelled,
+            Some(inviter) if !self.expelled().contains(&inviter) => Membership::Member,
+            inviter if self.ticket.is_some_and(|it| Some(it.inviter) != inviter) => self
+                .refusal
+                .map_or(Membership::Joining, Membership::Refused),
+            Some(_) => Membership::InviterExpelled,
+            None => Membership::Uninvited,
+        }
+    }
+
+    /// Returns the signer of this node's certificate.
+    pub fn inviter(&self) -> Option<NodeId> {
+        Some(self.stored.certificate.as_ref()?.permit().claim().node)
+    }
+
+    /// Returns an expelled node that the newest charter lacks, so that new members would admit it.
+    pub fn unlisted(&self) -> Option<NodeId> {
+        self.expelled().difference(&self.listed).next().copied()
+    }
+
+    pub const fn network(&self) -> &ClosedNetwork {
+        &self.network
+    }
+
+    /// Returns the newest signed charter.
+    pub fn charter(&self) -> Option<&[u8]> {
+        self.stored.charter.as_ref().map(|it| &it[..])
+    }
+
+    /// Returns the version of the newest charter, or 0.
+    pub fn version(&self) -> u64 {
+        self.charter.as_ref().map_or(0, |it| it.spec.version)
+    }
+
+    pub const fn expelled(&self) -> &BTreeSet<NodeId> {
+        &self.stored.expelled
+    }
+
+    pub const fn roster(&self) -> &Roster {
+        &self.stored.roster
+    }
+
+    /// Returns the time of this node's first certificate.
+    pub const fn joined_s(&self) -> Option<u64> {
+        self.stored.joined_s
+    }
+
+    /// Returns a number that grows whenever [`Self::encode`] has a new result.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the state that must survive a restart.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(&self.stored)
+    }
+
+    fn admit(&mut self, now_s: u64, peer: NodeId, secret: [u8; 16]) -> Result<Proof, Refusal> {
+        let inviter = self.me;
+        self.check(peer, inviter)?;
+        let permit = self.permit().ok_or(Refusal::Unknown)?.clone();
+        let before = self.roster().admitted().len();
+        self.stored
+            .roster
+            .redeem(now_s, peer, &Ticket { inviter, secret })?;
+        self.revision += u64::from(self.roster().admitted().len() > before);
+        Ok(Proof::sign(permit, &peer.0, &self.secret))
+    }
+
+    fn adopt(&mut self, now_s: u64, certificate: Proof) -> Result<(), AppointError> {
+        let signer = self.signer(self.me, &certificate);
+        signer
+            .filter(|it| !self.expelled().contains(it))
+            .ok_or(AppointError)?;
+        self.stored.certificate = Some(certificate);
+        self.stored.joined_s.get_or_insert(now_s);
+        self.revision += 1;
+        Ok(())
+    }
+
+    /// Returns this node's permit, if it is an inviter.
+    fn permit(&self) -> Option<&Permit> {
+        let permit = self.stored.certificate.as_ref()?.permit();
+        let is_inviter = permit.claim().node == self.me && self.membership() == Membership::Member;
+        is_inviter.then_some(permit)
+    }
+
+    fn ticket_for(&self, peer: NodeId) -> Option<Ticket> {
+        let is_needed = matches!(
+            self.membership(),
+            Membership::Joining | Membership::Refused(_)
+        );
+        self.ticket.filter(|it| is_needed && it.inviter == peer)
+    }
+
+    /// Returns the inviter that has signed `certificate` for `node`, even an expelled one.
+    fn signer(&self, node: NodeId, certificate: &Proof) -> Option<NodeId> {
+        let permit = certificate.permit();
+        let inviter = permit.claim().node;
+        let charter = self.charter.as_ref()?;
+        permit
+            .verify(charter, &self.network.name, inviter, PermitRole::Serve, 0)
+            .ok()?;
+        certificate.covers(&node.0).then_some(inviter)
+    }
+}
+
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.membership().fmt(f)
+    }
+}

@@ -1,0 +1,58 @@
+//! The messages of `/opus/member/1`.
+
+use opus_apps::{Proof, SignedApp};
+use opus_core::Limits;
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteArray, ByteBuf};
+
+/// Bounds on a message: a charter, and room for a certificate and later fields.
+pub const LIMITS: Limits = Limits {
+    bytes: SignedApp::LIMITS.bytes + 1_024,
+    depth: 4,
+    items: 64,
+    text_keys: true,
+};
+
+/// The first message of each end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    /// [`ClosedNetwork::id`](crate::ClosedNetwork::id).
+    pub(crate) network: u64,
+    /// Version of the sender's charter; 0 without one.
+    pub(crate) version: u64,
+    pub(crate) certificate: Option<Proof>,
+    /// Sent only to the inviter, which the transport has authenticated.
+    pub(crate) ticket: Option<ByteArray<16>>,
+}
+
+/// The answer to a [`Hello`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HelloReply {
+    /// Present if the sender will close the connection.
+    pub refusal: Option<Refusal>,
+    /// The receiver's new certificate. The sender must store its state before this leaves.
+    pub certificate: Option<Proof>,
+    /// The sender's charter, if it is newer. Strangers do not get it.
+    pub(crate) charter: Option<ByteBuf>,
+}
+
+/// Why a connection is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("the nodes belong to different networks")]
+    OtherNetwork,
+    #[error("one of the nodes is not a member")]
+    Stranger,
+    #[error("the node or its inviter is expelled")]
+    Expelled,
+    #[error("the code has expired")]
+    Expired,
+    #[error("the code is used up")]
+    UsedUp,
+    #[error("the code is cancelled")]
+    Cancelled,
+    #[error("the inviter does not know the code")]
+    Unknown,
+    #[error("the inviter has reached its limit of members")]
+    Full,
+}

@@ -1,0 +1,144 @@
+//! The part of `invite` for closed networks: registers and cancels the tickets of codes.
+
+use opus_apps::PeerName;
+use opus_config::wall_clock::since_1970;
+use opus_ipc::{
+    client::Client,
+    message::network::{NetworkUpdate, NewInvitation},
+};
+use opus_member::{ADMITTED_MAX, Invitation, Ticket};
+use opus_runtime::page::words::{count, moment};
+use serde_json::{Value, json};
+
+use super::{
+    exit::{Exit, Failure},
+    network_key::NetworkKeyArg,
+    output::{Output, note},
+};
+
+const DAY_S: u64 = 86_400;
+const LIFETIME_S_DEFAULT: u64 = 7 * DAY_S;
+const LIFETIME_S_MAX: u64 = 90 * DAY_S;
+
+/// The options of `invite` in a closed network.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct TicketArgs {
+    /// In a closed network: the number of nodes that the code admits [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ADMITTED_MAX)))]
+    uses: Option<u32>,
+    /// Its lifetime in s, m, h or d, up to 90d [default: 7d]
+    #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
+    expires: Option<u64>,
+    /// A note that `members` shows for its nodes
+    #[arg(long, value_name = "TEXT", value_parser = |it: &str| Invitation::check_label(it).map(|()| it.to_owned()))]
+    label: Option<String>,
+    /// End the code with this id; nodes that used it stay
+    #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label"])]
+    pub(super) cancel: Option<String>,
+    #[command(flatten)]
+    key: NetworkKeyArg,
+}
+
+impl TicketArgs {
+    pub(super) const fn has_any(&self) -> bool {
+        let has_terms = self.uses.is_some() || self.expires.is_some() || self.label.is_some();
+        has_terms || self.cancel.is_some() || self.key.key.is_some()
+    }
+
+    /// Makes the node accept `ticket`, and adds its terms to `document`.
+    pub(super) async fn register(
+        &self,
+        client: &Client,
+        ticket: &Ticket,
+        document: &mut Value,
+    ) -> Result<(), Failure> {
+        let mut update = self.as_inviter(client).await?;
+        let now_s = since_1970().as_secs();
+        let uses = self.uses.unwrap_or(1);
+        let expires = now_s + self.expires.unwrap_or(LIFETIME_S_DEFAULT);
+        update.invite = Some(NewInvitation {
+            digest: ticket.digest(),
+            uses,
+            expires,
+            label: self.label.clone(),
+        });
+        client.update_network(&update).await?;
+        note(&format!(
+            "this code is secret: it admits {} until {}, while this node runs\n\
+             to end it sooner: opus-node invite --cancel {}",
+            count(uses.into(), "node"),
+            moment(expires, now_s),
+            ticket.id()
+        ));
+        document["id"] = ticket.id().into();
+        document["uses"] = uses.into();
+        document["expires"] = expires.into();
+        document["label"] = self.label.clone().into();
+        Ok(())
+    }
+
+    /// Ends the code that `text` names by its id, or contains.
+    pub(super) async fn end(
+        &self,
+        client: &Client,
+        text: &str,
+        output: &mut Output,
+    ) -> Result<Exit, Failure> {
+        let ticket = text
+            .parse::<crate::invite::Invite>()
+            .ok()
+            .and_then(|it| it.ticket);
+        let bare = text.trim_matches(|it: char| !it.is_ascii_alphanumeric());
+        let id = ticket.map_or_else(|| bare.to_ascii_lowercase(), |it| it.id());
+        let mut update = self.as_inviter(client).await?;
+        update.cancel = Some(id.clone());
+        client.update_network(&update).await?;
+        output.result(&json!({"cancelled": id}), |to| {
+            writeln!(to, "cancelled the code {id}; nodes that used it stay")
+        })?;
+        Ok(Exit::Done)
+    }
+
+    /// Begins an update that makes the node an inviter. It needs the key only the first time.
+    async fn as_inviter(&self, client: &Client) -> Result<NetworkUpdate, Failure> {
+        let me = client.welcome().id;
+        let is_inviter = client.network().await?.inviter == Some(PeerName(me).to_string());
+        let mut update = NetworkUpdate::default();
+        if !is_inviter || self.key.key.is_some() {
+            let key = self.key.load(client).await?;
+            update.charter = Some(key.first_charter());
+            update.permit = Some(key.permit(me).encode());
+        }
+        Ok(update)
+    }
+}
+
+/// Draws a ticket for the node of `client`.
+pub(super) fn draw(client: &Client) -> Result<Ticket, Failure> {
+    let random = opus_keys::random_secret()?;
+    Ok(Ticket {
+        inviter: client.welcome().id,
+        secret: *random.first_chunk().expect("a secret has 32 bytes"),
+    })
+}
+
+/// Reads a time such as `7d` or `90 min`, as seconds.
+fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    let number = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
+    let unit_s = match &text[number.len()..] {
+        "s" | "second" | "seconds" => 1,
+        "m" | "min" | "minute" | "minutes" => 60,
+        "h" | "hour" | "hours" => 3_600,
+        "d" | "day" | "days" => DAY_S,
+        _ => return Err("needs the unit s, m, h or d, as in 7d"),
+    };
+    let seconds = number
+        .trim()
+        .parse()
+        .map_or(0, |it: u64| it.saturating_mul(unit_s));
+    let is_valid = (1..=LIFETIME_S_MAX).contains(&seconds);
+    is_valid
+        .then_some(seconds)
+        .ok_or("must be a whole number with a unit, from 1s to 90d")
+}

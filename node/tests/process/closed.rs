@@ -1,0 +1,176 @@
+//! Closed networks: `create`, codes, `members` and `expel`. Each node has its own home.
+
+use std::fs;
+
+use opus_harness::{Release, until};
+use serde_json::{Value, json};
+
+use super::bench::{Bench, Node, QUIC, TCP};
+
+async fn start(home: &Bench, words: &str, listen: &str) -> Node {
+    let line = format!("{words} --socket n/s --data-dir n/data --listen {listen}");
+    Node::new(home.command(&line), home.path("n"))
+        .started()
+        .await
+}
+
+async fn becomes(node: &Node, membership: &str) {
+    until(membership, async || {
+        node.status().await.membership.unwrap() == membership
+    })
+    .await;
+}
+
+/// Returns the command that joins, and the whole document.
+async fn invite(home: &Bench, flags: &str) -> (String, Value) {
+    let document = home.json(&format!("--socket n/s invite {flags}")).await;
+    (
+        format!("join {}", document["code"].as_str().unwrap()),
+        document,
+    )
+}
+
+async fn refuses(join: &str, why: &str) {
+    let home = Bench::new();
+    home.fails(&format!("{join} --listen {TCP}"), 4, why).await;
+    assert!(!home.path(".config/opus/joined.toml").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn codes_end_and_members_return() {
+    let [host, guest] = [Bench::new(), Bench::new()];
+    let mut first = start(&host, "create --network team", TCP).await;
+    let (short, _) = invite(&host, "--expires 1s").await;
+    let (join, terms) = invite(&host, "--label Zoë").await;
+    assert_eq!(
+        [&terms["secret"], &terms["uses"]],
+        [&json!(true), &json!(1)]
+    );
+    let (gone, terms) = invite(&host, "--uses 5").await;
+    host.json(&format!("--socket n/s invite --cancel {}", terms["id"]))
+        .await;
+    let address = first.address("tcp").await;
+    first.kill().await;
+
+    let mut second = start(&guest, &join, TCP).await;
+    becomes(&second, "joining").await;
+    guest.fails("--socket n/s status --check", 5, "").await;
+    second.kill().await;
+    let mut second = start(&guest, "run", TCP).await;
+    let first = start(&host, "run", address.split("/p2p").next().unwrap()).await;
+    becomes(&second, "member").await;
+    until("no code is open", async || {
+        host.json("--socket n/s members").await["invitations"] == json!([])
+    })
+    .await;
+    refuses(&join, "used up").await;
+    refuses(&short, "expired").await;
+    refuses(&gone, "cancelled").await;
+    assert_eq!(
+        host.json("--socket n/s members").await["members"][1]["label"],
+        "Zoë"
+    );
+    assert_eq!(host.json("--socket n/s app list").await, json!([]));
+
+    second.kill().await;
+    second.start().await;
+    second.knows(&first.id().await).await;
+    second.kill().await;
+    fs::remove_dir_all(guest.path("n/data")).unwrap();
+    assert!(
+        second
+            .start()
+            .await
+            .cause
+            .unwrap()
+            .contains("no certificate")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expulsion_needs_the_key_and_ends_the_code() {
+    let [host, good, bad] = [Bench::new(), Bench::new(), Bench::new()];
+    // The charter needs no place among the applications.
+    let first = start(&host, "create --key k --set limits.apps=1", QUIC).await;
+    host.deploy("n", "own", "multicast", "").await;
+    let (join, _) = invite(&host, "--uses 3").await;
+    let second = start(&good, &join, QUIC).await;
+    let third = start(&bad, &join, QUIC).await;
+    let id = third.id().await;
+    first.knows(&id).await;
+    becomes(&second, "member").await;
+    good.json("id new --out other").await;
+    let key = format!("--key {}", host.path("k").display());
+    let many =
+        (0..201).map(|it| opus_apps::PeerName(opus_core::NodeId::from_index(it)).to_string());
+    let many = many.collect::<Vec<_>>().join(" ");
+    for (line, exit, words) in [
+        ("invite".to_owned(), 4, "network's key"),
+        ("invite --expires 91d".to_owned(), 2, "90d"),
+        ("create".to_owned(), 1, "nothing has changed"),
+        (format!("expel {id}"), 4, "network's key"),
+        (format!("expel {id} --key other"), 4, "another key"),
+        (format!("expel {} {key}", second.id().await), 2, "itself"),
+        (format!("expel {many} {key}"), 1, "at most 200"),
+    ] {
+        good.fails(&format!("--socket n/s {line}"), exit, words)
+            .await;
+    }
+    good.json(&format!("--socket n/s expel {id} {key}")).await;
+    becomes(&third, "expelled").await;
+    until("the inviter knows", async || {
+        host.json("--socket n/s members").await["members"]
+            .to_string()
+            .contains("expelled")
+    })
+    .await;
+    until("no peer is left", async || third.peers().await.is_empty()).await;
+    refuses(&join, "cancelled").await;
+
+    good.json(&format!("--socket n/s expel {} {key}", first.id().await))
+        .await;
+    becomes(&first, "expelled").await;
+    let late = Bench::new();
+    becomes(
+        &start(&late, &invite(&good, "").await.0, TCP).await,
+        "member",
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn strangers_of_each_version_learn_nothing() {
+    let [host, outside] = [Bench::new(), Bench::new()];
+    let first = start(&host, "create", TCP).await;
+    host.deploy("n", "secret", "multicast", "").await;
+    let flags = format!("--listen {TCP} --bootstrap {}", first.address("tcp").await);
+    let mut strangers = Vec::new();
+    for release in Release::all() {
+        let name = format!("old{}", strangers.len());
+        strangers.push(
+            outside
+                .unstarted_by(&release.node(), &name, &flags)
+                .started()
+                .await,
+        );
+    }
+    let stranger = outside.node("n", &flags).await;
+    until("the stranger knows why", async || {
+        stranger
+            .status()
+            .await
+            .cause
+            .is_some_and(|it| it.contains("closed"))
+    })
+    .await;
+    for line in ["members", "expel x", "invite --uses 2", "invite --cancel 1"] {
+        outside
+            .fails(&format!("--socket n/s {line}"), 1, "create")
+            .await;
+    }
+    assert!(first.peers().await.is_empty());
+    for node in strangers.iter().chain([&stranger]) {
+        let list = format!("--socket {} app list", node.socket.display());
+        assert_eq!(outside.json(&list).await, json!([]));
+    }
+}

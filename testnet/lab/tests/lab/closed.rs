@@ -1,0 +1,147 @@
+//! Closed networks: simultaneous uses of a code, and the speed of an expulsion.
+
+use std::time::Duration;
+
+use opus_core::{Seed, seed::test_seed};
+use opus_ipc::message::{
+    NodeStatus, Verdict,
+    network::{NetworkUpdate, NewInvitation},
+};
+use opus_lab::{ClosedLab, Lab, LabConfig};
+use opus_member::{Membership, NetworkKey, Refusal, Ticket};
+use opus_net::Effect;
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+const BAR: Duration = Duration::from_secs(5);
+const SETTLE: Duration = Duration::from_secs(20);
+
+fn key() -> NetworkKey {
+    NetworkKey::new("main", [1; 32])
+}
+
+/// Starts node 0 as the inviter, and all other nodes with one code.
+async fn start(nodes: usize, uses: u32, seed: u64) -> (Lab, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
+    let secret = [2; 16];
+    config.closed = Some(ClosedLab {
+        network: key().network().clone(),
+        secret,
+        dir: dir.path().to_owned(),
+    });
+    let lab = Lab::start(config).unwrap();
+    let inviter = lab.id(0);
+    let update = NetworkUpdate {
+        charter: Some(key().first_charter()),
+        permit: Some(key().permit(inviter).encode()),
+        invite: Some(NewInvitation {
+            digest: Ticket { inviter, secret }.digest(),
+            uses,
+            expires: u64::MAX,
+            label: None,
+        }),
+        cancel: None,
+    };
+    let client = lab.client(0).await.unwrap();
+    client.update_network(&update).await.unwrap();
+    (lab, dir)
+}
+
+fn count(lab: &Lab, membership: Membership) -> usize {
+    let nodes = lab.running().filter_map(|(_, it)| it.gatekeeper());
+    nodes
+        .filter(|it| it.read().membership() == membership)
+        .count()
+}
+
+async fn expel(lab: &Lab, at: usize, version: u64, nodes: &[usize]) {
+    let nodes = nodes.iter().map(|&it| lab.id(it)).collect();
+    let update = NetworkUpdate {
+        charter: key().charter(version, nodes).ok(),
+        ..NetworkUpdate::default()
+    };
+    let client = lab.client(at).await.unwrap();
+    client.update_network(&update).await.unwrap();
+}
+
+/// Whether any member is connected to `node`, or would admit it.
+async fn is_inside(lab: &Lab, node: usize) -> bool {
+    let peer = opus_swarm::peer_id(&lab.id(node));
+    for (_, handle) in lab.running().filter(|(other, _)| *other != node) {
+        let peers = handle.ask(|core| core.peer_rows()).await.unwrap();
+        let admission = handle.gatekeeper().unwrap().read();
+        if peers.iter().any(|it| it.peer == peer)
+            || admission.check(lab.id(node), lab.id(0)).is_ok()
+        {
+            return true;
+        }
+    }
+    false
+}
+
+#[expect(clippy::print_stderr, reason = "docs/performance.md has these figures")]
+async fn within_bar(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !is_done().await {
+        assert!(began.elapsed() < BAR, "{what}");
+        sleep(Duration::from_millis(100)).await;
+    }
+    eprintln!("{what}: {:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_ten_uses_succeeds_although_the_inviter_crashes() {
+    // The crash comes as soon as the use is counted, or as soon as the guest has its certificate.
+    for waits_for_guest in [false, true] {
+        let (mut lab, _dir) = start(11, 1, test_seed(1)).await;
+        let inviter = lab.handle(0).unwrap().gatekeeper().unwrap().clone();
+        let began = Instant::now();
+        while inviter.read().roster().admitted().is_empty()
+            || (waits_for_guest && count(&lab, Membership::Member) < 2)
+        {
+            assert!(began.elapsed() < SETTLE);
+            sleep(Duration::from_millis(1)).await;
+        }
+        lab.kill(0).await;
+        lab.restart(0).unwrap();
+        sleep(2 * SETTLE).await;
+        assert_eq!(count(&lab, Membership::Member), 2);
+        assert_eq!(count(&lab, Membership::Refused(Refusal::UsedUp)), 9);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expelled_node_is_not_reported_as_missing() {
+    let (lab, _dir) = start(4, 3, test_seed(2)).await;
+    sleep(3 * SETTLE).await;
+    expel(&lab, 1, 2, &[3]).await;
+    sleep(5 * SETTLE).await;
+    for (node, verdict) in [(0, Verdict::Ok), (3, Verdict::Down)] {
+        let client = lab.client(node).await.unwrap();
+        let status = client.call(&NodeStatus {}).await.unwrap();
+        assert_eq!(status.verdict, verdict, "{:?}", status.cause);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expulsion_takes_under_5_s_among_100_nodes() {
+    let (lab, _dir) = start(100, 99, test_seed(3)).await;
+    sleep(SETTLE).await;
+    assert_eq!(count(&lab, Membership::Member), 100);
+    assert!(is_inside(&lab, 7).await);
+    expel(&lab, 40, 2, &[7]).await;
+    within_bar("expulsion", async || !is_inside(&lab, 7).await).await;
+
+    let side: Vec<usize> = (50..100).collect();
+    lab.wires()
+        .network()
+        .partition(&side, Effect::Drop)
+        .unwrap();
+    expel(&lab, 40, 3, &[7, 70]).await;
+    sleep(2 * SETTLE).await;
+    assert!(is_inside(&lab, 70).await);
+    lab.wires().network().repair_all();
+    within_bar("after a partition", async || !is_inside(&lab, 70).await).await;
+    assert_eq!(count(&lab, Membership::Member), 98);
+}
