@@ -74,6 +74,7 @@ impl Routes {
                 private: AtomicBool::new(false),
                 found: watch::channel(ReplicaSet::default()).0,
                 rng: Mutex::new(Seed::from_entropy(self.rng.random()).rng()),
+                stalled: AtomicBool::new(false),
             })
         });
         service
@@ -122,6 +123,9 @@ impl Routes {
             }
             let is_idle = subscriptions.is_idle(overlay);
             (service.idle).store(is_idle.unwrap_or(true), Ordering::Relaxed);
+            if service.stalled.swap(false, Ordering::Relaxed) {
+                ctx.site_command(Command::Unserved(overlay));
+            }
             is_idle.is_some()
         });
     }

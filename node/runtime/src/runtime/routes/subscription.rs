@@ -34,6 +34,8 @@ pub struct Subscription {
     pub(super) private: AtomicBool,
     pub(super) found: watch::Sender<ReplicaSet>,
     pub(super) rng: Mutex<Rng>,
+    /// Whether a client has stalled since the event loop last checked.
+    pub(super) stalled: AtomicBool,
 }
 
 /// The last known replicas of a service.
@@ -159,6 +161,8 @@ impl Subscription {
     ) -> Result<Option<Replica>, Unreached> {
         let found = self.found.borrow().clone();
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        self.stalled
+            .fetch_or(failover.is_stalled(now), Ordering::Relaxed);
         failover.poll(now, &found.replicas, &found.weights, silent, &mut rng)
     }
 }
