@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::signature::FrameKeys;
+use crate::{header, signature::FrameKeys};
 
 /// Limits and timeouts. Nodes run with the defaults; tests use smaller values.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct Config {
 
 impl Config {
     /// Maximum payload of a frame in bytes: `limits.payload` in `docs/ipc.md`.
-    pub const PAYLOAD_MAX: usize = 64 * 1024;
+    pub const PAYLOAD_MAX: usize = header::PAYLOAD_MAX;
     /// Flows per source.
     pub const FLOWS: u8 = 16;
     /// Maximum senders of a multi-sender overlay. Overflow: further senders are not carried.

@@ -423,7 +423,7 @@ impl Forward {
                 Timer::Sweep => self.on_sweep(now),
                 Timer::Line => self.on_line_timer(now),
                 Timer::Signing(slot) => {
-                    self.with_slot(now, slot, |it, ctx| it.on_signing_timer(ctx));
+                    self.with_slot(now, slot, |it, ctx| it.signatures.on_timer(ctx));
                 }
                 Timer::Silence(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_silence(ctx, at));
@@ -537,9 +537,9 @@ impl Forward {
             is_line_full: self.line.is_full(now),
             parent: overlay.parent,
             policy: overlay.policy,
-            key: overlay.key,
-            former_key: overlay.former_key.map(|(key, _)| key),
-            rekeyed_at: overlay.former_key.map_or(Time::ZERO, |(_, at)| at),
+            key: overlay.keys.current,
+            former_key: overlay.keys.former.map(|(key, _)| key),
+            rekeyed_at: overlay.keys.former.map_or(Time::ZERO, |(_, at)| at),
         };
         Some(act(overlay, &mut ctx))
     }

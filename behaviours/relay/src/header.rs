@@ -13,14 +13,16 @@ use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
 
-use crate::{config::Config, signature::SIGNATURE_BYTES};
-
+/// Maximum size of a payload.
+pub(crate) const PAYLOAD_MAX: usize = 64 * 1024;
+/// Bytes that follow the payload of a signed frame.
+pub(crate) const SIGNATURE_BYTES: usize = ed25519_dalek::SIGNATURE_LENGTH;
 /// Header size including the length field.
 pub const HEADER_BYTES: usize = 64;
 /// Header size without the length field, which the transport strips.
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
 /// Maximum value of the length field, which only a signed frame may reach.
-pub const FRAME_MAX: usize = BODY_BYTES + Config::PAYLOAD_MAX + SIGNATURE_BYTES;
+pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + SIGNATURE_BYTES;
 /// Position of the fields that no hop changes, in a header without its length field.
 pub(crate) const SOURCE_FIELDS: Range<usize> = 16..44;
 

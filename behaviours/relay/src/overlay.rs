@@ -11,7 +11,7 @@ use self::{
     failover::Failover,
     flows::{Flow, SourceFlows, close_stream},
     mesh::Mesh,
-    signed::SigningLimit,
+    signed::SignatureGates,
 };
 use crate::{
     complete::{Complete, Role},
@@ -38,10 +38,7 @@ mod signed;
 pub(crate) struct OpenOverlay {
     pub(crate) id: OverlayId,
     pub(crate) class: Class,
-    pub(crate) key: [u8; 32],
-    /// The previous key, still needed for a former source's frames in flight, and when `key`
-    /// replaced it.
-    pub(crate) former_key: Option<([u8; 32], Time)>,
+    pub(crate) keys: TagKeys,
     slot: u16,
     pub(crate) parent: Option<PeerIndex>,
     /// The previous parent, and the end of its grace period.
@@ -60,9 +57,16 @@ pub(crate) struct OpenOverlay {
     pub(crate) failover: Option<Box<Failover>>,
     pub(crate) policy: Policy,
     pub(crate) sinks: Vec<LocalSink>,
-    signing: SigningLimit,
-    /// Received frames with an invalid signature.
-    pub(crate) forged: u64,
+    pub(crate) signatures: SignatureGates,
+}
+
+/// The keys of an overlay's frame tags.
+#[derive(Debug)]
+pub(crate) struct TagKeys {
+    pub(crate) current: [u8; 32],
+    /// The previous key, still needed for a former source's frames in flight, and when it was
+    /// replaced.
+    pub(crate) former: Option<([u8; 32], Time)>,
 }
 
 impl OpenOverlay {
@@ -76,8 +80,10 @@ impl OpenOverlay {
         Self {
             id,
             class,
-            key,
-            former_key: None,
+            keys: TagKeys {
+                current: key,
+                former: None,
+            },
             slot,
             parent: None,
             previous: None,
@@ -89,18 +95,17 @@ impl OpenOverlay {
             failover: None,
             policy,
             sinks: Vec::new(),
-            signing: SigningLimit::default(),
-            forged: 0,
+            signatures: SignatureGates::new(id),
         }
     }
 
     /// Switches to `key` and keeps the previous key for verification.
     pub(crate) fn set_key(&mut self, now: Time, key: [u8; 32]) {
-        if self.key == key {
+        if self.keys.current == key {
             return;
         }
-        let former = std::mem::replace(&mut self.key, key);
-        let dropped = self.former_key.replace((former, now)).map(|(key, _)| key);
+        let former = std::mem::replace(&mut self.keys.current, key);
+        let dropped = self.keys.former.replace((former, now)).map(|(key, _)| key);
         let streams = self.streams.iter_mut().flatten();
         for flow in streams.flat_map(|stream| stream.flows.iter_mut().flatten()) {
             if let Flow::Complete(flow) = flow {

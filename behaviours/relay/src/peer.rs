@@ -88,13 +88,19 @@ pub(crate) struct RelayPeer {
     /// Whether to open the channel before there are frames. Opening takes one or two round trips,
     /// which the first frames on a new edge cannot afford.
     opens: bool,
-    stray: Option<StrayRun>,
-    /// Its allowance of invalid signatures. Overflow: its signed frames are dropped unverified.
-    pub(crate) forgeries: Bucket,
+    pub(crate) conduct: PeerConduct,
     /// Number of overlay edges and plan links that refer to this neighbour.
     pub(crate) edges: u32,
     /// The source whose plan added this neighbour, while only plans refer to it.
     planned_by: Option<NodeId>,
+}
+
+/// The frames that a neighbour should not have sent.
+#[derive(Debug)]
+pub(crate) struct PeerConduct {
+    stray: Option<StrayRun>,
+    /// Its allowance of invalid signatures. Overflow: its signed frames are dropped unverified.
+    pub(crate) forgeries: Bucket,
 }
 
 /// The current run of frames that match no edge.
@@ -118,14 +124,16 @@ impl RelayPeer {
             receiver: HopReceiver::default(),
             losses: LinkLosses::default(),
             line: None,
-            forgeries: Bucket::new(FORGERIES_PER_S, FORGERIES_PER_S),
             delay: Duration::ZERO,
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),
             ready: VecDeque::new(),
             woken: false,
             opens: false,
-            stray: None,
+            conduct: PeerConduct {
+                stray: None,
+                forgeries: Bucket::new(FORGERIES_PER_S, FORGERIES_PER_S),
+            },
             edges: 0,
             planned_by: None,
         }
@@ -154,7 +162,7 @@ impl RelayPeer {
     ) -> bool {
         let frame = (header.seq, header.hop_clock);
         // On a slow line, an honest peer's last frames arrive long after it has sent them.
-        let at = if self.stray.is_some_and(|run| run.frame == frame) {
+        let at = if self.conduct.stray.is_some_and(|run| run.frame == frame) {
             now
         } else {
             Time(
@@ -162,10 +170,10 @@ impl RelayPeer {
                     .saturating_sub((Time::ZERO + transit.min(STRAY_TRANSIT_MAX)).0),
             )
         };
-        let run = self.stray.filter(|run| now - run.last <= grace / 2);
+        let run = self.conduct.stray.filter(|run| now - run.last <= grace / 2);
         let (since, sent_since) = run.map_or((now, at), |run| (run.since, run.sent_since));
         let is_long = now - since > grace && at - sent_since > grace;
-        self.stray = Some(StrayRun {
+        self.conduct.stray = Some(StrayRun {
             since: if is_long { now } else { since },
             sent_since: if is_long { at } else { sent_since },
             last: now,

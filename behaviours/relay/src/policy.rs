@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use opus_model::Class;
 
-use crate::{config::Config, signature::SIGNATURE_BYTES};
+use crate::{config::Config, header::SIGNATURE_BYTES};
 
 /// Maximum kept frames per flow, since the byte limit alone would not bound tiny frames: 8 MiB of
 /// 32-byte payloads. Overflow: the oldest is dropped.

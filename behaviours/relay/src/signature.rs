@@ -8,8 +8,6 @@ use opus_core::NodeId;
 
 use crate::header::{BODY_BYTES, Header, SOURCE_FIELDS};
 
-/// Bytes that follow the payload of a signed frame.
-pub(crate) const SIGNATURE_BYTES: usize = Signature::BYTE_SIZE;
 /// Separates frames from everything else that a node's key signs.
 const DOMAIN: &[u8] = b"opus/frame/1";
 

@@ -32,14 +32,14 @@ impl Forward {
             .filter(|(id, _)| id.overlay == overlay);
         let tags: u64 = flows.map(|(_, stats)| stats.forged).sum();
         let open = self.overlays.iter().flatten().find(|it| it.id == overlay);
-        tags + open.map_or(0, |it| it.forged)
+        tags + open.map_or(0, |it| it.signatures.forged)
     }
 
     /// Builds a frame of a known flow with a valid tag, as any member can. For simulated forgers.
     pub fn tagged(&self, header: &Header, content: &[u8]) -> Option<Bytes> {
         let slot = self.tags.get(&header.flow)?.overlay;
         let overlay = self.overlays[slot as usize].as_ref()?;
-        Some(sealed(&overlay.key, header, content))
+        Some(sealed(&overlay.keys.current, header, content))
     }
 
     /// Passes the timing of a frame from `peer` to the link's stall detector.

@@ -37,7 +37,13 @@ impl OpenOverlay {
             return FrameResult::Dropped;
         }
         if self.policy.is_signed {
-            if let Err(result) = self.verify(ctx, at, from, header, &frame) {
+            let Some(stream) = &mut self.streams[at.stream as usize] else {
+                return FrameResult::Dropped;
+            };
+            if let Err(result) = self
+                .signatures
+                .verify(ctx, stream, at, from, header, &frame)
+            {
                 return result;
             }
         } else if frame.len() > BODY_BYTES + Config::PAYLOAD_MAX {

@@ -59,7 +59,8 @@ impl OpenOverlay {
         let at = self.own_at(id).ok_or(SendError::NoSource)?;
         self.flow(ctx, at).ok_or(SendError::NoSource)?;
         if self.policy.is_signed {
-            self.check_signing(ctx, frames.len())?;
+            self.signatures
+                .check_signing(ctx, self.slot, frames.len())?;
         }
         let targets = self.targets(at.stream as usize).to_vec();
         let stream = self.streams[at.stream as usize].as_mut();
@@ -81,7 +82,7 @@ impl OpenOverlay {
         *continues = options.more && sent.n == frames.len();
         if self.policy.is_signed {
             let count = u32::try_from(sent.n).unwrap_or(u32::MAX);
-            self.signing.frames.overdraw(ctx.now, count);
+            self.signatures.frames.overdraw(ctx.now, count);
         }
         if let Some(failover) = &mut self.failover {
             failover.on_frame(ctx);

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use opus_core::{Bucket, Time};
+use opus_core::{Bucket, OverlayId, Time};
 
-use super::{OpenOverlay, flows::Flow};
+use super::flows::{Flow, SourceFlows};
 use crate::{
     command::{Event, FrameResult},
     context::{Ctx, Timer},
@@ -25,44 +25,48 @@ const BURST_FRAMES: u32 = 500;
 /// Minimum interval between two warnings about the limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The rate limit of an overlay's local senders.
 #[derive(Debug)]
-pub(super) struct SigningLimit {
+pub(crate) struct SignatureGates {
+    overlay: OverlayId,
+    /// Received frames with an invalid signature.
+    pub(crate) forged: u64,
+    /// The rate limit of local senders.
     pub(super) frames: Bucket,
     next_warning: Time,
 }
 
-impl Default for SigningLimit {
-    fn default() -> Self {
+impl SignatureGates {
+    pub(super) fn new(overlay: OverlayId) -> Self {
         Self {
+            overlay,
+            forged: 0,
             frames: Bucket::new(FRAMES_PER_S, BURST_FRAMES),
             next_warning: Time::ZERO,
         }
     }
-}
 
-impl OpenOverlay {
     /// Checks that this node may sign `count` frames now.
     ///
     /// Errors: `Blocked`, until [`Event::WindowOpen`]; `NoSource` without a key.
     pub(super) fn check_signing(
         &mut self,
         ctx: &mut Ctx<'_>,
+        slot: u16,
         count: usize,
     ) -> Result<(), SendError> {
         if !ctx.config.keys.can_sign() {
             return Err(SendError::NoSource);
         }
         let count = u32::try_from(count).unwrap_or(u32::MAX).min(BURST_FRAMES);
-        let ready_at = self.signing.frames.reaches(ctx.now, count.into());
+        let ready_at = self.frames.reaches(ctx.now, count.into());
         if ready_at <= ctx.now {
             return Ok(());
         }
-        ctx.timers.set_earliest(Timer::Signing(self.slot), ready_at);
-        if self.signing.next_warning <= ctx.now {
-            self.signing.next_warning = ctx.now + WARNING_INTERVAL;
+        ctx.timers.set_earliest(Timer::Signing(slot), ready_at);
+        if self.next_warning <= ctx.now {
+            self.next_warning = ctx.now + WARNING_INTERVAL;
             ctx.out.emit(Event::Refused {
-                overlay: self.id,
+                overlay: self.overlay,
                 reason: "senders wait at 5,000 signed frames per second; send larger frames",
             });
         }
@@ -70,8 +74,10 @@ impl OpenOverlay {
     }
 
     /// Wakes the senders that wait for the rate limit.
-    pub(crate) fn on_signing_timer(&self, ctx: &mut Ctx<'_>) {
-        ctx.out.emit(Event::WindowOpen { overlay: self.id });
+    pub(crate) fn on_timer(&self, ctx: &mut Ctx<'_>) {
+        ctx.out.emit(Event::WindowOpen {
+            overlay: self.overlay,
+        });
     }
 
     /// Verifies a data frame of the open flow `at`, unless that will discard it as a repeat.
@@ -80,13 +86,12 @@ impl OpenOverlay {
     pub(super) fn verify(
         &mut self,
         ctx: &mut Ctx<'_>,
+        stream: &mut SourceFlows,
         at: FlowRef,
         from: PeerIndex,
         header: &Header,
         frame: &[u8],
     ) -> Result<(), FrameResult> {
-        let stream = self.streams[at.stream as usize].as_mut();
-        let stream = stream.ok_or(FrameResult::Dropped)?;
         let flow = stream.flows[at.flow as usize].as_mut();
         let flow = flow.ok_or(FrameResult::Dropped)?;
         match flow {
@@ -102,16 +107,16 @@ impl OpenOverlay {
         }
         let key = stream.key.as_ref().ok_or(FrameResult::Dropped)?;
         let peer = ctx.peers.get_mut(from);
-        if peer.forgeries.tokens(ctx.now) < 1 {
+        if peer.conduct.forgeries.tokens(ctx.now) < 1 {
             return Err(FrameResult::Dropped);
         }
         if is_signed_by(key, frame) {
             return Ok(());
         }
-        peer.forgeries.overdraw(ctx.now, 1);
+        peer.conduct.forgeries.overdraw(ctx.now, 1);
         self.forged += 1;
         ctx.out.emit(Event::Forged {
-            overlay: self.id,
+            overlay: self.overlay,
             peer: peer.id,
         });
         match flow {

@@ -148,7 +148,7 @@ impl Peers {
     pub(crate) fn add_edge(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
         peer.edges += 1;
-        peer.stray = None;
+        peer.conduct.stray = None;
         if peer.edges == 1 {
             self.open(at);
         }

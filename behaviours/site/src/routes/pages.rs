@@ -32,7 +32,7 @@ impl Router<'_> {
             self.emit_page(overlay, replicas, page);
             return;
         }
-        route.bypass_until = route.bypass_until.max(now + READING_TIME);
+        route.agent.bypass_until = route.agent.bypass_until.max(now + READING_TIME);
         if route.dialled.is_none() {
             self.subscribe_upstream(now, overlay);
         }
@@ -86,7 +86,7 @@ impl Router<'_> {
         };
         let advances = page.next.is_none() || page.next > page.after;
         if page.after == WITNESS_CURSOR.after {
-            route.awaits_witness &= route.witness != Some(from);
+            route.agent.awaits_witness &= route.agent.witness != Some(from);
         } else if advances && route.dialled == Some(from) {
             replicas.retain(|replica| self.verify(overlay, replica));
             self.emit_page(overlay, replicas, page);

@@ -7,6 +7,7 @@ use opus_model::Position;
 
 use super::{
     balance::balance,
+    bypass::AgentChecks,
     estimate::DemandEstimate,
     replica::{REPLICAS_MAX, Replica, fitting, weigh},
     sample::{Requester, sample},
@@ -54,16 +55,7 @@ pub(crate) struct ServiceRoute {
     pub(super) upstream: Option<NodeId>,
     /// The root, while a connection to it is kept for the subscription.
     pub(super) dialled: Option<NodeId>,
-    /// Until then, this node subscribes at the root rather than at its agent.
-    pub(super) bypass_until: Time,
-    /// Until then, an agent's list must have a replica in common with the root's last one.
-    pub(super) root_list_until: Time,
-    /// Deadline of the agent's next list.
-    pub(super) list_due: Option<Time>,
-    /// The replica that confirms the agent's list, and the deadline of its last request.
-    pub(super) witness: Option<NodeId>,
-    pub(super) witness_due: Time,
-    pub(super) awaits_witness: bool,
+    pub(super) agent: AgentChecks,
     /// Slots needed for one lookup per second.
     need: f32,
     /// At the root: the estimate from which `need` is updated.
@@ -100,12 +92,7 @@ impl ServiceRoute {
             pages_left: PAGES_MAX,
             upstream: None,
             dialled: None,
-            bypass_until: Time::ZERO,
-            root_list_until: Time::ZERO,
-            list_due: None,
-            witness: None,
-            witness_due: Time::ZERO,
-            awaits_witness: false,
+            agent: AgentChecks::default(),
             need: DemandEstimate::default().need(),
             estimate: DemandEstimate::default(),
         }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use opus_apps::AppKind;
+use opus_apps::{AppKind, PeerName};
 use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
-    bypass::LIST_TIMEOUT,
+    bypass::{LIST_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
     replica::Replica,
     router::{Router, SETTLE_TIME},
     sample::Requester,
@@ -55,7 +55,7 @@ impl Router<'_> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
-        let needs_root = agent.is_none() || now < route.bypass_until;
+        let needs_root = agent.is_none() || now < route.agent.bypass_until;
         let root_id = root.as_ref().map(|root| root.id);
         // The agent stays until the root is connected, because this node may be unable to dial it.
         let has_root = root_id.is_some_and(|root| self.ctx.is_connected(root));
@@ -85,9 +85,9 @@ impl Router<'_> {
         let former_upstream = std::mem::replace(&mut route.upstream, upstream);
         let dialled = (needs_root && !is_root).then_some(root.id);
         if is_root || upstream == root_id {
-            route.list_due = None;
+            route.agent.list_due = None;
         } else {
-            let due = *route.list_due.get_or_insert(now + LIST_TIMEOUT);
+            let due = *route.agent.list_due.get_or_insert(now + LIST_TIMEOUT);
             self.ctx.timers.set_earliest(Timer::Bypass, due);
         }
         let before = std::mem::replace(&mut route.dialled, dialled);
@@ -133,7 +133,7 @@ impl Router<'_> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
-        route.list_due = None;
+        route.agent.list_due = None;
         let root = self.ctx.directory.live_root(overlay);
         let is_from_root = root.is_some_and(|it| it.root.id == from);
         let is_from_agent = root.is_some() && !is_from_root;
@@ -142,8 +142,8 @@ impl Router<'_> {
         let is_incomplete = is_from_agent && (replicas.len() < listed || lacks_offers);
         let differs = is_incomplete || (route.has_cache() && !replicas.iter().any(is_known));
         if is_from_root {
-            route.root_list_until = now + ROOT_LIST_TIME;
-        } else if is_from_agent && differs && now < route.root_list_until {
+            route.agent.root_list_until = now + ROOT_LIST_TIME;
+        } else if is_from_agent && differs && now < route.agent.root_list_until {
             return self.bypass(now, overlay, "sends another list than the root");
         }
         if route.update_cache(now, replicas, need, settled && !is_incomplete) {
@@ -246,6 +246,105 @@ impl Router<'_> {
             position,
             latency_ms,
         }
+    }
+
+    /// Requests a confirmation from a replica that the agent lists.
+    pub(super) fn check_witness(&mut self, now: Time, overlay: OverlayId, lookups_per_s: f32) {
+        let Some(route) = self.services.routes.get_mut(&overlay) else {
+            return;
+        };
+        let root = self.ctx.directory.live_root(overlay).map(|it| it.root.id);
+        let is_from_agent = root.is_some() && route.upstream.is_some() && route.upstream != root;
+        if !is_from_agent || !route.has_cache() || lookups_per_s < LOOKUPS_MIN {
+            return self.release_witness(overlay);
+        }
+        if now < route.agent.witness_due || route.agent.awaits_witness {
+            return;
+        }
+        let me = self.ctx.me.id;
+        let listed = route.replicas().map(|it| &it.contact);
+        // The agent cannot vouch for its own list. The hash spreads the nodes over the replicas.
+        let others = listed.filter(|it| Some(it.id) != route.upstream && it.id != me);
+        let witness =
+            others.max_by_key(|it| (self.ctx.is_connected(it.id), it.id.folded() ^ me.folded()));
+        let Some(witness) = witness.cloned() else {
+            return self.bypass(now, overlay, "lists no other node");
+        };
+        if let Some(former) = route
+            .agent
+            .witness
+            .replace(witness.id)
+            .filter(|&it| it != witness.id)
+        {
+            self.ctx.unwant(former, overlay, Interest::Witness);
+        }
+        route.agent.witness_due = now + WITNESS_TIMEOUT;
+        route.agent.awaits_witness = true;
+        self.ctx
+            .timers
+            .set_earliest(Timer::Bypass, route.agent.witness_due);
+        self.ctx.want(&witness, overlay, Interest::Witness);
+        if self.ctx.is_connected(witness.id) {
+            self.ask_witness(witness.id, overlay);
+        }
+    }
+
+    pub(super) fn ask_witness(&mut self, witness: NodeId, overlay: OverlayId) {
+        let request = RouteMessage::Find {
+            place: None,
+            asks: 0.0,
+            page: Some(WITNESS_CURSOR),
+        };
+        self.send(witness, overlay, request);
+    }
+
+    pub(super) fn release_witness(&mut self, overlay: OverlayId) {
+        if let Some(route) = self.services.routes.get_mut(&overlay)
+            && let Some(witness) = route.agent.witness.take()
+        {
+            route.agent.awaits_witness = false;
+            self.ctx.unwant(witness, overlay, Interest::Witness);
+        }
+    }
+
+    /// Bypasses the agent for each service whose list or witness is overdue.
+    pub(crate) fn on_bypass_timer(&mut self, now: Time) {
+        let mut failed = Vec::new();
+        for (&overlay, route) in &mut self.services.routes {
+            failed.extend(route.agent.take_failure(now).map(|why| (overlay, why)));
+            if let Some(due) = route.agent.next_deadline() {
+                self.ctx.timers.set_earliest(Timer::Bypass, due);
+            }
+        }
+        for (overlay, why) in failed {
+            self.bypass(now, overlay, why);
+        }
+    }
+
+    pub(crate) fn on_unserved(&mut self, now: Time, overlay: OverlayId) {
+        self.bypass(now, overlay, "lists no replica that accepts clients");
+    }
+
+    /// Subscribes at the root. `why` completes "the agent ...".
+    pub(super) fn bypass(&mut self, now: Time, overlay: OverlayId, why: &str) {
+        let time = self.ctx.config.cell.bypass_time;
+        let route = self.services.routes.get_mut(&overlay);
+        let Some(route) = route.filter(|it| now >= it.agent.bypass_until && !time.is_zero()) else {
+            return;
+        };
+        let root = self.ctx.directory.live_root(overlay);
+        let is_agent = |&id: &NodeId| root.is_some_and(|it| it.root.id != id);
+        let Some(agent) = route.upstream.filter(is_agent) else {
+            return;
+        };
+        route.agent.bypass_until = now + time;
+        let name = self.ctx.directory.spec(overlay).map_or("", |it| &it.name);
+        let msg = format!(
+            "{name}: the agent {} {why}; subscribing at the root",
+            PeerName(agent)
+        );
+        self.ctx.log("info", "overlay", msg);
+        self.subscribe_upstream(now, overlay);
     }
 
     fn latency_ms(&self, overlay: OverlayId) -> u32 {

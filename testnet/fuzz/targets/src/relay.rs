@@ -31,7 +31,7 @@ const FRAMES_MAX: usize = 4_000;
 /// steps, with unsigned and with signed frames.
 pub fn core(bytes: &[u8]) -> bool {
     drive::run(bytes, |bytes| {
-        script(bytes, None) ^ script(bytes, Some(signed::Source::new()))
+        script(bytes, None) ^ script(bytes, Some(signed::SigningSource::new()))
     })
 }
 
@@ -40,10 +40,10 @@ struct CoreUnderTest {
     now: Time,
     output_hash: DefaultHasher,
     /// Present if frames are signed.
-    source: Option<signed::Source>,
+    source: Option<signed::SigningSource>,
 }
 
-fn script(bytes: &[u8], source: Option<signed::Source>) -> u64 {
+fn script(bytes: &[u8], source: Option<signed::SigningSource>) -> u64 {
     let mut draw = Draw::new(bytes);
     let config = Config {
         complete: opus_relay::CompleteConfig {

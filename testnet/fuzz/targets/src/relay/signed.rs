@@ -13,9 +13,9 @@ use super::{FIRST, KEY, OVERLAY};
 pub(super) const PAYLOAD: &[u8] = b"genuine";
 
 /// Node 1, as the source and parent of the node under test.
-pub(super) struct Source(Forward);
+pub(super) struct SigningSource(Forward);
 
-impl Source {
+impl SigningSource {
     pub(super) fn new() -> Self {
         let [child, me] = [0, 1].map(NodeId::from_index);
         let config = Config {
