@@ -9,7 +9,7 @@ use serde_bytes::ByteBuf;
 
 use crate::{
     charter::ClosedNetwork,
-    roster::{Invitation, InviteError, Roster, Ticket},
+    guests::{GuestList, Invitation, InviteError, Ticket},
     wire::{Hello, HelloReply, Refusal},
 };
 
@@ -61,7 +61,7 @@ struct StoredAdmission {
     expelled: BTreeSet<NodeId>,
     certificate: Option<Proof>,
     joined_s: Option<u64>,
-    roster: Roster,
+    guests: GuestList,
 }
 
 impl Admission {
@@ -175,7 +175,7 @@ impl Admission {
         }
         for &node in &listed {
             if self.stored.expelled.insert(node) {
-                self.stored.roster.cancel_code_of(node);
+                self.stored.guests.cancel_code_of(node);
                 self.revision += 1;
             }
         }
@@ -196,14 +196,14 @@ impl Admission {
     /// Registers a code.
     pub fn invite(&mut self, now_s: u64, invitation: Invitation) -> Result<(), InviteError> {
         self.permit().ok_or(InviteError::NotInviter)?;
-        self.stored.roster.add(now_s, invitation)?;
+        self.stored.guests.add(now_s, invitation)?;
         self.revision += 1;
         Ok(())
     }
 
     /// Ends a code. Returns whether it is known.
     pub fn cancel(&mut self, id: &str) -> bool {
-        let is_known = self.stored.roster.cancel(id);
+        let is_known = self.stored.guests.cancel(id);
         self.revision += u64::from(is_known);
         is_known
     }
@@ -217,6 +217,11 @@ impl Admission {
         } else {
             Err(Refusal::Stranger)
         }
+    }
+
+    /// Returns whether `peer` is expelled, or this node is no member.
+    pub fn excludes(&self, peer: NodeId) -> bool {
+        self.check(peer, self.me).is_err()
     }
 
     /// Returns this node's relation to the network.
@@ -260,8 +265,8 @@ impl Admission {
         &self.stored.expelled
     }
 
-    pub const fn roster(&self) -> &Roster {
-        &self.stored.roster
+    pub const fn guests(&self) -> &GuestList {
+        &self.stored.guests
     }
 
     /// Returns the time of this node's first certificate.
@@ -283,11 +288,11 @@ impl Admission {
         let inviter = self.me;
         self.check(peer, inviter)?;
         let permit = self.permit().ok_or(Refusal::Unknown)?.clone();
-        let before = self.roster().admitted().len();
+        let before = self.guests().admitted().len();
         self.stored
-            .roster
+            .guests
             .redeem(now_s, peer, &Ticket { inviter, secret })?;
-        self.revision += u64::from(self.roster().admitted().len() > before);
+        self.revision += u64::from(self.guests().admitted().len() > before);
         Ok(Proof::sign(permit, &peer.0, &self.secret))
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::Refusal;
 
-/// Maximum nodes that one inviter admits. With the next two limits, the roster fits into one
+/// Maximum nodes that one inviter admits. With the next two limits, the list fits into one
 /// message of the local socket. Overflow: refused.
 pub const ADMITTED_MAX: u32 = 4_000;
 /// Maximum codes. Overflow: the oldest ended one is forgotten, or else the new one is refused.
@@ -48,12 +48,12 @@ pub struct Admitted {
 
 /// Codes and admitted nodes, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Roster {
+pub struct GuestList {
     invitations: Vec<Invitation>,
     admitted: Vec<Admitted>,
 }
 
-/// Why a code is not registered. The roster is unchanged.
+/// Why a code is not registered. The list is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InviteError {
     #[error("this node is not an inviter")]
@@ -109,7 +109,7 @@ impl Invitation {
     }
 }
 
-impl Roster {
+impl GuestList {
     /// Returns the codes that would admit a node.
     pub fn open(&self, now_s: u64) -> impl Iterator<Item = &Invitation> {
         self.invitations

@@ -15,7 +15,7 @@
 
 mod admission;
 mod charter;
-mod roster;
+mod guests;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -23,6 +23,6 @@ mod wire;
 pub use self::{
     admission::{Admission, AppointError, Membership},
     charter::{ClosedNetwork, NetworkKey},
-    roster::{ADMITTED_MAX, Admitted, Invitation, InviteError, Roster, Ticket},
+    guests::{ADMITTED_MAX, Admitted, GuestList, Invitation, InviteError, Ticket},
     wire::{Hello, HelloReply, LIMITS, Refusal},
 };

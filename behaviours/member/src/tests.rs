@@ -153,7 +153,7 @@ fn expulsion_spreads_and_ends_the_code() {
     let mut host = inviter(1);
     let [mut bad, mut absent] = [2, 3].map(|number| member(number, &mut host));
     expel(&mut host, 2, 2);
-    assert_eq!(host.1.roster().open(0).count(), 1);
+    assert_eq!(host.1.guests().open(0).count(), 1);
     assert!(connects(0, &mut absent, &mut host));
     assert!(!connects(0, &mut bad, &mut restarted(&absent, 3, None)));
     assert_eq!(bad.1.membership(), Membership::Expelled);

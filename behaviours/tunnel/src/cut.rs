@@ -15,6 +15,8 @@ pub enum Cut {
     Stopping,
     #[error("the tunnel was closed because it had no clients")]
     Unused,
+    #[error("one of the nodes is expelled from the network")]
+    Expelled,
     #[error("one of the nodes has violated the tunnel protocol")]
     Violation,
     #[error(

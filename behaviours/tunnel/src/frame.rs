@@ -175,7 +175,7 @@ impl SessionFrame {
                     Cut::Restarted => 0,
                     Cut::Stopping | Cut::PeerStopped => 1,
                     Cut::Unused => 2,
-                    Cut::NoPath => 3,
+                    Cut::NoPath | Cut::Expelled => 3,
                     Cut::Violation | Cut::Reset | Cut::NotResumable => 4,
                 };
                 header(16, [0; 3], 0, code)

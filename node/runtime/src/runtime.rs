@@ -187,12 +187,9 @@ impl Runtime {
         let keys = Keys::new(me, parts.machines.site.keys_max);
         let (datagrams, received) = open_datagrams(&mut parts, clock);
         let network = &parts.options.network;
-        parts.machines.site.network.clone_from(network);
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let epoch = parts.machines.probe.epoch;
-        parts.machines.site.access = opus_site::access::Config { secret, epoch };
-        parts.machines.relay.keys = opus_relay::FrameKeys::new(&secret);
-        configure_trader(&mut parts.machines, network, secret);
+        configure_signers(&mut parts.machines, network, secret);
         if let Some(gatekeeper) = &parts.gatekeeper {
             parts.machines.site.charter = Some(gatekeeper.read().network().charter());
             parts.transport = members_only(parts.transport, gatekeeper.clone());
@@ -302,9 +299,12 @@ fn open_datagrams(
     (datagrams, received)
 }
 
-/// Completes the trader's configuration with the network name, the clock and the secret.
-fn configure_trader(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) {
+/// Gives the machines that sign the network name, the clock and the secret.
+fn configure_signers(machines: &mut MachineConfigs, network: &str, secret: [u8; 32]) {
     let epoch = machines.probe.epoch;
+    network.clone_into(&mut machines.site.network);
+    machines.site.access = opus_site::access::Config { secret, epoch };
+    machines.relay.keys = opus_relay::FrameKeys::new(&secret);
     let trader = &mut machines.trader;
     network.clone_into(&mut trader.network);
     trader.clock_ms = u64::try_from(epoch.as_millis()).unwrap_or(u64::MAX);

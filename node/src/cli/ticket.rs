@@ -24,13 +24,15 @@ const LIFETIME_S_MAX: u64 = 90 * DAY_S;
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct TicketArgs {
     /// In a closed network: the number of nodes that the code admits [default: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ADMITTED_MAX)))]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(ADMITTED_MAX)))]
     uses: Option<u32>,
     /// Its lifetime in s, m, h or d, up to 90d [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
     expires: Option<u64>,
     /// A note that `members` shows for its nodes
-    #[arg(long, value_name = "TEXT", value_parser = |it: &str| Invitation::check_label(it).map(|()| it.to_owned()))]
+    #[arg(long, value_name = "TEXT")]
+    #[arg(value_parser = |it: &str| Invitation::check_label(it).map(|()| it.to_owned()))]
     label: Option<String>,
     /// End the code with this id; nodes that used it stay
     #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label"])]

@@ -63,10 +63,11 @@ mod tests {
         atomic::{AtomicU64, Ordering},
     };
 
-    use opus_config::{BaseDirectories, Config, Sources, identity::Identity, layers::Values};
+    use opus_config::{BaseDirectories, Config, Sources, layers::Values, state::StateDir};
     use tokio::time::{Instant, sleep};
 
     use super::*;
+    use crate::daemon::{files::Files, parts};
 
     /// A node on loopback, in virtual time.
     fn node() -> Handle {
@@ -81,8 +82,9 @@ mod tests {
             ..Sources::default()
         };
         let (config, _) = Config::load(&sources).unwrap();
-        let identity = Identity::from_secret([7; 32]);
-        let (runtime, handle) = super::super::parts::build(&config, &identity, 1, &[]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::open(&StateDir::open(dir.path()).unwrap(), &config).unwrap();
+        let (runtime, handle) = parts::build(&config, &files, None).unwrap();
         opus_transport::task::spawn(runtime.run());
         handle
     }

@@ -9,7 +9,7 @@ use opus_config::state::{FileKind, Loaded, StateDir, StateError};
 use opus_member::{Admission, Invitation};
 use tokio::{sync::watch, task::spawn_blocking};
 
-/// Each network has its own file, so that joining another one loses no certificate or roster.
+/// Each network has its own file, so that joining another one loses no certificate or guests.
 pub const FILE_PREFIX: &str = "member-";
 
 /// A node's state in a closed network. Clones share it.
@@ -61,7 +61,7 @@ impl Gatekeeper {
         let mut warning = None;
         if let Some(aside) = aside {
             // The previous copy may lack the use or the end of a code.
-            let open: Vec<String> = admission.roster().open(0).map(Invitation::id).collect();
+            let open: Vec<String> = admission.guests().open(0).map(Invitation::id).collect();
             for id in open {
                 admission.cancel(&id);
             }

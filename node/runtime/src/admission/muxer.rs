@@ -36,7 +36,7 @@ impl MemberMuxer {
         let expulsion = async move {
             gatekeeper
                 .until(|it| it.check(peer, inviter).is_err())
-                .await
+                .await;
         };
         // A busy connection uses up its task's budget, and must end all the same.
         let expulsion = tokio::task::unconstrained(expulsion).boxed().fuse();

@@ -30,7 +30,7 @@ pub(super) fn show(handle: &Handle) -> Result<NetworkView, Fault> {
     };
     let own = admission.joined_s().map(|it| row(handle.me(), it));
     let admitted = admission
-        .roster()
+        .guests()
         .admitted()
         .iter()
         .map(|it| NetworkMember {
@@ -38,7 +38,7 @@ pub(super) fn show(handle: &Handle) -> Result<NetworkView, Fault> {
             invitation: Some(it.invitation.clone()),
             ..row(it.node, it.joined_s)
         });
-    let open = admission.roster().open(since_1970().as_secs());
+    let open = admission.guests().open(since_1970().as_secs());
     let invitations = open.map(|it| InvitationLine {
         id: it.id(),
         label: it.label.clone(),

@@ -97,6 +97,13 @@ pub(super) async fn supervise(
     let mut opening = FuturesUnordered::new();
     let mut packets: Option<PacketSocket> = None;
     while let Ok(view) = handle.ask(move |core| core.paths().view(peer)).await {
+        // The clients would otherwise wait two minutes for a path.
+        if handle
+            .gatekeeper()
+            .is_some_and(|it| it.read().excludes(peer))
+        {
+            muxer.with(|session| session.close(Cut::Expelled));
+        }
         let actions =
             muxer.with(|it| paths.poll(muxer.now(), it, &view.connections, view.refused_at));
         if let Some(cut) = muxer.with(|session| session.end()) {

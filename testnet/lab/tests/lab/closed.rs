@@ -1,17 +1,21 @@
-//! Closed networks: simultaneous uses of a code, and the speed of an expulsion.
+//! Closed networks: simultaneous uses of a code, and the speed of expulsions and revocations.
 
 use std::time::Duration;
 
+use opus_apps::{Access, Allowed, AppKind, Permit, PermitClaim, PermitRole, Spec};
 use opus_core::{Seed, seed::test_seed};
 use opus_ipc::message::{
-    NodeStatus, Verdict,
+    As, AttachParams, NodeStatus, Proto, ServedPort, TunnelOpen, Verdict,
     network::{NetworkUpdate, NewInvitation},
 };
 use opus_lab::{ClosedLab, Lab, LabConfig};
 use opus_member::{Membership, NetworkKey, Refusal, Ticket};
 use opus_net::Effect;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    net::TcpListener,
+    time::{Instant, sleep},
+};
 
 const BAR: Duration = Duration::from_secs(5);
 const SETTLE: Duration = Duration::from_secs(20);
@@ -97,7 +101,7 @@ async fn one_of_ten_uses_succeeds_although_the_inviter_crashes() {
         let (mut lab, _dir) = start(11, 1, test_seed(1)).await;
         let inviter = lab.handle(0).unwrap().gatekeeper().unwrap().clone();
         let began = Instant::now();
-        while inviter.read().roster().admitted().is_empty()
+        while inviter.read().guests().admitted().is_empty()
             || (waits_for_guest && count(&lab, Membership::Member) < 2)
         {
             assert!(began.elapsed() < SETTLE);
@@ -124,14 +128,75 @@ async fn expelled_node_is_not_reported_as_missing() {
     }
 }
 
+/// Nodes 7 and 8 use a private server at node 90. Node 0 revokes 8, and node 40 expels 7.
+async fn revoke_and_expel_clients(lab: &Lab) {
+    let mut spec = Spec::new("db", AppKind::Service, 1).unwrap();
+    spec.access = Some(Access {
+        connect: Allowed::Owner,
+        ..Access::OWNER_ONLY
+    });
+    let app = lab.deploy(&spec).await.unwrap().app.to_string();
+    let permit = |node, role| {
+        let claim = PermitClaim {
+            node: lab.id(node),
+            role,
+            serial: Access::OWNER_ONLY.serial,
+            until_s: None,
+        };
+        let owner = lab.config().seed.derive("owner", 0).bytes();
+        Permit::sign(claim, "db", "main", &owner).encode()
+    };
+    sleep(BAR).await;
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = server.local_addr().unwrap().port();
+    let mut params = AttachParams::new(&app, As::Replica);
+    params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
+    params.permit = Some(permit(90, PermitRole::Serve));
+    let _replica = lab
+        .client(90)
+        .await
+        .unwrap()
+        .attach_with(params)
+        .await
+        .unwrap();
+    let open = TunnelOpen {
+        app,
+        port: None,
+        proto: None,
+    };
+    let connect = async |node| {
+        let client = lab.client(node).await.unwrap();
+        let permit = permit(node, PermitRole::Receive);
+        client
+            .permit_tunnels(&open.app, Some(&permit))
+            .await
+            .unwrap();
+        let tunnel = client.tunnel(&open).await.unwrap();
+        (tunnel, server.accept().await.unwrap().0)
+    };
+    let (_first, revoked) = connect(8).await;
+    let (_second, expelled) = connect(7).await;
+    // A socket that was reset has no peer.
+    assert!(revoked.peer_addr().is_ok());
+    spec.version += 1;
+    spec.revoked.insert(lab.id(8));
+    lab.deploy(&spec).await.unwrap();
+    within_bar("revocation", async || revoked.peer_addr().is_err()).await;
+    assert!(expelled.peer_addr().is_ok());
+    expel(lab, 40, 2, &[7]).await;
+    within_bar("expulsion", async || {
+        expelled.peer_addr().is_err() && !is_inside(lab, 7).await
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
-async fn expulsion_takes_under_5_s_among_100_nodes() {
+async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
     let (lab, _dir) = start(100, 99, test_seed(3)).await;
     sleep(SETTLE).await;
     assert_eq!(count(&lab, Membership::Member), 100);
     assert!(is_inside(&lab, 7).await);
-    expel(&lab, 40, 2, &[7]).await;
-    within_bar("expulsion", async || !is_inside(&lab, 7).await).await;
+    revoke_and_expel_clients(&lab).await;
 
     let side: Vec<usize> = (50..100).collect();
     lab.wires()

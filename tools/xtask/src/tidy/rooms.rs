@@ -139,13 +139,13 @@ pub(super) const ROOMS: &[Room] = &[
 ];
 
 /// External crates that a pure crate may depend on. All are pure themselves.
-const PURE_EXTERNAL: [&str; 17] = [
+const PURE_EXTERNAL: [&str; 18] = [
     "aegis",
     "blake3",
     "branches",
+    "bs58",
     "bytes",
     "cbor4ii",
-    "bs58",
     "data-encoding",
     "ed25519-dalek",
     "libm",
