@@ -45,6 +45,8 @@ pub struct Failover {
     pending: BTreeMap<NodeId, Time>,
     /// The last refusal of each node.
     refusals: BTreeMap<NodeId, Unreached>,
+    /// The first refusal for lack of a permit. Only then does the replica request it.
+    denied_at: Option<Time>,
     /// The address of a returning client, and the node of its last replica.
     last: Option<(IpAddr, NodeId)>,
 }
@@ -63,6 +65,7 @@ impl Failover {
             round: VecDeque::new(),
             pending: BTreeMap::new(),
             refusals: BTreeMap::new(),
+            denied_at: None,
             last: None,
         }
     }
@@ -98,12 +101,12 @@ impl Failover {
         }
         if self.round.is_empty() {
             let why = self.verdict(replicas);
-            let limit = match why {
-                Unreached::NoPort => NO_PORT_TIMEOUT,
-                Unreached::Denied => DENIED_TIMEOUT,
-                Unreached::Unavailable | Unreached::Full => CONNECT_TIMEOUT,
+            let deadline = match why {
+                Unreached::NoPort => self.started + NO_PORT_TIMEOUT,
+                Unreached::Denied => self.denied_at.unwrap_or(self.started) + DENIED_TIMEOUT,
+                Unreached::Unavailable | Unreached::Full => self.started + CONNECT_TIMEOUT,
             };
-            if now.since(self.started) >= limit {
+            if now >= deadline {
                 return Err(why);
             }
             let mut round = self.candidates(replicas, weights, rng);
@@ -123,6 +126,9 @@ impl Failover {
     pub fn on_refused(&mut self, now: Time, node: NodeId, why: Unreached) {
         self.pending.remove(&node);
         self.refusals.insert(node, why);
+        if why == Unreached::Denied {
+            self.denied_at.get_or_insert(now);
+        }
         if !self.round.is_empty() {
             self.due = now;
         }
@@ -207,6 +213,18 @@ mod tests {
                 Some((_, None)) | None => {}
             }
         }
+    }
+
+    #[test]
+    fn late_replica_gets_time_to_fetch_the_permit() {
+        let node = NodeId::from_index(1);
+        let listed = [Replica::new(Contact::bare(node), None, &Serving::default())];
+        let mut failover = Failover::new(Time::ZERO, NodeId::from_index(0));
+        let late = Time::ZERO + DENIED_TIMEOUT;
+        failover.on_refused(late, node, Unreached::Denied);
+        let silent = SilentNodes::default();
+        let next = failover.poll(late, &listed, &[1.0], &silent, &mut Seed::new(1).rng());
+        assert_eq!(next.unwrap().unwrap().contact.id, node);
     }
 
     #[test]
