@@ -76,12 +76,7 @@ pub fn main() -> ExitCode {
     {
         catch_hangups();
     }
-    // For a file in UTF-16, "$(cat FILE)" drops the zero bytes but keeps the byte-order mark.
-    let words = std::env::args_os().map(|word| match word.as_encoded_bytes() {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => word.to_string_lossy().into_owned().into(),
-        _ => word,
-    });
-    let cli = match Cli::try_parse_from(words) {
+    let cli = match Cli::try_parse_from(std::env::args_os().map(accept_pasted)) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
@@ -100,6 +95,25 @@ pub fn main() -> ExitCode {
     };
     flush_log();
     code
+}
+
+/// Adapts an argument with a pasted code or permit that clap would reject.
+fn accept_pasted(word: std::ffi::OsString) -> std::ffi::OsString {
+    let text = word.to_string_lossy();
+    let name = text.split('=').next().unwrap_or_default();
+    match word.as_encoded_bytes() {
+        // For a file in UTF-16, "$(cat FILE)" drops the zero bytes but keeps the byte-order mark.
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => text.into_owned().into(),
+        // A list item or a forwarded mail looks like an option.
+        [b'-', ..] if name.contains(char::is_whitespace) && has_token(&text) => {
+            format!(" {text}").into()
+        }
+        _ => word,
+    }
+}
+
+fn has_token(text: &str) -> bool {
+    text.parse::<opus_apps::Permit>().is_ok() || text.parse::<crate::invite::Invite>().is_ok()
 }
 
 fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {

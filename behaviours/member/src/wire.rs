@@ -43,7 +43,7 @@ pub enum Refusal {
     OtherNetwork,
     #[error("one of the nodes is not a member")]
     Stranger,
-    #[error("the node or its inviter is expelled")]
+    #[error("the node or its inviter is expelled; an expelled node needs a new data directory")]
     Expelled,
     #[error("the code has expired")]
     Expired,

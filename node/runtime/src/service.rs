@@ -309,7 +309,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::ShareStop(params, reply) => {
             reply.end(async { ctx.shares()?.stop(&params.name).await }.await);
         }
-        Extended::NetworkShow(_, reply) => reply.end(network::show(&ctx.handle)),
+        Extended::NetworkShow(_, reply) => reply.end(network::show(&ctx.handle).await),
         Extended::NetworkUpdate(params, reply) => {
             reply.end(network::update(&ctx.handle, params).await);
         }

@@ -50,6 +50,10 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
         return run::run(global, &args.run, StartedBy::Create(key));
     }
     let (own, _) = Config::load(&join::without_invitations(sources.clone()))?;
+    let shared_key = own.net.psk_file.as_deref().map(Access::from_key_file);
+    let shared_key = shared_key
+        .transpose()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read psk_file: {error}")))?;
     let (key, is_new) = Key::open(&path)?;
     if is_new {
         note(&format!(
@@ -61,13 +65,17 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
         network: own.network,
         addresses: Vec::new(),
         authority: None,
-        // This keeps the key file of an earlier network.
-        access: Access::Private,
+        // Without a shared key, this keeps the key file of an earlier network.
+        access: shared_key.unwrap_or(Access::Private),
         network_key: Some(*key.public()),
         ticket: None,
         proposals: Vec::new(),
     };
+    let was_invited = dir.join(JOINED_FILE).exists();
     join::store(&settings, &dir, &sources)?;
+    if was_invited {
+        note("the earlier invitation no longer applies, including its key and its proposed limits");
+    }
     note("the network is closed; `opus-node invite` prints a code for another node");
     let key = NetworkKey::new(&settings.network, *key.secret());
     run::run(global, &args.run, StartedBy::Create(key))

@@ -22,7 +22,7 @@ use super::{
     connect::{connect, is_for_next_start, names_node},
     executor::blocking,
     exit::{Exit, Failure},
-    output::Output,
+    output::{Output, warn},
     sources::load_config,
 };
 
@@ -40,19 +40,13 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
 
 /// Like [`parse_node`], but also accepts the start of an id, or its form in debug logs, if it
 /// matches exactly one of this node, its peers and `known`.
-pub(super) async fn find_node(
-    client: &Client,
-    text: &str,
-    known: &[NodeId],
-) -> Result<NodeId, Failure> {
+async fn find_node(client: &Client, text: &str, known: &[NodeId]) -> Result<NodeId, Failure> {
     let whole = parse_node(text);
     let short = text.trim_matches(|it: char| !it.is_ascii_alphanumeric());
     if whole.is_ok() || short.len() < ID_LETTERS_MIN {
         return whole;
     }
-    let mut nodes = [known, &[client.welcome().id]].concat();
-    let peers = client.call(&NodePeers {}).await?;
-    nodes.extend(peers.iter().flat_map(|it| parse_node(&it.peer)));
+    let mut nodes = with_peers(client, known).await?;
     nodes.retain(|&it| PeerName(it).to_string().starts_with(short) || it.short() == short);
     nodes.sort_unstable();
     nodes.dedup();
@@ -62,6 +56,49 @@ pub(super) async fn find_node(
         return Err(Failure::usage(message));
     }
     nodes.pop().map_or(whole, Ok)
+}
+
+/// Reads the nodes that lose a right. Peer ids have no checksum, and a mistyped one would leave the
+/// intended node its right.
+pub(super) async fn find_targets(
+    client: &Client,
+    texts: &[String],
+    known: &[NodeId],
+) -> Result<Vec<NodeId>, Failure> {
+    let familiar = with_peers(client, known).await?;
+    let mut nodes = Vec::new();
+    for text in texts {
+        let node = find_node(client, text, known).await?;
+        if !familiar.contains(&node) {
+            let id = PeerName(node).to_string();
+            let mut others = familiar.iter().map(|&it| PeerName(it).to_string());
+            if let Some(meant) = others.find(|it| is_mistyped(&id, it)) {
+                return Err(Failure::usage(format!("{id} is mistyped; use {meant}")));
+            }
+            warn(&format!(
+                "{id} is not connected to this node; check that the id is right"
+            ));
+        }
+        nodes.push(node);
+    }
+    Ok(nodes)
+}
+
+/// Two real ids never differ in only a few letters.
+fn is_mistyped(id: &str, other: &str) -> bool {
+    id.bytes()
+        .zip(other.bytes())
+        .filter(|(a, b)| a != b)
+        .count()
+        <= 4
+}
+
+/// Returns `known`, this node and its peers.
+async fn with_peers(client: &Client, known: &[NodeId]) -> Result<Vec<NodeId>, Failure> {
+    let mut nodes = [known, &[client.welcome().id]].concat();
+    let peers = client.call(&NodePeers {}).await?;
+    nodes.extend(peers.iter().flat_map(|it| parse_node(&it.peer)));
+    Ok(nodes)
 }
 
 /// Like [`find_node`], for a parameter of a call. The node rejects text that resembles no peer id.

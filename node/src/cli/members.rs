@@ -1,17 +1,21 @@
 //! `members` and `expel`: the nodes of a closed network.
 
 use std::{
-    collections::BTreeSet,
     io::{self, Write},
+    time::Duration,
 };
 
 use opus_apps::{PeerName, REVOKED_MAX};
 use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
-use opus_ipc::message::{
-    NodePeers,
-    network::{NetworkUpdate, NetworkView},
+use opus_ipc::{
+    client::Client,
+    message::{
+        NodePeers,
+        network::{NetworkUpdate, NetworkView},
+    },
 };
+use opus_member::NetworkKey;
 use opus_runtime::page::words::{moment, span};
 use serde_json::json;
 
@@ -19,10 +23,14 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
-    identify::find_node,
+    identify::find_targets,
     network_key::{NetworkKeyArg, require_closed},
     output::{Output, note, table, warn},
 };
+
+/// Time in which a charter from another member usually arrives.
+const SPREAD_TIME: Duration = Duration::from_millis(500);
+const MERGES_MAX: u32 = 10;
 
 /// Options of `expel`.
 #[derive(Clone, Debug, clap::Args)]
@@ -62,40 +70,26 @@ pub(super) async fn expel(
         let message = "this node is not a member, so it cannot pass on an expulsion";
         return Err(Failure::new(Exit::Failed, message).help("run it at a member"));
     }
-    let mut all: BTreeSet<NodeId> = nodes(&view.expelled).collect();
     let known: Vec<NodeId> = nodes(view.members.iter().map(|it| &it.peer)).collect();
-    let mut names = Vec::new();
-    for text in &args.peers {
-        let node = find_node(&client, text, &known).await?;
-        if node == me {
-            return Err(
-                Failure::usage("a node cannot expel itself").help("run it at another member")
-            );
-        }
-        all.insert(node);
-        names.push(PeerName(node).to_string());
+    let targets = find_targets(&client, &args.peers, &known).await?;
+    if targets.contains(&me) {
+        return Err(Failure::usage("a node cannot expel itself").help("run it at another member"));
     }
-    // With the time as version, charters from two sides of a partition do not share one.
-    let now_ms = u64::try_from(since_1970().as_millis()).unwrap_or_default();
-    let charter = key
-        .charter(now_ms.max(view.version.saturating_add(1)), all)
-        .map_err(|_| {
-            let message =
-                format!("a network can expel at most {REVOKED_MAX} nodes; nothing has changed");
-            Failure::new(Exit::Failed, message).help("opus-node create, with a new key")
-        })?;
-    let loses_inviter = view.inviter.is_some_and(|it| names.contains(&it));
+    let names: Vec<_> = targets.iter().map(|&it| PeerName(it).to_string()).collect();
+    let loses_inviter = view.inviter.as_ref().is_some_and(|it| names.contains(it));
     let update = NetworkUpdate {
-        charter: Some(charter),
         permit: loses_inviter.then(|| key.permit(me).encode()),
-        ..NetworkUpdate::default()
+        ..next_charter(&key, &view, &targets)?
     };
     let peers = client.call(&NodePeers {}).await?;
     client.update_network(&update).await?;
+    merge_conflicts(&client, &key).await?;
     if loses_inviter {
         warn("the nodes that this inviter admitted need new codes; this node is now an inviter");
     } else if peers.iter().all(|it| names.contains(&it.peer)) {
         warn("no other member is connected; members learn of this when they reach this node");
+    } else {
+        note("if an expelled node was an inviter, the nodes that it admitted need new codes");
     }
     output.result(&json!({"expelled": names}), |to| {
         names
@@ -103,6 +97,43 @@ pub(super) async fn expel(
             .try_for_each(|name| writeln!(to, "expelled {name}"))
     })?;
     Ok(Exit::Done)
+}
+
+/// Signs a charter with the expelled nodes of `view`, and `more`.
+fn next_charter(
+    key: &NetworkKey,
+    view: &NetworkView,
+    more: &[NodeId],
+) -> Result<NetworkUpdate, Failure> {
+    let all = nodes(&view.expelled).chain(more.iter().copied()).collect();
+    // With the time as version, simultaneous charters do not share one.
+    let now_us = u64::try_from(since_1970().as_micros()).unwrap_or_default();
+    let version = now_us.max(view.version.saturating_add(1));
+    let charter = key.charter(version, all).map_err(|_| {
+        let message = format!("a network can expel at most {REVOKED_MAX} nodes");
+        Failure::new(Exit::Failed, message)
+            .help("start a new one: delete joined.toml, and run opus-node create --key NEW")
+    })?;
+    Ok(NetworkUpdate {
+        charter: Some(charter),
+        ..NetworkUpdate::default()
+    })
+}
+
+/// Signs again while the charter of a simultaneous `expel` displaces an expulsion.
+async fn merge_conflicts(client: &Client, key: &NetworkKey) -> Result<(), Failure> {
+    for _ in 0..MERGES_MAX {
+        tokio::time::sleep(SPREAD_TIME).await;
+        let view = client.network().await?;
+        if view.unlisted.is_none() {
+            return Ok(());
+        }
+        client
+            .update_network(&next_charter(key, &view, &[])?)
+            .await?;
+    }
+    let message = "other expulsions keep conflicting with this one";
+    Err(Failure::new(Exit::Failed, message).help("repeat the command"))
 }
 
 fn nodes<'a>(names: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = NodeId> {

@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::{Allowed, AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec};
+use opus_apps::{
+    Allowed, AppKind, AppRef, Delivery, Permit, PermitClaim, PermitRole, SignedApp, Spec,
+};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -104,6 +106,10 @@ impl Owner {
         }
         if let Some(retired) = &known {
             spec.version = retired.version.saturating_add(1);
+            if retired.is_signed() && spec.kind != AppKind::Service {
+                let default = Delivery::default_for(spec.class());
+                spec.delivery.get_or_insert(default).signed = true;
+            }
             // Permits from before the retirement must not become valid again.
             if let Some(access) = &mut spec.access {
                 access.serial = retired.serial().saturating_add(1);

@@ -14,7 +14,7 @@ use super::{
     connect::{connect, network},
     executor::blocking,
     exit::{Exit, Failure},
-    identify::{find_node, parse_node},
+    identify::{find_targets, parse_node},
     output::{Output, warn},
     owner::{OwnedApp, Owner},
     show::revoked_names,
@@ -68,10 +68,7 @@ pub(super) async fn revoke(
 ) -> Result<Exit, Failure> {
     let owner = Owner::load(&args.key)?;
     let client = connect(global).await?;
-    let mut nodes = Vec::new();
-    for text in &args.node {
-        nodes.push(find_node(&client, text, &[]).await?);
-    }
+    let nodes = find_targets(&client, &args.node, &[]).await?;
     let mut found = owner.find(&client, &args.app).await?;
     if found.spec.access.is_none() {
         let message = format!("{} has no [access], so no node needs a permit", found.app);

@@ -48,7 +48,7 @@ impl Entrance {
             refusal: None,
         };
         let Some(key) = config.net.network_key else {
-            warn_if_once_closed(dir);
+            leave_closed_networks(dir, &started_by)?;
             return Ok(entrance);
         };
         let ticket = match config.net.ticket_file.as_deref().map(read_ticket) {
@@ -122,13 +122,21 @@ impl Entrance {
     }
 }
 
-/// Without the setting, the node would offer its kept shares to strangers unnoticed.
-fn warn_if_once_closed(dir: &StateDir) {
-    let mut files = fs::read_dir(dir.path()).into_iter().flatten().flatten();
-    if files.any(|it| it.file_name().to_string_lossy().starts_with(FILE_PREFIX)) {
-        tracing::warn!(
-            "this node was in a closed network, but now has no network_key and admits any node; \
-             to return, repeat `opus-node join CODE` or `opus-node create`"
-        );
+/// Lets only `join` move a member into an open network. A lost setting must not offer the node's
+/// applications and kept shares to strangers.
+fn leave_closed_networks(dir: &StateDir, started_by: &StartedBy) -> Result<(), RunError> {
+    let files = fs::read_dir(dir.path()).into_iter().flatten().flatten();
+    let names = files.filter_map(|it| it.file_name().into_string().ok());
+    for name in names.filter(|it| it.starts_with(FILE_PREFIX)) {
+        if !matches!(started_by, StartedBy::Join) {
+            return Err(RunError::NoNetworkKey(dir.path().join(FILE_PREFIX)));
+        }
+        fs::rename(
+            dir.path().join(&name),
+            dir.path().join(format!("former-{name}")),
+        )
+        .map_err(system("leave the closed network"))?;
+        tracing::warn!("set aside {name}: this node now admits any node, also to its kept shares");
     }
+    Ok(())
 }

@@ -34,6 +34,13 @@ pub enum RunError {
     /// The inviter has refused the code of `join`.
     #[error("the invitation is refused: {0}")]
     Refused(#[from] opus_member::Refusal),
+    /// The state is that of a closed network, but the settings are not.
+    #[error(
+        "this node is in a closed network, but has no network_key and would admit any node; \
+         restore joined.toml, or repeat `opus-node join CODE` or `opus-node create`; to leave \
+         that network, delete {0}*"
+    )]
+    NoNetworkKey(std::path::PathBuf),
     /// The key of `create`.
     #[error(transparent)]
     Appoint(#[from] opus_member::AppointError),

@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use futures::future::join_all;
 use opus_harness::{Release, until};
 use serde_json::{Value, json};
 
-use super::bench::{Bench, Node, QUIC, TCP};
+use super::bench::{Bench, Node, QUIC, Running, TCP};
 
 async fn start(home: &Bench, words: &str, listen: &str) -> Node {
     let line = format!("{words} --socket n/s --data-dir n/data --listen {listen}");
@@ -51,6 +52,12 @@ async fn codes_end_and_members_return() {
         .await;
     let address = first.address("tcp").await;
     first.kill().await;
+    // The copy of the state must know of the cancellation too.
+    let mut files = fs::read_dir(host.path("n/data"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let state = files.find(|it| it.to_string_lossy().contains("/member-"));
+    fs::remove_file(state.unwrap().with_extension("")).unwrap();
 
     let mut second = start(&guest, &join, TCP).await;
     becomes(&second, "joining").await;
@@ -76,6 +83,13 @@ async fn codes_end_and_members_return() {
     second.start().await;
     second.knows(&first.id().await).await;
     second.kill().await;
+    let without_settings = format!(
+        "run --listen {TCP} --data-dir {}",
+        guest.path("n/data").display()
+    );
+    Bench::new()
+        .fails(&without_settings, 1, "no network_key")
+        .await;
     fs::remove_dir_all(guest.path("n/data")).unwrap();
     assert!(
         second
@@ -104,7 +118,11 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
     let many =
         (0..201).map(|it| opus_apps::PeerName(opus_core::NodeId::from_index(it)).to_string());
     let many = many.collect::<Vec<_>>().join(" ");
+    let mut mistyped = first.id().await;
+    let last = mistyped.pop();
+    mistyped.push(if last == Some('a') { 'b' } else { 'a' });
     for (line, exit, words) in [
+        (format!("expel {mistyped} {key}"), 2, "mistyped"),
         ("invite".to_owned(), 4, "network's key"),
         ("invite --expires 91d".to_owned(), 2, "90d"),
         ("create".to_owned(), 1, "nothing has changed"),
@@ -116,7 +134,18 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
         good.fails(&format!("--socket n/s {line}"), exit, words)
             .await;
     }
-    good.json(&format!("--socket n/s expel {id} {key}")).await;
+    // No simultaneous expulsion may displace another.
+    let targets = many.split(' ').take(5).chain([id.as_str()]);
+    let expel = async |(peer, home): (&str, &Bench)| {
+        home.json(&format!("--socket n/s expel {peer} {key}")).await
+    };
+    join_all(targets.zip([&host, &good].repeat(3)).map(expel)).await;
+    for home in [&host, &good] {
+        until("all are listed", async || {
+            home.json("--socket n/s members").await["expelled"][5].is_string()
+        })
+        .await;
+    }
     becomes(&third, "expelled").await;
     until("the inviter knows", async || {
         host.json("--socket n/s members").await["members"]
@@ -173,4 +202,29 @@ async fn strangers_of_each_version_learn_nothing() {
         let list = format!("--socket {} app list", node.socket.display());
         assert_eq!(outside.json(&list).await, json!([]));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_key_outlasts_create_and_expulsion_ends_forward() {
+    let [host, guest] = [Bench::new(), Bench::new()];
+    host.json("id new --psk --out psk").await;
+    start(&host, "create --psk-file psk", TCP)
+        .await
+        .kill()
+        .await;
+    let first = start(&host, "run", TCP).await;
+    let (_, terms) = invite(&host, "--with-key").await;
+    let mut join = guest.command(&format!(
+        "join --socket n/s --data-dir n/data --listen {TCP}"
+    ));
+    join.arg(format!("-----Original Message-----\n> {}", terms["code"]));
+    let second = Node::new(join, guest.path("n")).started().await;
+    second.knows(&first.id().await).await;
+    assert!(guest.path(".config/opus/joined.psk").exists());
+
+    host.deploy("n", "db", "service", "").await;
+    let (forward, _) = Running::ready(&guest, "n", "forward db 0:80").await;
+    host.json(&format!("--socket n/s expel {}", second.id().await))
+        .await;
+    assert_eq!(forward.ended().await, 4);
 }

@@ -52,6 +52,9 @@ pub struct NetworkView {
     pub inviter: Option<String>,
     /// The version of the charter.
     pub version: u64,
+    /// An expelled node that the charter lacks, because two expulsions conflicted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unlisted: Option<String>,
 }
 
 /// A node in a [`NetworkView`].

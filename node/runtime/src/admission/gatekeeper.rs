@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_config::state::{FileKind, Loaded, StateDir, StateError};
-use opus_member::{Admission, Invitation};
+use opus_member::Admission;
 use tokio::{sync::watch, task::spawn_blocking};
 
 /// Each network has its own file, so that joining another one loses no certificate or guests.
@@ -57,20 +57,12 @@ impl Gatekeeper {
                 .restore(&payload)
                 .map_err(|it| unreadable(it.to_string()))?;
         }
-        let mut saved = admission.revision();
-        let mut warning = None;
-        if let Some(aside) = aside {
-            // The previous copy may lack the use or the end of a code.
-            let open: Vec<String> = admission.guests().open(0).map(Invitation::id).collect();
-            for id in open {
-                admission.cancel(&id);
-            }
-            saved = 0;
-            warning = Some(format!(
-                "{} was corrupt: its last change is lost, and this node's codes are cancelled",
-                aside.display()
-            ));
-        }
+        let saved = if aside.is_some() {
+            0
+        } else {
+            admission.revision()
+        };
+        let warning = aside.map(|it| format!("{} was corrupt; using its copy", it.display()));
         let kept = KeptAdmission {
             admission: watch::Sender::new(admission),
             dir: dir.clone(),
@@ -114,6 +106,8 @@ impl Gatekeeper {
         let kept = Arc::clone(&self.0);
         let write = spawn_blocking(move || {
             let written = kept.dir.save(&kept.kind, &payload);
+            // An older copy would revive a used or cancelled code if the file is lost.
+            let written = written.and_then(|()| kept.dir.save(&kept.kind, &payload));
             *kept.failure.lock().unwrap_or_else(PoisonError::into_inner) =
                 written.as_ref().err().map(ToString::to_string);
             written.map(|()| *saved = revision)

@@ -14,9 +14,12 @@ use crate::{
     runtime::{Core, Handle},
 };
 
-const NEW_CODE: &str = "ask an inviter for a code, stop this node, and run `opus-node join CODE`";
+const NEW_CODE: &str = "ask an inviter for a code, stop this node, and run `opus-node join CODE`; \
+                        with the network's key, `opus-node invite --key FILE` is enough";
 
-pub(super) fn show(handle: &Handle) -> Result<NetworkView, Fault> {
+pub(super) async fn show(handle: &Handle) -> Result<NetworkView, Fault> {
+    // `expel` builds on this view, so it must include a charter that has just arrived.
+    handle.ask(Core::sync_charter).await?;
     let admission = closed(handle)?.read();
     let row = |node, joined| {
         let is_member = admission.check(node, handle.me()).is_ok();
@@ -52,6 +55,7 @@ pub(super) fn show(handle: &Handle) -> Result<NetworkView, Fault> {
         expelled: expelled.map(|&it| PeerName(it).to_string()).collect(),
         inviter: admission.inviter().map(|it| PeerName(it).to_string()),
         version: admission.version(),
+        unlisted: admission.unlisted().map(|it| PeerName(it).to_string()),
     })
 }
 
@@ -111,6 +115,15 @@ fn closed(handle: &Handle) -> Result<&Gatekeeper, Fault> {
     handle
         .gatekeeper()
         .ok_or_else(|| Fault::new(Code::Unsupported, msg))
+}
+
+/// Errors: this node is expelled, so a client would wait in vain.
+pub(super) fn require_not_expelled(handle: &Handle) -> Result<(), Fault> {
+    if membership(handle) == "expelled" {
+        let fault = Fault::new(Code::Denied, "this node is expelled from the network");
+        return Err(fault.help("opus-node status"));
+    }
+    Ok(())
 }
 
 /// The field `membership` of the status.

@@ -203,6 +203,14 @@ async fn signed_frames_arrive_and_the_setting_cannot_change() {
     bench
         .fails("--socket a/s app update feed.app", 1, "cannot change")
         .await;
+    bench
+        .json("--socket a/s app retire feed --key owner.key")
+        .await;
+    let _again = bridge(&bench, "a", &flags.replace("--signed", "")).await;
+    assert_eq!(
+        bench.json("--socket a/s overlays feed").await["line"]["signed"],
+        true
+    );
     bench.deploy_film("a").await;
     bench
         .fails(

@@ -16,7 +16,7 @@ use super::{FIRST_WAIT, ensure_known, subscribe};
 use crate::{
     permits::PermitScope,
     runtime::{Core, Subscription},
-    service::{ctx::ServiceCtx, faults::refused},
+    service::{ctx::ServiceCtx, faults::refused, network::require_not_expelled},
     tunnel::{ClientPermit, Reached, Target, Unreached},
 };
 
@@ -113,6 +113,7 @@ pub(super) async fn service_of(
     app: &str,
     given: Option<Vec<u8>>,
 ) -> Result<Arc<Subscription>, Fault> {
+    require_not_expelled(&ctx.handle)?;
     let (service, _) = subscribe(ctx, &ResolveParams::new(app)).await?;
     if service.watch().borrow().replicas.is_empty() && ensure_known(ctx, &service).await.is_err() {
         service.wait(FIRST_WAIT).await;
