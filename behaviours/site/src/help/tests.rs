@@ -185,14 +185,20 @@ fn rejects_long_lists() {
 }
 
 #[test]
-fn request_for_reliable_group_hides_its_root_from_old_helpers() {
+fn reliable_groups_and_signed_overlays_hide_from_old_helpers() {
     let plain = call(3);
     assert_eq!(plain.clone().masked(), plain);
     let group = HelpRequest {
         group_epoch: Some(plain.epoch),
+        ..plain.clone()
+    };
+    let signed = HelpRequest {
+        signed_epoch: Some(plain.epoch),
         ..plain
     };
-    let sent = group.clone().masked();
-    assert!(sent.root.id != group.root.id && sent.epoch == 0);
-    assert_eq!(sent.unmasked(), group);
+    for request in [group, signed] {
+        let sent = request.clone().masked();
+        assert!(sent.root.id != request.root.id && sent.epoch == 0);
+        assert_eq!(sent.unmasked(), request);
+    }
 }

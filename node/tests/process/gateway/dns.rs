@@ -9,7 +9,7 @@ use hickory_proto::{
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
-    bench::{Bench, ends, until},
+    bench::{Bench, Running, ends, until},
     services::{finds, logged_address, replica},
 };
 
@@ -76,6 +76,28 @@ async fn only_accepting_addresses_are_returned_with_their_ports() {
     finds(&node, "web", &[&both[0]]).await;
     assert_eq!(service_addresses(names).await, both[..1]);
     assert!(!check().await.ok);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_service_has_no_address() {
+    let bench = Bench::new();
+    let [_a, b] = bench
+        .nodes(["a", "b"], "--set names.listen=127.0.0.1:0")
+        .await;
+    let names = logged_address(&b, "names in opus.").await;
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let share = format!("share {} --name web", server.local_addr().unwrap().port());
+    let has_address = async || {
+        !query(names, "web.opus.", RecordType::A)
+            .await
+            .answers
+            .is_empty()
+    };
+    let _public = Running::ready(&bench, "a", &share).await;
+    until("an address", &has_address).await;
+    let _private = Running::ready(&bench, "a", &format!("{share} --private")).await;
+    until("no address", async || !has_address().await).await;
+    assert!(service_addresses(names).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

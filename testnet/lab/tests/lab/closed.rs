@@ -128,7 +128,18 @@ async fn expelled_node_is_not_reported_as_missing() {
     }
 }
 
-/// Nodes 7 and 8 use a private server at node 90. Node 0 revokes 8, and node 40 expels 7.
+fn permit(lab: &Lab, node: usize, role: PermitRole) -> Vec<u8> {
+    let claim = PermitClaim {
+        node: lab.id(node),
+        role,
+        serial: Access::OWNER_ONLY.serial,
+        until_s: None,
+    };
+    let owner = lab.config().seed.derive("owner", 0).bytes();
+    Permit::sign(claim, "db", "main", &owner).encode()
+}
+
+/// Nodes 7 to 9 use a private server at node 90. Node 0 revokes 8 and 9, and node 40 expels 7.
 async fn revoke_and_expel_clients(lab: &Lab) {
     let mut spec = Spec::new("db", AppKind::Service, 1).unwrap();
     spec.access = Some(Access {
@@ -136,22 +147,12 @@ async fn revoke_and_expel_clients(lab: &Lab) {
         ..Access::OWNER_ONLY
     });
     let app = lab.deploy(&spec).await.unwrap().app.to_string();
-    let permit = |node, role| {
-        let claim = PermitClaim {
-            node: lab.id(node),
-            role,
-            serial: Access::OWNER_ONLY.serial,
-            until_s: None,
-        };
-        let owner = lab.config().seed.derive("owner", 0).bytes();
-        Permit::sign(claim, "db", "main", &owner).encode()
-    };
     sleep(BAR).await;
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = server.local_addr().unwrap().port();
     let mut params = AttachParams::new(&app, As::Replica);
     params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
-    params.permit = Some(permit(90, PermitRole::Serve));
+    params.permit = Some(permit(lab, 90, PermitRole::Serve));
     let _replica = lab
         .client(90)
         .await
@@ -166,7 +167,7 @@ async fn revoke_and_expel_clients(lab: &Lab) {
     };
     let connect = async |node| {
         let client = lab.client(node).await.unwrap();
-        let permit = permit(node, PermitRole::Receive);
+        let permit = permit(lab, node, PermitRole::Receive);
         client
             .permit_tunnels(&open.app, Some(&permit))
             .await
@@ -178,10 +179,20 @@ async fn revoke_and_expel_clients(lab: &Lab) {
     let (_second, expelled) = connect(7).await;
     // A socket that was reset has no peer.
     assert!(revoked.peer_addr().is_ok());
+    // Node 9 misses its revocation, and resumes its session with another client waiting.
+    let (_third, absent) = connect(9).await;
+    lab.wires().network().partition(&[9], Effect::Drop).unwrap();
     spec.version += 1;
-    spec.revoked.insert(lab.id(8));
+    spec.revoked.extend([lab.id(8), lab.id(9)]);
     lab.deploy(&spec).await.unwrap();
     within_bar("revocation", async || revoked.peer_addr().is_err()).await;
+    let client = lab.client(9).await.unwrap();
+    let (resumed, ()) = tokio::join!(client.tunnel(&open), async {
+        sleep(Duration::from_secs(2)).await;
+        lab.wires().network().repair_all();
+    });
+    assert!(resumed.is_err() && absent.peer_addr().is_err());
+    assert!(server.into_std().unwrap().accept().is_err());
     assert!(expelled.peer_addr().is_ok());
     expel(lab, 40, 2, &[7]).await;
     within_bar("expulsion", async || {
