@@ -54,7 +54,8 @@ impl Frames<'_> {
     pub async fn next(&mut self) -> Option<Result<Frame, CallError>> {
         loop {
             if self.items.is_none() {
-                match self.open().await {
+                // Boxed, because the caller moves this future for each frame.
+                match Box::pin(self.open()).await {
                     Ok(items) => self.items = Some(items),
                     Err(CallError::Lost(_)) => continue,
                     Err(error) => return Some(Err(error)),

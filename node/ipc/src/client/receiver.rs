@@ -81,7 +81,8 @@ impl Receiver {
     pub async fn next(&mut self) -> Result<Arrival, CallError> {
         loop {
             let Some(frames) = &mut self.frames else {
-                self.reattach().await?;
+                // Inline, this rare case would add 5 kB to a future that is moved for each frame.
+                Box::pin(self.reattach()).await?;
                 continue;
             };
             let item = match self.confirm_by {
