@@ -19,7 +19,7 @@ pub enum AgentFault {
     EmptyLists,
     /// Its lists name only the node 0, which has no replica.
     DeadReplicas,
-    /// It loses its role at each call of [`Self::inject`].
+    /// It loses its role each time the fault is injected.
     LostRoles,
 }
 
