@@ -114,6 +114,14 @@ impl Discovery {
         }
     }
 
+    /// Stores the price from the heartbeats of a parent that the member leaves. With an older
+    /// price, the member would return at once, and then leave again.
+    pub(crate) fn on_parent_left(&mut self, id: NodeId, price: crate::price::Price) {
+        if let Some(peer) = self.view.get_mut(id) {
+            peer.price = price;
+        }
+    }
+
     /// Excludes `id` from the candidates for `pause`.
     pub(crate) fn defer_offers(&mut self, now: Time, id: NodeId, pause: Duration) {
         if let Some(peer) = self.view.get_mut(id) {

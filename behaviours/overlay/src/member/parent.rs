@@ -291,6 +291,9 @@ impl Member {
             .search
             .as_ref()
             .is_some_and(|it| it.starved_by().is_some());
+        if let Some(old) = cx.tree.parent() {
+            self.discovery.on_parent_left(old.contact.id, old.price);
+        }
         let (old_parent, followers) = switch.commit(cx, contact, down, is_starved);
         self.discovery.on_path_changed(cx);
         self.on_new_parent(local, old_parent.filter(|_| is_starved));
