@@ -32,7 +32,7 @@ impl ClosedNetwork {
         AppRef::new(CHARTER_NAME, self.key)
     }
 
-    /// Returns a number that tells networks apart. It proves nothing.
+    /// Returns a number that distinguishes networks. It proves nothing.
     pub fn id(&self) -> u64 {
         let hash = blake3::keyed_hash(&self.key, self.name.as_bytes());
         u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))

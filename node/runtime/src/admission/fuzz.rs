@@ -7,7 +7,7 @@ use opus_member::{Admission, HelloReply, Membership, NetworkKey, Ticket};
 
 use super::exchange::{read, read_hello};
 
-/// Reads the input as all that a stranger sends: to an inviter, and to a node that it has invited.
+/// Reads the input as a stranger's messages: to an inviter, and to a node that it has invited.
 pub(crate) fn stranger(mut bytes: &[u8]) -> bool {
     let Some(Ok(hello)) = read_hello(&mut bytes).now_or_never() else {
         return false;

@@ -117,7 +117,7 @@ fn closed(handle: &Handle) -> Result<&Gatekeeper, Fault> {
         .ok_or_else(|| Fault::new(Code::Unsupported, msg))
 }
 
-/// Errors: this node is expelled, so a client would wait in vain.
+/// Errors: this node is expelled, so no replica is reachable.
 pub(super) fn require_not_expelled(handle: &Handle) -> Result<(), Fault> {
     if membership(handle) == "expelled" {
         let fault = Fault::new(Code::Denied, "this node is expelled from the network");
