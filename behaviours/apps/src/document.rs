@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use self::tables::{AccessTable, DeliveryTable};
 use crate::{
+    content::Content,
     error::{SpecError, narrow},
     grant::SignedGrant,
     spec::{AppKind, Component, DEADLINE_MS_DEFAULT, LATENCY_MS_DEFAULT, Region, Sla, Spec},
@@ -110,6 +111,8 @@ struct Document {
     delivery: Option<DeliveryTable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     access: Option<AccessTable>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<Box<Content>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -203,6 +206,7 @@ impl TryFrom<Document> for Spec {
                 .map(SignedGrant::parse)
                 .transpose()?,
             delivery: None,
+            content: document.content,
             revoked: document
                 .access
                 .as_ref()
@@ -239,6 +243,7 @@ impl From<Spec> for Document {
             grant: spec.grant.as_ref().map(SignedGrant::text),
             delivery: spec.delivery.map(DeliveryTable::from),
             access: spec.access.map(|it| AccessTable::new(it, spec.revoked)),
+            content: spec.content,
         }
     }
 }

@@ -14,6 +14,7 @@
 
 mod access;
 mod appref;
+mod content;
 mod delivery;
 mod document;
 mod error;
@@ -30,6 +31,7 @@ pub use opus_model::availability::Consistency;
 pub use self::{
     access::{Access, Allowed, PermitRole, REVOKED_MAX},
     appref::{AppRef, AppRefError, overlay_of},
+    content::{COPIES_MAX, Content, ContentKind, Release},
     delivery::{Behind, Delivery},
     document::SPEC_BYTES_MAX,
     error::SpecError,

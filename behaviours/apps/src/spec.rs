@@ -15,6 +15,7 @@ use opus_model::{
 
 use crate::{
     access::{Access, Allowed, PermitRole, REVOKED_MAX},
+    content::Content,
     delivery::Delivery,
     error::{SpecError, check_range},
     grant::SignedGrant,
@@ -66,6 +67,9 @@ pub struct Spec {
     pub access: Option<Access>,
     /// The nodes whose permits are void. The list is part of `[access]`, and needs that table.
     pub revoked: BTreeSet<NodeId>,
+    /// The files of a hosted service. Its component is then the manifest's digest as a native
+    /// program, for which released nodes count demand, and which they cannot start.
+    pub content: Option<Box<Content>>,
 }
 
 /// Communication pattern of an application.
@@ -160,6 +164,17 @@ impl Spec {
         self.access.is_some_and(|it| it.connect == Allowed::Owner)
     }
 
+    /// Returns whether the owner lets `node` hold and serve the content.
+    pub fn may_be_hosted_by(&self, node: NodeId) -> bool {
+        let Some(content) = self.content.as_ref().filter(|_| !self.retired) else {
+            return false;
+        };
+        let permit = content.permit_of(node);
+        !self.revoked.contains(&node)
+            && (!self.requires(PermitRole::Serve)
+                || permit.is_some_and(|it| it.claim().serial >= self.serial()))
+    }
+
     /// Returns whether frames carry their sender's signature.
     pub fn is_signed(&self) -> bool {
         self.delivery.is_some_and(|it| it.signed)
@@ -195,6 +210,7 @@ impl Spec {
     pub fn check_component_access(&self) -> Result<(), SpecError> {
         let roles: &[PermitRole] = match self.kind {
             _ if self.components.iter().all(|it| *it == Component::Relay) => &[],
+            _ if self.content.is_some() => &[],
             AppKind::Service => &[PermitRole::Serve],
             AppKind::MultiSender => &[PermitRole::Send, PermitRole::Receive],
             AppKind::Multicast | AppKind::Unicast => &[PermitRole::Receive],
@@ -222,6 +238,9 @@ impl Spec {
             "[access]"
         } else if self.delivery.is_some() && next.delivery.is_none() && needs_delivery {
             "[delivery]"
+        } else if self.content.is_some() && next.content.is_none() {
+            let problem = "is missing; update with `opus-node deploy`, or retire the service first";
+            return Err(SpecError::field("[content]", problem));
         } else if self.is_signed() != next.is_signed() {
             let problem = "cannot change after the first version; deploy under another name";
             return Err(SpecError::field("delivery.signed", problem));
@@ -270,6 +289,7 @@ impl Spec {
             delivery: None,
             access: None,
             revoked: BTreeSet::new(),
+            content: None,
         };
         spec.check()?;
         Ok(spec)
@@ -351,6 +371,10 @@ impl Spec {
         if self.components.is_empty() {
             return Err(SpecError::field("components", "must name at least one"));
         }
+        if self.content.is_some() && self.kind != AppKind::Service {
+            return Err(SpecError::field("content", "needs kind = \"service\""));
+        }
+        self.content.as_deref().map_or(Ok(()), Content::check)?;
         check_rows("components", self.components.len())
     }
 

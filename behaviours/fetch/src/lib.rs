@@ -21,6 +21,7 @@
 
 mod download;
 mod machine;
+pub mod manifest;
 mod store;
 #[cfg(test)]
 mod tests;

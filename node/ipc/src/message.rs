@@ -7,6 +7,7 @@ pub mod activity;
 pub mod app;
 pub mod attach;
 pub mod config;
+mod content;
 pub mod dicast;
 mod forward;
 pub mod frame;
@@ -39,6 +40,10 @@ pub use self::{
     config::{
         ConfigView, LimitsSet, NodeConfig, NodeConfigCheck, NodeLimitSet, NodeReload, Reloaded,
         Setting,
+    },
+    content::{
+        CONTENT_FEATURE, ContentLine, ContentPut, ContentReport, ContentServing, ContentShow,
+        ContentView, ContentWant,
     },
     dicast::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,

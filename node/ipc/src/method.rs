@@ -242,6 +242,14 @@ pub enum AddedMethod {
     NetworkShow,
     /// `network.update`
     NetworkUpdate,
+    /// `content.put`
+    ContentPut,
+    /// `content.want`
+    ContentWant,
+    /// `content.report`
+    ContentReport,
+    /// `content.show`
+    ContentShow,
 }
 
 impl AddedMethod {
@@ -259,6 +267,10 @@ impl AddedMethod {
         Self::TunnelPermit,
         Self::NetworkShow,
         Self::NetworkUpdate,
+        Self::ContentPut,
+        Self::ContentWant,
+        Self::ContentReport,
+        Self::ContentShow,
     ];
 
     /// Returns the name used on the wire.
@@ -276,6 +288,10 @@ impl AddedMethod {
             Self::TunnelPermit => "tunnel.permit",
             Self::NetworkShow => "network.show",
             Self::NetworkUpdate => "network.update",
+            Self::ContentPut => "content.put",
+            Self::ContentWant => "content.want",
+            Self::ContentReport => "content.report",
+            Self::ContentShow => "content.show",
         }
     }
 
@@ -288,14 +304,22 @@ impl AddedMethod {
     /// Returns the minimum role that may call the method.
     pub fn role(self) -> Role {
         match self {
-            Self::NameList | Self::TunnelForward | Self::ShareList => Role::App,
+            Self::NameList
+            | Self::TunnelForward
+            | Self::ShareList
+            | Self::ContentPut
+            | Self::ContentShow => Role::App,
             Self::NameSet
             | Self::NameForget
             | Self::ShareKeep
             | Self::ShareStop
             | Self::NetworkShow
             | Self::NetworkUpdate => Role::Admin,
-            Self::TunnelOpen | Self::RouteList | Self::TunnelPermit => Role::Component,
+            Self::TunnelOpen
+            | Self::RouteList
+            | Self::TunnelPermit
+            | Self::ContentWant
+            | Self::ContentReport => Role::Component,
         }
     }
 }

@@ -93,6 +93,10 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::TunnelForward, message::TunnelOpened>("tunnel.forward"),
     types::<message::TunnelOpen, message::TunnelOpened>("tunnel.open"),
     types::<message::TunnelPermit, message::Empty>("tunnel.permit"),
+    types::<message::ContentPut, message::Empty>("content.put"),
+    types::<message::ContentWant, message::Empty>("content.want"),
+    types::<message::ContentReport, message::ContentServing>("content.report"),
+    types::<message::ContentShow, message::ContentView>("content.show"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

@@ -10,6 +10,7 @@ pub mod components;
 pub mod direct;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
+pub mod hosting;
 pub mod ledger;
 pub mod limits;
 pub mod page;

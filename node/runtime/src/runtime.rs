@@ -230,6 +230,7 @@ impl Runtime {
             prices,
             authority,
             programs: None,
+            hosting: handle.hosting().clone(),
             swarm,
             data,
             guard: parts.guard,

@@ -78,6 +78,19 @@ fn check_table(prefix: &str, table: &Table, known: &[&str]) -> Result<(), SpecEr
     let Some(key) = table.keys().find(|key| !known.contains(&key.as_str())) else {
         return Ok(());
     };
+    // A line that is appended to a file lands in its last table.
+    if TOP.contains(&key.as_str()) {
+        let problem = "belongs at the top of the file, above the first table such as [sla]";
+        return Err(SpecError::field(key, problem));
+    }
+    for (home, keys) in [("sla", SLA), ("delivery", DELIVERY), ("access", ACCESS)] {
+        if keys.contains(&key.as_str()) {
+            return Err(SpecError::field(
+                key,
+                format!("belongs below the line [{home}]"),
+            ));
+        }
+    }
     let nearest = known
         .iter()
         .min_by_key(|name| strsim::levenshtein(key, name))

@@ -7,8 +7,9 @@ use super::{CallError, Client, ConnectError, connection::greet};
 use crate::{
     body::{Body, Raw},
     message::{
-        Code, Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine,
-        NameList, NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
+        Code, ContentPut, ContentReport, ContentServing, ContentShow, ContentView, ContentWant,
+        Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine, NameList,
+        NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
         TunnelOpen, TunnelOpened, TunnelPermit,
         frame::Named,
         network::{NetworkUpdate, NetworkView},
@@ -71,6 +72,33 @@ impl Client {
     pub async fn update_network(&self, params: &NetworkUpdate) -> Result<(), CallError> {
         let Empty {} = self.call_added(AddedMethod::NetworkUpdate, params).await?;
         Ok(())
+    }
+
+    /// Passes pieces of a hosted application to the node.
+    pub async fn put_content(&self, params: &ContentPut) -> Result<(), CallError> {
+        let Empty {} = self.call_added(AddedMethod::ContentPut, params).await?;
+        Ok(())
+    }
+
+    /// Waits until the node has a piece on disk. For hosted replicas.
+    pub async fn want_content(&self, params: &ContentWant) -> Result<(), CallError> {
+        let Empty {} = self.call_added(AddedMethod::ContentWant, params).await?;
+        Ok(())
+    }
+
+    /// Reports the totals of a hosted replica, and returns the manifest that it must serve.
+    pub async fn report_content(
+        &self,
+        params: &ContentReport,
+    ) -> Result<ContentServing, CallError> {
+        self.call_added(AddedMethod::ContentReport, params).await
+    }
+
+    /// Returns the holders of `app`, or without it the applications that the node holds.
+    pub async fn content(&self, app: Option<&str>) -> Result<ContentView, CallError> {
+        let app = app.map(str::to_owned);
+        self.call_added(AddedMethod::ContentShow, &ContentShow { app })
+            .await
     }
 
     /// Returns all replicas of a service. Each page of up to 16 nodes takes a round trip to the

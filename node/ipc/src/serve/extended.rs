@@ -7,7 +7,8 @@ use super::{Reply, Request, Sink, TunnelReply, ticket::Ticket};
 use crate::{
     body::Body,
     message::{
-        AttachParams, Attached, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
+        AttachParams, Attached, ContentPut, ContentReport, ContentServing, ContentShow,
+        ContentView, ContentWant, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
         NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
         ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine, ShareStop,
         Shares, TunnelForward, TunnelOpen, TunnelPermit,
@@ -62,6 +63,14 @@ pub enum Extended {
     NetworkShow(Empty, Reply<NetworkView>),
     /// `network.update`
     NetworkUpdate(NetworkUpdate, Reply<Empty>),
+    /// `content.put`
+    ContentPut(ContentPut, Reply<Empty>),
+    /// `content.want`
+    ContentWant(ContentWant, Reply<Empty>),
+    /// `content.report`
+    ContentReport(ContentReport, Reply<ContentServing>),
+    /// `content.show`
+    ContentShow(ContentShow, Reply<ContentView>),
 }
 
 impl Extended {
@@ -86,6 +95,10 @@ impl Extended {
             Self::ShareStop(..) => AddedMethod::ShareStop.name(),
             Self::NetworkShow(..) => AddedMethod::NetworkShow.name(),
             Self::NetworkUpdate(..) => AddedMethod::NetworkUpdate.name(),
+            Self::ContentPut(..) => AddedMethod::ContentPut.name(),
+            Self::ContentWant(..) => AddedMethod::ContentWant.name(),
+            Self::ContentReport(..) => AddedMethod::ContentReport.name(),
+            Self::ContentShow(..) => AddedMethod::ContentShow.name(),
         }
     }
 
@@ -99,6 +112,10 @@ impl Extended {
             Self::TunnelOpen(params, _) | Self::TunnelOpenWith(params, ..) => Some(&params.app),
             Self::RouteResolve(params, _) | Self::RouteWatch(params, _) => Some(&params.app),
             Self::RouteList(params, _) => Some(&params.app),
+            Self::ContentPut(params, _) => Some(&params.app),
+            Self::ContentWant(params, _) => Some(&params.app),
+            Self::ContentReport(params, _) => Some(&params.app),
+            Self::ContentShow(params, _) => params.app.as_deref(),
             Self::FramesSend(..)
             | Self::MembershipWatch(..)
             | Self::AppReport(..)
@@ -124,7 +141,11 @@ impl Extended {
             Self::NameForget(_, reply)
             | Self::ShareStop(_, reply)
             | Self::TunnelPermit(_, reply)
+            | Self::ContentPut(_, reply)
+            | Self::ContentWant(_, reply)
             | Self::NetworkUpdate(_, reply) => reply.err(fault),
+            Self::ContentReport(_, reply) => reply.err(fault),
+            Self::ContentShow(_, reply) => reply.err(fault),
             Self::NetworkShow(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
@@ -159,6 +180,10 @@ impl Extended {
             Self::RouteWatch(params, sink) => Ok(Request::RouteWatch(params.into(), sink.cast())),
             Self::AppReport(..)
             | Self::RouteList(..)
+            | Self::ContentPut(..)
+            | Self::ContentWant(..)
+            | Self::ContentReport(..)
+            | Self::ContentShow(..)
             | Self::ShareKeep(..)
             | Self::ShareList(..)
             | Self::ShareStop(..)
@@ -216,6 +241,16 @@ impl Extended {
             }
             AddedMethod::NetworkUpdate => {
                 Self::NetworkUpdate(Body::read(params)?, Reply::new(ticket()))
+            }
+            AddedMethod::ContentPut => Self::ContentPut(Body::read(params)?, Reply::new(ticket())),
+            AddedMethod::ContentWant => {
+                Self::ContentWant(Body::read(params)?, Reply::new(ticket()))
+            }
+            AddedMethod::ContentReport => {
+                Self::ContentReport(Body::read(params)?, Reply::new(ticket()))
+            }
+            AddedMethod::ContentShow => {
+                Self::ContentShow(Body::read(params)?, Reply::new(ticket()))
             }
             AddedMethod::TunnelOpen => {
                 let open = Body::read(params)?;

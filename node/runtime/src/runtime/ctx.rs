@@ -43,6 +43,7 @@ pub(super) struct RuntimeCtx {
     pub(super) authority: Option<[u8; 32]>,
     /// The programs that the operator allows. With `None`, slots are open to any application.
     pub(super) programs: Option<Apps>,
+    pub(super) hosting: crate::hosting::Hosting,
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) data: Arc<Data>,
     pub(super) guard: Guard,

@@ -8,7 +8,7 @@ use opus_transport::{data::Data, traffic::Traffic};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{event_log::EventLog, replicas::RecentChoices, state::Core};
-use crate::admission::Gatekeeper;
+use crate::{admission::Gatekeeper, hosting::Hosting};
 
 /// A closure that the loop runs between two events, with access to its state.
 pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
@@ -40,6 +40,7 @@ pub struct Handle {
     log: EventLog,
     gatekeeper: Option<Gatekeeper>,
     recent_choices: Arc<RecentChoices>,
+    hosting: Hosting,
 }
 
 impl Handle {
@@ -61,6 +62,7 @@ impl Handle {
             log,
             gatekeeper,
             recent_choices: Arc::default(),
+            hosting: Hosting::default(),
         }
     }
 
@@ -114,6 +116,11 @@ impl Handle {
     /// The state in a closed network.
     pub fn gatekeeper(&self) -> Option<&Gatekeeper> {
         self.gatekeeper.as_ref()
+    }
+
+    /// The hosted applications.
+    pub fn hosting(&self) -> &Hosting {
+        &self.hosting
     }
 
     /// This node.

@@ -98,6 +98,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core dicast market model overlay probe relay site"),
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
+    room("opus-content", "node/content", Kind::Plain, "apps fetch ipc"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, ""),
     room("opus-apphost", "node/apphost", Kind::Plain, "apps core ipc"),
@@ -106,9 +107,9 @@ pub(super) const ROOMS: &[Room] = &[
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         member stack swarm transport tunnel"),
+         content member stack swarm transport tunnel"),
     room("opus-node", "node", Kind::Network,
-        "apps config core fetch fuzz-targets harness member \
+        "apps config content core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
          site swarm transport"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),

@@ -1,0 +1,14 @@
+//! The files of hosted applications. An owner reads a folder or a component as a [`Package`], and
+//! passes it to the local node. Nodes store its pieces in a [`PieceDir`], which replicas read.
+//!
+//! The crate moves nothing between nodes; `opus_fetch` does. All file operations block.
+
+mod package;
+mod piece_dir;
+mod upload;
+
+pub use self::{
+    package::{Package, PackageError},
+    piece_dir::PieceDir,
+    upload::{UploadError, set_release, upload},
+};

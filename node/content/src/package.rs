@@ -1,0 +1,236 @@
+//! Reads an owner's folder or component, and checks it against the limits.
+
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, Read as _, Seek as _, SeekFrom},
+    path::{Path, PathBuf},
+};
+
+use opus_apps::{ContentKind, Release};
+use opus_fetch::{
+    Digest,
+    manifest::{FILES_MAX, Index, ListedFile, PATH_BYTES_MAX, PIECE_BYTES},
+};
+use walkdir::WalkDir;
+
+/// Maximum entries of a folder, including directories. Links can multiply them.
+const ENTRIES_MAX: usize = 4 * FILES_MAX;
+
+/// A release that is ready to be uploaded. The content stays in the owner's files.
+#[derive(Debug)]
+pub struct Package {
+    /// Its description for the spec.
+    pub release: Release,
+    /// Its files, sorted by path.
+    pub files: Vec<ListedFile>,
+    /// Paths that were left out: hidden names, and entries that are no regular files.
+    pub skipped: Vec<PathBuf>,
+    source: PathBuf,
+    manifest: Vec<Vec<u8>>,
+}
+
+/// The reason why a path cannot be deployed. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+#[error("{path:?}: {problem}")]
+pub struct PackageError {
+    path: PathBuf,
+    problem: String,
+}
+
+impl Package {
+    /// Reads a folder as a site, or a file as a component. Checks all limits before it hashes.
+    pub fn read(
+        path: &Path,
+        is_spa: bool,
+        env: Vec<(String, String)>,
+    ) -> Result<Self, PackageError> {
+        let source = path.canonicalize().map_err(|error| refusal(path, error))?;
+        let mut skipped = Vec::new();
+        let (kind, mut files) = if source.is_dir() {
+            (ContentKind::Site, list_folder(&source, &mut skipped)?)
+        } else {
+            let component = check_component(&source).map_err(|error| refusal(path, error))?;
+            (ContentKind::Wasm, vec![component])
+        };
+        files.sort_by(|a, b| a.path.cmp(&b.path));
+        for file in &mut files {
+            for offset in (0..file.bytes).step_by(PIECE_BYTES) {
+                let piece = read_piece(&source, file, offset)?;
+                file.pieces.push(Digest::of(&piece));
+            }
+        }
+        let index = Index {
+            is_spa,
+            env,
+            pages: Vec::new(),
+        };
+        let manifest = index.encode_with(&files);
+        Index::decode(&manifest[0])
+            .map_err(|error| refusal(path, format!("its paths or --env are too long: {error}")))?;
+        let release = Release {
+            kind,
+            manifest: Digest::of(&manifest[0]).0,
+            files: u32::try_from(files.len()).unwrap_or(u32::MAX),
+            bytes: files.iter().map(|file| file.bytes).sum(),
+        };
+        Ok(Self {
+            release,
+            files,
+            skipped,
+            source,
+            manifest,
+        })
+    }
+
+    /// Reads all pieces, one at a time. Errors: a file has changed since [`Self::read`].
+    pub fn pieces(&self) -> impl Iterator<Item = Result<Vec<u8>, PackageError>> {
+        let content = self.files.iter().flat_map(move |file| {
+            let offsets = (0..).step_by(PIECE_BYTES);
+            file.pieces
+                .iter()
+                .zip(offsets)
+                .map(move |(digest, offset)| {
+                    let piece = read_piece(&self.source, file, offset)?;
+                    if Digest::of(&piece) != *digest {
+                        let problem =
+                            "has changed meanwhile; deploy again when the build has ended";
+                        return Err(refusal(&self.source.join(&file.path), problem));
+                    }
+                    Ok(piece)
+                })
+        });
+        self.manifest.iter().cloned().map(Ok).chain(content)
+    }
+}
+
+fn refusal(path: &Path, problem: impl Display) -> PackageError {
+    PackageError {
+        path: path.to_owned(),
+        problem: problem.to_string(),
+    }
+}
+
+fn read_piece(source: &Path, listed: &ListedFile, offset: u64) -> Result<Vec<u8>, PackageError> {
+    // Collecting removes the slash after a component, whose path in the list is empty.
+    let path: PathBuf = source.join(&listed.path).components().collect();
+    let left = usize::try_from(listed.bytes - offset).unwrap_or(PIECE_BYTES);
+    let mut piece = vec![0; left.min(PIECE_BYTES)];
+    let read = File::open(&path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(offset))?;
+        file.read_exact(&mut piece)
+    });
+    read.map(|()| piece).map_err(|error| refusal(&path, error))
+}
+
+fn is_hidden(relative: &Path) -> bool {
+    relative
+        .iter()
+        .any(|name| name.as_encoded_bytes().starts_with(b".") && name != ".well-known")
+}
+
+/// Lists the files below the canonical path `root`, without their digests.
+fn list_folder(root: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<ListedFile>, PackageError> {
+    let mut files = Vec::new();
+    let mut total_bytes = 0_u64;
+    let mut walk = WalkDir::new(root)
+        .follow_links(true)
+        .min_depth(1)
+        .into_iter();
+    for visited in 0.. {
+        let Some(entry) = walk.next() else { break };
+        let path = entry
+            .as_ref()
+            .map_or_else(walkdir::Error::path, |it| Some(it.path()));
+        let path = path.unwrap_or(root).to_owned();
+        let relative = path.strip_prefix(root).unwrap_or(&path);
+        if visited == ENTRIES_MAX {
+            return Err(refusal(root, "has more than 400,000 files and folders"));
+        }
+        // Editors leave hidden links that lead nowhere.
+        if is_hidden(relative) {
+            skipped.push(relative.to_owned());
+            if entry.is_ok_and(|it| it.file_type().is_dir()) {
+                walk.skip_current_dir();
+            }
+            continue;
+        }
+        if path.is_symlink() {
+            check_link(root, &path).map_err(|problem| refusal(&path, problem))?;
+        }
+        let metadata =
+            entry
+                .and_then(|it| it.metadata())
+                .map_err(|error| match error.io_error() {
+                    Some(error) => refusal(&path, error),
+                    None => refusal(&path, "is a link that forms a loop; remove it"),
+                })?;
+        if metadata.is_file() {
+            let text = relative.to_str().filter(|it| it.len() <= PATH_BYTES_MAX);
+            let problem = "is not UTF-8, or longer than 1,024 bytes; rename it";
+            files.push(ListedFile {
+                path: text.ok_or_else(|| refusal(&path, problem))?.to_owned(),
+                bytes: metadata.len(),
+                pieces: Vec::new(),
+            });
+            total_bytes = total_bytes.saturating_add(metadata.len());
+        } else if !metadata.is_dir() {
+            skipped.push(relative.to_owned());
+        }
+        if files.len() > FILES_MAX {
+            return Err(refusal(
+                root,
+                "has more than 100,000 files, the limit of a site",
+            ));
+        }
+        if total_bytes > ContentKind::Site.bytes_max() {
+            return Err(refusal(root, "has more than 4 GiB, the limit of a site"));
+        }
+    }
+    if files.is_empty() {
+        return Err(refusal(root, "has no files to serve; build the site first"));
+    }
+    Ok(files)
+}
+
+fn check_link(root: &Path, link: &Path) -> Result<(), &'static str> {
+    let target = link
+        .canonicalize()
+        .map_err(|_| "is a link that leads nowhere; remove it")?;
+    match target.strip_prefix(root) {
+        Err(_) => Err("is a link that leaves the folder; replace it with a copy, or remove it"),
+        Ok(inner) if is_hidden(inner) => Err("is a link to a hidden name; replace it with a copy"),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Catches the common mistakes at once. The holders' compilers validate the rest.
+fn check_component(path: &Path) -> io::Result<ListedFile> {
+    const HANDLER: &[u8] = b"wasi:http/incoming-handler@0.2";
+    let metadata = path.metadata()?;
+    if metadata.len() > ContentKind::Wasm.bytes_max() {
+        return Err(io::Error::other(
+            "has more than 64 MiB, the limit of a component",
+        ));
+    }
+    let bytes = if metadata.is_file() {
+        fs::read(path)?
+    } else {
+        Vec::new()
+    };
+    let problem = if bytes.starts_with(b"\0asm\x01\0\0\0") {
+        "is a core module, not a component; build it for the world wasi:http/proxy"
+    } else if !bytes.starts_with(b"\0asm") {
+        "is neither a folder nor a WebAssembly component; for a site, name its folder"
+    } else if !bytes.windows(HANDLER.len()).any(|it| it == HANDLER) {
+        "is a component that does not export wasi:http/incoming-handler 0.2; build it for the \
+         world wasi:http/proxy"
+    } else {
+        return Ok(ListedFile {
+            path: String::new(),
+            bytes: metadata.len(),
+            pieces: Vec::new(),
+        });
+    };
+    Err(io::Error::other(problem))
+}
