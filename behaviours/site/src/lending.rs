@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::Component;
+use opus_apps::App;
 use opus_core::{Contact, OverlayId, Time};
 
 pub use crate::policy::NARROW_BYTES_PER_S;
@@ -91,14 +91,14 @@ impl Lender {
 /// For each application, whether one of its programs may run here.
 ///
 /// `only`: the value of `apps.only`, which excludes all other applications unless it is empty.
-/// `runs`: whether the node can run one of these components of this owner.
+/// `runs`: whether the node can run the application.
 pub fn runnable(
     site: &Site,
     only: &[OverlayId],
-    runs: impl Fn(&[u8; 32], &[Component]) -> bool,
+    runs: impl Fn(&App) -> bool,
 ) -> BTreeMap<OverlayId, bool> {
     let known = site.apps().map(|row| row.app).filter(|it| !it.spec.retired);
-    let known = known.map(|it| (it.overlay, runs(it.signed.owner(), &it.spec.components)));
+    let known = known.map(|it| (it.overlay, runs(it)));
     let known: BTreeMap<OverlayId, bool> = known.collect();
     if only.is_empty() {
         return known;
@@ -112,7 +112,9 @@ pub fn runnable(
 /// Whether the owner's policy lets an application lease slots here, if it holds `slots` already.
 pub fn may_lease(site: &Site, app: OverlayId, slots: u32) -> bool {
     let is_new_work = (site.restraint() == Restraint::NoNewWork || site.is_narrow()) && slots == 0;
-    site.carries(app) && !is_new_work
+    // The operator consents to hosting separately from `carry`.
+    let hosts = site.is_hosted(app) && site.restraint() != Restraint::Shed;
+    (hosts || site.carries(app)) && !is_new_work
 }
 
 #[cfg(test)]

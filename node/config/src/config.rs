@@ -44,7 +44,7 @@ pub use self::{
     origin::Origin,
     prices::LinkPrices,
     profile::Profile,
-    programs::{Apps, Program, RunPolicy, Trusted},
+    programs::{Apps, HostingScope, Program, RunPolicy, Trusted},
     rule::{Block, Rule},
 };
 

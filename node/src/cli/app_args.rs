@@ -71,6 +71,16 @@ pub(super) enum AppCommand {
     Permit(PermitArgs),
     /// Void all permits of a node, and cut its connections
     Revoke(RevokeArgs),
+    /// Bar an application from this node, and delete its content here
+    Ban {
+        /// Application, as name or name.owner
+        app: String,
+    },
+    /// Let this node host a banned application again
+    Unban {
+        /// Application, as name or name.owner
+        app: String,
+    },
     /// Explain an application's slots, and the price of more
     Why {
         /// Application, as name or name.owner

@@ -28,7 +28,7 @@ use super::{
     deploy::{current_spec, deployed, sign_next, unreadable},
     executor::blocking,
     exit::{Exit, Failure},
-    market,
+    limit, market,
     output::{Output, table, warn},
     permit, show, tune,
 };
@@ -50,6 +50,8 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
+        AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
+        AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),
     }

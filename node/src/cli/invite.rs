@@ -47,7 +47,7 @@ pub(super) struct InviteArgs {
     /// Include the key of the private network; the code is then secret
     #[arg(long)]
     with_key: bool,
-    /// Propose a setting: site, carry, limits.* or apps.run=relay; may be repeated
+    /// Propose a setting: site, carry, hosting, limits.* or apps.run=relay; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     propose: Vec<Proposal>,
     /// Use this address instead of the node's own choice; up to three

@@ -1,7 +1,8 @@
-//! `limit` and `reload`: changing the settings of a running node.
+//! `limit`, `app ban` and `reload`: changing the settings of a running node.
 
 use std::io::{self, Write};
 
+use opus_apps::AppRef;
 use opus_config::{
     keys::{self, NONE},
     owner, units,
@@ -12,10 +13,13 @@ use serde_json::{Map, Value, json};
 
 use super::{
     args::Global,
-    connect::connect,
+    connect::{connect, view_of},
     exit::{Exit, Failure},
     output::{Output, columns, warn},
 };
+
+/// Disk space for a large component and its compiled code.
+const HOSTING_DISK_BYTES: u64 = 200_000_000;
 
 /// Options of `limit`.
 #[derive(Clone, Debug, clap::Args)]
@@ -42,6 +46,9 @@ pub(super) struct LimitArgs {
     /// Applications to forward traffic for: all, attached, own or nothing
     #[arg(long, value_name = "WHAT")]
     carry: Option<String>,
+    /// Deployed sites and components to store and run: all, own or none
+    #[arg(long, value_name = "WHAT")]
+    hosting: Option<String>,
 }
 
 /// One limit in force. Rates are bit/s, the others bytes.
@@ -80,24 +87,89 @@ pub(super) async fn limit(
         ));
     }
     let rows = rows(&config, &status);
-    let carry = config.text(keys::CARRY.name).unwrap_or_default();
-    let carry_source = config.get(keys::CARRY.name).map_or("", |it| &it.origin);
+    warn_of_hosting(&config);
     let mut document: Map<String, Value> = rows
         .iter()
         .map(|row| (row.name.to_owned(), json!(row)))
         .collect();
-    document.insert(
-        "carry".to_owned(),
-        json!({"value": carry, "source": carry_source}),
-    );
+    let policies = [keys::CARRY.name, keys::HOSTING.name].map(|key| {
+        let value = config.text(key).unwrap_or(NONE);
+        let source = config.get(key).map_or("", |it| &it.origin);
+        document.insert(key.to_owned(), json!({"value": value, "source": source}));
+        [key, value, "", source]
+    });
+    let banned = list(&config, keys::HOSTING_BANNED.name);
+    document.insert("banned".to_owned(), json!(banned));
     if let Some(set) = set {
         document.insert("changed".to_owned(), json!(set.changed));
         document.insert("overridden".to_owned(), json!(set.overridden));
     }
     output.result(&document, |to| {
-        show(to, &rows, ["carry", carry, "", carry_source])
+        show(to, &rows, policies)?;
+        banned
+            .iter()
+            .try_for_each(|app| writeln!(to, "banned: {app}"))
     })?;
     Ok(Exit::Done)
+}
+
+/// Adds an application to `hosting_banned`, or removes it.
+pub(super) async fn ban(
+    global: &Global,
+    app: &str,
+    is_banned: bool,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let key = keys::HOSTING_BANNED.name;
+    let named = app.parse::<AppRef>();
+    let named = named.map_err(|why| Failure::usage(format!("{app:?}: {why}")))?;
+    let client = connect(global).await?;
+    // A full name works even before the node knows the application.
+    let app = match named.owner {
+        Some(_) => named.to_string(),
+        None => view_of(&client, app).await?.app,
+    };
+    let mut banned = list(&client.call(&NodeConfig {}).await?, key);
+    banned.retain(|other| *other != app);
+    banned.extend(is_banned.then(|| app.clone()));
+    let mut params = NodeLimitSet::default();
+    params
+        .values
+        .insert(key.to_owned(), json!(banned).to_string());
+    if !client.call(&params).await?.overridden.is_empty() {
+        let cause = "OPUS_HOSTING_BANNED overrides this command; restart the node without it";
+        return Err(Failure::new(Exit::Failed, cause));
+    }
+    let state = if is_banned {
+        "banned: this node stops it, and deletes its content"
+    } else {
+        "not banned"
+    };
+    let document = json!({"app": app, "banned": is_banned});
+    output.result(&document, |to| writeln!(to, "{app} is {state}"))?;
+    Ok(Exit::Done)
+}
+
+fn list(config: &ConfigView, key: &str) -> Vec<String> {
+    let value = config.get(key).map(|it| it.value.clone());
+    serde_json::from_value(value.unwrap_or_default()).unwrap_or_default()
+}
+
+/// Names the other settings that restrict hosting.
+fn warn_of_hosting(config: &ConfigView) {
+    if config.text(keys::HOSTING.name).is_none_or(|it| it == NONE) {
+        return;
+    }
+    if (config.get(keys::MARKET_SLOTS.name)).is_some_and(|it| it.value == 0) {
+        warn("market.slots is 0, so this node serves only as a standby; raise it and reload");
+    }
+    if !list(config, keys::APPS_ONLY.name).is_empty() {
+        warn("this node hosts only the applications in apps.only; remove that key to host all");
+    }
+    let disk = config.text(keys::LIMITS_DISK.name).unwrap_or(NONE);
+    if units::size(disk).is_ok_and(|bytes| bytes < HOSTING_DISK_BYTES) {
+        warn("limits.disk leaves room for small applications only; raise it with --disk");
+    }
 }
 
 /// Makes the node read its configuration again.
@@ -130,6 +202,7 @@ fn params(args: &LimitArgs) -> Result<NodeLimitSet, Failure> {
         (keys::LIMITS_MEMORY.name, &args.memory),
         (keys::LIMITS_DISK.name, &args.disk),
         (keys::CARRY.name, args.carry.as_slice()),
+        (keys::HOSTING.name, args.hosting.as_slice()),
     ];
     let mut params = NodeLimitSet::default();
     for (key, words) in options.into_iter().filter(|(_, words)| !words.is_empty()) {
@@ -171,7 +244,7 @@ fn is_rate(name: &str) -> bool {
     matches!(name, "up" | "down")
 }
 
-fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], carry: [&str; 4]) -> io::Result<()> {
+fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], policies: [[&str; 4]; 2]) -> io::Result<()> {
     let cells = |texts: [&str; 4]| texts.map(str::to_owned).to_vec();
     let mut lines = vec![cells(["", "limit", "in use", "source"])];
     for row in rows {
@@ -195,6 +268,6 @@ fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], carry: [&str; 4]) -> io::Resu
             &format!("{}{exemption}", row.source),
         ]));
     }
-    lines.push(cells(carry));
+    lines.extend(policies.map(cells));
     columns(to, &lines)
 }

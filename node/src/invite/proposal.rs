@@ -3,14 +3,14 @@
 use std::{fmt, str::FromStr};
 
 use opus_config::{
-    MergedConfig,
+    HostingScope, MergedConfig,
     keys::{self, Key, NONE, ValueKind},
     units,
 };
 use opus_site::Carry;
 
 /// The keys that may be proposed. Codes hold their indices in four bits; new keys go at the end.
-const KEYS: [Key; 12] = [
+const KEYS: [Key; 13] = [
     keys::SITE.key,
     keys::CARRY.key,
     keys::APPS_RUN.key,
@@ -23,6 +23,7 @@ const KEYS: [Key; 12] = [
     keys::LIMITS_PER_ADDRESS.key,
     keys::LIMITS_PER_BLOCK.key,
     keys::LIMITS_APPS.key,
+    keys::HOSTING.key,
 ];
 
 /// The lowest limits with which a node is still a working member of a network.
@@ -82,7 +83,7 @@ impl Proposal {
         let index = (0..).zip(KEYS).find(|(_, key)| *key == self.key);
         let bytes = match (self.number(&self.value), self.value.as_str()) {
             (Some(number), _) => pack(number),
-            (None, Some(NONE)) if self.key != keys::SITE.key => Vec::new(),
+            (None, Some(NONE)) if self.key.name.starts_with("limits.") => Vec::new(),
             (None, text) => text.unwrap_or_default().into(),
         };
         (index.expect("checked: a key of the list").0, bytes)
@@ -121,6 +122,11 @@ impl Proposal {
             0
         } else if self.key == keys::APPS_RUN.key {
             u64::from(text != "off")
+        } else if self.key == keys::HOSTING.key {
+            HostingScope::NAMES
+                .iter()
+                .take_while(|it| **it != text)
+                .count() as u64
         } else if self.key == keys::CARRY.key {
             Carry::parse(text).map_or(0, |carry| carry as u64)
         } else {

@@ -203,6 +203,16 @@ impl Site {
         self.ctx.carries(overlay)
     }
 
+    /// Returns whether `owner` is among [`crate::Lending::owners`].
+    pub fn is_own(&self, owner: &[u8; 32]) -> bool {
+        self.ctx.policy.owners.contains(owner)
+    }
+
+    /// Returns whether the application is a deployed site or component.
+    pub fn is_hosted(&self, overlay: OverlayId) -> bool {
+        self.spec(overlay).is_some_and(|it| it.content.is_some())
+    }
+
     /// Returns whether applications that this node does not know yet may lease its slots.
     pub fn carries_any(&self) -> bool {
         self.ctx.policy.carry == Carry::All && self.restraint() == Restraint::None

@@ -158,12 +158,13 @@ impl HostedReplicas {
     /// The commands that report the replicas which take new clients to the site manager.
     ///
     /// `slots_of`: the slots that a service has leased here. A replica that is losing its last
-    /// slot keeps running without clients.
+    /// slot keeps running without clients. If the service `is_hosted`, it becomes a standby.
     pub fn announce(
         &mut self,
         now: Time,
         node: &NodeAddresses,
         slots_of: impl Fn(OverlayId) -> u32,
+        is_hosted: impl Fn(OverlayId) -> bool,
     ) -> Vec<Command> {
         let mut active: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for hosted in self.serving.values() {
@@ -182,7 +183,9 @@ impl HostedReplicas {
             }
         }
         for (overlay, replicas) in active {
-            let serving = combine(now, node, &replicas, slots_of(overlay));
+            let is_leased = is_hosted(overlay) || replicas.iter().any(|it| it.spec.leased);
+            let slots = if is_leased { slots_of(overlay) } else { 0 };
+            let serving = combine(now, node, &replicas, slots);
             self.announced.insert(overlay, serving.ports.clone());
             let serving = Some(serving);
             commands.push(Command::Serving { overlay, serving });
@@ -348,11 +351,10 @@ impl Hosted {
 fn combine(now: Time, node: &NodeAddresses, replicas: &[&Hosted], slots: u32) -> Serving {
     let reports = replicas.iter().filter_map(|it| it.report(now));
     let rates = reports.map(|report| report.served as f32 / report.period.as_secs_f32());
-    let is_leased = replicas.iter().any(|it| it.spec.leased);
     Serving {
         ports: unique(replicas.iter().flat_map(|it| it.open_ports(node))),
         listing: listing(now, node, replicas),
-        slots: if is_leased { slots } else { 0 },
+        slots,
         load: mean_load(now, replicas),
         offers: Offers::new(replicas.iter().map(|it| (it.index, it.spec.offer.clone()))),
         served: rates.reduce(|sum, rate| sum + rate),

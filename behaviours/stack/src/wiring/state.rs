@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppRef, Component};
+use opus_apps::{App, AppRef};
 use opus_core::{Contact, OverlayId, Rng, Time};
 use opus_dicast::{Dicast, label::Label};
 use opus_market::cell::{self, AppFilter, Trader};
@@ -50,8 +50,8 @@ pub trait WiredNode {
     fn only(&self) -> &[OverlayId] {
         &[]
     }
-    /// Whether the node can run one of these components of this owner.
-    fn runs(&self, _owner: &[u8; 32], _components: &[Component]) -> bool {
+    /// Whether the node can run the application.
+    fn runs(&self, _app: &App) -> bool {
         true
     }
     /// Reports that [`Self::only`] names an application that cannot run here.
@@ -200,9 +200,13 @@ impl Wiring {
 
     /// Reports the replicas that take new clients to the site manager.
     pub fn announce(&mut self, node: &mut dyn WiredNode) {
-        let trader = node.machines().trader;
+        let MachineRefs { site, trader, .. } = node.machines();
         let slots = |app| market::slots_of(trader, app);
-        let commands = self.replicas.announce(node.now(), &node.addresses(), slots);
+        let commands = self
+            .replicas
+            .announce(node.now(), &node.addresses(), slots, |app| {
+                site.is_hosted(app)
+            });
         deliver(node, commands, MachineCommand::Site);
     }
 
@@ -232,13 +236,15 @@ impl Wiring {
     /// Reports a change of the applications that may lease slots here to the trader.
     pub fn update_filter(&mut self, node: &mut dyn WiredNode) {
         let MachineRefs { site, trader, .. } = node.machines();
-        let runnable = lending::runnable(site, node.only(), |owner, it| node.runs(owner, it));
+        let runnable = lending::runnable(site, node.only(), |app| node.runs(app));
         let may_lease = |app| lending::may_lease(site, app, market::slots_of(trader, app));
         let allowed = runnable
             .iter()
             .map(|(&app, &runs)| (app, runs && may_lease(app)));
         let is_named = !node.only().is_empty();
-        let filter = AppFilter::new(&allowed.collect(), is_named || !site.carries_any());
+        let only = is_named || !site.carries_any();
+        let tenants = trader.tenants().map(|(bidder, _)| bidder.app);
+        let filter = self.filter.updated(&allowed.collect(), only, tenants);
         if self.filter == filter {
             return;
         }

@@ -6,8 +6,8 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_site::Carry;
 
 use super::{
-    Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, Limits,
-    LinkPrices, Log, MarketOffer, MergedConfig, Metrics, NatConfig, NetConfig, Origin,
+    Apps, BaseDirectories, CarryConfig, Config, ConfigError, DnsConfig, Frontends, HostingScope,
+    Limits, LinkPrices, Log, MarketOffer, MergedConfig, Metrics, NatConfig, NetConfig, Origin,
     ProfileLimits, RunPolicy, Trusted, is_loopback,
     keys::{self, Key},
     paths,
@@ -101,7 +101,9 @@ fn derive_ping(merged: &mut MergedConfig) {
 fn derive_lending(merged: &mut MergedConfig) {
     const WHY: &str = "follows from apps.run";
     if merged.of(&keys::APPS_RUN) == RunPolicy::Off {
-        merged.set(&keys::MARKET_SLOTS, 0, WHY);
+        if merged.of(&keys::HOSTING) == HostingScope::None {
+            merged.set(&keys::MARKET_SLOTS, 0, WHY);
+        }
         if is_default(merged, &keys::CARRY) {
             merged.set(&keys::CARRY, Carry::Attached.name(), WHY);
         }
@@ -267,5 +269,8 @@ fn apps(merged: &MergedConfig) -> Result<Apps, ConfigError> {
         host: merged.get(&keys::APPS_HOST),
         approved: merged.get(&keys::APPS_APPROVED).unwrap_or_default(),
         ports: (first, last),
+        hosting: merged.of(&keys::HOSTING),
+        banned: merged.get(&keys::HOSTING_BANNED).unwrap_or_default(),
+        lacks_host: false,
     })
 }

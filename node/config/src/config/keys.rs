@@ -18,7 +18,7 @@ use super::{
         domain, fold,
     },
     prices::{self, HALF_MS_MAX},
-    programs::{self, Program, RunPolicy},
+    programs::{self, BANNED_MAX, HostingScope, ONLY_MAX, Program, RunPolicy},
 };
 pub use super::{
     key::{Key, TypedKey},
@@ -103,7 +103,12 @@ keys! {
         .or("all").live(),
         "applications to forward traffic for: all, attached, own or nothing";
     CARRY_OWNERS: Vec<String> = list("carry_owners", PublicKeys).live(),
-        "owners that carry = own covers; by default the owners of specs deployed through this node";
+        "owners for carry and hosting = own; by default those of specs deployed through this node";
+    HOSTING: HostingScope = plain("hosting", Choice(&HostingScope::NAMES)).or("none").live(),
+        "deployed sites and components to store and run: none, own or all";
+    HOSTING_BANNED: Vec<OverlayId> =
+        custom("hosting_banned", Apps(BANNED_MAX), |it| programs::overlays(it).ok()).live(),
+        "applications that never run here, as name.owner; `app ban` adds one";
     LIMITS_MEMORY: u64 = size("limits.memory", MEMORY_MIN)
         .profiles("512 MiB", "2 GiB", "512 MiB").live(),
         "resident memory of the node, or none";
@@ -155,7 +160,8 @@ keys! {
         "programs that applications may run here: tables of path, digest, owners and args";
     APPS_WASM: Vec<String> = list("apps.wasm", Owners).live(),
         "owners whose WebAssembly programs may run in a sandbox: public keys, or any";
-    APPS_ONLY: Vec<OverlayId> = custom("apps.only", Apps, |it| programs::only(it).ok()).live(),
+    APPS_ONLY: Vec<OverlayId> =
+        custom("apps.only", Apps(ONLY_MAX), |it| programs::overlays(it).ok()).live(),
         "the only applications that get slots here, as name.owner; all unless set";
     APPS_HOST: PathBuf = plain("apps.host", Path).live(),
         "program that runs WebAssembly; opus-apphost in the same folder unless set";

@@ -44,8 +44,8 @@ pub enum ValueKind {
     Programs,
     /// A list of owners' public keys, or `any`.
     Owners,
-    /// A list of applications with their owners.
-    Apps,
+    /// A list of at most this many applications, with their owners.
+    Apps(usize),
     /// `512 MiB` or `none`; at least this many bytes.
     Size(u64),
     /// `10 Mbit/s` or `none`; at least this many bit/s.
@@ -138,7 +138,7 @@ impl ValueKind {
             }
             Self::Links
             | Self::Programs
-            | Self::Apps
+            | Self::Apps(_)
             | Self::Owners
             | Self::PublicKeys
             | Self::Gates
@@ -204,8 +204,10 @@ impl ValueKind {
             self.accept_item(plain(text)).map(Value::from)
         });
         let list = Value::from(texts.collect::<Result<Vec<_>, String>>()?);
-        if self == Self::Apps {
-            programs::only(&list)?;
+        if let Self::Apps(max) = self
+            && programs::overlays(&list)?.len() > max
+        {
+            return Err(format!("names more than {max} applications"));
         }
         Ok(list)
     }
@@ -260,7 +262,7 @@ impl ValueKind {
             Self::Links => "tables of peer and cost_ms",
             Self::Programs => "tables of path and digest",
             Self::Owners => "a list of owners, or [\"any\"]",
-            Self::Apps => "a list of applications as name.owner",
+            Self::Apps(_) => "a list of applications as name.owner",
             Self::Size(_) => "a size such as \"512 MiB\" or \"20 GB\", or \"none\"",
             Self::Rate(_) => "a rate such as \"10 Mbit/s\" or \"2 MB/s\", or \"none\"",
             Self::Listener => "\"on\", \"off\", or an address and port such as \"127.0.0.1:4880\"",

@@ -12,13 +12,15 @@ use super::{
 pub const FILE: &str = "owner.toml";
 
 /// The keys that the file may set.
-pub const KEYS: [Key; 6] = [
+pub const KEYS: [Key; 8] = [
     keys::LIMITS_UP.key,
     keys::LIMITS_DOWN.key,
     keys::LIMITS_MONTH.key,
     keys::LIMITS_MEMORY.key,
     keys::LIMITS_DISK.key,
     keys::CARRY.key,
+    keys::HOSTING.key,
+    keys::HOSTING_BANNED.key,
 ];
 
 /// A key of [`KEYS`] and its new value in normal form. `None` removes the key from the file.

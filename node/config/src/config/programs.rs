@@ -3,14 +3,34 @@
 use std::path::PathBuf;
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
-use opus_apps::{AppRef, Component, overlay_of};
+use opus_apps::{AppRef, Component, ContentKind, overlay_of};
 use opus_core::OverlayId;
 
 /// Maximum approved programs. The list is searched at each start of a component.
 const PROGRAMS_MAX: usize = 256;
 
 /// Maximum entries of `apps.only`. The whole list is sent to the cell's agent.
-const ONLY_MAX: usize = 64;
+pub(super) const ONLY_MAX: usize = 64;
+/// Maximum entries of `hosting_banned`: as many applications as a node knows by default.
+pub(super) const BANNED_MAX: usize = 1_024;
+
+/// The deployed sites and components that a node stores and runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HostingScope {
+    /// Hosting is off.
+    #[default]
+    None,
+    /// Those of `carry_owners`.
+    Own,
+    /// Those of every owner.
+    All,
+}
+
+impl HostingScope {
+    /// All names, from the least generous to the most.
+    pub const NAMES: [&'static str; 3] = ["none", "own", "all"];
+}
 
 /// The kinds of programs that may run in slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
@@ -21,7 +41,7 @@ pub enum RunPolicy {
     Relay,
     /// Also programs that the operator approved.
     Approved,
-    /// Nothing: the node offers no slots.
+    /// Nothing: the node offers slots only for `hosting`.
     Off,
 }
 
@@ -92,6 +112,12 @@ pub struct Apps {
     pub host: Option<PathBuf>,
     /// First and last port of services; 0 is any free port.
     pub ports: (u16, u16),
+    /// The value of `hosting`.
+    pub hosting: HostingScope,
+    /// The value of `hosting_banned`.
+    pub banned: Vec<OverlayId>,
+    /// Whether the WebAssembly host is missing. The runner sets it.
+    pub lacks_host: bool,
 }
 
 impl Apps {
@@ -117,10 +143,18 @@ impl Apps {
         })
     }
 
+    /// Whether the operator lets this node host `app`. `is_own`: its owner is in `carry_owners`.
+    pub fn hosts(&self, app: OverlayId, kind: ContentKind, is_own: bool) -> bool {
+        (self.hosting == HostingScope::All || (self.hosting == HostingScope::Own && is_own))
+            && !self.banned.contains(&app)
+            && (self.only.is_empty() || self.only.contains(&app))
+            && (kind == ContentKind::Site || !self.lacks_host)
+    }
+
     /// Whether any of these components of an application of `owner` can run here.
     pub fn runs(&self, owner: &[u8; 32], components: &[Component]) -> bool {
         components.iter().any(|component| match component {
-            Component::Relay => true,
+            Component::Relay => self.run != RunPolicy::Off,
             Component::Native(digest) => {
                 self.run == RunPolicy::Approved && self.native(owner, digest).is_some()
             }
@@ -129,12 +163,9 @@ impl Apps {
     }
 }
 
-/// Parses `apps.only`, a list of `name.owner`.
-pub(super) fn only(value: &toml::Value) -> Result<Vec<OverlayId>, String> {
+/// Parses a list of `name.owner`.
+pub(super) fn overlays(value: &toml::Value) -> Result<Vec<OverlayId>, String> {
     let texts = value.as_array().ok_or("must be a list of strings")?;
-    if texts.len() > ONLY_MAX {
-        return Err(format!("names more than {ONLY_MAX} applications"));
-    }
     let texts = texts
         .iter()
         .map(|text| text.as_str().ok_or("must be a list of strings"));
@@ -264,6 +295,29 @@ mod tests {
         ] {
             let error = read(&valid.replacen(from, to, 1)).unwrap_err();
             assert!(error.contains(named), "{error}");
+        }
+    }
+
+    #[test]
+    fn hosts_by_scope_ban_list_and_kind() {
+        use ContentKind::{Site, Wasm};
+        for (hosting, app, kind, is_own, expected) in [
+            (HostingScope::None, 1, Site, true, false),
+            (HostingScope::Own, 1, Site, false, false),
+            (HostingScope::Own, 1, Site, true, true),
+            (HostingScope::All, 1, Site, false, true),
+            (HostingScope::All, 1, Wasm, true, false),
+            (HostingScope::All, 2, Site, true, false),
+            (HostingScope::All, 3, Site, true, false),
+        ] {
+            let apps = Apps {
+                hosting,
+                banned: vec![OverlayId(2)],
+                only: vec![OverlayId(1), OverlayId(2)],
+                lacks_host: true,
+                ..Apps::default()
+            };
+            assert_eq!(apps.hosts(OverlayId(app), kind, is_own), expected);
         }
     }
 

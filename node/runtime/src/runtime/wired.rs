@@ -1,7 +1,7 @@
 //! The daemon as the wiring of [`opus_stack`] sees it.
 
 use libp2p::PeerId;
-use opus_apps::Component;
+use opus_apps::App;
 use opus_core::{OverlayId, Time};
 use opus_relay::{FlowId, FlowStats, Forward};
 use opus_site::{Traffic, routes::NodeAddresses};
@@ -16,6 +16,19 @@ use super::{
     event_log::Level,
     routes::{ips_of, is_private},
 };
+
+impl RuntimeCtx {
+    /// Whether the operator and the application's owner both let this node hold its content.
+    pub(super) fn will_host(&self, app: &App) -> bool {
+        let (Some(programs), Some(content)) = (&self.programs, &app.spec.content) else {
+            return false;
+        };
+        let is_own = self.site().is_own(app.signed.owner());
+        programs.hosts(app.overlay, content.current.kind, is_own)
+            && app.spec.may_be_hosted_by(self.me)
+            && !app.spec.retired
+    }
+}
 
 impl WiredNode for RuntimeCtx {
     fn now(&self) -> Time {
@@ -80,8 +93,13 @@ impl WiredNode for RuntimeCtx {
         self.programs.as_ref().map_or(&[], |it| &it.only)
     }
 
-    fn runs(&self, owner: &[u8; 32], components: &[Component]) -> bool {
-        (self.programs.as_ref()).is_none_or(|it| it.runs(owner, components))
+    fn runs(&self, app: &App) -> bool {
+        if app.spec.content.is_some() {
+            return self.will_host(app) && !self.hosting.is_unable(app.overlay);
+        }
+        self.programs.as_ref().is_none_or(|it| {
+            !it.banned.contains(&app.overlay) && it.runs(app.signed.owner(), &app.spec.components)
+        })
     }
 
     fn warn_unrunnable(&self, app: OverlayId) {

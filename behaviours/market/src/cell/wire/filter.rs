@@ -22,16 +22,34 @@ impl AppFilter {
     /// Builds a filter from `known`, which maps applications to whether they are allowed. Unknown
     /// applications are allowed unless `only` is set.
     pub fn new(known: &BTreeMap<OverlayId, bool>, only: bool) -> Self {
+        Self::default().updated(known, only, std::iter::empty())
+    }
+
+    /// Like [`Self::new`]. If both lists overflow, the deny list begins with the denied `tenants`
+    /// and its former entries. The agent thus learns of each application that it misplaces.
+    #[must_use]
+    pub fn updated(
+        &self,
+        known: &BTreeMap<OverlayId, bool>,
+        only: bool,
+        tenants: impl Iterator<Item = OverlayId>,
+    ) -> Self {
         let which = |may: bool| {
             let apps = known.iter().filter(move |&(_, &it)| it == may);
             apps.map(|(app, _)| app.0)
         };
         // Switch to an allow list if only the deny list would overflow.
         let many = |may| which(may).nth(APPS_MAX).is_some();
-        let only = only || (many(false) && !many(true));
+        let only = (only || many(false)) && !many(true);
+        let mut apps: Vec<u64> = which(only).collect();
+        if apps.len() > APPS_MAX {
+            let first: Vec<u64> = tenants.map(|it| it.0).chain(self.apps.0.clone()).collect();
+            apps.sort_by_cached_key(|app| first.iter().take_while(|it| *it != app).count());
+            apps.truncate(APPS_MAX);
+        }
         Self {
             only,
-            apps: Few(which(only).take(APPS_MAX).collect()),
+            apps: Few(apps),
         }
     }
 
@@ -74,5 +92,8 @@ mod tests {
         let half = (0..400).map(|app| (OverlayId(app), app % 2 == 0)).collect();
         let choice = AppFilter::new(&half, false);
         assert!((0..400).step_by(2).all(|app| choice.allows(OverlayId(app))));
+        let choice = choice.updated(&half, true, [398, 399].map(OverlayId).into_iter());
+        assert!(choice.allows(OverlayId(398)) && !choice.allows(OverlayId(399)));
+        assert_eq!(choice.updated(&half, true, std::iter::empty()), choice);
     }
 }

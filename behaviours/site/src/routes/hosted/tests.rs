@@ -42,7 +42,7 @@ fn announces_while_it_has_slots_and_spaces_its_records() {
         (42, 0, vec![], false),
     ] {
         let now = Time::from_secs(secs);
-        let commands = hosted.announce(now, &NodeAddresses::default(), |_| slots);
+        let commands = hosted.announce(now, &NodeAddresses::default(), |_| slots, |_| false);
         let announced = commands.iter().map(|command| {
             let Command::Serving { serving, .. } = command else {
                 panic!("{command:?}");
