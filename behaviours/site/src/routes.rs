@@ -29,13 +29,13 @@
 
 pub(crate) use self::router::{Router, Services};
 pub use self::{
-    clients::{Subscriptions, latency_ms},
+    clients::{Subscriptions, latency_ms, source_of},
     exposure::{Accepted, Exposure, NodeAddresses, ProbeAddress, unique},
     failover::{Failover, SilentNodes},
     hosted::{HostedChoice, HostedReplicas, NewReplica, ReplicaReport},
     listing::{ListedPort, Listing, Port},
     offer::{Offer, Offers, split},
-    replica::{PORTS_MAX, REPLICAS_MAX, Replica, Serving, draw, weigh},
+    replica::{PORTS_MAX, REPLICAS_MAX, Replica, ReplicaSource, Serving, draw, weigh},
     sticky::{ClientKey, LastReplicas},
     target::{Target, Unreached},
     vicinity::{affinity, locate},

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
+use opus_apps::{Component, Spec};
 use opus_ipc::{
     client::Client,
     message::{
@@ -14,7 +15,7 @@ use serde_json::json;
 
 use super::{
     args::{Global, finite},
-    connect::connect,
+    connect::{connect, spec_of},
     exit::{Exit, Failure},
     output::{Output, table},
 };
@@ -109,10 +110,33 @@ async fn want(
 /// Explains the slots of an application.
 pub(super) async fn why(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
+    let spec = spec_of(&client, app).await;
     let app = app.to_owned();
     let view = client.call(&AppWhy { app }).await?;
-    output.result(&view, |to| explain(to, &view))?;
+    let missing = spec.and_then(|spec| missing_replica(&spec, &view));
+    let mut document = json!(view);
+    document["missing"] = json!(missing);
+    output.result(&document, |to| {
+        explain(to, &view)?;
+        missing.map_or(Ok(()), |cause| writeln!(to, "{cause}"))
+    })?;
     Ok(Exit::Done)
+}
+
+/// The cause and the remedy if an application has a program, but no slot for the users here.
+fn missing_replica(spec: &Spec, view: &WhyView) -> Option<&'static str> {
+    if view.slots > 0 || spec.components.iter().all(|it| *it == Component::Relay) {
+        return None;
+    }
+    Some(if view.not_placed.iter().any(|it| it.why != "no-cell") {
+        (view.demand <= 0.0).then_some("no demand here: a replica starts with the first request")?
+    } else if spec.content.is_some() {
+        "no node is willing to host it; a volunteer runs `opus-node limit --hosting all`, and \
+         needs slots, disk space and, for a component, opus-apphost"
+    } else {
+        "no node is willing to run its program; an operator sets apps.run = \"approved\", and \
+         adds it to apps.approved or apps.wasm"
+    })
 }
 
 fn show(to: &mut dyn Write, view: &MarketView) -> io::Result<()> {
@@ -260,7 +284,7 @@ fn sentence(line: &WhyLine) -> String {
             format!("none in cell {at}: keeping replicas consistent is cheaper elsewhere")
         }
         "no-cell" => {
-            format!("none in cell {at}: the cell is too far away, or has no slots for sale")
+            format!("none in cell {at}: the cell is too far away, or offers it no slots")
         }
         _ => format!("none in cell {at} yet: {next}, which is worth paying"),
     }

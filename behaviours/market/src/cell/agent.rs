@@ -245,6 +245,7 @@ impl AgentRole {
         let distances = Distances {
             home: ctx.cell_id(),
             cost: &cost,
+            is_on_demand: &|app| ctx.is_on_demand(app),
         };
         let version = exchange.book_changes();
         if !placement.is_settled(version) {

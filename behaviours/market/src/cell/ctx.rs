@@ -122,6 +122,10 @@ impl TraderCtx {
         }
     }
 
+    pub(super) fn is_on_demand(&self, app: OverlayId) -> bool {
+        self.apps.get(&app).is_some_and(|terms| terms.is_on_demand)
+    }
+
     pub(super) fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.contains_key(&peer)
     }

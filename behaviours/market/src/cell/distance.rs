@@ -10,7 +10,9 @@
 use opus_model::OptionalPosition;
 
 /// Round-trip time up to which placement within a cell ignores distance.
-const WIDE_US: u32 = 20_000;
+pub(super) const WIDE_US: u32 = 20_000;
+/// The same in a cell with on-demand tenants.
+pub(super) const WIDE_ON_DEMAND_US: u32 = 5_000;
 /// Assumed round-trip time to a node without a coordinate.
 const UNKNOWN_MS: f32 = 100.0;
 /// Penalty for each slot that a tenant already has on a node, because a failure of the node would
@@ -37,10 +39,10 @@ pub(super) struct UserDelays {
 
 impl DelayMatrix {
     /// Returns `None` if all nodes are close to each other.
-    pub(super) fn new(places: &[OptionalPosition]) -> Option<Self> {
+    pub(super) fn new(places: &[OptionalPosition], wide_us: u32) -> Option<Self> {
         let middle = places.iter().find(|place| place.is_known())?;
         let known = places.iter().filter(|place| place.is_known());
-        if known.map(|place| middle.estimate_us(*place)).max()? <= WIDE_US {
+        if known.map(|place| middle.estimate_us(*place)).max()? <= wide_us {
             return None;
         }
         let delay_ms = |one: &OptionalPosition, other: &OptionalPosition| {
@@ -144,14 +146,14 @@ mod tests {
 
     #[test]
     fn nearby_nodes_need_no_matrix() {
-        assert!(DelayMatrix::new(&[at(0), at(19), at(5)]).is_none());
-        assert!(DelayMatrix::new(&[OptionalPosition::default(); 3]).is_none());
-        assert!(DelayMatrix::new(&[at(0), at(90), at(5)]).is_some());
+        assert!(DelayMatrix::new(&[at(0), at(19), at(5)], WIDE_US).is_none());
+        assert!(DelayMatrix::new(&[OptionalPosition::default(); 3], WIDE_US).is_none());
+        assert!(DelayMatrix::new(&[at(0), at(90), at(5)], WIDE_US).is_some());
     }
 
     #[test]
     fn each_slot_serves_its_nearest_users() {
-        let map = DelayMatrix::new(&[at(0), at(10), at(200), at(210)]).unwrap();
+        let map = DelayMatrix::new(&[at(0), at(10), at(200), at(210)], WIDE_US).unwrap();
         let reach = map
             .assign_users(&[3.0, 0.0, 1.0, 0.0], &[0, 2, 0, 0], 4)
             .unwrap();

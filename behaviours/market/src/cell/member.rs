@@ -116,7 +116,8 @@ impl MemberRole {
     fn offer_if_changed(&self, ctx: &mut TraderCtx, app: OverlayId, declared: f64) {
         let of = |demand: &BTreeMap<_, f64>| demand.get(&app).copied().unwrap_or(0.0);
         let (offered, current) = (of(&self.offered), of(&self.demand) + declared);
-        if (current - offered).abs() > 0.1 * offered.max(0.1) {
+        let negligible = if ctx.is_on_demand(app) { 0.0 } else { 0.1 };
+        if (current - offered).abs() > 0.1 * offered.max(negligible) {
             ctx.schedule_offer();
         }
     }

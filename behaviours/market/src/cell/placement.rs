@@ -10,11 +10,11 @@ use std::{
     sync::Arc,
 };
 
-use opus_core::NodeId;
+use opus_core::{NodeId, OverlayId};
 use opus_model::OptionalPosition;
 
 use super::{
-    distance::{CROWD_MS, DelayMatrix, UserDelays},
+    distance::{CROWD_MS, DelayMatrix, UserDelays, WIDE_ON_DEMAND_US, WIDE_US},
     wire::{AppFilter, MemberOffer, TENANTS_MAX},
 };
 use crate::{Bidder, Cell, Money, exchange::wire::Slots};
@@ -46,8 +46,10 @@ pub(super) struct Placement {
     converged: bool,
     /// Remaining rounds before slots may follow their users.
     wait_rounds: u32,
-    /// Cached delay matrix and the coordinates that it was built from.
-    map: (Vec<OptionalPosition>, Option<Arc<DelayMatrix>>),
+    /// For each on-demand tenant with a better node: its relative gain, summed over the rounds.
+    regrets: BTreeMap<Bidder, f32>,
+    /// Cached delay matrix, and the coordinates and the threshold that it was built from.
+    map: (Vec<OptionalPosition>, u32, Option<Arc<DelayMatrix>>),
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +95,8 @@ pub(super) struct Distances<'a> {
     pub(super) home: Option<Cell>,
     /// Returns an application's cost per slot and millisecond, in any unit.
     pub(super) cost: &'a dyn Fn(u64) -> f32,
+    /// See [`super::AppTerms::is_on_demand`].
+    pub(super) is_on_demand: &'a dyn Fn(OverlayId) -> bool,
 }
 
 /// Returns whether `left` of the cell's former `size` nodes are enough to keep its ID.
@@ -289,7 +293,11 @@ impl Placement {
         let mut changed = BTreeSet::new();
         self.evict_rejected(&mut changed);
         let placed = self.book();
-        let map = if placed == *book { None } else { self.map() };
+        let map = if placed == *book {
+            None
+        } else {
+            self.map(book, distances)
+        };
         for (&bidder, &slots) in &placed {
             let stays = book.get(&bidder).copied().unwrap_or(0);
             let mut left = slots.saturating_sub(stays);
@@ -332,14 +340,24 @@ impl Placement {
     }
 
     /// Returns the delay matrix, or `None` if all nodes are close to each other.
-    fn map(&mut self) -> Option<Arc<DelayMatrix>> {
+    fn map(
+        &mut self,
+        book: &BTreeMap<Bidder, u32>,
+        distances: Distances<'_>,
+    ) -> Option<Arc<DelayMatrix>> {
+        let has_on_demand = book.keys().any(|it| (distances.is_on_demand)(it.app));
+        let wide_us = if has_on_demand {
+            WIDE_ON_DEMAND_US
+        } else {
+            WIDE_US
+        };
         let places = self.nodes.values().map(|node| node.place);
-        if !places.clone().eq(self.map.0.iter().copied()) {
+        if wide_us != self.map.1 || !places.clone().eq(self.map.0.iter().copied()) {
             let places: Vec<OptionalPosition> = places.collect();
-            let map = DelayMatrix::new(&places).map(Arc::new);
-            self.map = (places, map);
+            let map = DelayMatrix::new(&places, wide_us).map(Arc::new);
+            self.map = (places, wide_us, map);
         }
-        self.map.1.clone()
+        self.map.2.clone()
     }
 
     /// Returns the delays between the users of `bidder` and each node, if distance matters.

@@ -1,6 +1,8 @@
 //! Price queries: the slots that an application could buy in each cell. Used for explanations and
 //! for dry runs of a deployment.
 
+use std::time::Duration;
+
 use opus_core::{OverlayId, pack::Few};
 
 use super::{
@@ -18,7 +20,12 @@ use crate::{
     },
 };
 
+/// Time for which a cell's refusal counts. An on-demand service has bid again by then.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(30);
+
 /// Answers a price query for `app` as the agent of the cell. Returns `None` without a price.
+///
+/// A cell without a willing node has no ask. `is_served`: whether this cell has such a node.
 pub(super) fn offers(
     ctx: &TraderCtx,
     exchange: &Market,
@@ -26,6 +33,7 @@ pub(super) fn offers(
     valuation: &Valuation,
     replicas: &ReplicaSets,
     app: OverlayId,
+    is_served: bool,
 ) -> Option<Offers> {
     let cell = ctx.cell_id()?;
     let region = Region { cell, part: 0 };
@@ -33,11 +41,21 @@ pub(super) fn offers(
     let offered = |cell: Cell, quote: &Quote, delay_us| {
         let mut options = explained.iter().flat_map(|explained| &explained.offers);
         let option = options.find(|option| option.cell == cell);
+        let held = option.map_or(0, |option| option.held);
+        let is_willing = if cell == region.cell {
+            is_served
+        } else {
+            !valuation.is_unserved(ctx, app, cell, REFUSAL_MEMORY)
+        };
         CellQuote {
             cell,
-            held: Slots(option.map_or(0, |option| option.held)),
+            held: Slots(held),
             delay_us,
-            ask: quote.asks.last(),
+            ask: if is_willing || held > 0 {
+                quote.asks.last()
+            } else {
+                Money::NEVER
+            },
             displaced: quote.leaves.map(|bidder| bidder.app.0),
             barred: replicas.is_barred(ctx, app, cell),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, Spec};
+use opus_apps::{AppKind, Component, Spec};
 use opus_model::{
     availability::Consistency,
     grant::{Cut, Grant},
@@ -16,6 +16,9 @@ use crate::{Cell, Money, exchange::wire::Slots};
 /// Fraction of a slot's value that is lost at the latency bound. Near slots beat distant ones, and
 /// distant ones beat no slot.
 const FAR_LOSS: f64 = 0.1;
+/// Slots of demand that a single request for an on-demand service counts as. It exceeds twice
+/// [`FAR_LOSS`], so the first replica is worth its delay cost at any distance.
+const DEMAND_MIN: f64 = 0.25;
 /// Rounding tolerance in slots, because fractions and costs arrive with limited precision.
 pub(super) const SLACK: f64 = 1e-3;
 
@@ -36,6 +39,8 @@ pub struct AppTerms {
     pub latency_ms: u32,
     /// Notice period before the application loses a slot.
     pub notice: Duration,
+    /// Whether it is a service whose program nodes start. Any demand then buys a first slot.
+    pub is_on_demand: bool,
 }
 
 impl AppTerms {
@@ -55,6 +60,8 @@ impl AppTerms {
             delay_cost,
             latency_ms: sla.latency_ms,
             notice: Duration::from_millis(sla.drain_ms.into()),
+            is_on_demand: spec.kind == AppKind::Service
+                && spec.components.iter().any(|it| *it != Component::Relay),
         };
         (terms, cuts)
     }
@@ -66,6 +73,26 @@ impl AppTerms {
         let allowed = f64::from(self.latency_ms);
         let trip = delay_us.map_or(allowed / 2.0, |delay_us| f64::from(delay_us) / 1e3);
         (trip <= allowed).then(|| Money(micro(trip * self.delay_cost)))
+    }
+
+    /// Like [`Self::delay_cost`], but an on-demand service may go beyond its bound. The cost there
+    /// rises towards twice that at the bound.
+    pub(super) fn fallback_cost(&self, delay_us: Option<u32>) -> Option<Money> {
+        self.delay_cost(delay_us).or_else(|| {
+            let allowed = f64::from(self.latency_ms);
+            let factor = 2.0 - allowed * 1e3 / f64::from(delay_us?);
+            let cost = Money(micro(factor * allowed * self.delay_cost));
+            self.is_on_demand.then_some(cost)
+        })
+    }
+
+    /// The demand by which slots are valued. It rises with `demand`, so the busier service wins.
+    pub(super) fn counted(&self, demand: f64) -> f64 {
+        if self.is_on_demand && demand > 0.0 {
+            demand.max(DEMAND_MIN + (1.0 - DEMAND_MIN) * demand)
+        } else {
+            demand
+        }
     }
 
     /// Returns a region's share of the floor and ceiling. The shares are whole slots and add up to
@@ -107,7 +134,7 @@ impl AppTerms {
 
     /// Returns the marginal values of further slots, omitting values below `min`.
     pub fn table(&self, part: Part, demand: f64, min: Money) -> Table {
-        Table::new(&self.worth, &self.terms, part, demand, min.0)
+        Table::new(&self.worth, &self.terms, part, self.counted(demand), min.0)
     }
 }
 

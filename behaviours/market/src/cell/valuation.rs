@@ -23,6 +23,8 @@ mod demand;
 
 /// Time for which a cell that does not serve an application gets no bids for it.
 const UNSERVED: Duration = Duration::from_secs(600);
+/// The same for an on-demand service, which should reach a new volunteer within 30 s.
+const UNSERVED_ON_DEMAND: Duration = Duration::from_secs(15);
 
 /// Remembered combinations of application and cell. Overflow: further cells keep receiving useless
 /// bids.
@@ -213,8 +215,14 @@ impl Valuation {
             terms.map_or_else(Part::default, |terms| terms.part(demand, range, affordable));
         let mut costs =
             terms.map_or_else(Vec::new, |terms| around.costs(terms, held, state.costs()));
+        let is_on_demand = terms.is_some_and(|terms| terms.is_on_demand);
+        let memory = if is_on_demand {
+            UNSERVED_ON_DEMAND
+        } else {
+            UNSERVED
+        };
         costs.retain(|&(cell, _)| {
-            !around.replicas.is_barred(ctx, app, cell) && !self.is_unserved(ctx, app, cell)
+            !around.replicas.is_barred(ctx, app, cell) && !self.is_unserved(ctx, app, cell, memory)
         });
 
         let state = self.apps.get_mut(&app)?;
@@ -287,10 +295,16 @@ impl Valuation {
         &self.apps
     }
 
-    /// Returns whether `cell` recently reported that none of its nodes serves `app`.
-    fn is_unserved(&self, ctx: &TraderCtx, app: OverlayId, cell: Cell) -> bool {
+    /// Returns whether `cell` reported within `memory` that none of its nodes serves `app`.
+    pub(super) fn is_unserved(
+        &self,
+        ctx: &TraderCtx,
+        app: OverlayId,
+        cell: Cell,
+        memory: Duration,
+    ) -> bool {
         let reported = self.unserved.get(&(app, cell));
-        reported.is_some_and(|&at| ctx.now.since(at) < UNSERVED)
+        reported.is_some_and(|&at| ctx.now.since(at) < memory)
     }
 }
 
@@ -300,9 +314,19 @@ impl Surroundings<'_> {
     /// A cell with held slots keeps its cost from `before` when it is no longer listed: the hub may
     /// be new, or other cells cheaper. The exchange detects if the cell has failed.
     fn costs(&self, terms: &AppTerms, held: &[Cell], before: &Costs) -> Costs {
+        // Clients use a replica beyond the latency bound only if there is none within it.
+        let mut held_at = self.delays.iter().filter(|(cell, _)| held.contains(cell));
+        let is_strict = !terms.is_on_demand
+            || held.contains(&self.own)
+            || held_at.any(|it| terms.delay_cost(it.1).is_some());
+        let cost = if is_strict {
+            AppTerms::delay_cost
+        } else {
+            AppTerms::fallback_cost
+        };
         let listed = self.delays.iter();
-        let listed = listed
-            .filter_map(|&(cell, delay_us)| Some((cell, coarse(terms.delay_cost(delay_us)?))));
+        let listed =
+            listed.filter_map(|&(cell, delay_us)| Some((cell, coarse(cost(terms, delay_us)?))));
         let mut costs = Costs::with_capacity(self.delays.len() + 1);
         costs.extend(listed);
         insert_absent(&mut costs, self.own, Money::ZERO);

@@ -69,13 +69,13 @@ pub fn explain(terms: &AppTerms, offers: &Offers) -> Vec<CellExplanation> {
         worth: &terms.worth,
         terms: &terms.terms,
         part: terms.part(demand, offers.demand_range, affordable),
-        demand,
+        demand: terms.counted(demand),
         slots: offers.slots.0.into(),
     };
     let (within, without) = (want(offers.affordable), want(None));
     let row = |offered: &super::CellQuote| {
         let for_sale = offered.ask <= Money::MOST || offered.held > Slots(0);
-        let delay = terms.delay_cost(offered.delay_us).filter(|_| for_sale);
+        let delay = terms.fallback_cost(offered.delay_us).filter(|_| for_sale);
         let place = CellOffer {
             held: offered.held.0.into(),
             delay_cost: delay.map(|cost| cost.0),

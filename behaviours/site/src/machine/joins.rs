@@ -130,6 +130,7 @@ pub(super) fn on_welcome(
     membership.open_former(ctx, welcome.former);
     membership.open_relay(ctx, welcome.key, from);
     site.enter_tree(now, overlay, &root);
+    site.router().register(now, overlay);
 
     let (membership, ctx) = site.membership(overlay);
     membership.remember_members(&welcome.members);

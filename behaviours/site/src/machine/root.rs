@@ -42,6 +42,8 @@ impl Site {
         {
             return;
         }
+        self.router().on_root_announced(now, overlay);
+        let ctx = &mut self.ctx;
         let Some(membership) = self.memberships.get_mut(overlay) else {
             return;
         };

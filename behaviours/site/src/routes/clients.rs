@@ -11,8 +11,8 @@ use opus_apps::{AppKind, AppRef, PermitRole, overlay_of};
 use opus_core::{OverlayId, Time};
 
 use super::{
-    demand::{ClientDemand, rate_after},
-    replica::Replica,
+    demand::{ClientDemand, has_program, rate_after, slots_for},
+    replica::{Replica, ReplicaSource},
 };
 use crate::{Command, Refusal, Site, access};
 
@@ -151,7 +151,7 @@ impl Subscriptions {
             let lookups = std::mem::take(&mut it.lookups);
             it.rate = rate_after(it.rate, lookups as f32);
             it.idle = if lookups > 0 { 0 } else { it.idle + 1 };
-            needs.insert(overlay, f64::from(it.rate) * f64::from(it.need));
+            needs.insert(overlay, slots_for(it.rate, it.need, it.idle));
             let asks = it.rate;
             commands.push(Command::Subscribe { overlay, asks });
         }
@@ -200,6 +200,11 @@ impl Subscriptions {
         self.services.get(&service).map_or(&[], |it| &it.replicas)
     }
 
+    /// Whether local clients need slots for any service.
+    pub fn has_demand(&self) -> bool {
+        self.services.keys().any(|&it| self.demand.slots(it) > 0.0)
+    }
+
     /// Whether a service has had no lookup for a minute; `None` if it is not subscribed.
     pub fn is_idle(&self, service: OverlayId) -> Option<bool> {
         Some(self.services.get(&service)?.idle >= IDLE_POLLS)
@@ -229,6 +234,15 @@ impl Subscribed {
 pub fn latency_ms(site: &Site, service: OverlayId) -> u32 {
     let spec = site.spec(service);
     spec.map_or(LATENCY_UNKNOWN_MS, |spec| spec.sla.latency_ms)
+}
+
+/// How the replicas of a service come to run.
+pub fn source_of(site: &Site, service: OverlayId) -> ReplicaSource {
+    match site.spec(service) {
+        Some(spec) if spec.content.is_some() => ReplicaSource::Hosted,
+        Some(spec) if has_program(spec) => ReplicaSource::Market,
+        Some(_) | None => ReplicaSource::Owner,
+    }
 }
 
 #[cfg(test)]

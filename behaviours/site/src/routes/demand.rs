@@ -11,8 +11,13 @@ const SMOOTHING: f32 = 3.0;
 const CROWD_DEVIATIONS: f32 = 3.0;
 /// Demand is reported again when it has changed by more than this fraction.
 const CHANGE_MIN: f64 = 0.05;
-/// Demand up to this many slots counts as none.
-const SLOTS_NEGLIGIBLE: f64 = 1e-3;
+/// Seconds for which a single lookup keeps its demand, up to [`HELD_SLOTS_MAX`]. Rare requests
+/// thus count as steady.
+const HELD_S: u32 = 12;
+const HELD_SLOTS_MAX: f32 = 0.005;
+/// Seconds for which [`TRACE`] of that remains. It keeps the replica, but yields to other clients.
+const TRACE_S: u32 = 25;
+const TRACE: f32 = 0.02;
 
 /// The slots that local clients need for each service, as last reported to the market.
 #[derive(Debug, Default)]
@@ -32,7 +37,7 @@ impl ClientDemand {
         mut needs: BTreeMap<OverlayId, f64>,
         spec: impl Fn(OverlayId) -> Option<&'a Spec>,
     ) -> Vec<OverlayId> {
-        needs.retain(|&app, slots| *slots > SLOTS_NEGLIGIBLE && spec(app).is_some_and(has_program));
+        needs.retain(|&app, slots| *slots > 0.0 && spec(app).is_some_and(has_program));
         let mut changed = Vec::new();
         for (&app, &slots) in &needs {
             let before = self.slots(app);
@@ -66,7 +71,17 @@ pub(super) fn rate_after(rate: f32, lookups: f32) -> f32 {
     }
 }
 
-fn has_program(spec: &Spec) -> bool {
+/// The slots for `rate` lookups per second that each `need` some, `idle_s` after the last one.
+pub(super) fn slots_for(rate: f32, need: f32, idle_s: u32) -> f64 {
+    if rate <= 0.0 || idle_s >= TRACE_S {
+        return 0.0;
+    }
+    let held = (need / SMOOTHING).min(HELD_SLOTS_MAX);
+    let held = if idle_s < HELD_S { held } else { held * TRACE };
+    (rate * need).max(held).into()
+}
+
+pub(super) fn has_program(spec: &Spec) -> bool {
     let mut components = spec.components.iter();
     components.any(|component| !matches!(component, Component::Relay))
 }
@@ -74,6 +89,14 @@ fn has_program(spec: &Spec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn single_lookup_is_held_then_fades_and_ends() {
+        let slots = [0, 11, 12, 25].map(|idle_s| slots_for(1e-4, 3e-4, idle_s));
+        let millionths = slots.map(|it| (it * 1e6).round()).to_vec();
+        assert_eq!(millionths, [100.0, 100.0, 2.0, 0.0]);
+        assert!(slots_for(0.0, 1.0, 0) <= 0.0, "no lookup yet");
+    }
 
     #[test]
     fn flash_crowd_counts_immediately_and_noise_is_smoothed() {

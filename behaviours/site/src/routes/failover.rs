@@ -13,7 +13,7 @@ use std::{
 use opus_core::{Contact, NodeId, Rng, Time};
 
 use super::{
-    replica::{Replica, Serving, draw},
+    replica::{Replica, ReplicaSource, Serving, draw},
     sticky::stays,
     target::Unreached,
 };
@@ -26,6 +26,8 @@ const STALL_TIME: Duration = Duration::from_millis(900);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for reaching any replica. It covers the replacement of the service's root.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same while the market must first lease a slot, and a node must start the program.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for a replica with a new port to become known, after all others have denied having it.
 const NO_PORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for a private replica to fetch this node's permit, also over a full line.
@@ -49,6 +51,8 @@ pub struct Failover {
     denied_at: Option<Time>,
     /// The address of a returning client, and the node of its last replica.
     last: Option<(IpAddr, NodeId)>,
+    source: ReplicaSource,
+    timeout: Duration,
 }
 
 /// The nodes that recently left a client waiting, each with the time until which it comes last.
@@ -67,12 +71,19 @@ impl Failover {
             refusals: BTreeMap::new(),
             denied_at: None,
             last: None,
+            source: ReplicaSource::Owner,
+            timeout: CONNECT_TIMEOUT,
         }
     }
 
     /// Tries `node` first, where the client at `ip` was last, unless it is silent or overloaded.
     pub const fn prefer(&mut self, ip: IpAddr, node: NodeId) {
         self.last = Some((ip, node));
+    }
+
+    /// Sets the kind of the service. Hosted replicas have no state, so their clients keep none.
+    pub const fn set_source(&mut self, source: ReplicaSource) {
+        self.source = source;
     }
 
     /// The time of the next [`Self::poll`].
@@ -99,12 +110,15 @@ impl Failover {
         if now < self.due {
             return Ok(None);
         }
+        if replicas.is_empty() && self.source == ReplicaSource::Market {
+            self.timeout = START_TIMEOUT;
+        }
         if self.round.is_empty() {
             let why = self.verdict(replicas);
             let deadline = match why {
                 Unreached::NoPort => self.started + NO_PORT_TIMEOUT,
                 Unreached::Denied => self.denied_at.unwrap_or(self.started) + DENIED_TIMEOUT,
-                Unreached::Unavailable | Unreached::Full => self.started + CONNECT_TIMEOUT,
+                Unreached::Unavailable | Unreached::Full => self.started + self.timeout,
             };
             if now >= deadline {
                 return Err(why);
@@ -154,7 +168,9 @@ impl Failover {
             let me = Contact::bare(self.me);
             all.push(Replica::new(me, None, &Serving::default()));
         }
-        if let Some((ip, node)) = self.last {
+        if let Some((ip, node)) = self.last
+            && self.source != ReplicaSource::Hosted
+        {
             all.sort_by_key(|it| it.contact.id != node || !stays(ip, it));
         }
         all
@@ -212,6 +228,26 @@ mod tests {
                 Some((_, Some(Err(why)))) => failover.on_refused(now, node, why),
                 Some((_, None)) | None => {}
             }
+        }
+    }
+
+    #[test]
+    fn source_decides_stickiness_standbys_and_patience() {
+        use ReplicaSource::{Hosted, Market, Owner};
+        let id = NodeId::from_index;
+        let mut listed =
+            [1, 2].map(|it| Replica::new(Contact::bare(id(it)), None, &Serving::default()));
+        listed[1].slots = 1;
+        let (silent, mut rng) = (SilentNodes::default(), Seed::new(1).rng());
+        for (source, first) in [(Owner, 1), (Market, 1), (Hosted, 2)].repeat(20) {
+            let mut failover = Failover::new(Time::ZERO, id(0));
+            failover.set_source(source);
+            failover.prefer([127, 0, 0, 1].into(), id(1));
+            let weights = source.weigh(&listed, None, 100);
+            let order = failover.candidates(&listed, &weights, &mut rng);
+            assert_eq!((order[0].contact.id, order.len()), (id(first), 3));
+            let late = failover.poll(Time::from_secs(15), &[], &[], &silent, &mut rng);
+            assert_eq!(late.is_ok(), source == Market);
         }
     }
 

@@ -169,7 +169,7 @@ impl HostedReplicas {
         let mut active: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for hosted in self.serving.values() {
             let spec = &hosted.spec;
-            let has_slots = !spec.leased || slots_of(spec.overlay) > 0;
+            let has_slots = !spec.leased || is_hosted(spec.overlay) || slots_of(spec.overlay) > 0;
             let is_untested = matches!(spec.exposure, Exposure::Tested(None));
             if has_slots && !is_untested && hosted.is_ready {
                 active.entry(spec.overlay).or_default().push(hosted);

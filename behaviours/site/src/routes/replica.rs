@@ -29,6 +29,38 @@ const FULL: u16 = 1_000;
 /// Extra distance that halves a replica's weight, as a fraction of the latency bound. Near replicas
 /// are preferred, and load balancing protects them from overload.
 const HALVING_DISTANCE: f64 = 0.125;
+/// Weight factor of a standby. It comes after every leased replica within the latency bound.
+const STANDBY_FACTOR: f32 = 1e-6;
+
+/// How the replicas of a service come to run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplicaSource {
+    /// People start them.
+    #[default]
+    Owner,
+    /// Nodes start an approved program in leased slots.
+    Market,
+    /// Nodes serve deployed content. One without slots is a *standby*, which a client starts.
+    Hosted,
+}
+
+impl ReplicaSource {
+    /// Whether `replica` is a standby.
+    pub fn is_standby(self, replica: &Replica) -> bool {
+        self == Self::Hosted && replica.slots == 0
+    }
+
+    /// Like [`weigh`], but standbys come last.
+    pub fn weigh(self, replicas: &[Replica], place: Option<Position>, latency_ms: u32) -> Vec<f32> {
+        let mut weights = weigh(replicas, place, latency_ms);
+        for (weight, replica) in weights.iter_mut().zip(replicas) {
+            if self.is_standby(replica) {
+                *weight *= STANDBY_FACTOR;
+            }
+        }
+        weights
+    }
+}
 
 /// The combined status of the local replicas of a service.
 #[derive(Clone, Debug, Default, PartialEq)]

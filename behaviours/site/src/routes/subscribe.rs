@@ -40,6 +40,14 @@ impl Router<'_> {
         self.schedule_refresh(now);
     }
 
+    /// Asks a new root at once, if clients wait for their first list.
+    pub(crate) fn on_root_announced(&mut self, now: Time, overlay: OverlayId) {
+        let route = self.services.routes.get(&overlay);
+        if route.is_some_and(|it| it.replicas().next().is_none()) {
+            self.subscribe_upstream(now, overlay);
+        }
+    }
+
     /// Subscribes at the cell's agent, or at the root if this node is the agent or bypasses it.
     pub(super) fn subscribe_upstream(&mut self, now: Time, overlay: OverlayId) {
         let (me, place) = (self.ctx.me.id, self.ctx.position);

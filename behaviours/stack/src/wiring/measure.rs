@@ -1,4 +1,4 @@
-//! Delay measurements that the probe makes for dicast.
+//! Delay measurements that the probe makes for dicast and for placement.
 //!
 //! dicast and the site manager share one probe, so each peer is measured only once. A result
 //! carries the id of its request. The ids of dicast have their highest bit set; the site manager
@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use opus_core::Contact;
+use opus_core::{Contact, NodeId};
+use opus_dicast::Dicast;
 use opus_probe::Event;
 
 /// Older delays are measured again, because the choice of a cluster is long-lived.
@@ -14,6 +15,58 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Set in the ids of dicast's measurements.
 const DICAST_BIT: u64 = 1 << 63;
+
+/// Polls with a measurement at the start of a [`Survey`], and after a change of the cell's size.
+const FIRST_POLLS: u32 = 30;
+const CHANGE_POLLS: u32 = 8;
+/// Polls between two later measurements, with local demand and without.
+const BUSY_POLLS: u32 = 2;
+const IDLE_POLLS: u32 = 20;
+
+/// Measures the members of the node's cell in turn. Placement needs their coordinates, and dicast
+/// measures nothing in a network of one cell.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    polls: u32,
+    /// The number of dialable members, and the poll at which it changed.
+    size: usize,
+    changed_at: u32,
+    last: Option<NodeId>,
+}
+
+impl Survey {
+    /// The member to measure now, if any, and the command for it.
+    pub(super) fn poll(
+        &mut self,
+        dicast: &Dicast,
+        has_demand: bool,
+    ) -> Option<(Contact, opus_probe::Command)> {
+        let own = dicast.agent_views().find(|view| view.level == 1);
+        let members = own.unwrap_or(dicast.leaf()?.0).roster.iter();
+        // A member behind a router takes its own measurements.
+        let members = members.filter(|(_, it)| it.id() != dicast.id() && it.flags().fit);
+        let members: Vec<_> = members.map(|(_, it)| &it.contact).collect();
+        self.polls += 1;
+        if std::mem::replace(&mut self.size, members.len()) != self.size {
+            self.changed_at = self.polls;
+        }
+        let interval = if has_demand { BUSY_POLLS } else { IDLE_POLLS };
+        let is_settled = self.polls > FIRST_POLLS.max(self.changed_at + CHANGE_POLLS);
+        if is_settled && !self.polls.is_multiple_of(interval) {
+            return None;
+        }
+        let last = self.last.unwrap_or(dicast.id());
+        let next = *members.iter().min_by_key(|it| (it.id <= last, it.id))?;
+        self.last = Some(next.id);
+        let command = opus_probe::Command::Measure {
+            // Only the coordinate matters. dicast ignores the result, because it lacks this id.
+            id: u64::MAX,
+            targets: vec![next.id],
+            age_max: Duration::ZERO,
+        };
+        Some((next.clone(), command))
+    }
+}
 
 /// The probe command for an [`opus_dicast::Event::Measure`].
 pub(super) fn request(id: u64, targets: &[Contact]) -> opus_probe::Command {
@@ -50,8 +103,6 @@ pub(super) fn concerns_site(event: &Event) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use opus_core::NodeId;
-
     use super::*;
 
     fn measured(id: u64) -> Event {

@@ -20,6 +20,7 @@ use super::{
     MachineCommand,
     hierarchy::{Hierarchy, KnownPeers},
     market::{self, AppTracker, Grants, PositionTracker},
+    measure::Survey,
 };
 
 /// Interval between two calls of [`Wiring::poll`].
@@ -42,6 +43,8 @@ pub trait WiredNode {
     fn grants(&self) -> Grants<'_>;
     /// The peers through which the node can find the hierarchy.
     fn known_peers(&self) -> KnownPeers;
+    /// Stores the addresses of a node that is about to be measured.
+    fn introduce(&mut self, _contact: &Contact) {}
     /// The node's IP addresses.
     fn addresses(&self) -> NodeAddresses {
         NodeAddresses::default()
@@ -88,6 +91,7 @@ pub struct Wiring {
     cell: CellWatcher,
     publisher: Publisher,
     position: PositionTracker,
+    survey: Survey,
     apps: AppTracker,
     lender: Lender,
     /// The applications that may lease slots here, as last reported to the trader.
@@ -107,6 +111,7 @@ impl Wiring {
             cell: CellWatcher::default(),
             publisher: Publisher::default(),
             position: PositionTracker::default(),
+            survey: Survey::default(),
             apps: AppTracker::default(),
             lender: Lender::default(),
             filter: AppFilter::default(),
@@ -134,6 +139,14 @@ impl Wiring {
             node.command(MachineCommand::Trader(cell::Command::Demand { app, slots }));
         }
         self.announce(node);
+        let MachineRefs { dicast, trader, .. } = node.machines();
+        if trader.has_on_demand()
+            && let Some((member, command)) =
+                self.survey.poll(dicast, self.subscriptions.has_demand())
+        {
+            node.introduce(&member);
+            node.command(MachineCommand::Probe(command));
+        }
         if (self.uptime.as_secs()).is_multiple_of(PUBLISH_INTERVAL.as_secs()) {
             self.publish_summary(node);
             let change = self.cell.poll(node.machines().dicast);

@@ -200,10 +200,15 @@ impl LimitState {
     fn collect_payload(&mut self, ctx: &RuntimeCtx) {
         let now = ctx.now();
         let tallies = [ctx.data.take_tally(), ctx.guard.traffic().take_tally()];
-        for ((overlay, why), sums) in tallies.into_iter().flat_map(Tally::into_sums) {
+        for ((overlay, why), mut sums) in tallies.into_iter().flat_map(Tally::into_sums) {
             // Senders cannot tell a component from the owner's program, or a helper from a member.
             let duty = overlay.and_then(|overlay| ctx.site().participation(overlay));
             let duty = duty.filter(|_| matches!(why, SendReason::Attached | SendReason::Plan));
+            if duty == Some(Participation::Slots)
+                && overlay.is_some_and(|it| ctx.site().is_hosted(it))
+            {
+                sums.carried += std::mem::take(&mut sums.own);
+            }
             let app = overlay.map(|overlay| app_name(ctx, overlay));
             let app = app.unwrap_or_default();
             // The last frames after a duty has ended belong to that duty.

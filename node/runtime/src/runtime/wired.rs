@@ -2,7 +2,7 @@
 
 use libp2p::PeerId;
 use opus_apps::App;
-use opus_core::{OverlayId, Time};
+use opus_core::{Contact, OverlayId, Time};
 use opus_relay::{FlowId, FlowStats, Forward};
 use opus_site::{Traffic, routes::NodeAddresses};
 use opus_stack::{
@@ -18,15 +18,13 @@ use super::{
 };
 
 impl RuntimeCtx {
-    /// Whether the operator and the application's owner both let this node hold its content.
+    /// Whether the operator lets this node hold the application's content.
     pub(super) fn will_host(&self, app: &App) -> bool {
         let (Some(programs), Some(content)) = (&self.programs, &app.spec.content) else {
             return false;
         };
         let is_own = self.site().is_own(app.signed.owner());
-        programs.hosts(app.overlay, content.current.kind, is_own)
-            && app.spec.may_be_hosted_by(self.me)
-            && !app.spec.retired
+        programs.hosts(app.overlay, content.current.kind, is_own) && !app.spec.retired
     }
 }
 
@@ -76,6 +74,10 @@ impl WiredNode for RuntimeCtx {
         }
     }
 
+    fn introduce(&mut self, contact: &Contact) {
+        self.learn_hint(contact);
+    }
+
     fn addresses(&self) -> NodeAddresses {
         let listening = ips_of(self.swarm.listeners());
         NodeAddresses {
@@ -95,7 +97,9 @@ impl WiredNode for RuntimeCtx {
 
     fn runs(&self, app: &App) -> bool {
         if app.spec.content.is_some() {
-            return self.will_host(app) && !self.hosting.is_unable(app.overlay);
+            return self.will_host(app)
+                && app.spec.may_be_hosted_by(self.me)
+                && !self.hosting.is_unable(app.overlay);
         }
         self.programs.as_ref().is_none_or(|it| {
             !it.banned.contains(&app.overlay) && it.runs(app.signed.owner(), &app.spec.components)

@@ -8,6 +8,7 @@ use opus_ipc::{
     serve::Sink,
 };
 use opus_model::Position;
+use opus_site::routes::ReplicaSource;
 use tokio::time::{interval, sleep};
 
 pub(super) use self::{
@@ -48,7 +49,7 @@ pub(super) async fn resolve(ctx: &ServiceCtx, params: ResolveParams) -> Result<R
         ensure_known(ctx, &service).await?;
         return Err(no_replicas(&service.app));
     }
-    Ok(to_ipc(drawn))
+    Ok(to_ipc(drawn, service.watch().borrow().source))
 }
 
 pub(super) async fn watch(ctx: &ServiceCtx, params: ResolveParams, sink: Sink<Resolved>) {
@@ -66,7 +67,7 @@ pub(super) async fn watch(ctx: &ServiceCtx, params: ResolveParams, sink: Sink<Re
     let mut counts = interval(WATCH_COUNT_INTERVAL);
     loop {
         let now = found.borrow_and_update().clone();
-        let routes = to_ipc(service.draw(&now, wanted(params.n), client));
+        let routes = to_ipc(service.draw(&now, wanted(params.n), client), now.source);
         if sink.send(&routes).await.is_err() {
             return;
         }
@@ -137,16 +138,19 @@ fn wanted(n: Option<u64>) -> usize {
     n.and_then(|n| usize::try_from(n).ok()).unwrap_or(NODES)
 }
 
-fn to_ipc(drawn: Vec<ChosenReplica>) -> Resolved {
+fn to_ipc(mut drawn: Vec<ChosenReplica>, source: ReplicaSource) -> Resolved {
+    if drawn.iter().any(|it| !source.is_standby(&it.replica)) {
+        drawn.retain(|it| !source.is_standby(&it.replica));
+    }
     let nodes = drawn.into_iter().map(|drawn| {
         let listed = list::describe(&drawn.replica, drawn.index, &drawn.ports);
-        ResolvedReplica::new(listed, f64::from(drawn.share), why(&drawn))
+        ResolvedReplica::new(listed, f64::from(drawn.share), why(&drawn, source))
     });
     let valid_ms = u64::try_from(VALID.as_millis()).unwrap_or(u64::MAX);
     Resolved::new(nodes.collect(), valid_ms)
 }
 
-fn why(drawn: &ChosenReplica) -> String {
+fn why(drawn: &ChosenReplica, source: ReplicaSource) -> String {
     let far = drawn.trip_ms.map_or_else(
         || "distance unknown".to_owned(),
         |ms| format!("{ms:.1} ms away"),
@@ -156,6 +160,7 @@ fn why(drawn: &ChosenReplica) -> String {
         |load| format!("load {load:.2}"),
     );
     let slots = match drawn.replica.slots {
+        0 if source == ReplicaSource::Hosted => "standby: starts for a client".to_owned(),
         0 => "run by its owner".to_owned(),
         1 => "1 slot".to_owned(),
         slots => format!("{slots} slots"),

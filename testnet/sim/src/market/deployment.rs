@@ -151,6 +151,7 @@ fn app(rng: &mut Rng) -> AppTerms {
         delay_cost: 0.1 * scale / f64::from(LATENCY_MS),
         latency_ms: LATENCY_MS,
         notice: NOTICE,
+        is_on_demand: false,
     }
 }
 

@@ -9,12 +9,20 @@ use crate::{Bidder, cell::distance::UserDelays};
 
 /// Minimum delay gain that justifies starting a program on another node.
 const GAIN_MIN_MS: f32 = 25.0;
+/// The same for an on-demand tenant, and as a fraction of its users' delay.
+const ON_DEMAND_GAIN_MS: f32 = 5.0;
+const ON_DEMAND_GAIN: f32 = 0.12;
+/// Sum of those fractions over consecutive rounds at which the tenant moves. It follows a crowd in
+/// three rounds, but not the noise between two similar demands.
+const REGRET_MAX: f32 = 2.5;
 
 /// A move of one slot between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct SlotMove {
     from: usize,
     to: usize,
+    /// The delay of its users before the move.
+    delay_ms: f32,
     gain_ms: f32,
 }
 
@@ -23,21 +31,39 @@ impl Placement {
     /// nodes whose tenants changed.
     pub(in crate::cell) fn follow_demand(&mut self, distances: Distances<'_>) -> BTreeSet<NodeId> {
         let mut changed = BTreeSet::new();
-        if self.converged || self.wait_rounds > 0 {
-            self.wait_rounds = self.wait_rounds.saturating_sub(1);
+        let is_waiting = self.wait_rounds > 0;
+        self.wait_rounds = self.wait_rounds.saturating_sub(1);
+        let may_move = |bidder: &Bidder| !is_waiting || (distances.is_on_demand)(bidder.app);
+        let mut tenants = self.nodes.values().flat_map(|node| node.tenants.keys());
+        if self.converged || !tenants.any(may_move) {
             return changed;
         }
-        let Some(map) = self.map() else {
+        let book = self.book();
+        let regrets = std::mem::take(&mut self.regrets);
+        let Some(map) = self.map(&book, distances) else {
             return changed;
         };
         let ids: Vec<NodeId> = self.nodes().collect();
-        for (bidder, slots) in self.book() {
+        for (bidder, slots) in book.into_iter().filter(|(it, _)| may_move(it)) {
             let user_delays = self.user_delays(Some(&map), distances, bidder, slots);
             let Some(step) =
                 user_delays.and_then(|user_delays| self.best_move(bidder, &user_delays))
             else {
                 continue;
             };
+            if (distances.is_on_demand)(bidder.app) {
+                let gain = (step.gain_ms / step.delay_ms).min(1.0);
+                if step.gain_ms < ON_DEMAND_GAIN_MS || gain < ON_DEMAND_GAIN {
+                    continue;
+                }
+                let regret = regrets.get(&bidder).unwrap_or(&0.0) + gain;
+                self.regrets.insert(bidder, regret);
+                if regret < REGRET_MAX {
+                    continue;
+                }
+            } else if step.gain_ms <= GAIN_MIN_MS {
+                continue;
+            }
             if let Some(node) = self.nodes.get_mut(&ids[step.from]) {
                 node.drop_some(bidder, 1);
             }
@@ -46,7 +72,7 @@ impl Placement {
             }
             changed.extend([ids[step.from], ids[step.to]]);
         }
-        self.converged = changed.is_empty();
+        self.converged = !is_waiting && changed.is_empty() && self.regrets.is_empty();
         changed
     }
 
@@ -65,10 +91,14 @@ impl Placement {
             let crowd = crowd_ms(nodes[from].has(bidder));
             free.map(move |(to, node)| {
                 let gain_ms = delays[from] - delays[to] + crowd - crowd_ms(node.has(bidder) + 1);
-                SlotMove { from, to, gain_ms }
+                SlotMove {
+                    from,
+                    to,
+                    delay_ms: delays[from],
+                    gain_ms,
+                }
             })
         });
-        let steps = steps.filter(|step| step.gain_ms > GAIN_MIN_MS);
         steps.max_by(|a, b| a.gain_ms.total_cmp(&b.gain_ms))
     }
 }

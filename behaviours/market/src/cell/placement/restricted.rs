@@ -25,6 +25,11 @@ impl Placement {
         apps.map(|&app| (app, self.limit(app))).collect()
     }
 
+    /// Returns whether any node offers slots to `app`.
+    pub(in crate::cell) fn serves(&self, app: OverlayId) -> bool {
+        (self.nodes.values()).any(|node| node.slots > 0 && node.choice.allows(app))
+    }
+
     fn serve_all(&self) -> bool {
         self.nodes.values().all(|node| node.choice.is_any())
     }
@@ -48,7 +53,7 @@ impl Placement {
         Limit {
             slots: has + free + leave.sum::<u32>().min(elsewhere),
             rivals: tenants().map(|(bidder, _)| bidder.app).collect(),
-            served: !inside.is_empty(),
+            served: inside.iter().any(|node| node.slots > 0),
         }
     }
 

@@ -32,6 +32,7 @@ fn placement(slots: &[u32], size: u32) -> Placement {
 
 /// All tenants are local and sensitive to distance.
 pub(super) const HERE: Distances<'_> = Distances {
+    is_on_demand: &|_| false,
     home: Some(Cell(0)),
     cost: &|_| 1.0,
 };

@@ -150,6 +150,8 @@ impl Trader {
                 &self.valuation,
                 &self.replicas,
                 app,
+                // The quote for a spec that is not deployed yet ignores the filters.
+                !self.ctx.apps.contains_key(&app) || self.agent.placement()?.serves(app),
             )
         });
         let offers = offers.map(Box::new);

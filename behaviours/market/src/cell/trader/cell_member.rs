@@ -12,6 +12,11 @@ use crate::cell::{
 };
 
 impl Trader {
+    /// Returns whether any application is on-demand. Its placement needs current coordinates.
+    pub fn has_on_demand(&self) -> bool {
+        self.ctx.apps.values().any(|terms| terms.is_on_demand)
+    }
+
     pub(super) fn on_position(&mut self, position: HierarchyPosition) {
         self.valuation.invalidate();
         let before = std::mem::replace(&mut self.ctx.position, position);
@@ -19,6 +24,9 @@ impl Trader {
             self.member.on_agent_changed(&mut self.ctx);
         } else if let Some((_, size)) = &mut self.ctx.cell {
             *size = self.ctx.position.size;
+        }
+        if self.has_on_demand() && before.place.has_moved(self.ctx.position.place) {
+            self.ctx.schedule_offer();
         }
         let is_agent = self.ctx.position.agent == Some(self.ctx.me);
         if !is_agent && self.agent.has_role() {

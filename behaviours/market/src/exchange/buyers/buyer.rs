@@ -128,6 +128,10 @@ impl Buyer {
         self.refused.insert(route, refused);
     }
 
+    pub(super) fn forget_refusals(&mut self, route: (Option<Cell>, Cell)) {
+        self.refused.remove(&route);
+    }
+
     /// Unanswered bids for additional slots.
     pub(super) fn bids(&self) -> impl Iterator<Item = &Purchase> {
         let open = |purchase: &&Purchase| purchase.from.is_none() && !purchase.is_committed();

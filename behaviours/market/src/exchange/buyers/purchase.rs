@@ -198,6 +198,8 @@ impl Buyers {
             if vote.is_some_and(|vote| vote.why == VoteReason::Unserved) {
                 let cell = purchase.cell;
                 ctx.local.event(Event::Unserved { bidder, cell });
+                // The receiver of this event sets the pause, so the backoff must not grow.
+                buyer.forget_refusals(route);
             }
             // A busy holder may be available again shortly, so there is no backoff.
             if vote.is_none_or(|vote| vote.why != VoteReason::Busy) {

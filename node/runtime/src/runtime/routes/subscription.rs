@@ -13,7 +13,8 @@ use opus_apps::AppRef;
 use opus_core::{NodeId, OverlayId, Rng, Time};
 use opus_model::Position;
 use opus_site::routes::{
-    Failover, ListedPort, Port, Replica, SilentNodes, Unreached, affinity, draw, locate, weigh,
+    Failover, ListedPort, Port, Replica, ReplicaSource, SilentNodes, Unreached, affinity, draw,
+    locate,
 };
 use tokio::{sync::watch, time::timeout};
 
@@ -43,6 +44,8 @@ pub struct Subscription {
 pub struct ReplicaSet {
     /// The best replicas for this node; at most sixteen.
     pub replicas: Arc<[Replica]>,
+    /// How they come to run.
+    pub source: ReplicaSource,
     /// The relative share of this node's clients for each replica.
     pub(super) weights: Arc<[f32]>,
     /// For each of `replicas`, how this node's clients reach it.
@@ -122,7 +125,7 @@ impl Subscription {
         let near = client.near.or_else(|| found.locate(client.ip?));
         let place = near.or(found.place);
         let mut weights = match near {
-            Some(_) => weigh(found.replicas.iter(), near, self.latency_ms()),
+            Some(_) => found.source.weigh(&found.replicas, near, self.latency_ms()),
             None => found.weights.to_vec(),
         };
         if let Some(ip) = client.ip {
@@ -163,6 +166,7 @@ impl Subscription {
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         self.stalled
             .fetch_or(failover.is_stalled(now), Ordering::Relaxed);
+        failover.set_source(found.source);
         failover.poll(now, &found.replicas, &found.weights, silent, &mut rng)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use opus_core::NodeId;
 use opus_ipc::message::{Code, Fault, ListedReplica, ReplicaPage, RouteList, check_url};
-use opus_site::routes::{Port, Replica};
+use opus_site::routes::{Port, Replica, ReplicaSource};
 use tokio::time::timeout;
 
 use crate::{
@@ -41,7 +41,7 @@ pub(in crate::service) async fn list(
             .handle
             .ask(move |core| core.list_replicas(overlay, after));
         match timeout(RETRY, page.await?).await {
-            Ok(Ok(page)) => return Ok(to_ipc(&page)),
+            Ok(Ok(page)) => return Ok(to_ipc(&page, service.watch().borrow().source)),
             Ok(Err(_)) => {
                 let msg = "too many lists of replicas are being read; try again";
                 return Err(Fault::new(Code::Busy, msg).retry_ms(1_000));
@@ -74,9 +74,10 @@ fn silent_root(service: &Subscription) -> Fault {
         .retry_ms(1_000)
 }
 
-fn to_ipc(page: &TablePage) -> ReplicaPage {
+/// Standbys are left out, because they do not run.
+fn to_ipc(page: &TablePage, source: ReplicaSource) -> ReplicaPage {
     let mut nodes = Vec::new();
-    for (replica, routes) in &page.nodes {
+    for (replica, routes) in page.nodes.iter().filter(|(it, _)| !source.is_standby(it)) {
         let line = |index| describe(replica, index, &routes.ports_of(index));
         nodes.extend(routes.indices().map(line));
     }

@@ -96,7 +96,7 @@ impl Cells {
         }
     }
 
-    fn place(&mut self, node: u32, position: HierarchyPosition) {
+    pub(super) fn place(&mut self, node: u32, position: HierarchyPosition) {
         let command = Command::Position(Box::new(position));
         self.net.command(id(node), command);
     }
