@@ -1,0 +1,118 @@
+//! A bounded cache of verified pieces and of their compressed forms.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write as _},
+    mem,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use bytes::Bytes;
+use flate2::{Compression, Crc, write::DeflateEncoder};
+use opus_fetch::Digest;
+
+/// Approximate size of an entry without its content, bytes.
+const ENTRY_BYTES: usize = 256;
+
+/// Provides the pieces that the cache lacks.
+pub trait Source: Clone + Send + Sync + 'static {
+    /// Pieces to request before a body needs them, to hide round trips.
+    const READ_AHEAD: usize = 0;
+
+    /// Returns the piece, after verifying it against `digest`.
+    fn piece(&self, digest: Digest) -> impl Future<Output = io::Result<Bytes>> + Send;
+}
+
+/// Recently used pieces of any number of sites. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Cache(Arc<Mutex<Generations>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Coding {
+    Identity,
+    /// Deflate blocks that end at a byte boundary, so that pieces join into one gzip member.
+    Gzip,
+}
+
+#[derive(Debug)]
+pub(crate) struct CodedPiece {
+    pub(crate) bytes: Bytes,
+    /// Checksum of the original bytes; only for gzip.
+    pub(crate) crc: Crc,
+}
+
+impl Cache {
+    /// Creates a cache of about `bytes_max`.
+    pub fn new(bytes_max: usize) -> Self {
+        Self(Arc::new(Mutex::new(Generations {
+            young_bytes_max: bytes_max / 2,
+            ..Generations::default()
+        })))
+    }
+
+    pub(crate) async fn piece(
+        &self,
+        source: &impl Source,
+        digest: Digest,
+        coding: Coding,
+    ) -> io::Result<Arc<CodedPiece>> {
+        if let Some(piece) = self.lock().get((digest, coding)) {
+            return Ok(piece);
+        }
+        // Reading and compressing take milliseconds, so other connections go first.
+        tokio::task::yield_now().await;
+        // The box keeps the future of a cache hit small.
+        let bytes = Box::pin(source.piece(digest)).await?;
+        let piece = Arc::new(encode(&bytes, coding)?);
+        self.lock().insert((digest, coding), Arc::clone(&piece));
+        Ok(piece)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Generations> {
+        self.0.lock().expect("no holder of this lock panics")
+    }
+}
+
+/// Approximates LRU: a full young generation replaces the old one, and a hit makes a piece young.
+#[derive(Debug, Default)]
+struct Generations {
+    young: BTreeMap<(Digest, Coding), Arc<CodedPiece>>,
+    old: BTreeMap<(Digest, Coding), Arc<CodedPiece>>,
+    young_bytes: usize,
+    young_bytes_max: usize,
+}
+
+impl Generations {
+    fn get(&mut self, key: (Digest, Coding)) -> Option<Arc<CodedPiece>> {
+        if let Some(piece) = self.young.get(&key) {
+            return Some(Arc::clone(piece));
+        }
+        let piece = self.old.remove(&key)?;
+        self.insert(key, Arc::clone(&piece));
+        Some(piece)
+    }
+
+    fn insert(&mut self, key: (Digest, Coding), piece: Arc<CodedPiece>) {
+        if self.young_bytes >= self.young_bytes_max {
+            self.old = mem::take(&mut self.young);
+            self.young_bytes = 0;
+        }
+        self.young_bytes += piece.bytes.len() + ENTRY_BYTES;
+        self.young.insert(key, piece);
+    }
+}
+
+/// Always copies, because a slice could keep a much larger buffer alive.
+fn encode(original: &[u8], coding: Coding) -> io::Result<CodedPiece> {
+    let mut crc = Crc::new();
+    let bytes = match coding {
+        Coding::Identity => Bytes::copy_from_slice(original),
+        Coding::Gzip => {
+            crc.update(original);
+            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
+            encoder.write_all(original)?;
+            Bytes::copy_from_slice(&encoder.flush_finish()?)
+        }
+    };
+    Ok(CodedPiece { bytes, crc })
+}

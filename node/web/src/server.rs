@@ -1,0 +1,276 @@
+//! The server loop of a replica: connections, reports to the node, updates and a graceful end.
+
+use std::{
+    convert::Infallible,
+    env,
+    fmt::Display,
+    io::{self, Write as _},
+    os::fd::AsFd as _,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    header::{CONNECTION, HeaderName, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use opus_content::PieceDir;
+use opus_fetch::{Digest, manifest::Manifest};
+use opus_ipc::{client::Client, message::ContentReport};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{Semaphore, watch},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{disk::LocalPieces, reply::Body, transfer::FRAME_BYTES};
+
+/// The peer id of the node that produced a response.
+pub const NODE_HEADER: HeaderName = HeaderName::from_static("opus-node");
+
+/// Each connection buffers about 100 KiB at most. Further clients wait in the listener's backlog.
+const CONNECTIONS_MAX: u32 = 512;
+
+/// Age at which a connection ends with its next response, so that clients find nearer replicas.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum time for which a client may neither complete a request's head nor read its response.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// A full or stopping replica closes connections that have had no request for this long.
+const IDLE_MIN: Duration = Duration::from_millis(500);
+
+/// Maximum time to finish requests after a stop.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Answers the requests for one release.
+pub trait Handler: Send + Sync + 'static {
+    /// Returns the response. Its body may outlive the handler.
+    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send;
+
+    /// Whether `request` counts in the replica's figures.
+    fn is_visit(_request: &Request<Incoming>) -> bool {
+        true
+    }
+}
+
+/// What a node provides to a replica.
+#[derive(Debug)]
+pub struct Replica {
+    /// The service's port.
+    pub listener: TcpListener,
+    /// The application's content.
+    pub dir: PieceDir,
+    /// The first release to serve.
+    pub manifest: Digest,
+    /// `name.owner`.
+    pub app: String,
+    /// The node's peer id.
+    pub node: String,
+    /// The connection to the node. Without one, the replica neither reports nor updates.
+    pub client: Option<Client>,
+}
+
+impl Replica {
+    /// Takes the listener from standard input, and the node from the environment.
+    pub async fn of_process(dir: PieceDir, manifest: Digest) -> io::Result<Self> {
+        let listener = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+        if listener.local_addr().is_err() {
+            return Err(io::Error::other(
+                "standard input must be a listening socket",
+            ));
+        }
+        listener.set_nonblocking(true)?;
+        let client = match env::var_os("OPUS_SOCKET") {
+            Some(path) => Some(Client::connect(&[path.into()], "replica").await),
+            None => None,
+        };
+        Ok(Self {
+            listener: TcpListener::from_std(listener)?,
+            dir,
+            manifest,
+            app: env::var("OPUS_APP").unwrap_or_default(),
+            node: env::var("OPUS_NODE").unwrap_or_default(),
+            client: client.transpose().map_err(io::Error::other)?,
+        })
+    }
+
+    /// Serves until `stop` resolves, with a handler from `load` for each release.
+    ///
+    /// Errors: the first release cannot be loaded. If a later one fails, its predecessor stays.
+    pub async fn serve<H: Handler>(
+        self,
+        load: impl Fn(Digest, Manifest) -> io::Result<H>,
+        stop: impl Future,
+    ) -> io::Result<()> {
+        let first = load(self.manifest, self.pieces().manifest(self.manifest).await?)?;
+        let server = Arc::new(HttpServer {
+            handler: watch::Sender::new(Arc::new(first)),
+            node: HeaderValue::from_str(&self.node).map_err(io::Error::other)?,
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
+            totals: Mutex::default(),
+        });
+        tokio::select! {
+            () = server.accept(&self.listener) => {}
+            Some(never) = self.report(&server, load) => match never {},
+            _ = stop => {}
+        }
+        // Waiting for all permits makes the replica full, which closes its connections.
+        let drained = timeout(DRAIN_MAX, server.connections.acquire_many(CONNECTIONS_MAX)).await;
+        if drained.is_err() {
+            log("opus: stopped with unfinished requests");
+        }
+        Ok(())
+    }
+
+    pub(crate) fn pieces(&self) -> LocalPieces {
+        LocalPieces {
+            dir: self.dir.clone(),
+            app: self.app.clone(),
+            client: self.client.clone(),
+        }
+    }
+
+    /// Reports to the node, if there is one, and switches to the release that it names.
+    async fn report<H: Handler>(
+        &self,
+        server: &HttpServer<H>,
+        load: impl Fn(Digest, Manifest) -> io::Result<H>,
+    ) -> Option<Infallible> {
+        let mut serving = self.manifest;
+        let mut has_failed = false;
+        loop {
+            let client = self.client.as_ref()?;
+            let report = ContentReport {
+                app: self.app.clone(),
+                manifest: serving.to_string(),
+                ..*server.totals()
+            };
+            let update = async {
+                let reply = client
+                    .report_content(&report)
+                    .await
+                    .map_err(io::Error::other)?;
+                let wanted = reply.manifest.parse().map_err(io::Error::other)?;
+                if wanted != serving {
+                    let manifest = self.pieces().manifest(wanted).await?;
+                    server
+                        .handler
+                        .send_replace(Arc::new(load(wanted, manifest)?));
+                    serving = wanted;
+                }
+                io::Result::Ok(())
+            };
+            let result = update.await;
+            if !has_failed && let Err(error) = &result {
+                log(format!("opus: cannot follow updates: {error}"));
+            }
+            has_failed = result.is_err();
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+}
+
+/// Writes a line to the process's output, which the node keeps as the application's log.
+pub fn log(line: impl Display) {
+    // A closed log must not fail a request.
+    io::stderr().write_all(format!("{line}\n").as_bytes()).ok();
+}
+
+struct HttpServer<H> {
+    handler: watch::Sender<Arc<H>>,
+    node: HeaderValue,
+    connections: Arc<Semaphore>,
+    totals: Mutex<ContentReport>,
+}
+
+impl<H: Handler> HttpServer<H> {
+    async fn accept(self: &Arc<Self>, listener: &TcpListener) {
+        while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let server = Arc::clone(self);
+                    tokio::spawn(async move {
+                        server.totals().clients += 1;
+                        server.serve_connection(stream).await;
+                        server.totals().clients -= 1;
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    log(format!("opus: cannot accept a client: {error}"));
+                    sleep(IDLE_MIN).await;
+                }
+            }
+        }
+    }
+
+    async fn serve_connection(&self, stream: TcpStream) {
+        // These fail only on a broken connection, which the first read ends.
+        stream.set_nodelay(true).ok();
+        #[cfg(target_os = "linux")]
+        if let Ok(stall_ms) = STALL_MAX.as_millis().try_into() {
+            rustix::net::sockopt::set_tcp_user_timeout(&stream, stall_ms).ok();
+        }
+        let expiry = Instant::now() + CONNECTION_AGE_MAX;
+        let was_active = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            was_active.store(true, Relaxed);
+            self.answer(request, expiry)
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(STALL_MAX)
+            .max_buf_size(FRAME_BYTES)
+            .half_close(true)
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(stream), service);
+        let mut connection = pin!(connection);
+        while timeout(IDLE_MIN, &mut connection).await.is_err() {
+            if !was_active.swap(false, Relaxed) && self.is_full() {
+                connection.as_mut().graceful_shutdown();
+            }
+        }
+    }
+
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        expiry: Instant,
+    ) -> Result<Response<Body>, Infallible> {
+        let start = Instant::now();
+        let is_visit = H::is_visit(&request);
+        let handler = Arc::clone(&self.handler.borrow());
+        let mut response = handler.handle(request).await;
+        if is_visit {
+            let mut totals = self.totals();
+            totals.requests += 1;
+            totals.errors += u64::from(response.status().is_server_error());
+            totals.latency_us += u64::try_from(start.elapsed().as_micros()).unwrap_or_default();
+        }
+        let headers = response.headers_mut();
+        headers.insert(NODE_HEADER, self.node.clone());
+        if start >= expiry || self.is_full() {
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
+    }
+
+    fn totals(&self) -> MutexGuard<'_, ContentReport> {
+        self.totals.lock().expect("no holder of this lock panics")
+    }
+
+    fn is_full(&self) -> bool {
+        self.connections.available_permits() == 0
+    }
+}

@@ -1,0 +1,125 @@
+//! Requests to a site's replica on a real socket.
+
+use std::{fs, io::Read as _, net::SocketAddr};
+
+use opus_content::{Package, PieceDir};
+use opus_fetch::Digest;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{Replica, serve_site};
+
+/// Text of three pieces.
+fn large() -> Vec<u8> {
+    (100_000..200_000)
+        .flat_map(|it: u32| it.to_string().into_bytes())
+        .collect()
+}
+
+/// Serves a site whose small files contain their own paths.
+async fn start(is_spa: bool) -> SocketAddr {
+    let temp = tempfile::tempdir().unwrap();
+    let www = temp.path().join("www");
+    fs::create_dir_all(www.join("ü b")).unwrap();
+    for path in [
+        "index.html",
+        "404.html",
+        "ü b/index.html",
+        "a.html",
+        "a.mjs",
+        "bad",
+    ] {
+        fs::write(www.join(path), path).unwrap();
+    }
+    fs::write(www.join("empty"), "").unwrap();
+    fs::write(www.join("large.txt"), large()).unwrap();
+    fs::write(www.join("small.txt"), &large()[..999]).unwrap();
+    let dir = PieceDir::new(temp.path().join("pieces"));
+    let package = Package::read(&www, is_spa, Vec::new()).unwrap();
+    let manifest = dir.import(&package).unwrap();
+    fs::write(dir.path_of(&Digest::of(b"bad")), "BAD").unwrap();
+    let replica = Replica {
+        listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        dir,
+        manifest,
+        app: "site.owner".into(),
+        node: "peer".into(),
+        client: None,
+    };
+    let address = replica.listener.local_addr().unwrap();
+    tokio::spawn(serve_site(replica, async move {
+        let _temp = temp;
+        std::future::pending::<()>().await;
+    }));
+    address
+}
+
+/// Returns the head and the body. In `request`, `|` precedes each header.
+async fn send(address: SocketAddr, request: &str) -> (String, Vec<u8>) {
+    let text = format!("{request}||")
+        .replacen('|', " HTTP/1.0|", 1)
+        .replace('|', "\r\n");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    let mut head = Vec::new();
+    stream.read_to_end(&mut head).await.unwrap();
+    let body = head.split_off(head.windows(4).position(|it| it == b"\r\n\r\n").unwrap() + 4);
+    (String::from_utf8(head).unwrap(), body)
+}
+
+/// Request, status, a part of the head, body.
+#[rustfmt::skip]
+const CASES: &[(&str, &str, &str, &str)] = &[
+    ("GET /?x", "200", "text/html; charset=utf-8", "index.html"),
+    ("GET /x/.././a", "200", "Opus-Node: peer", "a.html"),
+    ("GET /a.mjs", "200", "javascript", "a.mjs"),
+    ("GET /%C3%BC%20b/", "200", "", "ü b/index.html"),
+    ("GET //host/../%C3%BC%20b?q=1", "301", "Location: /%C3%BC%20b/?q=1\r", ""),
+    ("GET /%2e%2e/a", "400", "", "400 Bad Request\n"),
+    ("GET /%ff|Range: bytes=0-1", "404", "text/html", "404.html"),
+    ("GET /empty|Range: bytes=0-", "200", "Length: 0", ""),
+    ("GET /bad", "503", "", "the file is unavailable\n"),
+    ("HEAD /large.txt|Accept-Encoding: gzip;q=0", "200", "Length: 600000", ""),
+    ("POST /", "405", "Allow: GET, HEAD", "405 Method Not Allowed\n"),
+    ("GET /a|If-None-Match: \"x\", W/TAG", "304", "Etag", ""),
+    ("GET /|If-None-Match: TAG", "200", "", "index.html"),
+    ("GET /a|Range: bytes=-4|If-Range: TAG", "206", "bytes 2-5/6", "html"),
+    ("GET /a|Range: bytes=-4|If-Range: W/TAG", "200", "", "a.html"),
+    ("GET /a|Range: bytes=5-99", "206", "bytes 5-5/6", "l"),
+    ("GET /a|Range: bytes=6-", "416", "bytes */6", "416 Range Not Satisfiable\n"),
+    ("GET /a|Range: bytes=0-1,3-4", "200", "", "a.html"),
+    ("GET /large.txt|Range: bytes=524286-524291|Accept-Encoding: gzip", "206", "Vary", "187381"),
+    ("GET /.opus/piece/00", "404", "Opus-Manifest", "no such piece\n"),
+];
+
+#[tokio::test]
+async fn answers_like_a_common_web_server() {
+    let site = start(false).await;
+    let (head, _) = send(site, "GET /a").await;
+    let tag = head.lines().find_map(|line| line.strip_prefix("Etag: "));
+    for (request, status, part, expected) in CASES {
+        let (head, body) = send(site, &request.replace("TAG", tag.unwrap())).await;
+        assert!(head[9..].starts_with(status), "{request}: {head}");
+        assert!(head.contains(part), "{request}: {head}");
+        assert_eq!(body, expected.as_bytes(), "{request}");
+    }
+    let piece = format!("GET /.opus/piece/{}", Digest::of(b"a.mjs"));
+    assert_eq!(send(site, &piece).await.1, b"a.mjs");
+    let spa = start(true).await;
+    assert_eq!(send(spa, "GET /any/route").await.1, b"index.html");
+}
+
+#[tokio::test]
+async fn compressed_pieces_join_into_one_gzip_member() {
+    let site = start(false).await;
+    for (name, size) in [("large", 600_000), ("small", 999)] {
+        let (_, body) = send(site, &format!("GET /{name}.txt|Accept-Encoding: br, gzip")).await;
+        let mut text = Vec::new();
+        flate2::read::GzDecoder::new(&*body)
+            .read_to_end(&mut text)
+            .unwrap();
+        assert!(text == large()[..size] && body.len() < size / 2);
+    }
+}
