@@ -34,7 +34,7 @@ const TICK: Duration = Duration::from_millis(50);
 const TABLES_MAX: usize = 4;
 
 /// Maximum entries of a table. Tables do not count towards the memory limit.
-const TABLE_MAX: usize = 100_000;
+pub(crate) const TABLE_MAX: usize = 100_000;
 
 /// A compiled program.
 #[derive(Debug)]
@@ -69,19 +69,24 @@ impl Program {
             Ok(UpdateDeadline::Continue(1))
         });
         store.set_epoch_deadline(1);
-        let weak = engine.weak();
-        std::thread::spawn(move || {
-            while let Some(engine) = weak.upgrade() {
-                engine.increment_epoch();
-                drop(engine);
-                std::thread::park_timeout(TICK);
-            }
-        });
+        start_ticker(engine, TICK);
         let instance = linker(engine)?.instantiate(&mut store, &self.0)?;
         let run = instance.get_typed_func::<(), ()>(&mut store, "run");
         let run = run.map_err(|_| format_err!("the program exports no function `run`"))?;
         run.call(&mut store, ())
     }
+}
+
+/// Advances the epoch of `engine` at each `interval`, for as long as the engine exists.
+pub(crate) fn start_ticker(engine: &Engine, interval: Duration) {
+    let weak = engine.weak();
+    std::thread::spawn(move || {
+        while let Some(engine) = weak.upgrade() {
+            engine.increment_epoch();
+            drop(engine);
+            std::thread::park_timeout(interval);
+        }
+    });
 }
 
 /// Host state of a running program.
@@ -242,7 +247,7 @@ fn memory<W>(call: &mut Caller<'_, Guest<W>>) -> wasmtime::Result<Memory> {
 }
 
 /// CPU time of the current thread.
-fn cpu_time() -> Duration {
+pub(crate) fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }

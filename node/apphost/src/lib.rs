@@ -9,15 +9,15 @@
 //! [`member`] implements the host side: the attachment to the node, and the [`clients`] of a
 //! service.
 //!
-//! Limitations: the budget is CPU time, of which a slow node provides little. WASI is not
-//! supported; programs target `wasm32-unknown-unknown`.
+//! Limitations: the budget is CPU time, of which a slow node provides little. Such programs
+//! target `wasm32-unknown-unknown`, without WASI. [`http`] runs standard `wasi:http` components.
 //!
 //! Source: Opus 1 (sites run third-party code, as in Active Networks).
 
-#![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 pub mod clients;
 pub mod guest;
+pub mod http;
 pub mod member;
 pub mod world;

@@ -1,4 +1,5 @@
 //! `opus-apphost PROGRAM`: runs a WebAssembly program as a component of a node.
+//! With `--compile` or `--http`, it handles a deployed `wasi:http` component.
 
 use std::path::PathBuf;
 
@@ -7,8 +8,13 @@ use clap::Parser;
 use data_encoding::HEXLOWER;
 use opus_apphost::{
     guest::Program,
+    http,
     member::{AttachOptions, Member},
 };
+use opus_content::PieceDir;
+use opus_fetch::Digest;
+use opus_web::Replica;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Parser)]
 #[command(version, about = "Run an application's WebAssembly program at a node")]
@@ -32,8 +38,40 @@ struct Args {
     state: PathBuf,
 }
 
+/// The arguments after `--compile` and `--http`, which only nodes use.
+#[derive(Parser)]
+struct ReleaseArgs {
+    dir: PathBuf,
+    manifest: Digest,
+}
+
 fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+    let mode = std::env::args_os().nth(1).unwrap_or_default();
+    if mode != "--compile" && mode != "--http" {
+        return run_module(Args::parse());
+    }
+    let args = ReleaseArgs::parse_from(std::env::args_os().skip(1));
+    let dir = PieceDir::new(args.dir);
+    let result = if mode == "--compile" {
+        http::compile(&dir, &args.manifest, "compiled".as_ref())
+    } else {
+        serve(dir, args.manifest)
+    };
+    if let Err(error) = result {
+        // The node shows this line to the owner.
+        opus_web::log(format!("{error:#}").replace('\n', " "));
+        std::process::exit(1);
+    }
+    Ok(())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn serve(dir: PieceDir, manifest: Digest) -> wasmtime::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    http::serve(Replica::of_process(dir, manifest).await?, terminate.recv()).await
+}
+
+fn run_module(args: Args) -> anyhow::Result<()> {
     let shown = args.program.display();
     let wasm = std::fs::read(&args.program).with_context(|| format!("cannot read {shown}"))?;
     let program = Program::compile(&wasm).map_err(|error| anyhow!("{error:#}"))?;

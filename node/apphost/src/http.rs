@@ -1,0 +1,120 @@
+//! Serves a standard `wasi:http` component, with one instance for each request.
+//!
+//! [`compile`] runs ahead of time, in a process of its own. [`serve`] maps the result into memory,
+//! so a replica starts without compiling and its instances share the component's initial memory.
+
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
+
+use opus_content::PieceDir;
+use opus_fetch::Digest;
+use opus_web::Replica;
+use tokio::sync::Semaphore;
+use wasmtime::{
+    Config, Engine, PoolingAllocationConfig,
+    component::{Component, Linker},
+    error::Context as _,
+};
+use wasmtime_wasi_http::p2::bindings::ProxyPre;
+
+pub use self::instance::InstanceState;
+use self::{instance::LoadedComponent, memory::MemoryPools, outgoing::Services};
+use crate::guest::{TABLE_MAX, start_ticker};
+
+mod instance;
+mod memory;
+mod outgoing;
+mod output;
+
+/// Maximum concurrent instances. An interpreter changes about 1 MiB of its initial memory.
+const INSTANCES_MAX: u32 = 32;
+
+/// Memories and tables of an ordinary instance. A composed one with more counts as several.
+const MEMORIES_PER_INSTANCE: u32 = 2;
+const TABLES_PER_INSTANCE: u32 = 8;
+
+/// Time for which an instance computes before the others run.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+
+/// Compiles the component of `manifest` into `output`, unless `dir` has code for this engine.
+///
+/// Errors: it is not a `wasi:http` component, or has imports that cannot be linked.
+pub fn compile(dir: &PieceDir, manifest: &Digest, output: &Path) -> wasmtime::Result<()> {
+    let engine = engine()?;
+    let manifest = dir.manifest(manifest)?;
+    if map_compiled(&engine, &dir.compiled(&manifest)).is_ok() {
+        return Ok(());
+    }
+    let mut wasm = Vec::new();
+    for digest in manifest.files().iter().flat_map(|file| &file.pieces) {
+        wasm.extend_from_slice(&dir.read(digest)?);
+    }
+    let component = Component::new(&engine, wasm).context("cannot compile the component")?;
+    link(&component)?;
+    fs::write(output, component.serialize()?).context("cannot store the compiled component")
+}
+
+/// Serves the compiled component until `stop` resolves.
+pub async fn serve(replica: Replica, stop: impl Future) -> wasmtime::Result<()> {
+    let engine = engine()?;
+    start_ticker(&engine, TIME_SLICE);
+    let dir = replica.dir.clone();
+    let services = Services::new(replica.client.clone(), &replica.app);
+    let instances = Arc::new(Semaphore::new(INSTANCES_MAX as usize));
+    let memory = MemoryPools::default();
+    let load = |manifest| -> wasmtime::Result<_> {
+        let component = map_compiled(&engine, &dir.compiled(&manifest))?;
+        let needs = component
+            .resources_required()
+            .context("it imports a module")?;
+        let for_memories = needs.num_memories.div_ceil(MEMORIES_PER_INSTANCE);
+        let for_tables = needs.num_tables.div_ceil(TABLES_PER_INSTANCE);
+        Ok(LoadedComponent {
+            proxy: link(&component)?,
+            env: manifest.index.env,
+            weight: for_memories.max(for_tables).max(1),
+            instances: Arc::clone(&instances),
+            memory: memory.clone(),
+            services: services.clone(),
+        })
+    };
+    let load = |_, manifest| load(manifest).map_err(|error| io::Error::other(format!("{error:#}")));
+    Ok(replica.serve(load, stop).await?)
+}
+
+fn engine() -> wasmtime::Result<Engine> {
+    let mut pool = PoolingAllocationConfig::new();
+    pool.total_stacks(INSTANCES_MAX)
+        .total_core_instances(u32::MAX)
+        .total_memories(INSTANCES_MAX * MEMORIES_PER_INSTANCE)
+        .max_memories_per_component(INSTANCES_MAX * MEMORIES_PER_INSTANCE)
+        .max_memories_per_module(MEMORIES_PER_INSTANCE)
+        .max_memory_size(memory::SIZE_MAX)
+        .total_tables(INSTANCES_MAX * TABLES_PER_INSTANCE)
+        .max_tables_per_component(INSTANCES_MAX * TABLES_PER_INSTANCE)
+        .max_tables_per_module(TABLES_PER_INSTANCE)
+        .table_elements(TABLE_MAX)
+        // Clearing a small table costs less than the page faults after releasing it.
+        .table_keep_resident(64 << 10);
+    let mut config = Config::new();
+    config.allocation_strategy(pool).epoch_interruption(true);
+    // Without an image, each request would copy an interpreter's whole heap.
+    config.memory_guaranteed_dense_image_size(memory::SIZE_MAX as u64);
+    Engine::new(&config)
+}
+
+#[expect(unsafe_code, reason = "wasmtime cannot verify machine code")]
+fn map_compiled(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
+    // SAFETY: the file is the output of `compile` on this machine, never a peer's. The node puts it
+    // in place by renaming, and replicas cannot write to it.
+    unsafe { Component::deserialize_file(engine, path) }
+}
+
+/// Links all of WASI 0.2, because toolchains import interfaces that a guest never calls.
+pub fn link(component: &Component) -> wasmtime::Result<ProxyPre<InstanceState>> {
+    let mut linker = Linker::new(component.engine());
+    wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
+    wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
+    let instance = linker.instantiate_pre(component);
+    let instance = instance.context("a component may import only WASI 0.2")?;
+    ProxyPre::new(instance).context("the component must export wasi:http/incoming-handler@0.2")
+}

@@ -1,0 +1,211 @@
+//! Runs one request in an instance of its own, within limits of time.
+
+use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::{Request, Response, StatusCode, body::Incoming};
+use opus_web::{Body, Handler, log, plain};
+use tokio::{
+    sync::{Semaphore, oneshot, watch},
+    task::{JoinHandle, yield_now},
+    time::{sleep, timeout},
+};
+use wasmtime::{Result, Store, UpdateDeadline, bail, component::ResourceTable, format_err};
+use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
+use wasmtime_wasi_http::{
+    WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpView,
+    p2::bindings::{ProxyPre, http::types::Scheme},
+};
+
+use super::{
+    memory::{MemoryAccount, MemoryPools},
+    outgoing::Services,
+    output::GuestOutput,
+};
+use crate::guest::cpu_time;
+
+/// Maximum CPU time of a request.
+const CPU_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Maximum wait for a free instance, and from the last byte of a request to its response.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum pause in a response, and maximum life of the instance after it.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum streams, header lists and other resources of an instance. They occupy host memory.
+const RESOURCES_MAX: usize = 1024;
+
+/// Maximum bytes that one call makes the host allocate.
+const CALL_BYTES_MAX: usize = 8 << 20;
+
+pub(super) struct LoadedComponent {
+    pub(super) proxy: ProxyPre<InstanceState>,
+    pub(super) env: Vec<(String, String)>,
+    /// Permits of `instances` that one instance takes.
+    pub(super) weight: u32,
+    pub(super) instances: Arc<Semaphore>,
+    pub(super) memory: MemoryPools,
+    pub(super) services: Services,
+}
+
+impl Handler for LoadedComponent {
+    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
+        let label = format!("{} {}", request.method(), request.uri().path());
+        self.run(request, &label)
+            .await
+            .unwrap_or_else(|status| plain(status, &status.to_string()))
+    }
+}
+
+impl LoadedComponent {
+    async fn run(
+        &self,
+        request: Request<Incoming>,
+        label: &str,
+    ) -> Result<Response<Body>, StatusCode> {
+        let permit = Arc::clone(&self.instances).acquire_many_owned(self.weight);
+        let Ok(permit) = timeout(RESPONSE_WAIT_MAX, permit).await else {
+            log(format!("opus: {label} failed: all instances are busy"));
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        };
+        let scheme = match request.headers().get("x-forwarded-proto") {
+            Some(scheme) if scheme == "https" => Scheme::Https,
+            _ => Scheme::Http,
+        };
+        let (progress, patience) = watch::channel(RESPONSE_WAIT_MAX);
+        let upload = progress.clone();
+        let request = request.map(|body| body.inspect_frame(move |_| upload.send_modify(|_| ())));
+        let mut store = self.store();
+        let (sender, response) = oneshot::channel();
+        let request = store
+            .data_mut()
+            .http()
+            .new_incoming_request(scheme, request);
+        let request = request.map_err(|_| StatusCode::BAD_REQUEST)?;
+        let proxy = self.proxy.clone();
+        let call = async move {
+            let out = store.data_mut().http().new_response_outparam(sender)?;
+            let instance = proxy.instantiate_async(&mut store).await?;
+            let handler = instance.wasi_http_incoming_handler();
+            handler.call_handle(&mut store, request, out).await
+        };
+        let task_label = label.to_owned();
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            let result = supervise(call, patience).await;
+            if let Err(error) = &result {
+                log(format!("opus: {task_label} failed: {}", error.root_cause()));
+            }
+            result.is_ok()
+        });
+        match response.await {
+            Ok(Ok(response)) => return Ok(response.map(|body| watched(body, progress, task))),
+            Ok(Err(code)) => log(format!("opus: {label} failed: it returned {code}")),
+            Err(_) => {
+                if task.await.unwrap_or(true) {
+                    log(format!("opus: {label} failed: it set no response"));
+                }
+            }
+        }
+        Err(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    fn store(&self) -> Store<InstanceState> {
+        // A new context has no directories, and denies sockets and name lookups.
+        let mut wasi = WasiCtx::builder();
+        wasi.envs(&self.env).max_random_size(CALL_BYTES_MAX as u64);
+        wasi.stdout(GuestOutput::default());
+        wasi.stderr(GuestOutput::default());
+        let mut state = InstanceState {
+            wasi: wasi.build(),
+            http: WasiHttpCtx::new(),
+            table: ResourceTable::new(),
+            memory: self.memory.account(),
+            services: self.services.clone(),
+        };
+        state.table.set_max_capacity(RESOURCES_MAX);
+        let mut store = Store::new(self.proxy.engine(), state);
+        store.set_hostcall_fuel(CALL_BYTES_MAX);
+        store.limiter_async(|state| &mut state.memory);
+        store.set_epoch_deadline(1);
+        // Unlike a plain yield, tokio's lets the runtime poll its sockets first.
+        store
+            .epoch_deadline_callback(|_| Ok(UpdateDeadline::YieldCustom(1, Box::pin(yield_now()))));
+        store
+    }
+}
+
+/// Runs `call` until it has used its CPU time, or `patience` passes without being renewed.
+async fn supervise(
+    call: impl Future<Output = Result<()>>,
+    mut patience: watch::Receiver<Duration>,
+) -> Result<()> {
+    let mut call = pin!(call);
+    let mut used = Duration::ZERO;
+    let mut metered = poll_fn(|context| {
+        if used > CPU_TIME_MAX {
+            return Poll::Ready(Err(format_err!("it used {CPU_TIME_MAX:?} of CPU time")));
+        }
+        let before = cpu_time();
+        let poll = call.as_mut().poll(context);
+        used += cpu_time().saturating_sub(before);
+        poll
+    });
+    loop {
+        let limit = *patience.borrow_and_update();
+        tokio::select! {
+            biased;
+            result = &mut metered => return result,
+            Ok(()) = patience.changed() => {}
+            () = sleep(limit) => bail!("timeout: it sent nothing for {limit:?}"),
+        }
+    }
+}
+
+/// Reports the progress of `body`, and ends it with an error if the instance has failed. The
+/// library ends the body of a dropped instance as if it were complete.
+fn watched(body: WasiBody, progress: watch::Sender<Duration>, task: JoinHandle<bool>) -> Body {
+    progress.send_replace(PAUSE_MAX);
+    let body = body.inspect_frame(move |_| progress.send_modify(|_| ()));
+    let failure = stream::once(async {
+        // There is one thread, so a task that dropped its instance has also finished.
+        let has_failed = task.is_finished() && !task.await.unwrap_or(false);
+        has_failed.then(|| Err(io::Error::other("the instance failed")))
+    });
+    let frames = BodyStream::new(body.map_err(io::Error::other));
+    Body::new(StreamBody::new(
+        frames.chain(failure.flat_map(stream::iter)),
+    ))
+}
+
+/// The host's side of an instance.
+#[derive(Default)]
+#[expect(missing_debug_implementations, reason = "`WasiCtx` has none")]
+pub struct InstanceState {
+    wasi: WasiCtx,
+    http: WasiHttpCtx,
+    table: ResourceTable,
+    memory: MemoryAccount,
+    services: Services,
+}
+
+impl WasiView for InstanceState {
+    fn ctx(&mut self) -> WasiCtxView<'_> {
+        WasiCtxView {
+            ctx: &mut self.wasi,
+            table: &mut self.table,
+        }
+    }
+}
+
+impl WasiHttpView for InstanceState {
+    fn http(&mut self) -> WasiHttpCtxView<'_> {
+        WasiHttpCtxView {
+            ctx: &mut self.http,
+            table: &mut self.table,
+            hooks: &mut self.services,
+        }
+    }
+}
