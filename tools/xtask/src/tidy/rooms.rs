@@ -101,7 +101,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, ""),
-    room("opus-apphost", "node/apphost", Kind::Plain, "apps core ipc"),
+    room("opus-apphost", "node/apphost", Kind::Plain, "apps content core fetch ipc web"),
+    room("opus-web", "node/web", Kind::Plain, "content fetch ipc"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm"),
     room("opus-transport", "node/transport", Kind::Network,
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
@@ -111,7 +112,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-node", "node", Kind::Network,
         "apps config content core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
-         site swarm transport"),
+         site swarm transport web"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
     room("opus-harness", "testnet/harness", Kind::Plain, "apps chaos core ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
