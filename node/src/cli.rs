@@ -22,6 +22,7 @@ mod executor;
 mod exit;
 mod find;
 mod forward;
+mod hosted;
 mod identify;
 mod invite;
 mod join;
@@ -37,6 +38,7 @@ mod owner;
 mod permit;
 mod prices;
 mod publish;
+mod release;
 mod resolve;
 mod run;
 mod serve_site;
@@ -134,6 +136,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Completions { shell } => configure::completions(*shell, output),
         Command::Id(args) => identify::id(global, args, output),
         Command::App(args) => apps::app(global, args, output),
+        Command::Deploy(args) => blocking(release::deploy(global, args, output)),
         Command::Status(args) => blocking(status::status(global, args, output)),
         Command::Peers => blocking(status::peers(global, output)),
         Command::Overlays(args) => blocking(overlays::overlays(global, args, output)),

@@ -9,9 +9,12 @@
 //! The crate does not decide which programs run, and it stores nothing on disk. It leaves directory
 //! access to the node, through [`Event::Seek`] and [`Event::Publish`].
 //!
-//! Weaknesses: an item comes from one peer at a time, and can be verified only when it is complete.
-//! A malicious peer can therefore waste up to [`ITEM_BYTES_MAX`] before it is penalised. Items are
-//! not confidential.
+//! That is version 1, which released nodes speak. Version 2, in [`spread`], moves the content of
+//! hosted applications: the verified pieces of a [`manifest`], from several holders at once.
+//!
+//! Weaknesses of version 1: an item comes from one peer at a time, and can be verified only when it
+//! is complete. A malicious peer can therefore waste up to [`ITEM_BYTES_MAX`] before it is
+//! penalised. Items are not confidential.
 //!
 //! Source: Opus 1 and 2 (sites host third-party code; in Active Networks, nodes load missing code
 //! from the previous hop).
@@ -22,6 +25,7 @@
 mod download;
 mod machine;
 pub mod manifest;
+pub mod spread;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -39,7 +39,7 @@ pub use self::space::size;
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
     journal::{Frames, Journal},
-    layout::{COMPONENTS_DIR, PROGRAMS_DIR},
+    layout::{COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR},
     space::Priority,
 };
 
@@ -148,6 +148,16 @@ impl StateDir {
     /// `running`: names of the files in [`PROGRAMS_DIR`] that components are running.
     pub fn claim_for_components(&self, wanted_bytes: u64, running: BTreeSet<String>) -> u64 {
         self.shared.space.claim(wanted_bytes, running)
+    }
+
+    /// Sets the size of [`CONTENT_DIR`], which has too many files to be scanned.
+    pub fn set_content_bytes(&self, bytes: u64) {
+        self.shared.space.set_content_bytes(bytes);
+    }
+
+    /// Bytes that hosted content may add. It leaves part of the limit and of the disk to others.
+    pub fn room_for_content(&self) -> u64 {
+        self.shared.space.room_for_content()
     }
 
     /// Runs `write`, which adds at most `bytes` to the directory. On a full disk, it runs again

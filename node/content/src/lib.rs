@@ -9,6 +9,6 @@ mod upload;
 
 pub use self::{
     package::{Package, PackageError},
-    piece_dir::PieceDir,
+    piece_dir::{Inventory, PieceDir},
     upload::{UploadError, set_release, upload},
 };

@@ -3,6 +3,7 @@
 //! Pieces are not synced. Each read verifies its piece, and the node fetches a damaged one again.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Read as _},
     path::{Path, PathBuf},
@@ -11,10 +12,34 @@ use std::{
 use bytes::Bytes;
 use opus_fetch::{
     Digest,
-    manifest::{Index, ListedFile, Manifest, PIECE_BYTES},
+    manifest::{Index, ListedFile, Manifest, PIECE_BYTES, Piece},
 };
 
 use crate::package::Package;
+
+/// Allocation unit of common file systems.
+const BLOCK_BYTES: u64 = 4 << 10;
+/// Room for a piece's name in its directory.
+const ENTRY_BYTES: u64 = 128;
+
+/// The pieces of a release, as far as the stored ones name them.
+#[derive(Debug)]
+pub struct Inventory {
+    /// The index, the pages and the pieces of the files, each with whether it is on disk.
+    pub pieces: Vec<(Piece, bool)>,
+    /// Present if the index and all pages are on disk.
+    pub manifest: Option<Manifest>,
+}
+
+impl Inventory {
+    /// The room that the missing pieces need.
+    pub fn missing_bytes(&self) -> u64 {
+        let missing = self.pieces.iter().filter(|it| !it.1);
+        missing
+            .map(|it| PieceDir::room_for(it.0.bytes as u64))
+            .sum()
+    }
+}
 
 /// The directory of one application's pieces. It has a single writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +49,11 @@ impl PieceDir {
     /// The directory at `path`, which the first write creates.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
+    }
+
+    /// The disk space that a file of this size takes.
+    pub const fn room_for(bytes: u64) -> u64 {
+        bytes.next_multiple_of(BLOCK_BYTES) + ENTRY_BYTES
     }
 
     /// Its path.
@@ -67,6 +97,61 @@ impl PieceDir {
         Manifest::decode(index, &list).map_err(io::Error::other)
     }
 
+    /// Lists the pieces of a release. Errors: its manifest is invalid.
+    pub fn inventory(&self, digest: Digest) -> io::Result<Inventory> {
+        let index = self.read(&digest).ok();
+        let mut pieces = vec![(Piece { digest, bytes: 0 }, index.is_some())];
+        if let Some(index) = index {
+            let pages = Index::decode(&index).map_err(io::Error::other)?.pages;
+            pieces.extend(
+                pages
+                    .into_iter()
+                    .map(|it| (it, self.read(&it.digest).is_ok())),
+            );
+        }
+        let manifest = pieces
+            .iter()
+            .all(|it| it.1)
+            .then(|| self.manifest(&digest))
+            .transpose()?;
+        for piece in manifest.iter().flat_map(Manifest::pieces) {
+            let stored = self.path_of(&piece.digest).metadata();
+            pieces.push((piece, stored.is_ok_and(|it| it.len() == piece.bytes as u64)));
+        }
+        Ok(Inventory { pieces, manifest })
+    }
+
+    /// Deletes the pieces and the machine code of all releases but these.
+    pub fn keep_only(&self, releases: impl IntoIterator<Item = Digest>) {
+        let mut kept = BTreeSet::new();
+        for inventory in releases
+            .into_iter()
+            .filter_map(|it| self.inventory(it).ok())
+        {
+            kept.extend(inventory.pieces.iter().map(|it| it.0.digest));
+            kept.extend(
+                inventory
+                    .manifest
+                    .and_then(|it| Some(it.files().first()?.digest())),
+            );
+        }
+        for path in self.entries().map(|it| it.path()) {
+            let digest = path.file_stem().and_then(|it| it.to_str()?.parse().ok());
+            if digest.is_some_and(|it| !kept.contains(&it)) {
+                // A file that stays still counts as used.
+                drop(fs::remove_file(path));
+            }
+        }
+    }
+
+    /// The disk space that all files take.
+    pub fn measure(&self) -> u64 {
+        self.entries()
+            .filter_map(|it| it.metadata().ok())
+            .map(|it| Self::room_for(it.len()))
+            .sum()
+    }
+
     /// Stores a piece. A failed write leaves no file.
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
@@ -82,5 +167,9 @@ impl PieceDir {
             self.write(&piece.map_err(io::Error::other)?)?;
         }
         Ok(Digest(package.release.manifest))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = fs::DirEntry> {
+        fs::read_dir(&self.0).into_iter().flatten().flatten()
     }
 }

@@ -13,6 +13,7 @@ use opus_core::{OverlayId, Time};
 use opus_swarm::Clock;
 
 use self::health::{Health, STABLE_AFTER};
+pub(crate) use self::logs::printable;
 pub use self::{
     health::Backoff,
     logs::{Log, LogPage},
@@ -78,6 +79,11 @@ impl Components {
     /// The log of an application's component. `None`: none has run here.
     pub fn log(&self, app: OverlayId) -> Option<Arc<Log>> {
         self.apps().get(&app).map(|app| Arc::clone(&app.log))
+    }
+
+    /// The log of an application that was deployed here, and may run only elsewhere.
+    pub(crate) fn log_or_new(&self, app: OverlayId) -> Arc<Log> {
+        Arc::clone(&self.apps().entry(app).or_default().log)
     }
 
     /// The TCP ports of an application's component, to be advertised.

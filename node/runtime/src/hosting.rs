@@ -5,15 +5,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use bytes::Bytes;
 use opus_apps::ContentKind;
 use opus_content::PieceDir;
 use opus_core::{OverlayId, Time};
-use opus_fetch::Digest;
+use opus_fetch::{Digest, spread};
 use opus_ipc::message::ContentReport;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// An application that this node must attach as a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +44,20 @@ struct HostingState {
     /// One entry for each held application.
     runs: BTreeMap<OverlayId, RunState>,
     unable: BTreeSet<OverlayId>,
+    /// The store's queue, if the node has a data directory.
+    jobs: Option<mpsc::Sender<StoreJob>>,
+}
+
+/// Work for the content store.
+#[derive(Debug)]
+pub(crate) enum StoreJob {
+    Machine(spread::Event),
+    /// Pieces from the owner.
+    Put(OverlayId, Vec<Bytes>, oneshot::Sender<io::Result<()>>),
+    /// Tests whether a piece is on disk, and otherwise has it fetched first.
+    Want(OverlayId, Digest, oneshot::Sender<bool>),
+    /// A user waits for the roster.
+    Watch(OverlayId),
 }
 
 /// What the runner and the replica have reported.
@@ -50,6 +66,8 @@ pub(crate) struct RunState {
     pub(crate) serving: Option<Digest>,
     pub(crate) failure: Option<(Digest, String)>,
     pub(crate) report: Option<(Time, ContentReport)>,
+    /// The counters of all processes so far.
+    pub(crate) totals: ContentReport,
 }
 
 impl Hosting {
@@ -81,6 +99,62 @@ impl Hosting {
     /// Whether this node cannot hold or serve the current release, and so must get no slots.
     pub fn is_unable(&self, app: OverlayId) -> bool {
         self.state().unable.contains(&app)
+    }
+
+    /// Records the report of a replica, and returns the release that it must serve.
+    pub(crate) fn on_report(
+        &self,
+        now: Time,
+        app: OverlayId,
+        report: ContentReport,
+    ) -> Option<Digest> {
+        let mut state = self.state();
+        let run = state.runs.get_mut(&app)?;
+        // A lower count comes from a new process.
+        let last = run
+            .report
+            .take()
+            .map(|it| it.1)
+            .filter(|it| it.requests <= report.requests);
+        let last = last.unwrap_or_default();
+        for (total, new, old) in [
+            (&mut run.totals.requests, report.requests, last.requests),
+            (&mut run.totals.errors, report.errors, last.errors),
+            (
+                &mut run.totals.latency_us,
+                report.latency_us,
+                last.latency_us,
+            ),
+        ] {
+            *total = total.saturating_add(new.saturating_sub(old));
+        }
+        run.report = Some((now, report));
+        run.serving
+    }
+
+    pub(crate) fn run_state(&self, app: OverlayId) -> RunState {
+        self.state().runs.get(&app).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn publish(&self, held: BTreeMap<OverlayId, Held>, unable: BTreeSet<OverlayId>) {
+        let mut state = self.state();
+        state.unable = unable;
+        state.runs.retain(|app, _| held.contains_key(app));
+        for &app in held.keys() {
+            state.runs.entry(app).or_default();
+        }
+        drop(state);
+        if *self.held.borrow() != held {
+            self.held.send_replace(held);
+        }
+    }
+
+    pub(crate) fn set_jobs(&self, jobs: mpsc::Sender<StoreJob>) {
+        self.state().jobs = Some(jobs);
+    }
+
+    pub(crate) fn jobs(&self) -> Option<mpsc::Sender<StoreJob>> {
+        self.state().jobs.clone()
     }
 
     fn state(&self) -> MutexGuard<'_, HostingState> {

@@ -7,6 +7,7 @@
 
 pub mod admission;
 pub mod components;
+mod content_store;
 pub mod direct;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;

@@ -55,6 +55,7 @@ mod attachments;
 mod availability;
 mod bootstrap;
 mod charter;
+pub(crate) mod content;
 mod ctx;
 mod datagrams;
 mod directory;

@@ -13,8 +13,8 @@ use std::{
 
 use opus_ipc::{
     message::{
-        Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role, SHARES_FEATURE, Status,
-        attach::GAPS_FEATURE, network::NETWORK_FEATURE,
+        CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
+        SHARES_FEATURE, Status, attach::GAPS_FEATURE, network::NETWORK_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -37,6 +37,7 @@ mod attachments;
 pub mod checks;
 pub mod clock;
 mod config;
+mod content;
 mod ctx;
 mod dicast;
 mod doctor;
@@ -82,6 +83,9 @@ impl NodeService {
     pub fn new(handle: Handle, process: ProcessInfo) -> Self {
         if let Some(settings) = &process.settings {
             opus_transport::task::spawn(prices::follow(handle.clone(), settings.watch()));
+        }
+        if let Some(state) = process.state.clone() {
+            crate::content_store::start(handle.clone(), state, process.components.clone());
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(ServiceCtx {
@@ -182,6 +186,7 @@ impl Service for NodeService {
                     SHARES_FEATURE,
                     PRIVATE_FEATURE,
                     NETWORK_FEATURE,
+                    CONTENT_FEATURE,
                 ],
             ]
             .concat()
@@ -313,6 +318,10 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::NetworkUpdate(params, reply) => {
             reply.end(network::update(&ctx.handle, params).await);
         }
+        Extended::ContentPut(params, reply) => reply.end(content::put(ctx, params).await),
+        Extended::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
+        Extended::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
+        Extended::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
         request => request.refuse(out_of_order()),
     }
 }

@@ -49,14 +49,14 @@ pub(super) enum AppCommand {
     Retire {
         /// Application, as name or name.owner
         app: String,
-        /// Key file of the owner
+        /// Key file of the owner [default: the one that share and deploy create]
         #[arg(long, value_name = "FILE")]
-        key: PathBuf,
+        key: Option<PathBuf>,
         /// Show the result without applying it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Print the output of an application's component at this node
+    /// Print the output of an application's component at this node, or of all hosted replicas
     Logs(LogsArgs),
     /// Print the digest of a program, for specs and for apps.approved
     Digest {

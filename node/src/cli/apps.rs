@@ -28,7 +28,7 @@ use super::{
     deploy::{current_spec, deployed, sign_next, unreadable},
     executor::blocking,
     exit::{Exit, Failure},
-    limit, market,
+    hosted, limit, market,
     output::{Output, table, warn},
     permit, show, tune,
 };
@@ -42,7 +42,8 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Update(args) => blocking(update(global, args, output)),
         AppCommand::Tune(args) => blocking(tune::tune(global, args, output)),
         AppCommand::Retire { app, key, dry_run } => {
-            blocking(retire(global, app, key, *dry_run, output))
+            let key = super::owner::key_or_default(key.as_deref())?;
+            blocking(retire(global, app, &key, *dry_run, output))
         }
         AppCommand::Logs(args) => blocking(components::logs(global, args, output)),
         AppCommand::Digest { file } => components::digest(file, output),
@@ -290,7 +291,18 @@ async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, F
     if let (Some(list), Ok(spec)) = (document.pointer_mut("/spec/access/revoked"), spec_in(&view)) {
         *list = json!(show::revoked_names(&spec));
     }
-    output.result(&document, |to| show::view(to, &view))?;
+    let spec = spec_in(&view).ok().filter(|it| !it.retired);
+    if let Some(content) = spec.and_then(|it| it.content) {
+        let lines = client.content(Some(&view.app)).await?.lines;
+        hosted::add_to(&mut document, &lines);
+        output.result(&document, |to| {
+            writeln!(to, "{}", view.app)?;
+            show::show_tables(to, &view)?;
+            hosted::show_holders(to, &lines, content.current)
+        })?;
+    } else {
+        output.result(&document, |to| show::view(to, &view))?;
+    }
     Ok(Exit::Done)
 }
 

@@ -81,6 +81,8 @@ pub(super) enum Command {
     Id(IdArgs),
     /// Show or check the configuration
     Config(ConfigArgs),
+    /// Deploy a static site or a wasi:http component, which willing nodes then host
+    Deploy(super::release::DeployArgs),
     /// Create, sign, deploy and inspect applications
     App(AppArgs),
     /// List, pin or forget the short names of applications

@@ -153,10 +153,19 @@ pub(super) async fn logs(
         app: args.app.clone(),
         follow: Some(args.follow),
     };
+    let own = opus_apps::PeerName(client.welcome().id).to_string();
     let mut items = client.watch(&params).await?;
     while let Some(item) = items.next().await {
         let item = item?;
         output.item(&item, |to| match &item {
+            LogItem::Line(line) if line.at != own => {
+                // All peer ids begin alike.
+                let node = line
+                    .at
+                    .get(line.at.len().saturating_sub(6)..)
+                    .unwrap_or_default();
+                writeln!(to, "[..{node}] {}", line.line)
+            }
             LogItem::Line(line) => writeln!(to, "{}", line.line),
             LogItem::Lost(n) => writeln!(to, "..     {n} lines skipped"),
         })?;

@@ -50,7 +50,7 @@ impl Owner {
     /// Loads `key`, or the default key. Creates the file and its directories if they are missing,
     /// for the user alone.
     pub(super) fn open(key: Option<&Path>) -> Result<Self, Failure> {
-        let path = key.map_or_else(default_key, |key| Ok(key.to_owned()))?;
+        let path = key_or_default(key)?;
         let opened = Key::open(&path);
         let (key, is_new) = opened
             .map_err(|error| Failure::from(error).help("choose another key file with --key"))?;
@@ -70,7 +70,7 @@ impl Owner {
 
     /// Loads the default key, if it exists.
     pub(super) fn load_default() -> Result<Option<Self>, Failure> {
-        let path = default_key().ok().filter(|path| path.exists());
+        let path = default_owner_key().filter(|path| path.exists());
         path.map(|path| Self::load(&path)).transpose()
     }
 
@@ -222,10 +222,13 @@ pub(super) fn parse_permit(text: &str) -> Result<Vec<u8>, Failure> {
     Ok(permit.encode())
 }
 
-fn default_key() -> Result<PathBuf, Failure> {
-    default_owner_key().ok_or_else(|| {
-        Failure::usage("there is no home directory for the owner's key").help("add --key FILE")
-    })
+/// The file of `--key`, or the default one.
+pub(super) fn key_or_default(key: Option<&Path>) -> Result<PathBuf, Failure> {
+    key.map(Path::to_owned)
+        .or_else(default_owner_key)
+        .ok_or_else(|| {
+            Failure::usage("there is no home directory for the owner's key").help("add --key FILE")
+        })
 }
 
 /// Returns the spec in force, or `None` if the node does not know `app` within `patience`.

@@ -11,9 +11,7 @@ pub(super) fn view(to: &mut dyn Write, view: &AppView) -> io::Result<()> {
     writeln!(to, "  members  {}", view.members)?;
     writeln!(to, "  knob     {}", view.knob)?;
     writeln!(to, "  rdp      {:.3}  cost {:.1}", view.rdp, view.cost)?;
-    if let Ok(spec) = Spec::from_cbor(&codec::encode(&view.spec)) {
-        show_tables(to, &spec)?;
-    }
+    show_tables(to, view)?;
     for edge in &view.edges {
         writeln!(to, "  {} -> {}  {:.1} ms", edge.a, edge.b, edge.delay_ms)?;
     }
@@ -26,7 +24,10 @@ pub(super) fn view(to: &mut dyn Write, view: &AppView) -> io::Result<()> {
     Ok(())
 }
 
-fn show_tables(to: &mut dyn Write, spec: &Spec) -> io::Result<()> {
+pub(super) fn show_tables(to: &mut dyn Write, view: &AppView) -> io::Result<()> {
+    let Ok(spec) = &Spec::from_cbor(&codec::encode(&view.spec)) else {
+        return Ok(());
+    };
     if let Some(delivery) = &spec.delivery {
         writeln!(
             to,

@@ -7,7 +7,8 @@ use std::{
 
 use opus_config::wall_clock::since_1970;
 use opus_ipc::message::{
-    EventItem, NodeDrain, NodeEvents, NodePeers, NodeStatus, PeerLine, Status, Verdict, Via,
+    ContentLine, EventItem, NodeDrain, NodeEvents, NodePeers, NodeStatus, PeerLine, Status,
+    Verdict, Via,
 };
 use opus_runtime::page::words::Unit;
 
@@ -23,6 +24,13 @@ mod activity;
 
 /// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(serde::Serialize)]
+struct StatusDocument<'a> {
+    #[serde(flatten)]
+    status: &'a Status,
+    hosted: &'a [ContentLine],
+}
 
 /// Prints the node's status. The first lines give the verdict, and any cause and fix.
 pub(super) async fn status(
@@ -40,7 +48,16 @@ pub(super) async fn status(
             continue;
         }
         let now_s = since_1970().as_secs();
-        output.result(&status, |to| show_status(to, &status, now_s))?;
+        // A released node lacks the method, and hosts nothing.
+        let hosted = client.content(None).await.unwrap_or_default().lines;
+        let document = StatusDocument {
+            status: &status,
+            hosted: &hosted,
+        };
+        output.result(&document, |to| {
+            show_status(to, &status, now_s)?;
+            super::hosted::show_held(to, &hosted)
+        })?;
         let healthy = status.verdict == Verdict::Ok || !args.check;
         return Ok(if healthy { Exit::Done } else { Exit::Unhealthy });
     }

@@ -8,3 +8,6 @@ pub const COMPONENTS_DIR: &str = "apps";
 
 /// Directory of corrupt files, below the data directory.
 pub(super) const CORRUPT_DIR: &str = "corrupt";
+
+/// Directory of hosted content, below the data directory.
+pub const CONTENT_DIR: &str = "content";

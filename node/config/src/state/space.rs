@@ -22,7 +22,7 @@ use std::{
     },
 };
 
-use super::layout::{COMPONENTS_DIR, CORRUPT_DIR, PROGRAMS_DIR};
+use super::layout::{COMPONENTS_DIR, CONTENT_DIR, CORRUPT_DIR, PROGRAMS_DIR};
 
 /// Allocation unit of common file systems.
 pub(super) const BLOCK_BYTES: u64 = 4 << 10;
@@ -38,6 +38,9 @@ const RESERVE_BYTES_VITAL: u64 = 8 * BLOCK_BYTES;
 
 /// The ledger's old epochs. The current file carries their sums.
 const OLD_EPOCHS_FILE: &str = "ledger.previous";
+
+/// Hosted content leaves this much of the disk free, and of the limit too, or an eighth if less.
+const CONTENT_MARGIN_BYTES: u64 = 16 << 20;
 
 /// Entries that one scan counts. Overflow: further entries are not counted.
 const ENTRIES_MAX: usize = 200_000;
@@ -77,6 +80,8 @@ struct Account {
     node_bytes: u64,
     /// Files of components at the last scan, bytes.
     component_bytes: u64,
+    /// The part of `node_bytes` that is hosted content.
+    content_bytes: u64,
     /// Space promised to components, bytes.
     claimed_bytes: u64,
     /// Writes in progress, bytes.
@@ -160,6 +165,23 @@ impl Space {
         account.claimed_bytes
     }
 
+    pub(super) fn set_content_bytes(&self, bytes: u64) {
+        let mut account = self.account();
+        if account.content_bytes != bytes {
+            account.node_bytes = account.node_bytes.saturating_sub(account.content_bytes) + bytes;
+            account.content_bytes = bytes;
+            self.publish(&account);
+        }
+    }
+
+    pub(super) fn room_for_content(&self) -> u64 {
+        let limit = self.limit_bytes();
+        let room = limit.saturating_sub(self.account().committed());
+        let free = free_bytes(&self.root).unwrap_or(u64::MAX);
+        room.min(free)
+            .saturating_sub(CONTENT_MARGIN_BYTES.min(limit / 8))
+    }
+
     /// Returns up to `bytes` of the reserve to a full disk. `false`: `priority` has none left.
     pub(super) fn release(&self, bytes: u64, priority: Priority) -> bool {
         let _account = self.account();
@@ -230,6 +252,7 @@ impl Space {
 
     fn scan(&self, account: &mut Account) {
         (account.node_bytes, account.component_bytes) = measure(&self.root);
+        account.node_bytes += account.content_bytes;
         self.publish(account);
     }
 
@@ -342,7 +365,7 @@ fn measure(root: &Path) -> (u64, u64) {
             };
             let sum = &mut bytes[usize::from(of_component)];
             *sum = sum.saturating_add(size(&metadata));
-            if metadata.is_dir() {
+            if metadata.is_dir() && entry.path() != root.join(CONTENT_DIR) {
                 unseen.push((entry.path(), of_component || is_component_dir));
             }
         }

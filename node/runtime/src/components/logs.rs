@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use opus_core::{Bucket, Time};
+use opus_core::{Bucket, NodeId, Time};
 use opus_swarm::Clock;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
@@ -37,7 +37,7 @@ pub struct Log {
 
 #[derive(Debug, Default)]
 struct Lines {
-    kept: VecDeque<(Time, String)>,
+    kept: VecDeque<(Time, String, Option<NodeId>)>,
     bytes: usize,
     next: u64,
     /// The last line that a program printed and that is not blank.
@@ -49,8 +49,8 @@ struct Lines {
 pub struct LogPage {
     /// Number of requested lines that were already dropped.
     pub lost: u64,
-    /// Time and text of each line.
-    pub lines: Vec<(Time, String)>,
+    /// Time and text of each line, and its node unless that is this one.
+    pub lines: Vec<(Time, String, Option<NodeId>)>,
     /// Number of the next line.
     pub next: u64,
 }
@@ -67,7 +67,14 @@ impl Default for Log {
 impl Log {
     /// Appends a line from the node.
     pub fn push(&self, now: Time, line: &str) {
-        self.keep(now, printable(line));
+        self.keep(now, printable(line), None);
+    }
+
+    /// Appends lines of the replica at another node.
+    pub(crate) fn push_remote(&self, now: Time, node: NodeId, lines: &[String]) {
+        for line in lines {
+            self.keep(now, printable(line), Some(node));
+        }
     }
 
     /// Appends a line that the program printed.
@@ -76,7 +83,7 @@ impl Log {
         if !line.trim().is_empty() {
             self.lines().last_output = Some(line.clone());
         }
-        self.keep(now, line);
+        self.keep(now, line, None);
     }
 
     /// The last line that a program printed and that is not blank.
@@ -84,12 +91,12 @@ impl Log {
         self.lines().last_output.clone()
     }
 
-    fn keep(&self, now: Time, line: String) {
+    fn keep(&self, now: Time, line: String, node: Option<NodeId>) {
         let mut lines = self.lines();
         lines.bytes += line.len();
-        lines.kept.push_back((now, line));
+        lines.kept.push_back((now, line, node));
         while lines.kept.len() > LINES_MAX || lines.bytes > BYTES_MAX {
-            let Some((_, gone)) = lines.kept.pop_front() else {
+            let Some((_, gone, _)) = lines.kept.pop_front() else {
                 break;
             };
             lines.bytes -= gone.len();
@@ -112,7 +119,7 @@ impl Log {
 
     /// When the last line was printed.
     pub(super) fn last(&self) -> Option<Time> {
-        self.lines().kept.back().map(|(at, _)| *at)
+        self.lines().kept.back().map(|(at, ..)| *at)
     }
 
     /// Changes with each line.
@@ -146,7 +153,7 @@ impl Log {
 }
 
 /// Replaces characters that control a terminal or reverse the direction of text.
-fn printable(line: &str) -> String {
+pub(crate) fn printable(line: &str) -> String {
     let steers = |c: char| {
         (c.is_control() && c != '\t')
             || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

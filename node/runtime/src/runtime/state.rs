@@ -17,6 +17,7 @@ use super::{
     addresses::{Addresses, Reachability},
     attachments::{self, Attachments},
     availability::FlowHistories,
+    content::ContentControl,
     ctx::RuntimeCtx,
     directory::Directory,
     downloads::Downloads,
@@ -91,6 +92,11 @@ impl Core {
     /// Operations on the paths of tunnels.
     pub(crate) const fn paths(&mut self) -> PathControl<'_> {
         self.redials.control(&mut self.ctx)
+    }
+
+    /// Operations on hosted content.
+    pub(crate) const fn content(&mut self) -> ContentControl<'_> {
+        ContentControl(&mut self.ctx)
     }
 
     pub(super) fn shared_data(&self) -> Arc<Data> {

@@ -1,4 +1,5 @@
-//! `app.logs`: the output of an application's component on this node.
+//! `app.logs`: the output of an application's component on this node, and at the node of
+//! its deployment that of all hosted replicas.
 
 use opus_ipc::{
     message::{AppLogs, Code, Fault, LogItem, LogLine},
@@ -16,9 +17,8 @@ pub(super) async fn stream(ctx: &ServiceCtx, params: &AppLogs, sink: Sink<LogIte
         Ok(log) => log,
         Err(fault) => return sink.err(fault),
     };
-    let node = opus_swarm::peer_id(&ctx.handle.me()).to_string();
     // An error means that the client is gone.
-    if let Ok(()) = send_lines(ctx, &log, &node, params.follow != Some(false), &sink).await {
+    if let Ok(()) = send_lines(ctx, &log, params.follow != Some(false), &sink).await {
         sink.finish();
     }
 }
@@ -30,6 +30,11 @@ async fn log_of(ctx: &ServiceCtx, app: &str) -> Result<std::sync::Arc<Log>, Faul
         core.site().overlay_of(&named)
     });
     let overlay = overlay.await?.map_err(refused)?;
+    if let Some(components) = &ctx.process.components
+        && super::content::collect_logs(ctx, overlay).await?
+    {
+        return Ok(components.log_or_new(overlay));
+    }
     let log = ctx
         .process
         .components
@@ -44,7 +49,6 @@ async fn log_of(ctx: &ServiceCtx, app: &str) -> Result<std::sync::Arc<Log>, Faul
 async fn send_lines(
     ctx: &ServiceCtx,
     log: &Log,
-    node: &str,
     follow: bool,
     sink: &Sink<LogItem>,
 ) -> Result<(), Over> {
@@ -56,10 +60,10 @@ async fn send_lines(
         if page.lost > 0 && from > 0 {
             sink.send(&LogItem::Lost(page.lost)).await?;
         }
-        for (at, line) in page.lines {
+        for (at, line, node) in page.lines {
             let age = ctx.handle.clock().now() - at;
             let line = LogLine {
-                at: node.to_owned(),
+                at: opus_swarm::peer_id(&node.unwrap_or(ctx.handle.me())).to_string(),
                 age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
                 line,
             };

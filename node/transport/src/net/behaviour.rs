@@ -13,7 +13,10 @@ use libp2p::{
 };
 use opus_core::Seed;
 use opus_dicast::Dicast;
-use opus_fetch::Fetch;
+use opus_fetch::{
+    Fetch,
+    spread::{self, Spread},
+};
 use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
@@ -122,6 +125,8 @@ pub struct Opus {
     pub trader: opus_swarm::Behaviour<Trader>,
     /// Transfer of application programs.
     pub fetch: opus_swarm::Behaviour<Fetch>,
+    /// Transfer of hosted content.
+    pub spread: opus_swarm::Behaviour<Spread>,
     /// Tunnels from clients to service replicas.
     pub tunnels: streams::Behaviour,
     /// Tunnels of version 2.
@@ -377,6 +382,7 @@ impl Behaviour {
             access: opus_swarm::Behaviour::new(Exchange::default(), clock, swarm),
             trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
+            spread: spread_of(swarm, clock, rng("spread")),
             tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local).passive(),
             tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local).passive(),
             tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
@@ -389,6 +395,17 @@ impl Behaviour {
             frames: Quiet::busy(frames::Behaviour::new(machines.data, local)),
         }
     }
+}
+
+/// The lanes of the content transfer hold a whole window of pieces.
+fn spread_of(
+    mut config: opus_swarm::Config,
+    clock: Clock,
+    rng: opus_core::Rng,
+) -> opus_swarm::Behaviour<Spread> {
+    config.lane_bytes_max = 2 * spread::WINDOW_BYTES_MAX;
+    config.lane_messages_max = 1_024;
+    opus_swarm::Behaviour::new(Spread::new(config.local, rng), clock, config)
 }
 
 /// An address book with the peers of the last run.

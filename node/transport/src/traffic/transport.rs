@@ -22,7 +22,7 @@ use libp2p::{
     ping, relay,
 };
 use opus_core::{Machine, NodeId};
-use opus_fetch::Fetch;
+use opus_fetch::{Fetch, spread::Spread};
 use opus_swarm::{
     frames,
     meter::{Priority, Route},
@@ -147,7 +147,7 @@ impl StreamKind {
             Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | TUNNEL_PROTOCOL_3 | DIRECT_PROTOCOL) => {
                 Self::Tunnel
             }
-            Ok(Fetch::PROTOCOL) => Self::Fetch,
+            Ok(Fetch::PROTOCOL | Spread::PROTOCOL) => Self::Fetch,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
             Ok(name) if name == own_circuit.as_ref() => Self::OwnCircuit,
             Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,

@@ -152,6 +152,7 @@ impl Core {
                 OpusEvent::Help(event) => self.on_help_event(event),
                 OpusEvent::Access(event) => self.on_access_event(event),
                 OpusEvent::Trader(event) => self.market.on_trader_event(&mut self.ctx, event),
+                OpusEvent::Spread(event) => self.content().on_event(event),
                 OpusEvent::Fetch(event) => self.on_fetch_event(event),
                 OpusEvent::Tunnels(never)
                 | OpusEvent::Tunnels2(never)

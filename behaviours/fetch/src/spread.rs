@@ -1,0 +1,163 @@
+//! `/opus/fetch/2`: spreads the content of hosted applications, and replaces lost copies.
+//!
+//! Each node that holds an application is a replica of its service, so one of them is the root.
+//! Willing nodes learn of spec and root as all nodes do, and report to the root. It chooses as
+//! many of them as the spec wants copies, and remembers the others as *spares*. Its reply, the
+//! *roster*, lists all holders. They request the pieces that they lack from each other, and verify
+//! each one. The *origin*, where the owner has deployed, also collects the replicas' output.
+//!
+//! The machine keeps no content. The node's store reads and writes the pieces.
+//!
+//! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
+//! claim a copy that it does not keep. Copies go to the first nodes that report, wherever they are.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_core::{Deadline, Input, Machine, NodeId, Output, OverlayId, Rng, Time};
+
+pub use self::{
+    command::{Command, Event, HostingTerms, PieceRef},
+    holding::Holding,
+    transfer::WINDOW_BYTES_MAX,
+    wire::{Holder, HolderDuty, HolderState, Message, Roster},
+};
+use self::{ctx::SpreadCtx, wire::Subject};
+
+mod command;
+mod ctx;
+mod holding;
+#[cfg(test)]
+mod tests;
+mod tracker;
+mod transfer;
+mod wire;
+
+/// Interval between two polls of all applications.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The machine of one node.
+#[derive(Debug)]
+pub struct Spread {
+    ctx: SpreadCtx,
+    next_poll: Option<Time>,
+    /// Bounded by the specs that the node knows.
+    apps: BTreeMap<OverlayId, Holding>,
+}
+
+impl Spread {
+    /// Creates a machine that follows no application.
+    pub fn new(me: NodeId, rng: Rng) -> Self {
+        Self {
+            ctx: SpreadCtx::new(me, rng),
+            next_poll: None,
+            apps: BTreeMap::new(),
+        }
+    }
+
+    /// This node's part in an application.
+    pub fn holding(&self, app: OverlayId) -> Option<&Holding> {
+        self.apps.get(&app)
+    }
+
+    /// This node's state in each application that it follows.
+    pub fn own_reports(&self) -> impl Iterator<Item = (OverlayId, Holder)> {
+        self.apps
+            .iter()
+            .map(|(&app, it)| (app, it.own_report(&self.ctx)))
+    }
+
+    fn on_command(&mut self, command: Command) -> Option<()> {
+        let ctx = &mut self.ctx;
+        match command {
+            Command::Follow(me, apps) => {
+                ctx.me = me;
+                self.apps.retain(|app, _| apps.contains_key(app));
+                for (app, terms) in apps {
+                    self.next_poll.get_or_insert(ctx.now);
+                    match self.apps.get_mut(&app) {
+                        Some(holding) => holding.set_terms(ctx, terms),
+                        None => drop(self.apps.insert(app, Holding::new(ctx, app, terms))),
+                    }
+                }
+            }
+            Command::Inventory(app, pieces) => {
+                let holding = self.apps.get_mut(&app)?;
+                holding.transfer.set_inventory(ctx.now, pieces);
+                holding.poll(ctx);
+            }
+            Command::Written(piece) => {
+                let holding = self
+                    .apps
+                    .get_mut(&piece.app)
+                    .filter(|it| it.terms.manifest == piece.manifest)?;
+                holding.transfer.on_written(ctx, piece.number);
+            }
+            Command::Send(to, piece, bytes) => {
+                let holding = self
+                    .apps
+                    .get(&piece.app)
+                    .filter(|it| it.terms.manifest == piece.manifest)?;
+                holding.transfer.send_piece(ctx, to, piece.number, bytes);
+            }
+            Command::Need(app, digest) => self.apps.get_mut(&app)?.transfer.need(ctx, digest),
+            Command::Lines(app, first, next, lines) => {
+                let origin = self.apps.get(&app)?.terms.origin;
+                ctx.send(origin, app, Subject::Lines(first, next, lines));
+            }
+        }
+        Some(())
+    }
+}
+
+impl Machine for Spread {
+    const PROTOCOL: &'static str = "/opus/fetch/2";
+    type Command = Command;
+    type Message = Message;
+    type Event = Event;
+
+    fn handle(&mut self, now: Time, input: Input<Command, Message>) {
+        self.ctx.now = now;
+        match input {
+            // A command may refer to a release that has been replaced since.
+            Input::Command(command) => self.on_command(command).unwrap_or_default(),
+            Input::Connected(peer) => {
+                if self.ctx.connected.insert(peer) {
+                    self.apps.values_mut().for_each(|it| it.on_connected(peer));
+                }
+            }
+            Input::Disconnected(peer) => drop(self.ctx.connected.remove(&peer)),
+            Input::DialFailed(_) => {}
+            Input::Received {
+                from,
+                message: Message(app, subject),
+            } => {
+                if let Some(holding) = self.apps.get_mut(&app) {
+                    holding.on_message(&mut self.ctx, from, subject);
+                }
+            }
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Time) {
+        if self.next_poll.is_none_or(|at| at > now) {
+            return;
+        }
+        self.ctx.now = now;
+        let is_active = self.ctx.expire() || !self.apps.is_empty();
+        self.next_poll = is_active.then_some(now + POLL_INTERVAL);
+        for holding in self.apps.values_mut() {
+            holding.poll(&mut self.ctx);
+        }
+    }
+
+    fn poll_timeout(&self) -> Option<Deadline> {
+        self.next_poll.map(|at| Deadline {
+            at,
+            reason: "content poll",
+        })
+    }
+
+    fn poll_output(&mut self) -> Option<Output<Message, Event>> {
+        self.ctx.outputs.pop_front()
+    }
+}

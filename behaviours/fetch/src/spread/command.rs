@@ -1,0 +1,89 @@
+//! The interface between the machine and the node's store.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use opus_core::{Contact, NodeId, OverlayId};
+
+use super::wire::{HolderDuty, HolderState};
+use crate::{manifest::Piece, wire::Digest};
+
+/// A command from the local node.
+#[derive(Clone, Debug)]
+pub enum Command {
+    /// Sets this node's contact, and all applications that concern it.
+    Follow(Contact, BTreeMap<OverlayId, HostingTerms>),
+    /// Lists the known pieces of the current release by number, each with whether it is on disk.
+    /// The list grows when the index or its pages have arrived. An empty one ends the transfer.
+    Inventory(OverlayId, Vec<(Piece, bool)>),
+    /// The piece of an [`Event::Write`] is on disk.
+    Written(PieceRef),
+    /// Answers an [`Event::Read`]. Without bytes, the request is refused.
+    Send(NodeId, PieceRef, Option<Bytes>),
+    /// A piece is missing or damaged, and goes before all others.
+    Need(OverlayId, Digest),
+    /// Answers an [`Event::Logs`] with its number, the number of the next line, and the lines.
+    Lines(OverlayId, u64, u64, Vec<String>),
+}
+
+/// An event for the local node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The addresses of a node that is about to be dialled.
+    Address(Contact),
+    /// A peer has requested a piece.
+    Read(NodeId, PieceRef, Digest),
+    /// A verified piece must be stored.
+    Write(PieceRef, Bytes),
+    /// The owner's node has requested the replica's output, from this line on.
+    Logs(OverlayId, u64),
+    /// Output of the replica at another node.
+    Lines(OverlayId, NodeId, Vec<String>),
+}
+
+/// A piece of one release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PieceRef {
+    /// The application.
+    pub app: OverlayId,
+    /// The release.
+    pub manifest: Digest,
+    /// The piece's position in the inventory.
+    pub number: usize,
+}
+
+/// An application's spec, and this node's relation to it.
+#[derive(Clone, Debug)]
+pub struct HostingTerms {
+    /// The current release.
+    pub manifest: Digest,
+    /// Number of nodes that keep a copy, besides the origin.
+    pub copies: usize,
+    /// The node at which the owner has deployed it.
+    pub origin: NodeId,
+    /// The only nodes that may hold the content, if it is private.
+    pub hosts: Option<BTreeSet<NodeId>>,
+    /// The root of the service.
+    pub root: Option<Contact>,
+    /// This node's duty unless the root assigns it a copy.
+    pub duty: HolderDuty,
+    /// Whether the node had content when it began to follow, and so may be the last holder.
+    pub has_content: bool,
+    /// Whether a user waits for the roster.
+    pub is_watched: bool,
+    /// The period over which the spares of the network spread their first reports.
+    pub report_spread: Duration,
+    /// The state of this node's copy.
+    pub state: HolderState,
+}
+
+impl HostingTerms {
+    pub(super) fn allows(&self, node: NodeId) -> bool {
+        self.hosts
+            .as_ref()
+            .is_none_or(|hosts| hosts.contains(&node))
+    }
+}

@@ -1,0 +1,255 @@
+//! One application at one node: its reports to the root, and the duty that follows from them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use opus_core::{NodeId, OverlayId, Time};
+use rand::RngExt as _;
+
+use super::{
+    command::{Event, HostingTerms},
+    ctx::SpreadCtx,
+    tracker::{HolderTable, SPARE_INTERVAL},
+    transfer::PieceTransfer,
+    wire::{Holder, HolderDuty, Roster, Subject},
+};
+
+/// Interval between reports during a transfer, and while a user waits.
+const BUSY_INTERVAL: Duration = Duration::from_millis(400);
+/// Interval between the reports of a holder whose state has not changed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(4);
+/// The origin serves again after this time without news of another node that does.
+const RELIEF_TIMEOUT: Duration = Duration::from_secs(7);
+/// A transfer without progress for this time is a problem, so that the root tries another node.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of nodes whose logs the origin follows. Overflow: absent ones are forgotten.
+const LOGS_MAX: usize = 256;
+
+/// This node's part in hosting one application.
+#[derive(Debug)]
+pub struct Holding {
+    app: OverlayId,
+    pub(super) terms: HostingTerms,
+    pub(super) transfer: PieceTransfer,
+    /// Present at the root.
+    table: Option<HolderTable>,
+    keeps_copy: bool,
+    roster: Option<(Time, Roster)>,
+    /// When the root or the release changed, plus a spare's random delay.
+    first_report: Time,
+    last_report: Option<(Time, Holder)>,
+    /// Until this time, the origin leaves the clients to other nodes.
+    relieved_until: Time,
+    /// At the origin: the next line of each replica's output.
+    log_positions: BTreeMap<NodeId, u64>,
+}
+
+impl Holding {
+    pub(super) fn new(ctx: &mut SpreadCtx, app: OverlayId, terms: HostingTerms) -> Self {
+        let mut holding = Self {
+            app,
+            transfer: PieceTransfer::new(ctx.now, app, terms.manifest, terms.origin),
+            table: None,
+            keeps_copy: terms.has_content,
+            terms,
+            roster: None,
+            first_report: ctx.now,
+            last_report: None,
+            relieved_until: Time::ZERO,
+            log_positions: BTreeMap::new(),
+        };
+        holding.restart_reports(ctx);
+        holding
+    }
+
+    /// This node's reason to hold the content.
+    pub fn duty(&self) -> HolderDuty {
+        if self.keeps_copy && self.terms.duty != HolderDuty::Watcher {
+            self.terms.duty.min(HolderDuty::Copy)
+        } else {
+            self.terms.duty
+        }
+    }
+
+    /// Whether other nodes serve the application, so that the origin need not.
+    pub fn is_relieved(&self, now: Time) -> bool {
+        now < self.relieved_until
+    }
+
+    /// Whether all pieces of the inventory are on disk.
+    pub const fn is_complete(&self) -> bool {
+        self.transfer.missing == 0
+    }
+
+    /// The root's latest roster, and its time.
+    pub const fn roster(&self) -> Option<&(Time, Roster)> {
+        self.roster.as_ref()
+    }
+
+    pub(super) fn set_terms(&mut self, ctx: &mut SpreadCtx, terms: HostingTerms) {
+        let old_root = self.root();
+        let old = std::mem::replace(&mut self.terms, terms);
+        let HostingTerms {
+            manifest, origin, ..
+        } = self.terms;
+        if old.manifest != manifest || old.origin != origin {
+            self.transfer = PieceTransfer::new(ctx.now, self.app, manifest, origin);
+        }
+        if old.manifest != manifest || old_root != self.root() {
+            self.restart_reports(ctx);
+        }
+        self.keeps_copy &= self.terms.allows(ctx.me.id);
+    }
+
+    pub(super) fn poll(&mut self, ctx: &mut SpreadCtx) {
+        let own = self.own_report(ctx);
+        if self.root() == Some(ctx.me.id) {
+            let table = self.table.get_or_insert(HolderTable::new(ctx.now));
+            let keeps_copy = table.on_report(ctx.now, &self.terms, own);
+            let roster = table.roster(ctx.now, &self.terms);
+            for recruit in table.recruits() {
+                if recruit.id != ctx.me.id && ctx.reach(recruit) {
+                    ctx.send(recruit.id, self.app, Subject::Roster(true, roster.clone()));
+                }
+            }
+            self.on_roster(ctx, keeps_copy, roster);
+        } else {
+            self.table = None;
+            if let Some(root) = self
+                .terms
+                .root
+                .as_ref()
+                .filter(|_| self.is_report_due(ctx, &own))
+            {
+                ctx.reach(root);
+                ctx.send(root.id, self.app, Subject::Report(Box::new(own.clone())));
+                self.last_report = Some((ctx.now, own));
+            }
+        }
+        let listed = self.roster.iter().flat_map(|it| &it.1.holders);
+        let sources = listed.filter(|it| it.duty < HolderDuty::Spare && it.contact.id != ctx.me.id);
+        let sources: Vec<_> = sources.map(|it| &it.contact).collect();
+        self.transfer.poll(ctx, &sources);
+    }
+
+    pub(super) fn on_connected(&mut self, peer: NodeId) {
+        if self.root() == Some(peer) && !self.is_answered() {
+            self.last_report = None;
+        }
+    }
+
+    pub(super) fn on_message(&mut self, ctx: &mut SpreadCtx, from: NodeId, subject: Subject) {
+        match subject {
+            Subject::Report(holder) => {
+                let Some(table) = self.table.as_mut().filter(|_| holder.contact.id == from) else {
+                    return;
+                };
+                let keeps_copy = table.on_report(ctx.now, &self.terms, *holder);
+                let roster = self
+                    .terms
+                    .allows(from)
+                    .then(|| table.roster(ctx.now, &self.terms));
+                ctx.send(
+                    from,
+                    self.app,
+                    Subject::Roster(keeps_copy, roster.unwrap_or_default()),
+                );
+            }
+            Subject::Roster(keeps_copy, roster) if self.root() == Some(from) => {
+                self.on_roster(ctx, keeps_copy, roster);
+            }
+            Subject::Transfer(manifest, step)
+                if manifest == self.terms.manifest && self.terms.allows(from) =>
+            {
+                self.transfer.on_step(ctx, from, step);
+            }
+            Subject::Logs(first) if from == self.terms.origin => {
+                ctx.emit(Event::Logs(self.app, first))
+            }
+            Subject::Lines(first, next, lines) if self.log_positions.get(&from) == Some(&first) => {
+                self.log_positions.insert(from, next);
+                ctx.emit(Event::Lines(self.app, from, lines));
+            }
+            // Nodes learn of roots and releases at different times.
+            Subject::Roster(..) | Subject::Transfer(..) | Subject::Logs(_) | Subject::Lines(..) => {
+            }
+        }
+    }
+
+    pub(super) fn own_report(&self, ctx: &SpreadCtx) -> Holder {
+        let mut own = Holder {
+            contact: ctx.me.clone(),
+            duty: self.duty(),
+            manifest: self.terms.manifest,
+            bytes: self.transfer.bytes,
+            state: self.terms.state.clone(),
+        };
+        if !self.is_complete() && ctx.now - self.transfer.last_progress > STALL_TIMEOUT {
+            let problem = "no node within reach sends the missing pieces; deploy the content again";
+            own.state.problem.get_or_insert(problem.to_owned());
+        }
+        own.shorten_problem();
+        own
+    }
+
+    fn on_roster(&mut self, ctx: &mut SpreadCtx, keeps_copy: bool, roster: Roster) {
+        let me = ctx.me.id;
+        let others = roster.holders.iter().filter(|it| it.contact.id != me);
+        let mut copies = others.clone().filter(|it| it.duty == HolderDuty::Copy);
+        if copies.clone().any(|it| it.state.serving.is_some()) {
+            self.relieved_until = ctx.now + RELIEF_TIMEOUT;
+        }
+        // The last copy stays, even if it is outdated.
+        let is_replaced =
+            self.terms.copies == 0 || copies.any(|it| it.is_ready(self.terms.manifest));
+        self.keeps_copy = keeps_copy || self.keeps_copy && !is_replaced;
+        if self.log_positions.len() > LOGS_MAX {
+            self.log_positions
+                .retain(|node, _| others.clone().any(|it| it.contact.id == *node));
+        }
+        for holder in others.filter(|_| me == self.terms.origin) {
+            let next = *self.log_positions.entry(holder.contact.id).or_default();
+            if next != holder.state.lines && ctx.reach(&holder.contact) {
+                ctx.send(holder.contact.id, self.app, Subject::Logs(next));
+            }
+        }
+        self.roster = Some((ctx.now, roster));
+    }
+
+    fn restart_reports(&mut self, ctx: &mut SpreadCtx) {
+        let share = if self.duty() == HolderDuty::Spare {
+            ctx.rng.random()
+        } else {
+            0.0
+        };
+        self.first_report = ctx.now + self.terms.report_spread.mul_f64(share);
+        self.last_report = None;
+    }
+
+    fn is_report_due(&self, ctx: &SpreadCtx, own: &Holder) -> bool {
+        let is_spare = own.duty == HolderDuty::Spare && !self.terms.is_watched;
+        let Some((sent, last)) = &self.last_report else {
+            return !is_spare || ctx.now >= self.first_report;
+        };
+        let longest = if is_spare {
+            SPARE_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        let interval = if own != last || self.terms.is_watched || !self.is_complete() {
+            BUSY_INTERVAL
+        } else if self.is_answered() {
+            longest
+        } else {
+            (sent.since(self.first_report) / 4).clamp(BUSY_INTERVAL, longest)
+        };
+        ctx.now - *sent >= interval
+    }
+
+    fn is_answered(&self) -> bool {
+        self.roster.as_ref().map(|it| it.0) >= self.last_report.as_ref().map(|it| it.0)
+    }
+
+    fn root(&self) -> Option<NodeId> {
+        self.terms.root.as_ref().map(|it| it.id)
+    }
+}

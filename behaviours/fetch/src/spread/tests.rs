@@ -1,0 +1,174 @@
+//! Nodes with stores in memory, in virtual time. Node 0 is the origin.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use opus_core::{
+    Contact, Offence, Seed,
+    testing::{Net, test_seed},
+};
+
+use super::{wire::TransferStep, *};
+use crate::{Digest, PART_BYTES, manifest::Piece};
+
+const APP: OverlayId = OverlayId(7);
+const MANIFEST: Digest = Digest([1; 32]);
+const PIECES: usize = 200;
+
+struct Volunteers {
+    net: Net<Spread>,
+    terms: HostingTerms,
+    holders: BTreeSet<NodeId>,
+    /// The sender of each piece.
+    senders: Vec<NodeId>,
+    liar: Option<NodeId>,
+}
+
+fn node(index: u32) -> NodeId {
+    NodeId::from_index(index)
+}
+
+/// Every eighth piece ends with a whole part.
+fn piece(number: usize) -> Bytes {
+    vec![u8::try_from(number).unwrap(); PART_BYTES / 8 * (number % 24 + 1)].into()
+}
+
+impl Volunteers {
+    fn new(nodes: u32, copies: usize) -> Self {
+        let machines = (0..nodes).map(|it| {
+            (
+                node(it),
+                Spread::new(node(it), Seed::new(test_seed(it.into())).rng()),
+            )
+        });
+        let terms = HostingTerms {
+            manifest: MANIFEST,
+            copies,
+            origin: node(0),
+            hosts: None,
+            root: Some(Contact::bare(node(0))),
+            duty: HolderDuty::Spare,
+            has_content: false,
+            is_watched: false,
+            report_spread: Duration::from_millis(100),
+            state: HolderState::default(),
+        };
+        Self {
+            net: Net::new(machines),
+            terms,
+            holders: BTreeSet::new(),
+            senders: Vec::new(),
+            liar: None,
+        }
+    }
+
+    /// Returns the nodes besides the origin that have the whole content afterwards.
+    fn run(&mut self, seconds: u32) -> Vec<NodeId> {
+        for _ in 0..20 * seconds {
+            self.net.ids().into_iter().for_each(|id| self.follow(id));
+            self.net.run_for(Duration::from_millis(50));
+            for (_, id, event) in std::mem::take(&mut self.net.events) {
+                if let Event::Read(to, at, _) = event {
+                    let bytes = piece(at.number + usize::from(self.liar == Some(id)));
+                    self.senders.push(id);
+                    self.net.command(id, Command::Send(to, at, Some(bytes)));
+                } else if let Event::Write(at, bytes) = event {
+                    assert!(bytes == piece(at.number), "a wrong piece was stored");
+                    self.net.command(id, Command::Written(at));
+                }
+            }
+        }
+        self.net
+            .ids()
+            .into_iter()
+            .filter(|&id| id != node(0) && self.is_whole(id))
+            .collect()
+    }
+
+    fn follow(&mut self, id: NodeId) {
+        let mut terms = self.terms.clone();
+        if id == node(0) {
+            terms.duty = HolderDuty::Origin;
+        }
+        terms.state.is_whole = self.is_whole(id);
+        terms.state.serving = self.is_whole(id).then_some(MANIFEST);
+        self.net.command(
+            id,
+            Command::Follow(Contact::bare(id), [(APP, terms)].into()),
+        );
+        if self.net.machine(id).apps[&APP].duty() < HolderDuty::Spare && self.holders.insert(id) {
+            let pieces = (0..PIECES).map(|it| (Piece::of(&piece(it)), id == node(0)));
+            self.net
+                .command(id, Command::Inventory(APP, pieces.collect()));
+        }
+    }
+
+    fn is_whole(&self, id: NodeId) -> bool {
+        self.holders.contains(&id) && self.net.machine(id).apps[&APP].is_complete()
+    }
+}
+
+#[test]
+fn eight_holders_get_all_while_the_origin_sends_it_once() {
+    let mut all = Volunteers::new(12, 8);
+    assert_eq!(all.run(10).len(), 8);
+    assert_eq!(
+        all.senders.iter().filter(|&&it| it == node(0)).count(),
+        PIECES
+    );
+    assert_eq!(all.senders.len(), 8 * PIECES);
+    assert!(all.net.machine(node(0)).apps[&APP].is_relieved(all.net.now()));
+}
+
+#[test]
+fn copies_are_replaced_after_origin_holder_and_root_crash() {
+    let mut all = Volunteers::new(7, 2);
+    let first = all.run(5);
+    all.net.crash(node(0));
+    all.terms.root = Some(Contact::bare(first[0]));
+    assert_eq!(all.run(60), first);
+    all.net.crash(first[1]);
+    let second = all.run(20);
+    assert_eq!(second.len(), 2);
+    all.net.crash(first[0]);
+    all.terms.root = second
+        .into_iter()
+        .find(|it| *it != first[0])
+        .map(Contact::bare);
+    assert_eq!(all.run(10).len(), 2);
+}
+
+#[test]
+fn content_arrives_despite_lying_mute_and_lossy_holders() {
+    let mut all = Volunteers::new(6, 5);
+    all.liar = Some(node(1));
+    let mut count = 0;
+    all.net.lose_if(move |_, from, _, message| {
+        count += 1;
+        count % 50 == 0
+            || from == node(2) && matches!(message.1, Subject::Transfer(_, TransferStep::Part(..)))
+    });
+    assert_eq!(all.run(120).len(), 5);
+    let offences: BTreeSet<_> = all.net.penalties.iter().map(|it| (it.2, it.3)).collect();
+    assert_eq!(offences, [(node(1), Offence::Forged)].into());
+}
+
+#[test]
+fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
+    let mut all = Volunteers::new(4, 3);
+    all.terms.hosts = Some([node(0), node(2)].into());
+    assert_eq!(all.run(10), [node(2)]);
+    assert_eq!(
+        all.net.machine(node(1)).apps[&APP].roster().unwrap().1,
+        Roster::default()
+    );
+    for (from, events) in [(node(1), 0), (node(0), 2)] {
+        for subject in [
+            Subject::Transfer(MANIFEST, TransferStep::Get(1)),
+            Subject::Logs(0),
+        ] {
+            all.net.receive(node(2), from, Message(APP, subject));
+        }
+        assert_eq!(all.net.events.len(), events);
+    }
+}

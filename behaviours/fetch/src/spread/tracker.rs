@@ -1,0 +1,163 @@
+//! The table at a service's root, which decides who keeps the copies.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use opus_core::{Contact, NodeId, Time};
+
+use super::{
+    command::HostingTerms,
+    wire::{Holder, HolderDuty, ROSTER_MAX, Roster},
+};
+
+/// Interval between the reports of a spare.
+pub(super) const SPARE_INTERVAL: Duration = Duration::from_secs(300);
+/// A holder is replaced after this silence: two lost reports.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(12);
+/// Time in which nodes learn of a root or a release, dial the root and report.
+const SETTLING: Duration = Duration::from_secs(5);
+/// Maximum number of nodes. Overflow: a spare makes room for a holder, and others are ignored.
+const ROWS_MAX: usize = 128;
+/// A release that this many holders cannot prepare, and none can, is given to no further node.
+const REJECTIONS_MAX: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct HolderTable {
+    rows: BTreeMap<NodeId, HolderRow>,
+    started: Time,
+}
+
+#[derive(Debug)]
+struct HolderRow {
+    holder: Holder,
+    /// Whether it must keep a copy. Its report shows this only later.
+    is_chosen: bool,
+    joined: Time,
+    expires: Time,
+}
+
+impl HolderTable {
+    pub(super) const fn new(now: Time) -> Self {
+        Self {
+            rows: BTreeMap::new(),
+            started: now,
+        }
+    }
+
+    /// Records a report. Returns whether its node must keep a copy.
+    pub(super) fn on_report(
+        &mut self,
+        now: Time,
+        terms: &HostingTerms,
+        mut holder: Holder,
+    ) -> bool {
+        let node = holder.contact.id;
+        if !terms.allows(node) || holder.duty == HolderDuty::Origin && node != terms.origin {
+            holder.duty = holder.duty.max(HolderDuty::Spare);
+        }
+        let before = self.rows.remove(&node);
+        if self.rows.len() >= ROWS_MAX && holder.duty < HolderDuty::Spare {
+            let spare = self
+                .rows
+                .iter()
+                .find(|(_, it)| it.duty() == HolderDuty::Spare);
+            if let Some((&spare, _)) = spare {
+                self.rows.remove(&spare);
+            }
+        }
+        if holder.duty == HolderDuty::Watcher || self.rows.len() >= ROWS_MAX {
+            return false;
+        }
+        // A new root takes over the choices of its predecessor.
+        let is_chosen = before
+            .as_ref()
+            .map_or(holder.duty == HolderDuty::Copy, |it| it.is_chosen);
+        let is_spare = holder.duty == HolderDuty::Spare && !is_chosen;
+        let row = HolderRow {
+            holder,
+            is_chosen,
+            joined: before.map_or(now, |it| it.joined),
+            expires: now
+                + if is_spare {
+                    2 * SPARE_INTERVAL
+                } else {
+                    HOLDER_TIMEOUT
+                },
+        };
+        self.rows.insert(node, row);
+        self.choose(now, terms);
+        self.rows.get(&node).is_some_and(|it| it.is_chosen)
+    }
+
+    /// Drops silent nodes, and chooses as many as the spec wants copies.
+    pub(super) fn choose(&mut self, now: Time, terms: &HostingTerms) {
+        self.rows.retain(|_, row| row.expires > now);
+        let may_recruit = self.may_recruit(now, terms);
+        let mut rows: Vec<_> = self.rows.values_mut().collect();
+        rows.sort_by_key(|it| {
+            let merit = (
+                it.is_chosen,
+                it.holder.is_ready(terms.manifest),
+                it.holder.bytes,
+            );
+            (Reverse(merit), it.joined)
+        });
+        let mut open = terms.copies;
+        for row in rows {
+            let node = row.holder.contact.id;
+            row.is_chosen = open > 0
+                && (row.is_chosen || may_recruit)
+                && node != terms.origin
+                && terms.allows(node)
+                && row.holder.problem(terms.manifest).is_none();
+            if row.is_chosen {
+                open -= 1;
+                row.expires = row.expires.min(now + HOLDER_TIMEOUT);
+            }
+        }
+    }
+
+    /// The chosen nodes that do not know it yet.
+    pub(super) fn recruits(&self) -> impl Iterator<Item = &Contact> {
+        let rows = self.rows.values();
+        rows.filter(|it| it.is_chosen && it.holder.duty != HolderDuty::Copy)
+            .map(|it| &it.holder.contact)
+    }
+
+    pub(super) fn roster(&self, now: Time, terms: &HostingTerms) -> Roster {
+        let mut rows: Vec<_> = self.rows.values().collect();
+        rows.sort_by_key(|it| (it.duty(), it.joined));
+        let listed = rows.into_iter().take(ROSTER_MAX);
+        Roster {
+            holders: listed
+                .map(|it| Holder {
+                    duty: it.duty(),
+                    ..it.holder.clone()
+                })
+                .collect(),
+            is_settled: now - self.started >= SETTLING + terms.report_spread,
+        }
+    }
+
+    fn may_recruit(&self, now: Time, terms: &HostingTerms) -> bool {
+        // A root that has replaced another one must hear of the present holders first.
+        let is_origin = terms.duty == HolderDuty::Origin;
+        let holders = self.rows.values().map(|it| &it.holder);
+        let mut whole = holders.filter(|it| it.manifest == terms.manifest && it.state.is_whole);
+        let rejections = whole
+            .clone()
+            .filter(|it| it.state.problem.is_some())
+            .count();
+        (is_origin || now - self.started >= SETTLING / 2)
+            && whole.any(|it| rejections < REJECTIONS_MAX || it.is_ready(terms.manifest))
+    }
+}
+
+impl HolderRow {
+    fn duty(&self) -> HolderDuty {
+        if self.is_chosen {
+            HolderDuty::Copy
+        } else {
+            self.holder.duty
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! This node's copy of one application: its files, its room and the release that it can serve.
+
+use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
+
+use bytes::Bytes;
+use opus_apps::{ContentKind, Release};
+use opus_content::PieceDir;
+use opus_core::Time;
+use opus_fetch::{
+    Digest,
+    manifest::Piece,
+    spread::{HolderDuty, HolderState},
+};
+use opus_ipc::message::ContentReport;
+
+use crate::{
+    hosting::{Held, RunState},
+    page::words::Unit,
+    runtime::content::HostedApp,
+};
+
+/// A copy that is no longer needed stays this long, since demand may return.
+const CACHE_TIME: Duration = Duration::from_secs(300);
+/// A copy that the node must not hold stays this long, while its replica stops.
+const STOP_TIME: Duration = Duration::from_secs(1);
+/// Uploaded pieces wait this long for their spec.
+const UPLOAD_TIME: Duration = Duration::from_secs(60);
+/// Delay before the next attempt after a problem with the disk or the manifest.
+const RETRY_TIME: Duration = Duration::from_secs(15);
+/// The period of a replica's rates. It counts as stopped after this time without a report.
+const SAMPLE_TIME: Duration = Duration::from_secs(2);
+/// Room for machine code, as a multiple of the component's size.
+const COMPILED_FACTOR: u64 = 3;
+
+pub(super) struct LocalCopy {
+    dir: PieceDir,
+    pub(super) used_bytes: u64,
+    /// Room for the rest of the current release.
+    pub(super) promised_bytes: u64,
+    /// The version of the spec at the last poll.
+    version: u64,
+    /// What the machine's inventory lists.
+    listed: Option<ListedPart>,
+    /// The release for the runner, and whether it is whole.
+    servable: Option<(Release, bool)>,
+    /// The releases that the last sweep has kept, and the one that was in service.
+    swept: Option<[Option<Digest>; 3]>,
+    problem: Option<(Time, String)>,
+    /// The runner's last failure, which outlasts the duty: its expiry, its release and its cause.
+    rejected: Option<(Time, Digest, String)>,
+    kept_until: Time,
+    upload_until: Time,
+    watched_until: Time,
+    /// The replica's totals at the start of the last period and of the current one.
+    samples: [(Time, ContentReport); 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListedPart {
+    Manifest,
+    Files,
+}
+
+impl LocalCopy {
+    pub(super) fn open(now: Time, path: PathBuf) -> Self {
+        let dir = PieceDir::new(path);
+        Self {
+            used_bytes: dir.measure(),
+            dir,
+            promised_bytes: 0,
+            version: 0,
+            listed: None,
+            servable: None,
+            swept: None,
+            problem: None,
+            rejected: None,
+            kept_until: now + UPLOAD_TIME,
+            upload_until: now,
+            watched_until: now,
+            samples: Default::default(),
+        }
+    }
+
+    /// Stores pieces from the owner. Errors: they exceed `room`, or the disk fails.
+    pub(super) fn put(&mut self, now: Time, pieces: &[Bytes], room: u64) -> io::Result<()> {
+        let limit = self.used_bytes.saturating_add(room);
+        // After an error, the next poll deletes the upload.
+        self.upload_until = now;
+        self.swept = None;
+        for piece in pieces {
+            if self.read(&Digest::of(piece)).is_none() {
+                if self.used_bytes + PieceDir::room_for(piece.len() as u64) > limit {
+                    self.kept_until = now;
+                    let cause = "limits.disk is reached, or the disk is full";
+                    return Err(io::Error::new(io::ErrorKind::QuotaExceeded, cause));
+                }
+                self.write(piece)?;
+            }
+        }
+        self.upload_until = now + UPLOAD_TIME;
+        Ok(())
+    }
+
+    /// Stores a piece from a peer, and returns whether that has succeeded.
+    pub(super) fn receive(&mut self, now: Time, piece: &[u8]) -> bool {
+        if self.listed.is_some()
+            && let Err(error) = self.write(piece)
+        {
+            self.fail(now, format!("cannot write to its disk: {error}"));
+        }
+        self.listed.is_some() && self.problem.is_none()
+    }
+
+    /// Reads a piece. Deletes a damaged one.
+    pub(super) fn read(&mut self, digest: &Digest) -> Option<Bytes> {
+        let read = self.dir.read(digest);
+        if let Err(error) = &read
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            tracing::warn!(%error, dir = %self.dir.path().display(), "deleting damaged content");
+            drop(fs::remove_file(self.dir.path_of(digest)));
+            self.swept = None;
+        }
+        read.ok()
+    }
+
+    pub(super) fn watch(&mut self, now: Time) {
+        self.watched_until = now + SAMPLE_TIME;
+    }
+
+    pub(super) fn evict(&mut self, now: Time) {
+        self.delete();
+        self.fail(now, "its limits.disk is exceeded".to_owned());
+    }
+
+    /// Deletes the files if their time is over. Returns whether any are left.
+    pub(super) fn expire(&mut self, now: Time) -> bool {
+        if self.used_bytes > 0 && now >= self.kept_until.max(self.upload_until) {
+            self.delete();
+        }
+        self.used_bytes > 0
+    }
+
+    /// Advances the copy, and completes the terms of `app`. Returns the machine's new inventory.
+    pub(super) fn poll(
+        &mut self,
+        now: Time,
+        app: &mut HostedApp,
+        run: &RunState,
+        room: &mut u64,
+    ) -> Option<Vec<(Piece, bool)>> {
+        let is_new = std::mem::replace(&mut self.version, app.version) != app.version;
+        let is_needed = app.duty.is_some_and(|it| it < HolderDuty::Spare);
+        if is_new && (self.listed.is_some() || app.terms.duty == HolderDuty::Origin) {
+            self.upload_until = now;
+        }
+        if is_needed {
+            self.kept_until = now + CACHE_TIME;
+        } else if app.duty.is_none() {
+            self.kept_until = self.kept_until.min(now + STOP_TIME);
+        }
+        self.problem.take_if(|it| is_new || it.0 <= now);
+        let mut inventory = None;
+        if is_new || !is_needed || self.problem.is_some() {
+            inventory = self.listed.take().map(|_| Vec::new());
+            *room = room.saturating_add(std::mem::take(&mut self.promised_bytes));
+        }
+        let is_due = match self.listed {
+            Some(ListedPart::Manifest) if app.is_complete => true,
+            // The owner may have uploaded what was missing.
+            Some(_) => !app.is_complete && now < self.upload_until,
+            None => is_needed && self.problem.is_none(),
+        };
+        if is_due {
+            match self.list(now, app, run, room) {
+                Ok(pieces) => inventory = Some(pieces),
+                Err(problem) => self.fail(now, problem),
+            }
+        }
+        let is_complete = inventory
+            .as_ref()
+            .map_or(app.is_complete, |all| all.iter().all(|it| it.1));
+        let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
+        if is_listed {
+            self.sweep(now, app, run);
+            // A replica that the market wants serves at once, unless it has an older release whole.
+            let is_urgent = app.terms.duty == HolderDuty::Lease
+                && app.content.current.kind == ContentKind::Site;
+            if is_complete || is_urgent && !matches!(self.servable, Some((_, true))) {
+                self.servable = Some((app.content.current, is_complete));
+            }
+        }
+        app.terms.has_content = self.used_bytes > 0;
+        app.terms.is_watched = now < self.watched_until;
+        app.terms.state = self.state(now, app, run, is_listed && is_complete);
+        if self.used_bytes == 0 && !is_needed && app.content.current.bytes > *room {
+            app.terms.state.problem = Some(lacks_room(app.content.current.bytes, *room));
+        }
+        inventory
+    }
+
+    /// The entry for the runner.
+    pub(super) fn held(&self, app: &HostedApp) -> Option<Held> {
+        let (release, _) = self.servable.filter(|_| app.must_attach)?;
+        Some(Held {
+            app: app.name.clone(),
+            dir: self.dir.clone(),
+            kind: release.kind,
+            manifest: Digest(release.manifest),
+            permit: app.permit.clone(),
+        })
+    }
+
+    /// Lists the pieces of the current release, and sets room aside for the missing ones.
+    fn list(
+        &mut self,
+        now: Time,
+        app: &HostedApp,
+        run: &RunState,
+        room: &mut u64,
+    ) -> Result<Vec<(Piece, bool)>, String> {
+        let release = app.content.current;
+        let inventory = self.dir.inventory(app.terms.manifest);
+        let inventory = inventory.map_err(|error| format!("the manifest is invalid: {error}"))?;
+        let mut needed = inventory.missing_bytes();
+        // The node may have restarted in the middle of an update.
+        if let Some(previous) = app
+            .content
+            .previous
+            .filter(|_| self.servable.is_none() && needed > 0)
+        {
+            let stored = self.dir.inventory(Digest(previous.manifest));
+            self.servable = stored
+                .is_ok_and(|it| it.missing_bytes() == 0)
+                .then_some((previous, true));
+        }
+        let limit = room.saturating_add(self.used_bytes + std::mem::take(&mut self.promised_bytes));
+        if let Some(manifest) = &inventory.manifest {
+            if manifest.files().iter().map(|it| it.bytes).sum::<u64>() != release.bytes {
+                return Err("the manifest does not match the spec".to_owned());
+            }
+            self.sweep(now, app, run);
+            if release.kind == ContentKind::Wasm
+                && app.must_attach
+                && !self.dir.compiled(manifest).exists()
+            {
+                needed += COMPILED_FACTOR * release.bytes;
+            }
+        }
+        let free = limit.saturating_sub(self.used_bytes);
+        *room = free
+            .checked_sub(needed)
+            .ok_or_else(|| lacks_room(needed, free))?;
+        self.promised_bytes = needed;
+        self.listed = Some(
+            inventory
+                .manifest
+                .map_or(ListedPart::Manifest, |_| ListedPart::Files),
+        );
+        Ok(inventory.pieces)
+    }
+
+    /// Deletes old releases. Measures again when one enters service, which may add machine code.
+    fn sweep(&mut self, now: Time, app: &HostedApp, run: &RunState) {
+        let previous = app.content.previous.map(|it| Digest(it.manifest));
+        let kept = [Some(app.terms.manifest), previous, run.serving];
+        if now >= self.upload_until && self.swept.replace(kept) != Some(kept) {
+            self.dir
+                .keep_only(kept.into_iter().flatten().collect::<BTreeSet<_>>());
+            self.used_bytes = self.dir.measure();
+        }
+    }
+
+    fn state(&mut self, now: Time, app: &HostedApp, run: &RunState, is_whole: bool) -> HolderState {
+        if now - self.samples[1].0 >= SAMPLE_TIME {
+            self.samples[0] = std::mem::replace(&mut self.samples[1], (now, run.totals.clone()));
+        }
+        if let Some((_, cause)) = run.failure.as_ref().filter(|it| it.0 == app.terms.manifest) {
+            self.rejected = Some((now + CACHE_TIME, app.terms.manifest, cause.clone()));
+        }
+        let is_prepared = run.serving == Some(app.terms.manifest) && run.failure.is_none();
+        self.rejected
+            .take_if(|it| is_prepared || it.0 <= now || it.1 != app.terms.manifest);
+        if is_whole && (is_prepared || !app.must_attach || self.rejected.is_some()) {
+            self.promised_bytes = 0;
+        }
+        let [(begin, old), (end, new)] = &self.samples;
+        let requests = new.requests.saturating_sub(old.requests);
+        let report = run.report.as_ref().filter(|it| now - it.0 < SAMPLE_TIME);
+        let problem = self
+            .problem
+            .as_ref()
+            .map(|it| &it.1)
+            .or(self.rejected.as_ref().map(|it| &it.2));
+        HolderState {
+            is_whole,
+            // A running replica switches a moment after the runner.
+            serving: report.map_or(run.serving, |it| it.1.manifest.parse().ok()),
+            problem: problem.cloned(),
+            is_running: report.is_some(),
+            rate: requests.saturating_mul(60_000_000)
+                / (end.as_micros() - begin.as_micros()).max(1),
+            latency_us: new.latency_us.saturating_sub(old.latency_us) / requests.max(1),
+            requests: new.requests,
+            errors: new.errors,
+            lines: 0,
+        }
+    }
+
+    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
+        self.dir.write(piece)?;
+        let bytes = PieceDir::room_for(piece.len() as u64);
+        self.used_bytes += bytes;
+        self.promised_bytes = self.promised_bytes.saturating_sub(bytes);
+        Ok(())
+    }
+
+    fn fail(&mut self, now: Time, problem: String) {
+        self.problem = Some((now + RETRY_TIME, problem));
+    }
+
+    fn delete(&mut self) {
+        if let Err(error) = fs::remove_dir_all(self.dir.path()) {
+            tracing::debug!(%error, "failed to delete hosted content");
+        }
+        self.used_bytes = self.dir.measure();
+        self.servable = None;
+    }
+}
+
+fn lacks_room(needed: u64, room: u64) -> String {
+    let [needed, room] = [needed, room].map(|it| Unit::Bytes.about(it));
+    format!(
+        "it needs {needed}, but its disk and limits.disk leave {room}; see opus-node limit --disk"
+    )
+}
