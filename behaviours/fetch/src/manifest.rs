@@ -180,3 +180,34 @@ impl ListedFile {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_a_file_changes_one_page_and_forgeries_fail() {
+        let mut files: Vec<_> = (0..5_000)
+            .map(|it| ListedFile {
+                path: format!("{it:05}"),
+                bytes: 1,
+                pieces: vec![Digest([1; 32])],
+            })
+            .collect();
+        let before = Index::default().encode_with(&files);
+        files.remove(17);
+        let after = Index::default().encode_with(&files);
+        assert_eq!(
+            after[1..].iter().filter(|it| !before.contains(it)).count(),
+            1
+        );
+        let decode = |index: &[u8], pages: &[Vec<u8>]| {
+            Manifest::decode(Index::decode(index)?, &pages.concat())
+        };
+        assert_eq!(decode(&after[0], &after[1..]).unwrap().files(), files);
+        assert!(decode(&after[0], &before[1..]).is_err());
+        files[9].bytes = u64::MAX;
+        let huge = Index::default().encode_with(&files);
+        assert!(decode(&huge[0], &huge[1..]).is_err());
+    }
+}

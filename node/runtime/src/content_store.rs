@@ -75,7 +75,16 @@ async fn run(store: ContentStore, mut queue: mpsc::Receiver<StoreJob>) -> Option
             .unwrap_or_default();
         let mut survey = None;
         if Instant::now() >= next_poll || store.copies.is_empty() {
-            let (me, apps) = handle.ask(|core| core.content().survey()).await.ok()?;
+            let uploaded = store
+                .copies
+                .iter()
+                .filter(|it| it.1.is_uploaded)
+                .map(|it| *it.0)
+                .collect();
+            let (me, apps) = handle
+                .ask(move |core| core.content().survey(&uploaded))
+                .await
+                .ok()?;
             let is_unconcerned = apps.values().all(|it| it.terms.duty == HolderDuty::Watcher);
             if is_unconcerned && store.copies.is_empty() && jobs.is_empty() {
                 next_poll = Instant::now() + IDLE_INTERVAL;

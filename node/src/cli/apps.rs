@@ -293,7 +293,11 @@ async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, F
     }
     let spec = spec_in(&view).ok().filter(|it| !it.retired);
     if let Some(content) = spec.and_then(|it| it.content) {
-        let lines = client.content(Some(&view.app)).await?.lines;
+        let lines = client
+            .content(Some(&view.app))
+            .await
+            .unwrap_or_default()
+            .lines;
         hosted::add_to(&mut document, &lines);
         output.result(&document, |to| {
             writeln!(to, "{}", view.app)?;

@@ -10,7 +10,7 @@ use opus_content::{Package, UploadError, set_release, upload};
 use opus_core::NodeId;
 use opus_ipc::{
     client::Client,
-    message::{CONTENT_FEATURE, ContentLine},
+    message::{CONTENT_FEATURE, ContentLine, ContentPut},
 };
 use opus_runtime::page::words::Unit;
 use serde_json::json;
@@ -100,6 +100,13 @@ pub(super) async fn deploy(
         package.release
     } else {
         let known = owner.find(&client, &args.name).await?.spec;
+        // An empty upload makes this node the origin, which fetches the content if it lacks it.
+        client
+            .put_content(&ContentPut {
+                app: name.to_string(),
+                pieces: Vec::new(),
+            })
+            .await?;
         let previous = known
             .content
             .filter(|_| !known.retired)

@@ -22,6 +22,7 @@ mod gateway;
 mod groups;
 mod hostile_peers;
 mod hostile_programs;
+mod hosting;
 mod invite;
 mod keys;
 mod lifecycle;

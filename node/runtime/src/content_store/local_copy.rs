@@ -32,8 +32,12 @@ const SAMPLE_TIME: Duration = Duration::from_secs(2);
 /// Room for machine code, as a multiple of the component's size.
 const COMPILED_FACTOR: u64 = 3;
 
+/// An empty file that marks a copy as uploaded by a local user.
+const UPLOADED_FILE: &str = "uploaded";
+
 pub(super) struct LocalCopy {
     dir: PieceDir,
+    pub(super) is_uploaded: bool,
     pub(super) used_bytes: u64,
     /// Room for the rest of the current release.
     pub(super) promised_bytes: u64,
@@ -65,6 +69,7 @@ impl LocalCopy {
     pub(super) fn open(now: Time, path: PathBuf) -> Self {
         let dir = PieceDir::new(path);
         Self {
+            is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
             used_bytes: dir.measure(),
             dir,
             promised_bytes: 0,
@@ -97,6 +102,10 @@ impl LocalCopy {
                 self.write(piece)?;
             }
         }
+        fs::create_dir_all(self.dir.path())?;
+        fs::write(self.dir.path().join(UPLOADED_FILE), [])?;
+        self.is_uploaded = true;
+        self.used_bytes = self.used_bytes.max(1);
         self.upload_until = now + UPLOAD_TIME;
         Ok(())
     }
@@ -325,6 +334,7 @@ impl LocalCopy {
         }
         self.used_bytes = self.dir.measure();
         self.servable = None;
+        self.is_uploaded = false;
     }
 }
 

@@ -1,10 +1,13 @@
 //! Connects the machine that spreads hosted content with the content store.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use opus_apps::{Content, PermitRole};
 use opus_core::{Contact, OverlayId};
-use opus_dicast::{KeyId, Scope};
+use opus_dicast::{Scope, aggregate::KeyId};
 use opus_fetch::{
     Digest,
     spread::{Command, Event, HolderDuty, HolderState, Holding, HostingTerms, Spread},
@@ -45,13 +48,17 @@ impl ContentControl<'_> {
         self.0.swarm.behaviour().opus.spread.machine()
     }
 
-    /// This node's contact, and all hosted applications of the network.
-    pub(crate) fn survey(&self) -> (Contact, BTreeMap<OverlayId, HostedApp>) {
+    /// This node's contact, and all hosted applications of the network. `uploaded`: those whose
+    /// content a local user has passed to this node.
+    pub(crate) fn survey(
+        &self,
+        uploaded: &BTreeSet<OverlayId>,
+    ) -> (Contact, BTreeMap<OverlayId, HostedApp>) {
         let apps = self
             .0
             .site()
             .apps()
-            .filter_map(|row| Some((row.app.overlay, self.describe(&row)?)));
+            .filter_map(|row| Some((row.app.overlay, self.describe(&row, uploaded)?)));
         (
             Contact {
                 id: self.0.me,
@@ -96,15 +103,15 @@ impl ContentControl<'_> {
         }
     }
 
-    fn describe(&self, row: &AppRow<'_>) -> Option<HostedApp> {
+    fn describe(&self, row: &AppRow<'_>, uploaded: &BTreeSet<OverlayId>) -> Option<HostedApp> {
         let ctx = &*self.0;
         let spec = &row.app.spec;
         let content = spec.content.as_deref()?;
         let holding = self.machine().holding(row.app.overlay);
         let assigned = holding.map_or(HolderDuty::Spare, Holding::duty);
         let is_willing = ctx.will_host(row.app);
-        // Any owner can name any node, so the spec must also have been deployed here.
-        let is_origin = content.node.0 == ctx.me && ctx.site().is_deployed_here(row.app.overlay);
+        // Any owner can name any node, so the content must also have been uploaded here.
+        let is_origin = content.node.0 == ctx.me && uploaded.contains(&row.app.overlay);
         let is_banned = ctx
             .programs
             .as_ref()
@@ -138,8 +145,7 @@ impl ContentControl<'_> {
             duty,
             has_content: false,
             is_watched: false,
-            report_spread: (REPORT_SPACING * nodes.map_or(0, |it| it.covered))
-                .min(REPORT_SPREAD_MAX),
+            report_spread: (REPORT_SPACING * nodes.map_or(0, |it| it.count)).min(REPORT_SPREAD_MAX),
             state: HolderState::default(),
         };
         let is_relieved =

@@ -1,0 +1,232 @@
+//! `deploy`: copies, updates, limits and the volunteer's control, with real nodes.
+
+use std::{fs, os::unix::fs::symlink};
+
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+use super::{
+    bench::{Bench, Release, Running, TCP, assert_has, ends, errors, noise, until},
+    disk::bytes_below,
+};
+
+const HOSTING: &str = "--set hosting=all";
+const DEPLOY: &str = "--socket a/s deploy www --name site";
+
+/// A bench with the folder `www`, of about 1 MB.
+fn with_site() -> Bench {
+    let bench = Bench::new();
+    fs::create_dir_all(bench.path("www/.git")).unwrap();
+    bench.replace("www/index.html", "one");
+    fs::write(bench.path("www/film"), noise(1 << 20)).unwrap();
+    bench
+}
+
+/// The response to a request through a new `forward` at `node`.
+async fn get(bench: &Bench, node: &str, flags: &str, path: &str) -> Vec<u8> {
+    let (_forward, ready) =
+        Running::ready(bench, node, &format!("forward site 0:80 {flags}")).await;
+    let mut client = TcpStream::connect(ready["listen"][0].as_str().unwrap())
+        .await
+        .unwrap();
+    client
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    let mut response = Vec::new();
+    ends("the response", client.read_to_end(&mut response))
+        .await
+        .unwrap();
+    response
+}
+
+fn holds(bench: &Bench, node: &str) -> bool {
+    bytes_below(&bench.path(node).join("content")) > 1 << 20
+}
+
+async fn ready_holders(bench: &Bench, node: &str) -> Vec<Value> {
+    let view = bench
+        .json(&format!("--socket {node}/s app show site"))
+        .await;
+    let holders = view["holders"].as_array().unwrap().iter();
+    holders
+        .filter(|it| it["ready"] == true)
+        .map(|it| it["node"].clone())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn site_is_updated_rolled_back_repaired_and_retired() {
+    let bench = with_site();
+    // A released node introduces the others, and must accept the spec.
+    let flags = format!("--listen {TCP} --no-mdns");
+    let first = match Release::all().next() {
+        Some(release) => bench.unstarted_by(&release.node(), "old", &flags),
+        None => bench.unstarted("old", &flags),
+    };
+    let first = first.started().await;
+    let _a = bench.join("a", &first, "").await;
+    let b = bench.join("b", &first, HOSTING).await;
+    let deployed = bench.json(&format!("{DEPLOY} --copies 1")).await;
+    assert_eq!([&deployed["files"], &deployed["holders"]], [2, 1]);
+    assert_has(&bench.text("--socket old/s app list").await, "site.");
+    assert_has(
+        &bench.text("--socket b/s status").await,
+        deployed["app"].as_str().unwrap(),
+    );
+
+    let received = async || b.status().await.traffic.unwrap().received;
+    let before = received().await;
+    bench.replace("www/index.html", "two");
+    assert_has(&errors(&bench.run(DEPLOY).await), "skipped .git");
+    assert!(received().await - before < 300_000);
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"two"));
+    bench
+        .json("--socket a/s deploy --rollback --name site")
+        .await;
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
+
+    let dir = fs::read_dir(bench.path("b/content"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    let piece = opus_fetch::Digest::of(&noise(1 << 20)[..256 << 10]);
+    fs::write(dir.join(piece.to_string()), vec![0; 256 << 10]).unwrap();
+    assert!(
+        get(&bench, "b", "", "/film")
+            .await
+            .ends_with(&noise(1 << 20))
+    );
+    until("the owner sees the requests", async || {
+        bench.json("--socket a/s app show site").await["replicas"][0]["requests"] == 3
+    })
+    .await;
+    assert_has(
+        &bench.text("--socket a/s --json app logs site").await,
+        &b.id().await,
+    );
+
+    bench.json("--socket a/s app retire site").await;
+    until("no copy", async || {
+        !holds(&bench, "a") && !holds(&bench, "b")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spare_replaces_a_banning_holder_while_the_owner_is_away() {
+    let bench = with_site();
+    let [b, mut c] = bench.nodes(["b", "c"], HOSTING).await;
+    let mut a = bench.join("a", &b, "").await;
+    assert_eq!(bench.json(DEPLOY).await["holders"], 2);
+    a.kill().await;
+    c.kill().await;
+    c.start().await;
+    until("both holders", async || {
+        ready_holders(&bench, "b").await.len() == 2
+    })
+    .await;
+    let d = bench.join("d", &b, HOSTING).await;
+    bench.json("--socket b/s app ban site").await;
+    until("the copy has moved", async || {
+        !holds(&bench, "b") && holds(&bench, "d")
+    })
+    .await;
+    let spare = d.id().await.into();
+    until("the spare serves", async || {
+        ready_holders(&bench, "b").await.contains(&spare)
+    })
+    .await;
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_serves_and_says_why_until_a_volunteer_has_room() {
+    let bench = with_site();
+    let [a, _b] = bench.nodes(["a", "b"], "").await;
+    for node in ["a", "b"] {
+        bench
+            .json(&format!("--socket {node}/s limit --disk 1MiB"))
+            .await;
+    }
+    bench.json("--socket b/s limit --hosting all").await;
+    bench.fails(DEPLOY, 1, "limit --disk").await;
+    bench.json("--socket a/s limit --disk 1GiB").await;
+    let warnings = errors(&bench.run(DEPLOY).await);
+    assert_has(&warnings, "limits.disk");
+    assert_has(&warnings, "must stay online");
+    assert_has(&a.status().await.cause.unwrap(), "0 of 2 copies");
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
+    for (limit, has_room) in [("1GiB", true), ("1MiB", false)] {
+        bench
+            .json(&format!("--socket b/s limit --disk {limit}"))
+            .await;
+        until(limit, async || holds(&bench, "b") == has_room).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
+    let bench = with_site();
+    let b = bench.local("b", HOSTING).await;
+    let mut a = bench.join("a", &b, "").await;
+    let line = format!("{DEPLOY} --key owner.key --private --copies 1");
+    assert_eq!(bench.json(&line).await["holders"], 1);
+    a.stop().await;
+    let _c = bench.join("c", &b, HOSTING).await;
+    for node in ["b", "c"] {
+        bench
+            .fails(&format!("--socket {node}/s forward site 0:80"), 4, "permit")
+            .await;
+    }
+    assert!(
+        get(&bench, "c", "--key owner.key", "/")
+            .await
+            .ends_with(b"one")
+    );
+    assert!(ready_holders(&bench, "c").await.is_empty() && !holds(&bench, "c"));
+}
+
+#[tokio::test]
+async fn bad_input_is_refused_with_its_cause() {
+    let bench = with_site();
+    for (target, cause) in [
+        ("..", "leaves the folder"),
+        (".", "loop"),
+        ("gone", "nowhere"),
+        (".git", "hidden"),
+    ] {
+        symlink(target, bench.path("www/link")).unwrap();
+        bench.fails(DEPLOY, 1, cause).await;
+        fs::remove_file(bench.path("www/link")).unwrap();
+    }
+    bench.replace("core", "\0asm\x01\0\0\0");
+    bench.replace("empty", "\0asm\x0d\0\x01\0");
+    fs::File::create(bench.path("www/large"))
+        .unwrap()
+        .set_len(5 << 30)
+        .unwrap();
+    fs::create_dir_all(bench.path("many/0")).unwrap();
+    for name in 1..=317 {
+        fs::write(bench.path(&format!("many/0/{name}")), "").unwrap();
+        symlink("0", bench.path(&format!("many/{name}"))).unwrap();
+    }
+    for (path, cause) in [
+        ("www", "4 GiB"),
+        ("many", "100,000 files"),
+        ("www/large", "64 MiB"),
+        ("www/.git", "no files"),
+        ("www/index.html", "name its folder"),
+        ("core", "not a component"),
+        ("empty", "incoming-handler"),
+    ] {
+        bench
+            .fails(&format!("deploy {path} --name site"), 1, cause)
+            .await;
+    }
+}
