@@ -44,7 +44,7 @@ async fn get(bench: &Bench, node: &str, flags: &str, path: &str) -> Vec<u8> {
 }
 
 fn holds(bench: &Bench, node: &str) -> bool {
-    bytes_below(&bench.path(node).join("content")) > 1 << 20
+    bytes_below(&bench.path(node).join("d/content")) > 1 << 20
 }
 
 async fn ready_holders(bench: &Bench, node: &str) -> Vec<Value> {
@@ -89,7 +89,7 @@ async fn site_is_updated_rolled_back_repaired_and_retired() {
         .await;
     assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
 
-    let dir = fs::read_dir(bench.path("b/content"))
+    let dir = fs::read_dir(bench.path("b/d/content"))
         .unwrap()
         .next()
         .unwrap()

@@ -1,17 +1,15 @@
-//! Runs the tutorial as written: creates its files, runs its commands and compares their output.
+//! Runs pages as written: creates their files, runs their commands and compares the output.
 
 use std::{fs, net::TcpListener};
 
 use super::{
-    bench::Bench,
+    bench::{Bench, Process, TCP, until},
     clients::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run},
 };
 
-const PAGE: &str = include_str!("../../../docs/tutorial.md");
-
 /// The fenced blocks of the page: language and text.
-fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let fenced = PAGE.split("\n```").skip(1).step_by(2);
+fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    let fenced = page.split("\n```").skip(1).step_by(2);
     fenced.filter_map(|block| block.split_once('\n'))
 }
 
@@ -27,14 +25,32 @@ fn with_free_ports(script: &str) -> String {
 async fn tutorial_runs_as_written() {
     let bench = Bench::new();
     let probe = format!("curl --version && {HAS_PYTHON} && {HAS_NODE_JS}");
-    if !is_available(&bench, &probe).await {
-        return;
+    if is_available(&bench, &probe).await {
+        run_page(&bench, include_str!("../../../docs/tutorial.md")).await;
     }
+}
+
+#[tokio::test]
+async fn hosting_page_runs_as_written() {
+    let bench = Bench::new();
+    let line = format!("run --listen {TCP} --no-mdns");
+    let _node = Process::spawn(&mut bench.command(&line), &bench.path("node"));
+    until("the node", async || {
+        bench.run("status").await.status.success()
+    })
+    .await;
+    if is_available(&bench, "curl --version").await {
+        run_page(&bench, include_str!("../../../docs/hosting.md")).await;
+    }
+}
+
+async fn run_page(bench: &Bench, page: &str) {
     let (mut commands, mut printed) = (Vec::new(), Vec::new());
-    for (language, text) in blocks() {
+    for (language, text) in blocks(page) {
         match language {
             "sh" => commands.push(text),
             "text" => printed.push(text),
+            "" => {}
             _ => {
                 // The first line is a comment with the file's name.
                 let name = text.split_whitespace().nth(1).unwrap();
@@ -42,7 +58,7 @@ async fn tutorial_runs_as_written() {
             }
         }
     }
-    let output = run(&bench, &with_free_ports(&commands.join("\n"))).await;
+    let output = run(bench, &with_free_ports(&commands.join("\n"))).await;
     assert!(!printed.is_empty());
     for line in printed {
         assert!(output.lines().any(|it| it == line), "{line}: {output}");

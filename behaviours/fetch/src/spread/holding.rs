@@ -163,7 +163,7 @@ impl Holding {
                 self.transfer.on_step(ctx, from, step);
             }
             Subject::Logs(first) if from == self.terms.origin => {
-                ctx.emit(Event::Logs(self.app, first))
+                ctx.emit(Event::Logs(self.app, first));
             }
             Subject::Lines(first, next, lines) if self.log_positions.get(&from) == Some(&first) => {
                 self.log_positions.insert(from, next);

@@ -145,7 +145,9 @@ impl ContentControl<'_> {
             duty,
             has_content: false,
             is_watched: false,
-            report_spread: (REPORT_SPACING * nodes.map_or(0, |it| it.count)).min(REPORT_SPREAD_MAX),
+            report_spread: (REPORT_SPACING
+                * nodes.map_or(0, |it| it.count.try_into().unwrap_or(u32::MAX)))
+            .min(REPORT_SPREAD_MAX),
             state: HolderState::default(),
         };
         let is_relieved =

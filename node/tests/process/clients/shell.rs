@@ -87,7 +87,7 @@ async fn attempt(bench: &Bench, script: &str) -> Result<String, String> {
 /// The hosts that are reached without a proxy, with loopback among them.
 fn no_proxy() -> String {
     let hosts = env::var("no_proxy").or_else(|_| env::var("NO_PROXY"));
-    format!("{},127.0.0.1", hosts.as_deref().unwrap_or("localhost"))
+    format!("localhost,127.0.0.1,{}", hosts.unwrap_or_default())
 }
 
 /// Returns a directory with an `opus-node` that does not see the user's settings.
