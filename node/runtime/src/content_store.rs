@@ -106,9 +106,9 @@ async fn run(store: ContentStore, mut queue: mpsc::Receiver<StoreJob>) -> Option
         let (returned, commands) = work.await.ok()?;
         store = returned;
         let applied = handle.ask(|core| {
-            commands
-                .into_iter()
-                .for_each(|it| core.content().command(it))
+            for command in commands {
+                core.content().command(command);
+            }
         });
         applied.await.ok()?;
     }

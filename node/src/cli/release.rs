@@ -306,7 +306,7 @@ impl Deployment<'_> {
         }
         self.owner
             .amend(&self.client, app, |spec| {
-                self.permit_hosts(spec, hosts.clone())
+                self.permit_hosts(spec, hosts.clone());
             })
             .await
     }

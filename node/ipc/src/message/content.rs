@@ -37,7 +37,7 @@ pub struct ContentReport {
     pub errors: u64,
     /// Sum of the times from request to response, microseconds.
     pub latency_us: u64,
-    /// Connections that are open now.
+    /// Requests in progress.
     pub clients: u64,
 }
 

@@ -117,18 +117,19 @@ impl ContentControl<'_> {
             .as_ref()
             .is_some_and(|it| it.banned.contains(&row.app.overlay));
         let may_hold = (is_origin || is_willing) && !is_banned && spec.may_be_hosted_by(ctx.me);
+        let has_capacity = match ctx.site().restraint() {
+            Restraint::None => true,
+            Restraint::NoNewWork => assigned == HolderDuty::Copy,
+            Restraint::Shed => false,
+        };
         let duty = if may_hold && is_origin {
             HolderDuty::Origin
         } else if may_hold && ctx.trader().tenants().any(|it| it.0.app == row.app.overlay) {
             HolderDuty::Lease
+        } else if is_willing && has_capacity {
+            HolderDuty::Spare
         } else {
-            match ctx.site().restraint() {
-                Restraint::None if is_willing => HolderDuty::Spare,
-                it if is_willing && it < Restraint::Shed && assigned == HolderDuty::Copy => {
-                    HolderDuty::Spare
-                }
-                _ => HolderDuty::Watcher,
-            }
+            HolderDuty::Watcher
         };
         let hosts = content
             .hosts
