@@ -10,10 +10,14 @@
 //! fails a health check, it restarts with exponential backoff. It stops when the lease ends, and
 //! never outlives the node.
 //!
+//! A hosted application has the same lifecycle, but needs no lease: the node attaches its listener
+//! (`replica`), and the first client starts its process (`standby`).
+//!
 //! The runner does not distribute native programs.
 //!
 //! Source: Opus 2 (the site manager starts replicas); `docs/operations.md`.
 
+#[cfg(target_os = "linux")]
 pub mod confine;
 #[cfg(not(target_os = "linux"))]
 #[path = "runner/confine_elsewhere.rs"]
@@ -24,14 +28,19 @@ mod group;
 pub mod launch;
 mod lifecycle;
 mod ports;
+mod prepare;
 mod process;
 mod rate_limit;
-#[cfg(target_os = "linux")]
+mod replica;
 mod slot;
+mod socket;
+mod standby;
 mod supervise;
+mod tenant;
 mod usage;
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -41,17 +50,17 @@ use opus_config::{
     settings::Settings,
     state::{COMPONENTS_DIR, StateDir},
 };
-use opus_core::Time;
+use opus_core::{OverlayId, Time};
 use opus_ipc::serve::Barred;
 use opus_runtime::{Handle, Level, components::Components};
 use opus_swarm::Clock;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use self::process::Spawner;
 
 pub use self::{
     launch::digest,
-    slot::{DISK_PER_SLOT, MEMORY_PER_SLOT, STACK_BYTES, THREADS_PER_SLOT},
+    slot::{COMPILER_SLOTS, DISK_PER_SLOT, MEMORY_PER_SLOT, STACK_BYTES, THREADS_PER_SLOT},
 };
 
 /// Handle to the components of this node. Cheap to clone.
@@ -66,10 +75,14 @@ struct RunnerState {
     /// Absolute path of the components' directory.
     root: PathBuf,
     barred: Barred,
-    spawner: OnceLock<Spawner>,
+    spawner: OnceLock<io::Result<Spawner>>,
     /// Parent of the components' control groups, if this node may create them.
     groups: OnceLock<Option<PathBuf>>,
     components: Components,
+    /// Hosted applications that run without a lease. Each receiver waits for a place among them.
+    unleased: watch::Sender<BTreeSet<OverlayId>>,
+    /// Held while a component is compiled.
+    compiler: Mutex<()>,
     stop: watch::Sender<bool>,
 }
 
@@ -88,6 +101,8 @@ impl Runner {
             barred: Barred::default(),
             spawner: OnceLock::new(),
             groups: OnceLock::new(),
+            unleased: watch::Sender::default(),
+            compiler: Mutex::default(),
             stop: watch::channel(false).0,
         }))
     }
@@ -112,12 +127,13 @@ impl Runner {
     }
 
     fn groups(&self) -> Option<&Path> {
-        self.0.groups.get()?.as_deref()
+        self.0.groups.get_or_init(group::home).as_deref()
     }
 
     fn spawner(&self) -> io::Result<&Spawner> {
-        let spawner = self.0.spawner.get();
-        spawner.ok_or_else(|| io::Error::other("the runner has not started"))
+        let start = || Spawner::start(self.0.barred.clone());
+        let spawner = self.0.spawner.get_or_init(start).as_ref();
+        spawner.map_err(|error| io::Error::other(format!("no component can start: {error}")))
     }
 
     fn clock(&self) -> Clock {

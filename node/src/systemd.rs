@@ -5,7 +5,7 @@ mod unit;
 
 use std::{fs, path::Path};
 
-use opus_config::{Config, RunPolicy};
+use opus_config::{Config, HostingScope, RunPolicy};
 use opus_ipc::message::Check;
 use opus_runtime::service::checks::{bad, good};
 
@@ -13,7 +13,7 @@ pub use self::{
     notify::Notifier,
     unit::{SYSUSERS, Unit, UnitError},
 };
-use crate::runner::MEMORY_PER_SLOT;
+use crate::runner::{COMPILER_SLOTS, MEMORY_PER_SLOT};
 
 /// Name of the unit.
 pub const UNIT: &str = "opus-node.service";
@@ -39,6 +39,10 @@ pub struct Ceiling {
 /// Memory that the node and all its components may use, bytes. They share the unit's ceiling.
 pub fn memory_bytes(config: &Config) -> u64 {
     let slots = match config.apps.run {
+        // As many processes may run without a lease as with one.
+        _ if config.apps.hosting != HostingScope::None => {
+            2 * u64::from(config.market.slots) + u64::from(COMPILER_SLOTS)
+        }
         RunPolicy::Approved => u64::from(config.market.slots),
         RunPolicy::Relay | RunPolicy::Off => 0,
     };
@@ -55,7 +59,7 @@ pub(crate) fn memory_check(config: &Config) -> Option<Check> {
     }
     let cause = format!(
         "systemd kills the node at {} MiB (MemoryMax), which is less than limits.memory and \
-         the slots of components allow",
+         components (apps.run, hosting) allow",
         ceiling.bytes >> 20
     );
     let fix = match ceiling.scope {

@@ -2,6 +2,7 @@
 
 mod health;
 mod logs;
+mod replica;
 
 use std::{
     collections::BTreeMap,
@@ -10,6 +11,7 @@ use std::{
 };
 
 use opus_core::{OverlayId, Time};
+use opus_ipc::message::Check;
 use opus_swarm::Clock;
 
 use self::health::{Health, STABLE_AFTER};
@@ -17,6 +19,7 @@ pub(crate) use self::logs::printable;
 pub use self::{
     health::Backoff,
     logs::{Log, LogPage},
+    replica::NodeReplica,
 };
 
 /// Consecutive failures after which a component is reported as failing.
@@ -47,8 +50,7 @@ pub struct Components(Arc<ComponentTable>);
 struct ComponentTable {
     clock: Clock,
     apps: Mutex<BTreeMap<OverlayId, ComponentStatus>>,
-    /// Features of the sandbox that this system lacks. `None`: no programs may run.
-    missing: Mutex<Option<Vec<String>>>,
+    sandbox: Mutex<Option<Check>>,
 }
 
 /// The observable state of an application's component.
@@ -72,7 +74,7 @@ impl Components {
         Self(Arc::new(ComponentTable {
             clock,
             apps: Mutex::default(),
-            missing: Mutex::default(),
+            sandbox: Mutex::default(),
         }))
     }
 
@@ -127,14 +129,14 @@ impl Components {
         }
     }
 
-    /// Describes each sandbox feature that this system lacks. `None`: no programs may run.
-    pub fn missing(&self) -> Option<Vec<String>> {
-        lock(&self.0.missing).clone()
+    /// The check of `doctor` that programs can run confined. `None`: no programs may run.
+    pub fn sandbox(&self) -> Option<Check> {
+        lock(&self.0.sandbox).clone()
     }
 
-    /// Records the result for [`Components::missing`].
-    pub fn set_missing(&self, missing: Option<Vec<String>>) {
-        *lock(&self.0.missing) = missing;
+    /// Records the result for [`Components::sandbox`].
+    pub fn set_sandbox(&self, check: Option<Check>) {
+        *lock(&self.0.sandbox) = check;
     }
 
     /// Marks an application as running, and returns its log.

@@ -1,14 +1,10 @@
 //! `app digest`, `app logs`, and the hidden subcommand `component`, which starts a component.
 
-use std::{
-    fs::File,
-    path::{Path, PathBuf},
-};
+use std::{fs::File, path::Path};
 
 use clap::Args;
 use data_encoding::HEXLOWER;
 use opus_apps::{Component, SignedApp, Spec};
-use opus_config::programs as approved;
 use opus_fetch::Digest;
 use opus_ipc::{
     client::Client,
@@ -32,33 +28,11 @@ pub(super) struct ComponentArgs {
     /// List the sandbox features that this system lacks, and exit
     #[arg(long)]
     probe: bool,
-    /// Program to run
-    #[arg(long, required_unless_present = "probe")]
-    program: Option<PathBuf>,
-    /// Expected digest of the program
-    #[arg(long, default_value = "")]
-    digest: String,
-    /// Current number of slots
-    #[arg(long, default_value_t = 1)]
-    slots: u32,
-    /// Maximum number of slots
-    #[arg(long, default_value_t = 1)]
-    slots_max: u32,
-    /// Disk limit, in bytes
-    #[arg(long, default_value_t = runner::DISK_PER_SLOT)]
-    disk_bytes: u64,
-    /// Directory of the control group
-    #[arg(long)]
-    group: Option<PathBuf>,
-    /// Additional file that the program may read
-    #[arg(long)]
-    read: Option<PathBuf>,
     /// Process id of the node
     #[arg(long, default_value_t = 0)]
     parent: i32,
-    /// Arguments of the program
-    #[arg(last = true)]
-    args: Vec<String>,
+    #[command(flatten)]
+    launch: Launch,
 }
 
 /// Replaces this process with the sandboxed program. Returns only on failure or for `--probe`.
@@ -71,19 +45,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
         })?;
         return Ok(Exit::Done);
     }
-    let digest = approved::digest(&args.digest);
-    let launch = Launch {
-        program: args.program.clone().unwrap_or_default(),
-        digest: digest.ok_or_else(|| Failure::usage("--digest must be 64 hexadecimal digits"))?,
-        read: args.read.clone(),
-        args: args.args.clone(),
-        slots: args.slots,
-        slots_max: args.slots_max,
-        disk_bytes: args.disk_bytes,
-        group: args.group.clone(),
-        parent: args.parent,
-    };
-    match confine::launch(&launch) {
+    match confine::launch(&args.launch, args.parent) {
         Err(error) => Err(failed(error.to_string())),
     }
 }

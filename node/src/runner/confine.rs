@@ -12,13 +12,14 @@ mod limits;
 use std::{
     convert::Infallible,
     fs::File,
-    io,
+    io::{self, Write as _},
     os::{fd::AsRawFd as _, unix::process::CommandExt as _},
     path::Path,
     process::Command,
 };
 
 use data_encoding::HEXLOWER;
+use landlock::ABI;
 use rustix::{
     io::{FdFlags, fcntl_setfd},
     process::{Pid, Signal, getppid, nice, set_parent_process_death_signal},
@@ -28,11 +29,16 @@ use rustix::{
     },
 };
 
-pub(super) use self::limits::{adjust, memory_bytes, threads};
+pub(super) use self::limits::{adjust, cpu_time, memory_bytes, threads};
 use super::launch::Launch;
 
 /// The lowest priority. Without a control group, a component gets only otherwise idle CPU time.
 const NICE: i32 = 19;
+/// Visitors wait for a hosted process. It gets a third of the share of an ordinary one.
+const NICE_HOSTED: i32 = 5;
+
+const NO_PORT: &str = "opus: the program cannot listen on $PORT, because this kernel cannot \
+                       confine TCP; run Linux 6.7 or later, with Landlock";
 
 /// Why a component did not start.
 #[derive(Debug, thiserror::Error)]
@@ -63,24 +69,26 @@ fn step<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> LaunchErr
 }
 
 /// Replaces this process with the sandboxed program. Returns only on failure.
-pub fn launch(launch: &Launch) -> Result<Infallible, LaunchError> {
+pub fn launch(launch: &Launch, parent: i32) -> Result<Infallible, LaunchError> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(step("set the parent-death signal"))?;
-    if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(launch.parent) {
+    if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
         return Err(step("find the node")("it has exited"));
     }
     let file = File::open(&launch.program).map_err(step("open the program"))?;
-    check(&file, launch)?;
+    if let Some(digest) = &launch.digest {
+        check(&file, &launch.program, digest)?;
+    }
     // A script's interpreter opens it again.
     fcntl_setfd(&file, FdFlags::empty()).map_err(step("pass the program's file descriptor"))?;
     let files = std::env::current_dir().map_err(step("find the component's directory"))?;
-    nice(NICE).map_err(step("lower the priority"))?;
+    nice(if launch.hosted { NICE_HOSTED } else { NICE }).map_err(step("lower the priority"))?;
     if let Some(group) = &launch.group {
         let entered = std::fs::write(group.join("cgroup.procs"), "0");
         entered.map_err(step("enter the control group"))?;
     }
     limits::set(launch).map_err(step("set limits"))?;
-    let missing = confine(&[launch.program.as_path()], launch.read.as_deref(), &files)?;
+    let missing = confine(launch, &files)?;
     for what in missing {
         tracing::debug!("{what}");
     }
@@ -94,14 +102,10 @@ pub fn launch(launch: &Launch) -> Result<Infallible, LaunchError> {
 
 /// Enters the sandbox, and returns a line for each feature that this kernel lacks.
 pub fn probe() -> Result<Vec<&'static str>, LaunchError> {
-    confine(&[], None, Path::new("/nowhere"))
+    confine(&Launch::default(), Path::new("/nowhere"))
 }
 
-fn confine(
-    run: &[&Path],
-    read: Option<&Path>,
-    dir: &Path,
-) -> Result<Vec<&'static str>, LaunchError> {
+fn confine(launch: &Launch, dir: &Path) -> Result<Vec<&'static str>, LaunchError> {
     let mut missing = Vec::new();
     set_no_new_privs(true).map_err(step("set no_new_privs"))?;
     // A unit may grant the node capabilities, for ports below 1024.
@@ -109,11 +113,16 @@ fn confine(
     if rustix::process::geteuid().is_root() {
         drop_root().map_err(step("drop root privileges"))?;
     }
-    if !files::confine(run, read, dir).map_err(step("restrict file access"))? {
+    let abi = files::confine(launch, dir).map_err(step("restrict file access"))?;
+    let may_listen = launch.port.is_some() && abi >= ABI::V4;
+    if launch.port.is_some() && !may_listen {
+        writeln!(io::stderr(), "{NO_PORT}").map_err(step("write to the log"))?;
+    }
+    if abi == ABI::Unsupported {
         missing
             .push("the kernel has no landlock: components can access all files of the node's user");
     }
-    if let Err(error) = calls::confine() {
+    if let Err(error) = calls::confine(may_listen) {
         tracing::debug!(%error, "failed to install the seccomp filter");
         missing.push("the kernel has no seccomp: components may use the network and fork");
     }
@@ -133,13 +142,13 @@ fn drop_root() -> io::Result<()> {
     Ok(set_capabilities(None, sets)?)
 }
 
-fn check(file: &File, launch: &Launch) -> Result<(), LaunchError> {
+fn check(file: &File, path: &Path, digest: &str) -> Result<(), LaunchError> {
     let found = super::digest(file).map_err(step("read the program"))?;
-    if found == launch.digest {
+    if HEXLOWER.encode(&found) == digest {
         return Ok(());
     }
     Err(LaunchError::Digest {
-        path: launch.program.display().to_string(),
+        path: path.display().to_string(),
         found: HEXLOWER.encode(&found),
     })
 }

@@ -7,7 +7,7 @@ use super::launch::Launch;
 const WHY: &str = "components require Linux: this system has no supported sandbox";
 
 /// Always fails.
-pub fn launch(_: &Launch) -> Result<Infallible, &'static str> {
+pub fn launch(_: &Launch, _: i32) -> Result<Infallible, &'static str> {
     Err(WHY)
 }
 
@@ -25,5 +25,9 @@ pub(super) fn memory_bytes(_: i32) -> Option<u64> {
 }
 
 pub(super) fn threads(_: i32) -> Option<u64> {
+    None
+}
+
+pub(super) fn cpu_time(_: i32) -> Option<std::time::Duration> {
     None
 }

@@ -1,14 +1,17 @@
 //! The components that should run here. An application needs slots, and either an approved program
-//! or an owner whose WebAssembly is trusted.
+//! or an owner whose WebAssembly is trusted. Hosted applications need only be in the store's table.
+
+use std::{collections::BTreeMap, path::PathBuf};
 
 use opus_apps::{AppKind, Component};
 use opus_config::{Apps, Program, RunPolicy};
 use opus_core::OverlayId;
-use opus_runtime::{Core, LeasePhase};
+use opus_runtime::{Core, LeasePhase, hosting::Held};
 
-use super::DISK_PER_SLOT;
+/// The path of `opus-apphost`, or why it is unusable.
+pub(super) type HostPath = Result<PathBuf, String>;
 
-/// An application that has slots here and its own program.
+/// An application that has slots here and its own program, or is hosted here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DesiredComponent {
     pub(super) overlay: OverlayId,
@@ -21,14 +24,23 @@ pub(super) struct DesiredComponent {
     pub(super) lease: u64,
     /// Leased slots, including draining ones.
     pub(super) slots: u32,
+    pub(super) held: Option<Held>,
+    pub(super) is_private: bool,
+}
+
+/// The origin of a component's program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ProgramSource {
+    Approved(Program),
+    /// The WebAssembly of this digest, and its host.
+    Wasm([u8; 32], PathBuf),
+    Hosted(Held, HostPath),
 }
 
 /// The program and the resources that a component may currently use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Grant {
-    pub(super) program: Program,
-    /// The digest of the WebAssembly that it runs.
-    pub(super) wasm: Option<[u8; 32]>,
+    pub(super) source: ProgramSource,
     /// The lease with the most slots.
     pub(super) lease: u64,
     pub(super) slots: u32,
@@ -36,24 +48,40 @@ pub(super) struct Grant {
     pub(super) disk_bytes: u64,
     /// Whether a service's port is on loopback.
     pub(super) loopback: bool,
+    pub(super) is_private: bool,
 }
 
 impl Grant {
     /// Whether a running process can continue under `other`.
     pub(super) fn runs_the_same(&self, other: &Self) -> bool {
-        self.program == other.program && self.wasm == other.wasm
+        self.source == other.source || self.held().and(other.held()).is_some()
+    }
+
+    pub(super) const fn held(&self) -> Option<&Held> {
+        let ProgramSource::Hosted(held, _) = &self.source else {
+            return None;
+        };
+        Some(held)
+    }
+
+    pub(super) const fn wasm(&self) -> Option<[u8; 32]> {
+        let ProgramSource::Wasm(digest, _) = self.source else {
+            return None;
+        };
+        Some(digest)
     }
 }
 
 /// Reads the desired components from the node.
-pub(super) fn read(core: &mut Core) -> Vec<DesiredComponent> {
+pub(super) fn read(core: &Core, mut hosted: BTreeMap<OverlayId, Held>) -> Vec<DesiredComponent> {
     let apps = core.site().apps().filter(|row| !row.app.spec.retired);
     let desired = apps.filter_map(|row| {
         let spec = &row.app.spec;
         let components = spec.components.iter().copied();
         let components = components.filter(|component| *component != Component::Relay);
         let components: Vec<_> = components.collect();
-        if components.is_empty() {
+        let content = hosted.remove(&row.app.overlay);
+        if components.is_empty() || spec.content.is_some() != content.is_some() {
             return None;
         }
         let leases = core.leases_of(row.app.overlay);
@@ -61,15 +89,17 @@ pub(super) fn read(core: &mut Core) -> Vec<DesiredComponent> {
             .iter()
             .filter(|lease| lease.phase != LeasePhase::Ended);
         let slots = held.clone().map(|lease| lease.slots).sum();
-        let largest = held.max_by_key(|lease| (lease.slots, lease.lease))?;
-        Some(DesiredComponent {
+        let largest = held.max_by_key(|lease| (lease.slots, lease.lease));
+        (largest.is_some() || content.is_some()).then(|| DesiredComponent {
             overlay: row.app.overlay,
             app: row.app.app.to_string(),
             owner: *row.app.signed.owner(),
             kind: spec.kind,
             components,
-            lease: largest.lease,
+            lease: largest.map_or(0, |it| it.lease),
             slots,
+            held: content,
+            is_private: spec.is_private(),
         })
     });
     desired.collect()
@@ -77,26 +107,30 @@ pub(super) fn read(core: &mut Core) -> Vec<DesiredComponent> {
 
 impl DesiredComponent {
     /// The grant for the first program that `apps` permits, if any. `host` runs WebAssembly.
-    pub(super) fn grant(&self, apps: &Apps, host: Option<&Program>) -> Option<Grant> {
-        if apps.run != RunPolicy::Approved {
-            return None;
-        }
+    pub(super) fn grant(&self, apps: &Apps, host: &HostPath) -> Option<Grant> {
         let of = |component: &Component| match component {
             Component::Relay => None,
-            Component::Native(digest) => Some((apps.native(&self.owner, digest)?.clone(), None)),
+            Component::Native(digest) => apps
+                .native(&self.owner, digest)
+                .cloned()
+                .map(ProgramSource::Approved),
             Component::Wasm(digest) => {
-                let host = host.filter(|_| apps.wasm.includes(&self.owner))?;
-                Some((host.clone(), Some(*digest)))
+                let source = ProgramSource::Wasm(*digest, host.clone().ok()?);
+                apps.wasm.includes(&self.owner).then_some(source)
             }
         };
-        let (program, wasm) = self.components.iter().find_map(of)?;
+        let source = match self.held.clone() {
+            Some(held) => ProgramSource::Hosted(held, host.clone()),
+            None if apps.run != RunPolicy::Approved => return None,
+            None => self.components.iter().find_map(of)?,
+        };
         Some(Grant {
-            program,
-            wasm,
+            source,
             lease: self.lease,
             slots: self.slots,
-            disk_bytes: DISK_PER_SLOT * u64::from(self.slots.max(1)),
-            loopback: false,
+            disk_bytes: 0,
+            loopback: self.is_private,
+            is_private: self.is_private,
         })
     }
 }
@@ -125,6 +159,8 @@ mod tests {
             components,
             lease: 7,
             slots: 2,
+            held: None,
+            is_private: false,
         }
     }
 
@@ -137,18 +173,21 @@ mod tests {
                 approved: approved.to_vec(),
                 ..Apps::default()
             };
-            let grant = desired.grant(&apps, None)?;
-            Some(grant.program.digest[0])
+            Some(desired.grant(&apps, &Err(String::new()))?.source)
         };
         assert_eq!(runs(&[]), None);
         assert_eq!(runs(&[program(4, &[]), program(1, &[8])]), None);
-        assert_eq!(runs(&[program(3, &[]), program(2, &[8, 9])]), Some(2));
+        let expected = ProgramSource::Approved(program(2, &[8, 9]));
+        assert_eq!(
+            runs(&[program(3, &[]), program(2, &[8, 9])]),
+            Some(expected)
+        );
     }
 
     #[test]
     fn webassembly_needs_a_trusted_owner_and_a_host() {
         let desired = desired(vec![Component::Wasm([5; 32])]);
-        let host = program(6, &[]);
+        let host = Ok(PathBuf::from("/host"));
         let runs = |wasm, host| {
             let apps = Apps {
                 run: RunPolicy::Approved,
@@ -156,16 +195,12 @@ mod tests {
                 approved: vec![program(5, &[])],
                 ..Apps::default()
             };
-            let grant = desired.grant(&apps, host)?;
-            Some((grant.program.digest[0], grant.wasm.unwrap()[0]))
+            Some(desired.grant(&apps, host)?.wasm().unwrap()[0])
         };
-        assert_eq!(runs(Trusted::AnyOwner, Some(&host)), Some((6, 5)));
-        assert_eq!(
-            runs(Trusted::Owners(vec![[9; 32]]), Some(&host)),
-            Some((6, 5))
-        );
-        assert_eq!(runs(Trusted::Owners(vec![[8; 32]]), Some(&host)), None);
-        assert_eq!(runs(Trusted::NoOwner, Some(&host)), None);
-        assert_eq!(runs(Trusted::AnyOwner, None), None);
+        assert_eq!(runs(Trusted::AnyOwner, &host), Some(5));
+        assert_eq!(runs(Trusted::Owners(vec![[9; 32]]), &host), Some(5));
+        assert_eq!(runs(Trusted::Owners(vec![[8; 32]]), &host), None);
+        assert_eq!(runs(Trusted::NoOwner, &host), None);
+        assert_eq!(runs(Trusted::AnyOwner, &Err(String::new())), None);
     }
 }

@@ -6,13 +6,17 @@
 use std::{
     fs::{self, DirBuilder},
     io,
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    },
     path::{Path, PathBuf},
 };
 
 use opus_config::state;
 use opus_core::OverlayId;
 use opus_ipc::endpoint::PATH_MAX;
+use tokio::net::UnixListener;
 
 /// Maximum files and directories for each slot.
 pub(super) const ENTRIES_MAX: u64 = 1_024;
@@ -29,11 +33,6 @@ impl ComponentDir {
         let directory = Self {
             dir: root.join(format!("{:016x}", app.0)),
         };
-        let length = directory.socket().as_os_str().len();
-        if length > PATH_MAX {
-            let why = format!("the socket path has {length} bytes, but the maximum is {PATH_MAX}");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
@@ -42,9 +41,10 @@ impl ComponentDir {
         Ok(directory)
     }
 
-    /// Path of the component's socket to the node.
+    /// Path of the component's socket. If that is too long, it starts at [`Self::files`].
     pub(super) fn socket(&self) -> PathBuf {
-        self.dir.join("s")
+        let path = Some(self.dir.join("s")).filter(|it| it.as_os_str().len() <= PATH_MAX);
+        path.unwrap_or_else(|| "../s".into())
     }
 
     /// The component's writable directory.
@@ -63,11 +63,13 @@ impl ComponentDir {
         DirBuilder::new().mode(0o700).create(self.files())
     }
 
-    /// Removes a stale socket.
-    pub(super) fn free_socket(&self) -> io::Result<()> {
-        match fs::remove_file(self.socket()) {
+    /// Opens the component's socket, in place of a stale one.
+    pub(super) fn listen(&self) -> io::Result<UnixListener> {
+        let dir = fs::File::open(&self.dir)?;
+        let short = format!("/proc/self/fd/{}/s", dir.as_raw_fd());
+        match fs::remove_file(&short) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+            _ => UnixListener::bind(short),
         }
     }
 }

@@ -57,22 +57,26 @@ fn above(groups: &str, root: &Path) -> Option<PathBuf> {
 }
 
 impl Group {
-    /// Creates a group in `home` with the limits for `slots`.
-    pub(super) fn make(home: &Path, app: OverlayId, slots: u32) -> io::Result<Self> {
+    /// Creates a group in `home`.
+    pub(super) fn make(home: &Path, app: OverlayId) -> io::Result<Self> {
         let group = Self(home.join(format!("app-{:016x}", app.0)));
         match fs::create_dir(&group.0) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        fs::write(group.0.join("cpu.weight"), "1")?;
-        group.adjust(slots)?;
         Ok(group)
     }
 
-    /// Sets the limits for `slots`.
-    pub(super) fn adjust(&self, slots: u32) -> io::Result<()> {
+    /// Sets the limits for `slots`. A hosted process may use a whole core, so that it starts quickly.
+    pub(super) fn adjust(&self, slots: u32, is_hosted: bool) -> io::Result<()> {
         let slots = u64::from(slots.max(1));
-        let cpu = format!("{} {PERIOD_US}", CPU_US_PER_SLOT * slots);
+        let (weight, cpu_min) = if is_hosted {
+            ("33", PERIOD_US)
+        } else {
+            ("1", 0)
+        };
+        fs::write(self.0.join("cpu.weight"), weight)?;
+        let cpu = format!("{} {PERIOD_US}", cpu_min.max(CPU_US_PER_SLOT * slots));
         fs::write(self.0.join("cpu.max"), cpu)?;
         let memory = (MEMORY_PER_SLOT * slots).to_string();
         fs::write(self.0.join("memory.max"), memory)?;
@@ -119,10 +123,11 @@ mod tests {
     #[test]
     fn slot_gets_a_tenth_of_a_core() {
         let home = tempfile::tempdir().unwrap();
-        let group = Group::make(home.path(), OverlayId(7), 1).unwrap();
+        let group = Group::make(home.path(), OverlayId(7)).unwrap();
+        group.adjust(1, false).unwrap();
         let read = |name: &str| fs::read_to_string(group.dir().join(name)).unwrap();
         assert_eq!(read("cpu.max"), "10000 100000");
-        group.adjust(25).unwrap();
+        group.adjust(25, false).unwrap();
         assert_eq!(read("cpu.max"), "250000 100000");
         assert_eq!(read("memory.max"), (25 * MEMORY_PER_SLOT).to_string());
     }

@@ -1,28 +1,96 @@
 //! The parameters that the node passes to a new component process.
 
-use std::{io, path::PathBuf};
+use std::{
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
 
-/// A program and its limits.
-#[derive(Clone, Debug)]
+use opus_content::PieceDir;
+use opus_fetch::Digest;
+use tokio::process::Command;
+
+/// The node's executable, even after an upgrade has replaced its file.
+pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
+
+/// A program and its limits, as options of the subcommand `component`.
+#[derive(clap::Args, Clone, Debug, Default)]
 pub struct Launch {
-    /// The program.
+    /// Program to run
+    #[arg(long, default_value = OWN_PROGRAM)]
     pub program: PathBuf,
-    /// BLAKE3 of its bytes.
-    pub digest: [u8; 32],
-    /// An additional file that the program may read.
+    /// Expected digest of the program, unless it is part of Opus
+    #[arg(long)]
+    pub digest: Option<String>,
+    /// Additional file or directory that the program may read
+    #[arg(long)]
     pub read: Option<PathBuf>,
-    /// Command-line arguments.
-    pub args: Vec<String>,
-    /// Current number of slots.
+    /// Current number of slots
+    #[arg(long, default_value_t = 1)]
     pub slots: u32,
-    /// Maximum number of slots while the process runs.
+    /// Maximum number of slots while the process runs
+    #[arg(long, default_value_t = 1)]
     pub slots_max: u32,
-    /// Limit on its files, bytes.
+    /// Disk limit, in bytes
+    #[arg(long, default_value_t = super::DISK_PER_SLOT)]
     pub disk_bytes: u64,
-    /// Directory of its control group, if any.
+    /// Directory of the control group
+    #[arg(long)]
     pub group: Option<PathBuf>,
-    /// Process id of the node.
-    pub parent: i32,
+    /// TCP port that the program may bind
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// Apply the limits of a hosted application
+    #[arg(long)]
+    pub hosted: bool,
+    /// Arguments of the program
+    #[arg(last = true)]
+    pub args: Vec<OsString>,
+}
+
+impl Launch {
+    /// A program of Opus that performs `action` on a hosted release.
+    pub(super) fn hosted(program: PathBuf, action: &str, dir: &PieceDir, manifest: Digest) -> Self {
+        Self {
+            program,
+            read: Some(dir.path().into()),
+            args: vec![
+                action.into(),
+                dir.path().into(),
+                manifest.to_string().into(),
+            ],
+            hosted: true,
+            ..Self::default()
+        }
+    }
+
+    /// The command that enters the sandbox, and runs the program in the directory `files`.
+    pub(super) fn command(&self, files: &Path) -> Command {
+        let mut command = Command::new(OWN_PROGRAM);
+        command.args(["component", "--program"]).arg(&self.program);
+        for (flag, path) in [("--group", &self.group), ("--read", &self.read)] {
+            command.args(path.iter().flat_map(|path| [Path::new(flag), path]));
+        }
+        command
+            .args(self.digest.iter().flat_map(|digest| ["--digest", digest]))
+            .args(self.port.map(|port| format!("--port={port}")))
+            .args(self.hosted.then_some("--hosted"))
+            .args(["--slots", &self.slots.to_string()])
+            .args(["--slots-max", &self.slots_max.to_string()])
+            .args(["--disk-bytes", &self.disk_bytes.to_string()])
+            .args(["--parent", &std::process::id().to_string()])
+            .arg("--")
+            .args(&self.args)
+            .env_clear()
+            .current_dir(files)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true);
+        command
+    }
 }
 
 /// Computes the BLAKE3 digest of a file.

@@ -1,22 +1,23 @@
 //! The lifecycle of one application's component: start, monitoring, restart and shutdown.
 
 use std::{
-    fmt::Write as _, io, net::TcpListener, os::fd::OwnedFd, process::Stdio, sync::Arc,
+    io,
+    net::{Ipv4Addr, TcpListener},
+    os::fd::OwnedFd,
+    pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
-use data_encoding::HEXLOWER;
 use futures::FutureExt;
-use opus_apps::AppKind;
-use opus_config::state::{self, Priority};
+use opus_apps::{AppKind, ContentKind};
 use opus_fetch::Digest;
-use opus_ipc::serve::{About, Budget, Config, Peer, Server};
-use opus_runtime::{
-    components::{Backoff, Log},
-    service::NodeService,
+use opus_ipc::{
+    message::Role,
+    serve::{About, Peer, Server},
 };
+use opus_runtime::{components::Backoff, service::NodeService};
 use tokio::{
-    net::UnixListener,
     process::{Child, Command},
     sync::watch,
     task::JoinSet,
@@ -24,12 +25,13 @@ use tokio::{
 };
 
 use super::{
-    Runner, THREADS_PER_SLOT, confine,
-    desired::{DesiredComponent, Grant},
+    THREADS_PER_SLOT, confine,
+    desired::{Grant, ProgramSource},
     directory::{self, ComponentDir, ENTRIES_MAX},
     group::Group,
-    ports, process,
-    rate_limit::RateLimited,
+    launch::{Launch, OWN_PROGRAM},
+    ports, prepare, process, replica, socket, standby,
+    tenant::Tenant,
     usage::{self, Excess},
 };
 
@@ -39,16 +41,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for reading the remaining output after the process exits.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum connections to the node. A well-behaved program needs only one.
-const CONNECTIONS_MAX: usize = 8;
-/// Maximum bytes that the node buffers for a component.
-const UNSENT_BYTES_MAX: usize = 8 << 20;
+/// Clients wait for a hosted process, so its restart delays are divided by this.
+const HOSTED_HASTE: u32 = 10;
+/// A longer delay rejects them, because the process has failed at least six times in a row.
+const HOSTED_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The task that runs one application's component.
 pub(super) struct Lifecycle {
-    pub(super) runner: Runner,
-    pub(super) app: DesiredComponent,
-    pub(super) log: Arc<Log>,
+    pub(super) tenant: Arc<Tenant>,
     pub(super) service: NodeService,
     pub(super) about: About,
 }
@@ -87,35 +87,51 @@ impl From<io::Error> for Failed {
 
 impl Lifecycle {
     /// Runs the component for as long as it has a grant.
-    pub(super) async fn supervise(self, mut grants: watch::Receiver<Option<Grant>>) {
+    pub(super) async fn supervise(self, grants: watch::Receiver<Option<Grant>>) {
+        let (apply, applied) = watch::channel(grants.borrow().clone());
+        tokio::join!(
+            replica::keep_attached(&self.tenant, grants, apply),
+            prepare::releases(&self.tenant, applied.clone()),
+            self.keep_running(applied).boxed(),
+        );
+    }
+
+    async fn keep_running(&self, mut grants: watch::Receiver<Option<Grant>>) {
+        let Tenant { runner, app, .. } = &*self.tenant;
         let mut workspace: Option<Workspace> = None;
         let mut backoff = Backoff::default();
         loop {
             let Some(grant) = grants.borrow_and_update().clone() else {
                 break;
             };
-            let started = self.runner.now();
+            let started = runner.now();
             let outcome = match &mut workspace {
                 Some(workspace) if workspace.must_move(&grant) => self.open_port(&grant, workspace),
                 Some(workspace) => self.run(&grant, &mut grants, workspace).await,
-                None => self
-                    .create_workspace(&grant)
-                    .map(|made| workspace = Some(made)),
+                None => self.create_workspace().map(|made| workspace = Some(made)),
             };
+            standby::free_place(&self.tenant);
             let Err(failed) = outcome else {
                 continue;
             };
             let why = failed.to_string();
-            self.runner.components().fail(self.app.overlay, &why);
+            runner.components().fail(app.overlay, &why);
             if matches!(failed, Failed::Excess(Excess::Files)) {
                 // Each attempt exceeds the owner's disk limit for a moment.
                 backoff.escalate();
             }
-            let pause = backoff.next(self.runner.now() - started);
-            self.report(&format!("{why}; restarting in {} s", pause.as_secs()));
-            let port = workspace
-                .as_ref()
-                .and_then(|workspace| workspace.port.as_ref());
+            let mut pause = backoff.next(runner.now() - started);
+            let mut port = workspace.as_ref().and_then(|it| it.port.as_ref());
+            if grant.held().is_some() {
+                pause /= HOSTED_HASTE;
+                port = port.filter(|_| pause > HOSTED_WAIT_MAX);
+                // The compiled code may be lost, or belong to an earlier `opus-apphost`.
+                self.tenant.recheck.notify_waiters();
+            }
+            self.tenant
+                .report(&format!("{why}; restarting in {} s", pause.as_secs_f32()));
+            let state = &self.tenant.state;
+            state.send_modify(|it| it.is_paused = port.is_some());
             tokio::select! {
                 () = sleep(pause) => {}
                 // Reject clients, so that they try another replica instead of waiting.
@@ -123,20 +139,22 @@ impl Lifecycle {
                 // An error means that the runner is gone, which revokes the grant too.
                 _ = grants.wait_for(Option::is_none) => break,
             }
+            state.send_modify(|it| it.is_paused = false);
         }
-        self.runner.components().leave(self.app.overlay);
+        runner.components().leave(app.overlay);
     }
 
     /// Creates the component's directory and control group.
-    fn create_workspace(&self, grant: &Grant) -> Result<Workspace, Failed> {
-        let directory = ComponentDir::make(self.runner.root(), self.app.overlay)?;
+    fn create_workspace(&self) -> Result<Workspace, Failed> {
+        let Tenant { runner, app, .. } = &*self.tenant;
+        let directory = ComponentDir::make(runner.root(), app.overlay)?;
         // A group that cannot be created is omitted, as on systems without groups.
-        let home = self.runner.groups();
-        let group = home.and_then(|home| Group::make(home, self.app.overlay, grant.slots).ok());
+        let home = runner.groups();
+        let group = home.and_then(|home| Group::make(home, app.overlay).ok());
         Ok(Workspace {
             directory,
             port: None,
-            is_service: self.app.kind == AppKind::Service,
+            is_service: app.kind == AppKind::Service,
             loopback: None,
             group,
         })
@@ -144,20 +162,22 @@ impl Lifecycle {
 
     /// Opens the port of a service. A port that moves to or from loopback keeps its number.
     fn open_port(&self, grant: &Grant, workspace: &mut Workspace) -> Result<(), Failed> {
-        let config = self.runner.0.settings.current();
+        let Tenant { runner, app, .. } = &*self.tenant;
+        let config = runner.0.settings.current();
         workspace.loopback = None;
         let old = workspace.port.take().and_then(|old| old.local_addr().ok());
         let same = old.and_then(|old| ports::open((old.port(), old.port()), grant.loopback).ok());
         let listener = same.map_or_else(|| ports::open(config.apps.ports, grant.loopback), Ok)?;
         let number = listener.local_addr()?.port();
         let is_behind_gateways = grant.loopback && !config.is_loopback_only();
-        self.runner
+        runner
             .components()
-            .set_port(self.app.overlay, number, is_behind_gateways);
-        if is_behind_gateways {
-            self.report("it listens on loopback because of a traffic limit; clients use gateways");
+            .set_port(app.overlay, number, is_behind_gateways);
+        if is_behind_gateways && !grant.is_private {
+            self.tenant
+                .report("it listens on loopback because of a traffic limit; clients use gateways");
         }
-        self.report(&format!("listening on port {number}"));
+        self.tenant.report(&format!("listening on port {number}"));
         (workspace.port, workspace.loopback) = (Some(listener), Some(grant.loopback));
         Ok(())
     }
@@ -173,61 +193,50 @@ impl Lifecycle {
         if !self.fits(grant, directory).await {
             directory.clear()?;
         }
-        workspace
-            .group
-            .iter()
-            .try_for_each(|it| it.adjust(grant.slots))?;
-        let slots_max = self
-            .runner
-            .0
-            .settings
-            .current()
-            .market
-            .slots
-            .max(grant.slots);
-        if let Some(digest) = grant.wasm {
-            tokio::select! {
-                fetched = self.fetch_program(digest, directory) => fetched?,
-                _ = grants.wait_for(Option::is_none) => return Ok(()),
+        if !self.wait_for_start(grant, grants, workspace).await? {
+            return Ok(());
+        }
+        let tenant = &self.tenant;
+        let kind = grant.held().and(tenant.kind());
+        let launch = self.launch(grant, workspace)?;
+        let listener = directory.listen()?;
+        let command = self.command(&launch, grant, workspace)?;
+        let (mut child, _bar) = tenant.runner.spawner()?.spawn(command).await?;
+        let mut peer = Peer::component(&tenant.app.app);
+        peer.pid = process::pid(&child);
+        tenant.report(&format!("started as process {}", peer.pid.unwrap_or(0)));
+        if kind.is_some() {
+            // Its server checks each call itself, since tunnels may lead to other applications.
+            peer.role = Role::App;
+        }
+        let service = self.service.clone();
+        let server = socket::server(service, self.about.clone(), Arc::clone(tenant), kind);
+        let mut accepting = JoinSet::new();
+        accepting.spawn(socket::accept(listener, server.clone(), peer).boxed());
+        let mut readers = self.capture_output(&mut child);
+        let outcome = tokio::select! {
+            why = standby::until_needless(tenant, kind, grants.clone()), if launch.hosted => {
+                tenant.report(&format!("stopping until the next client, because {why}"));
+                Ok(())
             }
-            // Another program, or other slots, may have been granted meanwhile.
-            if grants.borrow_and_update().as_ref() != Some(grant) {
-                return Ok(());
+            end = self.watch(&mut child, (grant, &launch), grants, workspace, &server) => end,
+        };
+        if !launch.hosted {
+            tenant.set_address(None);
+            if outcome.is_ok() {
+                server.goaway("the lease is over", 0);
             }
         }
-        directory.free_socket()?;
-        let listener = UnixListener::bind(directory.socket())?;
-        let command = self.command(grant, slots_max, workspace)?;
-        let mut child = self.runner.spawner()?.spawn(command).await?;
-        let pid = process::pid(&child);
-        self.report(&format!("started as process {}", pid.unwrap_or_default()));
-        let config = Config {
-            connections_max: CONNECTIONS_MAX,
-            ..Config::default()
-        };
-        let service = Arc::new(self.service.clone());
-        let service = Arc::new(RateLimited::new(service, self.runner.clock()));
-        let budget = Budget::new(UNSENT_BYTES_MAX);
-        let server = Server::with(service, self.about.clone(), config, budget);
-        let mut accepting = JoinSet::new();
-        accepting.spawn(accept(listener, server.clone(), pid, self.app.app.clone()).boxed());
-        let mut readers = self.capture_output(&mut child);
-        let outcome = self
-            .watch(&mut child, (grant, slots_max), grants, workspace, &server)
-            .await;
         if outcome.is_ok() {
-            server.goaway("the lease is over", 0);
             process::end(&mut child).await;
         } else {
             process::kill(&mut child).await;
-        }
-        if let Some(pid) = pid {
-            self.runner.barred().end(pid);
         }
         server.close();
         let drained = async { while readers.join_next().await.is_some() {} };
         // Another process may hold the pipes open, so limit the wait.
         drop(timeout(OUTPUT_TIMEOUT, drained).await);
+        tenant.work.send_replace(None);
         // At once: the files count towards `limits.disk` during the pause too.
         let last = grants.borrow().clone();
         if outcome.is_err() && !self.fits(last.as_ref().unwrap_or(grant), directory).await {
@@ -237,96 +246,98 @@ impl Lifecycle {
         outcome
     }
 
-    /// Writes the WebAssembly program to the component's directory, fetching it if necessary.
-    async fn fetch_program(
+    /// Waits until the program is here and needed. Returns `false` if the grant has changed.
+    async fn wait_for_start(
         &self,
-        digest: [u8; 32],
-        directory: &ComponentDir,
-    ) -> Result<(), Failed> {
-        let stopping = |_| Failed::Other("the node is stopping".to_owned());
-        let asked = self
-            .runner
-            .0
-            .handle
-            .ask(move |core| core.fetch(Digest(digest)));
-        let answer = asked.await.map_err(stopping)?;
-        let Some(program) = answer.await.ok().flatten() else {
-            let digest = HEXLOWER.encode(&digest);
-            let why = format!("cannot fetch its program {digest} from any node");
-            return Err(Failed::Other(why));
-        };
-        let (dir, path) = (self.runner.0.dir.clone(), directory.program());
-        let write = move || {
-            dir.with_room(program.len(), Priority::Ordinary, || {
-                state::write(&path, &program)
-            })
-        };
-        let written = tokio::task::spawn_blocking(write).await;
-        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| Failed::Other(format!("cannot store its program: {error}")))
+        grant: &Grant,
+        grants: &mut watch::Receiver<Option<Grant>>,
+        workspace: &Workspace,
+    ) -> io::Result<bool> {
+        let port = grant.held().and(workspace.port.as_ref());
+        let address = port.map(TcpListener::local_addr).transpose()?;
+        self.tenant.set_address(address);
+        if let Some(digest) = grant.wasm() {
+            let path = workspace.directory.program();
+            tokio::select! {
+                fetched = prepare::fetch(&self.tenant.runner, Digest(digest), path) => fetched?,
+                _ = grants.wait_for(Option::is_none) => {}
+            }
+        } else if let Some(port) = port {
+            tokio::select! {
+                needed = standby::until_needed(&self.tenant, grant.slots, port) => needed?,
+                _ = grants.changed() => return Ok(false),
+            }
+        }
+        Ok(grants.borrow_and_update().as_ref() == Some(grant))
     }
 
     /// Copies the process's output to the log.
     fn capture_output(&self, child: &mut Child) -> JoinSet<()> {
         let mut readers = JoinSet::new();
-        let clock = self.runner.clock();
+        let clock = self.tenant.runner.clock();
         if let Some(output) = child.stdout.take() {
-            let log = Arc::clone(&self.log);
+            let log = Arc::clone(&self.tenant.log);
             readers.spawn(async move { log.follow(output, clock).await }.boxed());
         }
         if let Some(errors) = child.stderr.take() {
-            let log = Arc::clone(&self.log);
+            let log = Arc::clone(&self.tenant.log);
             readers.spawn(async move { log.follow(errors, clock).await }.boxed());
         }
         readers
     }
 
-    /// The command that starts the node's own executable, which enters the sandbox and runs the
-    /// program.
-    fn command(&self, grant: &Grant, slots_max: u32, workspace: &Workspace) -> io::Result<Command> {
-        let Workspace {
-            directory,
-            port,
-            group,
-            ..
-        } = workspace;
-        let wasm = grant.wasm.map(|_| directory.program());
-        let mut command = Command::new("/proc/self/exe");
+    /// Chooses the program and the limits of the next process.
+    fn launch(&self, grant: &Grant, workspace: &Workspace) -> io::Result<Launch> {
+        let config = self.tenant.runner.0.settings.current();
+        let mut launch = Launch::default();
+        match grant.source.clone() {
+            ProgramSource::Approved(program) => {
+                launch.program = program.path;
+                launch.digest = Some(Digest(program.digest).to_string());
+                launch.args = program.args.iter().map(Into::into).collect();
+                if let Some(port) = &workspace.port {
+                    launch.port = Some(ports::spare(config.apps.ports, port.local_addr()?.port())?);
+                }
+            }
+            ProgramSource::Wasm(_, host) => {
+                launch.program = host;
+                launch.read = Some(workspace.directory.program());
+                launch.args = vec![workspace.directory.program().into()];
+            }
+            ProgramSource::Hosted(held, host) => {
+                let release = self.tenant.state.borrow().release;
+                let (kind, manifest) = release.ok_or(io::ErrorKind::NotFound)?;
+                let (program, action) = match kind {
+                    ContentKind::Site => (OWN_PROGRAM.into(), "serve-site"),
+                    ContentKind::Wasm => (host.map_err(io::Error::other)?, "--http"),
+                };
+                launch = Launch::hosted(program, action, &held.dir, manifest);
+            }
+        }
+        launch.slots = grant.slots.max(1);
+        launch.slots_max = config.market.slots.max(launch.slots);
+        launch.disk_bytes = grant.disk_bytes;
+        if let Some(group) = &workspace.group {
+            group.adjust(grant.slots, launch.hosted)?;
+            launch.group = Some(group.dir().to_owned());
+        }
+        Ok(launch)
+    }
+
+    fn command(&self, launch: &Launch, grant: &Grant, place: &Workspace) -> io::Result<Command> {
+        let mut command = launch.command(&place.directory.files());
         command
-            .arg("component")
-            .arg("--program")
-            .arg(&grant.program.path)
-            .args(["--digest", &HEXLOWER.encode(&grant.program.digest)])
-            .args(["--slots", &grant.slots.to_string()])
-            .args(["--slots-max", &slots_max.to_string()])
-            .args(["--disk-bytes", &grant.disk_bytes.to_string()])
-            .args(["--parent", &std::process::id().to_string()])
-            .args(
-                group
-                    .iter()
-                    .flat_map(|group| ["--group".as_ref(), group.dir().as_os_str()]),
-            )
-            .args(
-                wasm.iter()
-                    .flat_map(|file| ["--read".as_ref(), file.as_os_str()]),
-            )
-            .arg("--")
-            .args(&grant.program.args)
-            .args(&wasm)
-            .env_clear()
-            .env("OPUS_SOCKET", directory.socket())
-            .env("OPUS_APP", &self.app.app)
-            .env("OPUS_LEASE", HEXLOWER.encode(&grant.lease.to_be_bytes()))
-            .env("OPUS_SLOTS", grant.slots.to_string())
-            .current_dir(directory.files())
-            .stdin(match port {
-                Some(listener) => Stdio::from(OwnedFd::from(listener.try_clone()?)),
-                None => Stdio::null(),
-            })
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true);
+            .env("OPUS_SOCKET", place.directory.socket())
+            .env("OPUS_APP", &self.tenant.app.app)
+            .env("OPUS_NODE", &self.about.node)
+            .env("OPUS_LEASE", format!("{:016x}", grant.lease))
+            .env("OPUS_SLOTS", launch.slots.to_string())
+            .envs(launch.port.map(|port| ("PORT", port.to_string())));
+        if let Some(listener) = &place.port {
+            // The node may have polled it, and a program may expect it to block.
+            listener.set_nonblocking(false)?;
+            command.stdin(OwnedFd::from(listener.try_clone()?));
+        }
         Ok(command)
     }
 
@@ -334,25 +345,31 @@ impl Lifecycle {
     async fn watch(
         &self,
         child: &mut Child,
-        (grant, slots_max): (&Grant, u32),
+        (grant, launch): (&Grant, &Launch),
         grants: &mut watch::Receiver<Option<Grant>>,
         workspace: &Workspace,
         server: &Server,
     ) -> Result<(), Failed> {
         let pid = process::pid(child);
+        let Tenant { runner, app, .. } = &*self.tenant;
         let mut current = grant.clone();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.runner
+        runner
             .components()
-            .begin(self.app.overlay, grant.wasm.is_some());
-        let exceeded = usage::exceeded(
-            pid,
-            workspace.directory.files(),
-            grants.clone(),
-            self.runner.clock(),
-        );
-        let mut exceeded = std::pin::pin!(exceeded);
+            .begin(app.overlay, grant.wasm().is_some());
+        if launch.hosted {
+            runner.components().reported(app.overlay, Duration::ZERO);
+        }
+        let granted = grants.clone();
+        let limits = || {
+            granted
+                .borrow()
+                .as_ref()
+                .map(|it| (it.slots, it.disk_bytes))
+        };
+        let files = workspace.directory.files();
+        let mut exceeded = pin!(usage::exceeded(pid, files, limits, runner.clock()));
         loop {
             tokio::select! {
                 excess = &mut exceeded => return Err(Failed::Excess(excess)),
@@ -363,15 +380,54 @@ impl Lifecycle {
                         return Ok(());
                     };
                     // A running process can neither raise its hard limits nor change its port.
-                    if changed.is_err() || now.slots > slots_max || workspace.must_move(&now) {
+                    let has_grown = now.slots > launch.slots_max;
+                    if changed.is_err() || has_grown || workspace.must_move(&now) {
                         return Ok(());
                     }
-                    workspace.group.iter().try_for_each(|group| group.adjust(now.slots))?;
+                    workspace.group.iter().try_for_each(|it| it.adjust(now.slots, launch.hosted))?;
                     current = now;
                 }
-                _ = ticks.tick() => self.check(pid, &current, slots_max, server)?,
+                _ = ticks.tick() => {
+                    if let (Some((pid, port)), Some(fd)) = (pid.zip(launch.port), &workspace.port) {
+                        self.find_listener(pid, port, fd, &current).await?;
+                    }
+                    self.check(pid, &current, launch.slots_max, server)?;
+                }
             }
         }
+    }
+
+    /// Makes the program a replica while it listens on `port`.
+    ///
+    /// Errors: it listens elsewhere too. Landlock misses a `listen` without `bind`.
+    async fn find_listener(
+        &self,
+        pid: i32,
+        port: u16,
+        passed: &TcpListener,
+        grant: &Grant,
+    ) -> Result<(), Failed> {
+        let passed = passed.local_addr()?;
+        let mut own = ports::of_process(pid).await;
+        own.retain(|at| *at != passed);
+        if let Some(at) = own.iter().find(|at| at.port() != port) {
+            return Err(Failed::Other(format!(
+                "it listens at {at}, but $PORT is {port}"
+            )));
+        }
+        let mut address = own.into_iter().min();
+        if let Some(at) = address
+            .as_mut()
+            .filter(|at| grant.loopback && !at.ip().is_loopback())
+        {
+            if grant.is_private {
+                let why = "a private service must bind 127.0.0.1, or clients need no permit";
+                return Err(Failed::Other(why.to_owned()));
+            }
+            at.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        self.tenant.set_address(address);
+        Ok(())
     }
 
     /// Applies the current limits. Errors: the process has too many threads, or is unhealthy.
@@ -382,11 +438,12 @@ impl Lifecycle {
         slots_max: u32,
         server: &Server,
     ) -> Result<(), Failed> {
+        let Tenant { runner, app, .. } = &*self.tenant;
         let slots = grant.slots;
         // Repeat this each time, since a starting process overwrites its limits. It fails
         // harmlessly if the process has exited.
         let adjust = |pid| confine::adjust(pid, slots, slots_max, grant.disk_bytes);
-        if let Some(Err(error)) = pid.map(adjust) {
+        if let Some(Err(error)) = pid.filter(|_| grant.held().is_none()).map(adjust) {
             tracing::debug!(%error, "failed to set the limits of a component");
         }
         let threads = pid.and_then(confine::threads).unwrap_or(0);
@@ -396,12 +453,9 @@ impl Lifecycle {
             )));
         }
         let programs = server.connections().into_iter().map(|(conn, _)| conn.id);
-        let attached = self.service.is_attached(&programs.collect::<Vec<_>>());
-        match self
-            .runner
-            .components()
-            .check_health(self.app.overlay, attached)
-        {
+        let attached = self.service.is_attached(&programs.collect::<Vec<_>>())
+            || self.tenant.state.borrow().address.is_some();
+        match runner.components().check_health(app.overlay, attached) {
             Some(why) => Err(Failed::Other(why.to_owned())),
             None => Ok(()),
         }
@@ -414,46 +468,13 @@ impl Lifecycle {
         let fits = move || directory::fits(&files, bytes, ENTRIES_MAX * slots);
         tokio::task::spawn_blocking(fits).await.unwrap_or(true)
     }
-
-    /// Reports a message as an event and in the component's log.
-    fn report(&self, what: &str) {
-        self.runner
-            .report_event(format!("{}: {what}", self.app.app));
-        self.log.push(self.runner.now(), &format!("opus: {what}"));
-    }
-}
-
-/// Accepts connections only from the component's process, regardless of the user.
-#[expect(clippy::infinite_loop, reason = "until its task is dropped")]
-async fn accept(listener: UnixListener, server: Server, pid: Option<i32>, app: String) {
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let cred = stream.peer_cred().ok();
-        if cred.and_then(|cred| cred.pid()) != pid {
-            continue;
-        }
-        let peer = Peer {
-            uid: cred.map(|cred| cred.uid()),
-            pid,
-            ..Peer::component(app.clone())
-        };
-        let server = server.clone();
-        opus_transport::task::spawn(async move { server.serve(stream, peer).await });
-    }
 }
 
 /// Describes an exit status.
 fn ended(status: std::process::ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt as _;
-    let mut why = "it ended".to_owned();
-    let written = match (status.code(), status.signal()) {
-        (Some(code), _) => write!(why, " with exit code {code}"),
-        (None, Some(signal)) => write!(why, " by signal {signal}"),
-        (None, None) => Ok(()),
-    };
-    written.expect("writing to a String cannot fail");
-    why
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("it ended with exit code {code}"),
+        (None, signal) => format!("it ended by signal {}", signal.unwrap_or(0)),
+    }
 }

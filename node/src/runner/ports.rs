@@ -1,10 +1,15 @@
 //! The listener of a service. The node opens it and passes it on, so that a component needs no
-//! right to open ports.
+//! right to open ports. A native program may instead listen on one port of its own, `$PORT`.
 
 use std::{
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener},
+    fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
 };
+
+use opus_runtime::tunnel::Listeners;
+
+/// Maximum clients that wait for a process. Overflow: their kernels retry.
+const BACKLOG: i32 = 4_096;
 
 /// Listens on the first free port of a range, on loopback or on all interfaces. A range that starts
 /// at 0 means any free port.
@@ -18,7 +23,10 @@ pub(super) fn open((first, last): (u16, u16), loopback: bool) -> io::Result<TcpL
     for port in first..=last.max(first) {
         for &ip in &ips {
             match TcpListener::bind((ip, port)) {
-                Ok(listener) => return Ok(listener),
+                Ok(listener) => {
+                    rustix::net::listen(&listener, BACKLOG)?;
+                    return Ok(listener);
+                }
                 Err(error) => failed = error,
             }
         }
@@ -26,24 +34,34 @@ pub(super) fn open((first, last): (u16, u16), loopback: bool) -> io::Result<TcpL
     Err(failed)
 }
 
+/// Chooses `$PORT` for the service with the `passed` port. Those count up from the start of the
+/// range, so this one counts down from its end. If it is taken, any free port serves.
+pub(super) fn spare((first, last): (u16, u16), passed: u16) -> io::Result<u16> {
+    let port = last.saturating_sub(passed.saturating_sub(first));
+    let port = if first > 0 && port > passed { port } else { 0 };
+    let listener = open((port, port), false).or_else(|_| open((0, 0), false))?;
+    Ok(listener.local_addr()?.port())
+}
+
+/// The TCP addresses at which the process `pid` listens.
+pub(super) async fn of_process(pid: i32) -> Vec<SocketAddr> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
+    let links = files.flatten().flatten().map(|it| fs::read_link(it.path()));
+    let links: Vec<_> = links.flatten().collect();
+    let all = Listeners::read(false).await;
+    let all = all.iter().flat_map(Listeners::sockets);
+    let own = all.filter(|(_, inode)| links.contains(&format!("socket:[{inode}]").into()));
+    own.map(|(address, _)| *address).collect()
+}
+
 /// Closes each incoming connection until dropped.
 pub(super) async fn reject_clients(port: Option<&TcpListener>) {
-    /// The program that runs next shares the listener, and may expect it to block.
-    struct Blocking<'a>(&'a TcpListener);
-    impl Drop for Blocking<'_> {
-        fn drop(&mut self) {
-            drop(self.0.set_nonblocking(false));
-        }
-    }
     let listen = |port: &TcpListener| {
         port.set_nonblocking(true)?;
         tokio::net::TcpListener::from_std(port.try_clone()?)
     };
-    if let Some(port) = port {
-        let _blocking = Blocking(port);
-        if let Ok(listener) = listen(port) {
-            while listener.accept().await.is_ok() {}
-        }
+    if let Some(Ok(listener)) = port.map(listen) {
+        while listener.accept().await.is_ok() {}
     }
     std::future::pending::<()>().await;
 }

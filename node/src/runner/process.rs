@@ -20,11 +20,20 @@ const REQUESTS_MAX: usize = 16;
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A command to spawn, and the channel for the result.
-type SpawnRequest = (Command, oneshot::Sender<io::Result<Child>>);
+type SpawnRequest = (Command, oneshot::Sender<io::Result<(Child, BarGuard)>>);
 
 /// Handle to the thread that spawns components.
 #[derive(Clone, Debug)]
 pub(super) struct Spawner(mpsc::Sender<SpawnRequest>);
+
+/// Keeps a process barred from the node's main socket until dropped.
+pub(super) struct BarGuard(Barred, Option<i32>);
+
+impl Drop for BarGuard {
+    fn drop(&mut self) {
+        self.1.inspect(|&pid| self.0.end(pid));
+    }
+}
 
 impl Spawner {
     /// Starts the thread. Each process is added to `barred` before it can connect to the node.
@@ -37,7 +46,8 @@ impl Spawner {
                 let _runtime = runtime.enter();
                 let child = barred.start(|| {
                     let child = command.spawn()?;
-                    Ok((pid(&child), child))
+                    let pid = pid(&child);
+                    Ok((pid, (child, BarGuard(barred.clone(), pid))))
                 });
                 // If the caller is gone, dropping the child kills it.
                 drop(reply.send(child));
@@ -47,7 +57,7 @@ impl Spawner {
     }
 
     /// Starts a process.
-    pub(super) async fn spawn(&self, command: Command) -> io::Result<Child> {
+    pub(super) async fn spawn(&self, command: Command) -> io::Result<(Child, BarGuard)> {
         let gone = || io::Error::other("the thread that spawns components has exited");
         let (reply, answer) = oneshot::channel();
         let sent = self.0.send((command, reply)).await;
@@ -102,7 +112,7 @@ mod tests {
             .args(["-c", &format!("{first}; echo on; while :; do :; done")])
             .stdout(Stdio::piped())
             .kill_on_drop(true);
-        let mut child = spawner.spawn(command).await.unwrap();
+        let (mut child, _bar) = spawner.spawn(command).await.unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
         output.read_line(&mut String::new()).await.unwrap();
         end(&mut child).await;

@@ -26,11 +26,15 @@ pub(super) struct RateLimited {
 }
 
 impl RateLimited {
-    pub(super) fn new(service: Arc<dyn Service>, clock: Clock) -> Self {
+    /// `factor` multiplies the rate and the burst.
+    pub(super) fn new(service: Arc<dyn Service>, clock: Clock, factor: u32) -> Self {
         Self {
             service,
             clock,
-            bucket: Mutex::new(Bucket::new(REQUESTS_PER_S, REQUESTS_BURST)),
+            bucket: Mutex::new(Bucket::new(
+                REQUESTS_PER_S * factor,
+                REQUESTS_BURST * factor,
+            )),
         }
     }
 
@@ -123,7 +127,7 @@ mod tests {
             version: "1".to_owned(),
             network: "main".to_owned(),
         };
-        let rate_limit = RateLimited::new(Arc::new(AcceptAll), Clock::new());
+        let rate_limit = RateLimited::new(Arc::new(AcceptAll), Clock::new(), 1);
         let server = Server::new(Arc::new(rate_limit), about);
         let dial = Box::new(Local::new(server, Peer::component("ticker")));
         let client = Client::with(dial, client::Config::new("test"))

@@ -11,3 +11,6 @@ pub const THREADS_PER_SLOT: u64 = 64;
 
 /// The usual size of a stack, bytes. Only the pages that a thread touches count as memory.
 pub const STACK_BYTES: u64 = 8 << 20;
+
+/// The compiler has the memory of this many slots. The largest component needs about 1.1 GiB.
+pub const COMPILER_SLOTS: u32 = 16;

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     path::PathBuf,
     process::Stdio,
     sync::Arc,
@@ -11,10 +10,13 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use opus_apps::Component;
-use opus_config::{Apps, Config, MarketOffer, Program, RunPolicy, Trusted};
+use opus_config::{Apps, Config, HostingScope, MarketOffer, RunPolicy, Trusted};
 use opus_core::OverlayId;
-use opus_ipc::serve::About;
-use opus_runtime::service::NodeService;
+use opus_ipc::{message::Check, serve::About};
+use opus_runtime::service::{
+    NodeService,
+    checks::{bad, good},
+};
 use tokio::{
     process::Command,
     sync::{broadcast::error::RecvError, watch},
@@ -24,14 +26,16 @@ use tokio::{
 
 use super::{
     DISK_PER_SLOT, Runner,
-    desired::{self, DesiredComponent, Grant},
-    digest, directory, group,
+    desired::{self, DesiredComponent, Grant, HostPath},
+    directory,
+    launch::OWN_PROGRAM,
     lifecycle::Lifecycle,
-    process::Spawner,
+    tenant::Tenant,
 };
 
 /// File name of the program that runs WebAssembly.
 const HOST: &str = "opus-apphost";
+const HOST_FIX: &str = "install opus-apphost next to opus-node, or set apps.host to its path";
 
 /// Interval between two checks. Specs can change without a lease event.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,16 +50,16 @@ pub(super) struct Supervisor {
     /// The part of these settings that this system can carry out.
     apps: Apps,
     /// The program that runs WebAssembly.
-    host: Option<Program>,
+    host: HostPath,
     /// Features of the sandbox that this system lacks, once they were probed.
     lacking: Option<Vec<String>>,
-    tenants: BTreeMap<OverlayId, Tenant>,
+    tenants: BTreeMap<OverlayId, TenantTask>,
     /// Applications that have slots but no approved program. Each is reported once.
     refused: BTreeSet<OverlayId>,
 }
 
 /// A component's task, and the channel of its grant.
-struct Tenant {
+struct TenantTask {
     grant: watch::Sender<Option<Grant>>,
     lifecycle: JoinHandle<()>,
 }
@@ -76,7 +80,7 @@ impl Supervisor {
             about,
             configured: None,
             apps: Apps::default(),
-            host: None,
+            host: Err(String::new()),
             lacking: None,
             tenants: BTreeMap::new(),
             refused: BTreeSet::new(),
@@ -94,14 +98,17 @@ impl Supervisor {
             return;
         };
         let (mut stop, mut settings) = (inner.stop.subscribe(), inner.settings.watch());
+        let mut hosted = inner.handle.hosting().watch();
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let config = Arc::clone(&settings.borrow_and_update());
             self.configure(&config).await;
-            let is_active = self.apps.run == RunPolicy::Approved || !self.tenants.is_empty();
+            let held = hosted.borrow_and_update().clone();
+            let is_active =
+                runs_programs(&config.apps) || !(self.tenants.is_empty() && held.is_empty());
             if is_active {
-                let Ok(desired) = inner.handle.ask(desired::read).await else {
+                let Ok(desired) = inner.handle.ask(|core| desired::read(core, held)).await else {
                     break;
                 };
                 self.reconcile(&config, desired).await;
@@ -110,6 +117,7 @@ impl Supervisor {
                 _ = checks.tick(), if is_active => {}
                 event = lease_events.recv() => if matches!(event, Err(RecvError::Closed)) { break },
                 Ok(()) = settings.changed() => {}
+                Ok(()) = hosted.changed() => {}
                 _ = stop.wait_for(|stop| *stop) => break,
             }
         }
@@ -131,60 +139,58 @@ impl Supervisor {
         if before.as_ref().is_some_and(|(_, old)| *old != offer) {
             handle.order(move |core| core.set_offer(offer));
         }
-        if before.is_some_and(|(old, _)| old == config.apps) {
+        let host = find_host(config.apps.host.clone());
+        if before.is_some_and(|(old, _)| old == config.apps) && host == self.host {
             return;
         }
-        // At once, so that no other application gets slots while the sandbox is probed.
-        let apps = config.apps.clone();
-        handle.order(move |core| core.set_program_policy(apps));
+        self.host = host;
         self.apps = config.apps.clone();
-        let missing = match self.apps.run {
-            RunPolicy::Approved => Some(self.prepare().await),
-            RunPolicy::Relay | RunPolicy::Off => None,
-        };
-        self.runner.components().set_missing(missing);
-        if self.apps != config.apps {
-            let apps = self.apps.clone();
-            handle.order(move |core| core.set_program_policy(apps));
+        if self.host.is_err() {
+            self.apps.wasm = Trusted::NoOwner;
+            self.apps.lacks_host = true;
         }
-    }
-
-    /// Prepares to run programs, and disables unusable kinds in `apps`. Returns missing features.
-    async fn prepare(&mut self) -> Vec<String> {
-        let inner = &self.runner.0;
-        inner.groups.get_or_init(group::home);
-        if inner.spawner.get().is_none() {
-            match Spawner::start(inner.barred.clone()) {
-                Ok(spawner) => drop(inner.spawner.set(spawner)),
-                Err(error) => {
-                    (self.apps.run, self.apps.wasm) = (RunPolicy::Relay, Trusted::NoOwner);
-                    return vec![format!("no component can start: {error}")];
-                }
-            }
+        if runs_programs(&self.apps)
+            && let Err(error) = self.runner.spawner()
+        {
+            self.lacking = Some(vec![error.to_string()]);
+            self.apps.approved.clear();
+            self.apps.wasm = Trusted::NoOwner;
+            self.apps.hosting = HostingScope::None;
         }
-        if self.lacking.is_none() {
+        // At once, so that no other application gets slots while the sandbox is probed.
+        let apps = self.apps.clone();
+        handle.order(move |core| core.set_program_policy(apps));
+        if runs_programs(&self.apps) && self.lacking.is_none() {
             self.lacking = Some(probe().await);
         }
-        let mut missing = self.lacking.clone().unwrap_or_default();
-        self.host = None;
-        if self.apps.wasm != Trusted::NoOwner {
-            match find_host(self.apps.host.clone()).await {
-                Ok(host) => self.host = Some(host),
-                Err(why) => {
-                    missing.push(why);
-                    self.apps.wasm = Trusted::NoOwner;
-                }
+        let check = runs_programs(&config.apps).then(|| self.check_sandbox(&config.apps));
+        self.runner.components().set_sandbox(check);
+    }
+
+    /// The check of `doctor` for the configured `apps`.
+    fn check_sandbox(&self, apps: &Apps) -> Check {
+        let needs_host = apps.wasm != Trusted::NoOwner;
+        match (&self.lacking, &self.host) {
+            (Some(lacking), _) if !lacking.is_empty() => {
+                let fix = "run a newer kernel, or run only programs that you trust as your own";
+                bad("sandbox", lacking.join("; "), fix.to_owned())
             }
+            // A node that hosts only sites is healthy, so it gets a note.
+            (_, Err(why)) if needs_host || apps.hosting != HostingScope::None => Check {
+                ok: !needs_host,
+                ..bad("sandbox", why.clone(), HOST_FIX.to_owned())
+            },
+            _ => good("sandbox"),
         }
-        missing
     }
 
     /// Updates the grant of each component, and starts new components.
     async fn reconcile(&mut self, config: &Config, desired: Vec<DesiredComponent>) {
         let mut grants = BTreeMap::new();
         let mut refused = BTreeSet::new();
+        let host = self.host.clone().map_err(|it| format!("{it}; {HOST_FIX}"));
         for app in desired {
-            if let Some(grant) = app.grant(&self.apps, self.host.as_ref()) {
+            if let Some(grant) = app.grant(&self.apps, &host) {
                 grants.insert(app.overlay, (grant, app));
             } else {
                 self.report_refused(&app);
@@ -192,13 +198,16 @@ impl Supervisor {
             }
         }
         self.refused = refused;
-        let disk_per_slot = self
-            .claim_disk(grants.values().map(|it| &it.0).collect())
-            .await;
+        // Hosted processes write no files.
+        let all = grants.values().map(|it| &it.0);
+        let writers = all.filter(|it| it.held().is_none()).collect();
+        let disk_per_slot = self.claim_disk(writers).await;
         for (grant, _) in grants.values_mut() {
-            grant.disk_bytes = disk_per_slot * u64::from(grant.slots.max(1));
+            if grant.held().is_none() {
+                grant.disk_bytes = disk_per_slot * u64::from(grant.slots.max(1));
+            }
             // The meter cannot see traffic on a component's own port.
-            grant.loopback = config.is_loopback_only() || config.limits.owner_limits_traffic();
+            grant.loopback |= config.is_loopback_only() || config.limits.owner_limits_traffic();
         }
         self.tenants
             .retain(|_, tenant| !tenant.lifecycle.is_finished());
@@ -212,22 +221,21 @@ impl Supervisor {
         }
         for (overlay, (grant, app)) in grants {
             let lifecycle = Lifecycle {
-                runner: self.runner.clone(),
-                log: self.runner.components().enter(overlay),
-                app,
+                tenant: Arc::new(Tenant::new(self.runner.clone(), app)),
                 service: self.service.clone(),
                 about: self.about.clone(),
             };
             let (grant, granted) = watch::channel(Some(grant));
             let lifecycle = opus_transport::task::spawn(lifecycle.supervise(granted));
-            self.tenants.insert(overlay, Tenant { grant, lifecycle });
+            self.tenants
+                .insert(overlay, TenantTask { grant, lifecycle });
         }
     }
 
     /// Sets disk space aside for these components. Returns the bytes of each slot.
     async fn claim_disk(&self, grants: Vec<&Grant>) -> u64 {
         let slots: u64 = grants.iter().map(|it| u64::from(it.slots.max(1))).sum();
-        let programs = grants.iter().filter_map(|grant| grant.wasm);
+        let programs = grants.iter().filter_map(|grant| grant.wasm());
         let running = programs.map(|digest| HEXLOWER.encode(&digest)).collect();
         let dir = self.runner.0.dir.clone();
         let claim = move || dir.claim_for_components(slots * DISK_PER_SLOT, running);
@@ -247,7 +255,7 @@ impl Supervisor {
 
 /// Features of the sandbox that this system lacks. A child process tries them.
 async fn probe() -> Vec<String> {
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(OWN_PROGRAM);
     command.args(["component", "--probe"]).env_clear();
     command.stdin(Stdio::null()).kill_on_drop(true);
     match command.output().await {
@@ -261,31 +269,15 @@ async fn probe() -> Vec<String> {
 }
 
 /// The program that runs WebAssembly: `named`, or the one next to this program.
-async fn find_host(named: Option<PathBuf>) -> Result<Program, String> {
-    let path = match named {
-        Some(path) => path,
-        None => std::env::current_exe()
-            .map_err(|error| format!("cannot run WebAssembly: {error}"))?
-            .with_file_name(HOST),
-    };
-    let read = {
-        let path = path.clone();
-        move || digest(&std::fs::File::open(path)?)
-    };
-    let digest = spawn_blocking(read).await;
-    let digest = digest.unwrap_or_else(|error| Err(io::Error::other(error)));
-    match digest {
-        Ok(digest) => Ok(Program {
-            path,
-            digest,
-            owners: Vec::new(),
-            args: Vec::new(),
-        }),
-        Err(error) => {
-            let path = path.display();
-            Err(format!(
-                "cannot run WebAssembly: cannot read {path}: {error}; set apps.host"
-            ))
-        }
-    }
+fn find_host(named: Option<PathBuf>) -> HostPath {
+    let own = || std::env::current_exe().unwrap_or_default();
+    let path = named.unwrap_or_else(|| own().with_file_name(HOST));
+    path.canonicalize().map_err(|error| {
+        let path = path.display();
+        format!("cannot run WebAssembly: {HOST} is missing at {path}: {error}")
+    })
+}
+
+fn runs_programs(apps: &Apps) -> bool {
+    apps.run == RunPolicy::Approved || apps.hosting != HostingScope::None
 }

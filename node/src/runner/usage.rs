@@ -7,11 +7,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use opus_swarm::Clock;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{
     MEMORY_PER_SLOT, STACK_BYTES, confine,
-    desired::Grant,
     directory::{self, ENTRIES_MAX},
 };
 
@@ -37,17 +36,16 @@ pub(super) enum Excess {
     Files,
 }
 
-/// Returns when the process `pid` or its directory `files` exceeds the current grant.
+/// Returns when the process `pid` or its directory `files` exceeds `limits`: slots and disk bytes.
 pub(super) async fn exceeded(
     pid: Option<i32>,
     files: PathBuf,
-    grants: watch::Receiver<Option<Grant>>,
+    limits: impl Fn() -> Option<(u32, u64)>,
     clock: Clock,
 ) -> Excess {
     let (mut grown, mut before) = (clock.now(), [0; 2]);
     loop {
-        let limits = grants.borrow().as_ref().map(|it| (it.slots, it.disk_bytes));
-        let Some((slots, disk_max)) = limits else {
+        let Some((slots, disk_max)) = limits() else {
             return std::future::pending().await;
         };
         let slots = u64::from(slots.max(1));

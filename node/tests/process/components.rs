@@ -20,6 +20,7 @@ use super::{
 };
 
 mod owner;
+mod servers;
 
 const PYTHON: &str = "/usr/bin/python3";
 

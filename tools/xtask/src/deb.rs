@@ -1,4 +1,4 @@
-//! Builds the Debian package of the node and `opus-live` from the files in `node/package`.
+//! Builds the Debian package of the node and its programs from the files in `node/package`.
 
 use std::{
     fs::{self, Permissions},
@@ -12,7 +12,8 @@ use anyhow::{Context, Result, bail, ensure};
 use cargo_metadata::MetadataCommand;
 
 const PACKAGE: &str = "opus-node";
-/// The second program. It is packaged if it is in the same directory as the node.
+/// Further programs, in the same directory as the node. Only the second is optional.
+const HOST: &str = "opus-apphost";
 const LIVE: &str = "opus-live";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const CONFIGURATION: &str = "etc/opus/opus.toml";
@@ -49,7 +50,7 @@ pub(crate) fn run(root: &Path, binary: Option<PathBuf>, out: &mut impl Write) ->
     } else {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args(["build", "--release", "--locked"]);
-        cargo.args(["--package", PACKAGE, "--package", LIVE]);
+        cargo.args(["--package", PACKAGE, "--package", HOST, "--package", LIVE]);
         output(cargo.current_dir(root))?;
         target.join("release").join(PACKAGE)
     };
@@ -64,11 +65,13 @@ fn build(root: &Path, binary: &Path, dir: &Path) -> Result<PathBuf> {
     let architecture = architecture(&programs).with_context(|| binary.display().to_string())?;
     let mut stage = Stage::new(dir.join("stage"))?;
     stage.install("usr/bin/opus-node", &programs, 0o755)?;
-    let live = binary.with_file_name(LIVE);
-    if live.exists() {
-        let live = read(&live)?;
-        stage.install("usr/bin/opus-live", &live, 0o755)?;
-        programs.extend(live);
+    for name in [HOST, LIVE] {
+        let path = binary.with_file_name(name);
+        if name == HOST || path.exists() {
+            let program = read(&path)?;
+            stage.install(&format!("usr/bin/{name}"), &program, 0o755)?;
+            programs.extend(program);
+        }
     }
     for (name, place) in COPIED {
         stage.install(place, &read(&source.join(name))?, 0o644)?;
@@ -226,7 +229,7 @@ mod tests {
         let root = crate::workspace::root().unwrap();
         // Its completions are its arguments.
         let binary = dir.path().join(PACKAGE);
-        for link in [&binary, &dir.path().join(LIVE)] {
+        for link in [&binary, &dir.path().join(HOST), &dir.path().join(LIVE)] {
             std::os::unix::fs::symlink("/bin/echo", link).unwrap();
         }
         let package = build(&root, &binary, dir.path()).unwrap();
@@ -244,8 +247,8 @@ mod tests {
             let line = contents.lines().find(|line| line.ends_with(place));
             line.map(|line| &line[..10])
         };
-        for program in ["./usr/bin/opus-node", "./usr/bin/opus-live"] {
-            assert_eq!(mode(program), Some("-rwxr-xr-x"), "{program}");
+        for program in [PACKAGE, HOST, LIVE].map(|name| format!("./usr/bin/{name}")) {
+            assert_eq!(mode(&program), Some("-rwxr-xr-x"), "{program}");
         }
         for (_, place) in COPIED.iter().chain(&COMPLETIONS) {
             assert_eq!(mode(place), Some("-rw-r--r--"), "{place}");

@@ -47,7 +47,9 @@ impl Health {
             now - at > UNATTACHED_MAX.max(period.saturating_mul(PERIODS_MAX))
         };
         if now - self.seen >= UNATTACHED_MAX {
-            Some("it did not attach to its application within 30 s")
+            Some(
+                "it did not attach to its application within 30 s, or listen on $PORT as a service",
+            )
         } else if self.reported.is_some_and(silent) {
             Some("it stopped reporting")
         } else {

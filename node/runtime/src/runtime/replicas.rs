@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Weak},
 };
 
@@ -24,6 +24,9 @@ pub use self::shared::{ReplicaClient, SharedReplica};
 use super::ctx::RuntimeCtx;
 
 mod shared;
+
+/// The connection of replicas that the node attaches itself. Those of programs start at 1.
+pub(crate) const NODE_CONN: u64 = 0;
 
 /// The shared ends of the replicas on this node.
 #[derive(Debug, Default)]
@@ -132,6 +135,18 @@ impl ReplicaControl<'_> {
         }
         self.wiring.replicas.set_accepted(att, accepted);
         self.wiring.announce(self.ctx);
+    }
+
+    /// Derives the addresses of a replica from that of its listener. Returns its service.
+    pub(crate) fn set_bound(&mut self, att: u32, bound: IpAddr) -> Option<OverlayId> {
+        let mut own = self.probe_addresses(att)?;
+        own.retain(|at| !at.is_external && (bound.is_ipv6() || at.ip.is_ipv4()));
+        own.retain(|at| bound.is_unspecified() || bound == at.ip);
+        let accepted = own.iter().map(|at| (at.port, at.ip)).collect();
+        if self.replicas.listening.get(&att) != Some(&accepted) {
+            self.set_accepted(att, accepted);
+        }
+        Some(self.wiring.replicas.get(att)?.overlay)
     }
 
     /// Sets the addresses of the gateways, which never count as addresses of a replica.
@@ -293,7 +308,9 @@ impl ReplicaControl<'_> {
             };
             for port in self.replicas.local_ports_of(replica.att) {
                 let is_reachable = accepted.iter().any(|(it, _)| *it == port);
-                if is_reachable && self.ctx.site().is_private(replica.overlay) {
+                let shared = self.replicas.serving.get(&replica.att);
+                let is_managed = shared.is_some_and(|it| it.conn == NODE_CONN);
+                if is_reachable && (is_managed || self.ctx.site().is_private(replica.overlay)) {
                     continue;
                 }
                 let closed = ips.iter().filter(|&&ip| !accepted.contains(&(port, ip)));

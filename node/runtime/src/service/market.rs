@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use opus_apps::{SignedApp, Spec, overlay_of};
+use opus_apps::{Component, SignedApp, Spec, overlay_of};
 use opus_core::OverlayId;
 use opus_ipc::{
     message::{
@@ -122,7 +122,13 @@ pub(super) async fn quote(ctx: &ServiceCtx, signed: &[u8]) -> Result<Quote, Faul
         return Ok(edge_quote());
     };
     if spec.retired || spec.regions.is_empty() {
-        return Ok(edge_quote());
+        let mut quote = edge_quote();
+        if !spec.retired && spec.components.iter().any(|it| *it != Component::Relay) {
+            let why = "its program leases slots as soon as it has demand; name regions and rates \
+                       in the spec for a quote";
+            quote.why = Some(why.to_owned());
+        }
+        return Ok(quote);
     }
     let app = overlay_of(&spec.name, signed.owner());
     let rate: f64 = spec.regions.iter().map(|region| region.rate).sum();

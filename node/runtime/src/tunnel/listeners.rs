@@ -59,6 +59,11 @@ impl Listeners {
         Some(Self { is_udp, sockets })
     }
 
+    /// The address and the inode of each socket.
+    pub fn sockets(&self) -> &[(SocketAddr, u64)] {
+        &self.sockets
+    }
+
     /// The addresses of the sockets with this port, which may be unspecified.
     pub fn ips(&self, port: u16) -> impl Iterator<Item = IpAddr> {
         let sockets = self.sockets.iter().filter(move |(at, _)| at.port() == port);

@@ -2,6 +2,7 @@
 //!
 //! All other system calls fail with `ENOSYS`, which programs already handle for older kernels. A
 //! component therefore cannot fork, open network sockets, or map memory that escapes its limits.
+//! A server may open plain TCP sockets, which landlock restricts.
 
 use std::collections::BTreeMap;
 
@@ -58,9 +59,8 @@ const EVENTS: &[c_long] = &[
     sys::SYS_timerfd_gettime, sys::SYS_eventfd2, sys::SYS_signalfd4, sys::SYS_epoll_create1,
     sys::SYS_epoll_ctl, sys::SYS_epoll_pwait, sys::SYS_epoll_pwait2, sys::SYS_ppoll,
     sys::SYS_pselect6, sys::SYS_connect, sys::SYS_accept, sys::SYS_accept4, sys::SYS_bind,
-    sys::SYS_listen, sys::SYS_shutdown, sys::SYS_sendto, sys::SYS_recvfrom, sys::SYS_sendmsg,
-    sys::SYS_recvmsg, sys::SYS_sendmmsg, sys::SYS_recvmmsg, sys::SYS_getsockname,
-    sys::SYS_getpeername, sys::SYS_setsockopt, sys::SYS_getsockopt,
+    sys::SYS_listen, sys::SYS_shutdown, sys::SYS_recvfrom, sys::SYS_recvmsg, sys::SYS_recvmmsg,
+    sys::SYS_getsockname, sys::SYS_getpeername, sys::SYS_setsockopt, sys::SYS_getsockopt,
 ];
 
 /// Legacy calls, which newer architectures provide only under other names.
@@ -87,15 +87,18 @@ const SIGNAL_FCNTL: [u64; 3] = [8, 10, 15];
 const SIGNAL_IOCTL: [u64; 2] = [0x8901, 0x8902];
 
 /// Installs the filter for this process. Errors: the kernel lacks seccomp.
-pub(super) fn confine() -> Result<(), Error> {
-    Ok(apply_filter(&filter(std::process::id().into())?)?)
+pub(super) fn confine(may_listen: bool) -> Result<(), Error> {
+    Ok(apply_filter(&filter(
+        std::process::id().into(),
+        may_listen,
+    )?)?)
 }
 
-fn filter(own: u64) -> Result<BpfProgram, Error> {
+fn filter(own: u64, may_listen: bool) -> Result<BpfProgram, Error> {
     let all = [FILES, PROCESS, EVENTS, OLD].concat();
     let mut rules: BTreeMap<i64, Vec<SeccompRule>> =
         all.into_iter().map(|call| (call, Vec::new())).collect();
-    rules.extend(conditional(own)?);
+    rules.extend(conditional(own, may_listen)?);
     let unknown = SeccompAction::Errno(libc::ENOSYS.unsigned_abs());
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
     let filter = SeccompFilter::new(rules, unknown, SeccompAction::Allow, arch)?;
@@ -103,7 +106,7 @@ fn filter(own: u64) -> Result<BpfProgram, Error> {
 }
 
 /// Calls that are allowed only with certain arguments. Any matching rule allows the call.
-fn conditional(own: u64) -> Result<Vec<(i64, Vec<SeccompRule>)>, Error> {
+fn conditional(own: u64, may_listen: bool) -> Result<Vec<(i64, Vec<SeccompRule>)>, Error> {
     let rule = |argument, width, operator, value: u64| -> Result<SeccompRule, Error> {
         let condition = SeccompCondition::new(argument, width, operator, value)?;
         Ok(SeccompRule::new(vec![condition])?)
@@ -130,8 +133,27 @@ fn conditional(own: u64) -> Result<Vec<(i64, Vec<SeccompRule>)>, Error> {
     let other = int(0, SeccompCmpOp::Ne, bits(libc::PR_SET_PDEATHSIG))?;
     // It may read its limits, but not set them.
     let sets_none = rule(2, Qword, SeccompCmpOp::Eq, 0)?;
+    // Landlock ignores other stream protocols, such as MPTCP, and may miss TCP Fast Open.
+    let no_fast_open = |flags| masked(flags, bits(libc::MSG_FASTOPEN), 0);
+    let mut sockets = vec![unix()?];
+    for family in [libc::AF_INET, libc::AF_INET6]
+        .into_iter()
+        .filter(|_| may_listen)
+    {
+        for protocol in [0, libc::IPPROTO_TCP] {
+            let kind = SeccompCmpOp::MaskedEq(!bits(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK));
+            sockets.push(SeccompRule::new(vec![
+                SeccompCondition::new(0, Dword, SeccompCmpOp::Eq, bits(family))?,
+                SeccompCondition::new(1, Dword, kind, bits(libc::SOCK_STREAM))?,
+                SeccompCondition::new(2, Dword, SeccompCmpOp::Eq, bits(protocol))?,
+            ])?);
+        }
+    }
     Ok(vec![
-        (sys::SYS_socket, vec![unix()?]),
+        (sys::SYS_socket, sockets),
+        (sys::SYS_sendto, vec![no_fast_open(3)?]),
+        (sys::SYS_sendmsg, vec![no_fast_open(2)?]),
+        (sys::SYS_sendmmsg, vec![no_fast_open(3)?]),
         (sys::SYS_socketpair, vec![unix()?]),
         (sys::SYS_clone, vec![masked(0, thread, thread)?]),
         (sys::SYS_mmap, vec![of_a_file, private]),

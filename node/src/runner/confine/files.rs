@@ -4,9 +4,11 @@
 use std::path::Path;
 
 use landlock::{
-    ABI, Access as _, AccessFs, AccessNet, BitFlags, Ruleset, RulesetAttr as _,
-    RulesetCreatedAttr as _, RulesetError, RulesetStatus, Scope, path_beneath_rules,
+    ABI, Access as _, AccessFs, AccessNet, BitFlags, NetPort, Ruleset, RulesetAttr as _,
+    RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
 };
+
+use crate::runner::launch::Launch;
 
 /// The newest supported landlock ABI. Version 9 also restricts access to Unix sockets.
 const ABI_KNOWN: ABI = ABI::V9;
@@ -22,8 +24,13 @@ const SHARED: [&str; 7] = [
     "/nix/store",
 ];
 
-/// Readable only.
-const READ: [&str; 5] = [
+/// Readable only. Node.js and Python fail if they find the first files and cannot open them.
+const READ: [&str; 10] = [
+    "/etc/ssl/openssl.cnf",
+    "/etc/pki/tls/openssl.cnf",
+    "/etc/crypto-policies",
+    "/etc/mime.types",
+    "/etc/httpd/conf/mime.types",
     "/etc/localtime",
     "/dev/zero",
     "/dev/random",
@@ -31,13 +38,12 @@ const READ: [&str; 5] = [
     "/sys/devices/system/cpu",
 ];
 
-/// Restricts this process to `programs`, the file `extra` and `dir`, and denies TCP. Returns
-/// `false` if the kernel enforces nothing.
-pub(super) fn confine(
-    programs: &[&Path],
-    extra: Option<&Path>,
-    dir: &Path,
-) -> Result<bool, RulesetError> {
+/// Restricts this process to `dir` and to the files and the port of `launch`. Returns the version
+/// that the kernel enforces.
+pub(super) fn confine(launch: &Launch, dir: &Path) -> Result<ABI, RulesetError> {
+    let port = launch.port.map(|it| NetPort::new(it, AccessNet::BindTcp));
+    // A server may bind `localhost`.
+    let hosts = launch.port.map(|_| "/etc/hosts");
     let read: BitFlags<AccessFs> = AccessFs::ReadFile | AccessFs::ReadDir;
     let run = read | AccessFs::Execute;
     // Writable files are not executable.
@@ -48,13 +54,15 @@ pub(super) fn confine(
         .handle_access(AccessNet::from_all(ABI_KNOWN))?
         .scope(Scope::from_all(ABI_KNOWN))?
         .create()?
-        .add_rules(path_beneath_rules(programs, run))?
-        .add_rules(path_beneath_rules(extra, read))?
+        .add_rules(path_beneath_rules([&launch.program], run))?
+        .add_rules(path_beneath_rules(&launch.read, read))?
+        .add_rules(path_beneath_rules(hosts, read))?
+        .add_rules(port.map(Ok::<_, RulesetError>))?
         .add_rules(path_beneath_rules(SHARED, run))?
         .add_rules(path_beneath_rules(READ, read))?
         .add_rules(path_beneath_rules(["/dev/null"], null))?
         .add_rules(path_beneath_rules([dir], own))?
         .add_rules(path_beneath_rules(dir.parent(), AccessFs::ResolveUnix))?
         .restrict_self()?;
-    Ok(status.ruleset != RulesetStatus::NotEnforced)
+    Ok(status.landlock.into())
 }

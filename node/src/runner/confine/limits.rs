@@ -1,6 +1,6 @@
 //! Resource limits of a component, in proportion to its slots.
 
-use std::{fs, io};
+use std::{fs, io, time::Duration};
 
 use rustix::process::{Pid, Resource, Rlimit, geteuid, getrlimit, prlimit, setrlimit};
 
@@ -10,6 +10,10 @@ use crate::runner::{
 
 /// File descriptors for each slot.
 const HANDLES_PER_SLOT: u64 = 128;
+
+/// A hosted process has the kernel limits of this many slots, for its many clients and the
+/// untouched images of its guests. The node measures the memory that it really uses.
+const HOSTED_SLOTS: u32 = 32;
 
 /// The limits that scale with the slots: private memory, file size and open files.
 fn scaled_limits(slots: u32) -> [(Resource, u64); 3] {
@@ -30,8 +34,13 @@ fn scaled_limits(slots: u32) -> [(Resource, u64); 3] {
 
 /// Sets the soft limits of this process for its slots, and the hard limits for `slots_max`.
 pub(super) fn set(launch: &Launch) -> io::Result<()> {
-    let slots_max = launch.slots_max;
-    for (resource, limit) in limits(launch.slots, slots_max, launch.disk_bytes) {
+    let slots = if launch.hosted {
+        HOSTED_SLOTS
+    } else {
+        launch.slots
+    };
+    let slots_max = launch.slots_max.max(slots);
+    for (resource, limit) in limits(slots, slots_max, launch.disk_bytes) {
         setrlimit(resource, limit)?;
     }
     for resource in [Resource::Core, Resource::Memlock, Resource::Msgqueue] {
@@ -88,6 +97,14 @@ pub(crate) fn memory_bytes(pid: i32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let swapped = number(&status, "VmSwap:").unwrap_or(0);
     Some((number(&status, "RssAnon:")? + swapped) << 10)
+}
+
+/// Processor time of the current threads of the process `pid`.
+pub(crate) fn cpu_time(pid: i32) -> Option<Duration> {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let stats = tasks.map(|task| fs::read_to_string(task.path().join("schedstat")).ok());
+    let nanoseconds: Option<u64> = stats.map(|stat| number(&stat?, "")).sum();
+    nanoseconds.map(Duration::from_nanos)
 }
 
 fn tasks_of_user() -> u64 {

@@ -107,12 +107,7 @@ fn ledger_check(ctx: &ServiceCtx) -> Option<Check> {
 
 /// Whether the sandbox is complete, on a node that may run components.
 fn sandbox_check(ctx: &ServiceCtx) -> Option<Check> {
-    let missing = ctx.process.components.as_ref()?.missing()?;
-    if missing.is_empty() {
-        return Some(good("sandbox"));
-    }
-    let fix = "run a newer kernel, or approve only programs that you trust as your own";
-    Some(bad("sandbox", missing.join("; "), fix.to_owned()))
+    ctx.process.components.as_ref()?.sandbox()
 }
 
 fn service_check(ctx: &ServiceCtx) -> Option<Check> {

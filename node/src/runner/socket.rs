@@ -1,0 +1,127 @@
+//! The private socket through which a process reaches the node, and the rights of hosted ones.
+
+use std::{sync::Arc, time::Duration};
+
+use opus_apps::{AppRef, ContentKind};
+use opus_ipc::{
+    message::{Code, ContentServing, Fault, Role},
+    serve::{About, Budget, Config, Conn, Extended, Peer, Request, Server, Service},
+};
+use opus_runtime::service::NodeService;
+use tokio::{net::UnixListener, time::sleep};
+
+use super::{
+    confine,
+    rate_limit::RateLimited,
+    tenant::{Tenant, WorkSample},
+};
+
+/// Maximum connections to the node. A well-behaved program needs only one.
+const CONNECTIONS_MAX: usize = 8;
+/// A hosted process gets this many times the connections and calls, because each outgoing request
+/// of a guest takes one.
+const HOSTED_FACTOR: u16 = 16;
+/// Maximum bytes that the node buffers for a component.
+const UNSENT_BYTES_MAX: usize = 8 << 20;
+
+/// The server for one process. `hosted`: the kind of content that it serves.
+pub(super) fn server(
+    service: NodeService,
+    about: About,
+    tenant: Arc<Tenant>,
+    hosted: Option<ContentKind>,
+) -> Server {
+    let clock = tenant.runner.clock();
+    let factor = hosted.map_or(1, |_| HOSTED_FACTOR);
+    let service: Arc<dyn Service> = match hosted {
+        Some(kind) => Arc::new(HostedRights {
+            service,
+            tenant,
+            kind,
+        }),
+        None => Arc::new(service),
+    };
+    let config = Config {
+        connections_max: CONNECTIONS_MAX * usize::from(factor),
+        ..Config::default()
+    };
+    let service = Arc::new(RateLimited::new(service, clock, factor.into()));
+    Server::with(service, about, config, Budget::new(UNSENT_BYTES_MAX))
+}
+
+/// Accepts connections only from the process of `peer`, regardless of the user.
+#[expect(clippy::infinite_loop, reason = "until its task is dropped")]
+pub(super) async fn accept(listener: UnixListener, server: Server, peer: Peer) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let cred = stream.peer_cred().ok();
+        if cred.and_then(|cred| cred.pid()) != peer.pid {
+            continue;
+        }
+        let peer = Peer {
+            uid: cred.map(|cred| cred.uid()),
+            ..peer.clone()
+        };
+        let server = server.clone();
+        opus_transport::task::spawn(async move { server.serve(stream, peer).await });
+    }
+}
+
+/// Passes on each permitted call of a hosted process, as from a component of the named application.
+struct HostedRights {
+    service: NodeService,
+    tenant: Arc<Tenant>,
+    kind: ContentKind,
+}
+
+impl Service for HostedRights {
+    fn call(&self, _: &Arc<Conn>, request: Request) {
+        request.refuse(denied());
+    }
+
+    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
+        let (own, app) = (&self.tenant.app, request.app().unwrap_or_default());
+        let is_permitted = match request.name() {
+            "content.report" | "content.want" => app == own.app,
+            "tunnel.open" => app
+                .parse()
+                .is_ok_and(|it: AppRef| it.owner == Some(own.owner)),
+            _ => false,
+        };
+        if !is_permitted {
+            return request.refuse(denied());
+        }
+        let mut conn = Conn::clone(conn);
+        conn.peer.role = Role::Component;
+        conn.peer.scope = Some(app.to_owned());
+        if let Extended::ContentReport(totals, _) = &request {
+            let components = self.tenant.runner.components();
+            components.reported(own.overlay, Duration::ZERO);
+            self.tenant.work.send_replace(Some(WorkSample {
+                at: self.tenant.runner.now(),
+                totals: totals.clone(),
+                cpu: conn.peer.pid.and_then(confine::cpu_time),
+            }));
+        }
+        // A release of another kind is for the next process.
+        if self.tenant.kind() != Some(self.kind)
+            && let Extended::ContentReport(totals, reply) = request
+        {
+            let manifest = totals.manifest;
+            return reply.ok(&ContentServing { manifest });
+        }
+        self.service.call_extended(&Arc::new(conn), request);
+    }
+
+    fn added_features(&self) -> &'static [&'static str] {
+        self.service.added_features()
+    }
+}
+
+fn denied() -> Fault {
+    let msg = "a hosted application reaches only its content, and the services of its owner";
+    Fault::new(Code::Denied, msg)
+}
