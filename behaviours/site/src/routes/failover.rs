@@ -77,6 +77,7 @@ impl Failover {
     }
 
     /// Tries `node` first, where the client at `ip` was last, unless it is silent or overloaded.
+    /// With the unspecified address, `node` is a gateway's own draw, which holds for any service.
     pub const fn prefer(&mut self, ip: IpAddr, node: NodeId) {
         self.last = Some((ip, node));
     }
@@ -169,7 +170,7 @@ impl Failover {
             all.push(Replica::new(me, None, &Serving::default()));
         }
         if let Some((ip, node)) = self.last
-            && self.source != ReplicaSource::Hosted
+            && (self.source != ReplicaSource::Hosted || ip.is_unspecified())
         {
             all.sort_by_key(|it| it.contact.id != node || !stays(ip, it));
         }
