@@ -18,7 +18,8 @@ const FLAGS: &str = "--headless --no-sandbox --remote-debugging-pipe --disable-g
                      --no-first-run --disable-background-networking --disable-component-update \
                      --disable-quic --disable-sync --disable-dev-shm-usage --user-data-dir=profile";
 
-const LOOPBACK_ONLY: &str = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
+const LOOPBACK_ONLY: &str =
+    "--host-resolver-rules=MAP site.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
 
 /// Killed when dropped. A failed test shows its last events.
 #[derive(Debug)]
@@ -89,7 +90,7 @@ impl Chromium {
     /// Loads the page at `url`.
     pub async fn load(&mut self, url: &str) {
         self.call("Page.navigate", json!({"url": url})).await;
-        self.until("location.protocol == 'http:' && document.readyState == 'complete'")
+        self.until("location.protocol.startsWith('http') && document.readyState == 'complete'")
             .await;
     }
 

@@ -13,6 +13,7 @@ mod bench;
 pub mod chaos;
 mod chromium;
 mod node;
+mod pebble;
 mod process;
 mod releases;
 mod running;

@@ -50,7 +50,7 @@ pub(crate) async fn run(
     client: Client,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
-    let mut listening = Listening::bind(args.web, &client, &args.name.name).await?;
+    let listening = Listening::bind(args.web, &client, &args.name.name).await?;
     output::line(&listening.url());
     let event = listening.wait(node::wait_for(&client, &args.name));
     let Some(event) = stop.run_until_cancelled(event).await else {

@@ -83,7 +83,6 @@ pub(crate) struct Listening {
     public: Option<String>,
     up: u64,
     permit: Option<Vec<u8>>,
-    acme: Option<tls::Acme>,
 }
 
 /// A relay's web server, ready to run.
@@ -102,8 +101,8 @@ impl Listening {
         let given = args.url.as_deref().map(|url| parse_url(url, name));
         let given = given.transpose()?;
         let permit = args.permit.as_deref().map(parse_permit).transpose()?;
-        let acme = tls::Acme::new(&args.tls)?;
-        let port = if acme.is_some() { 443 } else { 8080 };
+        let tls = args.tls.certificate()?;
+        let port = if tls.is_some() { 443 } else { 8080 };
         let address = args.listen.unwrap_or((Ipv4Addr::UNSPECIFIED, port).into());
         let failure = |error| listen_failure(address, &error);
         let listener = listener::bind(address).map_err(failure)?;
@@ -111,17 +110,16 @@ impl Listening {
         let options = Options {
             admission: Arc::new(Admission::new(args.connections_per_block, given.is_some())),
             uplink: Arc::new(UploadLimit::new(args.up)),
-            tls: acme.as_ref().map(tls::Acme::certificates),
+            tls,
         };
         Ok(Self {
             name: name.to_owned(),
             listener,
             options,
             direct: SocketAddr::new(own_ip(client, local.ip()).await, local.port()),
-            public: given.or_else(|| acme.as_ref().map(|acme| acme.url(local.port()))),
+            public: given.or_else(|| args.tls.url(local.port())),
             up: args.up,
             permit,
-            acme,
         })
     }
 
@@ -131,7 +129,7 @@ impl Listening {
     }
 
     /// Awaits `task`. Meanwhile, viewers learn that the event has not started.
-    pub(crate) async fn wait<T>(&mut self, task: impl Future<Output = T>) -> T {
+    pub(crate) async fn wait<T>(&self, task: impl Future<Output = T>) -> T {
         // The end of the wait closes connections, so a short wait leaves them in the queue.
         tokio::pin!(task);
         if let Ok(done) = timeout(Duration::from_secs(1), &mut task).await {
@@ -176,12 +174,8 @@ impl Listening {
         self.public.clone().unwrap_or_else(direct)
     }
 
-    async fn serve(&mut self, handler: Arc<impl listener::Handler>) -> Infallible {
-        let serve = listener::serve(&self.listener, handler, self.options.clone());
-        match &mut self.acme {
-            Some(acme) => tokio::join!(serve, acme.run()).0,
-            None => serve.await,
-        }
+    async fn serve(&self, handler: Arc<impl listener::Handler>) -> Infallible {
+        listener::serve(&self.listener, handler, self.options.clone()).await
     }
 }
 
@@ -199,7 +193,7 @@ impl Web {
     /// Serves viewers from `snapshots`. `stream` is the attachment to the event, whose members
     /// include the standbys. Returns only if the node rejects the relay, as for a missing permit.
     pub(crate) async fn run(
-        mut self,
+        self,
         snapshots: watch::Receiver<Arc<Snapshot>>,
         recording: Option<watch::Receiver<record::Status>>,
         stream: watch::Receiver<Option<Arc<Attachment>>>,
@@ -210,7 +204,7 @@ impl Web {
             recording,
             peers: self.directory.peers(),
             senders: known_senders,
-            certificate: self.port.acme.as_ref().map(tls::Acme::problem),
+            certificate: self.port.options.tls.clone(),
         };
         let site = RelaySite::new(self.identity, feeds, self.port.options.clone(), self.reader);
         let site = Arc::new(site);

@@ -4,9 +4,10 @@ use std::{borrow::Borrow, convert::Infallible, io, net::SocketAddr, sync::Arc, t
 
 use hyper::{Method, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use opus_tls::Certificate;
 use socket2::{Domain, Type};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite},
     net::TcpListener,
     task::JoinSet,
 };
@@ -14,7 +15,6 @@ use tokio_rustls::{LazyConfigAcceptor, rustls::server::Acceptor};
 
 use super::{admission::Admission, reply, socket::Socket, uplink::UploadLimit};
 pub(crate) use super::{reply::Response, socket::Caller};
-use crate::tls::Certificates;
 
 /// Maximum size of a request's headers, bytes.
 const HEADERS_MAX: usize = 32 * 1024;
@@ -25,10 +25,6 @@ const BACKLOG: i32 = 4_096;
 const UNSENT_MAX: u32 = 512 * 1024;
 /// Pause after a failed `accept`, which usually lacks a file descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// First byte of a TLS connection.
-const TLS_HANDSHAKE: u8 = 0x16;
-/// The protocol name of an ACME server that validates a host (RFC 8737).
-const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// A request whose body is never read.
 pub(crate) type Request = hyper::Request<hyper::body::Incoming>;
@@ -48,7 +44,7 @@ pub(crate) struct Options {
     /// The upload limit.
     pub(crate) uplink: Arc<UploadLimit>,
     /// With certificates, the port accepts both HTTPS and plain HTTP. Relays use the latter.
-    pub(crate) tls: Option<Certificates>,
+    pub(crate) tls: Option<Certificate>,
 }
 
 impl Default for Options {
@@ -122,11 +118,11 @@ async fn connect(
     mut socket: Socket,
     handler: &impl Handler,
     caller: &Caller,
-    tls: Option<Certificates>,
+    tls: Option<Certificate>,
 ) -> io::Result<()> {
     match tls {
         // The box keeps the state of TLS out of plain connections.
-        Some(tls) if socket.peek().await? == TLS_HANDSHAKE => {
+        Some(tls) if socket.peek().await? == opus_tls::HANDSHAKE => {
             Box::pin(answer_tls(socket, handler, caller, tls)).await
         }
         _ => answer(socket, handler, caller).await,
@@ -137,14 +133,13 @@ async fn answer_tls(
     socket: Socket,
     handler: &impl Handler,
     caller: &Caller,
-    tls: Certificates,
+    tls: Certificate,
 ) -> io::Result<()> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-    let protocols = start.client_hello().alpn().map(|it| it.eq([ACME_PROTOCOL]));
-    if protocols == Some(true) {
-        return start.into_stream(tls.challenge).await?.shutdown().await;
+    match tls.accept(start).await? {
+        Some(stream) => answer(stream, handler, caller).await,
+        None => Ok(()),
     }
-    answer(start.into_stream(tls.viewers).await?, handler, caller).await
 }
 
 async fn answer(

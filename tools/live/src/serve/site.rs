@@ -56,8 +56,8 @@ pub(super) struct Feeds {
     pub(super) peers: watch::Receiver<Arc<Peers>>,
     /// Peer ids of the nodes with a source or a standby.
     pub(super) senders: watch::Receiver<Vec<String>>,
-    /// With `--acme`: the reason why the relay has no certificate.
-    pub(super) certificate: Option<watch::Receiver<Option<String>>>,
+    /// With `--acme`: the relay's certificate.
+    pub(super) certificate: Option<opus_tls::Certificate>,
 }
 
 /// One relay, as its requests see it.
@@ -184,7 +184,7 @@ impl RelaySite {
         let certificate = feeds
             .certificate
             .as_ref()
-            .and_then(|it| it.borrow().clone());
+            .and_then(|it| it.problem().as_deref().map(printable));
         let unrecorded = recording.iter().flat_map(|it| &it.error);
         let unrecorded = unrecorded.map(|error| format!("recording: {error}"));
         let problems = unrecorded.chain(certificate.clone());

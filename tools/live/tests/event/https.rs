@@ -3,10 +3,10 @@
 use std::{fs, net::SocketAddr};
 
 use reqwest::{Certificate, Client};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
-    bench::{Process, eventually, has_programs, is_isolated, run, skip, until},
+    bench::{eventually, has_programs, is_isolated, run, skip, until},
     encoder::Encoder,
     http::{get, offers, variants},
     machine::Network,
@@ -17,7 +17,7 @@ const HOST: &str = "relay.test";
 #[test]
 fn relay_obtains_a_certificate_and_lists_only_https_relays() {
     run(async {
-        if !has_programs(&["pebble", "pebble-challtestsrv", "openssl"]) {
+        if !has_programs(&["pebble", "pebble-challtestsrv", "openssl", "curl"]) {
             return;
         } else if !is_isolated() {
             return skip("OPUS_REQUIRE_LIVE", "Pebble needs a network namespace");
@@ -31,7 +31,8 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         let mut proxied = studio.live(&format!("relay hall1 --up 1Gbit/s {proxied}"));
         assert_eq!(proxied.prints("").await, "https://proxy.test/live/hall1");
 
-        let (pebble, root) = start_pebble(&network).await;
+        let pebble = network.bench.pebble().await;
+        let root = Certificate::from_pem(&fs::read(network.path("root.pem")).unwrap()).unwrap();
         let line = format!(
             "relay {} --up 1Gbit/s --acme {HOST} --acme-contact team@example.org \
              --acme-directory https://127.0.0.1:14000/dir --acme-root server.pem",
@@ -74,41 +75,4 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
             url
         );
     });
-}
-
-/// Starts Pebble, and a name server for it that answers with loopback. Returns the processes and
-/// the root of the certificates that Pebble issues.
-async fn start_pebble(network: &Network) -> ([Process; 2], Certificate) {
-    let command = |program: &str, line| network.command(program.as_ref(), line);
-    let line = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 \
-                -keyout server.key -out server.pem -subj /CN=pebble \
-                -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
-    network
-        .spawn("openssl", &mut command("openssl", line))
-        .succeeds()
-        .await;
-    let config = json!({"pebble": {
-        "listenAddress": "127.0.0.1:14000",
-        "managementListenAddress": "127.0.0.1:15000",
-        "certificate": "server.pem",
-        "privateKey": "server.key",
-        "tlsPort": 443,
-    }});
-    fs::write(network.path("pebble.json"), config.to_string()).unwrap();
-    let line = "-dns01 127.0.0.1:8053 -management 127.0.0.1:8055 -defaultIPv6= -http01= -https01= \
-                -tlsalpn01=";
-    let names = network.spawn("names", &mut command("pebble-challtestsrv", line));
-    let mut pebble = command("pebble", "-config pebble.json -dnsserver 127.0.0.1:8053");
-    // By default, Pebble adds random delays and errors.
-    pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-    let pebble = network.spawn("pebble", &mut pebble);
-    let server = Certificate::from_pem(&fs::read(network.path("server.pem")).unwrap());
-    let client = Client::builder().no_proxy().tls_certs_only(server);
-    let client = client.build().unwrap();
-    let root = eventually("Pebble's root certificate", async || {
-        let response = client.get("https://127.0.0.1:15000/roots/0").send().await;
-        Certificate::from_pem(&response.ok()?.bytes().await.ok()?).ok()
-    })
-    .await;
-    ([names, pebble], root)
 }

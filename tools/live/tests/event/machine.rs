@@ -103,9 +103,7 @@ impl Network {
 
     /// `program` with the words of `line`, in the directory and with a clean environment.
     pub(crate) fn command(&self, program: &Path, line: &str) -> Command {
-        let mut command = self.bench.command_of(program, line);
-        command.env("PATH", env::var_os("PATH").unwrap_or_default());
-        command
+        self.bench.tool(program, line)
     }
 
     pub(crate) fn spawn(&self, name: &str, command: &mut Command) -> Process {

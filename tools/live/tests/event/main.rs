@@ -15,7 +15,6 @@ mod encoder;
 mod failures;
 mod ffmpeg;
 mod http;
-#[cfg(feature = "acme")]
 mod https;
 mod machine;
 mod meter;

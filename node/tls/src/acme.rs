@@ -1,0 +1,153 @@
+//! Obtains and renews a certificate with ACME (RFC 8555). The authority validates the host over the
+//! server's own port (TLS-ALPN-01, RFC 8737).
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::StreamExt;
+use rustls_acme::{
+    AcmeConfig, AcmeState, EventError, EventOk, OrderError,
+    acme::LETS_ENCRYPT_PRODUCTION_DIRECTORY, caches::DirCache,
+};
+use tokio::{sync::watch, time::timeout};
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+use crate::{
+    Certificate, CertificateState, cache::KeyCache, expiry_s, is_past, provider, read_pem,
+};
+
+/// Limits for one step, without and with a valid certificate. rustls-acme has no timeouts.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Pauses after a failed validation. Let's Encrypt allows five, and then one every 12 minutes.
+const PAUSE_MIN: Duration = Duration::from_secs(15);
+const PAUSE_MAX: Duration = Duration::from_secs(900);
+
+/// The options of a command that uses ACME.
+#[derive(Clone, Debug, clap::Args)]
+pub struct AcmeOptions {
+    /// Email address for notices about the certificate
+    #[arg(long = "acme-contact", value_name = "EMAIL")]
+    pub contact: Option<String>,
+    /// Directory for the account and the certificate [default: acme in the data directory]
+    #[arg(long = "acme-cache", value_name = "DIR")]
+    pub cache: Option<PathBuf>,
+    /// Directory URL of another ACME server
+    #[arg(long = "acme-directory", value_name = "URL")]
+    pub directory: Option<String>,
+    /// PEM file with the root certificate of that server's own HTTPS
+    #[arg(long = "acme-root", value_name = "FILE", requires = "directory")]
+    pub root: Option<PathBuf>,
+}
+
+impl Certificate {
+    /// Starts to obtain a certificate. `cache` is the default of that option.
+    ///
+    /// Errors: the cache is unusable, or (`InvalidInput`) the root certificate is.
+    pub fn from_acme(host: &str, options: AcmeOptions, cache: PathBuf) -> io::Result<Self> {
+        let dir = options.cache.unwrap_or(cache);
+        let cache = KeyCache::create(dir.clone())
+            .map_err(|it| io::Error::other(format!("cannot create {}: {it}", dir.display())))?;
+        let client = options.root.as_deref().map(trusting).transpose()?;
+        let (sender, state) = watch::channel(CertificateState::default());
+        let name = host.to_owned();
+        tokio::spawn(async move {
+            let mut pause = Duration::ZERO;
+            while timeout(pause, sender.closed()).await.is_err() {
+                let directory = options.directory.as_deref();
+                let mut config = AcmeConfig::new_with_provider([&name], provider())
+                    .directory(directory.unwrap_or(LETS_ENCRYPT_PRODUCTION_DIRECTORY))
+                    .contact(options.contact.iter().map(|it| format!("mailto:{it}")))
+                    .cache_compose(cache.clone(), DirCache::new(dir.clone()));
+                if let Some(client) = &client {
+                    config = config.client_tls_config(Arc::clone(client));
+                }
+                let failure = tokio::select! {
+                    failure = renew(config.state(), &cache, &sender, &mut pause) => failure,
+                    () = sender.closed() => break,
+                };
+                if let Some(error) = failure {
+                    let error = error.replace(char::is_control, " ");
+                    tracing::warn!(host = name, error, ?pause, "failed to obtain a certificate");
+                    sender.send_modify(|it| it.failure = Some(error.chars().take(500).collect()));
+                }
+            }
+        });
+        let host = host.into();
+        Ok(Self { host, state })
+    }
+}
+
+/// Runs `acme` until it fails or is silent. Returns the cause, and sets the `pause` that follows.
+async fn renew(
+    mut acme: AcmeState<io::Error>,
+    cache: &KeyCache,
+    state: &watch::Sender<CertificateState>,
+    pause: &mut Duration,
+) -> Option<String> {
+    let challenge = acme.challenge_rustls_config_with_provider(provider());
+    state.send_modify(|it| it.challenge = Some(challenge));
+    loop {
+        let is_urgent = is_past(state.borrow().expires_s);
+        let limit = if is_urgent {
+            ORDER_TIMEOUT
+        } else {
+            RENEWAL_TIMEOUT
+        };
+        let Ok(Some(event)) = timeout(limit, acme.next()).await else {
+            let has_expired = is_past(state.borrow().expires_s);
+            return has_expired.then(|| "the ACME server does not answer".to_owned());
+        };
+        match event {
+            Ok(EventOk::DeployedNewCert) => {
+                *pause = Duration::ZERO;
+                state.send_modify(|it| it.failure = None);
+            }
+            // A new certificate reaches the cache, and shows its dates, only in the next step.
+            Ok(EventOk::DeployedCachedCert | EventOk::CertCacheStore)
+            | Err(EventError::CertCacheStore(_)) => state.send_modify(|it| {
+                let pem = cache.latest.borrow();
+                it.expires_s = pem.as_deref().and_then(expiry_s).unwrap_or_default();
+                it.visitors = Some(acme.default_rustls_config_with_provider(provider()));
+                if let Err(error) = &event {
+                    tracing::warn!(%error, "failed to store a certificate");
+                }
+            }),
+            Ok(EventOk::AccountCacheStore) => {}
+            Err(EventError::Order(OrderError::Acme(error))) => {
+                *pause = (*pause * 2).clamp(Duration::from_secs(1), PAUSE_MAX);
+                return Some(format!("a request to the ACME server failed: {error}"));
+            }
+            Err(error @ (EventError::Order(_) | EventError::NewCertParse(_))) => {
+                *pause = (*pause * 4).clamp(PAUSE_MIN, PAUSE_MAX);
+                return Some(format!("port 443 of the host must lead here: {error}"));
+            }
+            Err(error) => tracing::warn!(%error, "failed to use the cache of certificates"),
+        }
+    }
+}
+
+fn trusting(root: &Path) -> io::Result<Arc<ClientConfig>> {
+    let invalid = |cause: String| {
+        let message = format!("--acme-root {}: {cause}", root.display());
+        io::Error::new(io::ErrorKind::InvalidInput, message)
+    };
+    let pem = read_pem(root).map_err(|it| invalid(it.to_string()))?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+    if roots.is_empty() {
+        return Err(invalid("it contains no certificate".to_owned()));
+    }
+    let builder = ClientConfig::builder_with_provider(provider());
+    let builder = builder.with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| invalid(error.to_string()))?;
+    let config = builder.with_root_certificates(roots).with_no_client_auth();
+    Ok(Arc::new(config))
+}

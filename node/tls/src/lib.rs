@@ -1,0 +1,167 @@
+//! Certificates for HTTPS servers, from files or from an ACME authority. They renew while in use.
+
+mod acme;
+mod cache;
+
+use std::{
+    error::Error,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    sync::watch,
+    time::timeout,
+};
+use tokio_rustls::{
+    StartHandshake,
+    rustls::{
+        ServerConfig,
+        client::verify_server_name,
+        crypto::{CryptoProvider, aws_lc_rs},
+        pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    },
+    server::TlsStream,
+};
+
+pub use self::acme::AcmeOptions;
+
+/// First byte of a TLS connection.
+pub const HANDSHAKE: u8 = 0x16;
+/// Interval at which the files of a certificate are read again.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum size of a PEM file. The bundle of all public roots has about 220 KB.
+const PEM_BYTES_MAX: u64 = 1 << 20;
+
+/// The certificate of one host. A task renews it until the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    host: Arc<str>,
+    state: watch::Receiver<CertificateState>,
+}
+
+#[derive(Debug, Default)]
+struct CertificateState {
+    visitors: Option<Arc<ServerConfig>>,
+    /// For the ACME authority's validation.
+    challenge: Option<Arc<ServerConfig>>,
+    /// Unix time.
+    expires_s: u64,
+    failure: Option<String>,
+}
+
+impl Certificate {
+    /// Reads a chain and its key. Errors: they are unreadable, expired, or do not match `host`.
+    pub fn from_files(host: &str, chain: PathBuf, key: PathBuf) -> Result<Self, String> {
+        let name = host.to_owned();
+        let read = move |old: Option<Arc<ServerConfig>>| {
+            read_files(&name, &chain, &key, old.as_deref())
+                .map_err(|error| format!("cannot use the certificate {}: {error}", chain.display()))
+        };
+        let (sender, state) = watch::channel(read(None)?);
+        tokio::spawn(async move {
+            while timeout(REREAD_INTERVAL, sender.closed()).await.is_err() {
+                let old = sender.borrow().visitors.clone();
+                match read(old) {
+                    Ok(new) => sender.send_modify(|it| *it = new),
+                    Err(error) => sender.send_modify(|it| it.failure = Some(error)),
+                }
+            }
+        });
+        let host = host.into();
+        Ok(Self { host, state })
+    }
+
+    /// Why there is no valid certificate now.
+    pub fn problem(&self) -> Option<String> {
+        let cause = self.failure().map(|it| format!(": {it}"));
+        let (host, cause) = (&self.host, cause.unwrap_or_default());
+        match self.state.borrow().expires_s {
+            0 => Some(format!("no certificate for {host} yet{cause}")),
+            end if is_past(end) => Some(format!("the certificate for {host} has expired{cause}")),
+            _ => None,
+        }
+    }
+
+    /// Why the last attempt to obtain or renew it failed. The previous one may still be valid.
+    pub fn failure(&self) -> Option<String> {
+        let state = self.state.borrow();
+        let expired = state.expires_s > 0 && is_past(state.expires_s);
+        let overdue = expired.then(|| "the renewal is overdue".to_owned());
+        state.failure.clone().or(overdue)
+    }
+
+    /// Completes a handshake. Returns `None` after answering an ACME authority's validation.
+    pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        start: StartHandshake<T>,
+    ) -> io::Result<Option<TlsStream<T>>> {
+        let missing = io::ErrorKind::NotFound;
+        if rustls_acme::is_tls_alpn_challenge(&start.client_hello()) {
+            let config = self.state.borrow().challenge.clone().ok_or(missing)?;
+            start.into_stream(config).await?.shutdown().await?;
+            return Ok(None);
+        }
+        let config = self.state.borrow().visitors.clone().ok_or(missing)?;
+        start.into_stream(config).await.map(Some)
+    }
+}
+
+fn read_files(
+    host: &str,
+    chain: &Path,
+    key: &Path,
+    old: Option<&ServerConfig>,
+) -> Result<CertificateState, Box<dyn Error>> {
+    let pem = read_pem(chain)?;
+    let expires_s = expiry_s(&pem).ok_or("it contains no certificate in PEM format")?;
+    if is_past(expires_s) {
+        return Err("it has expired".into());
+    }
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
+    verify_server_name(&(&chain[0]).try_into()?, &host.try_into()?)
+        .map_err(|_| format!("its subjectAltName does not cover {host}"))?;
+    let bad_key = |error: &dyn Error| format!("its key {}: {error}", key.display());
+    let key = read_pem(key).map_err(|it| bad_key(&it))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|it| bad_key(&it))?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .map_err(|it| bad_key(&it))?;
+    if let Some(old) = old {
+        config.session_storage = Arc::clone(&old.session_storage);
+    }
+    Ok(CertificateState {
+        visitors: Some(Arc::new(config)),
+        expires_s,
+        ..CertificateState::default()
+    })
+}
+
+fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    let file = fs::metadata(path)?;
+    if !file.is_file() || file.len() > PEM_BYTES_MAX {
+        return Err(io::Error::other("it is not a regular file of up to 1 MiB"));
+    }
+    fs::read(path)
+}
+
+/// The end of the first certificate in `pem`, in Unix time.
+fn expiry_s(pem: &[u8]) -> Option<u64> {
+    let leaf = CertificateDer::from_pem_slice(pem).ok()?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).ok()?;
+    leaf.validity().not_after.timestamp().try_into().ok()
+}
+
+fn is_past(unix_s: u64) -> bool {
+    unix_s < UnixTime::now().as_secs()
+}
+
+/// A workspace build enables several providers, and then rustls has no default.
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
