@@ -1,18 +1,26 @@
 //! Gateways: local ports that forward to a service, for clients that use neither DNS nor
 //! `route.resolve`.
 //!
-//! Each connection goes through a [`tunnel`] to the first TCP port of a replica.
-//! There are no retries after a replica has accepted: if it fails, the client is reset.
+//! At a port of one service, each connection goes through a [`tunnel`] to the first TCP port of a
+//! replica. There are no retries after a replica has accepted: if it fails, the client is reset.
+//! The submodules serve the ports that services share by host name (docs/gateways.md).
+
+mod connection;
+mod host;
+mod site;
+mod upstream;
+mod visitor;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use opus_apps::AppRef;
-use opus_config::Gate;
 use opus_runtime::{
     Subscription,
     tunnel::{self, Target, Tunnels, Unreached},
 };
 use opus_site::Refusal;
+use opus_swarm::meter::{Transport, Zone};
 use opus_transport::traffic::{Admission, Counted, Payload, SendReason, metered_socket};
 use socket2::SockRef;
 use tokio::{
@@ -20,21 +28,23 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub(crate) use self::host::{VirtualHost, VirtualHosts};
+
 /// How long a client waits for the spec.
 const SPEC_WAIT: Duration = Duration::from_secs(5);
 /// Delay before the port is opened again, and between two checks for a spec.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Listens for clients. Errors: the address cannot be bound.
-pub(crate) fn bind(gate: &Gate) -> io::Result<TcpListener> {
-    let listener = tunnel::listen(gate.listen)?;
-    tracing::info!("clients of {} at {}", gate.app, listener.local_addr()?);
-    Ok(listener)
+/// Where the clients of a port go.
+#[derive(Clone)]
+pub(crate) enum Entrance {
+    Service(AppRef),
+    Shared(VirtualHosts),
 }
 
 /// Forwards clients until dropped. Outside loopback, the port is closed while the month has no
 /// budget for clients.
-pub(crate) async fn run(listener: TcpListener, app: AppRef, tunnels: Tunnels) {
+pub(crate) async fn run(listener: TcpListener, entrance: Entrance, tunnels: Tunnels) {
     let mut admission = tunnels.handle().traffic().admission();
     let Ok(address) = listener.local_addr() else {
         return;
@@ -59,7 +69,7 @@ pub(crate) async fn run(listener: TcpListener, app: AppRef, tunnels: Tunnels) {
             if let Some(bytes) = buffer {
                 drop(SockRef::from(&listener).set_recv_buffer_size(bytes));
             }
-            accept(&listener, &app, &tunnels).await;
+            accept(&listener, &entrance, &tunnels).await;
         };
         tokio::select! {
             () = serve => sleep(RETRY_DELAY).await,
@@ -78,13 +88,26 @@ fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Opt
 }
 
 /// Accepts clients. At a limit, one waits here and the others in the listener's backlog.
-async fn accept(listener: &TcpListener, app: &AppRef, tunnels: &Tunnels) {
+async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) {
     while let Ok((client, address)) = tunnels.accept(listener).await {
         let permit = tunnels.admit().await;
-        let (app, tunnels) = (app.clone(), tunnels.clone());
+        let (entrance, tunnels) = (entrance.clone(), tunnels.clone());
         opus_transport::task::spawn(async move {
-            if let Err(error) = serve(client, address, &app, &tunnels).await {
-                tracing::debug!(%app, %error, "failed to serve a gateway client");
+            let served = match &entrance {
+                Entrance::Service(app) => serve(client, address, app, &tunnels).boxed(),
+                Entrance::Shared(hosts) => {
+                    connection::serve(client, address, hosts.clone(), &tunnels).boxed()
+                }
+            };
+            let traffic = tunnels.handle().traffic();
+            let is_remote = traffic.route_to(address.ip(), Transport::Tcp).zone != Zone::Loopback;
+            let mut admission = traffic.admission();
+            tokio::select! {
+                result = served => if let Err(error) = result {
+                    tracing::debug!(%error, "failed to serve a gateway client");
+                },
+                // `limits.month` is used up.
+                true = admission.wait_for(|it| !it.is_open).map(|it| it.is_ok()), if is_remote => {}
             }
             drop(permit);
         });
@@ -99,24 +122,16 @@ async fn serve(
 ) -> io::Result<()> {
     let traffic = tunnels.handle().traffic();
     let (client, is_remote) = metered_socket(client, traffic)?;
-    let passed = async {
-        let service = follow(app, tunnels).await?;
-        let target = Target::first_of(service.overlay);
-        let replica = tunnels.connect(&service, target, Some(address)).await;
-        if let Err(why @ Unreached::Denied) = &replica {
-            tunnels.warn_of_name(|| format!("the gateway for {app} is refused: {why}"));
-        }
-        let replica = replica.map_err(io::Error::other)?;
-        let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
-        let client = Counted::new(client, traffic, payload);
-        tunnels.carry_client(client, replica).await
-    };
-    let mut admission = traffic.admission();
-    let is_closed = async { admission.wait_for(|it| !it.is_open).await.is_ok() };
-    tokio::select! {
-        passed = passed => passed,
-        true = is_closed, if is_remote => Err(io::Error::other("limits.month is used up")),
+    let service = follow(app, tunnels).await?;
+    let target = Target::first_of(service.overlay);
+    let replica = tunnels.connect(&service, target, Some(address)).await;
+    if let Err(why @ Unreached::Denied) = &replica {
+        tunnels.warn_of_name(|| format!("the gateway for {app} is refused: {why}"));
     }
+    let replica = replica.map_err(io::Error::other)?;
+    let payload = is_remote.then(|| Payload::own(service.overlay, SendReason::Gateway, None));
+    let client = Counted::new(client, traffic, payload);
+    tunnels.carry_client(client, replica).await
 }
 
 /// Subscribes to the service, waiting for its spec to reach this node if necessary.

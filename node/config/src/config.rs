@@ -13,6 +13,7 @@ mod document;
 mod error;
 pub mod filter;
 mod frontends;
+mod gate;
 mod key;
 pub mod keys;
 mod kind;
@@ -38,7 +39,8 @@ pub use opus_core::units;
 pub use self::{
     directories::{BaseDirectories, JOINED_FILE, SYSTEM_CONFIG_DIR, socket_in},
     error::ConfigError,
-    frontends::{DnsConfig, Frontends, Gate, Metrics},
+    frontends::{DnsConfig, Frontends, Metrics},
+    gate::{Gate, GateScheme, GateUrl},
     layers::{Layers, MergedConfig, Sources},
     net::{Kademlia, NatConfig, NetConfig, PrivateAddresses},
     origin::Origin,

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     config::{
-        Config, ConfigError, Gate, MergedConfig, Sources,
+        Config, ConfigError, Gate, GateScheme, MergedConfig, Sources,
         keys::{self, KEYS, Key},
         owner::{self, Change},
     },
@@ -245,22 +245,25 @@ fn names(select: impl Fn(&Key) -> bool) -> Vec<String> {
 
 /// Checks that the new gateways can listen, once the removed ones have closed.
 fn probe_gateways(old: &Config, new: &Config, merged: &MergedConfig) -> Result<(), ConfigError> {
+    let (old, new) = (&old.frontends.gateway, &new.frontends.gateway);
+    let redirects = old.iter().any(|it| it.url.scheme == GateScheme::Https);
     let mut probes = Vec::new();
-    for gate in new
-        .frontends
-        .gateway
-        .iter()
-        .filter(|it| !old.frontends.gateway.contains(it))
-    {
-        let conflicts = |other: &Gate| other != gate && overlap(other.listen, gate.listen);
-        let is_vacated = old.frontends.gateway.iter().any(conflicts)
-            && !new.frontends.gateway.iter().any(conflicts);
+    for (index, gate) in new.iter().enumerate().filter(|(_, it)| !old.contains(it)) {
+        let listen = gate.url.listen;
+        let is_shared = |it: &Gate| it.url.scheme != GateScheme::Tcp && it.url.listen == listen;
+        if is_shared(gate) && old.iter().chain(&new[..index]).any(is_shared) {
+            continue;
+        }
+        let conflicts = |other: &Gate| other != gate && overlap(other.url.listen, listen);
+        let stays = |other: &Gate| conflicts(other) && !(is_shared(gate) && is_shared(other));
+        let is_held = old.iter().any(conflicts) || redirects && listen.port() == 80;
+        let is_vacated = is_held && !new.iter().any(stays);
         // The node still holds the port, but the machine may lack the address.
-        let port = if is_vacated { 0 } else { gate.listen.port() };
-        let mut address = gate.listen;
+        let port = if is_vacated { 0 } else { listen.port() };
+        let mut address = listen;
         address.set_port(port);
         probes.push(TcpListener::bind(address).map_err(|error| {
-            let problem = format!("cannot listen on {}: {error}", gate.listen);
+            let problem = format!("cannot listen on {listen}: {error}");
             merged.invalid(&keys::GATEWAY, problem)
         })?);
     }

@@ -44,6 +44,7 @@ mod doctor;
 mod faults;
 mod flow_ends;
 mod frames;
+mod gateways;
 mod keys;
 mod leases;
 mod logs;
@@ -234,7 +235,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::NodeConfig(_, reply) => reply.end(config::show(ctx, conn.peer.role).await),
         Request::NodeConfigCheck(_, reply) => reply.end(config::check(ctx).await),
         Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
-        Request::NodeLimitSet(params, reply) => reply.end(config::set_limits(ctx, params).await),
+        Request::NodeLimitSet(params, reply) => reply.end(gateways::set(ctx, params).await),
         Request::AppDeploy(params, reply) => {
             reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
         }

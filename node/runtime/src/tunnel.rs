@@ -42,6 +42,7 @@ mod reply_socket;
 mod serve;
 mod sessions;
 mod socket;
+mod stream;
 mod substream;
 mod verify;
 
@@ -58,6 +59,7 @@ pub use opus_site::routes::{Target, Unreached};
 use opus_site::{Refusal, routes::Replica};
 pub use opus_tunnel::Via;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::watch,
     time::{Instant, sleep},
@@ -77,6 +79,7 @@ pub use self::{
     reply_socket::{Asker, ReplySocket},
     serve::serve,
     socket::{accept, listen, prepare},
+    stream::EndStream,
     verify::verify,
 };
 use crate::{
@@ -105,6 +108,16 @@ struct TunnelState {
     history: Mutex<connect::AttemptHistory>,
     remote_limit: LimitWarning,
     bad_name: LimitWarning,
+    gateways: watch::Sender<Vec<GateState>>,
+}
+
+/// The state of a gateway entry.
+#[derive(Clone, Debug)]
+pub struct GateState {
+    pub gate: opus_config::Gate,
+    /// Whether it has its port, its host name and its files.
+    pub is_open: bool,
+    pub check: opus_ipc::message::Check,
 }
 
 /// The client of a connection, as far as its replica's node knows it.
@@ -119,10 +132,19 @@ pub struct ClientOrigin {
 /// A connection to a replica. Dropping it sends a reset.
 pub struct Reached {
     /// The replica's node.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// The current path. The sender is dropped when the path can change no more.
     pub path: watch::Receiver<Via>,
     end: Box<dyn End>,
+}
+
+impl Reached {
+    pub fn into_stream(self) -> EndStream {
+        EndStream {
+            end: self.end,
+            on_traffic: Box::new(drop),
+        }
+    }
 }
 
 impl std::fmt::Debug for Reached {
@@ -194,11 +216,41 @@ impl Tunnels {
         target: Target,
         client: Option<SocketAddr>,
     ) -> Result<Reached, Unreached> {
-        let reach = |replica| async move { self.reach(&replica, target, client).await };
+        service.count(1);
+        self.connect_to(service, target, client, |_| false).await
+    }
+
+    /// Like [`Self::connect`], but counts no demand, and `skips` some nodes.
+    pub async fn connect_to(
+        &self,
+        service: &Subscription,
+        target: Target,
+        client: Option<SocketAddr>,
+        skips: impl Fn(NodeId) -> bool + Copy,
+    ) -> Result<Reached, Unreached> {
+        let reach = |replica: Replica| async move {
+            if skips(replica.contact.id) {
+                return Err(Unreached::Unavailable);
+            }
+            self.reach(&replica, target, client).await
+        };
         let history = &self.shared.history;
         let (_, reached) =
             connect::connect(&self.handle, service, target, client, history, reach).await?;
         Ok(reached)
+    }
+
+    /// Like [`Self::carry_client`], after the gateway has read the beginning of both streams.
+    pub async fn carry_streams<T>(&self, near: T, far: T) -> io::Result<()>
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin,
+    {
+        proxy(&mut end::Plain(near), &mut end::Plain(far), self.clients()).await
+    }
+
+    /// The state of each gateway entry, in the order of the configuration.
+    pub fn gateways(&self) -> &watch::Sender<Vec<GateState>> {
+        &self.shared.gateways
     }
 
     /// Carries a gateway's client until both directions have ended. Errors: either end was cut.

@@ -101,7 +101,7 @@ async fn bind_default(config: &Config) -> Option<(TcpListener, SocketAddr)> {
         .frontends
         .gateway
         .iter()
-        .map(|gate| gate.listen.port());
+        .map(|gate| gate.url.listen.port());
     let names = config
         .frontends
         .names

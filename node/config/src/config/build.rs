@@ -220,7 +220,8 @@ fn frontends(merged: &MergedConfig) -> Frontends {
             zone: merged.of(&keys::NAMES_ZONE),
             rate: merged.of(&keys::NAMES_RATE),
         }),
-        gateway: merged.of(&keys::GATEWAY),
+        gateway: [merged.of(&keys::GATEWAY), merged.of(&keys::GATEWAY_ADDED)].concat(),
+        gateway_added: merged.of(&keys::GATEWAY_ADDED),
         clients_max: merged.of(&keys::LIMITS_CLIENTS),
         idle_timeout: Some(Duration::from_secs(merged.of(&keys::LIMITS_IDLE_S)))
             .filter(|timeout| !timeout.is_zero()),

@@ -1,19 +1,20 @@
 //! Settings of the listeners for clients: DNS, gateways, the page and the metrics.
 
-use std::{net::SocketAddr, str::FromStr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use hickory_proto::rr::Name;
-use opus_apps::AppRef;
 
-use super::Block;
+use super::{Block, Gate};
 
 /// Listeners for clients that are not nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frontends {
     /// The DNS responder for services, if enabled.
     pub names: Option<DnsConfig>,
-    /// Gateway ports and their services.
+    /// All gateway entries.
     pub gateway: Vec<Gate>,
+    /// Those of them that come from `gateway add`.
+    pub gateway_added: Vec<Gate>,
     /// Maximum concurrent clients of services at this node.
     pub clients_max: usize,
     /// Time without traffic after which a client is disconnected.
@@ -46,50 +47,12 @@ pub enum Metrics {
     At(SocketAddr),
 }
 
-/// A gateway's port and its service: `APP=IP:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gate {
-    /// The service.
-    pub app: AppRef,
-    /// Listen address for clients.
-    pub listen: SocketAddr,
-}
-
 impl Metrics {
     /// Parses a validated value.
     pub(super) fn parse(text: &str) -> Self {
         match text {
             "off" => Self::Off,
             address => address.parse().map_or(Self::Default, Self::At),
-        }
-    }
-}
-
-impl FromStr for Gate {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (app, listen) = text.split_once('=').ok_or("must be APP=IP:PORT")?;
-        Ok(Self {
-            app: AppRef::from_input(app).map_err(|error| format!("{app:?}: {error}"))?,
-            listen: listen
-                .parse()
-                .map_err(|_| format!("{listen:?} is not an address and port"))?,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_service_and_listen_address() {
-        let gate: Gate = "kv=127.0.0.1:80".parse().unwrap();
-        assert_eq!(gate.app.to_string(), "kv");
-        assert_eq!(gate.listen.port(), 80);
-        for wrong in ["kv", "kv=80", "K=127.0.0.1:80"] {
-            assert!(wrong.parse::<Gate>().is_err(), "{wrong}");
         }
     }
 }

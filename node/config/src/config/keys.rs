@@ -176,7 +176,9 @@ keys! {
     NAMES_RATE: u32 = plain("names.rate", Count(0, 1_000_000)).or("100"),
         "DNS responses per second for each address block; 0 is no limit";
     GATEWAY: Vec<Gate> = list("gateway", Gates).or("[]").live(),
-        "addresses at which clients reach services through this node, such as kv=0.0.0.0:8080";
+        "where clients reach services through this node: kv=0.0.0.0:8080, web=https://example.org";
+    GATEWAY_ADDED: Vec<Gate> = list("gateway_added", Gates).or("[]").live(),
+        "further such entries, which `opus-node gateway add` stores";
     METRICS: Metrics = custom("metrics", Listener, |it| it.as_str().map(Metrics::parse)).or("on"),
         "address of the page and of /metrics; on is 127.0.0.1:4880 or the next free port; or off";
     METRICS_ALLOW: Vec<Block> = list("metrics_allow", Blocks).or("[]").live(),

@@ -213,7 +213,7 @@ impl ValueKind {
     }
 
     fn accept_item(self, text: String) -> Result<String, String> {
-        // Peer ids are the only items in which letter case matters.
+        // Peer ids and paths are the only items in which letter case matters.
         let lower = text.to_lowercase();
         if self == Self::Addresses {
             let address = text.parse::<Multiaddr>();
@@ -233,9 +233,15 @@ impl ValueKind {
                 "{text:?} must be an IP address or a block (203.0.113.0/24)"
             ))
         } else if self == Self::Gates {
-            let gate = lower.parse::<Gate>();
-            gate.map(|_| lower)
-                .map_err(|why| format!("{text:?}: {why}"))
+            let gate = text.parse::<Gate>();
+            gate.map(|it| {
+                if it.options.is_empty() {
+                    lower
+                } else {
+                    it.to_string()
+                }
+            })
+            .map_err(|why| format!("{text:?}: {why}"))
         } else if self == Self::Owners {
             Trusted::check(&lower).map(|()| lower)
         } else if self == Self::PublicKeys && public_key(&lower).is_none() {

@@ -87,7 +87,7 @@ impl SourceReader {
         }
         let mut layer = self.file(&path, false);
         layer.retain(|key, entry| {
-            let is_allowed = KEYS.contains(key);
+            let is_allowed = KEYS.contains(key) || *key == keys::GATEWAY_ADDED.key;
             if !is_allowed {
                 self.errors.push(ConfigError::Value {
                     key: key.to_string(),

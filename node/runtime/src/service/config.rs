@@ -1,7 +1,9 @@
 //! `node.config`, `node.config_check`, `node.reload` and `node.limit_set`.
 
 use opus_config::{
-    keys, owner, preflight,
+    keys,
+    owner::{self, Change},
+    preflight,
     settings::{LimitError, Settings},
 };
 use opus_ipc::message::{Check, Code, ConfigView, Fault, LimitsSet, NodeLimitSet, Reloaded, Role};
@@ -43,6 +45,11 @@ pub(super) async fn set_limits(ctx: &ServiceCtx, params: NodeLimitSet) -> Result
         .map(|(key, text)| owner::change(key, text));
     let changes: Result<Vec<_>, String> = changes.collect();
     let changes = changes.map_err(|problem| Fault::new(Code::BadRequest, problem))?;
+    apply(ctx, changes).await
+}
+
+/// Stores `changes` in `owner.toml`, and puts them in force.
+pub(super) async fn apply(ctx: &ServiceCtx, changes: Vec<Change>) -> Result<LimitsSet, Fault> {
     let dir = ctx.process.state.clone().ok_or_else(unconfigured)?;
     let set = with_settings(ctx, move |settings| settings.set_limits(&dir, &changes));
     set.await?.map_err(|error| {
@@ -55,7 +62,7 @@ pub(super) async fn set_limits(ctx: &ServiceCtx, params: NodeLimitSet) -> Result
 }
 
 /// Runs `action`, which may wait for the disk, on a thread of its own.
-async fn with_settings<T: Send + 'static>(
+pub(super) async fn with_settings<T: Send + 'static>(
     ctx: &ServiceCtx,
     action: impl FnOnce(&Settings) -> T + Send + 'static,
 ) -> Result<T, Fault> {

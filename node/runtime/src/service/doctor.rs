@@ -34,6 +34,8 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     checks.extend(ctx.handle.ask(network_checks).await?);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);
+    let gateways = ctx.tunnels.gateways();
+    checks.extend(gateways.borrow().iter().map(|it| it.check.clone()));
     let blocked = ctx
         .handle
         .ask(|core| core.paths().behind_full_relay())

@@ -110,7 +110,8 @@ impl Clients {
         }
     }
 
-    pub(super) fn idle_timeout(&self) -> Option<Duration> {
+    /// `limits.idle_s`.
+    pub fn idle_timeout(&self) -> Option<Duration> {
         let idle_s = self.idle_s.load(Relaxed);
         (idle_s > 0).then(|| Duration::from_secs(idle_s))
     }

@@ -30,7 +30,6 @@ pub(super) async fn connect<T, F: Future<Output = Result<T, Unreached>>>(
     history: &Mutex<AttemptHistory>,
     reach: impl Fn(Replica) -> F,
 ) -> Result<(NodeId, T), Unreached> {
-    service.count(1);
     let clock = handle.clock();
     let key = client.map(|at| ClientKey {
         node: handle.me(),

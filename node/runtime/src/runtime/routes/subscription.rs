@@ -155,6 +155,16 @@ impl Subscription {
         chosen.collect()
     }
 
+    /// Draws one of the nodes that are `allowed`, by weight.
+    pub fn draw_node(&self, allowed: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let found = self.found.borrow();
+        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = found.weights.len();
+        let order = draw(&found.weights, count, &mut rng).into_iter();
+        let mut nodes = order.chain(0..count).map(|i| found.replicas[i].contact.id);
+        nodes.find(|&node| allowed(node))
+    }
+
     /// Runs [`Failover::poll`] on the current replicas.
     pub(crate) fn next_attempt(
         &self,

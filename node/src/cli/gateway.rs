@@ -1,0 +1,120 @@
+//! `gateway`: lists, adds and removes the entries through which clients reach services.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use opus_config::{Gate, GateUrl};
+use opus_ipc::message::{NodeDoctor, NodeLimitSet};
+use opus_tls::AcmeOptions;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    args::Global,
+    connect::connect,
+    exit::{Exit, Failure},
+    output::{Output, table, warn},
+    share::lookup::find_service,
+};
+
+/// Longest wait for the first result from an ACME authority.
+const CERTIFICATE_WAIT: Duration = Duration::from_secs(15);
+
+/// Options of `gateway`.
+#[derive(Debug, clap::Args)]
+pub(super) struct GatewayArgs {
+    #[command(subcommand)]
+    command: Option<GatewayCommand>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum GatewayCommand {
+    /// Serve a service at a URL. For https without --cert, this accepts the terms of Let's Encrypt
+    Add(Box<NewGateway>),
+    /// Stop serving a URL
+    Remove {
+        /// The URL, as listed
+        url: GateUrl,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct NewGateway {
+    /// The service, as NAME.OWNER or a local name
+    app: String,
+    #[arg(help = "http://HOST, https://HOST or tls://HOST, with an optional port; or IP:PORT")]
+    url: GateUrl,
+    /// PEM file with the certificate chain. The node follows its changes
+    #[arg(long, value_name = "FILE", requires = "cert_key")]
+    cert: Option<PathBuf>,
+    /// PEM file with the certificate's private key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    cert_key: Option<PathBuf>,
+    #[command(flatten)]
+    acme: AcmeOptions,
+}
+
+/// Applies the subcommand, and lists the gateways.
+pub(super) async fn gateway(
+    global: &Global,
+    args: &GatewayArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let client = connect(global).await?;
+    let mut deadline = Instant::now();
+    if let Some(command) = &args.command {
+        let (key, value) = match command {
+            GatewayCommand::Add(new) => {
+                deadline += CERTIFICATE_WAIT;
+                let app = find_service(&client, &new.app).await?;
+                ("gateway.add", entry(&app, new).map_err(Failure::usage)?)
+            }
+            GatewayCommand::Remove { url } => ("gateway.remove", url.to_string()),
+        };
+        let values = BTreeMap::from([(key.to_owned(), value)]);
+        client.call(&NodeLimitSet { values }).await?;
+    }
+    let checks = loop {
+        let mut checks = client.call(&NodeDoctor {}).await?;
+        checks.retain(|it| it.name.starts_with("gateway "));
+        if Instant::now() >= deadline || !checks.iter().any(|it| it.ok && it.cause.is_some()) {
+            break checks;
+        }
+        sleep(Duration::from_millis(200)).await;
+    };
+    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    for check in checks {
+        let entry = check.name.trim_start_matches("gateway ");
+        let (app, url) = entry.split_once('=').unwrap_or_default();
+        let (cause, fix) = (check.cause.as_deref(), check.fix.as_deref());
+        let ok = cause.is_none();
+        documents.push(json!({"url": url, "app": app, "ok": ok, "cause": cause, "fix": fix}));
+        rows.push([url, app, cause.unwrap_or("ok")].map(String::from).into());
+        if let Some(fix) = fix {
+            warn(&format!("{url} has a problem; {fix}"));
+        }
+    }
+    let head = ["URL", "APP", "STATE"];
+    output.result(&documents, |to| table(to, &head, rows.into_iter()))?;
+    Ok(Exit::Done)
+}
+
+/// The entry in the syntax of the setting. Errors: the options do not fit the URL.
+fn entry(app: &str, new: &NewGateway) -> Result<String, String> {
+    let mut gate: Gate = format!("{app}={}", new.url).parse()?;
+    // The node has another working directory.
+    let absolute = |path: &PathBuf| {
+        let absolute = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        absolute.display().to_string()
+    };
+    for (name, value) in [
+        ("cert", new.cert.as_ref().map(absolute)),
+        ("cert-key", new.cert_key.as_ref().map(absolute)),
+        ("acme-contact", new.acme.contact.clone()),
+        ("acme-cache", new.acme.cache.as_ref().map(absolute)),
+        ("acme-directory", new.acme.directory.clone()),
+        ("acme-root", new.acme.root.as_ref().map(absolute)),
+    ] {
+        gate.options.extend(value.map(|it| (name.to_owned(), it)));
+    }
+    gate.to_string().parse().map(|it: Gate| it.to_string())
+}

@@ -1,0 +1,189 @@
+//! Browsers reach services by host name. The tests have their own network, for ports 80 and 443.
+
+use std::{env, fs};
+
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{
+    bench::{
+        Bench, Chromium, Namespaces, Process, assert_has, ends, has_programs, noise, printed, until,
+    },
+    services::replica,
+};
+
+const ADD: &str = "--socket a/s gateway add";
+const FILES: &str = "--cert server.pem --cert-key server.key";
+
+async fn can_run(programs: &[&str]) -> bool {
+    has_programs("OPUS_REQUIRE_NETNS", programs) && Namespaces::ALL.enter().await
+}
+
+/// Returns the headers and the bodies.
+async fn curl(bench: &Bench, line: &str) -> String {
+    let line = format!("-s -D - --cacert server.pem {line} --connect-to ::127.0.0.1:");
+    printed(
+        &ends(&line, bench.tool("curl", &line).output())
+            .await
+            .unwrap(),
+    )
+}
+
+/// Starts a server that returns the headers of each request, and echoes websockets.
+async fn mirror(port: u16) {
+    let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+    let answer = async |mut client: BufReader<TcpStream>| {
+        let mut head = String::new();
+        while client.read_line(&mut head).await? > 2 {}
+        if !head.contains("Upgrade: websocket") {
+            let reply = format!("HTTP/1.0 200 OK\r\nOpus-Node: forged\r\n\r\n{head}");
+            return client.write_all(reply.as_bytes()).await;
+        }
+        let reply = b"HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        client.write_all(reply).await?;
+        let (mut from, mut to) = tokio::io::split(client);
+        tokio::io::copy(&mut from, &mut to).await.map(drop)
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(answer(BufReader::new(client)));
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn services_share_ports_and_survive_a_restart() {
+    if !can_run(&["curl", "openssl"]).await {
+        return;
+    }
+    let bench = Bench::new();
+    let [mut a, b] = bench.nodes(["a", "b"], "").await;
+    bench.self_sign().await;
+    mirror(81).await;
+    let line = "s_server -www -accept 127.0.0.1:82 -cert server.pem -key server.key";
+    let _server = Process::spawn(&mut bench.tool("openssl", line), &bench.path("tls"));
+    bench.deploy("b", "web", "service", "").await;
+    bench.deploy("b", "raw", "service", "").await;
+    let _replicas = [replica(&b, "web", 81).await, replica(&b, "raw", 82).await];
+    let https = format!("web https://own.test {FILES}");
+    for entry in [&https, "web http://web.test", "raw tls://raw.test"] {
+        bench.text(&format!("{ADD} {entry}")).await;
+    }
+    for (entry, cause) in [
+        ("raw tls://own.test", "taken by web"),
+        ("web http://web.test:81", "in use"),
+        (&https.replace("own", "other"), "does not cover"),
+        (&https.replace(".key", ".pem"), "its key"),
+    ] {
+        bench.fails(&format!("{ADD} {entry}"), 1, cause).await;
+    }
+    let forging = "-H X-Forwarded-For:forged -H X_Real_Ip:forged -H Connection:a -H A:forged";
+    for (line, expected) in [
+        ("WEB.test", &*format!("Opus-Node: {}", b.id().await)),
+        ("web.test", "X-Forwarded-For: 127.0.0.1\r"),
+        ("https://own.test", "X-Forwarded-Proto: https"),
+        ("own.test/a?b", "Location: https://own.test/a?b"),
+        ("-k https://raw.test", "s_server"),
+        ("-k https://other.test", "404"),
+        ("web.test -H Host:", "400"),
+    ] {
+        let reply = curl(&bench, &format!("{forging} {line}")).await;
+        assert_has(&reply, expected);
+        assert!(!reply.contains("forged"), "{reply}");
+    }
+    let mut socket = BufReader::new(TcpStream::connect("127.0.0.1:80").await.unwrap());
+    let requests = b"GET / HTTP/1.1\r\nHost: other.test\r\n\r\nGET / HTTP/1.1\r\n\
+                     Host: web.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n~";
+    socket.write_all(requests).await.unwrap();
+    while ends("an echo", socket.read_u8()).await.unwrap() != b'~' {}
+
+    let remove = "--socket a/s gateway remove http://web.test";
+    assert_eq!(bench.json(remove).await[1]["url"], "tls://raw.test");
+    assert_has(&curl(&bench, "web.test").await, "404");
+    a.stop().await;
+    fs::remove_file(bench.path("server.key")).unwrap();
+    a.start().await;
+    let fails = async || {
+        a.status()
+            .await
+            .cause
+            .is_some_and(|it| it.contains("its key"))
+    };
+    until("the status names the missing key", fails).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_leaves_a_machine_that_has_vanished() {
+    if !can_run(&["curl"]).await {
+        return;
+    }
+    let bench = Bench::new();
+    let [_a, b, c] = bench.nodes(["a", "b", "c"], "").await;
+    bench.deploy("a", "web", "service", "").await;
+    mirror(81).await;
+    let silent = TcpListener::bind("127.0.0.1:82").await.unwrap();
+    let _first = replica(&b, "web", 82).await;
+    bench.text(&format!("{ADD} web http://web.test")).await;
+    let vanish = async {
+        let mut client = silent.accept().await.unwrap().0;
+        client.read_u8().await.unwrap();
+        let second = replica(&c, "web", 81).await;
+        b.signal(Signal::STOP);
+        (client, second)
+    };
+    let (reply, _) = tokio::join!(curl(&bench, "web.test"), ends("a request", vanish));
+    assert_has(&reply, &c.id().await);
+}
+
+/// `TEST_SITE` may name a larger output of `cargo doc`.
+#[tokio::test(flavor = "multi_thread")]
+async fn chromium_loads_a_verified_site_over_https() {
+    if !can_run(&["curl", "openssl", "pebble", "chromium", "rustdoc"]).await {
+        return;
+    }
+    let bench = Bench::new();
+    let [a, _b, c] = bench.nodes(["a", "b", "c"], "").await;
+    let _pebble = bench.pebble().await;
+    bench.replace("demo.rs", "pub struct Demo;");
+    let mut rustdoc = bench.tool("rustdoc", "demo.rs");
+    assert!(rustdoc.envs(env::vars()).status().await.unwrap().success());
+    fs::write(bench.path("doc/large"), noise(1 << 20)).unwrap();
+    let site = env::var_os("TEST_SITE").map_or(bench.path("doc"), Into::into);
+    let deploy = "--socket b/s deploy --name web --key owner.key";
+    bench.text(&format!("{deploy} {}", site.display())).await;
+    let _liar = replica(&c, "web", 81).await;
+    mirror(81).await;
+    let line = "https://site.test --acme-directory https://127.0.0.1:14000/dir --acme-root";
+    bench.text(&format!("{ADD} web {line} server.pem")).await;
+    let line = "--cacert root.pem https://site.test/help.html";
+    assert_has(&curl(&bench, line).await, "rustdoc");
+
+    let mut browser = Chromium::start(&bench).await;
+    // curl has checked the chain.
+    let ignore = json!({"ignore": true});
+    browser
+        .call("Security.setIgnoreCertificateErrors", ignore)
+        .await;
+    browser.load("http://site.test/help.html").await;
+    browser.until("isSecureContext && window.searchState").await;
+    for file in walkdir::WalkDir::new(&site).into_iter().flatten() {
+        let path = file.path().strip_prefix(&site).unwrap().to_str().unwrap();
+        if file.file_type().is_file() && !path.starts_with('.') {
+            let bytes = format!("fetch('/{path}').then(it => it.blob()).then(it => it.size)");
+            assert_eq!(browser.eval(&bytes).await, file.metadata().unwrap().len());
+        }
+    }
+    assert_has(&a.logs("wrong bytes").await, &c.id().await);
+    bench.replace("new/help.html", "updated");
+    bench.text(&format!("{deploy} new")).await;
+    until("the update", async || {
+        let reply = curl(&bench, line).await;
+        assert_has(&reply, "200 OK");
+        reply.ends_with("updated")
+    })
+    .await;
+}
