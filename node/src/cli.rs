@@ -22,6 +22,7 @@ mod executor;
 mod exit;
 mod find;
 mod forward;
+mod gateway;
 mod hosted;
 mod identify;
 mod invite;
@@ -129,6 +130,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Members => blocking(members::members(global, output)),
         Command::Expel(args) => blocking(members::expel(global, args, output)),
         Command::Limit(args) => blocking(limit::limit(global, args, output)),
+        Command::Gateway(args) => blocking(gateway::gateway(global, args, output)),
         Command::Reload => blocking(limit::reload(global, output)),
         Command::Config(args) => configure::config(global, args, output),
         Command::Service(args) => service::service(global, args, output),

@@ -12,6 +12,7 @@ use super::{
     components::ComponentArgs,
     create::CreateArgs,
     forward::ForwardArgs,
+    gateway::GatewayArgs,
     invite::{InviteArgs, JoinArgs},
     limit::LimitArgs,
     market::MarketArgs,
@@ -91,6 +92,8 @@ pub(super) enum Command {
     Share(ShareArgs),
     /// Listen on local ports, and forward their clients to a service
     Forward(ForwardArgs),
+    /// List, add or remove the URLs at which this node serves services to browsers
+    Gateway(GatewayArgs),
     /// List or stop the shares and forwards that the node keeps
     Shares(SharesArgs),
     /// Carry a UDP or TCP stream, such as RTP, MPEG-TS or SRT

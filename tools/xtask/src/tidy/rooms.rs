@@ -99,6 +99,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc"),
+    room("opus-tls", "node/tls", Kind::Plain, ""),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, ""),
     room("opus-apphost", "node/apphost", Kind::Plain, "apps content core fetch ipc web"),
@@ -112,7 +113,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-node", "node", Kind::Network,
         "apps config content core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
-         site swarm transport web"),
+         site swarm tls transport web"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
     room("opus-harness", "testnet/harness", Kind::Plain, "apps chaos core ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
@@ -133,7 +134,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core dicast fetch ipc market model overlay probe relay samples site stack"),
     room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc"),
     room("opus-live", "tools/live", Kind::Plain,
-        "apps core fuzz-targets harness ipc keys"),
+        "apps core fuzz-targets harness ipc keys tls"),
     room("opus-plan", "tools/plan", Kind::Plain, "core market model net optimum sim"),
     room("opus-bench", "tools/bench", Kind::Plain,
         "core dicast ipc lab model net probe sim stack transport"),
