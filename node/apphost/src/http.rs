@@ -97,7 +97,8 @@ fn engine() -> wasmtime::Result<Engine> {
         .table_keep_resident(64 << 10);
     let mut config = Config::new();
     config.allocation_strategy(pool).epoch_interruption(true);
-    // Without an image, each request would copy an interpreter's whole heap.
+    // Copy-on-write images come from the compiled file, so the sandbox permits them. Without one,
+    // a request to Python takes four times as long and copies the interpreter's whole heap.
     config.memory_guaranteed_dense_image_size(memory::SIZE_MAX as u64);
     Engine::new(&config)
 }

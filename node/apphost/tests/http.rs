@@ -14,6 +14,7 @@ use tokio::{
     time::timeout,
 };
 
+const GUEST: &str = include_str!("guest.wat");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-apphost");
 
 /// Returns the digest of the manifest, or the compiler's message.
@@ -35,11 +36,12 @@ async fn compile(home: &Path, text: &str) -> Result<String, String> {
 #[tokio::test]
 async fn compiler_names_what_a_component_lacks() {
     let home = tempfile::tempdir().unwrap();
-    for (text, cause) in [
-        ("(component)", "must export wasi:http"),
-        ("(component (import \"shell\" (func)))", "`shell`"),
+    for (name, cause) in [
+        ("\"handle\"", "must export wasi:http"),
+        ("\"get-stdout\"", "`shell`"),
     ] {
-        let error = compile(home.path(), text).await.unwrap_err();
+        let text = GUEST.replace(name, "\"shell\"");
+        let error = compile(home.path(), &text).await.unwrap_err();
         assert!(
             error.contains(cause) && error.lines().count() == 1,
             "{error}"
@@ -50,7 +52,7 @@ async fn compiler_names_what_a_component_lacks() {
 #[tokio::test]
 async fn failing_guests_leave_other_requests_unharmed() {
     let home = tempfile::tempdir().unwrap();
-    let digest = compile(home.path(), include_str!("guest.wat")).await;
+    let digest = compile(home.path(), GUEST).await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let mut command = Command::new(PROGRAM);

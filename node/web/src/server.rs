@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use http_body_util::BodyExt as _;
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -119,6 +120,7 @@ impl Replica {
             node: HeaderValue::from_str(&self.node).map_err(io::Error::other)?,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
             totals: Mutex::default(),
+            in_progress: Arc::default(),
         });
         tokio::select! {
             () = server.accept(&self.listener) => {}
@@ -154,6 +156,7 @@ impl Replica {
             let report = ContentReport {
                 app: self.app.clone(),
                 manifest: serving.to_string(),
+                clients: Arc::strong_count(&server.in_progress) as u64 - 1,
                 ..*server.totals()
             };
             let update = async {
@@ -192,6 +195,8 @@ struct HttpServer<H> {
     node: HeaderValue,
     connections: Arc<Semaphore>,
     totals: Mutex<ContentReport>,
+    /// Each request holds a clone until its body is sent.
+    in_progress: Arc<()>,
 }
 
 impl<H: Handler> HttpServer<H> {
@@ -201,9 +206,7 @@ impl<H: Handler> HttpServer<H> {
                 Ok((stream, _)) => {
                     let server = Arc::clone(self);
                     tokio::spawn(async move {
-                        server.totals().clients += 1;
                         server.serve_connection(stream).await;
-                        server.totals().clients -= 1;
                         drop(permit);
                     });
                 }
@@ -249,6 +252,7 @@ impl<H: Handler> HttpServer<H> {
         expiry: Instant,
     ) -> Result<Response<Body>, Infallible> {
         let start = Instant::now();
+        let in_progress = Arc::clone(&self.in_progress);
         let is_visit = H::is_visit(&request);
         let handler = Arc::clone(&self.handler.borrow());
         let mut response = handler.handle(request).await;
@@ -263,7 +267,13 @@ impl<H: Handler> HttpServer<H> {
         if start >= expiry || self.is_full() {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response)
+        Ok(response.map(|body| {
+            Body::new(body.map_err(move |error| {
+                // Makes the body own it.
+                let _ = &in_progress;
+                error
+            }))
+        }))
     }
 
     fn totals(&self) -> MutexGuard<'_, ContentReport> {
