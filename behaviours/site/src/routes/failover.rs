@@ -77,7 +77,6 @@ impl Failover {
     }
 
     /// Tries `node` first, where the client at `ip` was last, unless it is silent or overloaded.
-    /// With the unspecified address, `node` is a gateway's own draw, which holds for any service.
     pub const fn prefer(&mut self, ip: IpAddr, node: NodeId) {
         self.last = Some((ip, node));
     }
@@ -170,7 +169,7 @@ impl Failover {
             all.push(Replica::new(me, None, &Serving::default()));
         }
         if let Some((ip, node)) = self.last
-            && (self.source != ReplicaSource::Hosted || ip.is_unspecified())
+            && self.source != ReplicaSource::Hosted
         {
             all.sort_by_key(|it| it.contact.id != node || !stays(ip, it));
         }
