@@ -53,7 +53,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::NodeId;
+use opus_core::{NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
 pub use opus_site::routes::{Target, Unreached};
 use opus_site::{Refusal, routes::Replica};
@@ -136,6 +136,8 @@ pub struct Reached {
     /// The current path. The sender is dropped when the path can change no more.
     pub path: watch::Receiver<Via>,
     end: Box<dyn End>,
+    /// Counts the further requests of a carried client as demand.
+    service: Option<Arc<Subscription>>,
 }
 
 impl Reached {
@@ -212,12 +214,14 @@ impl Tunnels {
     /// Connects to a replica of `service`, trying all of them for some seconds.
     pub async fn connect(
         &self,
-        service: &Subscription,
+        service: &Arc<Subscription>,
         target: Target,
         client: Option<SocketAddr>,
     ) -> Result<Reached, Unreached> {
         service.count(1);
-        self.connect_to(service, target, client, |_| false).await
+        let mut reached = self.connect_to(service, target, client, |_| false).await?;
+        reached.service = Some(Arc::clone(service));
+        Ok(reached)
     }
 
     /// Like [`Self::connect`], but counts no demand, and `skips` some nodes.
@@ -241,11 +245,14 @@ impl Tunnels {
     }
 
     /// Like [`Self::carry_client`], after the gateway has read the beginning of both streams.
-    pub async fn carry_streams<T>(&self, near: T, far: T) -> io::Result<()>
+    pub async fn carry_streams<T>(&self, near: T, far: T, app: Option<OverlayId>) -> io::Result<()>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin,
     {
-        proxy(&mut end::Plain(near), &mut end::Plain(far), self.clients()).await
+        let service = self.handle.ask(move |core| core.subscription(app?)).await;
+        let [mut near, mut far] = [near, far].map(end::Plain);
+        let count = counter(service.ok().flatten());
+        proxy(&mut near, &mut far, self.clients(), count).await
     }
 
     /// The state of each gateway entry, in the order of the configuration.
@@ -259,7 +266,8 @@ impl Tunnels {
         mut client: MeteredClient,
         mut replica: Reached,
     ) -> io::Result<()> {
-        proxy(&mut client, &mut *replica.end, self.clients()).await
+        let count = counter(replica.service);
+        proxy(&mut client, &mut *replica.end, self.clients(), count).await
     }
 
     /// Like [`Self::carry_client`], for a client of a program's listener.
@@ -268,7 +276,8 @@ impl Tunnels {
         client: &mut TcpStream,
         mut replica: Reached,
     ) -> io::Result<()> {
-        proxy(client, &mut *replica.end, self.clients()).await
+        let count = counter(replica.service);
+        proxy(client, &mut *replica.end, self.clients(), count).await
     }
 
     /// Like [`Self::carry_client`], for a connection of `tunnel.open`.
@@ -283,7 +292,8 @@ impl Tunnels {
         } else {
             blocks::end_of(client)
         };
-        proxy(&mut *client, &mut *replica.end, self.clients()).await
+        let count = counter(replica.service);
+        proxy(&mut *client, &mut *replica.end, self.clients(), count).await
     }
 
     /// Logs why a gateway refuses its clients, at most once a minute.
@@ -320,7 +330,12 @@ impl Tunnels {
         if node == handle.me() {
             let end = program::reach(handle, target, ClientOrigin { node, address }).await?;
             let path = watch::channel(Via::Direct).1;
-            return Ok(Reached { node, path, end });
+            return Ok(Reached {
+                node,
+                path,
+                end,
+                service: None,
+            });
         }
         let TunnelState {
             outbound,
@@ -343,8 +358,13 @@ impl Tunnels {
             node,
             path: tunnel.path,
             end: reached?,
+            service: None,
         })
     }
+}
+
+fn counter(service: Option<Arc<Subscription>>) -> impl Fn() {
+    move || service.iter().for_each(|it| it.count(1))
 }
 
 /// Carries a client from [`accept`] through a tunnel, in the process that opened it.
@@ -352,6 +372,6 @@ impl Tunnels {
 /// Errors: the tunnel was cut, and the client has been reset.
 pub async fn carry(mut client: TcpStream, tunnel: Tunnel) -> io::Result<()> {
     static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
-    let carried = proxy(&mut client, &mut *blocks::end_of(tunnel), &CLIENTS).await;
+    let carried = proxy(&mut client, &mut *blocks::end_of(tunnel), &CLIENTS, || ()).await;
     if has_left(&client) { Ok(()) } else { carried }
 }

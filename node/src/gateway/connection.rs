@@ -95,7 +95,8 @@ async fn serve_tls(mut stream: EndStream, visitor: &Visitor, tunnels: &Tunnels) 
     let mut replica = replica.await.map_err(io::Error::other)?.into_stream();
     replica.write_all(&received).await?;
     replica.flush().await?;
-    tunnels.carry_streams(stream, replica).await
+    let app = Some(target.service);
+    tunnels.carry_streams(stream, replica, app).await
 }
 
 /// Reads the first message of a handshake. Also returns all bytes that were received.
@@ -136,5 +137,6 @@ async fn serve_http(
     };
     let (near, far) = tokio::try_join!(near, far).map_err(io::Error::other)?;
     let [near, far] = [near, far].map(TokioIo::new);
-    tunnels.carry_streams(near, far).await
+    let app = *lock(&visitor.service);
+    tunnels.carry_streams(near, far, app).await
 }

@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     io,
+    mem::replace,
     pin::pin,
     task::{Context, Poll, ready},
     time::Duration,
@@ -30,21 +31,28 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same for a connection that only waits for data and has no idle timeout.
 const CHECK_INTERVAL_QUIET: Duration = Duration::from_secs(30);
 
-/// Forwards data and half-closes in both directions.
+/// Forwards data and half-closes in both directions. Calls `on_request` for each exchange of
+/// bytes after the first, and at each check while they flow one way.
 ///
 /// Errors: either end was cut, or `limits.idle_s` has passed. Dropping the ends then cuts both.
 pub(super) async fn proxy(
     client: &mut dyn End,
     program: &mut dyn End,
     clients: &Clients,
+    on_request: impl Fn(),
 ) -> io::Result<()> {
     let [mut up, mut down] = [(); 2].map(|()| Pump::new(clients.budget.loan()));
     let mut timer = pin!(sleep(CHECK_INTERVAL));
     let (mut active_at, mut is_quiet) = (Instant::now(), false);
+    let mut counted = (0, 0);
     poll_fn(|cx| {
         let is_up_done = up.poll(cx, client, program)?.is_ready();
         if down.poll(cx, program, client)?.is_ready() && is_up_done {
             return Poll::Ready(Ok(()));
+        }
+        let writes = (up.writes, down.writes);
+        if writes.0 > counted.0 && writes.1 > counted.1 && replace(&mut counted, writes).0 > 0 {
+            on_request();
         }
         if is_quiet && !(up.is_quiet() && down.is_quiet()) {
             is_quiet = false;
@@ -55,6 +63,9 @@ pub(super) async fn proxy(
             let now = Instant::now();
             if up.take_activity() | down.take_activity() {
                 active_at = now;
+                if counted != writes {
+                    on_request();
+                }
             }
             let idle_timeout = clients.idle_timeout();
             if idle_timeout.is_some_and(|timeout| now - active_at >= timeout) {
@@ -84,6 +95,7 @@ struct Pump {
     state: PumpState,
     /// Whether data has moved since the last check.
     is_active: bool,
+    writes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,6 +115,7 @@ impl Pump {
             pipe: None,
             state: PumpState::Reading,
             is_active: false,
+            writes: 0,
         }
     }
 
@@ -143,6 +156,7 @@ impl Pump {
                         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                     }
                     self.is_active = true;
+                    self.writes += 1;
                     let written = written + count;
                     PumpState::Writing { written, read }
                 }
@@ -208,6 +222,7 @@ mod tests {
     use crate::tunnel::end::Plain;
 
     const HOUR: Duration = Duration::from_secs(3_600);
+    thread_local!(static REQUESTS: std::cell::Cell<u32> = 0.into());
 
     /// Returns a client, a program, and the proxy task between them.
     fn between(idle: Option<Duration>) -> (DuplexStream, DuplexStream, JoinHandle<io::Result<()>>) {
@@ -215,9 +230,23 @@ mod tests {
         let task = opus_transport::task::spawn(async move {
             let clients = Clients::default();
             clients.configure(1, idle);
-            proxy(&mut Plain(near), &mut Plain(far), &clients).await
+            let count = || REQUESTS.set(REQUESTS.get() + 1);
+            proxy(&mut Plain(near), &mut Plain(far), &clients, count).await
         });
         (client, program, task)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn counts_further_requests_of_a_kept_connection() {
+        let (mut client, mut program, _task) = between(None);
+        for _ in 0..5 {
+            client.write_u8(1).await.unwrap();
+            program.read_u8().await.unwrap();
+            program.write_u8(2).await.unwrap();
+            client.read_u8().await.unwrap();
+        }
+        sleep(HOUR).await;
+        assert_eq!(REQUESTS.get(), 4);
     }
 
     #[tokio::test(start_paused = true)]

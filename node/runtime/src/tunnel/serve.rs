@@ -161,7 +161,7 @@ async fn serve_channel(
     let mut program = program.map_err(io::Error::other)?;
     let payload = Payload::own(target.service, SendReason::Attached, Some(peer));
     let mut client = channel.counted(tunnels.handle().traffic(), payload);
-    proxy(&mut client, &mut *program, tunnels.clients()).await
+    proxy(&mut client, &mut *program, tunnels.clients(), || ()).await
 }
 
 async fn accept_legacy(tunnels: Tunnels, peer: NodeId, socket: Stream) {
@@ -199,7 +199,7 @@ async fn serve_stream(
             let payload = Payload::own(service, SendReason::Attached, Some(peer));
             let stream = Counted::new(stream, tunnels.handle().traffic(), Some(payload));
             let mut client = LegacyStream::new(stream, None);
-            proxy(&mut client, &mut *program, tunnels.clients()).await
+            proxy(&mut client, &mut *program, tunnels.clients(), || ()).await
         }
         Err(why) => {
             stream.write_all(&[REFUSED]).await?;

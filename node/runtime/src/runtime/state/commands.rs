@@ -115,6 +115,10 @@ impl Core {
         Ok(self.routes.share(&self.ctx, app, service))
     }
 
+    pub(crate) fn subscription(&self, service: OverlayId) -> Option<Arc<Subscription>> {
+        self.routes.subscription(service)
+    }
+
     /// Checks the encoded `permits` of a local client, and keeps them for the replicas' requests.
     ///
     /// Errors: the spec is unknown, or the service is private and no permit is valid.

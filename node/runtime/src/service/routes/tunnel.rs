@@ -156,7 +156,7 @@ pub(super) async fn admit(ctx: &ServiceCtx) -> Result<ClientPermit, Fault> {
 
 pub(super) async fn reach(
     ctx: &ServiceCtx,
-    service: &Subscription,
+    service: &Arc<Subscription>,
     params: &TunnelOpen,
     client: Option<SocketAddr>,
 ) -> Result<Reached, Fault> {
