@@ -112,6 +112,9 @@ impl Lifecycle {
             };
             standby::free_place(&self.tenant);
             let Err(failed) = outcome else {
+                if grant.held().is_some() {
+                    backoff = Backoff::default();
+                }
                 continue;
             };
             let why = failed.to_string();
@@ -223,11 +226,11 @@ impl Lifecycle {
         };
         if !launch.hosted {
             tenant.set_address(None);
-            if outcome.is_ok() {
-                server.goaway("the lease is over", 0);
-            }
         }
         if outcome.is_ok() {
+            if !launch.hosted {
+                server.goaway("the lease is over", 0);
+            }
             process::end(&mut child).await;
         } else {
             process::kill(&mut child).await;
@@ -416,10 +419,8 @@ impl Lifecycle {
             )));
         }
         let mut address = own.into_iter().min();
-        if let Some(at) = address
-            .as_mut()
-            .filter(|at| grant.loopback && !at.ip().is_loopback())
-        {
+        let exposed = address.as_mut().filter(|at| !at.ip().is_loopback());
+        if let Some(at) = exposed.filter(|_| grant.loopback) {
             if grant.is_private {
                 let why = "a private service must bind 127.0.0.1, or clients need no permit";
                 return Err(Failed::Other(why.to_owned()));

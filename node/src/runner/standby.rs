@@ -76,7 +76,8 @@ pub(super) async fn until_needless(
             if now - used_at > IDLE_MAX {
                 return "it has no requests";
             }
-            if requests > 0 && !is_busy && tenant.runner.0.unleased.receiver_count() > 0 {
+            let has_had_turn = requests > 0 || now - used_at > INTERVAL * 2;
+            if has_had_turn && !is_busy && tenant.runner.0.unleased.receiver_count() > 0 {
                 return "another application needs its memory";
             }
         }

@@ -123,7 +123,7 @@ async fn deploy_as(
         signed: signed.encode(),
         dry_run: None,
     };
-    node.ask(&deploy).await;
+    assert!(!format!("{:?}", node.ask(&deploy).await).contains("costs no slot"));
     let name = app_ref(name, key);
     App {
         _users: users(node, &name, 1.0).await,

@@ -136,10 +136,8 @@ fn conditional(own: u64, may_listen: bool) -> Result<Vec<(i64, Vec<SeccompRule>)
     // Landlock ignores other stream protocols, such as MPTCP, and may miss TCP Fast Open.
     let no_fast_open = |flags| masked(flags, bits(libc::MSG_FASTOPEN), 0);
     let mut sockets = vec![unix()?];
-    for family in [libc::AF_INET, libc::AF_INET6]
-        .into_iter()
-        .filter(|_| may_listen)
-    {
+    let families = may_listen.then_some([libc::AF_INET, libc::AF_INET6]);
+    for family in families.into_iter().flatten() {
         for protocol in [0, libc::IPPROTO_TCP] {
             let kind = SeccompCmpOp::MaskedEq(!bits(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK));
             sockets.push(SeccompRule::new(vec![

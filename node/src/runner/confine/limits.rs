@@ -34,11 +34,8 @@ fn scaled_limits(slots: u32) -> [(Resource, u64); 3] {
 
 /// Sets the soft limits of this process for its slots, and the hard limits for `slots_max`.
 pub(super) fn set(launch: &Launch) -> io::Result<()> {
-    let slots = if launch.hosted {
-        HOSTED_SLOTS
-    } else {
-        launch.slots
-    };
+    let slots_min = if launch.hosted { HOSTED_SLOTS } else { 1 };
+    let slots = launch.slots.max(slots_min);
     let slots_max = launch.slots_max.max(slots);
     for (resource, limit) in limits(slots, slots_max, launch.disk_bytes) {
         setrlimit(resource, limit)?;

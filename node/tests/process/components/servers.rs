@@ -2,6 +2,8 @@
 
 use std::{fs, net::SocketAddr, path::Path};
 
+use futures::future::try_join_all;
+
 use super::{Approved, PYTHON, deploy_as, wait_for_log};
 use crate::bench::{Bench, ask_line, assert_has, chmod, free_address, until};
 
@@ -56,10 +58,9 @@ async fn three_standbys_share_two_places_without_losing_a_client() {
     let node = bench.local("a", "--config a.toml --set hosting=all").await;
     fs::create_dir(bench.path("www")).unwrap();
     bench.replace("www/index.html", "here");
-    for name in ["s0", "s1", "s2"] {
-        let deploy = format!("--socket a/s deploy www --name {name}");
-        bench.json(&deploy).await;
-    }
+    bench.json("id new --out k").await;
+    let deploy = |n| bench.start(&format!("--socket a/s deploy www --name s{n} --key k"));
+    try_join_all([0, 1, 2].map(deploy)).await.unwrap();
     assert!(!node.log().contains("started as process"));
     for at in gateways.repeat(3) {
         assert!(answers(at).await);
