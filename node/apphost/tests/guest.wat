@@ -1,6 +1,7 @@
 ;; A wasi:http component for tests. The letter after the first slash selects what it does:
 ;; /loop, /allocate without end, /trap, /none (returns without a response), /sleep for ever,
-;; /cut (traps within the body), /big (allocates 40 MiB first). Otherwise it answers "hello".
+;; /cut (traps within the body), /big (takes 40 MiB and 2,000 resources first).
+;; Otherwise it answers "hello".
 (component
   (import "wasi:io/error@0.2.0" (instance $errors (export "error" (type (sub resource)))))
   (alias export $errors "error" (type $error))
@@ -113,6 +114,7 @@
       (if (call $is (i32.const 115 (;s;))) (then (call $block (call $timer (i64.const -1)))))
       (if (call $is (i32.const 98 (;b;))) (then
         (drop (memory.grow (i32.const 640)))
+        (loop (br_if 0 (i32.lt_u (call $fields) (i32.const 2000))))
         (call $block (call $timer (i64.const 100_000_000)))))
       (local.set $response (call $response (call $fields)))
       (call $body (local.get $response) (i32.const 0))

@@ -34,8 +34,9 @@ const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum pause in a response, and maximum life of the instance after it.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum streams, header lists and other resources of an instance. They occupy host memory.
-const RESOURCES_MAX: usize = 1024;
+/// Maximum streams, header lists and other resources of an instance. The engine of `jco` leaks one
+/// for each 8 KiB that it reads, so this allows it a body of 800 MB.
+const RESOURCES_MAX: usize = 100_000;
 
 /// Maximum bytes that one call makes the host allocate.
 const CALL_BYTES_MAX: usize = 8 << 20;

@@ -1,8 +1,7 @@
 //! Keeps the memory that concurrent instances allocate within one slot.
 //!
 //! Small allocations share a pool. An instance that needs more waits for the reserve, which serves
-//! one instance at a time. Its holder never waits for memory, so no request fails or deadlocks
-//! because of another's allocations.
+//! one instance at a time. Its holder never waits for memory, so waiting cannot deadlock.
 //!
 //! Initial memory is not counted, since it is shared until written. The node's limit on the process
 //! covers a guest that rewrites all of it.
