@@ -32,6 +32,16 @@ async fn tutorial_runs_as_written() {
 
 #[tokio::test]
 async fn hosting_page_runs_as_written() {
+    run_page_with_node(include_str!("../../../docs/hosting.md")).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes, and needs --release, opus-apphost and the page's three toolchains"]
+async fn components_page_runs_as_written() {
+    run_page_with_node(include_str!("../../../docs/components.md")).await;
+}
+
+async fn run_page_with_node(page: &str) {
     let bench = Bench::new();
     let line = format!("run --listen {TCP} --no-mdns");
     let _node = Process::spawn(&mut bench.command(&line), &bench.path("node"));
@@ -40,7 +50,7 @@ async fn hosting_page_runs_as_written() {
     })
     .await;
     if is_available(&bench, "curl --version").await {
-        run_page(&bench, include_str!("../../../docs/hosting.md")).await;
+        run_page(&bench, page).await;
     }
 }
 
