@@ -76,7 +76,7 @@ pub(super) async fn open(settings: &Settings, tunnels: Tunnels) -> Result<Fronte
             bound.map_err(ListenError::of(keys::GATEWAY.name, gate.url.listen))?;
         }
     }
-    gateways.set(&config).await;
+    gateways.set(&config, false).await;
     tasks.spawn(gateways.follow(changes).boxed());
     Ok(Frontends {
         _names: names,
@@ -99,12 +99,13 @@ impl Gateways {
             }
             let config = changes.borrow_and_update().clone();
             limit_clients(&self.tunnels, &config);
-            self.set(&config).await;
+            self.set(&config, true).await;
         }
     }
 
     /// Opens and closes entries to match `config`, and reports them. Connected clients stay.
-    async fn set(&mut self, config: &Config) {
+    /// Their services can be checked only once the event loop `is_running`.
+    async fn set(&mut self, config: &Config, is_running: bool) {
         let gates = &config.frontends.gateway;
         let https = gates.iter().find(|it| it.url.scheme == GateScheme::Https);
         let redirect = https
@@ -122,8 +123,8 @@ impl Gateways {
         let (mut hosts, mut states) = (Vec::new(), Vec::new());
         for gate in gates {
             let (is_open, mut check) = match self.open_one(gate, config, &mut hosts) {
-                Ok(Some(host)) => (true, check_host(&host).await),
-                Ok(None) => (true, check("", None, "")),
+                Ok(Some(host)) if is_running => (true, check_host(&host).await),
+                Ok(_) => (true, check("", None, "")),
                 Err(check) => (false, check),
             };
             check.name = format!("gateway {}={}", gate.app, gate.url);
