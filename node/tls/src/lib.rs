@@ -122,8 +122,14 @@ fn read_files(
         return Err("it has expired".into());
     }
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
-    verify_server_name(&(&chain[0]).try_into()?, &host.try_into()?)
-        .map_err(|_| format!("its subjectAltName does not cover {host}"))?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(&chain[0])?;
+    // Some clients still accept a common name alone.
+    let mut names = leaf.subject().iter_common_name();
+    if !names.any(|it| it.as_slice() == host.as_bytes()) {
+        verify_server_name(&(&chain[0]).try_into()?, &host.try_into()?)
+            .map_err(|_| format!("it does not cover {host}"))?;
+    }
+    drop(names);
     let bad_key = |error: &dyn Error| format!("its key {}: {error}", key.display());
     let key = read_pem(key).map_err(|it| bad_key(&it))?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(|it| bad_key(&it))?;
