@@ -139,6 +139,11 @@ fn connection_moves_from_its_relay_to_a_direct_path() {
 }
 
 #[test]
+fn replica_follows_a_flash_crowd() {
+    passes("site-crowd");
+}
+
+#[test]
 fn ssh_survives_an_outage() {
     passes("ssh-short");
 }

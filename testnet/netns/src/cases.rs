@@ -9,6 +9,7 @@ mod cost;
 mod fairness;
 mod frames;
 mod groups;
+mod hosting;
 mod lending;
 mod limits;
 mod lines;
@@ -95,6 +96,10 @@ cases! {
         "clients at any gateway reach a replica at home";
     "resolve", 120, services::resolve,
         "`resolve` returns no private address, and no address that the node has lost";
+    "site-crowd", 10, hosting::crowd,
+        "20 times the load brings a site's replica there; no request fails, even in an update";
+    "site-after-crowd", 120, hosting::after_crowd,
+        "that replica leaves after the crowd; then a host loses power, and no request fails";
 
     "relay-lost", 20, sessions::relay_lost,
         "a relayed download of 60 MB survives the relay's death and the client's new address";
