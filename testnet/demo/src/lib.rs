@@ -6,11 +6,11 @@
 //!
 //! - a ticker, which one node multicasts to all others;
 //! - a fixed-rate stream of small frames between two nodes;
-//! - a key-value store with clients at every node and a replica wherever it holds slots.
+//! - a deployed website with visitors at every node and a replica wherever it holds slots.
 //!
 //! First the request rate rises in one region, and the market moves slots there. Then a site fails:
 //! the busiest inner node of the ticker's tree and its nearest neighbours. The demo exits with 0
-//! only if the store kept serving and every surviving receiver got every tick exactly once and in
+//! only if the website kept serving and every surviving receiver got every tick exactly once and in
 //! order.
 //!
 //! A service may briefly have fewer slots when the flash crowd starts, because the market reacts to
@@ -20,18 +20,17 @@ mod followers;
 mod network;
 mod report;
 mod sampler;
-mod store;
+mod website;
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
-use opus_apps::{App, Component};
+use opus_apps::App;
 use opus_ipc::message::As;
 use opus_lab::TreeReport;
 use opus_report::console::Say;
 use opus_samples::{
-    kv,
     lowloss::{self, Stream},
     ticker,
 };
@@ -41,7 +40,7 @@ use self::{
     followers::Outcome,
     network::{DemoNetwork, Publishing},
     sampler::{Sample, Sampler},
-    store::{Counted, Store},
+    website::{Counted, Website},
 };
 
 /// The demo fails if it takes longer than this.
@@ -51,12 +50,12 @@ const PHASE: Duration = Duration::from_secs(8);
 
 /// Maximum wait for the market to converge before the flash crowd starts.
 const SETTLE_LIMIT: Duration = Duration::from_secs(13);
-/// Store requests per second and node, normally and during the flash crowd.
+/// Website requests per second and node, normally and during the flash crowd.
 const RATE: u32 = 5;
 const CROWD: u32 = 50;
 /// The site failure kills one node in this many, rounded up.
 const NODES_PER_FAILURE: usize = 7;
-/// Minimum fraction of the requests that the store must serve after the site failure.
+/// Minimum fraction of the requests that the website must serve after the site failure.
 const SERVED_MIN: f64 = 0.95;
 /// The fixed-rate stream between two nodes.
 const STREAM: Stream = Stream {
@@ -96,12 +95,23 @@ pub(crate) struct DemoResult {
     pub(crate) outcomes: Vec<Outcome>,
     /// Longest gap at a surviving receiver after the failure, minus the tick interval.
     pub(crate) repair: Duration,
-    /// Store requests, counted from the first successful one.
+    /// Website requests, counted from the first successful one.
     pub(crate) requests: Counted,
     /// The request counts at the time of the site failure.
     pub(crate) crowded: Counted,
     /// One sample of all nodes per second.
     pub(crate) samples: Vec<Sample>,
+    /// The times of the flash crowd and of the failure, since the first sample.
+    pub(crate) events: [Duration; 2],
+}
+
+impl DemoResult {
+    fn has_passed(&self) -> bool {
+        let asked = self.requests.asked - self.crowded.asked;
+        let served = self.requests.served - self.crowded.served;
+        served as f64 >= SERVED_MIN * asked as f64
+            && self.outcomes.iter().all(|it| it.is_whole(self.sent))
+    }
 }
 
 /// Runs the demo.
@@ -120,16 +130,9 @@ pub async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     }
     std::fs::write(&args.report, report::html(&figures))
         .with_context(|| format!("cannot write {}", args.report.display()))?;
-    let whole = figures
-        .outcomes
-        .iter()
-        .all(|outcome| outcome.is_whole(figures.sent));
-    let (last, before) = (figures.requests, figures.crowded);
-    let (asked, served) = (last.asked - before.asked, last.served - before.served);
-    let served = served as f64 >= SERVED_MIN * asked as f64;
     say.line(&report::summary(&figures));
     say.step(&format!("report: {}", args.report.display()));
-    Ok(if whole && served {
+    Ok(if figures.has_passed() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -157,17 +160,11 @@ impl DemoRun<'_> {
     async fn run(mut self) -> anyhow::Result<DemoResult> {
         let nodes = usize::from(self.args.nodes);
         let apps = self.deploy().await?;
-        self.say
-            .step("deployed ticker, lowloss and kv through IPC on n0");
         let name = apps[0].app.to_string();
-        let source = self.network.lab.attach(0, &apps[0], As::Source).await?;
+        let lab = &self.network.lab;
+        let source = lab.attach(0, &apps[0], As::Source).await?;
         let followers = self.network.follow_everywhere(&name).await?;
         let (far, ends) = (nodes - 1, self.compete(&apps));
-        let sites = self.network.sites()?;
-        let handles = sites.iter().map(|site| site.handle.clone()).collect();
-        let store = Store::open(sites, &apps[2].app, apps[2].overlay, RATE);
-        let overlays = apps.each_ref().map(|app| app.overlay);
-        let sampling = Sampler::begin(handles, overlays, Arc::clone(&store.counts));
         opus_lab::joined(&source, nodes - 1).await?;
         self.say
             .step(&format!("{} receivers joined the ticker", nodes - 1));
@@ -176,12 +173,17 @@ impl DemoRun<'_> {
         let interval = Duration::from_millis(self.args.interval_ms);
         let publishing = Publishing::start(source, self.args.seed, interval);
         let stream = self.network.stream(&apps[1], ends, STREAM).await?;
-        store.wait_until_serving().await;
-        self.say.step("the store is serving clients");
+        let handles = (0..nodes).filter_map(|it| lab.handle(it).cloned());
+        let website = Website::open(lab, &apps[2], RATE).await?;
+        let began = Instant::now();
+        let overlays = apps.each_ref().map(|app| app.overlay);
+        let sampling = Sampler::begin(handles.collect(), overlays, Arc::clone(&website.counts));
+        website.wait_until_serving().await;
+        self.say.step("the website is serving clients");
         // Early leases change hands after an epoch, so wait for the market to converge.
         drop(timeout(SETTLE_LIMIT, sampling.settles()).await);
         let crowd = self.network.nearest(far, nodes.div_ceil(4));
-        store.crowd(&crowd, CROWD);
+        website.crowd(&crowd, CROWD);
         self.say
             .step(&format!("flash crowd: {}x load near n{far}", CROWD / RATE));
         tokio::time::sleep(PHASE).await;
@@ -191,7 +193,7 @@ impl DemoRun<'_> {
         let busiest = busiest.context("the tree has no inner node to kill; increase --nodes")?;
         let site_size = nodes.div_ceil(NODES_PER_FAILURE);
         let lost = self.network.site(busiest, &spared, site_size);
-        let (at, crowded) = (Instant::now(), store.counts.now());
+        let (at, crowded) = (Instant::now(), website.counts.now());
         self.network.kill_site(&lost).await;
         let orphans = report::orphans(&before, &lost).len();
         self.say.step(&format!(
@@ -204,7 +206,7 @@ impl DemoRun<'_> {
         let sent = publishing.stop().await?;
         self.say
             .step(&format!("{sent} ticks sent, all acknowledged"));
-        let requests = store.counts.now();
+        let requests = website.counts.now();
         let samples = sampling.end().await;
         let outcomes = followers.outcomes(&lost).await?;
         let silences = outcomes.iter().map(|outcome| outcome.silence_after(at));
@@ -223,17 +225,17 @@ impl DemoRun<'_> {
             requests,
             crowded,
             samples,
+            events: [at - PHASE - began, at - began],
         })
     }
 
     async fn deploy(&self) -> anyhow::Result<[App; 3]> {
-        let mut kv_spec = kv::spec()?;
-        // A placeholder: the demo runs replicas as tasks instead of processes.
-        kv_spec.components = vec![Component::Native([0; 32])];
+        self.say
+            .step("deploying ticker, lowloss and a website on n0");
         Ok([
             self.network.lab.deploy(&ticker::spec()?).await?,
             self.network.lab.deploy(&lowloss::spec()?).await?,
-            self.network.lab.deploy(&kv_spec).await?,
+            Website::deploy(&self.network.lab, &self.network.dir.path().join("public")).await?,
         ])
     }
 
@@ -242,9 +244,7 @@ impl DemoRun<'_> {
         let ends = (1, usize::from(self.args.nodes) / 2);
         for node in 0..usize::from(self.args.nodes) {
             self.network.want(node, &apps[0], 1.0);
-        }
-        for node in [ends.0, ends.1] {
-            self.network.want(node, &apps[1], 5.0);
+            self.network.want(node, &apps[1], 0.8);
         }
         ends
     }

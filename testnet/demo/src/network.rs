@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
 use opus_apps::App;
 use opus_core::Seed;
 use opus_ipc::{client::Attachment, message::As};
@@ -20,7 +19,7 @@ use opus_samples::{
 };
 use tokio::task::JoinHandle;
 
-use super::{followers::Followers, store::Site};
+use super::followers::Followers;
 
 /// Side length of the emulated world in milliseconds of RTT, about the width of an ocean.
 const WORLD_MS: f64 = 90.0;
@@ -39,6 +38,7 @@ const HOLD: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct DemoNetwork {
     pub(super) lab: Lab,
+    pub(super) dir: tempfile::TempDir,
 }
 
 impl DemoNetwork {
@@ -55,26 +55,10 @@ impl DemoNetwork {
         let mut config = LabConfig::new(topology, seed);
         config.machines.relay.complete.hold = HOLD;
         config.machines.trader.slots = SLOTS;
+        let dir = tempfile::tempdir()?;
+        config.data_dir = Some(dir.path().to_owned());
         let lab = Lab::start(config)?;
-        Ok(Self { lab })
-    }
-
-    /// Returns the handles of all nodes.
-    pub(super) fn sites(&self) -> anyhow::Result<Vec<Site>> {
-        let topology = &self.lab.config().topology;
-        let site = |node: usize| {
-            let trip = |to: usize| {
-                let trip = Duration::from_micros(topology.rtt_us(node, to));
-                (self.lab.id(to), trip)
-            };
-            Some(Site {
-                handle: self.lab.handle(node)?.clone(),
-                door: self.lab.door(node),
-                trips: Arc::new((0..self.lab.len()).map(trip).collect()),
-            })
-        };
-        let sites: Option<Vec<Site>> = (0..self.lab.len()).map(site).collect();
-        sites.context("a node stopped unexpectedly")
+        Ok(Self { lab, dir })
     }
 
     /// Returns the `count` nodes nearest to `node`, starting with itself.

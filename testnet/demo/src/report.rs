@@ -2,15 +2,17 @@
 
 use opus_lab::TreeReport;
 use opus_report::{
-    chart::{Line, chart},
     console::Append,
     picture,
+    plot::{Plot, PlotLine, Stroke},
 };
 
-use super::{Counted, DemoResult, Sample};
+use super::{CROWD, Counted, DemoResult, RATE, Sample, website::IN_TIME};
 
 /// Application names, in the order of a sample's slot counts.
-const APPS: [&str; 3] = ["ticker", "lowloss", "kv"];
+const APPS: [&str; 3] = ["ticker", "lowloss", "website"];
+/// The name and the colour of each event.
+const EVENTS: [(&str, &str); 2] = [("crowd arrives", "#222"), ("machines fail", "#c0392b")];
 
 /// Summarises a tree in one line.
 pub(super) fn tree_line(tree: &TreeReport) -> String {
@@ -88,7 +90,7 @@ fn rows(figures: &DemoResult) -> Vec<(&'static str, String)> {
             ),
         ),
         (
-            "store slots",
+            "website slots",
             format!("up to {}", held.max().unwrap_or_default()),
         ),
         (
@@ -106,9 +108,35 @@ fn rows(figures: &DemoResult) -> Vec<(&'static str, String)> {
     ]
 }
 
+/// The result in plain words.
+fn verdict(figures: &DemoResult) -> String {
+    let outcome = if figures.has_passed() {
+        "Passed: website and ticker kept running"
+    } else {
+        "FAILED: a service was interrupted"
+    };
+    let whole = figures
+        .outcomes
+        .iter()
+        .filter(|it| it.is_whole(figures.sent));
+    format!(
+        "{outcome}. Visits in one region rose {} times, and then {} of {} machines failed. \
+         The website answered {} of {} requests. {} of the {} remaining receivers got every \
+         message of the ticker, with a pause of at most {:.1} s.",
+        CROWD / RATE,
+        figures.lost.len(),
+        figures.nodes,
+        figures.requests.served,
+        figures.requests.asked,
+        whole.count(),
+        figures.outcomes.len(),
+        figures.repair.as_secs_f64(),
+    )
+}
+
 /// Formats the summary as text.
 pub(super) fn summary(figures: &DemoResult) -> String {
-    let mut text = String::new();
+    let mut text = format!("\n{}\n", verdict(figures).replace(". ", ".\n"));
     for (label, value) in rows(figures) {
         write!(text, "\n{label:>20}  {value}");
     }
@@ -138,19 +166,14 @@ pub(super) fn html(figures: &DemoResult) -> String {
     }
     let (map, alpha) = (picture::Map::new(&figures.before), figures.alpha);
     format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>Opus \
-         demo</title><style>{STYLE}</style><h1>Opus: three applications on {} nodes</h1><p>Seed \
-         {}. All nodes are real (libp2p, Noise, yamux, IPC), and only the links are emulated. \
-         Distance on the map approximates delay.</p><table>{table}</table><div \
-         class=\"trees\"><figure>{}<figcaption>Before: \
-         {}</figcaption></figure><figure>{}<figcaption>Without {}: \
-         {}</figcaption></figure></div><p>Below, the distance from the centre is the delay from \
-         the source along the tree.</p><div \
-         class=\"trees\"><figure>{}</figure><figure>{}</figure></div>{}<h2>Receivers</h2>\
-         <table><tr><th>node</th><th>ticks</th><th>missing</th><th>duplicates</th>\
-         <th></th></tr>{receivers}</table></html>\n",
+        include_str!("report.html"),
         figures.nodes,
+        verdict(figures),
         figures.seed,
+        IN_TIME.as_millis(),
+        charts(figures),
+        competition(figures, &map),
+        table,
         map.tree(&figures.before, alpha, &figures.lost),
         picture::caption(&figures.before, alpha),
         map.tree(&figures.after, alpha, &[]),
@@ -158,11 +181,11 @@ pub(super) fn html(figures: &DemoResult) -> String {
         picture::caption(&figures.after, alpha),
         picture::tree(&figures.before, &figures.lost),
         picture::tree(&figures.after, &[]),
-        competition(figures, &map),
+        receivers,
     )
 }
 
-/// Renders the slot allocation before and during the flash crowd, and the charts.
+/// Renders the slot allocation before and during the flash crowd.
 fn competition(figures: &DemoResult, map: &picture::Map) -> String {
     let mut html = "<h2>Three applications share the slots</h2><p>".to_owned();
     for (name, colour) in APPS.iter().zip(picture::APPS) {
@@ -171,7 +194,9 @@ fn competition(figures: &DemoResult, map: &picture::Map) -> String {
     html.push_str("</p><div class=\"trees\">");
     let samples = &figures.samples;
     let full = samples.iter().max_by_key(|sample| sample.held(2));
-    let first = samples.iter().find(|sample| sample.held(2) > 0);
+    let first = samples
+        .iter()
+        .rfind(|it| it.at_s < figures.events[0].as_secs_f64());
     for (what, sample) in [
         ("Before the flash crowd", first),
         ("During the flash crowd", full),
@@ -186,37 +211,58 @@ fn competition(figures: &DemoResult, map: &picture::Map) -> String {
         }
     }
     html.push_str("</div>");
-    let line = |name, value: &dyn Fn(&Sample) -> Option<f64>| Line {
-        name,
-        points: samples.iter().map(|it| (it.at_s, value(it))).collect(),
+    html
+}
+
+/// Renders the time series, each with a mark at both events.
+fn charts(figures: &DemoResult) -> String {
+    let samples = &figures.samples;
+    let line = |name, app: usize, value: &dyn Fn(&Sample) -> Option<f64>| {
+        let points = samples.iter().filter_map(|it| Some((it.at_s, value(it)?)));
+        PlotLine::new(name, picture::APPS[app], Stroke::Plain, points)
     };
-    let slots = |app: usize| move |it: &Sample| Some(f64::from(it.held(app)));
-    let held = [0, 1, 2].map(|app| line(APPS[app], &slots(app)));
-    chart(&mut html, "slots", &held);
-    chart(&mut html, "slot price", &[line("price", &|it| it.price)]);
-    let certified = line("at least", &|it| it.certified);
-    chart(&mut html, "utility / optimum", &[certified]);
-    let asked = rate(samples, |requests| requests.asked);
-    let in_time = rate(samples, |requests| requests.in_time);
-    let requests = [("sent", asked), ("on time", in_time)];
-    let requests = requests.map(|(name, points)| Line { name, points });
-    chart(&mut html, "requests per second", &requests);
+    let held = [0, 1, 2].map(|app| line(APPS[app], app, &|it| Some(it.held(app).into())));
+    let sent = rate(samples, |it| it.asked);
+    let in_time = rate(samples, |it| it.in_time);
+    let requests = vec![
+        PlotLine::new("all", "#9aa5b1", Stroke::Plain, sent),
+        PlotLine::new("on time", picture::APPS[2], Stroke::Plain, in_time),
+    ];
+    let price = vec![line("", 0, &|it| it.price)];
+    let utility = vec![line("", 0, &|it| it.certified)];
+    let mut html = String::new();
+    for (title, y_label, mut lines) in [
+        ("Requests to the website", "requests per second", requests),
+        ("Slots of each application", "slots", held.into()),
+        ("Price of a slot", "price per second", price),
+        ("Utility / optimum", "proven lower bound", utility),
+    ] {
+        let points = lines.iter().flat_map(|line| &line.points);
+        let top = points.map(|point| point.1).fold(0.0, f64::max);
+        for ((name, colour), at) in EVENTS.into_iter().zip(figures.events) {
+            let mark = [0.0, top].map(|y| (at.as_secs_f64(), y));
+            lines.push(PlotLine::new(name, colour, Stroke::Dotted, mark));
+        }
+        let plot = Plot {
+            title,
+            subtitle: "",
+            x_label: "seconds since the start",
+            y_label,
+            origin: (0.0, 0.0),
+            lines,
+        };
+        write!(html, "<figure>{}</figure>", plot.svg());
+    }
     html
 }
 
 /// Converts a counter into a rate per second.
-fn rate(samples: &[Sample], of: impl Fn(&Counted) -> u64) -> Vec<(f64, Option<f64>)> {
+fn rate(samples: &[Sample], of: impl Fn(&Counted) -> u64) -> Vec<(f64, f64)> {
     let pairs = samples.windows(2);
     let rate = |pair: &[Sample]| {
         let came = of(&pair[1].requests) - of(&pair[0].requests);
         let took = pair[1].at_s - pair[0].at_s;
-        (pair[1].at_s, Some(came as f64 / took.max(1e-3)))
+        (pair[1].at_s, came as f64 / took.max(1e-3))
     };
     pairs.map(rate).collect()
 }
-
-const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;margin:2em auto;max-width:70em;\
-    color:#222;padding:0 1em}table{border-collapse:collapse;margin:1em 0}\
-    th,td{text-align:left;padding:.2em .8em;border-bottom:1px solid #ddd}\
-    .trees{display:flex;flex-wrap:wrap;gap:1em}figure{margin:0;flex:1 1 24em}\
-    figcaption{font-size:13px;color:#555}";

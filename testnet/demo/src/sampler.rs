@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, interval, sleep},
 };
 
-use super::store::{Counted, Counts};
+use super::website::{Counted, Counts};
 
 const SECOND: Duration = Duration::from_secs(1);
 

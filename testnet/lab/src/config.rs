@@ -28,6 +28,8 @@ pub struct LabConfig {
     pub kademlia: bool,
     /// Closes the network.
     pub closed: Option<ClosedLab>,
+    /// Holds a data directory for each node, which hosting needs.
+    pub data_dir: Option<std::path::PathBuf>,
 }
 
 /// A closed network, in which all nodes have the same ticket and also dial its inviter.
@@ -76,6 +78,7 @@ impl LabConfig {
             connections_max: 200,
             kademlia: false,
             closed: None,
+            data_dir: None,
         }
     }
 

@@ -151,7 +151,12 @@ impl Lab {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             network: NETWORK.to_owned(),
         };
-        let service = NodeService::new(handle.clone(), ProcessInfo::in_process());
+        let mut process = ProcessInfo::in_process();
+        if let Some(dir) = &self.config.data_dir {
+            let state = StateDir::open(&dir.join(node.to_string()));
+            process.state = Some(state.map_err(|error| failed(error.to_string()))?);
+        }
+        let service = NodeService::new(handle.clone(), process);
         let serving = tunnel::serve(service.tunnels());
         let tunnels = tokio::spawn(join(serving, tunnel::verify(service.tunnels())));
         let task = tokio::spawn(runtime.run());

@@ -60,16 +60,21 @@ impl Lab {
         Ok(client)
     }
 
-    /// Signs an application with the owner's key of this lab, and deploys it on node 0.
-    pub async fn deploy(&self, spec: &Spec) -> anyhow::Result<App> {
+    /// Signs an application with the owner's key of this lab.
+    pub fn sign(&self, spec: &Spec) -> anyhow::Result<App> {
         let owner = self.config().seed.derive("owner", 0).bytes();
-        let signed = SignedApp::sign(spec, NETWORK, &owner)?;
+        Ok(SignedApp::sign(spec, NETWORK, &owner)?.verify(NETWORK)?)
+    }
+
+    /// Signs an application, and deploys it on node 0.
+    pub async fn deploy(&self, spec: &Spec) -> anyhow::Result<App> {
+        let app = self.sign(spec)?;
         let params = AppDeploy {
-            signed: signed.encode(),
+            signed: app.signed.encode(),
             dry_run: None,
         };
         self.client(0).await?.call(&params).await?;
-        Ok(signed.verify(NETWORK)?)
+        Ok(app)
     }
 
     /// Attaches a new program on `node`, as soon as the spec has reached it.

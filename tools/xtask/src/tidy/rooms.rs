@@ -125,7 +125,7 @@ pub(super) const ROOMS: &[Room] = &[
          config member samples site swarm transport"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
     room("opus-demo", "testnet/demo", Kind::Network,
-        "apps core ipc lab model net report runtime samples"),
+        "apps config content core ipc lab model net report runtime samples web"),
     room("opus-netns", "testnet/netns", Kind::Plain, "chaos harness ipc"),
     room("opus-testnet", "testnet/cli", Kind::Network,
         "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
