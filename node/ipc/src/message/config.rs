@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::body::bodies;
 
 /// Longest key or value in `node.limit_set`, bytes.
-const TEXT_BYTES_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 96 << 10;
 
 /// `node.config`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +101,7 @@ bodies!(
 fn limit_set(params: &NodeLimitSet) -> Result<(), Malformed> {
     let mut texts = params.values.keys().chain(params.values.values());
     if texts.any(|text| text.len() > TEXT_BYTES_MAX) {
-        return Err(Malformed::Invalid("key or value of more than 64 bytes"));
+        return Err(Malformed::Invalid("key or value of more than 96 KiB"));
     }
     Ok(())
 }
