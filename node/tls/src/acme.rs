@@ -10,8 +10,7 @@ use std::{
 
 use futures::StreamExt;
 use rustls_acme::{
-    AcmeConfig, AcmeState, EventError, EventOk, OrderError,
-    acme::LETS_ENCRYPT_PRODUCTION_DIRECTORY, caches::DirCache,
+    AcmeConfig, AcmeState, EventError, EventOk, OrderError, acme::LETS_ENCRYPT_PRODUCTION_DIRECTORY,
 };
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::{
@@ -65,7 +64,7 @@ impl Certificate {
                 let mut config = AcmeConfig::new_with_provider([&name], provider())
                     .directory(directory.unwrap_or(LETS_ENCRYPT_PRODUCTION_DIRECTORY))
                     .contact(options.contact.iter().map(|it| format!("mailto:{it}")))
-                    .cache_compose(cache.clone(), DirCache::new(dir.clone()));
+                    .cache(cache.clone());
                 if let Some(client) = &client {
                     config = config.client_tls_config(Arc::clone(client));
                 }

@@ -1,10 +1,17 @@
-//! rustls-acme's `DirCache`, with access to the certificate, whose dates that crate hides.
+//! The files of rustls-acme's `DirCache`, but private, replaced atomically, and checked.
 
-use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt, path::PathBuf};
+use std::{
+    fs::{self, DirBuilder, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::PathBuf,
+};
 
 use async_trait::async_trait;
-use rustls_acme::{CertCache, caches::DirCache};
+use rustls_acme::{AccountCache, CertCache, caches::DirCache};
+use tempfile::TempDir;
 use tokio::sync::watch;
+use tokio_rustls::rustls::{crypto::aws_lc_rs::sign::any_ecdsa_type, pki_types::PrivateKeyDer};
 
 #[derive(Clone)]
 pub(crate) struct KeyCache {
@@ -18,6 +25,20 @@ impl KeyCache {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let latest = watch::Sender::new(None);
         Ok(Self { dir, latest })
+    }
+
+    fn stage(&self) -> io::Result<TempDir> {
+        tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&self.dir)
+    }
+
+    fn commit(&self, staged: &TempDir) -> io::Result<()> {
+        for file in fs::read_dir(staged)?.flatten() {
+            fs::set_permissions(file.path(), Permissions::from_mode(0o600))?;
+            fs::rename(file.path(), self.dir.join(file.file_name()))?;
+        }
+        Ok(())
     }
 }
 
@@ -35,6 +56,24 @@ impl CertCache for KeyCache {
 
     async fn store_cert(&self, hosts: &[String], url: &str, pem: &[u8]) -> io::Result<()> {
         self.latest.send_replace(Some(pem.to_vec()));
-        DirCache::new(&self.dir).store_cert(hosts, url, pem).await
+        let staged = self.stage()?;
+        DirCache::new(&staged).store_cert(hosts, url, pem).await?;
+        self.commit(&staged)
+    }
+}
+
+#[async_trait]
+impl AccountCache for KeyCache {
+    type EA = io::Error;
+
+    async fn load_account(&self, mail: &[String], url: &str) -> io::Result<Option<Vec<u8>>> {
+        let key = DirCache::new(&self.dir).load_account(mail, url).await?;
+        Ok(key.filter(|key| any_ecdsa_type(&PrivateKeyDer::Pkcs8(key[..].into())).is_ok()))
+    }
+
+    async fn store_account(&self, mail: &[String], url: &str, key: &[u8]) -> io::Result<()> {
+        let staged = self.stage()?;
+        DirCache::new(&staged).store_account(mail, url, key).await?;
+        self.commit(&staged)
     }
 }
