@@ -39,7 +39,6 @@ mod owner;
 mod permit;
 mod prices;
 mod publish;
-mod release;
 mod resolve;
 mod run;
 mod serve_site;
@@ -55,6 +54,7 @@ mod subscribe;
 mod ticket;
 mod tune;
 mod usage;
+mod versions;
 
 use std::process::ExitCode;
 
@@ -138,7 +138,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Completions { shell } => configure::completions(*shell, output),
         Command::Id(args) => identify::id(global, args, output),
         Command::App(args) => apps::app(global, args, output),
-        Command::Deploy(args) => blocking(release::deploy(global, args, output)),
+        Command::Deploy(args) => blocking(deploy::deploy(global, args, output)),
         Command::Status(args) => blocking(status::status(global, args, output)),
         Command::Peers => blocking(status::peers(global, output)),
         Command::Overlays(args) => blocking(overlays::overlays(global, args, output)),

@@ -25,12 +25,12 @@ use super::{
     args::Global,
     components,
     connect::{connect, network, spec_in, spec_of, view_of},
-    deploy::{current_spec, deployed, sign_next, unreadable},
     executor::blocking,
     exit::{Exit, Failure},
     hosted, limit, market,
     output::{Output, table, warn},
     permit, show, tune,
+    versions::{current_spec, deployed, sign_next, unreadable},
 };
 
 /// Runs a subcommand of `app`.

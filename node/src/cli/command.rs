@@ -83,7 +83,7 @@ pub(super) enum Command {
     /// Show or check the configuration
     Config(ConfigArgs),
     /// Deploy a static site or a wasi:http component, which willing nodes then host
-    Deploy(super::release::DeployArgs),
+    Deploy(super::deploy::DeployArgs),
     /// Create, sign, deploy and inspect applications
     App(AppArgs),
     /// List, pin or forget the short names of applications

@@ -1,83 +1,395 @@
-//! Steps shared by the subcommands that deploy a version of a spec.
+//! `deploy`: makes a folder or a component the next release of a hosted service.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use opus_apps::{AppRef, SignedApp, Spec};
-use opus_config::identity::Identity;
-use opus_ipc::{client::Client, message::Deployed};
+use opus_apps::{
+    Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, PeerName, PermitClaim, PermitRole,
+    Release, Spec,
+};
+use opus_content::{Package, UploadError, set_release, upload};
+use opus_core::NodeId;
+use opus_ipc::{
+    client::Client,
+    message::{CONTENT_FEATURE, ContentLine, ContentPut},
+};
+use opus_runtime::page::words::Unit;
+use serde_json::json;
+use tokio::time::Instant;
 
 use super::{
-    connect::{spec_in, view_of},
+    args::Global,
+    connect::{connect, spec_of},
     exit::{Exit, Failure},
-    output::Output,
+    output::{Output, note, warn},
+    owner::{OwnedApp, Owner},
+    share::lookup::require_feature,
 };
 
-/// Fetches the current spec of an application, and checks that `owner` owns it. `key` is the
-/// owner's key file, for the error message.
-pub(super) async fn current_spec(
-    client: &Client,
-    app: &str,
-    owner: &Identity,
-    key: &Path,
-) -> Result<Spec, Failure> {
-    let view = view_of(client, app).await?;
-    let spec = spec_in(&view).map_err(unreadable)?;
-    let full = AppRef::new(&spec.name, *owner.public()).to_string();
-    if full != view.app {
-        let message = format!("{} is not owned by the key in {}", view.app, key.display());
-        return Err(Failure::new(Exit::Denied, message));
-    }
-    Ok(spec)
+/// The command gives up after this time without progress. Compiling shows none.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// The same while no node lists the holders.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time in which the root replaces a holder that has failed, or hears of a new volunteer.
+const SHORTFALL_PATIENCE: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of skipped paths that are named.
+const SKIPPED_MAX: usize = 10;
+
+/// Arguments of `deploy`.
+#[derive(Debug, clap::Args)]
+pub(super) struct DeployArgs {
+    /// Folder of a static site, or file of a wasi:http component
+    #[arg(required_unless_present = "rollback")]
+    path: Option<PathBuf>,
+    /// Name of the service
+    #[arg(long)]
+    name: String,
+    /// Key file of the owner; created if missing
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Number of other nodes that hold the content [default: 2, or as before]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(COPIES_MAX)))]
+    copies: Option<u8>,
+    /// Answer unknown paths of a site with index.html
+    #[arg(long)]
+    spa: bool,
+    /// Set a variable for a component; every node can read it
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_variable)]
+    env: Vec<(String, String)>,
+    /// Admit only clients with a permit, and only hosts that this command names
+    #[arg(long)]
+    private: bool,
+    /// Node that may hold a private service [default: the first willing ones]
+    #[arg(long, value_name = "PEER", requires = "private", value_parser = PeerName::from_input)]
+    host: Vec<PeerName>,
+    /// Return to the previous content
+    #[arg(long, conflicts_with_all = ["path", "spa", "env"])]
+    rollback: bool,
 }
 
-/// Signs `spec` as the next version, for the node's network.
-pub(super) fn sign_next(
-    client: &Client,
-    mut spec: Spec,
-    owner: &Identity,
-) -> Result<Vec<u8>, Failure> {
-    spec.version = spec.version.saturating_add(1);
-    let network = client.welcome().network;
-    let signed = SignedApp::sign(&spec, &network, owner.secret()).map_err(unreadable)?;
-    Ok(signed.encode())
+/// A deployment in progress.
+struct Deployment<'a> {
+    args: &'a DeployArgs,
+    client: Client,
+    owner: Owner,
+    release: Release,
 }
 
-/// Prints the result of a deployment. Fails if the application was not admitted.
-pub(super) fn deployed(
-    deployed: &Deployed,
-    dry_run: bool,
+pub(super) async fn deploy(
+    global: &Global,
+    args: &DeployArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    output.result(deployed, |to| {
-        let Deployed {
-            app,
-            version,
-            quote,
-        } = deployed;
-        let done = if dry_run { "would be" } else { "is" };
-        writeln!(to, "{app}  version {version} {done} in force")?;
-        if quote.slots > 0.0 || quote.price > 0.0 {
-            writeln!(
-                to,
-                "  {} slots at {} would serve {:.0} %",
-                quote.slots,
-                quote.price,
-                quote.served * 100.0
-            )?;
-        }
-        match &quote.why {
-            Some(why) => writeln!(to, "  {why}"),
-            None => Ok(()),
-        }
-    })?;
-    Ok(if deployed.quote.admitted {
-        Exit::Done
+    let package = args.package()?;
+    let client = connect(global).await?;
+    require_feature(&client, CONTENT_FEATURE)?;
+    let owner = match package {
+        Some(_) => Owner::open(args.key.as_deref())?,
+        None => Owner::load(&super::owner::key_or_default(args.key.as_deref())?)?,
+    };
+    let name = owner.app(&args.name)?;
+    let mut spec = Spec::new(&name.name, AppKind::Service, 1)
+        .map_err(|error| Failure::usage(format!("--{error}")))?;
+    let release = if let Some(package) = package {
+        upload(&client, &name.to_string(), &package)
+            .await
+            .map_err(|error| match error {
+                UploadError::Package(error) => failed(&error),
+                UploadError::Node(error) => error.into(),
+            })?;
+        package.release
     } else {
-        Exit::Failed
-    })
+        let known = owner.find(&client, &args.name).await?.spec;
+        // An empty upload makes this node the origin, which fetches the content if it lacks it.
+        client
+            .put_content(&ContentPut {
+                app: name.to_string(),
+                pieces: Vec::new(),
+            })
+            .await?;
+        let previous = known
+            .content
+            .filter(|_| !known.retired)
+            .and_then(|it| it.previous);
+        previous.ok_or_else(|| failed(&format!("{name} has no previous content")))?
+    };
+    let deployment = Deployment {
+        args,
+        client,
+        owner,
+        release,
+    };
+    let Deployment { client, owner, .. } = &deployment;
+    // As with `share`, a retired private service stays private.
+    spec.access = spec_of(client, &name.to_string())
+        .await
+        .filter(Spec::is_private)
+        .and_then(|it| it.access);
+    deployment.describe(&mut spec);
+    let mut app = owner.deploy_unless_deployed(client, spec).await?;
+    if app.spec.content.is_none() {
+        let help = format!("choose another name, or first run opus-node app retire {name}");
+        return Err(failed(&format!("{name} is a service that deploy has not created")).help(help));
+    }
+    owner
+        .amend(client, &mut app, |spec| deployment.describe(spec))
+        .await?;
+    let lines = deployment.spread(&mut app).await?;
+    deployment.conclude(&app, &lines, output)
 }
 
-pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
-    let message = format!("cannot decode the spec from the node: {error}");
-    Failure::new(Exit::Failed, message)
+impl DeployArgs {
+    fn package(&self) -> Result<Option<Package>, Failure> {
+        let Some(path) = &self.path else {
+            return Ok(None);
+        };
+        let package = Package::read(path, self.spa, self.env.clone()).map_err(|it| failed(&it))?;
+        let is_site = package.release.kind == ContentKind::Site;
+        let has_index = package.files.iter().any(|it| it.path == "index.html");
+        if is_site && !self.env.is_empty() {
+            return Err(Failure::usage(
+                "--env is for components; a site has no variables",
+            ));
+        } else if self.spa && !has_index {
+            return Err(Failure::usage("--spa needs a folder with index.html"));
+        } else if is_site && !has_index {
+            warn("the folder has no index.html, so the path / answers 404");
+        }
+        for path in package.skipped.iter().take(SKIPPED_MAX) {
+            note(&format!(
+                "skipped {}: hidden, or not a regular file",
+                path.to_string_lossy().escape_debug()
+            ));
+        }
+        if package.skipped.len() > SKIPPED_MAX {
+            note(&format!(
+                "skipped {} more",
+                package.skipped.len() - SKIPPED_MAX
+            ));
+        }
+        Ok(Some(package))
+    }
+}
+
+impl Deployment<'_> {
+    /// Writes the release and the options into a spec.
+    fn describe(&self, spec: &mut Spec) {
+        let content = set_release(spec, self.release, PeerName(self.client.welcome().id));
+        content.copies = self.args.copies.unwrap_or(content.copies);
+        let mut hosts: BTreeSet<_> = self.args.host.iter().map(|it| it.0).collect();
+        if hosts.is_empty() && content.copies > 0 {
+            hosts.extend(content.hosts.iter().map(|it| it.claim().node));
+        }
+        if self.args.private {
+            let access = spec.access.get_or_insert(Access::OWNER_ONLY);
+            access.serve = Allowed::Owner;
+            access.connect = Allowed::Owner;
+        }
+        self.permit_hosts(spec, hosts);
+    }
+
+    /// Lets only `hosts` and this node hold a private service.
+    fn permit_hosts(&self, spec: &mut Spec, mut hosts: BTreeSet<NodeId>) {
+        let welcome = self.client.welcome();
+        hosts.insert(welcome.id);
+        let permits = hosts
+            .difference(&spec.revoked)
+            .filter(|_| spec.is_private())
+            .map(|&node| {
+                let claim = PermitClaim {
+                    node,
+                    role: PermitRole::Serve,
+                    serial: spec.serial(),
+                    until_s: None,
+                };
+                self.owner.sign(claim, &spec.name, &welcome.network)
+            });
+        let permits = permits.collect();
+        if let Some(content) = &mut spec.content {
+            content.hosts = permits;
+        }
+    }
+
+    /// Waits until enough nodes hold the release, or no further one can. Returns all nodes.
+    async fn spread(&self, app: &mut OwnedApp) -> Result<Vec<ContentLine>, Failure> {
+        let mut progress = (Instant::now(), 0);
+        let mut shown = Instant::now();
+        let mut pending_at = Instant::now();
+        let mut heard = Instant::now();
+        loop {
+            let view = self.client.content(Some(&app.app)).await?;
+            let content = self.content_in_force(app).await?;
+            let copies = usize::from(content.copies);
+            if app.spec.is_private() && self.args.host.is_empty() && content.hosts.len() <= copies {
+                self.add_hosts(app, &content, &view.lines).await?;
+            }
+            let others = view.lines.iter().filter(|it| it.role != "owner");
+            let ready = others.clone().filter(|it| it.ready).count();
+            let is_pending = view.lines.iter().any(|it| {
+                let may_host = it
+                    .node
+                    .parse()
+                    .is_ok_and(|PeerName(node)| app.spec.may_be_hosted_by(node));
+                let is_awaited = match it.role.as_str() {
+                    "owner" => ready == 0 && !others.clone().any(|it| it.problem.is_some()),
+                    role => may_host && role == "holder",
+                };
+                is_awaited && !it.ready && it.problem.is_none()
+            });
+            let is_served = view.lines.iter().any(|it| it.ready);
+            let is_outdated = others
+                .clone()
+                .any(|it| it.running && !it.ready && it.problem.is_none());
+            if is_pending || !view.settled {
+                pending_at = Instant::now();
+            }
+            if is_served && ready >= copies && !is_outdated
+                || pending_at.elapsed() > SHORTFALL_PATIENCE
+            {
+                return Ok(view.lines);
+            }
+            let bytes: u64 = others.map(|it| it.bytes).sum();
+            if bytes != progress.1 {
+                progress = (Instant::now(), bytes);
+            }
+            if !view.lines.is_empty() {
+                heard = Instant::now();
+            }
+            if progress.0.elapsed() > STALL_TIMEOUT || heard.elapsed() > SILENCE_TIMEOUT {
+                let message = format!("{} is deployed, but its copies make no progress", app.app);
+                return Err(Failure::new(Exit::TimedOut, message).help("opus-node status"));
+            }
+            if shown.elapsed() > PROGRESS_INTERVAL {
+                shown = Instant::now();
+                let holders = view.lines.iter().filter(|it| it.role == "holder");
+                let states: String = holders
+                    .flat_map(|it| ["; ".to_owned(), super::hosted::state_of(it, self.release)])
+                    .collect();
+                note(&format!("{ready} of {copies} copies{states}"));
+            }
+        }
+    }
+
+    async fn content_in_force(&self, app: &mut OwnedApp) -> Result<Content, Failure> {
+        *app = self.owner.find(&self.client, &app.app).await?;
+        let content = app
+            .spec
+            .content
+            .as_deref()
+            .filter(|it| it.current == self.release && !app.spec.retired);
+        content
+            .cloned()
+            .ok_or_else(|| failed(&"another command has replaced this release meanwhile"))
+    }
+
+    /// Adds willing nodes to the hosts of a private service.
+    async fn add_hosts(
+        &self,
+        app: &mut OwnedApp,
+        content: &Content,
+        lines: &[ContentLine],
+    ) -> Result<(), Failure> {
+        let mut hosts: BTreeSet<_> = content.hosts.iter().map(|it| it.claim().node).collect();
+        for name @ PeerName(node) in lines
+            .iter()
+            .filter(|it| it.problem.is_none())
+            .filter_map(|it| it.node.parse().ok())
+        {
+            if hosts.len() <= content.copies.into()
+                && !app.spec.revoked.contains(&node)
+                && hosts.insert(node)
+            {
+                warn(&format!(
+                    "{name} hosts this service and can read it; choose the hosts with --host"
+                ));
+            }
+        }
+        self.owner
+            .amend(&self.client, app, |spec| {
+                self.permit_hosts(spec, hosts.clone());
+            })
+            .await
+    }
+
+    fn conclude(
+        &self,
+        app: &OwnedApp,
+        lines: &[ContentLine],
+        output: &mut Output,
+    ) -> Result<Exit, Failure> {
+        let Release {
+            kind, files, bytes, ..
+        } = self.release;
+        let OwnedApp { app: name, spec } = app;
+        let copies = spec.content.as_ref().map_or(0, |it| it.copies).into();
+        let holders = lines
+            .iter()
+            .filter(|it| it.ready && it.role != "owner")
+            .count();
+        for line in lines.iter().filter(|_| holders < usize::max(copies, 1)) {
+            if let Some(problem) = &line.problem {
+                warn(&format!("{} cannot host it: {problem}", line.node));
+            }
+        }
+        if !lines.iter().any(|it| it.ready) {
+            let message = format!("no node can serve this release of {name}");
+            return Err(failed(&message)
+                .help("correct the cause and deploy again, or run deploy --rollback"));
+        } else if holders == 0 && copies > 0 {
+            warn(
+                "no other node is willing and able to host it, so this node serves it and must stay \
+                  online; volunteers run: opus-node limit --hosting all",
+            );
+        } else if holders < copies {
+            warn(&format!(
+                "only {holders} of {copies} copies exist; no further node is willing and able"
+            ));
+        }
+        let document = json!({
+            "app": name, "version": spec.version, "kind": kind,
+            "files": files, "bytes": bytes, "holders": holders,
+        });
+        output.result(&document, |to| {
+            writeln!(to, "{name}  version {}", spec.version)?;
+            writeln!(
+                to,
+                "  content:      {}, {}, files: {files}",
+                kind.name(),
+                Unit::Bytes.about(bytes)
+            )?;
+            let offline = if holders > 0 {
+                ", so this node may go offline"
+            } else {
+                ""
+            };
+            writeln!(to, "  holders:      {holders}{offline}")?;
+            if spec.is_private() {
+                writeln!(
+                    to,
+                    "  clients:      opus-node forward {name} 8080:80 --permit PERMIT"
+                )?;
+                return writeln!(
+                    to,
+                    "  a permit:     {}",
+                    self.owner.permit_command(app, "connect")
+                );
+            }
+            writeln!(to, "  at any node:  opus-node forward {name} 8080:80")?;
+            writeln!(
+                to,
+                "  public node:  opus-node gateway add {name} https://example.org"
+            )
+        })?;
+        Ok(Exit::Done)
+    }
+}
+
+fn failed(cause: &impl ToString) -> Failure {
+    Failure::new(Exit::Failed, cause.to_string())
+}
+
+fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    pair.map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .ok_or("must have the form KEY=VALUE")
 }

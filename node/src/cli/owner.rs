@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     connect::{spec_in, view_of},
-    deploy::unreadable,
     exit::{Exit, Failure},
     output::note,
+    versions::unreadable,
 };
 
 /// Longest wait for the spec of an application that was deployed through another node.

@@ -8,9 +8,9 @@ use super::{
     app_args::TuneArgs,
     args::Global,
     connect::connect,
-    deploy::{current_spec, deployed, sign_next},
     exit::{Exit, Failure},
     output::Output,
+    versions::{current_spec, deployed, sign_next},
 };
 
 /// Valid range of the knob.

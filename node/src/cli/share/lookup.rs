@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli::{
     connect::{spec_in, spec_of, view_of},
-    deploy::unreadable,
     exit::{Exit, Failure},
+    versions::unreadable,
 };
 
 /// Longest wait for the spec of a service that was just deployed through another node.
