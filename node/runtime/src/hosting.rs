@@ -91,11 +91,6 @@ impl Hosting {
         self.state().runs.get(&app)?.serving
     }
 
-    /// The latest report of the replica, and its time.
-    pub fn last_report(&self, app: OverlayId) -> Option<(Time, ContentReport)> {
-        self.state().runs.get(&app)?.report.clone()
-    }
-
     /// Whether this node cannot hold or serve the current release, and so must get no slots.
     pub fn is_unable(&self, app: OverlayId) -> bool {
         self.state().unable.contains(&app)

@@ -58,6 +58,7 @@ struct TrafficState {
     /// Payload other than frames. The data plane counts frames under its own lock.
     tally: Mutex<Tally>,
     refuses_circuits: AtomicBool,
+    is_deploying: AtomicBool,
     is_offline: AtomicBool,
     admission: watch::Sender<Admission>,
 }
@@ -117,6 +118,11 @@ impl Traffic {
         self.0.refuses_circuits.store(refuses, Relaxed);
     }
 
+    /// Sets whether the content that leaves is the owner's own, and so no work for others.
+    pub fn set_deploying(&self, is_deploying: bool) {
+        self.0.is_deploying.store(is_deploying, Relaxed);
+    }
+
     /// Sets whether the month's budget is used up: the node then dials loopback only.
     pub fn set_offline(&self, is_offline: bool) {
         self.0.is_offline.store(is_offline, Relaxed);
@@ -136,6 +142,10 @@ impl Traffic {
     /// The terms for clients, and their changes.
     pub fn admission(&self) -> watch::Receiver<Admission> {
         self.0.admission.subscribe()
+    }
+
+    fn is_deploying(&self) -> bool {
+        self.0.is_deploying.load(Relaxed)
     }
 
     fn refuses_circuits(&self) -> bool {

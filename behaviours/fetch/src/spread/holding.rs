@@ -235,8 +235,15 @@ impl Holding {
         } else {
             IDLE_INTERVAL
         };
-        let interval = if own != last || self.terms.is_watched || !self.is_complete() {
+        let has_news = own.duty != last.duty
+            || own.state.is_whole != last.state.is_whole
+            || own.state.serving != last.state.serving;
+        let interval = if has_news || self.terms.is_watched {
             BUSY_INTERVAL
+        } else if own != last || !self.is_complete() {
+            // Each of n nodes gets a roster of n entries, which would fill the root's line.
+            let nodes = self.roster.as_ref().map_or(0, |it| it.1.holders.len());
+            (BUSY_INTERVAL * u32::try_from(1 + nodes * nodes / 10).unwrap_or(1)).min(IDLE_INTERVAL)
         } else if self.is_answered() {
             longest
         } else {

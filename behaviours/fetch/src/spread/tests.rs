@@ -121,6 +121,24 @@ fn eight_holders_get_all_while_the_origin_sends_it_once() {
 }
 
 #[test]
+fn waiting_holders_leave_half_of_the_lowest_pace_to_pieces() {
+    let mut all = Volunteers::new(9, 8);
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let count = std::rc::Rc::clone(&sent);
+    all.net.lose_if(move |_, from, _, message| {
+        let is_part = matches!(message.1, Subject::Transfer(_, TransferStep::Part(..)));
+        if from == node(0) && !is_part {
+            count.set(count.get() + opus_core::codec::encode(message).len());
+        }
+        is_part
+    });
+    all.run(5);
+    sent.set(0);
+    all.run(20);
+    assert!(sent.get() < 20 * 6_000, "{sent:?}");
+}
+
+#[test]
 fn copies_are_replaced_after_origin_holder_and_root_crash() {
     let mut all = Volunteers::new(7, 2);
     let first = all.run(5);

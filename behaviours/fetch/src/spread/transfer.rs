@@ -36,6 +36,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 const WITHHELD: Duration = Duration::from_secs(5);
 /// Time between two lists of offers for each piece in them, which limits them to 4 kB/s.
 const ASK_INTERVAL_PER_PIECE: Duration = Duration::from_micros(30);
+/// The same for each holder, which limits a node to eight lists a second.
+const ASK_INTERVAL_PER_HOLDER: Duration = Duration::from_millis(125);
 /// Maximum bytes that wait for the disk. Overflow: no further requests.
 const UNWRITTEN_BYTES_MAX: usize = 2 * WINDOW_BYTES_MAX;
 /// Maximum number of sources, of urgent pieces, and of remembered liars. Overflow: ignored.
@@ -123,6 +125,8 @@ impl PieceTransfer {
             ctx.connected.contains(node) && (is_listed || !source.requests.is_empty())
         });
         let interval = ASK_INTERVAL_PER_PIECE * u32::try_from(self.pieces.len()).unwrap_or(0);
+        let interval =
+            interval + ASK_INTERVAL_PER_HOLDER * u32::try_from(holders.len()).unwrap_or(0);
         for holder in holders {
             let has_room = self.sources.len() < SET_MAX || self.sources.contains_key(&holder.id);
             if has_room && !self.liars.contains(&holder.id) && ctx.reach(holder) {
@@ -167,6 +171,10 @@ impl PieceTransfer {
             (TransferStep::Lacks(number), Some(source)) => {
                 source.requests.remove(&number);
                 source.is_failing = true;
+                // The origin has sent this piece to another node, but may have further ones.
+                if from == self.origin && self.urgent.is_empty() {
+                    self.request(ctx, from);
+                }
             }
             (TransferStep::Part(number, offset, part), Some(source)) => {
                 let piece = source.on_part(ctx.now, number, offset, &part);

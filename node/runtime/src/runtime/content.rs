@@ -70,12 +70,16 @@ impl ContentControl<'_> {
 
     pub(crate) fn command(&mut self, command: Command) {
         if let Command::Send(to, piece, Some(bytes)) = &command {
+            // Applications share a substream, so the latest piece sets the priority.
+            self.0
+                .guard
+                .traffic()
+                .set_deploying(self.0.is_origin(piece.app));
             self.0.guard.traffic().note(Payload {
                 overlay: Some(piece.app),
                 why: SendReason::Program,
                 to: Some(*to),
-                is_own: self.machine().holding(piece.app).map(Holding::duty)
-                    == Some(HolderDuty::Origin),
+                is_own: self.0.is_origin(piece.app),
                 bytes: bytes.len() as u64,
             });
         }

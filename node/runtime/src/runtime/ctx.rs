@@ -98,6 +98,12 @@ impl RuntimeCtx {
         self.dicast().leaf().is_some()
     }
 
+    /// Whether a local user has deployed the content of `app` at this node.
+    pub(super) fn is_origin(&self, app: OverlayId) -> bool {
+        let holding = self.swarm.behaviour().opus.spread.machine().holding(app);
+        holding.is_some_and(|it| it.duty() == opus_fetch::spread::HolderDuty::Origin)
+    }
+
     /// Whether `peer` is connected.
     fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.has(&opus_swarm::peer_id(&peer))

@@ -240,10 +240,12 @@ impl LimitState {
     }
 }
 
-/// Whether a component runs in this node's slots.
+/// Whether another owner's component runs in this node's slots.
 fn hosts_others(ctx: &RuntimeCtx) -> bool {
     let mut overlays = ctx.site().attachments().into_iter().map(|row| row.overlay);
-    overlays.any(|overlay| ctx.site().participation(overlay) == Some(Participation::Slots))
+    overlays.any(|overlay| {
+        ctx.site().participation(overlay) == Some(Participation::Slots) && !ctx.is_origin(overlay)
+    })
 }
 
 /// `name.owner`, or the overlay's number if the node has no spec of it.

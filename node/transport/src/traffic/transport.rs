@@ -288,6 +288,8 @@ impl AsyncWrite for Substream {
         let (kind, priority) = if let StreamKind::Negotiating { is_inbound } = self.kind {
             let kind = StreamKind::negotiate(buf, is_inbound);
             (kind, kind.negotiation_priority())
+        } else if self.kind == StreamKind::Fetch && self.traffic.is_deploying() {
+            (self.kind, Priority::Local)
         } else {
             (self.kind, self.kind.write_priority(buf.len()))
         };

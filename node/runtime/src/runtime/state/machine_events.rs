@@ -198,6 +198,9 @@ impl Core {
             return;
         };
         tracing::debug!(target: "opus_fetch", event = ?Name(&event), "fetch event");
+        if matches!(event, FetchEvent::Served { .. }) {
+            self.ctx.guard.traffic().set_deploying(false);
+        }
         match event {
             FetchEvent::Got(digest, bytes) => self.downloads.finish(digest, Some(&bytes)),
             FetchEvent::Missing(digest) => self.downloads.finish(digest, None),
