@@ -161,7 +161,7 @@ fn errors(output: &Output) -> String {
 }
 
 /// Bytes that do not repeat within a frame.
-fn noise(bytes: usize) -> Vec<u8> {
+pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let word = |n: u64| {
         n.wrapping_mul(0x9e37_79b9_7f4a_7c15)
             .rotate_left(29)

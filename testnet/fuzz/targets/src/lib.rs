@@ -50,6 +50,7 @@ pub const TARGETS: &[Target] = &[
         "exchange_wire",
         codec::message::<opus_market::exchange::Message>,
     ),
+    ("spread_wire", codec::message::<opus_fetch::spread::Message>),
     ("fetch_wire", codec::message::<opus_fetch::Message>),
     ("help_wire", codec::message::<opus_site::help::Message>),
     ("ipc_frames", ipc::frames),

@@ -1,4 +1,4 @@
-//! A deployed site behind two gateways. The region of `p4` and `p5` is 60 ms from the other hosts.
+//! Deployed sites. For a crowd, the region of `p4` and `p5` is 60 ms from the other hosts.
 
 use std::{fs, time::Duration};
 
@@ -16,6 +16,7 @@ use tokio::{
 use crate::{
     Bed, Fault, Line,
     bed::{PATIENCE, ask, directory},
+    files::noise,
 };
 
 /// Requests at each gateway, five times a second: normally, and during the crowd.
@@ -60,6 +61,39 @@ pub(super) async fn after_crowd(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     bed.signal("p2", Signal::KILL)?;
     load(bed, &CROWD[1..], PATIENCE, async |_| is_leased("p3").await).await?;
     Ok(took)
+}
+
+/// Deploys 200 files of 1 MB, and then changes one. Returns the time of both.
+pub(super) async fn spread(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    const FILE_BYTES: usize = 1_000_000;
+    bed.build(9, Line::V4, &[])?;
+    bed.start_all().await?;
+    for host in super::lending::hosts(1..=9) {
+        bed.net.set_upload(&host, Some(20_000))?;
+        bed.opus(&host, "limit --hosting all --socket socket")
+            .await?;
+    }
+    let www = directory("p1").join("www");
+    fs::create_dir_all(&www)?;
+    let content = noise(201 * FILE_BYTES);
+    let begun = Instant::now();
+    for change in content.chunks(200 * FILE_BYTES) {
+        for (name, file) in change.chunks(FILE_BYTES).enumerate() {
+            fs::write(www.join(name.to_string()), file)?;
+        }
+        let before = bed.usage("p1")?.sent;
+        let deploy = bed.opus(
+            "p1",
+            "--json deploy www --name site --copies 8 --socket socket",
+        );
+        let printed = timeout(scaled(limit), deploy).await??;
+        ensure!(printed.contains("\"holders\": 8"), "{printed}");
+        let ratio = (bed.usage("p1")?.sent - before) as f64 / change.len() as f64;
+        let result = format!("the owner sent {ratio:.2} times {} bytes", change.len());
+        ensure!(ratio <= 1.5, "{result}");
+        bed.note(result);
+    }
+    Ok(begun.elapsed())
 }
 
 async fn deploy(bed: &Bed, text: &str) -> anyhow::Result<String> {
