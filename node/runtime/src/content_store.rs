@@ -85,7 +85,7 @@ async fn run(store: ContentStore, mut queue: mpsc::Receiver<StoreJob>) -> Option
                 .ask(move |core| core.content().survey(&uploaded))
                 .await
                 .ok()?;
-            let is_unconcerned = apps.values().all(|it| it.terms.duty == HolderDuty::Watcher);
+            let is_unconcerned = apps.values().all(|it| !it.is_followed);
             if is_unconcerned && store.copies.is_empty() && jobs.is_empty() {
                 next_poll = Instant::now() + IDLE_INTERVAL;
                 continue;
@@ -175,7 +175,7 @@ impl ContentStore {
             }
         }
         for (id, mut app) in apps {
-            if app.terms.duty == HolderDuty::Watcher && !self.copies.contains_key(&id) {
+            if !app.is_followed && !self.copies.contains_key(&id) {
                 continue;
             }
             let run = self.handle.hosting().run_state(id);
@@ -186,7 +186,7 @@ impl ContentStore {
             unable.extend(app.terms.state.problem.is_some().then_some(id));
             let log = self.components.as_ref().and_then(|it| it.log(id));
             app.terms.state.lines = log.map_or(0, |it| *it.watch().borrow());
-            if app.terms.duty != HolderDuty::Watcher || app.terms.is_watched {
+            if app.is_followed || app.terms.is_watched {
                 followed.insert(id, app.terms);
             }
         }

@@ -274,7 +274,9 @@ async fn retire(
         signed: sign_next(&client, spec, &owner)?,
         dry_run: dry_run.then_some(true),
     };
-    deployed(&client.call(&params).await?, dry_run, output)
+    let mut retired = client.call(&params).await?;
+    retired.quote.why = Some("this version retires the application".to_owned());
+    deployed(&retired, dry_run, output)
 }
 
 async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {

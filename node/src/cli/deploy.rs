@@ -60,7 +60,7 @@ pub(super) struct DeployArgs {
     #[arg(long)]
     private: bool,
     /// Node that may hold a private service [default: the first willing ones]
-    #[arg(long, value_name = "PEER", requires = "private", value_parser = PeerName::from_input)]
+    #[arg(long, value_name = "PEER", value_parser = PeerName::from_input)]
     host: Vec<PeerName>,
     /// Return to the previous content
     #[arg(long, conflicts_with_all = ["path", "spa", "env"])]
@@ -73,6 +73,8 @@ struct Deployment<'a> {
     client: Client,
     owner: Owner,
     release: Release,
+    /// Whether it makes the service private without `--host`. An update never adds a host unasked.
+    picks_hosts: bool,
 }
 
 pub(super) async fn deploy(
@@ -90,16 +92,58 @@ pub(super) async fn deploy(
     let name = owner.app(&args.name)?;
     let mut spec = Spec::new(&name.name, AppKind::Service, 1)
         .map_err(|error| Failure::usage(format!("--{error}")))?;
-    let release = if let Some(package) = package {
-        upload(&client, &name.to_string(), &package)
+    let private = spec_of(&client, &name.to_string())
+        .await
+        .filter(Spec::is_private);
+    if !args.host.is_empty() && !args.private && private.is_none() {
+        return Err(Failure::usage("--host needs --private"));
+    }
+    let release = prepare(&client, &owner, &name.to_string(), package).await?;
+    let deployment = Deployment {
+        args,
+        client,
+        owner,
+        release,
+        picks_hosts: args.private && args.host.is_empty() && private.is_none(),
+    };
+    let Deployment { client, owner, .. } = &deployment;
+    // As with `share`, a retired private service stays private. It also keeps its hosts.
+    if let Some(known) = private {
+        spec.access = known.access;
+        let hosts = known.content.map(|it| it.hosts).unwrap_or_default();
+        set_release(&mut spec, release, PeerName(client.welcome().id)).hosts = hosts;
+    }
+    deployment.describe(&mut spec);
+    let mut app = owner.deploy_unless_deployed(client, spec).await?;
+    if app.spec.content.is_none() {
+        let help = format!("choose another name, or first run opus-node app retire {name}");
+        return Err(failed(&format!("{name} is a service that deploy has not created")).help(help));
+    }
+    owner
+        .amend(client, &mut app, |spec| deployment.describe(spec))
+        .await?;
+    let lines = deployment.spread(&mut app).await?;
+    deployment.undo_if_unserved(&mut app, &lines).await?;
+    deployment.conclude(&app, &lines, output)
+}
+
+/// Uploads the package and returns its release. Without one, returns the previous release.
+async fn prepare(
+    client: &Client,
+    owner: &Owner,
+    name: &str,
+    package: Option<Package>,
+) -> Result<Release, Failure> {
+    if let Some(package) = package {
+        upload(client, name, &package)
             .await
             .map_err(|error| match error {
                 UploadError::Package(error) => failed(&error),
                 UploadError::Node(error) => error.into(),
             })?;
-        package.release
+        Ok(package.release)
     } else {
-        let known = owner.find(&client, &args.name).await?.spec;
+        let known = owner.find(client, name).await?.spec;
         // An empty upload makes this node the origin, which fetches the content if it lacks it.
         client
             .put_content(&ContentPut {
@@ -111,31 +155,8 @@ pub(super) async fn deploy(
             .content
             .filter(|_| !known.retired)
             .and_then(|it| it.previous);
-        previous.ok_or_else(|| failed(&format!("{name} has no previous content")))?
-    };
-    let deployment = Deployment {
-        args,
-        client,
-        owner,
-        release,
-    };
-    let Deployment { client, owner, .. } = &deployment;
-    // As with `share`, a retired private service stays private.
-    spec.access = spec_of(client, &name.to_string())
-        .await
-        .filter(Spec::is_private)
-        .and_then(|it| it.access);
-    deployment.describe(&mut spec);
-    let mut app = owner.deploy_unless_deployed(client, spec).await?;
-    if app.spec.content.is_none() {
-        let help = format!("choose another name, or first run opus-node app retire {name}");
-        return Err(failed(&format!("{name} is a service that deploy has not created")).help(help));
+        previous.ok_or_else(|| failed(&format!("{name} has no previous content")))
     }
-    owner
-        .amend(client, &mut app, |spec| deployment.describe(spec))
-        .await?;
-    let lines = deployment.spread(&mut app).await?;
-    deployment.conclude(&app, &lines, output)
 }
 
 impl DeployArgs {
@@ -220,7 +241,7 @@ impl Deployment<'_> {
             let view = self.client.content(Some(&app.app)).await?;
             let content = self.content_in_force(app).await?;
             let copies = usize::from(content.copies);
-            if app.spec.is_private() && self.args.host.is_empty() && content.hosts.len() <= copies {
+            if self.picks_hosts && content.hosts.len() <= copies {
                 self.add_hosts(app, &content, &view.lines).await?;
             }
             let others = view.lines.iter().filter(|it| it.role != "owner");
@@ -231,7 +252,7 @@ impl Deployment<'_> {
                     .parse()
                     .is_ok_and(|PeerName(node)| app.spec.may_be_hosted_by(node));
                 let is_awaited = match it.role.as_str() {
-                    "owner" => ready == 0 && !others.clone().any(|it| it.problem.is_some()),
+                    "owner" => ready == 0,
                     role => may_host && role == "holder",
                 };
                 is_awaited && !it.ready && it.problem.is_none()
@@ -311,6 +332,34 @@ impl Deployment<'_> {
             .await
     }
 
+    /// Fails if no node can serve the release. Restores the previous one, which replicas would
+    /// otherwise lose at their next start.
+    async fn undo_if_unserved(
+        &self,
+        app: &mut OwnedApp,
+        lines: &[ContentLine],
+    ) -> Result<(), Failure> {
+        if lines.iter().any(|it| it.ready) {
+            return Ok(());
+        }
+        let cause = lines.iter().find_map(|it| it.problem.as_deref());
+        let cause = cause.unwrap_or("this node is revoked, or has banned it");
+        let failure = failed(&format!(
+            "no node can serve this release of {}: {cause}",
+            app.app
+        ));
+        let Content { previous, node, .. } = self.content_in_force(app).await?;
+        if let Some(previous) = previous {
+            self.owner
+                .amend(&self.client, app, |spec| {
+                    set_release(spec, previous, node).previous = None
+                })
+                .await?;
+            note("the previous content stays in service");
+        }
+        Err(failure)
+    }
+
     fn conclude(
         &self,
         app: &OwnedApp,
@@ -331,10 +380,10 @@ impl Deployment<'_> {
                 warn(&format!("{} cannot host it: {problem}", line.node));
             }
         }
-        if !lines.iter().any(|it| it.ready) {
-            let message = format!("no node can serve this release of {name}");
-            return Err(failed(&message)
-                .help("correct the cause and deploy again, or run deploy --rollback"));
+        if spec.is_private() && holders < copies {
+            warn(&format!(
+                "{holders} of {copies} copies exist; name willing nodes with --host"
+            ));
         } else if holders == 0 && copies > 0 {
             warn(
                 "no other node is willing and able to host it, so this node serves it and must stay \
@@ -357,7 +406,7 @@ impl Deployment<'_> {
                 kind.name(),
                 Unit::Bytes.about(bytes)
             )?;
-            let offline = if holders > 0 {
+            let offline = if holders > 0 && copies > 0 {
                 ", so this node may go offline"
             } else {
                 ""

@@ -175,10 +175,12 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
     let bench = with_site();
     let b = bench.local("b", HOSTING).await;
     let mut a = bench.join("a", &b, "").await;
-    let line = format!("{DEPLOY} --key owner.key --private --copies 1");
+    let line = format!("{DEPLOY} --key owner.key --private");
+    assert_eq!(bench.json(&line).await["holders"], 1);
+    let _c = bench.join("c", &b, HOSTING).await;
+    bench.replace("www/update", "adds no host");
     assert_eq!(bench.json(&line).await["holders"], 1);
     a.stop().await;
-    let _c = bench.join("c", &b, HOSTING).await;
     for node in ["b", "c"] {
         bench
             .fails(&format!("--socket {node}/s forward site 0:80"), 4, "permit")
@@ -190,6 +192,46 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
             .ends_with(b"one")
     );
     assert!(ready_holders(&bench, "c").await.is_empty() && !holds(&bench, "c"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deploys_from_another_node_after_retirement_and_past_full_holders() {
+    let bench = with_site();
+    let [a, _b] = bench.nodes(["a", "b"], "").await;
+    let _c = bench
+        .join("c", &a, &format!("{HOSTING} --set limits.disk=8MiB"))
+        .await;
+    let again = "--socket b/s deploy www --name site --copies 1";
+    bench.json(&format!("{DEPLOY} --copies 1")).await;
+    bench.replace("www/index.html", "two");
+    assert_eq!(bench.json(again).await["holders"], 1);
+    bench.json("--socket b/s app retire site").await;
+    // This begins an upload long before its spec.
+    bench
+        .fails(
+            "--socket b/s deploy --rollback --name site",
+            1,
+            "no previous",
+        )
+        .await;
+    until("no copy", async || !holds(&bench, "c")).await;
+    assert_eq!(bench.json(again).await["holders"], 1);
+    bench.replace("www/index.html", "three");
+    fs::write(bench.path("www/film"), noise(9 << 20)).unwrap();
+    assert_eq!(bench.json(again).await["holders"], 0);
+    until("the update", async || {
+        get(&bench, "a", "", "/").await.ends_with(b"three")
+    })
+    .await;
+    bench.replace("broken", "\0asm\x0d\0\x01\0wasi:http/incoming-handler@0.2");
+    bench
+        .fails(
+            "--socket b/s deploy broken --name site",
+            1,
+            "previous content stays",
+        )
+        .await;
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"three"));
 }
 
 #[tokio::test]

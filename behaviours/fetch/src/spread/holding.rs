@@ -195,13 +195,18 @@ impl Holding {
         let me = ctx.me.id;
         let others = roster.holders.iter().filter(|it| it.contact.id != me);
         let mut copies = others.clone().filter(|it| it.duty == HolderDuty::Copy);
-        if copies.clone().any(|it| it.state.serving.is_some()) {
+        if copies
+            .clone()
+            .any(|it| it.state.serving.is_some() && it.problem(self.terms.manifest).is_none())
+        {
             self.relieved_until = ctx.now + RELIEF_TIMEOUT;
         }
-        // The last copy stays, even if it is outdated.
+        // The last copy stays, unless it is outdated and another node serves the current release.
+        let is_outdated = self.terms.state.problem.is_some()
+            && others.clone().any(|it| it.is_ready(self.terms.manifest));
         let is_replaced =
             self.terms.copies == 0 || copies.any(|it| it.is_ready(self.terms.manifest));
-        self.keeps_copy = keeps_copy || self.keeps_copy && !is_replaced;
+        self.keeps_copy = keeps_copy || self.keeps_copy && !is_replaced && !is_outdated;
         if self.log_positions.len() > LOGS_MAX {
             self.log_positions
                 .retain(|node, _| others.clone().any(|it| it.contact.id == *node));

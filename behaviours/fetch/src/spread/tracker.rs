@@ -65,6 +65,7 @@ impl HolderTable {
             }
         }
         if holder.duty == HolderDuty::Watcher || self.rows.len() >= ROWS_MAX {
+            self.choose(now, terms);
             return false;
         }
         // A new root takes over the choices of its predecessor.
@@ -89,7 +90,7 @@ impl HolderTable {
     }
 
     /// Drops silent nodes, and chooses as many as the spec wants copies.
-    pub(super) fn choose(&mut self, now: Time, terms: &HostingTerms) {
+    fn choose(&mut self, now: Time, terms: &HostingTerms) {
         self.rows.retain(|_, row| row.expires > now);
         let may_recruit = self.may_recruit(now, terms);
         let mut rows: Vec<_> = self.rows.values_mut().collect();

@@ -163,7 +163,8 @@ impl LocalCopy {
         if is_new && (self.listed.is_some() || app.terms.duty == HolderDuty::Origin) {
             self.upload_until = now;
         }
-        if is_needed {
+        // The machine learns of a new origin only with this poll.
+        if is_needed || app.terms.duty == HolderDuty::Origin {
             self.kept_until = now + CACHE_TIME;
         } else if app.duty.is_none() {
             self.kept_until = self.kept_until.min(now + STOP_TIME);
@@ -341,6 +342,7 @@ impl LocalCopy {
 fn lacks_room(needed: u64, room: u64) -> String {
     let [needed, room] = [needed, room].map(|it| Unit::Bytes.about(it));
     format!(
-        "it needs {needed}, but its disk and limits.disk leave {room}; see opus-node limit --disk"
+        "it needs at least {needed} more, but has room for {room}: its disk is nearly full, or \
+         limits.disk is reached"
     )
 }

@@ -34,6 +34,8 @@ pub(crate) struct HostedApp {
     pub(crate) terms: HostingTerms,
     /// This node's duty, with the root's choice. `None`: it must not hold the content.
     pub(crate) duty: Option<HolderDuty>,
+    /// Whether the machine must follow it. A root keeps the roster even after its own duty.
+    pub(crate) is_followed: bool,
     /// Whether the node must offer itself to clients.
     pub(crate) must_attach: bool,
     /// Whether all pieces of the last inventory are on disk.
@@ -165,6 +167,8 @@ impl ContentControl<'_> {
             terms,
             // The operator's policy arrives a moment after the start.
             duty: (may_hold || ctx.programs.is_none() && !spec.retired).then_some(assigned),
+            is_followed: duty != HolderDuty::Watcher
+                || !spec.retired && row.root.is_some_and(|it| it.id == ctx.me),
             must_attach: may_hold && assigned < HolderDuty::Spare && !is_relieved,
             is_complete: holding.is_some_and(Holding::is_complete),
         })
