@@ -47,6 +47,8 @@ pub(super) struct LocalCopy {
     listed: Option<ListedPart>,
     /// The release for the runner, and whether it is whole.
     servable: Option<(Release, bool)>,
+    /// Whether a duty has ended since the node started. Others may serve newer releases by now.
+    has_paused: bool,
     /// The releases that the last sweep has kept, and the one that was in service.
     swept: Option<[Option<Digest>; 3]>,
     problem: Option<(Time, String)>,
@@ -76,6 +78,7 @@ impl LocalCopy {
             version: 0,
             listed: None,
             servable: None,
+            has_paused: false,
             swept: None,
             problem: None,
             rejected: None,
@@ -169,6 +172,7 @@ impl LocalCopy {
         } else if app.duty.is_none() {
             self.kept_until = self.kept_until.min(now + STOP_TIME);
         }
+        self.has_paused |= self.servable.take_if(|_| !is_needed).is_some();
         self.problem.take_if(|it| is_new || it.0 <= now);
         let mut inventory = None;
         if is_new || !is_needed || self.problem.is_some() {
@@ -237,7 +241,7 @@ impl LocalCopy {
         if let Some(previous) = app
             .content
             .previous
-            .filter(|_| self.servable.is_none() && needed > 0)
+            .filter(|_| self.servable.is_none() && !self.has_paused && needed > 0)
         {
             let stored = self.dir.inventory(Digest(previous.manifest));
             self.servable = stored
