@@ -16,7 +16,10 @@ trap 'kill $(jobs -p); wait; rm -rf "$dir"' EXIT
 export HOME=$dir PATH=$PATH:/usr/sbin
 
 opus() { "$bin/opus-node" --socket "$dir/socket" "$@"; }
-get() { curl -fsS --noproxy '*' -m 30 -o /dev/null -H 'Host: bench.test' "http://127.0.0.1:$1/index.html" "${@:2}"; }
+get() {
+  curl -fsS --noproxy '*' -m 30 -o /dev/null -H 'Host: bench.test' \
+    "http://127.0.0.1:$1/index.html" "${@:2}"
+}
 wait_for() {
   for _ in {1..600}; do "$@" &>/dev/null && return; sleep 0.5; done
   "$@"

@@ -7,7 +7,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::{
     error::{SpecError, check_range},
     peer::PeerName,
-    permit::Permit,
 };
 
 /// Maximum number of copies that an owner can request.
@@ -27,7 +26,19 @@ pub struct Content {
     pub node: PeerName,
     /// If the spec restricts `serve`: the permits of the only nodes that may hold the content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<Permit>,
+    pub hosts: Vec<HostPermit>,
+}
+
+/// A node's permit to serve a private hosted service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPermit {
+    /// The node.
+    pub node: NodeId,
+    /// The permit's serial.
+    pub serial: u64,
+    /// The encoded permit.
+    #[serde(with = "serde_bytes")]
+    pub permit: Vec<u8>,
 }
 
 /// One state of an application's files.
@@ -56,8 +67,8 @@ pub enum ContentKind {
 
 impl Content {
     /// Returns the permit of `node` among the hosts.
-    pub fn permit_of(&self, node: NodeId) -> Option<&Permit> {
-        self.hosts.iter().find(|it| it.claim().node == node)
+    pub fn permit_of(&self, node: NodeId) -> Option<&HostPermit> {
+        self.hosts.iter().find(|it| it.node == node)
     }
 
     pub(crate) fn check(&self) -> Result<(), SpecError> {

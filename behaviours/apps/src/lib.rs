@@ -31,7 +31,7 @@ pub use opus_model::availability::Consistency;
 pub use self::{
     access::{Access, Allowed, PermitRole, REVOKED_MAX},
     appref::{AppRef, AppRefError, overlay_of},
-    content::{COPIES_MAX, Content, ContentKind, Release},
+    content::{COPIES_MAX, Content, ContentKind, HostPermit, Release},
     delivery::{Behind, Delivery},
     document::SPEC_BYTES_MAX,
     error::SpecError,

@@ -172,7 +172,7 @@ impl Spec {
         let permit = content.permit_of(node);
         !self.revoked.contains(&node)
             && (!self.requires(PermitRole::Serve)
-                || permit.is_some_and(|it| it.claim().serial >= self.serial()))
+                || permit.is_some_and(|it| it.serial >= self.serial()))
     }
 
     /// Returns whether frames carry their sender's signature.

@@ -19,7 +19,7 @@ pub use self::{
     command::{Command, Event, HostingTerms, PieceRef},
     holding::Holding,
     transfer::WINDOW_BYTES_MAX,
-    wire::{Holder, HolderDuty, HolderState, Message, Roster},
+    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message},
 };
 use self::{ctx::SpreadCtx, wire::Subject};
 

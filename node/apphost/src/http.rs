@@ -7,7 +7,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use opus_content::PieceDir;
 use opus_fetch::Digest;
-use opus_web::Replica;
+use opus_web::WebReplica;
 use tokio::sync::Semaphore;
 use wasmtime::{
     Config, Engine, PoolingAllocationConfig,
@@ -54,7 +54,7 @@ pub fn compile(dir: &PieceDir, manifest: &Digest, output: &Path) -> wasmtime::Re
 }
 
 /// Serves the compiled component until `stop` resolves.
-pub async fn serve(replica: Replica, stop: impl Future) -> wasmtime::Result<()> {
+pub async fn serve(replica: WebReplica, stop: impl Future) -> wasmtime::Result<()> {
     let engine = engine()?;
     start_ticker(&engine, TIME_SLICE);
     let dir = replica.dir.clone();

@@ -13,7 +13,7 @@ use opus_apphost::{
 };
 use opus_content::PieceDir;
 use opus_fetch::Digest;
-use opus_web::Replica;
+use opus_web::WebReplica;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Parser)]
@@ -68,7 +68,11 @@ fn main() -> anyhow::Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn serve(dir: PieceDir, manifest: Digest) -> wasmtime::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    http::serve(Replica::of_process(dir, manifest).await?, terminate.recv()).await
+    http::serve(
+        WebReplica::of_process(dir, manifest).await?,
+        terminate.recv(),
+    )
+    .await
 }
 
 fn run_module(args: Args) -> anyhow::Result<()> {

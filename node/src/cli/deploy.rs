@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use opus_apps::{
-    Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, PeerName, PermitClaim, PermitRole,
-    Release, Spec,
+    Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, HostPermit, PeerName, PermitClaim,
+    PermitRole, Release, Spec,
 };
 use opus_content::{Package, UploadError, set_release, upload};
 use opus_core::NodeId;
@@ -48,7 +48,8 @@ pub(super) struct DeployArgs {
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     /// Number of other nodes that hold the content [default: 2, or as before]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(COPIES_MAX)))]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(COPIES_MAX)))]
     copies: Option<u8>,
     /// Answer unknown paths of a site with index.html
     #[arg(long)]
@@ -199,7 +200,7 @@ impl Deployment<'_> {
         content.copies = self.args.copies.unwrap_or(content.copies);
         let mut hosts: BTreeSet<_> = self.args.host.iter().map(|it| it.0).collect();
         if hosts.is_empty() && content.copies > 0 {
-            hosts.extend(content.hosts.iter().map(|it| it.claim().node));
+            hosts.extend(content.hosts.iter().map(|it| it.node));
         }
         if self.args.private {
             let access = spec.access.get_or_insert(Access::OWNER_ONLY);
@@ -223,7 +224,14 @@ impl Deployment<'_> {
                     serial: spec.serial(),
                     until_s: None,
                 };
-                self.owner.sign(claim, &spec.name, &welcome.network)
+                HostPermit {
+                    node,
+                    serial: claim.serial,
+                    permit: self
+                        .owner
+                        .sign(claim, &spec.name, &welcome.network)
+                        .encode(),
+                }
             });
         let permits = permits.collect();
         if let Some(content) = &mut spec.content {
@@ -310,7 +318,7 @@ impl Deployment<'_> {
         content: &Content,
         lines: &[ContentLine],
     ) -> Result<(), Failure> {
-        let mut hosts: BTreeSet<_> = content.hosts.iter().map(|it| it.claim().node).collect();
+        let mut hosts: BTreeSet<_> = content.hosts.iter().map(|it| it.node).collect();
         for name @ PeerName(node) in lines
             .iter()
             .filter(|it| it.problem.is_none())
@@ -352,7 +360,7 @@ impl Deployment<'_> {
         if let Some(previous) = previous {
             self.owner
                 .amend(&self.client, app, |spec| {
-                    set_release(spec, previous, node).previous = None
+                    set_release(spec, previous, node).previous = None;
                 })
                 .await?;
             note("the previous content stays in service");
@@ -386,8 +394,8 @@ impl Deployment<'_> {
             ));
         } else if holders == 0 && copies > 0 {
             warn(
-                "no other node is willing and able to host it, so this node serves it and must stay \
-                  online; volunteers run: opus-node limit --hosting all",
+                "no other node is willing and able to host it, so this node serves it and must \
+                 stay online; volunteers run: opus-node limit --hosting all",
             );
         } else if holders < copies {
             warn(&format!(

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use opus_content::PieceDir;
 use opus_fetch::Digest;
-use opus_web::Replica;
+use opus_web::WebReplica;
 
 use super::{
     executor::{Signals, run_to_end},
@@ -15,7 +15,7 @@ pub(super) fn serve_site(dir: &Path, manifest: Digest) -> Result<Exit, Failure> 
     let failure = |error| Failure::new(Exit::Failed, format!("cannot serve the site: {error}"));
     run_to_end(async {
         let mut signals = Signals::stops()?;
-        let replica = Replica::of_process(PieceDir::new(dir), manifest).await;
+        let replica = WebReplica::of_process(PieceDir::new(dir), manifest).await;
         let served = opus_web::serve_site(replica.map_err(failure)?, signals.next()).await;
         served.map(|()| Exit::Done).map_err(failure)
     })

@@ -18,7 +18,7 @@ use opus_fetch::{
     Digest,
     manifest::{Index, Manifest, PIECE_BYTES},
 };
-use opus_web::{Body, Cache, MANIFEST_HEADER, NODE_HEADER, PIECE_PATH, Source, full};
+use opus_web::{Body, Cache, MANIFEST_HEADER, NODE_HEADER, PIECE_PATH, PieceReader, full};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep},
@@ -148,7 +148,7 @@ impl SiteReplicas {
     }
 }
 
-impl Source for SiteReplicas {
+impl PieceReader for SiteReplicas {
     const READ_AHEAD: usize = 3;
 
     async fn piece(&self, digest: Digest) -> io::Result<Bytes> {

@@ -67,7 +67,7 @@ impl Group {
         Ok(group)
     }
 
-    /// Sets the limits for `slots`. A hosted process may use a whole core, so that it starts quickly.
+    /// Sets the limits for `slots`. A hosted process may use a whole core, to start quickly.
     pub(super) fn adjust(&self, slots: u32, is_hosted: bool) -> io::Result<()> {
         let slots = u64::from(slots.max(1));
         let (weight, cpu_min) = if is_hosted {

@@ -15,7 +15,7 @@ use opus_fetch::Digest;
 const ENTRY_BYTES: usize = 256;
 
 /// Provides the pieces that the cache lacks.
-pub trait Source: Clone + Send + Sync + 'static {
+pub trait PieceReader: Clone + Send + Sync + 'static {
     /// Pieces to request before a body needs them, to hide round trips.
     const READ_AHEAD: usize = 0;
 
@@ -52,7 +52,7 @@ impl Cache {
 
     pub(crate) async fn piece(
         &self,
-        source: &impl Source,
+        source: &impl PieceReader,
         digest: Digest,
         coding: Coding,
     ) -> io::Result<Arc<CodedPiece>> {

@@ -10,7 +10,7 @@ use opus_fetch::{
 };
 use opus_ipc::{client::Client, message::ContentWant};
 
-use crate::cache::Source;
+use crate::cache::PieceReader;
 
 const FETCH_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -32,7 +32,7 @@ impl LocalPieces {
     }
 }
 
-impl Source for LocalPieces {
+impl PieceReader for LocalPieces {
     async fn piece(&self, digest: Digest) -> io::Result<Bytes> {
         let stored = self.dir.read(&digest);
         let Some(client) = self.client.as_ref().filter(|_| stored.is_err()) else {

@@ -67,7 +67,7 @@ pub trait Handler: Send + Sync + 'static {
 
 /// What a node provides to a replica.
 #[derive(Debug)]
-pub struct Replica {
+pub struct WebReplica {
     /// The service's port.
     pub listener: TcpListener,
     /// The application's content.
@@ -82,7 +82,7 @@ pub struct Replica {
     pub client: Option<Client>,
 }
 
-impl Replica {
+impl WebReplica {
     /// Takes the listener from standard input, and the node from the environment.
     pub async fn of_process(dir: PieceDir, manifest: Digest) -> io::Result<Self> {
         let listener = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);

@@ -12,7 +12,7 @@ use opus_fetch::manifest::{ListedFile, Manifest, PIECE_BYTES};
 
 use self::select::{Resolved, accepts_gzip, byte_range, is_compressible, lists_tag, resolve};
 use crate::{
-    cache::{Cache, Coding, Source},
+    cache::{Cache, Coding, PieceReader},
     reply::{Body, full, plain},
     transfer::{FRAME_BYTES, GZIP_FRAMING_BYTES, Transfer},
 };
@@ -31,7 +31,7 @@ pub async fn respond(
     request: &Parts,
     manifest: &Arc<Manifest>,
     cache: &Cache,
-    source: &impl Source,
+    source: &impl PieceReader,
 ) -> io::Result<Response<Body>> {
     let (mut head, selection) = plan(request, manifest);
     let Some(Selection {

@@ -13,7 +13,7 @@ use crate::{
     cache::{Cache, Coding},
     disk::LocalPieces,
     reply::{Body, plain},
-    server::{Handler, Replica, log},
+    server::{Handler, WebReplica, log},
     site::respond,
     transfer::Transfer,
 };
@@ -28,7 +28,7 @@ pub const PIECE_PATH: &str = "/.opus/piece/";
 const CACHE_BYTES: usize = 24 << 20;
 
 /// Serves a site until `stop` resolves. Errors: its first manifest cannot be read.
-pub async fn serve_site(replica: Replica, stop: impl Future) -> io::Result<()> {
+pub async fn serve_site(replica: WebReplica, stop: impl Future) -> io::Result<()> {
     let cache = Cache::new(CACHE_BYTES);
     let pieces = replica.pieces();
     let load = |digest: Digest, manifest| {

@@ -14,7 +14,7 @@ use opus_fetch::Digest;
 use tokio::task::JoinHandle;
 
 use crate::{
-    cache::{Cache, Coding, Source},
+    cache::{Cache, Coding, PieceReader},
     reply::Body,
 };
 
@@ -46,7 +46,7 @@ pub(crate) struct Transfer<S, I> {
     pub(crate) remaining: u64,
 }
 
-impl<S: Source, I: Iterator<Item = Digest> + Send + 'static> Transfer<S, I> {
+impl<S: PieceReader, I: Iterator<Item = Digest> + Send + 'static> Transfer<S, I> {
     pub(crate) fn new(cache: &Cache, source: &S, mut pieces: I, coding: Coding) -> Self {
         Self {
             cache: cache.clone(),

@@ -183,7 +183,7 @@ impl WebNode {
             resume: None,
         };
         let attachment = self.client.attach(attach).await?;
-        let replica = opus_web::Replica {
+        let replica = opus_web::WebReplica {
             listener,
             dir: held.dir,
             manifest: held.manifest,

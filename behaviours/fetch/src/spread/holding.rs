@@ -10,7 +10,7 @@ use super::{
     ctx::SpreadCtx,
     tracker::{HolderTable, SPARE_INTERVAL},
     transfer::PieceTransfer,
-    wire::{Holder, HolderDuty, Roster, Subject},
+    wire::{Holder, HolderDuty, HolderRoster, Subject},
 };
 
 /// Interval between reports during a transfer, and while a user waits.
@@ -33,7 +33,7 @@ pub struct Holding {
     /// Present at the root.
     table: Option<HolderTable>,
     keeps_copy: bool,
-    roster: Option<(Time, Roster)>,
+    roster: Option<(Time, HolderRoster)>,
     /// When the root or the release changed, plus a spare's random delay.
     first_report: Time,
     last_report: Option<(Time, Holder)>,
@@ -81,7 +81,7 @@ impl Holding {
     }
 
     /// The root's latest roster, and its time.
-    pub const fn roster(&self) -> Option<&(Time, Roster)> {
+    pub const fn roster(&self) -> Option<&(Time, HolderRoster)> {
         self.roster.as_ref()
     }
 
@@ -191,7 +191,7 @@ impl Holding {
         own
     }
 
-    fn on_roster(&mut self, ctx: &mut SpreadCtx, keeps_copy: bool, roster: Roster) {
+    fn on_roster(&mut self, ctx: &mut SpreadCtx, keeps_copy: bool, roster: HolderRoster) {
         let me = ctx.me.id;
         let others = roster.holders.iter().filter(|it| it.contact.id != me);
         let mut copies = others.clone().filter(|it| it.duty == HolderDuty::Copy);

@@ -178,7 +178,7 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
     assert_eq!(all.run(10), [node(2)]);
     assert_eq!(
         all.net.machine(node(1)).apps[&APP].roster().unwrap().1,
-        Roster::default()
+        HolderRoster::default()
     );
     for (from, events) in [(node(1), 0), (node(0), 2)] {
         for subject in [

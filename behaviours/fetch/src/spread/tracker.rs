@@ -6,7 +6,7 @@ use opus_core::{Contact, NodeId, Time};
 
 use super::{
     command::HostingTerms,
-    wire::{Holder, HolderDuty, ROSTER_MAX, Roster},
+    wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX},
 };
 
 /// Interval between the reports of a spare.
@@ -124,11 +124,11 @@ impl HolderTable {
             .map(|it| &it.holder.contact)
     }
 
-    pub(super) fn roster(&self, now: Time, terms: &HostingTerms) -> Roster {
+    pub(super) fn roster(&self, now: Time, terms: &HostingTerms) -> HolderRoster {
         let mut rows: Vec<_> = self.rows.values().collect();
         rows.sort_by_key(|it| (it.duty(), it.joined));
         let listed = rows.into_iter().take(ROSTER_MAX);
-        Roster {
+        HolderRoster {
             holders: listed
                 .map(|it| Holder {
                     duty: it.duty(),

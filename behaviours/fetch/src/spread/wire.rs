@@ -20,7 +20,7 @@ pub(super) enum Subject {
     /// To the root: the sender's state.
     Report(Box<Holder>),
     /// From the root: whether the receiver must keep a copy, and the other nodes.
-    Roster(bool, Roster),
+    Roster(bool, HolderRoster),
     /// A step in the transfer of the release with this manifest.
     Transfer(Digest, TransferStep),
     /// From the owner's node: requests the replica's output from this line on.
@@ -45,7 +45,7 @@ pub(super) enum TransferStep {
 
 /// The nodes that hold an application or are willing to, as its root knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roster {
+pub struct HolderRoster {
     /// The owner's node, the holders, and then the spares.
     pub holders: Vec<Holder>,
     /// Whether all willing nodes have had the time to report.

@@ -140,7 +140,7 @@ impl ContentControl<'_> {
         let hosts = content
             .hosts
             .iter()
-            .map(|it| it.claim().node)
+            .map(|it| it.node)
             .filter(|&it| spec.may_be_hosted_by(it));
         let nodes = ctx.dicast().view(ctx.now(), KeyId::MEMBERS, Scope::Root);
         let terms = HostingTerms {
@@ -163,7 +163,7 @@ impl ContentControl<'_> {
             name: row.app.app.to_string(),
             version: spec.version,
             content: content.clone(),
-            permit: content.permit_of(ctx.me).map(opus_apps::Permit::encode),
+            permit: content.permit_of(ctx.me).map(|it| it.permit.clone()),
             terms,
             // The operator's policy arrives a moment after the start.
             duty: (may_hold || ctx.programs.is_none() && !spec.retired).then_some(assigned),

@@ -9,7 +9,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::{Replica, serve_site};
+use crate::{WebReplica, serve_site};
 
 /// Text of three pieces.
 fn large() -> Vec<u8> {
@@ -40,7 +40,7 @@ async fn start(is_spa: bool) -> SocketAddr {
     let package = Package::read(&www, is_spa, Vec::new()).unwrap();
     let manifest = dir.import(&package).unwrap();
     fs::write(dir.path_of(&Digest::of(b"bad")), "BAD").unwrap();
-    let replica = Replica {
+    let replica = WebReplica {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         dir,
         manifest,
