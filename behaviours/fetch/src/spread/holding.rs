@@ -243,7 +243,9 @@ impl Holding {
         let has_news = own.duty != last.duty
             || own.state.is_whole != last.state.is_whole
             || own.state.serving != last.state.serving;
-        let interval = if has_news || self.terms.is_watched {
+        // An outdated replica must learn at once when another node serves the current release.
+        let is_outdated = own.state.problem.is_some() && own.state.serving.is_some();
+        let interval = if has_news || is_outdated || self.terms.is_watched {
             BUSY_INTERVAL
         } else if own != last || !self.is_complete() {
             // Each of n nodes gets a roster of n entries, which would fill the root's line.
