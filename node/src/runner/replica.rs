@@ -59,8 +59,10 @@ pub(super) async fn keep_attached(
         }
         let latest = tenant.work.borrow().clone();
         if let Some(((_, replica), address)) = attached.as_ref().zip(state.address) {
+            // The store may have deleted a release that it has forgotten.
+            let has_release = runner.0.handle.hosting().serving(overlay).is_some();
             let can_serve = grant.held().is_none()
-                || state.release.is_some() && address.ip().is_loopback() == grant.loopback;
+                || has_release && address.ip().is_loopback() == grant.loopback;
             let is_ready = can_serve && !is_leaving && !state.is_paused;
             let both = sample.as_ref().zip(latest.as_ref());
             let work = both.and_then(|(old, new)| work_between(old, new, grant.slots));
