@@ -9,7 +9,7 @@
 //! The crate does not decide which programs run, and it stores nothing on disk. It leaves directory
 //! access to the node, through [`Event::Seek`] and [`Event::Publish`].
 //!
-//! That is version 1, which released nodes speak. Version 2, in [`spread`], moves the content of
+//! That is version 1, which released nodes use. Version 2, in [`spread`], moves the content of
 //! hosted applications: the verified pieces of a [`manifest`], from several holders at once.
 //!
 //! Weaknesses of version 1: an item comes from one peer at a time, and can be verified only when it

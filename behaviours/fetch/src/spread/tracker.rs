@@ -1,4 +1,4 @@
-//! The table at a service's root, which decides who keeps the copies.
+//! The table at a service's root, which chooses the holders.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(12);
 const SETTLING: Duration = Duration::from_secs(5);
 /// Maximum number of nodes. Overflow: a spare makes room for a holder, and others are ignored.
 const ROWS_MAX: usize = 128;
-/// A release that this many holders cannot prepare, and none can, is given to no further node.
+/// The root stops recruiting after this many failures to prepare a release without one success.
 const REJECTIONS_MAX: usize = 3;
 
 #[derive(Debug)]
@@ -140,7 +140,7 @@ impl HolderTable {
     }
 
     fn may_recruit(&self, now: Time, terms: &HostingTerms) -> bool {
-        // A root that has replaced another one must hear of the present holders first.
+        // A root that has replaced another one first waits for the present holders' reports.
         let is_origin = terms.duty == HolderDuty::Origin;
         let holders = self.rows.values().map(|it| &it.holder);
         let mut whole = holders.filter(|it| it.manifest == terms.manifest && it.state.is_whole);

@@ -1,7 +1,7 @@
-//! The transfer of one release: which pieces to request from whom, and which ones to offer.
+//! The transfer of one release: the source of each piece, and the pieces to offer.
 //!
 //! The origin's line is usually the weakest. It therefore withholds each piece that it has just
-//! sent, and nodes request from it only what no other source offers.
+//! sent, and nodes request from it only pieces that no other source offers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -82,7 +82,7 @@ pub enum HolderDuty {
     Watcher,
 }
 
-/// What a node's store and replica report.
+/// The state of a node's copy and replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderState {
     /// Whether it has all pieces of the current release.
