@@ -261,6 +261,13 @@ impl Air {
         let Some(source) = self.term.as_ref().map(|term| Arc::clone(&term.source)) else {
             return Ok(false);
         };
+        if self.term.as_ref().is_some_and(|it| it.announced.is_none()) {
+            // Most relays have these segments, so they bypass the tree. The others fetch them.
+            for copy in self.sequencer.missing(&self.sender.snapshot(), &source) {
+                let info = self.sender.signer.segment(copy.info)?;
+                self.sender.window.publish(info, copy.data, copy.init).await;
+            }
+        }
         if let Some(announcement) = self.announcement(members, edge) {
             let has_ended = announcement.ended;
             self.sender.announcement(announcement, members).await?;

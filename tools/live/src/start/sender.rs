@@ -51,7 +51,7 @@ pub(super) struct Sender {
     pub(super) link: Arc<Link>,
     pub(super) window: Receiver,
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
-    signer: Signer,
+    pub(super) signer: Signer,
     origin: Arc<OriginServer>,
     /// The last initialization segment of each track.
     inits: BTreeMap<String, Option<Init>>,

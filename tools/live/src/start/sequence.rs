@@ -15,13 +15,14 @@ use tokio::time::Instant;
 use self::{
     anchor::{Anchor, Junction, Placement, SKEW_MAX, follow, own_number},
     lane::Lane,
-    outgoing::{describe, gaps},
+    outgoing::{describe, gaps, missing},
 };
 pub(super) use self::{lane::Tail, outgoing::Outgoing};
 use crate::{
     encoder::{Chunk, Update},
     segment::{SegmentInfo, SourceInfo, Track},
     takeover::{Supply, tolerance},
+    window::Snapshot,
 };
 
 mod anchor;
@@ -139,6 +140,13 @@ impl Sequencer {
         });
         let first = plans.min_by_key(|(order, ..)| *order);
         first.map_or_else(Vec::new, |(_, at, plan)| self.commit(at, plan, source))
+    }
+
+    /// The encoder's copies of the segments that the window lacks, up to the point of takeover.
+    /// The previous source may have failed before any relay had fetched them.
+    pub(super) fn missing(&self, window: &Snapshot, source: &Arc<SourceInfo>) -> Vec<Outgoing> {
+        let of_lane = |lane| missing(lane, window, self.inherited.1, source);
+        self.lanes.iter().filter_map(of_lane).flatten().collect()
     }
 
     /// What the encoder could add to a stream that last advanced at `seen`. If its source

@@ -109,7 +109,7 @@ pub(super) fn edge(snapshot: &Snapshot) -> Option<Edge> {
 
 /// The segment to continue after. If the source died while it sent the newest one, that number is
 /// used again, so that relays need not wait for it.
-fn last(view: &TrackView) -> Option<&Segment> {
+pub(super) fn last(view: &TrackView) -> Option<&Segment> {
     let newest = view.newest.as_ref()?;
     let complete = view.segments.last().map(|held| &held.info);
     complete

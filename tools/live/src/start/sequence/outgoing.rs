@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
-use super::lane::Lane;
+use super::lane::{Lane, Tail};
 use crate::{
     encoder::Chunk,
     segment::{Digest, Init, SegmentInfo, SourceInfo},
+    start::stream::last,
+    window::Snapshot,
 };
 
 /// Gaps with which one track catches up with the others. Relays fill in earlier ones.
@@ -70,4 +73,34 @@ pub(super) fn gaps(
     (tail.next.max(number.saturating_sub(GAPS_MAX))..number)
         .map(gap)
         .collect()
+}
+
+/// Counts back from the stream's last segment, which ended near `seen`, but never across a break.
+pub(super) fn missing(
+    lane: &Lane,
+    window: &Snapshot,
+    seen: Instant,
+    source: &Arc<SourceInfo>,
+) -> Option<Vec<Outgoing>> {
+    let view = window.track(&lane.spec.name)?;
+    let last = last(view).filter(|it| it.source.event == source.event)?;
+    let ranges = &window.announcement.as_ref()?.tracks;
+    let range = ranges.iter().find(|it| it.track.name == lane.spec.name)?;
+    let index = lane.find(last.digest, seen)?;
+    let (newest, mut wall_ms) = (&lane.chunks[index], Tail::after(last).end_ms);
+    let chunks = lane.chunks.range(..=index).rev();
+    let copies = chunks.filter(|it| it.run == newest.run).filter_map(|it| {
+        let age = newest.sequence.checked_sub(it.sequence)?;
+        let number = last.number.checked_sub(age)?;
+        wall_ms = wall_ms.saturating_sub(it.duration_ms.into());
+        let older = view.segments.iter().rfind(|it| it.info.number <= number);
+        let breaks = older.map_or(0, |it| it.info.discontinuity_sequence);
+        let is_missing = number >= older.map_or(range.first, |it| it.info.number + 1);
+        let mut info = describe(lane, number, it, source);
+        (info.wall_ms, info.discontinuity_sequence) = (wall_ms, breaks);
+        let (data, init) = (it.data.clone(), it.init.clone());
+        let is_seamless = breaks == last.discontinuity_sequence;
+        (is_missing && is_seamless).then_some(Outgoing { info, data, init })
+    });
+    Some(copies.collect())
 }

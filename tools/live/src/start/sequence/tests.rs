@@ -5,7 +5,12 @@ use bytes::Bytes;
 use super::*;
 use crate::{
     encoder::{PlaylistState, TrackSpec},
-    segment::{Container, Digest, TrackKind, testing::source},
+    frame::Listing,
+    segment::{
+        Container, Digest, TrackKind,
+        testing::{announcement, sign, source},
+    },
+    window::{self, Via, Window},
 };
 
 const NOON_MS: u64 = 1_800_000_000_000;
@@ -234,4 +239,34 @@ fn times_that_are_ahead_return_to_the_clock() {
     team.send();
     assert!(team.sent.is_sorted_by(|a, b| a.wall_ms + 800 < b.wall_ms));
     assert_eq!(team.tails()["lo"].end_ms, NOON_MS + 9_500);
+}
+
+#[test]
+fn successor_restores_missing_segments_since_the_last_break() {
+    for (breaks, restored) in [(0, &[4, 2, 1][..]), (1, &[4])] {
+        let mut team = Team::new("a", &["hi"], NOON_MS);
+        team.write(&["hi"], 10..16);
+        team.send();
+        let config = window::Config {
+            duration: 60 * SECOND,
+            memory: u64::MAX,
+            is_recording: false,
+        };
+        let mut window = Window::new(config, team.now);
+        let listing = Listing {
+            announcement: Some(announcement(1, 6, false)),
+            segments: Vec::new(),
+        };
+        window.handle_listing(&listing, Via::Frames, team.now);
+        for info in &mut team.sent {
+            info.discontinuity_sequence = breaks;
+        }
+        for held in [3, 5].map(|it| sign(team.sent[it].clone())) {
+            window.handle_segment(&held, Bytes::new(), Via::Own, team.now);
+        }
+        let snapshot = window.advance(team.now).unwrap();
+        let copies = team.sequencer.missing(&snapshot, &source(1));
+        let originals = restored.iter().map(|&it| &team.sent[it]);
+        assert!(copies.iter().map(|it| &it.info).eq(originals), "{copies:?}");
+    }
 }
