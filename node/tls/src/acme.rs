@@ -150,3 +150,40 @@ fn trusting(root: &Path) -> io::Result<Arc<ClientConfig>> {
     let config = builder.with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config))
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls_acme::caches::NoCache;
+    use tokio::{net::TcpListener, time::Instant};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn pause_doubles_after_failed_requests_up_to_its_limit() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (before_s, after_s) in [(0, 1), (4, 8), (600, 900)] {
+            let mut pause = Duration::from_secs(before_s);
+            let close = async { drop(server.accept().await) };
+            let (cause, ()) = tokio::join!(order(&server, &mut pause), close);
+            assert_eq!(pause.as_secs(), after_s, "{cause}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_request_times_out() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (start, mut pause) = (Instant::now(), Duration::ZERO);
+        assert!(order(&server, &mut pause).await.contains("does not answer"));
+        assert!(start.elapsed() < Duration::from_secs(100));
+    }
+
+    async fn order(server: &TcpListener, pause: &mut Duration) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = KeyCache::create(dir.path().into()).unwrap();
+        let config = AcmeConfig::new_with_provider(["a.test"], provider())
+            .directory(format!("https://{}/", server.local_addr().unwrap()))
+            .cache(NoCache::default());
+        let state = watch::Sender::default();
+        renew(config.state(), &cache, &state, pause).await.unwrap()
+    }
+}

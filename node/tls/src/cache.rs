@@ -77,3 +77,24 @@ impl AccountCache for KeyCache {
         self.commit(&staged)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn replaces_corrupt_account_and_keeps_keys_private() {
+        let dir = TempDir::new().unwrap();
+        let cache = KeyCache::create(dir.path().into()).unwrap();
+        let plain = DirCache::new(&dir);
+        plain.store_account(&[], "ca", b"").await.unwrap();
+        assert_eq!(cache.load_account(&[], "ca").await.unwrap(), None);
+        let key = rustls_acme::acme::Account::generate_key_pair();
+        cache.store_account(&[], "ca", &key).await.unwrap();
+        cache.store_cert(&[], "ca", &key).await.unwrap();
+        assert_eq!(cache.load_account(&[], "ca").await.unwrap(), Some(key));
+        let files = fs::read_dir(&dir).unwrap().flatten();
+        let modes = files.map(|it| it.metadata().unwrap().permissions().mode() & 0o777);
+        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 2]);
+    }
+}

@@ -171,3 +171,20 @@ fn is_past(unix_s: u64) -> bool {
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_certificate_is_a_failure() {
+        let (sender, state) = watch::channel(CertificateState::default());
+        let host = "a.test".into();
+        let certificate = Certificate { host, state };
+        sender.send_modify(|it| it.expires_s = u64::MAX);
+        assert_eq!(certificate.problem().or(certificate.failure()), None);
+        sender.send_modify(|it| it.expires_s = 1);
+        assert!(certificate.problem().unwrap().contains("has expired"));
+        assert!(certificate.failure().is_some());
+    }
+}
