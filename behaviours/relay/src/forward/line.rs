@@ -1,5 +1,7 @@
 //! Connects the measurement of the line to the links: writes queries and reports, and reads them.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
 
@@ -18,6 +20,9 @@ use crate::{
 
 /// Bytes of one padding frame during a trial. Real frames on the link wait behind it.
 const PADDING_BYTES: usize = 4 << 10;
+/// A longer transit time may result from a jump of either clock, and is checked at this interval.
+const DOUBTFUL_TRANSIT: Duration = Duration::from_millis(500);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Forward {
     /// Like [`Forward::link_up`], for a peer beyond this node's line. Frames for such peers measure
@@ -72,6 +77,16 @@ impl Forward {
         }
     }
 
+    /// Queries a peer whose frames seem very late, since its report would reveal a clock jump.
+    pub(super) fn doubt_clock(&mut self, now: Time, at: PeerIndex, transit: Duration) {
+        if transit > DOUBTFUL_TRANSIT
+            && let Some(link) = self.peers.link_mut(at)
+            && link.query_every(now, CLOCK_CHECK_INTERVAL)
+        {
+            self.peers.wake_empty(at);
+        }
+    }
+
     /// Handles a query or a report; `None` for any other frame.
     pub(super) fn on_line_frame(
         &mut self,
@@ -93,6 +108,7 @@ impl Forward {
                 there_us: u32_at(body, 8),
                 back_us: low(now.0).wrapping_sub(header.hop_clock),
             };
+            self.peers.get_mut(at).receiver.check_clock(report.there_us);
             self.line.on_report(now, &mut self.peers, at, report);
             self.arm_line(now);
         } else if header.seq != LineLink::PADDING {

@@ -9,6 +9,8 @@ use crate::header::low;
 
 /// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
 const CLOCK_MEMORY: Duration = Duration::from_secs(30);
+/// Clocks that have moved apart by more than this have jumped, microseconds.
+const JUMP_US_MIN: i32 = 100_000;
 
 /// The receiving side of a link's hop sequence.
 #[derive(Debug, Default)]
@@ -58,6 +60,14 @@ impl HopReceiver {
             self.fastest_us = Some(difference_us);
         }
         self.clock.queueing(now, difference_us, CLOCK_MEMORY)
+    }
+
+    /// Restarts the estimate if the clock difference on the way to the peer proves a jump. With the
+    /// least one on the way back, it adds up to a round trip, which cannot be negative.
+    pub(crate) fn check_clock(&mut self, there_us: u32) {
+        if there_us.wrapping_add(self.clock.least()).cast_signed() < -JUMP_US_MIN {
+            self.clock = QueueingEstimator::default();
+        }
     }
 
     /// Records a query. Returns whether it needs a report of its own.
@@ -178,6 +188,17 @@ mod tests {
             receiver.reset();
             let now = Time::from_secs(17);
             let queueing = receiver.on_frame(now, Duration::ZERO, Some(hop_seq), 1_000_000);
+            assert_eq!(queueing, Duration::from_secs(queueing_s));
+        }
+    }
+
+    #[test]
+    fn report_tells_a_clock_jump_from_a_queue() {
+        for (there_us, queueing_s) in [(20_000_i32, 5), (-4_980_000, 0)] {
+            let mut receiver = HopReceiver::default();
+            receiver.on_frame(Time(20_000), Duration::ZERO, Some(1), 0);
+            receiver.check_clock(there_us.cast_unsigned());
+            let queueing = receiver.on_frame(Time(6_020_000), Duration::ZERO, Some(2), 1_000_000);
             assert_eq!(queueing, Duration::from_secs(queueing_s));
         }
     }
