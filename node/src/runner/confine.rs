@@ -94,7 +94,7 @@ pub fn launch(launch: &Launch, parent: i32) -> Result<Infallible, LaunchError> {
     }
     let program = format!("/proc/self/fd/{}", file.as_raw_fd());
     let error = Command::new(program)
-        .arg0(&launch.program)
+        .arg0(launch.name())
         .args(&launch.args)
         .exec();
     Err(step("run the program")(error))

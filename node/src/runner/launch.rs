@@ -13,6 +13,8 @@ use tokio::process::Command;
 
 /// The node's executable, even after an upgrade has replaced its file.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
+/// Its name in the process list. `opus-testnet` acts as the node only under this name.
+pub(super) const OWN_NAME: &str = "opus-node";
 
 /// A program and its limits, as options of the subcommand `component`.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -65,9 +67,19 @@ impl Launch {
         }
     }
 
+    /// The program's name in the process list.
+    pub(super) fn name(&self) -> &Path {
+        if self.program == Path::new(OWN_PROGRAM) {
+            Path::new(OWN_NAME)
+        } else {
+            &self.program
+        }
+    }
+
     /// The command that enters the sandbox, and runs the program in the directory `files`.
     pub(super) fn command(&self, files: &Path) -> Command {
         let mut command = Command::new(OWN_PROGRAM);
+        command.arg0(OWN_NAME);
         command.args(["component", "--program"]).arg(&self.program);
         for (flag, path) in [("--group", &self.group), ("--read", &self.read)] {
             command.args(path.iter().flat_map(|path| [Path::new(flag), path]));

@@ -84,14 +84,7 @@ impl Service for HostedRights {
 
     fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
         let (own, app) = (&self.tenant.app, request.app().unwrap_or_default());
-        let is_permitted = match request.name() {
-            "content.report" | "content.want" => app == own.app,
-            "tunnel.open" => app
-                .parse()
-                .is_ok_and(|it: AppRef| it.owner == Some(own.owner)),
-            _ => false,
-        };
-        if !is_permitted {
+        if !is_permitted(&own.app, request.name(), app) {
             return request.refuse(denied());
         }
         let mut conn = Conn::clone(conn);
@@ -121,7 +114,37 @@ impl Service for HostedRights {
     }
 }
 
+/// Whether the application `own` may call `method` for `app`.
+fn is_permitted(own: &str, method: &str, app: &str) -> bool {
+    let owner_of = |name: &str| name.parse::<AppRef>().ok()?.owner;
+    match method {
+        "content.report" | "content.want" => app == own,
+        "tunnel.open" => owner_of(app).is_some_and(|it| owner_of(own) == Some(it)),
+        _ => false,
+    }
+}
+
 fn denied() -> Fault {
     let msg = "a hosted application reaches only its content, and the services of its owner";
     Fault::new(Code::Denied, msg)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guest_reaches_only_its_content_and_its_owners_services() {
+        let own = format!("api.{}", "a".repeat(52));
+        let sibling = own.replace("api", "db");
+        let foreign = own.replace(".a", ".b");
+        for (method, expected) in [
+            ("content.want", [true, false, false, false]),
+            ("tunnel.open", [true, true, false, false]),
+            ("content.put", [false; 4]),
+        ] {
+            let apps = [&own, &sibling, &foreign, "api"];
+            assert_eq!(apps.map(|app| is_permitted(&own, method, app)), expected);
+        }
+    }
 }
