@@ -7,6 +7,7 @@
 
 mod connection;
 mod host;
+mod sampling;
 mod site;
 mod upstream;
 mod visitor;

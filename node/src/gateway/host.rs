@@ -27,7 +27,7 @@ impl VirtualHost {
         Ok(Self {
             certificate: is_https.then(|| certificate(&gate, data_dir)).transpose()?,
             upstream: Arc::new(Upstream::new(gate.app.clone(), tunnels)),
-            site: VerifiedSite::default(),
+            site: VerifiedSite::new(),
             gate,
         })
     }

@@ -1,6 +1,6 @@
 //! Sites, which the gateway assembles from pieces that match the owner's signed manifest.
 //!
-//! A replica gets each request as a `HEAD`, so that its figures are true. The gateway takes only
+//! A replica gets the requests as `HEAD`, so that its figures are true. The gateway takes only
 //! the release from the reply: status, headers and body follow from the manifest.
 
 use std::{
@@ -10,21 +10,28 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::join, stream};
 use http_body_util::{BodyExt, Limited};
-use hyper::{Request, Response, StatusCode, Uri, body::Incoming, http::request::Parts};
+use hyper::{
+    Request, Response, StatusCode, Uri, body::Incoming, header::HeaderValue, http::request::Parts,
+};
 use opus_apps::{Content, ContentKind};
 use opus_fetch::{
     Digest,
     manifest::{Index, Manifest, PIECE_BYTES},
 };
-use opus_web::{Body, Cache, MANIFEST_HEADER, NODE_HEADER, PIECE_PATH, PieceReader, full};
+use opus_web::{
+    Body, Cache, MANIFEST_HEADER, NODE_HEADER, PIECE_PATH, PieceReader, VISITS_HEADER, full,
+};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep},
 };
 
-use super::upstream::{Attempts, ServiceView, Upstream};
+use super::{
+    sampling::{Sampled, VisitSampler},
+    upstream::{Attempts, ServiceView, Upstream, lock},
+};
 
 /// Waits for a reply's headers and for its piece, after which another replica is tried.
 const HEADERS_PATIENCE: Duration = Duration::from_secs(2);
@@ -40,17 +47,26 @@ const DISTRUST_TIME: Duration = Duration::from_secs(600);
 static CACHE: LazyLock<Cache> = LazyLock::new(|| Cache::new(16 << 20));
 
 /// The release that visitors get.
-#[derive(Default)]
 pub(super) struct VerifiedSite {
     served: watch::Sender<Option<(Digest, Arc<Manifest>)>>,
     /// Lets one request load a manifest for all.
     loading: Mutex<()>,
+    /// A reply consists of the replica's node and the release to serve.
+    sampler: std::sync::Mutex<VisitSampler<(HeaderValue, Option<Arc<Manifest>>)>>,
 }
 
 #[derive(Clone)]
 struct SiteReplicas(Arc<Upstream>);
 
 impl VerifiedSite {
+    pub(super) fn new() -> Self {
+        Self {
+            served: watch::Sender::default(),
+            loading: Mutex::default(),
+            sampler: VisitSampler::new().into(),
+        }
+    }
+
     /// Returns `None` if the service is not a site. Errors: no replica provides the content.
     pub(super) async fn respond(
         &self,
@@ -62,22 +78,35 @@ impl VerifiedSite {
             return Ok(None);
         };
         let replicas = SiteReplicas(Arc::clone(upstream));
-        let early = async {
-            let manifest = self.loaded(current)?;
-            Some(opus_web::respond(request, &manifest, &CACHE, &replicas).await)
+        let sampled = lock(&self.sampler).on_request(Instant::now());
+        let (node, manifest) = match sampled {
+            Sampled::Share(reply) => reply,
+            Sampled::Ask(count) => {
+                // Fills the cache meanwhile, which saves a round trip.
+                let prefetch = async {
+                    if let Some(manifest) = self.loaded(current) {
+                        opus_web::respond(request, &manifest, &CACHE, &replicas)
+                            .await
+                            .ok();
+                    }
+                };
+                let visit = replicas.visit(view, &request.uri, count);
+                let visit = join(visit, prefetch).boxed().await.0?;
+                let named = visit.headers().get(MANIFEST_HEADER);
+                let named = named.and_then(|it| it.to_str().ok()?.parse().ok());
+                let manifest = match self.loaded(current).filter(|_| named == Some(current)) {
+                    None => self.choose(&replicas, named).boxed().await?,
+                    loaded => loaded,
+                };
+                let reply = (visit.headers()[NODE_HEADER].clone(), manifest);
+                lock(&self.sampler).on_reply(Instant::now(), reply.clone());
+                reply
+            }
         };
-        let (visit, early) = tokio::join!(replicas.visit(view, &request.uri), early);
-        let visit = visit?;
-        let named = visit.headers().get(MANIFEST_HEADER);
-        let named = named.and_then(|it| it.to_str().ok()?.parse().ok());
-        let mut response = if let Some(response) = early.filter(|_| named == Some(current)) {
-            response?
-        } else if let Some(manifest) = self.choose(&replicas, named).boxed().await? {
-            opus_web::respond(request, &manifest, &CACHE, &replicas).await?
-        } else {
+        let Some(manifest) = manifest else {
             return Ok(None);
         };
-        let node = visit.headers()[NODE_HEADER].clone();
+        let mut response = opus_web::respond(request, &manifest, &CACHE, &replicas).await?;
         response.headers_mut().insert(NODE_HEADER, node);
         Ok(Some(response))
     }
@@ -117,10 +146,20 @@ impl VerifiedSite {
 }
 
 impl SiteReplicas {
-    async fn visit(&self, view: &ServiceView, uri: &Uri) -> io::Result<Response<Incoming>> {
+    async fn visit(
+        &self,
+        view: &ServiceView,
+        uri: &Uri,
+        count: u32,
+    ) -> io::Result<Response<Incoming>> {
         let mut attempts = Attempts::new(&self.0, view);
         loop {
-            match send(&mut attempts, Request::head(uri)).await {
+            match send(
+                &mut attempts,
+                Request::head(uri).header(VISITS_HEADER, count),
+            )
+            .await
+            {
                 Err(error) => pause(&attempts, error).await?,
                 reply => return reply,
             }

@@ -10,9 +10,12 @@ use std::{
 use bytes::Bytes;
 use flate2::{Compression, Crc, write::DeflateEncoder};
 use opus_fetch::Digest;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Approximate size of an entry without its content, bytes.
 const ENTRY_BYTES: usize = 256;
+/// Pieces that transfers may hold besides the cache: 32 MiB.
+pub(crate) const PINS_MAX: usize = 128;
 
 /// Provides the pieces that the cache lacks.
 pub trait PieceReader: Clone + Send + Sync + 'static {
@@ -25,7 +28,10 @@ pub trait PieceReader: Clone + Send + Sync + 'static {
 
 /// Recently used pieces of any number of sites. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Cache(Arc<Mutex<Generations>>);
+pub struct Cache {
+    generations: Arc<Mutex<Generations>>,
+    pins: Arc<Semaphore>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Coding {
@@ -44,10 +50,19 @@ pub(crate) struct CodedPiece {
 impl Cache {
     /// Creates a cache of about `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Generations {
-            young_bytes_max: bytes_max / 2,
-            ..Generations::default()
-        })))
+        Self {
+            generations: Arc::new(Mutex::new(Generations {
+                young_bytes_max: bytes_max / 2,
+                ..Generations::default()
+            })),
+            pins: Arc::new(Semaphore::new(PINS_MAX)),
+        }
+    }
+
+    /// The right to hold a piece beyond its eviction, if more than `reserved` such rights are free.
+    pub(crate) fn pin(&self, reserved: usize) -> Option<OwnedSemaphorePermit> {
+        let pin = Arc::clone(&self.pins).try_acquire_owned().ok();
+        pin.filter(|_| self.pins.available_permits() >= reserved)
     }
 
     pub(crate) async fn piece(
@@ -69,7 +84,9 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.generations
+            .lock()
+            .expect("no holder of this lock panics")
     }
 }
 

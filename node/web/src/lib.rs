@@ -22,5 +22,5 @@ pub use self::{
     reply::{Body, full, plain},
     server::{Handler, NODE_HEADER, WebReplica, log},
     site::respond,
-    site_replica::{MANIFEST_HEADER, PIECE_PATH, serve_site},
+    site_replica::{MANIFEST_HEADER, PIECE_PATH, VISITS_HEADER, serve_site},
 };

@@ -59,9 +59,9 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the response. Its body may outlive the handler.
     fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send;
 
-    /// Whether `request` counts in the replica's figures.
-    fn is_visit(_request: &Request<Incoming>) -> bool {
-        true
+    /// How often `request` counts in the replica's figures.
+    fn visits(_request: &Request<Incoming>) -> u16 {
+        1
     }
 }
 
@@ -253,14 +253,15 @@ impl<H: Handler> HttpServer<H> {
     ) -> Result<Response<Body>, Infallible> {
         let start = Instant::now();
         let in_progress = Arc::clone(&self.in_progress);
-        let is_visit = H::is_visit(&request);
+        let visits = u64::from(H::visits(&request));
         let handler = Arc::clone(&self.handler.borrow());
         let mut response = handler.handle(request).await;
-        if is_visit {
+        if visits > 0 {
             let mut totals = self.totals();
-            totals.requests += 1;
+            totals.requests += visits;
             totals.errors += u64::from(response.status().is_server_error());
-            totals.latency_us += u64::try_from(start.elapsed().as_micros()).unwrap_or_default();
+            totals.latency_us +=
+                visits * u64::try_from(start.elapsed().as_micros()).unwrap_or_default();
         }
         let headers = response.headers_mut();
         headers.insert(NODE_HEADER, self.node.clone());

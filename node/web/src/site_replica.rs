@@ -21,6 +21,9 @@ use crate::{
 /// The digest of the manifest that a site's replica serves.
 pub const MANIFEST_HEADER: HeaderName = HeaderName::from_static("opus-manifest");
 
+/// The number of requests that a gateway's request stands for.
+pub const VISITS_HEADER: HeaderName = HeaderName::from_static("opus-visits");
+
 /// Followed by a digest, the path of a piece.
 pub const PIECE_PATH: &str = "/.opus/piece/";
 
@@ -69,8 +72,14 @@ impl Handler for SiteRelease {
         response
     }
 
-    fn is_visit(request: &Request<Incoming>) -> bool {
-        !request.uri().path().starts_with(PIECE_PATH)
+    fn visits(request: &Request<Incoming>) -> u16 {
+        if request.uri().path().starts_with(PIECE_PATH) {
+            return 0;
+        }
+        let stated = request.headers().get(VISITS_HEADER);
+        stated
+            .and_then(|it| it.to_str().ok()?.parse().ok())
+            .unwrap_or(1)
     }
 }
 
