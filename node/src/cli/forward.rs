@@ -2,7 +2,7 @@
 //!
 //! The command binds the ports itself, because the node opens no address on behalf of a program.
 
-mod access;
+pub(super) mod access;
 mod opener;
 mod report;
 mod stdio;

@@ -12,8 +12,8 @@ use super::{
     args::Global,
     connect::connect,
     exit::{Exit, Failure},
+    forward::access::AccessArgs,
     output::{Output, table, warn},
-    share::lookup::find_service,
 };
 
 /// Longest wait for the first result from an ACME authority.
@@ -51,6 +51,8 @@ struct NewGateway {
     cert_key: Option<PathBuf>,
     #[command(flatten)]
     acme: AcmeOptions,
+    #[command(flatten)]
+    access: AccessArgs,
 }
 
 /// Applies the subcommand, and lists the gateways.
@@ -65,7 +67,7 @@ pub(super) async fn gateway(
         let (key, value) = match command {
             GatewayCommand::Add(new) => {
                 deadline += CERTIFICATE_WAIT;
-                let app = find_service(&client, &new.app).await?;
+                let app = new.access.enter(&client, &new.app).await?;
                 ("gateway.add", entry(&app, new).map_err(Failure::usage)?)
             }
             GatewayCommand::Remove { url } => ("gateway.remove", url.to_string()),

@@ -77,6 +77,16 @@ pub(super) fn show_holders(
     )
 }
 
+/// Names a cause if nodes are willing, but all of them have failed.
+pub(super) fn common_problem(lines: &[ContentLine]) -> Option<String> {
+    let willing = lines.iter().filter(|it| it.role != "owner");
+    let problems: Option<Vec<_>> = willing.map(|it| it.problem.as_deref()).collect();
+    Some(format!(
+        "no willing node can host it: {}",
+        problems?.first()?
+    ))
+}
+
 /// Describes how far a node is with `release`.
 pub(super) fn state_of(line: &ContentLine, release: Release) -> String {
     match &line.problem {

@@ -160,6 +160,11 @@ fn warn_of_hosting(config: &ConfigView) {
     if config.text(keys::HOSTING.name).is_none_or(|it| it == NONE) {
         return;
     }
+    if config.text(keys::HOSTING.name) == Some("own")
+        && list(config, keys::CARRY_OWNERS.name).is_empty()
+    {
+        warn("carry_owners is empty, so this node hosts nothing; add the owners' keys and reload");
+    }
     if (config.get(keys::MARKET_SLOTS.name)).is_some_and(|it| it.value == 0) {
         warn("market.slots is 0, so this node serves only as a standby; raise it and reload");
     }

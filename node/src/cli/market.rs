@@ -111,14 +111,22 @@ async fn want(
 pub(super) async fn why(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let spec = spec_of(&client, app).await;
-    let app = app.to_owned();
-    let view = client.call(&AppWhy { app }).await?;
-    let missing = spec.and_then(|spec| missing_replica(&spec, &view));
+    let view = client.call(&AppWhy { app: app.into() }).await?;
+    let mut missing = spec
+        .as_ref()
+        .and_then(|spec| missing_replica(spec, &view))
+        .map(str::to_owned);
+    if missing.is_some() && spec.is_some_and(|it| it.content.is_some()) {
+        let lines = client.content(Some(app)).await?.lines;
+        missing = super::hosted::common_problem(&lines).or(missing);
+    }
     let mut document = json!(view);
     document["missing"] = json!(missing);
     output.result(&document, |to| {
         explain(to, &view)?;
-        missing.map_or(Ok(()), |cause| writeln!(to, "{cause}"))
+        missing
+            .as_ref()
+            .map_or(Ok(()), |cause| writeln!(to, "{cause}"))
     })?;
     Ok(Exit::Done)
 }

@@ -2,6 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -9,12 +10,14 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Release, Running, TCP, assert_has, ends, errors, noise, until},
+    bench::{Bench, Release, Running, TCP, assert_has, ends, errors, free_address, noise, until},
     disk::bytes_below,
 };
 
 const HOSTING: &str = "--set hosting=all";
 const DEPLOY: &str = "--socket a/s deploy www --name site";
+/// Passes the checks of `deploy`, but does not compile.
+const BROKEN: &str = "\0asm\x0d\0\x01\0wasi:http/incoming-handler@0.2";
 
 /// A bench with the folder `www`, of about 1 MB.
 fn with_site() -> Bench {
@@ -161,6 +164,10 @@ async fn owner_serves_and_says_why_until_a_volunteer_has_room() {
     assert_has(&warnings, "limits.disk");
     assert_has(&warnings, "must stay online");
     assert_has(&a.status().await.cause.unwrap(), "0 of 2 copies");
+    assert_has(
+        &bench.text("--socket a/s app why site").await,
+        "limits.disk",
+    );
     assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
     for (limit, has_room) in [("1GiB", true), ("1MiB", false)] {
         bench
@@ -168,6 +175,8 @@ async fn owner_serves_and_says_why_until_a_volunteer_has_room() {
             .await;
         until(limit, async || holds(&bench, "b") == has_room).await;
     }
+    let left = bench.run("--socket b/s limit --hosting own").await;
+    assert_has(&errors(&left), "carry_owners is empty");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,6 +199,12 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
         get(&bench, "c", "--key owner.key", "/")
             .await
             .ends_with(b"one")
+    );
+    let add = format!("--socket b/s gateway add site {}", free_address());
+    bench.fails(&add, 4, "permit").await;
+    assert_eq!(
+        bench.json(&format!("{add} --key owner.key")).await[0]["ok"],
+        true
     );
     assert!(ready_holders(&bench, "c").await.is_empty() && !holds(&bench, "c"));
 }
@@ -223,7 +238,7 @@ async fn deploys_from_another_node_after_retirement_and_past_full_holders() {
         get(&bench, "a", "", "/").await.ends_with(b"three")
     })
     .await;
-    bench.replace("broken", "\0asm\x0d\0\x01\0wasi:http/incoming-handler@0.2");
+    bench.replace("broken", BROKEN);
     bench
         .fails(
             "--socket b/s deploy broken --name site",
@@ -232,6 +247,38 @@ async fn deploys_from_another_node_after_retirement_and_past_full_holders() {
         )
         .await;
     assert!(get(&bench, "a", "", "/").await.ends_with(b"three"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_returns_with_the_last_good_release_and_its_loss_is_reported() {
+    let bench = with_site();
+    let mut b = bench.local("b", HOSTING).await;
+    let mut a = bench.join("a", &b, "").await;
+    bench.json(&format!("{DEPLOY} --copies 1")).await;
+    b.stop().await;
+    until("the owner's warning", async || {
+        a.status()
+            .await
+            .cause
+            .is_some_and(|it| it.contains("a holder has left"))
+    })
+    .await;
+    b.start().await;
+    until("the holder", async || {
+        ready_holders(&bench, "a").await.len() == 1
+    })
+    .await;
+
+    // The owner interrupts the command, which would otherwise restore the site.
+    bench.replace("broken", BROKEN);
+    let deploy = Running::start(&bench, "--socket a/s deploy broken --name site");
+    b.logs("cannot prepare").await;
+    deploy.signal(Signal::KILL);
+    a.kill().await;
+    b.stop().await;
+    b.start().await;
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
+    assert_has(&bench.text("--socket b/s app show site").await, "failed");
 }
 
 #[tokio::test]

@@ -33,6 +33,8 @@ pub struct Holding {
     /// Present at the root.
     table: Option<HolderTable>,
     keeps_copy: bool,
+    /// The most copies that other nodes have kept at once.
+    copies_peak: usize,
     roster: Option<(Time, HolderRoster)>,
     /// When the root or the release changed, plus a spare's random delay.
     first_report: Time,
@@ -50,6 +52,7 @@ impl Holding {
             transfer: PieceTransfer::new(ctx.now, app, terms.manifest, terms.origin),
             table: None,
             keeps_copy: terms.has_content,
+            copies_peak: 0,
             terms,
             roster: None,
             first_report: ctx.now,
@@ -73,6 +76,17 @@ impl Holding {
     /// Whether other nodes serve the application, so that the origin need not.
     pub fn is_relieved(&self, now: Time) -> bool {
         now < self.relieved_until
+    }
+
+    /// Whether requested copies have existed, and have been lost without replacement.
+    pub fn has_lost_copies(&self) -> bool {
+        self.roster.as_ref().is_some_and(|(_, roster)| {
+            let copies = roster
+                .holders
+                .iter()
+                .filter(|it| it.duty == HolderDuty::Copy);
+            roster.is_settled && copies.count() < self.copies_peak.min(self.terms.copies)
+        })
     }
 
     /// Whether all pieces of the inventory are on disk.
@@ -195,6 +209,7 @@ impl Holding {
         let me = ctx.me.id;
         let others = roster.holders.iter().filter(|it| it.contact.id != me);
         let mut copies = others.clone().filter(|it| it.duty == HolderDuty::Copy);
+        self.copies_peak = self.copies_peak.max(copies.clone().count());
         if copies
             .clone()
             .any(|it| it.state.serving.is_some() && it.problem(self.terms.manifest).is_none())

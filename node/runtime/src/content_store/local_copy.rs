@@ -197,12 +197,7 @@ impl LocalCopy {
         let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
         if is_listed {
             self.sweep(now, app, run);
-            // A replica that the market wants serves at once, unless it has an older release whole.
-            let is_urgent = app.terms.duty == HolderDuty::Lease
-                && app.content.current.kind == ContentKind::Site;
-            if is_complete || is_urgent && !matches!(self.servable, Some((_, true))) {
-                self.servable = Some((app.content.current, is_complete));
-            }
+            self.choose_release(app, run, is_complete);
         }
         app.terms.has_content = self.used_bytes > 0;
         app.terms.is_watched = now < self.watched_until;
@@ -225,6 +220,34 @@ impl LocalCopy {
         })
     }
 
+    fn choose_release(&mut self, app: &HostedApp, run: &RunState, is_complete: bool) {
+        let current = app.content.current;
+        // A replica that the market wants serves at once, unless it has an older release whole.
+        let is_urgent = app.terms.duty == HolderDuty::Lease && current.kind == ContentKind::Site;
+        let is_rejected = self
+            .rejected
+            .as_ref()
+            .is_some_and(|it| it.1 == app.terms.manifest);
+        if let Some((chosen, _)) = self.servable.filter(|_| is_rejected) {
+            // After a restart, the runner has no earlier release to keep.
+            if chosen == current && run.serving.is_none() {
+                self.fall_back(app);
+            }
+        } else if is_complete || is_urgent && !matches!(self.servable, Some((_, true))) {
+            self.servable = Some((current, is_complete));
+        }
+    }
+
+    /// Serves the previous release, if it is whole.
+    fn fall_back(&mut self, app: &HostedApp) {
+        if let Some(previous) = app.content.previous.filter(|_| !self.has_paused)
+            && let Ok(stored) = self.dir.inventory(Digest(previous.manifest))
+            && stored.missing_bytes() == 0
+        {
+            self.servable = Some((previous, true));
+        }
+    }
+
     /// Lists the pieces of the current release, and sets room aside for the missing ones.
     fn list(
         &mut self,
@@ -238,15 +261,8 @@ impl LocalCopy {
         let inventory = inventory.map_err(|error| format!("the manifest is invalid: {error}"))?;
         let mut needed = inventory.missing_bytes();
         // The node may have restarted in the middle of an update.
-        if let Some(previous) = app
-            .content
-            .previous
-            .filter(|_| self.servable.is_none() && !self.has_paused && needed > 0)
-        {
-            let stored = self.dir.inventory(Digest(previous.manifest));
-            self.servable = stored
-                .is_ok_and(|it| it.missing_bytes() == 0)
-                .then_some((previous, true));
+        if self.servable.is_none() && needed > 0 {
+            self.fall_back(app);
         }
         let limit = room.saturating_add(self.used_bytes + std::mem::take(&mut self.promised_bytes));
         if let Some(manifest) = &inventory.manifest {

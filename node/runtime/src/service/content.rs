@@ -33,6 +33,8 @@ const WANT_POLLS: u32 = 400;
 const ROSTER_POLLS: u32 = 60;
 /// Time for a replica's latest lines to be reported and requested.
 const LOGS_DELAY: Duration = Duration::from_millis(1_200);
+const VOLUNTEER_FIX: &str =
+    "run opus-node limit --hosting all at another node, or deploy with fewer --copies";
 
 pub(super) async fn put(ctx: &ServiceCtx, params: ContentPut) -> Result<Empty, Fault> {
     if params.pieces.iter().any(|it| it.len() > PIECE_BYTES) {
@@ -138,7 +140,7 @@ pub(super) async fn collect_logs(ctx: &ServiceCtx, app: OverlayId) -> Result<boo
     Ok(is_origin)
 }
 
-/// Fails if a problem leaves an application that was deployed here with too few copies.
+/// Fails if a problem or a loss leaves an application that was deployed here with too few copies.
 pub(super) fn check(core: &mut Core) -> Option<Check> {
     let own: Vec<_> = core.content().machine().own_reports().collect();
     own.into_iter()
@@ -153,13 +155,22 @@ pub(super) fn check(core: &mut Core) -> Option<Check> {
                 .filter(|it| it.is_ready(own.manifest))
                 .count();
             holders.extend((ready == 0).then_some(own));
+            let has_lost = core.content().machine().holding(app)?.has_lost_copies();
             let mut lines = holders.iter().filter_map(|it| line_of(core, app, it));
-            let ContentLine {
-                app, node, problem, ..
-            } = lines.find(|it| it.problem.is_some())?;
-            let cause = format!("{app} has {ready} of {copies} copies; {node}: {}", problem?);
-            (ready < copies.max(1).into())
-                .then(|| bad("hosting", cause, format!("opus-node app show {app}")))
+            let app = core.name_of(app);
+            let (why, fix) = match lines.find_map(|it| Some((it.node, it.problem?))) {
+                Some((node, problem)) => (
+                    format!("{node}: {problem}"),
+                    format!("opus-node app show {app}"),
+                ),
+                None if has_lost => (
+                    "a holder has left, and no other node is willing".into(),
+                    VOLUNTEER_FIX.into(),
+                ),
+                None => return None,
+            };
+            let cause = format!("{app} has {ready} of {copies} copies; {why}");
+            (ready < copies.max(1).into()).then(|| bad("hosting", cause, fix))
         })
 }
 

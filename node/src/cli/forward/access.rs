@@ -21,7 +21,7 @@ const REVOCATION_DELAY: Duration = Duration::from_millis(2_500);
 
 /// The options for a private service.
 #[derive(Args, Clone, Debug)]
-pub(super) struct AccessArgs {
+pub(in crate::cli) struct AccessArgs {
     /// Permit for a private service; the node stores it, for later commands and for its gateways
     #[arg(long, value_name = "P", conflicts_with = "key")]
     permit: Option<String>,
@@ -38,7 +38,11 @@ impl AccessArgs {
     /// Lets the node store the permit, and returns the full name of the service.
     ///
     /// Errors: there is no such service, or this user may not connect to it.
-    pub(super) async fn enter(&self, client: &Client, name: &str) -> Result<String, Failure> {
+    pub(in crate::cli) async fn enter(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> Result<String, Failure> {
         let mut permit = self.permit()?;
         let mut name = name.to_owned();
         if let Some(key) = &self.key {
