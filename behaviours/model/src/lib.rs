@@ -82,6 +82,6 @@ pub use crate::{
     span::{mst, spt, star_cost},
     spanner::{Spanner, Stretches, spanner},
     stretch::{BelowOne, Stretch},
-    tree::{Rdp, Tree, TreeError, delays_from_root},
+    tree::{Rdp, Tree, TreeError},
     weights::{SizeMismatch, Weights},
 };

@@ -165,30 +165,6 @@ impl Tree {
     }
 }
 
-/// Delay of each node from `root` along `parent`, which need not form a tree. `None` for nodes that
-/// the root does not reach: orphans, cycles and their descendants.
-///
-/// Used to measure live overlays. `edge(parent, child)` gives the delay of an edge, in the unit of
-/// the result. A parent out of range counts as missing.
-pub fn delays_from_root(
-    root: usize,
-    parent: &[Option<usize>],
-    mut edge: impl FnMut(usize, usize) -> f64,
-) -> Vec<Option<f64>> {
-    let mut delay = vec![None; parent.len()];
-    if root >= parent.len() {
-        return delay;
-    }
-    delay[root] = Some(0.0);
-    for v in order_below(root, parent) {
-        let above = parent[v].filter(|_| v != root);
-        if let Some((above, so_far)) = above.and_then(|above| Some((above, delay[above]?))) {
-            delay[v] = Some(so_far + edge(above, v));
-        }
-    }
-    delay
-}
-
 /// `root` and its descendants, each after its parent. The root's own parent is ignored.
 fn order_below(root: usize, parent: &[Option<usize>]) -> Vec<usize> {
     let children = children_of(parent);
@@ -252,30 +228,5 @@ mod tests {
         assert_eq!(chain.cost(&matrix), 26.0);
         assert_eq!(chain.rdp(&matrix).max, 26.0 / 22.0);
         assert_eq!(chain.children(), [vec![1], vec![2], vec![3], vec![]]);
-    }
-
-    #[test]
-    fn delays_from_root_skip_orphans_and_cycles() {
-        let edge = |u: usize, v: usize| (10 * u + v) as f64;
-        let parent = [
-            None,
-            Some(0),
-            Some(1),
-            None,
-            Some(3),
-            Some(6),
-            Some(5),
-            Some(99),
-        ];
-        let delays = delays_from_root(0, &parent, edge);
-        assert_eq!(delays[..3], [Some(0.0), Some(1.0), Some(13.0)]);
-        assert_eq!(delays[3..], [None; 5]);
-        assert_eq!(delays_from_root(3, &parent, edge)[4], Some(34.0));
-        assert_eq!(delays_from_root(8, &parent, edge), [None; 8]);
-        let rooted_loop = [Some(1), Some(0), Some(1)];
-        assert_eq!(
-            delays_from_root(0, &rooted_loop, edge),
-            [Some(0.0), Some(1.0), Some(13.0)]
-        );
     }
 }
