@@ -4,7 +4,7 @@
 //! wraps each message in an envelope that names the machine. Each set of machines has its own
 //! envelope. Trace hashes and byte counts of the scenarios depend on these encodings.
 
-use opus_core::{Limits, Machine, Malformed, Wire, cache::prefetch};
+use opus_core::{Limits, Malformed, Wire, cache::prefetch};
 use opus_market::cell;
 use opus_site::{access, help};
 use serde::{Deserialize, Serialize};
@@ -93,19 +93,6 @@ pub enum OverlayEnvelope {
     Help(help::Message),
     /// A message of the permit protocol.
     Access(access::Message),
-}
-
-impl OverlayEnvelope {
-    /// The protocol of the wrapped message.
-    pub const fn protocol(&self) -> &'static str {
-        match self {
-            Self::Probe(_) => opus_probe::Probe::PROTOCOL,
-            Self::Overlay(_) => opus_overlay::Overlay::PROTOCOL,
-            Self::Site(_) => opus_site::Site::PROTOCOL,
-            Self::Help(_) => help::Help::PROTOCOL,
-            Self::Access(_) => access::Exchange::PROTOCOL,
-        }
-    }
 }
 
 impl Wire for OverlayEnvelope {

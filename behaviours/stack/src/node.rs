@@ -137,12 +137,6 @@ impl Node {
         let state = self.wiring.as_ref().expect("the node has all machines");
         &state.wiring
     }
-
-    /// The node's bootstrap peers and its reachability. Changes apply at the next poll.
-    pub fn surroundings(&mut self) -> &mut Surroundings {
-        let state = self.wiring.as_mut().expect("the node has all machines");
-        &mut state.surroundings
-    }
 }
 
 impl DicastNode {

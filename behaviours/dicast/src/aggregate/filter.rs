@@ -26,7 +26,6 @@ pub struct Filter {
 struct LastSent {
     /// As the receiver decodes it.
     record: Record,
-    seq: u32,
     at: Time,
 }
 
@@ -34,16 +33,6 @@ impl Filter {
     /// The width in force, in the unit of the error bound.
     pub fn width(&self) -> f32 {
         self.width
-    }
-
-    /// The last record sent, as the receiver decodes it.
-    pub fn sent(&self) -> Option<&Record> {
-        self.sent.as_ref().map(|sent| &sent.record)
-    }
-
-    /// Sequence number of the report that carried the last record.
-    pub fn seq(&self) -> Option<u32> {
-        self.sent.as_ref().map(|sent| sent.seq)
     }
 
     /// Puts a width in force. The next report must be composed after it.
@@ -55,7 +44,7 @@ impl Filter {
     /// tighter error bound, or differs and has waited for `wait`. A `wait` of zero means no time
     /// limit.
     pub fn due(&self, now: Time, current: &Record, spec: &KeySpec, wait: Duration) -> bool {
-        let Some(LastSent { record, at, .. }) = &self.sent else {
+        let Some(LastSent { record, at }) = &self.sent else {
             return true;
         };
         let width = f64::from(self.width);
@@ -76,12 +65,8 @@ impl Filter {
         self.sent = None;
     }
 
-    /// Notes that report `seq` carries `record`, given as the receiver decodes it.
-    pub fn on_sent(&mut self, now: Time, seq: u32, record: Record) {
-        self.sent = Some(LastSent {
-            record,
-            seq,
-            at: now,
-        });
+    /// Notes that a report carries `record`, given as the receiver decodes it.
+    pub fn on_sent(&mut self, now: Time, record: Record) {
+        self.sent = Some(LastSent { record, at: now });
     }
 }

@@ -238,7 +238,7 @@ impl Reporter {
         };
         if let Some(record) = change.record(self.node, item.spec) {
             let filter = self.filters.get_or_insert_with(item.key, Filter::default);
-            filter.on_sent(now, self.seq, record);
+            filter.on_sent(now, record);
         }
     }
 

@@ -26,7 +26,7 @@ pub struct Surroundings {
 #[derive(Debug)]
 pub(super) struct WiringState {
     pub(super) wiring: Wiring,
-    pub(super) surroundings: Surroundings,
+    surroundings: Surroundings,
     /// Bounded by the driver's connections.
     pub(super) connected: BTreeSet<NodeId>,
     /// Bytes of all frames sent.

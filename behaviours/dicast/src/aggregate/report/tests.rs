@@ -151,7 +151,7 @@ fn reports_much_tighter_error_bound() {
         ..Record::NOTHING
     };
     let mut filter = Filter::default();
-    filter.on_sent(TIME, 1, record.clone());
+    filter.on_sent(TIME, record.clone());
     record.error_bound = 0.99;
     assert!(!filter.due(TIME, &record, &spec, Duration::ZERO));
     record.error_bound = 0.9;
