@@ -73,12 +73,6 @@ impl Gossip {
         })
     }
 
-    /// Returns the number of envelopes dropped for exceeding a datagram, which limits the protocol
-    /// to a few thousand nodes.
-    pub fn unsent(&self) -> u64 {
-        self.wire.unsent()
-    }
-
     /// Runs `act` on a node's state, if the node is running. No task holds the lock between runtime
     /// steps.
     fn with<T>(&self, node: usize, act: impl FnMut(&mut Chitchat) -> T) -> Option<T> {

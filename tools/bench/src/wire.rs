@@ -47,7 +47,6 @@ pub(crate) struct Wire {
 struct Shared {
     network: Network,
     sent: Vec<u64>,
-    unsent: u64,
 }
 
 /// Returns a node's address.
@@ -75,7 +74,6 @@ impl Wire {
         let shared = Shared {
             sent: vec![0; network.len()],
             network,
-            unsent: 0,
         };
         Self {
             inner: ChannelTransport::with_mtu(DATAGRAM_BYTES_MAX),
@@ -92,11 +90,6 @@ impl Wire {
     /// Bytes that a node has sent, with headers.
     pub(crate) fn sent(&self, node: usize) -> u64 {
         self.lock().sent[node]
-    }
-
-    /// Envelopes that were larger than a datagram, and so never sent.
-    pub(crate) fn unsent(&self) -> u64 {
-        self.lock().unsent
     }
 
     /// Drops all further traffic to and from the node.
@@ -172,14 +165,10 @@ impl Socket for WireSocket {
         to: SocketAddr,
         envelope: ChitchatEnvelope,
     ) -> anyhow::Result<SendOutcome> {
-        let outcome = self.out.send(mailbox_of(to), envelope).await;
-        let mut shared = self.wire.lock();
-        match &outcome {
-            Ok(outcome) => shared.sent[self.node] += wire_bytes(outcome.num_bytes_sent),
-            Err(_) => shared.unsent += 1,
-        }
-        drop(shared);
-        outcome
+        // An envelope that exceeds a datagram fails, which limits chitchat to a few thousand nodes.
+        let outcome = self.out.send(mailbox_of(to), envelope).await?;
+        self.wire.lock().sent[self.node] += wire_bytes(outcome.num_bytes_sent);
+        Ok(outcome)
     }
 
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {

@@ -198,7 +198,6 @@ impl<H: Host> Driver<H> {
         if !self.is_running(from) || self.is_connected(from, to) {
             return;
         }
-        self.counts.dials_failed += 1;
         self.redial_later(from, to);
         if self.nodes[from].wanted.contains(&to) {
             self.trace_event(from, TraceKind::DialFailed, Some(to), &[]);

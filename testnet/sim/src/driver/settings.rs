@@ -80,8 +80,6 @@ pub struct DriverCounts {
     pub frame_bytes: u64,
     /// Connections made.
     pub connections: u64,
-    /// Dials that failed.
-    pub dials_failed: u64,
     /// Penalties issued by hosts.
     pub penalties: u64,
     /// Messages that did not decode.
