@@ -290,11 +290,8 @@ impl Deployment<'_> {
             }
             if shown.elapsed() > PROGRESS_INTERVAL {
                 shown = Instant::now();
-                let holders = view.lines.iter().filter(|it| it.role == "holder");
-                let states: String = holders
-                    .flat_map(|it| ["; ".to_owned(), super::hosted::state_of(it, self.release)])
-                    .collect();
-                note(&format!("{ready} of {copies} copies{states}"));
+                let states = super::hosted::progress(&view.lines, self.release);
+                note(&format!("{ready} of {copies} copies; {states}"));
             }
         }
     }

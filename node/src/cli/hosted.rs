@@ -87,8 +87,21 @@ pub(super) fn common_problem(lines: &[ContentLine]) -> Option<String> {
     ))
 }
 
+/// Describes what a deployment waits for.
+pub(super) fn progress(lines: &[ContentLine], release: Release) -> String {
+    let holders = lines.iter().filter(|it| it.role == "holder");
+    let states: Vec<_> = holders.map(|it| state_of(it, release)).collect();
+    if !states.is_empty() {
+        states.join("; ")
+    } else if release.kind == ContentKind::Wasm && !lines.iter().any(|it| it.ready) {
+        "compiling here, and looking for willing nodes".to_owned()
+    } else {
+        "looking for willing nodes".to_owned()
+    }
+}
+
 /// Describes how far a node is with `release`.
-pub(super) fn state_of(line: &ContentLine, release: Release) -> String {
+fn state_of(line: &ContentLine, release: Release) -> String {
     match &line.problem {
         Some(problem) => format!("failed: {problem}"),
         None if line.ready => "ready".to_owned(),
