@@ -16,6 +16,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Deadline, Input, Machine, NodeId, Output, OverlayId, Rng, Time};
 
 pub use self::{
+    choice::ReleaseChoice,
     command::{Command, Event, HostingTerms, PieceRef},
     holding::Holding,
     transfer::WINDOW_BYTES_MAX,
@@ -23,6 +24,7 @@ pub use self::{
 };
 use self::{ctx::SpreadCtx, wire::Subject};
 
+mod choice;
 mod command;
 mod ctx;
 mod holding;

@@ -70,6 +70,16 @@ pub(crate) struct RunState {
     pub(crate) totals: ContentReport,
 }
 
+impl RunState {
+    /// The result of preparing `manifest`, if that was the last attempt.
+    pub(crate) fn result(&self, manifest: Digest) -> Option<Result<(), &str>> {
+        match &self.failure {
+            Some((failed, cause)) => (*failed == manifest).then_some(Err(cause)),
+            None => (self.serving == Some(manifest)).then_some(Ok(())),
+        }
+    }
+}
+
 impl Hosting {
     /// The applications that this node must attach.
     pub fn watch(&self) -> watch::Receiver<BTreeMap<OverlayId, Held>> {

@@ -7,6 +7,7 @@ use opus_core::{
     Contact, Offence, Seed,
     testing::{Net, test_seed},
 };
+use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use super::{wire::TransferStep, *};
 use crate::{Digest, PART_BYTES, manifest::Piece};
@@ -154,6 +155,26 @@ fn copies_are_replaced_after_origin_holder_and_root_crash() {
         .find(|it| *it != first[0])
         .map(Contact::bare);
     assert_eq!(all.run(10).len(), 2);
+}
+
+#[test]
+fn copies_settle_after_random_crashes_losses_and_roots() {
+    for seed in 0..8 {
+        let mut rng = Seed::new(test_seed(seed)).rng();
+        let mut all = Volunteers::new(9, 3);
+        let mut dice = Seed::new(rng.random()).rng();
+        all.net
+            .lose_if(move |now, _, _, _| now < Time::from_secs(40) && dice.random_bool(0.2));
+        for _ in 0..4 {
+            all.run(rng.random_range(1..10));
+            all.net.crash(*all.net.ids()[1..].choose(&mut rng).unwrap());
+            all.terms.root = all.net.ids().choose(&mut rng).copied().map(Contact::bare);
+        }
+        let mut whole = all.run(90);
+        whole.retain(|&id| all.net.machine(id).apps[&APP].duty() == HolderDuty::Copy);
+        assert_eq!(whole.len(), 3, "seed {seed}");
+        assert!(all.net.penalties.is_empty());
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use opus_core::Time;
 use opus_fetch::{
     Digest,
     manifest::Piece,
-    spread::{HolderDuty, HolderState},
+    spread::{HolderDuty, HolderState, ReleaseChoice},
 };
 use opus_ipc::message::ContentReport;
 
@@ -45,15 +45,10 @@ pub(super) struct LocalCopy {
     version: u64,
     /// What the machine's inventory lists.
     listed: Option<ListedPart>,
-    /// The release for the runner, and whether it is whole.
-    servable: Option<(Release, bool)>,
-    /// Whether a duty has ended since the node started. Others may serve newer releases by now.
-    has_paused: bool,
+    choice: ReleaseChoice<Release>,
     /// The releases that the last sweep has kept, and the one that was in service.
     swept: Option<[Option<Digest>; 3]>,
     problem: Option<(Time, String)>,
-    /// The runner's last failure, which outlasts the duty: its expiry, its release and its cause.
-    rejected: Option<(Time, Digest, String)>,
     kept_until: Time,
     upload_until: Time,
     watched_until: Time,
@@ -77,11 +72,9 @@ impl LocalCopy {
             promised_bytes: 0,
             version: 0,
             listed: None,
-            servable: None,
-            has_paused: false,
+            choice: ReleaseChoice::NONE,
             swept: None,
             problem: None,
-            rejected: None,
             kept_until: now + UPLOAD_TIME,
             upload_until: now,
             watched_until: now,
@@ -172,7 +165,12 @@ impl LocalCopy {
         } else if app.duty.is_none() {
             self.kept_until = self.kept_until.min(now + STOP_TIME);
         }
-        self.has_paused |= self.servable.take_if(|_| !is_needed).is_some();
+        if !is_needed {
+            self.choice.pause();
+        }
+        let current = app.content.current;
+        self.choice
+            .on_result(now, current, run.result(app.terms.manifest));
         self.problem.take_if(|it| is_new || it.0 <= now);
         let mut inventory = None;
         if is_new || !is_needed || self.problem.is_some() {
@@ -197,20 +195,26 @@ impl LocalCopy {
         let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
         if is_listed {
             self.sweep(now, app, run);
-            self.choose_release(app, run, is_complete);
+            let is_urgent =
+                app.terms.duty == HolderDuty::Lease && current.kind == ContentKind::Site;
+            self.choice.offer(current, is_complete, is_urgent);
+            // A runner that has prepared an earlier release keeps it by itself.
+            if run.serving.is_none() && run.failure.is_some() {
+                self.fall_back(app);
+            }
         }
         app.terms.has_content = self.used_bytes > 0;
         app.terms.is_watched = now < self.watched_until;
         app.terms.state = self.state(now, app, run, is_listed && is_complete);
-        if self.used_bytes == 0 && !is_needed && app.content.current.bytes > *room {
-            app.terms.state.problem = Some(lacks_room(app.content.current.bytes, *room));
+        if self.used_bytes == 0 && !is_needed && current.bytes > *room {
+            app.terms.state.problem = Some(lacks_room(current.bytes, *room));
         }
         inventory
     }
 
     /// The entry for the runner.
     pub(super) fn held(&self, app: &HostedApp) -> Option<Held> {
-        let (release, _) = self.servable.filter(|_| app.must_attach)?;
+        let release = self.choice.chosen().filter(|_| app.must_attach)?;
         Some(Held {
             app: app.name.clone(),
             dir: self.dir.clone(),
@@ -220,32 +224,12 @@ impl LocalCopy {
         })
     }
 
-    fn choose_release(&mut self, app: &HostedApp, run: &RunState, is_complete: bool) {
-        let current = app.content.current;
-        // A replica that the market wants serves at once, unless it has an older release whole.
-        let is_urgent = app.terms.duty == HolderDuty::Lease && current.kind == ContentKind::Site;
-        let is_rejected = self
-            .rejected
-            .as_ref()
-            .is_some_and(|it| it.1 == app.terms.manifest);
-        if let Some((chosen, _)) = self.servable.filter(|_| is_rejected) {
-            // After a restart, the runner has no earlier release to keep.
-            if chosen == current && run.serving.is_none() {
-                self.fall_back(app);
-            }
-        } else if is_complete || is_urgent && !matches!(self.servable, Some((_, true))) {
-            self.servable = Some((current, is_complete));
-        }
-    }
-
-    /// Serves the previous release, if it is whole.
     fn fall_back(&mut self, app: &HostedApp) {
-        if let Some(previous) = app.content.previous.filter(|_| !self.has_paused)
-            && let Ok(stored) = self.dir.inventory(Digest(previous.manifest))
-            && stored.missing_bytes() == 0
-        {
-            self.servable = Some((previous, true));
-        }
+        self.choice.fall_back(|| {
+            let previous = app.content.previous?;
+            let stored = self.dir.inventory(Digest(previous.manifest)).ok()?;
+            (stored.missing_bytes() == 0).then_some(previous)
+        });
     }
 
     /// Lists the pieces of the current release, and sets room aside for the missing ones.
@@ -261,7 +245,7 @@ impl LocalCopy {
         let inventory = inventory.map_err(|error| format!("the manifest is invalid: {error}"))?;
         let mut needed = inventory.missing_bytes();
         // The node may have restarted in the middle of an update.
-        if self.servable.is_none() && needed > 0 {
+        if needed > 0 {
             self.fall_back(app);
         }
         let limit = room.saturating_add(self.used_bytes + std::mem::take(&mut self.promised_bytes));
@@ -305,13 +289,9 @@ impl LocalCopy {
         if now - self.samples[1].0 >= SAMPLE_TIME {
             self.samples[0] = std::mem::replace(&mut self.samples[1], (now, run.totals.clone()));
         }
-        if let Some((_, cause)) = run.failure.as_ref().filter(|it| it.0 == app.terms.manifest) {
-            self.rejected = Some((now + CACHE_TIME, app.terms.manifest, cause.clone()));
-        }
-        let is_prepared = run.serving == Some(app.terms.manifest) && run.failure.is_none();
-        self.rejected
-            .take_if(|it| is_prepared || it.0 <= now || it.1 != app.terms.manifest);
-        if is_whole && (is_prepared || !app.must_attach || self.rejected.is_some()) {
+        let has_result =
+            run.result(app.terms.manifest).is_some() || self.choice.rejection().is_some();
+        if is_whole && (has_result || !app.must_attach) {
             self.promised_bytes = 0;
         }
         let [(begin, old), (end, new)] = &self.samples;
@@ -321,7 +301,7 @@ impl LocalCopy {
             .problem
             .as_ref()
             .map(|it| &it.1)
-            .or(self.rejected.as_ref().map(|it| &it.2));
+            .or(self.choice.rejection());
         HolderState {
             is_whole,
             // A running replica switches a moment after the runner.
@@ -354,7 +334,7 @@ impl LocalCopy {
             tracing::debug!(%error, "failed to delete hosted content");
         }
         self.used_bytes = self.dir.measure();
-        self.servable = None;
+        self.choice.pause();
         self.is_uploaded = false;
     }
 }
