@@ -118,6 +118,7 @@ impl Holding {
         let own = self.own_report(ctx);
         if self.root() == Some(ctx.me.id) {
             let table = self.table.get_or_insert(HolderTable::new(ctx.now));
+            table.find_live_spares(ctx);
             let keeps_copy = table.on_report(ctx.now, &self.terms, own);
             let roster = table.roster(ctx.now, &self.terms);
             for recruit in table.recruits() {

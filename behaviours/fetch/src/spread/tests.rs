@@ -158,6 +158,22 @@ fn copies_are_replaced_after_origin_holder_and_root_crash() {
 }
 
 #[test]
+fn dead_spares_do_not_delay_a_replacement() {
+    for survivor in 0..6 {
+        let mut all = Volunteers::new(8, 1);
+        let holders = all.run(20);
+        let mut spares = all.net.ids().split_off(1);
+        spares.retain(|it| !holders.contains(it));
+        let survivor = spares.remove(survivor);
+        all.net.disconnect(node(0), survivor);
+        for dead in [spares, holders].concat() {
+            all.net.crash(dead);
+        }
+        assert_eq!(all.run(18), [survivor]);
+    }
+}
+
+#[test]
 fn copies_settle_after_random_crashes_losses_and_roots() {
     for seed in 0..8 {
         let mut rng = Seed::new(test_seed(seed)).rng();

@@ -6,6 +6,7 @@ use opus_core::{Contact, NodeId, Time};
 
 use super::{
     command::HostingTerms,
+    ctx::SpreadCtx,
     wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX},
 };
 
@@ -17,6 +18,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(12);
 const SETTLING: Duration = Duration::from_secs(5);
 /// Maximum number of nodes. Overflow: a spare makes room for a holder, and others are ignored.
 const ROWS_MAX: usize = 128;
+/// Spares that the root dials at once, the last to report first.
+const DIALS_MAX: usize = 16;
 /// The root stops recruiting after this many failures to prepare a release without one success.
 const REJECTIONS_MAX: usize = 3;
 
@@ -31,6 +34,7 @@ struct HolderRow {
     holder: Holder,
     /// Whether it must keep a copy. Its report shows this only later.
     is_chosen: bool,
+    is_connected: bool,
     joined: Time,
     expires: Time,
 }
@@ -76,6 +80,7 @@ impl HolderTable {
         let row = HolderRow {
             holder,
             is_chosen,
+            is_connected: true,
             joined: before.map_or(now, |it| it.joined),
             expires: now
                 + if is_spare {
@@ -96,6 +101,8 @@ impl HolderTable {
         let mut rows: Vec<_> = self.rows.values_mut().collect();
         rows.sort_by_key(|it| {
             let merit = (
+                it.is_chosen && it.holder.duty == HolderDuty::Copy,
+                it.is_connected,
                 it.is_chosen,
                 it.holder.is_ready(terms.manifest),
                 it.holder.bytes,
@@ -105,6 +112,7 @@ impl HolderTable {
         let mut open = terms.copies;
         for row in rows {
             let node = row.holder.contact.id;
+            let was_chosen = row.is_chosen;
             row.is_chosen = open > 0
                 && (row.is_chosen || may_recruit)
                 && node != terms.origin
@@ -113,6 +121,27 @@ impl HolderTable {
             if row.is_chosen {
                 open -= 1;
                 row.expires = row.expires.min(now + HOLDER_TIMEOUT);
+            } else if was_chosen && row.holder.duty == HolderDuty::Spare {
+                row.expires = now + SPARE_INTERVAL;
+            }
+        }
+    }
+
+    /// Spares report rarely, and many may have left. While a recruit has no connection, this dials
+    /// several, and the first that answers takes its place.
+    pub(super) fn find_live_spares(&mut self, ctx: &mut SpreadCtx) {
+        for (node, row) in &mut self.rows {
+            row.is_connected = *node == ctx.me.id || ctx.connected.contains(node);
+        }
+        let mut absent: Vec<_> = self
+            .rows
+            .values()
+            .filter(|it| !it.is_connected && it.holder.duty == HolderDuty::Spare)
+            .collect();
+        if absent.iter().any(|it| it.is_chosen) {
+            absent.sort_by_key(|it| Reverse(it.expires));
+            for row in absent.into_iter().take(DIALS_MAX) {
+                ctx.reach(&row.holder.contact);
             }
         }
     }
