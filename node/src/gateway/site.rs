@@ -33,12 +33,13 @@ use super::{
     upstream::{Attempts, ServiceView, Upstream, lock},
 };
 
-/// Waits for a reply's headers and for its piece, after which another replica is tried.
+/// Waits for a reply's headers, its next bytes and its end, after which another replica is tried.
 const HEADERS_PATIENCE: Duration = Duration::from_secs(2);
-const PIECE_PATIENCE: Duration = Duration::from_secs(6);
+const BYTES_PATIENCE: Duration = Duration::from_secs(4);
+const PIECE_PATIENCE: Duration = Duration::from_secs(30);
 /// Pauses before the attempts for one request, ms. They outlast a replica's restart.
 const PAUSES_MS: [u64; 7] = [0, 0, 0, 100, 400, 1_000, 2_000];
-/// Time after an update for which replicas may serve the previous release.
+/// From this time after an update, a replica with an older release is avoided if others exist.
 const UPDATE_TIME: Duration = Duration::from_secs(60);
 /// Time for which a replica is avoided after it has sent wrong bytes.
 const DISTRUST_TIME: Duration = Duration::from_secs(600);
@@ -92,8 +93,7 @@ impl VerifiedSite {
                 };
                 let visit = replicas.visit(view, &request.uri, count);
                 let visit = join(visit, prefetch).boxed().await.0?;
-                let named = visit.headers().get(MANIFEST_HEADER);
-                let named = named.and_then(|it| it.to_str().ok()?.parse().ok());
+                let named = release_in(&visit);
                 let manifest = match self.loaded(current).filter(|_| named == Some(current)) {
                     None => self.choose(&replicas, named).boxed().await?,
                     loaded => loaded,
@@ -116,7 +116,7 @@ impl VerifiedSite {
         (served == digest).then_some(manifest)
     }
 
-    /// Loads the current release, or the previous one while it is all that replicas have `named`.
+    /// Loads the current release, or an earlier one while it is all that replicas have `named`.
     async fn choose(
         &self,
         replicas: &SiteReplicas,
@@ -128,12 +128,12 @@ impl VerifiedSite {
             return Ok(None);
         };
         let current = Digest(content.current.manifest);
-        let previous = content.previous.iter().find(|it| {
-            let is_named = it.kind == ContentKind::Site && named == Some(Digest(it.manifest));
-            is_named && view.since.elapsed() < UPDATE_TIME
-        });
+        let previous = content
+            .previous
+            .filter(|it| it.kind == ContentKind::Site && named == Some(Digest(it.manifest)));
         let digest = previous.map_or(current, |it| Digest(it.manifest));
-        if let Some(manifest) = self.loaded(current).or_else(|| self.loaded(digest)) {
+        // After two quick updates, the spec no longer lists the release in service.
+        if let Some(manifest) = self.loaded(current).or_else(|| self.loaded(named?)) {
             return Ok(Some(manifest));
         }
         let index = Index::decode(&replicas.piece(digest).await?).map_err(io::Error::other)?;
@@ -161,7 +161,14 @@ impl SiteReplicas {
             .await
             {
                 Err(error) => pause(&attempts, error).await?,
-                reply => return reply,
+                Ok(reply) => {
+                    // One host must not be able to withhold an update.
+                    let current = site_of(view).map(|it| Digest(it.current.manifest));
+                    if release_in(&reply) != current && view.since.elapsed() > UPDATE_TIME {
+                        attempts.prefer_others();
+                    }
+                    return Ok(reply);
+                }
             }
         }
     }
@@ -170,8 +177,12 @@ impl SiteReplicas {
         let reply = send(attempts, Request::get(format!("{PIECE_PATH}{digest}"))).await?;
         let (head, body) = reply.into_parts();
         let started = Instant::now();
+        let (progress, heard) = watch::channel(started);
+        let body = body.inspect_frame(move |_| progress.send_modify(|it| *it = Instant::now()));
         let body = Limited::new(body, PIECE_BYTES).collect().boxed();
-        let body = attempts.unless_late(body, || started.elapsed() > PIECE_PATIENCE);
+        let body = attempts.unless_late(body, || {
+            heard.borrow().elapsed() > BYTES_PATIENCE || started.elapsed() > PIECE_PATIENCE
+        });
         let bytes = body.await?.map_err(io::Error::other)?.to_bytes();
         if Digest::of(&bytes) == digest {
             // A slice would keep the connection's whole buffer in the cache.
@@ -200,6 +211,11 @@ impl PieceReader for SiteReplicas {
             }
         }
     }
+}
+
+fn release_in(reply: &Response<Incoming>) -> Option<Digest> {
+    let named = reply.headers().get(MANIFEST_HEADER)?;
+    named.to_str().ok()?.parse().ok()
 }
 
 fn site_of(view: &ServiceView) -> Option<&Content> {

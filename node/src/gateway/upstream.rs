@@ -204,10 +204,17 @@ impl<'a> Attempts<'a> {
             result = step => return Ok(result),
             () = late => {}
         }
-        if let (Some(&node), None) = (self.tried.last(), self.visitor) {
+        self.prefer_others();
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    /// Avoids the last hosted replica for a moment, if another one is left.
+    pub(super) fn prefer_others(&self) {
+        if let (Some(&node), None) = (self.tried.last(), self.visitor)
+            && self.draw().is_some()
+        {
             self.upstream.avoid(node, AVOID_TIME);
         }
-        Err(io::ErrorKind::TimedOut.into())
     }
 
     fn is_unwanted(&self, node: NodeId) -> bool {

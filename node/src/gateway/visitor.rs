@@ -17,7 +17,7 @@ use hyper::{
 };
 use opus_config::GateScheme;
 use opus_core::{NodeId, OverlayId};
-use opus_web::{Body, NODE_HEADER, full, plain};
+use opus_web::{Body, DrainedBody, NODE_HEADER, full, plain};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -82,7 +82,7 @@ impl Visitor {
     }
 
     async fn route(&self, request: Request<Incoming>) -> Response<Body> {
-        let (mut head, body) = request.into_parts();
+        let (mut head, body) = request.map(DrainedBody::from).into_parts();
         let Some(authority) = take_authority(&mut head) else {
             return page(StatusCode::BAD_REQUEST, "Give one host and a path.");
         };
@@ -120,7 +120,7 @@ impl Visitor {
         &self,
         host: &VirtualHost,
         mut head: Parts,
-        body: Incoming,
+        body: DrainedBody,
     ) -> io::Result<Response<Body>> {
         let view = host.upstream.view().await?;
         view.service.count(1);
@@ -157,7 +157,7 @@ impl Visitor {
 async fn forward(
     mut attempts: Attempts<'_>,
     head: Parts,
-    body: Incoming,
+    body: DrainedBody,
 ) -> io::Result<Response<Incoming>> {
     let is_safe = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
     for _ in (1..ATTEMPTS_MAX).filter(|_| is_safe) {

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use flate2::{Compression, Crc, write::DeflateEncoder};
 use opus_fetch::Digest;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// Approximate size of an entry without its content, bytes.
 const ENTRY_BYTES: usize = 256;
@@ -74,10 +74,28 @@ impl Cache {
         if let Some(piece) = self.lock().get((digest, coding)) {
             return Ok(piece);
         }
+        // The box keeps the future of a cache hit small.
+        Box::pin(self.load(source, digest, coding)).await
+    }
+
+    async fn load(
+        &self,
+        source: &impl PieceReader,
+        digest: Digest,
+        coding: Coding,
+    ) -> io::Result<Arc<CodedPiece>> {
+        // A crowd waits for the first reader. If that one fails, each tries by itself.
+        let (_reading, own) = watch::channel(());
+        let mut first = self.lock().first_reader((digest, coding), own.clone());
+        if !first.same_channel(&own) {
+            first.changed().await.ok();
+            if let Some(piece) = self.lock().get((digest, coding)) {
+                return Ok(piece);
+            }
+        }
         // Reading and compressing take milliseconds, so other connections go first.
         tokio::task::yield_now().await;
-        // The box keeps the future of a cache hit small.
-        let bytes = Box::pin(source.piece(digest)).await?;
+        let bytes = source.piece(digest).await?;
         let piece = Arc::new(encode(&bytes, coding)?);
         self.lock().insert((digest, coding), Arc::clone(&piece));
         Ok(piece)
@@ -95,6 +113,8 @@ impl Cache {
 struct Generations {
     young: BTreeMap<(Digest, Coding), Arc<CodedPiece>>,
     old: BTreeMap<(Digest, Coding), Arc<CodedPiece>>,
+    /// Each channel closes when its read ends. Bounded by the concurrent requests.
+    readers: BTreeMap<(Digest, Coding), watch::Receiver<()>>,
     young_bytes: usize,
     young_bytes_max: usize,
 }
@@ -107,6 +127,15 @@ impl Generations {
         let piece = self.old.remove(&key)?;
         self.insert(key, Arc::clone(&piece));
         Some(piece)
+    }
+
+    fn first_reader(
+        &mut self,
+        key: (Digest, Coding),
+        own: watch::Receiver<()>,
+    ) -> watch::Receiver<()> {
+        self.readers.retain(|_, it| it.has_changed().is_ok());
+        self.readers.entry(key).or_insert(own).clone()
     }
 
     fn insert(&mut self, key: (Digest, Coding), piece: Arc<CodedPiece>) {

@@ -16,6 +16,7 @@ mod server;
 mod site;
 mod site_replica;
 mod transfer;
+mod upload;
 
 pub use self::{
     cache::{Cache, PieceReader},
@@ -23,4 +24,5 @@ pub use self::{
     server::{Handler, NODE_HEADER, WebReplica, log},
     site::respond,
     site_replica::{MANIFEST_HEADER, PIECE_PATH, VISITS_HEADER, serve_site},
+    upload::DrainedBody,
 };

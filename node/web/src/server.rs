@@ -32,7 +32,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{disk::LocalPieces, reply::Body, transfer::FRAME_BYTES};
+use crate::{disk::LocalPieces, reply::Body, transfer::FRAME_BYTES, upload::DrainedBody};
 
 /// The peer id of the node that produced a response.
 pub const NODE_HEADER: HeaderName = HeaderName::from_static("opus-node");
@@ -57,10 +57,10 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// Answers the requests for one release.
 pub trait Handler: Send + Sync + 'static {
     /// Returns the response. Its body may outlive the handler.
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send;
+    fn handle(&self, request: Request<DrainedBody>) -> impl Future<Output = Response<Body>> + Send;
 
     /// How often `request` counts in the replica's figures.
-    fn visits(_request: &Request<Incoming>) -> u16 {
+    fn visits(_request: &Request<DrainedBody>) -> u16 {
         1
     }
 }
@@ -253,6 +253,7 @@ impl<H: Handler> HttpServer<H> {
     ) -> Result<Response<Body>, Infallible> {
         let start = Instant::now();
         let in_progress = Arc::clone(&self.in_progress);
+        let request = request.map(DrainedBody::from);
         let visits = u64::from(H::visits(&request));
         let handler = Arc::clone(&self.handler.borrow());
         let mut response = handler.handle(request).await;

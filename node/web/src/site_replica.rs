@@ -4,7 +4,6 @@ use std::{io, sync::Arc};
 
 use hyper::{
     Request, Response, StatusCode,
-    body::Incoming,
     header::{HeaderName, HeaderValue},
 };
 use opus_fetch::{Digest, manifest::Manifest};
@@ -16,6 +15,7 @@ use crate::{
     server::{Handler, WebReplica, log},
     site::respond,
     transfer::Transfer,
+    upload::DrainedBody,
 };
 
 /// The digest of the manifest that a site's replica serves.
@@ -53,7 +53,7 @@ struct SiteRelease {
 }
 
 impl Handler for SiteRelease {
-    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, request: Request<DrainedBody>) -> Response<Body> {
         let (request, _) = request.into_parts();
         let path = request.uri.path();
         let mut response = if let Some(digest) = path.strip_prefix(PIECE_PATH) {
@@ -72,7 +72,7 @@ impl Handler for SiteRelease {
         response
     }
 
-    fn visits(request: &Request<Incoming>) -> u16 {
+    fn visits(request: &Request<DrainedBody>) -> u16 {
         if request.uri().path().starts_with(PIECE_PATH) {
             return 0;
         }

@@ -159,4 +159,13 @@ mod tests {
         }
         assert_eq!(reads.load(Relaxed), 250);
     }
+
+    #[tokio::test]
+    async fn crowd_shares_one_read() {
+        let cache = Cache::new(1 << 20);
+        let reads = Arc::<AtomicUsize>::default();
+        let crowd = (0..20).map(|_| cache.piece(&reads, Digest([0; 32]), Coding::Identity));
+        futures::future::try_join_all(crowd).await.unwrap();
+        assert_eq!(reads.load(Relaxed), 1);
+    }
 }

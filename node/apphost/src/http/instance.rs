@@ -4,8 +4,8 @@ use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use hyper::{Request, Response, StatusCode, body::Incoming};
-use opus_web::{Body, Handler, log, plain};
+use hyper::{Request, Response, StatusCode};
+use opus_web::{Body, DrainedBody, Handler, log, plain};
 use tokio::{
     sync::{Semaphore, oneshot, watch},
     task::{JoinHandle, yield_now},
@@ -52,7 +52,7 @@ pub(super) struct LoadedComponent {
 }
 
 impl Handler for LoadedComponent {
-    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, request: Request<DrainedBody>) -> Response<Body> {
         let label = format!("{} {}", request.method(), request.uri().path());
         self.run(request, &label)
             .await
@@ -63,7 +63,7 @@ impl Handler for LoadedComponent {
 impl LoadedComponent {
     async fn run(
         &self,
-        request: Request<Incoming>,
+        request: Request<DrainedBody>,
         label: &str,
     ) -> Result<Response<Body>, StatusCode> {
         let permit = Arc::clone(&self.instances).acquire_many_owned(self.weight);

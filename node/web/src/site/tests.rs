@@ -112,6 +112,13 @@ async fn answers_like_a_common_web_server() {
 }
 
 #[tokio::test]
+async fn response_survives_an_unread_upload() {
+    let body = "x".repeat(20_000_000);
+    let request = format!("POST /|Content-Length: {}||{body}", body.len() + 4);
+    assert!(send(start(false).await, &request).await.0.contains("405"));
+}
+
+#[tokio::test]
 async fn compressed_pieces_join_into_one_gzip_member() {
     let site = start(false).await;
     for (name, size) in [("large", 600_000), ("small", 999)] {
