@@ -215,8 +215,7 @@ impl Forward {
             self.early.keep(now, from, &header, frame, transit);
             return FrameResult::Dropped;
         }
-        self.doubt_clock(now, peer, transit);
-        self.watch_stalls(now, peer, &header, &frame, transit);
+        self.watch_timing(now, peer, &header, &frame, transit);
         self.dispatch_frame(now, at, peer, &header, frame, transit)
     }
 

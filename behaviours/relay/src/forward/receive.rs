@@ -42,8 +42,8 @@ impl Forward {
         Some(sealed(&overlay.keys.current, header, content))
     }
 
-    /// Passes the timing of a frame from `peer` to the link's stall detector.
-    pub(super) fn watch_stalls(
+    /// Checks the timing of a frame from `peer` for a clock jump and for a stall.
+    pub(super) fn watch_timing(
         &mut self,
         now: Time,
         peer: PeerIndex,
@@ -51,6 +51,7 @@ impl Forward {
         body: &[u8],
         transit: Duration,
     ) {
+        self.doubt_clock(now, peer, transit);
         if !self.may_copy(header, body) {
             return;
         }
