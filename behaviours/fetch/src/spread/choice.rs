@@ -43,13 +43,15 @@ impl<R: Copy + PartialEq> ReleaseChoice<R> {
         self.is_whole = false;
     }
 
-    /// Takes the `current` release when it is whole. An urgent one serves at once, unless the node
-    /// has an older one whole.
+    /// Takes the `current` release when it is whole. A part of it serves only while it is urgent,
+    /// and the node has no older one whole.
     pub fn offer(&mut self, current: R, is_whole: bool, is_urgent: bool) {
         let is_settled = self.chosen.is_some() && self.rejected.is_some();
         if !is_settled && (is_whole || is_urgent && !self.is_whole) {
             self.chosen = Some(current);
             self.is_whole = is_whole;
+        } else if !is_urgent && !self.is_whole {
+            self.chosen = None;
         }
     }
 
@@ -99,5 +101,9 @@ mod tests {
         choice.pause();
         choice.fall_back(|| Some("old"));
         assert_eq!(choice.chosen(), None);
+        for is_urgent in [true, false] {
+            choice.offer("new", false, is_urgent);
+            assert_eq!(choice.chosen().is_some(), is_urgent);
+        }
     }
 }

@@ -68,6 +68,8 @@ pub struct HostingTerms {
     pub hosts: Option<BTreeSet<NodeId>>,
     /// The root of the service.
     pub root: Option<Contact>,
+    /// The root's epoch. It also changes when the root restarts, and so has lost its table.
+    pub epoch: u64,
     /// This node's duty unless the root assigns it a copy.
     pub duty: HolderDuty,
     /// Whether the node had content when it began to follow, and so may be the last holder.

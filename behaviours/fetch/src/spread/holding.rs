@@ -89,6 +89,13 @@ impl Holding {
         })
     }
 
+    /// Whether a node serves all of the current release. Until then, a partial copy might never be
+    /// completed.
+    pub fn is_in_service(&self) -> bool {
+        let mut holders = self.roster.iter().flat_map(|it| &it.1.holders);
+        holders.any(|it| it.is_ready(self.terms.manifest))
+    }
+
     /// Whether all pieces of the inventory are on disk.
     pub const fn is_complete(&self) -> bool {
         self.transfer.missing == 0
@@ -108,7 +115,7 @@ impl Holding {
         if old.manifest != manifest || old.origin != origin {
             self.transfer = PieceTransfer::new(ctx.now, self.app, manifest, origin);
         }
-        if old.manifest != manifest || old_root != self.root() {
+        if old.manifest != manifest || old_root != self.root() || old.epoch != self.terms.epoch {
             self.restart_reports(ctx);
         }
         self.keeps_copy &= self.terms.allows(ctx.me.id);

@@ -48,6 +48,7 @@ impl Volunteers {
             origin: node(0),
             hosts: None,
             root: Some(Contact::bare(node(0))),
+            epoch: 1,
             duty: HolderDuty::Spare,
             has_content: false,
             is_watched: false,
@@ -155,6 +156,19 @@ fn copies_are_replaced_after_origin_holder_and_root_crash() {
         .find(|it| *it != first[0])
         .map(Contact::bare);
     assert_eq!(all.run(10).len(), 2);
+}
+
+#[test]
+fn spare_reports_to_a_restarted_root() {
+    let mut all = Volunteers::new(3, 1);
+    let holders = all.run(10);
+    all.net.crash(holders[0]);
+    all.net.crash(node(0));
+    all.net
+        .insert(node(0), Spread::new(node(0), Seed::new(1).rng()));
+    all.holders.remove(&node(0));
+    all.terms.epoch += 1;
+    assert_eq!(all.run(10).len(), 1);
 }
 
 #[test]

@@ -195,9 +195,7 @@ impl LocalCopy {
         let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
         if is_listed {
             self.sweep(now, app, run);
-            let is_urgent =
-                app.terms.duty == HolderDuty::Lease && current.kind == ContentKind::Site;
-            self.choice.offer(current, is_complete, is_urgent);
+            self.choice.offer(current, is_complete, app.is_urgent);
             // A runner that has prepared an earlier release keeps it by itself.
             if run.serving.is_none() && run.failure.is_some() {
                 self.fall_back(app);

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::{Content, PermitRole};
+use opus_apps::{Content, ContentKind, PermitRole};
 use opus_core::{Contact, OverlayId};
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_fetch::{
@@ -40,6 +40,8 @@ pub(crate) struct HostedApp {
     pub(crate) must_attach: bool,
     /// Whether all pieces of the last inventory are on disk.
     pub(crate) is_complete: bool,
+    /// Whether a replica must serve before its copy is whole.
+    pub(crate) is_urgent: bool,
 }
 
 /// The event loop's operations on hosted content.
@@ -149,6 +151,7 @@ impl ContentControl<'_> {
             origin: content.node.0,
             hosts: spec.requires(PermitRole::Serve).then(|| hosts.collect()),
             root: row.root.cloned(),
+            epoch: row.epoch,
             duty,
             has_content: false,
             is_watched: false,
@@ -171,6 +174,9 @@ impl ContentControl<'_> {
                 || !spec.retired && row.root.is_some_and(|it| it.id == ctx.me),
             must_attach: may_hold && assigned < HolderDuty::Spare && !is_relieved,
             is_complete: holding.is_some_and(Holding::is_complete),
+            is_urgent: duty == HolderDuty::Lease
+                && content.current.kind == ContentKind::Site
+                && holding.is_some_and(Holding::is_in_service),
         })
     }
 }
