@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 
 use super::output::table;
 
+const NO_HOLDER: &str =
+    "no holder answers; unless the service is private, start the owner's node or deploy again";
+
 /// Adds the holders and the replicas to the JSON of `app show`.
 pub(super) fn add_to(document: &mut Value, lines: &[ContentLine]) {
     let holders = lines.iter().filter(|it| it.role == "holder");
@@ -37,7 +40,7 @@ pub(super) fn show_holders(
         release.files
     )?;
     if lines.is_empty() {
-        return writeln!(to, "  no holder answers, or the service is private");
+        return writeln!(to, "  {NO_HOLDER}");
     }
     let holders = lines
         .iter()
@@ -77,8 +80,11 @@ pub(super) fn show_holders(
     )
 }
 
-/// Names a cause if nodes are willing, but all of them have failed.
-pub(super) fn common_problem(lines: &[ContentLine]) -> Option<String> {
+/// Names a cause if no holder answers, or if all willing nodes have failed.
+pub(super) fn missing_content(lines: &[ContentLine]) -> Option<String> {
+    if lines.is_empty() {
+        return Some(NO_HOLDER.to_owned());
+    }
     let willing = lines.iter().filter(|it| it.role != "owner");
     let problems: Option<Vec<_>> = willing.map(|it| it.problem.as_deref()).collect();
     Some(format!(

@@ -116,9 +116,9 @@ pub(super) async fn why(global: &Global, app: &str, output: &mut Output) -> Resu
         .as_ref()
         .and_then(|spec| missing_replica(spec, &view))
         .map(str::to_owned);
-    if missing.is_some() && spec.is_some_and(|it| it.content.is_some()) {
+    if spec.is_some_and(|it| it.content.is_some()) {
         let lines = client.content(Some(app)).await?.lines;
-        missing = super::hosted::common_problem(&lines).or(missing);
+        missing = super::hosted::missing_content(&lines).or(missing);
     }
     let mut document = json!(view);
     document["missing"] = json!(missing);

@@ -222,9 +222,10 @@ fn port_of(gate: &Gate) -> GatePort {
 }
 
 async fn check_host(host: &VirtualHost) -> Check {
-    if let Err(refusal) = host.upstream.refresh().await {
+    let refusal = host.upstream.refresh().await.err();
+    if let Some(cause) = refusal.map(|it| it.to_string()).or(host.failure()) {
         let fix = "check the service with opus-node app show, or remove its gateway";
-        return failed(&host.gate, &refusal.to_string(), fix);
+        return failed(&host.gate, &cause, fix);
     }
     let certificate = host.certificate.as_ref();
     let mut passed = check("", None, "");

@@ -1,13 +1,23 @@
 //! The entries that share ports, each with a host name.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use opus_config::{Gate, GateScheme};
 use opus_runtime::tunnel::Tunnels;
 use opus_tls::{AcmeOptions, Certificate};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
-use super::{site::VerifiedSite, upstream::Upstream};
+use super::{
+    site::VerifiedSite,
+    upstream::{Upstream, lock},
+};
+
+/// Time for which a failed request is reported, unless a later one succeeds.
+const UNSERVED_TIME: Duration = Duration::from_secs(60);
 
 /// The current entries of all shared ports.
 pub(crate) type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
@@ -18,6 +28,8 @@ pub(crate) struct VirtualHost {
     pub(crate) certificate: Option<Certificate>,
     pub(crate) upstream: Arc<Upstream>,
     pub(super) site: VerifiedSite,
+    /// The time and the cause if the latest request has found no replica.
+    pub(super) unserved: Mutex<Option<(Instant, String)>>,
 }
 
 impl VirtualHost {
@@ -28,8 +40,15 @@ impl VirtualHost {
             certificate: is_https.then(|| certificate(&gate, data_dir)).transpose()?,
             upstream: Arc::new(Upstream::new(gate.app.clone(), tunnels)),
             site: VerifiedSite::new(),
+            unserved: Mutex::default(),
             gate,
         })
+    }
+
+    /// The reason why recent visitors were not served.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let (at, cause) = lock(&self.unserved).clone()?;
+        (at.elapsed() < UNSERVED_TIME).then(|| format!("visitors get 503: {cause}"))
     }
 
     /// Whether it serves the visitors of `name` at `port`, with or without TLS.

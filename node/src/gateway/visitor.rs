@@ -92,7 +92,12 @@ impl Visitor {
         if host.gate.url.scheme == GateScheme::Tls {
             return page(StatusCode::MISDIRECTED_REQUEST, "Use a new connection.");
         }
-        self.serve(&host, head, body).await.unwrap_or_else(|error| {
+        let served = self.serve(&host, head, body).await;
+        *lock(&host.unserved) = served
+            .as_ref()
+            .err()
+            .map(|it| (Instant::now(), it.to_string()));
+        served.unwrap_or_else(|error| {
             tracing::debug!(url = %host.gate.url, %error, "failed to serve a request");
             let text = "No server for this site is available. Please try again in a moment.";
             page(StatusCode::SERVICE_UNAVAILABLE, text)

@@ -32,16 +32,20 @@ pub(super) async fn until_needed(
     // Unlike tokio's listener, a stream can wait without accepting.
     let backlog = OwnedFd::from(port.try_clone()?);
     TcpStream::from_std(backlog.into())?.readable().await?;
-    let config = tenant.runner.0.settings.current();
-    let places = u64::from(config.market.slots).min(config.limits.memory_bytes / MEMORY_PER_SLOT);
-    let unleased = &tenant.runner.0.unleased;
-    let mut waiting = unleased.subscribe();
-    while !unleased.send_if_modified(|apps| {
-        (apps.len() as u64) < places.max(PLACES_MIN) && apps.insert(tenant.app.overlay)
-    }) {
+    let mut waiting = tenant.runner.0.unleased.subscribe();
+    while !take_place(tenant) {
         waiting.changed().await.map_err(io::Error::other)?;
     }
     Ok(())
+}
+
+/// Returns whether a place was free.
+fn take_place(tenant: &Tenant) -> bool {
+    let config = tenant.runner.0.settings.current();
+    let places = u64::from(config.market.slots).min(config.limits.memory_bytes / MEMORY_PER_SLOT);
+    tenant.runner.0.unleased.send_if_modified(|apps| {
+        (apps.len() as u64) < places.max(PLACES_MIN) && apps.insert(tenant.app.overlay)
+    })
 }
 
 /// Frees the application's place, if it has one.
@@ -69,6 +73,8 @@ pub(super) async fn until_needless(
             if std::mem::replace(&mut requests, work.totals.requests) != requests || is_busy {
                 used_at = now;
             }
+            // A long download continues in a free place.
+            leased_at.take_if(|at| now - *at > DRAIN_MAX && take_place(tenant));
             // Its persistent connections close, so their clients move to the leased replicas.
             if leased_at.is_some_and(|at| !is_busy || now - at > DRAIN_MAX) {
                 return "its lease has ended";

@@ -122,15 +122,23 @@ impl WebReplica {
             totals: Mutex::default(),
             in_progress: Arc::default(),
         });
+        let mut serving = self.manifest;
         tokio::select! {
             () = server.accept(&self.listener) => {}
-            Some(never) = self.report(&server, load) => match never {},
+            Some(never) = self.report(&server, &mut serving, load) => match never {},
             _ = stop => {}
         }
         // Waiting for all permits makes the replica full, which closes its connections.
         let drained = timeout(DRAIN_MAX, server.connections.acquire_many(CONNECTIONS_MAX)).await;
         if drained.is_err() {
             log("opus: stopped with unfinished requests");
+        }
+        if let Some(client) = &self.client {
+            // The last requests must count too. A node that has stopped needs no figures.
+            let report = server.report(&self.app, serving);
+            timeout(REPORT_INTERVAL, client.report_content(&report))
+                .await
+                .ok();
         }
         Ok(())
     }
@@ -147,30 +155,25 @@ impl WebReplica {
     async fn report<H: Handler>(
         &self,
         server: &HttpServer<H>,
+        serving: &mut Digest,
         load: impl Fn(Digest, Manifest) -> io::Result<H>,
     ) -> Option<Infallible> {
-        let mut serving = self.manifest;
         let mut has_failed = false;
         loop {
             let client = self.client.as_ref()?;
-            let report = ContentReport {
-                app: self.app.clone(),
-                manifest: serving.to_string(),
-                clients: Arc::strong_count(&server.in_progress) as u64 - 1,
-                ..*server.totals()
-            };
+            let report = server.report(&self.app, *serving);
             let update = async {
                 let reply = client
                     .report_content(&report)
                     .await
                     .map_err(io::Error::other)?;
                 let wanted = reply.manifest.parse().map_err(io::Error::other)?;
-                if wanted != serving {
+                if wanted != *serving {
                     let manifest = self.pieces().manifest(wanted).await?;
                     server
                         .handler
                         .send_replace(Arc::new(load(wanted, manifest)?));
-                    serving = wanted;
+                    *serving = wanted;
                 }
                 io::Result::Ok(())
             };
@@ -276,6 +279,15 @@ impl<H: Handler> HttpServer<H> {
                 error
             }))
         }))
+    }
+
+    fn report(&self, app: &str, serving: Digest) -> ContentReport {
+        ContentReport {
+            app: app.to_owned(),
+            manifest: serving.to_string(),
+            clients: Arc::strong_count(&self.in_progress) as u64 - 1,
+            ..*self.totals()
+        }
     }
 
     fn totals(&self) -> MutexGuard<'_, ContentReport> {

@@ -137,6 +137,16 @@ async fn request_leaves_a_machine_that_has_vanished() {
     };
     let (reply, _) = tokio::join!(curl(&bench, "web.test"), ends("a request", vanish));
     assert_has(&reply, &c.id().await);
+    bench.deploy("a", "empty", "service", "").await;
+    bench.text(&format!("{ADD} empty http://empty.test")).await;
+    assert_has(&curl(&bench, "empty.test").await, "503");
+    until("the gateway's report", async || {
+        bench
+            .text("--socket a/s gateway")
+            .await
+            .contains("visitors get 503")
+    })
+    .await;
 }
 
 /// `TEST_SITE` may name a larger output of `cargo doc`.
