@@ -100,6 +100,8 @@ cases! {
         "20 times the load brings a site's replica there; no request fails, even in an update";
     "site-spread", 150, hosting::spread,
         "200 MB reach eight holders at 20 Mbit/s, and the owner uploads at most 1.5 times as much";
+    "site-stalled", 60, hosting::stalled,
+        "the owner leaves during an update; the old release serves until the new one is whole";
     "site-after-crowd", 120, hosting::after_crowd,
         "that replica leaves after the crowd; then a host loses power, and no request fails";
 

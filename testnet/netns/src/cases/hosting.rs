@@ -10,7 +10,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::JoinSet,
-    time::{Instant, interval, timeout},
+    time::{Instant, interval, sleep, timeout},
 };
 
 use crate::{
@@ -61,6 +61,30 @@ pub(super) async fn after_crowd(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     bed.signal("p2", Signal::KILL)?;
     load(bed, &CROWD[1..], PATIENCE, async |_| is_leased("p3").await).await?;
     Ok(took)
+}
+
+/// Returns the time from the owner's return to the update.
+pub(super) async fn stalled(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    crowd(bed, Duration::from_secs(10)).await?;
+    bed.net.set_upload("p1", Some(1_000))?;
+    fs::write(directory("p1").join("www/film"), noise(10_000_000))?;
+    let interrupted = timeout(Duration::from_secs(8), deploy(bed, "third")).await;
+    ensure!(
+        interrupted.is_err(),
+        "the update has ended: {interrupted:?}"
+    );
+    bed.net.fault("p1", Fault::Cut)?;
+    // The nearest volunteer can get only a part of the update.
+    bed.opus("p5", "limit --hosting all --socket socket")
+        .await?;
+    for _ in 0..90 {
+        let reply = get(bed.connect("p5", 80)?).await?;
+        ensure!(reply.ends_with("second"), "{reply}");
+        sleep(Duration::from_secs(1)).await;
+    }
+    bed.net.heal("p1")?;
+    bed.net.set_upload("p1", None)?;
+    load(bed, CROWD, limit, async |it| it.contains("third")).await
 }
 
 /// Deploys 200 files of 1 MB, and then changes one. Returns the time of both.
