@@ -294,7 +294,10 @@ fn sentence(line: &WhyLine) -> String {
         "no-cell" => {
             format!("none in cell {at}: the cell is too far away, or offers it no slots")
         }
-        _ => format!("none in cell {at} yet: {next}, which is worth paying"),
+        _ => format!(
+            "none in cell {at} yet: {next}, which is worth paying; if this lasts, other \
+             applications fill the nodes that are willing to run it"
+        ),
     }
 }
 
