@@ -177,11 +177,11 @@ impl SiteReplicas {
         let reply = send(attempts, Request::get(format!("{PIECE_PATH}{digest}"))).await?;
         let (head, body) = reply.into_parts();
         let started = Instant::now();
-        let (progress, heard) = watch::channel(started);
+        let (progress, latest) = watch::channel(started);
         let body = body.inspect_frame(move |_| progress.send_modify(|it| *it = Instant::now()));
         let body = Limited::new(body, PIECE_BYTES).collect().boxed();
         let body = attempts.unless_late(body, || {
-            heard.borrow().elapsed() > BYTES_PATIENCE || started.elapsed() > PIECE_PATIENCE
+            latest.borrow().elapsed() > BYTES_PATIENCE || started.elapsed() > PIECE_PATIENCE
         });
         let bytes = body.await?.map_err(io::Error::other)?.to_bytes();
         if Digest::of(&bytes) == digest {

@@ -25,6 +25,7 @@ const REPORT_SPREAD_MAX: Duration = Duration::from_secs(60);
 
 /// A hosted application, as the event loop sees it.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct HostedApp {
     pub(crate) name: String,
     pub(crate) version: u64,
