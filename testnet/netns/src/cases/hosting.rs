@@ -17,6 +17,7 @@ use crate::{
     Bed, Fault, Line,
     bed::{PATIENCE, ask, directory},
     files::noise,
+    sandbox,
 };
 
 /// Requests at each gateway, five times a second: normally, and during the crowd.
@@ -28,6 +29,7 @@ pub(super) async fn crowd(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
         delay: Duration::from_millis(30),
         ..Line::V4
     };
+    sandbox::mount_proc()?;
     bed.build(3, line, &[])?;
     bed.net.public("p4", Line::V4)?;
     bed.net.public("p5", Line::V4)?;
@@ -90,6 +92,7 @@ pub(super) async fn stalled(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
 /// Deploys 200 files of 1 MB, and then changes one. Returns the time of both.
 pub(super) async fn spread(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     const FILE_BYTES: usize = 1_000_000;
+    sandbox::mount_proc()?;
     bed.build(9, Line::V4, &[])?;
     bed.start_all().await?;
     for host in super::lending::hosts(1..=9) {
