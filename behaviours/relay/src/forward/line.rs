@@ -20,8 +20,7 @@ use crate::{
 
 /// Bytes of one padding frame during a trial. Real frames on the link wait behind it.
 const PADDING_BYTES: usize = 4 << 10;
-/// A longer transit time may result from a jump of either clock, and is checked at this interval.
-const DOUBTFUL_TRANSIT: Duration = Duration::from_millis(500);
+/// Minimum interval between the queries that check a suspected clock jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Forward {
@@ -77,9 +76,9 @@ impl Forward {
         }
     }
 
-    /// Queries a peer whose frames seem very late, since its report would reveal a clock jump.
+    /// Queries a peer whose frames suggest a clock jump, which its report would prove.
     pub(super) fn doubt_clock(&mut self, now: Time, at: PeerIndex, transit: Duration) {
-        if transit > DOUBTFUL_TRANSIT
+        if self.peers.get_mut(at).receiver.jumps.on_frame(now, transit)
             && let Some(link) = self.peers.link_mut(at)
             && link.query_every(now, CLOCK_CHECK_INTERVAL)
         {

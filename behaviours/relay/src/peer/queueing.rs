@@ -8,6 +8,11 @@ use opus_core::Time;
 const DRIFT_DIVISOR: u128 = 5_000;
 /// An apparent queueing delay above this value means that a clock was reset.
 const QUEUEING_US_MAX: u32 = 60_000_000;
+/// A delay that rises by this much from one frame to the next may be a clock jump.
+const STEP_MIN: Duration = Duration::from_millis(500);
+/// It probably is one if it has the same level, within the tolerance, after this time.
+const LEVEL_TIME: Duration = Duration::from_secs(2);
+const LEVEL_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// The least recent clock difference of a link, which counts as zero queueing.
 #[derive(Debug, Default)]
@@ -50,6 +55,30 @@ impl QueueingEstimator {
     }
 }
 
+/// Finds a delay that appears at once and then stays level. A real queue grows or drains.
+#[derive(Debug, Default)]
+pub(crate) struct JumpDetector {
+    last: Duration,
+    /// The lowest level since the step, and when it was reached.
+    level: Option<(Time, Duration)>,
+}
+
+impl JumpDetector {
+    /// Records a frame's transit time. Returns whether a clock has probably jumped.
+    pub(crate) fn on_frame(&mut self, now: Time, transit: Duration) -> bool {
+        let is_step = transit > std::mem::replace(&mut self.last, transit) + STEP_MIN;
+        if self
+            .level
+            .map_or(is_step, |it| transit + LEVEL_TOLERANCE < it.1)
+        {
+            self.level = (transit > STEP_MIN).then_some((now, transit));
+        }
+        self.level.is_some_and(|(since, level)| {
+            now - since >= LEVEL_TIME && transit < level + LEVEL_TOLERANCE
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,6 +116,22 @@ mod tests {
             let now = Time::from_secs(3_030);
             let found = queueing(&mut clock, now, low(now.0 - late_ms * 1_000));
             assert_eq!(found, Duration::from_millis(queueing_ms));
+        }
+    }
+
+    #[test]
+    fn only_a_sudden_level_delay_looks_like_a_jump() {
+        for (transits_ms, is_jump) in [
+            ([20, 5_020, 5_300, 5_021, 20], true),
+            ([20, 5_020, 4_000, 3_000, 20], false),
+            ([20, 900, 1_000, 1_100, 1_200], false),
+            ([20, 400, 800, 800, 800], false),
+        ] {
+            let mut detector = JumpDetector::default();
+            let found = (0..).zip(transits_ms).any(|(second, ms)| {
+                detector.on_frame(Time::from_secs(second), Duration::from_millis(ms))
+            });
+            assert_eq!(found, is_jump, "{transits_ms:?}");
         }
     }
 

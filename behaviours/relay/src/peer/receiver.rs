@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::{queueing::QueueingEstimator, stalls::StallDetector};
+use super::{
+    queueing::{JumpDetector, QueueingEstimator},
+    stalls::StallDetector,
+};
 use crate::header::low;
 
 /// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
@@ -25,6 +28,7 @@ pub(crate) struct HopReceiver {
     /// The number of the latest query that has no report yet.
     queried: Option<u64>,
     pub(crate) stalls: StallDetector,
+    pub(crate) jumps: JumpDetector,
 }
 
 impl HopReceiver {
