@@ -45,9 +45,14 @@ pub struct Accessible {
 impl Chromium {
     /// Starts the browser with an empty tab.
     pub async fn start(bench: &Bench) -> Self {
-        let mut command = Command::new("sh");
+        Self::start_by(bench, Command::new("sh"), &[LOOPBACK_ONLY]).await
+    }
+
+    /// The same with further `flags`. `command` runs `sh`, possibly in another namespace.
+    pub async fn start_by(bench: &Bench, mut command: Command, flags: &[&str]) -> Self {
         command
-            .args(["-c", REDIRECT, "sh", "chromium", LOOPBACK_ONLY])
+            .args(["-c", REDIRECT, "sh", "chromium"])
+            .args(flags)
             .args(FLAGS.split_whitespace())
             .current_dir(bench.path(""))
             .envs([("HOME", bench.path("")), ("TMPDIR", bench.path(""))])

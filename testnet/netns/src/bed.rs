@@ -27,7 +27,7 @@ use crate::{Home, Internet, Line, internet::PORT};
 /// Directory of nodes and files, in memory.
 const DIR: &str = "/run/bed";
 
-/// File in a host's directory with the output of its `share` or `forward`.
+/// File in a host's directory with the output of its other programs, such as `share`.
 pub(crate) const EVENTS: &str = "events";
 
 /// Pause between two requests for a status.
@@ -308,14 +308,15 @@ impl Bed {
         node.with_context(|| format!("{host}: no node was started"))
     }
 
-    /// Copies the log of each node to `to`.
+    /// Copies the logs of each host to `to`.
     pub(crate) fn save_logs(&self, to: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
-        for host in self.nodes.keys() {
-            fs::copy(directory(host).join("log"), to.join(format!("{host}.log")))?;
-            let events = directory(host).join(EVENTS);
-            if events.exists() {
-                fs::copy(events, to.join(format!("{host}.{EVENTS}")))?;
+        for host in self.net.hosts() {
+            for name in ["log", EVENTS] {
+                let file = directory(host).join(name);
+                if file.exists() {
+                    fs::copy(file, to.join(format!("{host}.{name}")))?;
+                }
             }
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::{fmt, pin::Pin, time::Duration};
 use crate::Bed;
 
 mod chaos;
+pub(crate) mod conference;
 mod cost;
 mod fairness;
 mod frames;
@@ -213,6 +214,11 @@ cases! {
         "a file reaches eight receivers in 1.5 times one upload, and sooner than with libtorrent";
     "owner-upload", 60, rates::owner_upload,
         "a TCP upload gets 70 % of a line that the node fills with work for others";
+
+    "conference-short", 30, conference::short,
+        "two rooms play and are recorded while a line shrinks, a relay dies and the venue is cut";
+    "conference", 30, conference::full,
+        "the same for 30 minutes";
 
     "released", 60, released::released,
         "released and new nodes form one network and carry each other's frames";

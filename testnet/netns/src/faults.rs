@@ -1,7 +1,7 @@
 //! Faults of lines, as rules of the provider and of the site's router.
 
 use crate::{
-    Internet,
+    Internet, Space,
     internet::{MTU, Site},
 };
 
@@ -56,11 +56,12 @@ impl Internet {
     /// removes them.
     pub fn set_upload(&self, site: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
         let found = self.site(site)?;
-        let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {
-            format!("tbf rate {rate}kbit burst 32k latency 100ms")
-        });
-        let line = format!("qdisc replace dev {} root {queue}", found.interface);
-        crate::space::feed(found.space.command("tc").args(["-batch", "-"]), &line)
+        set_rate(&found.space, found.interface, kbit_per_s)
+    }
+
+    /// The same for the download.
+    pub(crate) fn set_download(&self, site: &str, kbit_per_s: u32) -> anyhow::Result<()> {
+        set_rate(&self.site(site)?.provider, site, Some(kbit_per_s))
     }
 
     /// Ends all faults of a line.
@@ -97,6 +98,14 @@ impl Internet {
         let table = format!("table inet separation_{number}");
         self.core.nft(&format!("{table}\ndelete {table}"))
     }
+}
+
+fn set_rate(space: &Space, interface: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
+    let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {
+        format!("tbf rate {rate}kbit burst 32k latency 100ms")
+    });
+    let line = format!("qdisc replace dev {interface} root {queue}");
+    crate::space::feed(space.command("tc").args(["-batch", "-"]), &line)
 }
 
 impl Site {

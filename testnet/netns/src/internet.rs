@@ -239,7 +239,7 @@ impl Internet {
         Ok(site.block.v6(":2").parse()?)
     }
 
-    fn site_of(&self, host: &str) -> anyhow::Result<&Site> {
+    pub(crate) fn site_of(&self, host: &str) -> anyhow::Result<&Site> {
         let host = self
             .hosts
             .get(host)

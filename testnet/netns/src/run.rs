@@ -13,16 +13,21 @@ use std::{
 use anyhow::{Context, bail};
 use opus_harness::scaled;
 
-use crate::{Bed, CASES, Case, cases::soak, sandbox};
+use crate::{
+    Bed, CASES, Case,
+    cases::{conference, soak},
+    sandbox,
+};
 
 /// A case that takes longer hangs: all limits of a case together are shorter.
 const HANG: Duration = Duration::from_secs(900);
 
-/// The case that runs only by name, because of its length.
+/// The cases that run only by name, because of their length.
 const SOAK: &str = "soak";
+const CONFERENCE: &str = "conference";
 
 /// Link to the program that is tested.
-const NODE: &str = "/run/opus-node";
+pub(crate) const NODE: &str = "/run/opus-node";
 
 /// A case cannot run on this machine.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +42,7 @@ pub(crate) struct Missing {
 /// Choice of cases, and how to run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Names of cases; all but `soak` if empty.
+    /// Names of cases; all but `soak` and `conference` if empty.
     pub cases: Vec<String>,
     /// The program to test, which is called under the name `opus-node`.
     pub node: PathBuf,
@@ -86,7 +91,8 @@ pub fn run(options: &Options, inside: impl Fn(&Case) -> Vec<OsString>) -> anyhow
 
 fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Case>> {
     if names.is_empty() {
-        return Ok(CASES.iter().filter(|case| case.name != SOAK).collect());
+        let is_short = |case: &&Case| ![SOAK, CONFERENCE].contains(&case.name);
+        return Ok(CASES.iter().filter(is_short).collect());
     }
     let find = |name: &String| {
         let case = CASES.iter().find(|case| case.name == name);
@@ -107,6 +113,8 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
     let mut hang = scaled(HANG);
     if case.name == SOAK {
         hang += soak::duration()?;
+    } else if case.name == CONFERENCE {
+        hang += conference::duration()?;
     }
     let result = tokio::time::timeout(hang, (case.run)(&mut bed, case.limit)).await;
     let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the case hangs")));

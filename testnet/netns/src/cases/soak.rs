@@ -37,7 +37,12 @@ const IDLE: &str = "d1";
 
 /// The length of the run.
 pub(crate) fn duration() -> anyhow::Result<Duration> {
-    let minutes = env::var("OPUS_SOAK_MINUTES").map_or(Ok(MINUTES), |it| it.parse());
+    minutes_or(MINUTES)
+}
+
+/// The length that the user chose for a long case, or else `default` minutes.
+pub(super) fn minutes_or(default: u32) -> anyhow::Result<Duration> {
+    let minutes = env::var("OPUS_SOAK_MINUTES").map_or(Ok(default), |it| it.parse());
     let minutes = minutes.ok().filter(|&minutes| minutes > 0);
     Ok(Duration::from_secs(60) * minutes.context("OPUS_SOAK_MINUTES is no positive integer")?)
 }
