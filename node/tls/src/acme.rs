@@ -15,14 +15,14 @@ use rustls_acme::{
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::{
     ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
+    pki_types::{CertificateDer, UnixTime, pem::PemObject},
 };
 
 use crate::{
     Certificate, CertificateState, cache::KeyCache, expiry_s, is_past, provider, read_pem,
 };
 
-/// Limits for one step, without and with a valid certificate. rustls-acme has no timeouts.
+/// Bounds of the time for one step, which shrinks towards expiry. rustls-acme has no timeouts.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Pauses after a failed validation. Let's Encrypt allows five, and then one every 12 minutes.
@@ -94,12 +94,9 @@ async fn renew(
     let challenge = acme.challenge_rustls_config_with_provider(provider());
     state.send_modify(|it| it.challenge = Some(challenge));
     loop {
-        let is_urgent = is_past(state.borrow().expires_s);
-        let limit = if is_urgent {
-            ORDER_TIMEOUT
-        } else {
-            RENEWAL_TIMEOUT
-        };
+        let expires_s = state.borrow().expires_s;
+        let left = Duration::from_secs(expires_s.saturating_sub(UnixTime::now().as_secs()));
+        let limit = (left / 8).clamp(ORDER_TIMEOUT, RENEWAL_TIMEOUT);
         let Ok(Some(event)) = timeout(limit, acme.next()).await else {
             let has_expired = is_past(state.borrow().expires_s);
             return has_expired.then(|| "the ACME server does not answer".to_owned());
@@ -120,17 +117,31 @@ async fn renew(
                 }
             }),
             Ok(EventOk::AccountCacheStore) => {}
-            Err(EventError::Order(OrderError::Acme(error))) => {
-                *pause = (*pause * 2).clamp(Duration::from_secs(1), PAUSE_MAX);
-                return Some(format!("a request to the ACME server failed: {error}"));
-            }
             Err(error @ (EventError::Order(_) | EventError::NewCertParse(_))) => {
-                *pause = (*pause * 4).clamp(PAUSE_MIN, PAUSE_MAX);
-                return Some(format!("port 443 of the host must lead here: {error}"));
+                return Some(back_off(&error, pause));
             }
             Err(error) => tracing::warn!(%error, "failed to use the cache of certificates"),
         }
     }
+}
+
+/// Lengthens the `pause` after a failed order, and returns the cause.
+fn back_off(error: &EventError<io::Error, io::Error>, pause: &mut Duration) -> String {
+    let after_validation = (*pause * 4).clamp(PAUSE_MIN, PAUSE_MAX);
+    let EventError::Order(OrderError::Acme(error)) = error else {
+        *pause = after_validation;
+        return format!("port 443 of the host must lead here: {error}");
+    };
+    // rustls-acme exposes the problem's type (RFC 8555, 6.7) only as text, and no `Retry-After`.
+    let cause = format!("a request to the ACME server failed: {error}");
+    *pause = if cause.contains("acme:error:rateLimited") {
+        PAUSE_MAX
+    } else if cause.contains("acme:error:") && !cause.contains("badNonce") {
+        after_validation
+    } else {
+        (*pause * 2).clamp(Duration::from_secs(1), PAUSE_MAX)
+    };
+    cause
 }
 
 fn trusting(root: &Path) -> io::Result<Arc<ClientConfig>> {
@@ -166,6 +177,24 @@ mod tests {
             let close = async { drop(server.accept().await) };
             let (cause, ()) = tokio::join!(order(&server, &mut pause), close);
             assert_eq!(pause.as_secs(), after_s, "{cause}");
+        }
+    }
+
+    #[test]
+    fn pauses_respect_the_limits_of_the_authority() {
+        let refused = |text| OrderError::Acme(io::Error::other(text).into());
+        let invalid = OrderError::TooManyAttemptsAuth(String::new());
+        for (error, pauses_s) in [
+            (invalid, [15, 60, 240, 900]),
+            (refused("acme:error:malformed"), [15, 60, 240, 900]),
+            (refused("acme:error:rateLimited"), [900; 4]),
+            (refused("acme:error:badNonce"), [1, 2, 4, 8]),
+        ] {
+            let (error, mut pause) = (EventError::Order(error), Duration::ZERO);
+            for expected in pauses_s {
+                let cause = back_off(&error, &mut pause);
+                assert_eq!(pause.as_secs(), expected, "{cause}");
+            }
         }
     }
 

@@ -11,7 +11,11 @@ use async_trait::async_trait;
 use rustls_acme::{AccountCache, CertCache, caches::DirCache};
 use tempfile::TempDir;
 use tokio::sync::watch;
-use tokio_rustls::rustls::{crypto::aws_lc_rs::sign::any_ecdsa_type, pki_types::PrivateKeyDer};
+use tokio_rustls::rustls::{
+    crypto::aws_lc_rs::sign::any_ecdsa_type,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
+};
 
 #[derive(Clone)]
 pub(crate) struct KeyCache {
@@ -23,6 +27,14 @@ pub(crate) struct KeyCache {
 impl KeyCache {
     pub(crate) fn create(dir: PathBuf) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        // Earlier releases left their keys readable for all users.
+        for file in fs::read_dir(&dir)?.flatten() {
+            if file.file_name().as_encoded_bytes().starts_with(b"cached_")
+                && let Err(error) = fs::set_permissions(file.path(), Permissions::from_mode(0o600))
+            {
+                tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
+            }
+        }
         let latest = watch::Sender::new(None);
         Ok(Self { dir, latest })
     }
@@ -49,6 +61,7 @@ impl CertCache for KeyCache {
     async fn load_cert(&self, hosts: &[String], url: &str) -> io::Result<Option<Vec<u8>>> {
         if self.latest.borrow().is_none() {
             let stored = DirCache::new(&self.dir).load_cert(hosts, url).await?;
+            let stored = stored.filter(|pem| matching_pair(pem).is_some());
             self.latest.send_replace(stored);
         }
         Ok(self.latest.borrow().clone())
@@ -78,15 +91,24 @@ impl AccountCache for KeyCache {
     }
 }
 
+/// rustls-acme would deploy a certificate with another key, and every handshake would fail.
+fn matching_pair(pem: &[u8]) -> Option<CertifiedKey> {
+    let key = any_ecdsa_type(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()?;
+    let leaf = CertificateDer::from_pem_slice(pem).ok()?;
+    Some(CertifiedKey::new(vec![leaf], key)).filter(|it| it.keys_match().is_ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn replaces_corrupt_account_and_keeps_keys_private() {
+    async fn replaces_corrupt_files_and_keeps_keys_private() {
         let dir = TempDir::new().unwrap();
-        let cache = KeyCache::create(dir.path().into()).unwrap();
         let plain = DirCache::new(&dir);
+        plain.store_cert(&[], "old", b"corrupt").await.unwrap();
+        let cache = KeyCache::create(dir.path().into()).unwrap();
+        assert_eq!(cache.load_cert(&[], "old").await.unwrap(), None);
         plain.store_account(&[], "ca", b"").await.unwrap();
         assert_eq!(cache.load_account(&[], "ca").await.unwrap(), None);
         let key = rustls_acme::acme::Account::generate_key_pair();
@@ -95,6 +117,6 @@ mod tests {
         assert_eq!(cache.load_account(&[], "ca").await.unwrap(), Some(key));
         let files = fs::read_dir(&dir).unwrap().flatten();
         let modes = files.map(|it| it.metadata().unwrap().permissions().mode() & 0o777);
-        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 2]);
+        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 3]);
     }
 }
