@@ -105,6 +105,12 @@ pub(crate) fn status(name: &str, status: &EventStatus) -> String {
     document(&format!("Status of {name}"), "page.css", &body)
 }
 
+/// The page at `/`.
+pub(crate) fn rooms(rooms: &[crate::peers::RelayStatus]) -> String {
+    let names = rooms.iter().filter_map(|it| it.app.split('.').next());
+    html! { @for name in names { p { a href=(name) { (name) } } } }.into_string()
+}
+
 fn relays(status: &EventStatus) -> Markup {
     html! {
         table aria-label="Relays" {

@@ -20,17 +20,16 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
+use self::contact::STATUS_TIMEOUT;
 pub(crate) use self::{
     address::{AGENT, Reach, base_of, http_client, ip_of},
-    contact::{Contact, Peer, StatusReader},
-    report::{RelayState, RelayStatus, SegmentCounts, StreamStatus, printable},
+    contact::{Contact, Peer, StatusReader, VIA_HEADER},
+    report::{Audience, RelayState, RelayStatus, SegmentCounts, StreamStatus, printable},
 };
 use crate::{failure::Failure, node::Event};
 
 /// Maximum relays in the list. A node knows as many replicas of a service.
 pub(crate) const RELAYS_MAX: usize = 16;
-/// Time for another relay to return its status.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time between two rounds of status requests.
 const ROUND: Duration = Duration::from_secs(2);
 /// Time between two lookups, which the node answers from its cache.
@@ -50,8 +49,21 @@ pub(crate) struct Peers {
     /// The narrowest reach among the peers of the local node. It limits the addresses that others
     /// can make this program use.
     pub(crate) reach: Reach,
+    /// The widest reach among the peers of the local node.
+    pub(crate) widest: Option<Reach>,
+    /// Peer ids of the peers with that reach.
+    pub(crate) outside: Vec<String>,
+    /// Peer ids of the other nodes in the latest lookup, also of those without a usable address.
+    pub(crate) nodes: Vec<String>,
     /// Whether a lookup and its status requests have ended, or the service seems to be empty.
     pub(crate) is_resolved: bool,
+}
+
+/// The relays that the service lists. A node behind a router may have no contact.
+#[derive(Debug, Default)]
+pub(crate) struct Replicas {
+    pub(crate) nodes: Vec<String>,
+    pub(crate) contacts: Vec<Contact>,
 }
 
 /// Maintains [`Peers`].
@@ -83,9 +95,9 @@ impl Directory {
     /// Returns an empty directory. Errors: the HTTP client cannot be created.
     pub(crate) fn new(client: Client, event: &Event) -> Result<Self, Failure> {
         Ok(Self {
+            reader: StatusReader::new(event, client.welcome().node)?,
             client,
             event: event.clone(),
-            reader: StatusReader::new(event)?,
             own: None,
             peers: watch::Sender::default(),
         })
@@ -117,14 +129,13 @@ impl Directory {
             let start = Instant::now();
             let found = timeout(LOOKUP_TIMEOUT, self.look_up()).await.ok().flatten();
             let is_resolved = found.is_some() || Instant::now() >= patient_until;
-            if let Some(contacts) = found {
-                roster.merge(contacts);
+            if let Some(found) = found {
+                roster.merge(found.contacts);
+                peers.nodes = found.nodes;
             }
             let due = roster.take_due(start);
-            if (!due.is_empty() || peers.relays.is_empty())
-                && let Ok(Some(reach)) = timeout(LOOKUP_INTERVAL, self.reach()).await
-            {
-                peers.reach = reach;
+            if !due.is_empty() || peers.relays.is_empty() {
+                drop(timeout(LOOKUP_INTERVAL, self.update_reach(&mut peers)).await);
             }
             let ask = async |contact| (self.reader.find(&contact, STATUS_TIMEOUT).await, contact);
             let mut answers: FuturesUnordered<_> = due.into_iter().map(ask).collect();
@@ -140,31 +151,56 @@ impl Directory {
         }
     }
 
-    async fn look_up(&self) -> Option<Vec<Contact>> {
-        let mut contacts = sample(&self.client, &self.event).await?;
+    async fn look_up(&self) -> Option<Replicas> {
+        let Replicas {
+            mut nodes,
+            mut contacts,
+        } = sample(&self.client, &self.event).await?;
+        let node = self.client.welcome().node;
+        nodes.retain(|it| *it != node);
         if let Some((port, url)) = &self.own {
-            let node = self.client.welcome().node;
             let is_own = |it: &Contact| it.port == *port || it.port == 0 && it.bases.contains(url);
             contacts.retain(|it| it.node != node || !is_own(it));
         }
-        Some(contacts)
+        Some(Replicas { nodes, contacts })
     }
 
-    /// Returns `None` while the node has no peers, as after its restart.
-    async fn reach(&self) -> Option<Reach> {
-        let peers = self.client.call(&NodePeers {}).await.ok()?;
-        let reaches = peers.iter().filter_map(|it| Reach::of(ip_of(&it.addr)?));
-        reaches.min()
+    /// Changes nothing while the node has no peers, as after its restart.
+    async fn update_reach(&self, peers: &mut Peers) {
+        let mut connected = self.client.call(&NodePeers {}).await.unwrap_or_default();
+        let ips = || connected.iter().filter_map(|it| ip_of(&it.addr));
+        let Some(narrowest) = ips().filter_map(Reach::of).min() else {
+            return;
+        };
+        let own = if_addrs::get_if_addrs().unwrap_or_default();
+        let distance = |ip| {
+            let is_own = own.iter().any(|it| it.ip() == ip);
+            is_own.then_some(Reach::Machine).or(Reach::of(ip))
+        };
+        peers.reach = narrowest;
+        peers.widest = ips().filter_map(distance).max();
+        connected.retain(|it| ip_of(&it.addr).and_then(distance) == peers.widest);
+        peers.outside = connected.into_iter().map(|it| it.peer).collect();
     }
 }
 
 /// A random sample of the relays, or `None` if the node knows none.
-pub(crate) async fn sample(client: &Client, event: &Event) -> Option<Vec<Contact>> {
+pub(crate) async fn sample(client: &Client, event: &Event) -> Option<Replicas> {
     let mut params = ResolveParams::new(event.web());
     params.n = Some(NODES_MAX);
-    let nodes = client.call(&params).await.ok()?.nodes.into_iter();
-    let contacts = nodes.map(|it| Contact::all(&it.node, &it.at, it.url.as_deref(), &event.name));
-    Some(contacts.flatten().collect())
+    let mut found = Replicas::default();
+    for it in client.call(&params).await.ok()?.nodes {
+        found.add(it.node, &it.at, it.url.as_deref(), &event.name);
+    }
+    Some(found)
+}
+
+impl Replicas {
+    /// Adds one entry of the service; see [`Contact::all`].
+    pub(crate) fn add(&mut self, node: String, at: &[String], url: Option<&str>, name: &str) {
+        self.contacts.extend(Contact::all(&node, at, url, name));
+        self.nodes.push(node);
+    }
 }
 
 impl Roster {
@@ -273,6 +309,7 @@ pub(crate) mod tests {
             url: url.to_owned(),
             reach: Reach::of_url(url).unwrap(),
             is_up: true,
+            is_url_tested: true,
             status: Arc::new(status),
         }
     }

@@ -1,10 +1,11 @@
-//! The command `relay`: receives an event, serves it to viewers, and records it.
+//! The command `relay`: receives events, serves them to viewers, and records them.
 //!
 //! Only the frames and the list of relays depend on the node. While it is down, the relay keeps
 //! serving, and gets new segments from other relays over HTTP.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use futures::{StreamExt, TryFutureExt, stream::FuturesUnordered};
 use opus_apps::AppRef;
 use opus_ipc::{
     client::{Attachment, Client},
@@ -12,6 +13,7 @@ use opus_ipc::{
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use crate::{
     failure::Failure,
@@ -28,43 +30,73 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[group(id = "relay")]
 pub(crate) struct Args {
-    /// The event, as `opus-live start` prints it
-    #[arg(value_name = "NAME.OWNER", value_parser = node::parse_name)]
-    name: AppRef,
+    /// The events, as `opus-live start` prints them; they share the port and all limits
+    #[arg(value_name = "NAME.OWNER", required = true, value_parser = node::parse_name)]
+    names: Vec<AppRef>,
     #[command(flatten)]
     web: serve::Args,
     /// Duration of the recent segments that the relay offers
     #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = units::duration)]
     window: Duration,
-    /// Maximum memory for these segments; if it is too small, the window becomes shorter
+    /// Maximum memory for these segments, in equal parts for the events; it may shorten the window
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = units::size)]
     memory: u64,
-    /// Record the event in this directory, or continue the recording there
+    /// Record in this directory, or continue the recording there; several events use DIR/NAME
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
 
-/// Runs until `stop`, or until the node rejects the relay. Either way, it finishes the recording.
+/// Runs until `stop`, or until the node has rejected the relay for every event.
 pub(crate) async fn run(
     args: Args,
     client: Client,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
-    let listening = Listening::bind(args.web, &client, &args.name.name).await?;
-    output::line(&listening.url());
-    let event = listening.wait(node::wait_for(&client, &args.name));
+    let listening = Listening::bind(&args.web, &client, &args.names).await?;
+    let mut rooms = FuturesUnordered::new();
+    for (index, app) in args.names.iter().enumerate() {
+        output::line(&listening.url(&app.name));
+        let room = room(&args, index, &listening, client.clone(), stop.child_token());
+        let span = tracing::error_span!("room", name = %app.name);
+        rooms.push(room.instrument(span).map_err(move |it| (index, it)));
+    }
+    let all = async {
+        while let Some(result) = rooms.next().await {
+            match result {
+                Ok(()) => {}
+                Err((_, failure)) if rooms.is_empty() => return Err(failure),
+                Err((index, failure)) => listening.close(index, &failure),
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = all => result,
+        never = listening.serve() => never,
+    }
+}
+
+/// Relays the event at `index` until `stop` or a rejection. Either way, it finishes the recording.
+async fn room(
+    args: &Args,
+    index: usize,
+    listening: &Listening,
+    client: Client,
+    stop: CancellationToken,
+) -> Result<(), Failure> {
+    let event = node::wait_for(&client, &args.names[index]);
     let Some(event) = stop.run_until_cancelled(event).await else {
         return Ok(());
     };
     let event = event?;
     let verifier = Verifier::new(&event.name, &event.owner);
     let verifier = verifier.map_err(|error| Failure::usage(error.to_string()))?;
-    let web = listening.into_web(client.clone(), &event)?;
+    let web = listening.web(index, client.clone(), &event)?;
 
     let config = receive::Config {
         verifier,
         window: args.window,
-        memory: args.memory,
+        memory: args.memory / args.names.len() as u64,
         is_recording: args.keep.is_some(),
         own_url: Some(web.base()),
         peers: web.peers(),
@@ -83,7 +115,11 @@ pub(crate) async fn run(
         let retry = async || {
             receiver.refresh().await;
         };
-        match args.keep {
+        let mut keep = args.keep.clone();
+        if args.names.len() > 1 {
+            keep = keep.map(|dir| dir.join(&event.name));
+        }
+        match keep {
             Some(dir) => record::run(dir, snapshots, status, retry, stop.clone()).await,
             None => stop.cancelled().await,
         }

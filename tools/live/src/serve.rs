@@ -3,17 +3,17 @@
 mod admission;
 pub(crate) mod listener;
 mod paths;
+mod reachability;
 mod replica;
 pub(crate) mod reply;
+mod rooms;
 mod site;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod uplink;
-mod waiting;
 
 use std::{
-    convert::Infallible,
     ffi::{OsStr, OsString},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::Permit;
+use opus_apps::{AppRef, Permit, overlay_of};
 use opus_ipc::{
     client::{Attachment, Client},
     message::NodeStatus,
@@ -32,14 +32,14 @@ use self::{
     admission::Admission,
     listener::Options,
     replica::Reporter,
+    rooms::{Room, Rooms},
     site::{Feeds, Identity, RelaySite},
     uplink::UploadLimit,
-    waiting::Waiting,
 };
 use crate::{
     failure::Failure,
     node::Event,
-    peers::{Directory, Peers, Reach, RelayStatus, StatusReader, base_of, ip_of},
+    peers::{Directory, Peers, Reach, base_of, ip_of, printable},
     record, tls, units,
     window::Snapshot,
 };
@@ -60,9 +60,9 @@ pub(crate) struct Args {
     /// Public URL for viewers, if the relay is behind a proxy or a router
     #[arg(long)]
     url: Option<String>,
-    /// Permit from `opus-live admit`, for an event with --closed
+    /// Permit from `opus-live admit`, for an event with --closed; repeat it for each such event
     #[arg(long)]
-    permit: Option<OsString>,
+    permit: Vec<OsString>,
     /// Maximum connections from one /24 or /48; with --url, local addresses are exempt [default:
     /// 512, and none for localhost]
     #[arg(long, value_name = "N")]
@@ -71,40 +71,48 @@ pub(crate) struct Args {
     tls: tls::Args,
 }
 
-/// A relay's port, before the relay knows the event's owner.
+/// A relay's port.
 #[derive(Debug)]
 pub(crate) struct Listening {
-    name: String,
     listener: TcpListener,
-    options: Options,
+    rooms: Arc<Rooms>,
     /// The address at which other relays reach this one.
     direct: SocketAddr,
     /// The base URL from `--url` or `--acme`.
     public: Option<String>,
-    up: u64,
-    permit: Option<Vec<u8>>,
+    permits: Vec<Permit>,
 }
 
-/// A relay's web server, ready to run.
+/// One event's part of the web server, ready to run.
 #[derive(Debug)]
-pub(crate) struct Web {
-    port: Listening,
+pub(crate) struct Web<'a> {
+    port: &'a Listening,
+    room: &'a Room,
     identity: Identity,
     replica: Reporter,
     directory: Directory,
-    reader: StatusReader,
 }
 
 impl Listening {
     /// Checks the options and starts to listen. Errors: an option is invalid, or the port is taken.
-    pub(crate) async fn bind(args: Args, client: &Client, name: &str) -> Result<Self, Failure> {
-        let given = args.url.as_deref().map(|url| parse_url(url, name));
+    pub(crate) async fn bind(
+        args: &Args,
+        client: &Client,
+        apps: &[AppRef],
+    ) -> Result<Self, Failure> {
+        let names: Vec<_> = apps.iter().map(|it| it.name.as_str()).collect();
+        if let Some(twice) = (1..names.len()).find(|&it| names[..it].contains(&names[it])) {
+            let message = format!("two events have the name {}", names[twice]);
+            return Err(Failure::usage(message).help("name it once, or use a second port"));
+        }
+        let given = args.url.as_deref().map(|url| parse_url(url, &names));
         let given = given.transpose()?;
-        let permit = args.permit.as_deref().map(parse_permit).transpose()?;
+        let permits = args.permit.iter().map(|it| parse_permit(it));
+        let permits = permits.collect::<Result<_, _>>()?;
         let tls = args.tls.certificate()?;
         let port = if tls.is_some() { 443 } else { 8080 };
         let address = args.listen.unwrap_or((Ipv4Addr::UNSPECIFIED, port).into());
-        let failure = |error| listen_failure(address, &error);
+        let failure = |error| listen_failure(address, &error, apps);
         let listener = listener::bind(address).map_err(failure)?;
         let local = listener.local_addr().map_err(failure)?;
         let options = Options {
@@ -112,74 +120,70 @@ impl Listening {
             uplink: Arc::new(UploadLimit::new(args.up)),
             tls,
         };
+        let direct = SocketAddr::new(own_ip(client, local.ip()).await, local.port());
+        let public = given.or_else(|| args.tls.url(local.port()));
+        let url = public.clone().unwrap_or_else(|| format!("http://{direct}"));
         Ok(Self {
-            name: name.to_owned(),
             listener,
-            options,
-            direct: SocketAddr::new(own_ip(client, local.ip()).await, local.port()),
-            public: given.or_else(|| args.tls.url(local.port())),
-            up: args.up,
-            permit,
+            rooms: Arc::new(Rooms::new(&names, options, url, args.up)),
+            direct,
+            public,
+            permits,
         })
     }
 
-    /// The URL of the page.
-    pub(crate) fn url(&self) -> String {
-        format!("{}/{}", self.viewers_base(), self.name)
+    /// The URL of an event's page.
+    pub(crate) fn url(&self, name: &str) -> String {
+        format!("{}/{name}", self.rooms.url)
     }
 
-    /// Awaits `task`. Meanwhile, viewers learn that the event has not started.
-    pub(crate) async fn wait<T>(&self, task: impl Future<Output = T>) -> T {
-        // The end of the wait closes connections, so a short wait leaves them in the queue.
-        tokio::pin!(task);
-        if let Ok(done) = timeout(Duration::from_secs(1), &mut task).await {
-            return done;
-        }
-        let status = RelayStatus {
-            app: self.name.clone(),
-            url: self.url(),
-            up: self.up,
-            free: self.up,
-            ..RelayStatus::default()
-        };
-        let name = self.name.clone();
-        let waiting = Arc::new(Waiting { name, status });
+    /// Answers requests. Until a room's [`Web`] runs, viewers learn that it has not started.
+    pub(crate) async fn serve(&self) -> ! {
+        let (rooms, options) = (Arc::clone(&self.rooms), self.rooms.options.clone());
         tokio::select! {
-            done = task => done,
-            never = self.serve(waiting) => match never {},
+            never = listener::serve(&self.listener, rooms, options) => match never {},
+            never = self.rooms.measure() => never,
         }
     }
 
-    /// Errors: the HTTP client for other relays cannot be created.
-    pub(crate) fn into_web(self, client: Client, event: &Event) -> Result<Web, Failure> {
+    /// Prepares the room at `index`. Errors: the HTTP client for other relays cannot be created.
+    pub(crate) fn web(
+        &self,
+        index: usize,
+        client: Client,
+        event: &Event,
+    ) -> Result<Web<'_>, Failure> {
+        let port = self.direct.port();
         let identity = Identity {
             event: event.clone(),
             node: client.welcome().node,
-            url: self.viewers_base(),
-            up: self.up,
+            url: self.rooms.url.clone(),
+            port,
+            up: self.rooms.up,
         };
-        let (port, url, permit) = (self.direct.port(), self.public.clone(), self.permit.clone());
-        let directory = Directory::new(client.clone(), event)?.without(port, &identity.url);
+        let overlay = overlay_of(&event.web_name(), &event.owner);
+        let permit = self.permits.iter().rfind(|it| it.overlay() == overlay);
+        // With one event, any permit is meant for it, and the node explains the mismatch.
+        let meant = self.permits.last().filter(|_| self.rooms.all.len() == 1);
+        let permit = permit.or(meant).map(Permit::encode);
         Ok(Web {
-            reader: directory.reader(),
-            directory,
-            replica: Reporter::new(client, &identity, port, url, permit),
+            directory: Directory::new(client.clone(), event)?.without(port, &identity.url),
+            replica: Reporter::new(client, &identity, port, self.public.clone(), permit),
             identity,
             port: self,
+            room: &self.rooms.all[index],
         })
     }
 
-    fn viewers_base(&self) -> String {
-        let direct = || format!("http://{}", self.direct);
-        self.public.clone().unwrap_or_else(direct)
-    }
-
-    async fn serve(&self, handler: Arc<impl listener::Handler>) -> Infallible {
-        listener::serve(&self.listener, handler, self.options.clone()).await
+    /// Stops serving the room at `index`, and reports the cause in the log and in its status.
+    pub(crate) fn close(&self, index: usize, failure: &Failure) {
+        let room = &self.rooms.all[index];
+        tracing::error!("continuing without {}: {failure}", room.name);
+        room.failure.get_or_init(|| printable(&failure.message));
     }
 }
 
-impl Web {
+impl Web<'_> {
     /// The base URL at which other relays reach this one.
     pub(crate) fn base(&self) -> String {
         format!("http://{}", self.port.direct)
@@ -204,14 +208,15 @@ impl Web {
             recording,
             peers: self.directory.peers(),
             senders: known_senders,
-            certificate: self.port.options.tls.clone(),
+            certificate: self.port.rooms.options.tls.clone(),
         };
-        let site = RelaySite::new(self.identity, feeds, self.port.options.clone(), self.reader);
-        let site = Arc::new(site);
+        let load = Arc::clone(&self.port.rooms.load);
+        let site = RelaySite::new(self.identity, feeds, load, self.directory.reader());
+        let site = self.room.site.get_or_init(|| Arc::new(site));
         tokio::select! {
-            failure = self.replica.run(&site) => failure,
-            never = self.port.serve(Arc::clone(&site)) => match never {},
-            never = site.measure() => never,
+            failure = self.replica.run(site) => failure,
+            never = site.count_viewers() => never,
+            never = site.watch_reachability() => never,
             never = self.directory.run() => never,
             never = replica::watch_senders(stream, senders) => never,
         }
@@ -228,7 +233,9 @@ fn parse_up(text: &str) -> Result<u64, String> {
     Ok(up)
 }
 
-fn parse_url(url: &str, name: &str) -> Result<String, Failure> {
+fn parse_url(url: &str, names: &[&str]) -> Result<String, Failure> {
+    let last = url.trim_end_matches('/').rsplit('/').next();
+    let name = last.filter(|it| names.contains(it)).unwrap_or(names[0]);
     let base = base_of(url, name).and_then(|base| match Reach::of_url(&base) {
         Some(_) => Ok(base),
         None => Err("viewers cannot connect to this address"),
@@ -238,17 +245,23 @@ fn parse_url(url: &str, name: &str) -> Result<String, Failure> {
     })
 }
 
-fn parse_permit(text: &OsStr) -> Result<Vec<u8>, Failure> {
-    let permit = text.to_string_lossy().parse::<Permit>().map_err(|error| {
+fn parse_permit(text: &OsStr) -> Result<Permit, Failure> {
+    text.to_string_lossy().parse::<Permit>().map_err(|error| {
         let help = "copy the whole line that `opus-live admit` printed";
         Failure::usage(format!("--permit: {error}")).help(help)
-    })?;
-    Ok(permit.encode())
+    })
 }
 
-fn listen_failure(address: SocketAddr, error: &io::Error) -> Failure {
+fn listen_failure(address: SocketAddr, error: &io::Error, apps: &[AppRef]) -> Failure {
     let help = if error.kind() == io::ErrorKind::PermissionDenied {
         "ports below 1024 need the capability CAP_NET_BIND_SERVICE"
+    } else if error.kind() == io::ErrorKind::AddrInUse {
+        let apps: Vec<_> = apps.iter().map(AppRef::to_string).collect();
+        &format!(
+            "if a relay runs there, restart it with all events in one command: `opus-live relay \
+             ITS_EVENTS {} --up RATE`; or choose another address with --listen",
+            apps.join(" ")
+        )
     } else {
         "choose another address with --listen"
     };

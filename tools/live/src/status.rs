@@ -14,7 +14,7 @@ use crate::{
     failure::{Exit, Failure},
     node::{self, Event},
     output,
-    peers::{self, Contact, RelayStatus, StatusReader},
+    peers::{self, Contact, RelayStatus, Replicas, StatusReader},
 };
 
 /// Time for the list of relays. The node needs 5 s to conclude that there is none.
@@ -40,16 +40,19 @@ pub(crate) struct Args {
 /// Prints the status. Errors: the event is unknown, or its relays cannot be listed.
 pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
     let event = node::find(&client, &args.name).await?;
-    let (contacts, is_partial) = list(&client, &event).await?;
-    let reader = StatusReader::new(&event)?;
-    let ask = async |contact: Contact| {
-        let peer = reader.find(&contact, RELAY_TIMEOUT).await;
+    let (Replicas { nodes, contacts }, is_partial) = list(&client, &event).await?;
+    let is_hidden = |node: &&String| contacts.iter().all(|it| it.node != **node);
+    let hidden = nodes.iter().filter(is_hidden);
+    let hidden = stream::iter(hidden.map(|node| RelayStatus::unreachable(node, "")));
+    let reader = StatusReader::new(&event, client.welcome().node)?;
+    let ask = async |contact: &Contact| {
+        let peer = reader.find(contact, RELAY_TIMEOUT).await;
         let url = format!("{}/{}", contact.bases[0], event.name);
         let silent = || RelayStatus::unreachable(&contact.node, &url);
         peer.map_or_else(silent, |peer| (*peer.status).clone())
     };
-    let relays = stream::iter(contacts).map(ask).buffer_unordered(PARALLEL);
-    let mut status = EventStatus::new(&event, relays.collect().await);
+    let relays = stream::iter(&contacts).map(ask).buffer_unordered(PARALLEL);
+    let mut status = EventStatus::new(&event, relays.chain(hidden).collect().await);
     status.is_partial = is_partial;
     if let Ok(Some(total)) = timeout(CALL_TIMEOUT, totals::viewers(&client, &event)).await {
         status.add_total(total);
@@ -63,7 +66,7 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
 }
 
 /// Returns the relays, and whether they are only a sample.
-async fn list(client: &Client, event: &Event) -> Result<(Vec<Contact>, bool), Failure> {
+async fn list(client: &Client, event: &Event) -> Result<(Replicas, bool), Failure> {
     let web = event.web();
     let all = async {
         loop {
@@ -75,10 +78,11 @@ async fn list(client: &Client, event: &Event) -> Result<(Vec<Contact>, bool), Fa
     };
     match timeout(LIST_TIMEOUT, all).await {
         Ok(Ok(replicas)) => {
-            let contacts = replicas
-                .iter()
-                .flat_map(|it| Contact::all(&it.node, &it.at, it.url.as_deref(), &event.name));
-            return Ok((contacts.collect(), false));
+            let mut found = Replicas::default();
+            for it in replicas {
+                found.add(it.node, &it.at, it.url.as_deref(), &event.name);
+            }
+            return Ok((found, false));
         }
         Ok(Err(error)) if error.fault().is_none_or(|it| it.code != Code::Unsupported) => {
             return Err(error.into());

@@ -30,7 +30,7 @@ pub(crate) struct Pathways<'a> {
 }
 
 impl<'a> Pathways<'a> {
-    /// Selects the relays that answer, keep up with this one, and are within the viewer's `reach`.
+    /// Selects the relays whose URLs work, that keep up, and that are within the viewer's `reach`.
     /// Browsers forbid HTTP in an HTTPS page, so an HTTPS relay selects only HTTPS relays.
     pub(crate) fn new(
         own_url: &'a str,
@@ -40,7 +40,11 @@ impl<'a> Pathways<'a> {
     ) -> Self {
         let is_secure = |url: &str| url.starts_with("https:");
         let is_usable = |peer: &&Peer| {
-            let is_healthy = peer.is_up && peer.status.is_serving();
+            // This relay may be a neighbour that passes a firewall which stops viewers.
+            let is_blocked =
+                peer.reach == Reach::Internet && peer.status.audience.reachable == Some(false);
+            let is_healthy =
+                peer.is_up && peer.is_url_tested && !is_blocked && peer.status.is_serving();
             let is_allowed = peer.reach >= reach && is_secure(&peer.url) >= is_secure(own_url);
             is_healthy && is_allowed && peer.url != own_url && !peer.status.lags(&own.stream)
         };
@@ -106,6 +110,10 @@ impl<'a> Pathways<'a> {
             "url": self.own.url,
             "state": self.own.state,
             "full": self.own.is_full(),
+            "title": self.own.audience.title,
+            "on_break": self.own.audience.on_break,
+            "viewers_total": self.own.audience.viewers_total,
+            "reachable": self.own.audience.reachable,
             "relays": self.others.iter().map(entry).collect::<Vec<_>>(),
         })
     }
@@ -139,11 +147,13 @@ mod tests {
     fn offers_only_relays_that_the_viewer_can_use() {
         let mut dead = peer("https://dead", 0.0);
         dead.is_up = false;
+        let mut blocked = peer("https://blocked", 0.0);
+        Arc::make_mut(&mut blocked.status).audience.reachable = Some(false);
         let lagging = at_segment(peer("https://lagging", 0.0), 90);
         let usable = ["http://10.0.0.1", "http://plain", "https://secure"];
         let peers = [
             usable.map(|url| peer(url, 0.0)).to_vec(),
-            vec![dead, lagging],
+            vec![dead, blocked, lagging],
         ]
         .concat();
         assert_eq!(backups("http://own", &peers, Reach::Network), usable);

@@ -96,12 +96,17 @@ pub(crate) fn ip_of(multiaddress: &str) -> Option<IpAddr> {
 /// Returns the client for requests to relays and to the source. It follows no redirects, ignores
 /// proxies, and resolves names to public addresses only.
 pub(crate) fn http_client() -> Result<reqwest::Client, Failure> {
+    client_within(Reach::Internet)
+}
+
+/// Like [`http_client`], but names may lead to all addresses that `reach` allows.
+pub(super) fn client_within(reach: Reach) -> Result<reqwest::Client, Failure> {
     let builder = || {
         reqwest::Client::builder()
             .user_agent(format!("{AGENT}{}", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none())
             .no_proxy()
-            .dns_resolver(PublicNames)
+            .dns_resolver(NamesWithin(reach))
     };
     // A machine without root certificates can still use plain HTTP.
     let client = builder().build();
@@ -110,14 +115,15 @@ pub(crate) fn http_client() -> Result<reqwest::Client, Failure> {
 }
 
 /// A resolver that keeps a stranger's host name from leading to a local service.
-struct PublicNames;
+struct NamesWithin(Reach);
 
-impl Resolve for PublicNames {
+impl Resolve for NamesWithin {
     fn resolve(&self, name: Name) -> Resolving {
+        let reach = self.0;
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str().to_owned(), 0)).await?;
-            let public = found.filter(|it: &SocketAddr| Reach::Internet.allows(it.ip()));
-            Ok(Box::new(public) as Addrs)
+            let allowed = found.filter(move |it: &SocketAddr| reach.allows(it.ip()));
+            Ok(Box::new(allowed) as Addrs)
         })
     }
 }
@@ -175,7 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn names_never_resolve_to_loopback() {
-        let found = PublicNames.resolve("localhost".parse().unwrap()).await;
+        let resolver = NamesWithin(Reach::Network);
+        let found = resolver.resolve("localhost".parse().unwrap()).await;
         assert_eq!(found.unwrap().count(), 0);
     }
 }

@@ -1,15 +1,26 @@
 //! The ways to reach one relay, and the request for its status.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures::{FutureExt, future::select_ok};
 
 use super::{
-    address::{Reach, base_of, http_client},
+    address::{Reach, base_of, client_within},
     report::RelayStatus,
 };
 use crate::{failure::Failure, node::Event};
 
+/// Header of a status request: the base URL that it tests, or `inside` if it proves nothing.
+pub(crate) const VIA_HEADER: &str = "opus-via";
+/// Time for another relay to return its status.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The problem of a relay that answers, but not at its URL.
+const WRONG_URL: &str = "a test of this URL failed, so viewers cannot reach it; check its --url";
 /// Maximum addresses that are tried for one relay.
 const ADDRESSES_MAX: usize = 4;
 /// Maximum size of a status, bytes. A real one has about 600.
@@ -39,6 +50,8 @@ pub(crate) struct Peer {
     pub(crate) reach: Reach,
     /// Whether it answered the latest request.
     pub(crate) is_up: bool,
+    /// Whether it also answered at `url`.
+    pub(crate) is_url_tested: bool,
     /// Its latest answer.
     pub(crate) status: Arc<RelayStatus>,
 }
@@ -46,7 +59,10 @@ pub(crate) struct Peer {
 /// Reads the status of an event's relays.
 #[derive(Clone, Debug)]
 pub(crate) struct StatusReader {
-    http: reqwest::Client,
+    /// A client for each [`Reach`], created on first use.
+    clients: Arc<[OnceLock<Option<reqwest::Client>>; 3]>,
+    /// Peer id of the local node.
+    node: String,
     event: Event,
 }
 
@@ -84,9 +100,14 @@ impl Contact {
     }
 
     /// Combines a status with the `base` that returned it. Viewers get the relay's own URL, unless
-    /// that is invalid, or leads into a network in which the relay is not.
+    /// that is invalid, or has a narrower reach than `base`.
     fn peer(&self, base: &str, status: RelayStatus, name: &str) -> Option<Peer> {
-        let is_plausible = |url: &String| Reach::of_url(url).is_some_and(|it| it >= self.reach);
+        let reach = Reach::of_url(base)?;
+        // Many homes use the same private addresses.
+        if reach == Reach::Network && status.node != self.node {
+            return None;
+        }
+        let is_plausible = |url: &String| Reach::of_url(url) >= Some(reach);
         let url = base_of(&status.url, name).ok().filter(is_plausible);
         let url = url.unwrap_or_else(|| base.to_owned());
         let status = RelayStatus {
@@ -97,6 +118,7 @@ impl Contact {
         Some(Peer {
             base: base.to_owned(),
             reach: Reach::of_url(&url)?,
+            is_url_tested: url == base,
             url,
             is_up: true,
             status: Arc::new(status),
@@ -106,14 +128,43 @@ impl Contact {
 
 impl StatusReader {
     /// Errors: the HTTP client cannot be created.
-    pub(crate) fn new(event: &Event) -> Result<Self, Failure> {
-        let (http, event) = (http_client()?, event.clone());
-        Ok(Self { http, event })
+    pub(crate) fn new(event: &Event, node: String) -> Result<Self, Failure> {
+        let public = Some(client_within(Reach::Internet)?);
+        Ok(Self {
+            clients: Arc::new([OnceLock::new(), OnceLock::new(), public.into()]),
+            node,
+            event: event.clone(),
+        })
+    }
+
+    /// Reads a relay's status, and then tests its URL for viewers. Each step may take `limit`.
+    pub(crate) async fn find(&self, contact: &Contact, limit: Duration) -> Option<Peer> {
+        let mut peer = self.first_answer(contact, limit).await?;
+        if peer.is_url_tested {
+            return Some(peer);
+        }
+        let is_outside = contact.node != self.node && Reach::of_url(&peer.base) >= Some(peer.reach);
+        let answer = self.read(&peer.url, contact.reach, is_outside, limit).await;
+        let status = Arc::make_mut(&mut peer.status);
+        if let Some((_, reach)) = answer.filter(|(it, _)| it.node == contact.node) {
+            peer.is_url_tested = true;
+            peer.reach = reach;
+        } else if status.audience.reachable.is_none() && status.is_serving() {
+            status.audience.reachable = Some(false);
+            status.problems.push(WRONG_URL.to_owned());
+        }
+        Some(peer)
+    }
+
+    /// Returns the status that a viewer with `reach` gets at the base URL `url`.
+    pub(crate) async fn visit(&self, url: &str, reach: Reach) -> Option<RelayStatus> {
+        Some(self.read(url, reach, false, STATUS_TIMEOUT).await?.0)
     }
 
     /// Returns the first answer from any of a relay's bases within `limit`. The first base has a
     /// head start, so the others usually get no request.
-    pub(crate) async fn find(&self, contact: &Contact, limit: Duration) -> Option<Peer> {
+    async fn first_answer(&self, contact: &Contact, limit: Duration) -> Option<Peer> {
+        let is_outside = contact.node != self.node;
         let attempt = async |index: usize, base: &String| {
             let delay = if index == 0 {
                 Duration::ZERO
@@ -121,8 +172,9 @@ impl StatusReader {
                 limit / 4
             };
             tokio::time::sleep(delay).await;
-            let status = self.read(base, limit.saturating_sub(delay)).await;
-            let peer = status.and_then(|status| contact.peer(base, status, &self.event.name));
+            let limit = limit.saturating_sub(delay);
+            let status = self.read(base, Reach::Internet, is_outside, limit).await;
+            let peer = status.and_then(|(it, _)| contact.peer(base, it, &self.event.name));
             peer.ok_or(())
         };
         let mut attempts = Vec::new();
@@ -132,10 +184,20 @@ impl StatusReader {
         Some(select_ok(attempts).await.ok()?.0)
     }
 
-    /// Returns the status at `base`, if a relay of this event answers within `limit`.
-    pub(crate) async fn read(&self, base: &str, limit: Duration) -> Option<RelayStatus> {
+    /// Returns the status at `base` and the reach of its address, if a relay of this event answers
+    /// within `limit`. A host name must lead to an address that `allowed` includes.
+    async fn read(
+        &self,
+        base: &str,
+        allowed: Reach,
+        is_outside: bool,
+        limit: Duration,
+    ) -> Option<(RelayStatus, Reach)> {
+        let http = self.clients[allowed as usize].get_or_init(|| client_within(allowed).ok());
         let url = format!("{base}/{}/status.json", self.event.name);
-        let response = self.http.get(url).timeout(limit).send().await;
+        let via = if is_outside { base } else { "inside" };
+        let request = http.as_ref()?.get(url).header(VIA_HEADER, via);
+        let response = request.timeout(limit).send().await;
         let mut response = response.ok().filter(|it| it.status().is_success())?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.ok()? {
@@ -144,7 +206,8 @@ impl StatusReader {
             }
             body.extend_from_slice(&chunk);
         }
-        RelayStatus::decode(&body).filter(|status| status.app == self.event.to_string())
+        let status = RelayStatus::decode(&body).filter(|it| it.app == self.event.to_string());
+        status.zip(Reach::of(response.remote_addr()?.ip()))
     }
 }
 

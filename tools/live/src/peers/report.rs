@@ -43,6 +43,21 @@ pub(crate) struct RelayStatus {
     pub(crate) recorded: Option<u64>,
     /// Current errors, such as a failed recording.
     pub(crate) problems: Vec<String>,
+    #[serde(flatten)]
+    pub(crate) audience: Audience,
+}
+
+/// The part of a status that concerns viewers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Audience {
+    /// Title of the current talk.
+    pub(crate) title: Option<String>,
+    pub(crate) on_break: bool,
+    /// Viewers of the whole event.
+    pub(crate) viewers_total: u64,
+    /// Whether viewers outside the relay's own network can use its URL; `None` if untested.
+    pub(crate) reachable: Option<bool>,
 }
 
 /// The state of a relay's playlists.
@@ -104,15 +119,22 @@ impl RelayStatus {
         for text in lists.chain(&mut status.source) {
             *text = printable(text);
         }
+        if let Some(title) = &mut status.audience.title {
+            title.retain(|it| !it.is_control());
+        }
         Some(status)
     }
 
-    /// The entry for a relay that does not answer.
+    /// The entry for a relay that does not answer. `url` is empty if it has no known address.
     pub(crate) fn unreachable(node: &str, url: &str) -> Self {
         Self {
             node: node.to_owned(),
             url: url.to_owned(),
             state: RelayState::Unreachable,
+            audience: Audience {
+                reachable: Some(false),
+                ..Audience::default()
+            },
             ..Self::default()
         }
     }

@@ -1,4 +1,4 @@
-//! The paths that a relay answers.
+//! The paths that a relay answers for one event.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -8,15 +8,14 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{
-    listener::{Caller, Handler, Request, Response},
+    listener::{Caller, Request, Response},
     reply,
     site::RelaySite,
     uplink::Lane,
 };
 use crate::{
-    metrics::{self, Totals},
     page,
-    peers::{AGENT, RELAYS_MAX, Reach, RelayStatus, STATUS_TIMEOUT},
+    peers::{AGENT, Peer, RELAYS_MAX, Reach, RelayStatus, VIA_HEADER},
     status::EventStatus,
     steering::{Pathways, multivariant},
     viewers::session_id,
@@ -31,50 +30,12 @@ const WAIT_S: (u64, u64) = (8, 45);
 /// Time for which a request waits for the playlist of a track that the relay is still joining.
 const JOIN_WAIT: Duration = Duration::from_secs(2);
 pub(super) const NOT_YET: &str = "the event is not on the air at this relay yet\n";
-
-/// The meaning of a path.
-#[derive(Debug)]
-pub(super) enum Target<'a> {
-    Metrics,
-    Page,
-    /// The page is at this location. It is relative, because a proxy may add a prefix.
-    Moved(String),
-    /// A path below `/NAME/`.
-    File(&'a str),
-    Unknown,
-}
-
-impl<'a> Target<'a> {
-    pub(super) fn of(path: &'a str, name: &str) -> Self {
-        let rest = path.strip_prefix('/').and_then(|it| it.strip_prefix(name));
-        match (path, rest) {
-            ("/metrics", _) => Self::Metrics,
-            ("/", _) => Self::Moved(name.to_owned()),
-            (_, Some("/")) => Self::Moved(format!("../{name}")),
-            (_, Some("")) => Self::Page,
-            (_, Some(rest)) => rest.strip_prefix('/').map_or(Self::Unknown, Self::File),
-            (_, None) => Self::Unknown,
-        }
-    }
-}
-
-impl Handler for RelaySite {
-    async fn handle(&self, request: Request, caller: &Caller) -> Response {
-        self.requests.fetch_add(1, Relaxed);
-        let name = &self.identity.event.name;
-        match Target::of(request.uri().path(), name) {
-            Target::Metrics => self.metrics(),
-            Target::Page => html(page::player(name), caller),
-            Target::Moved(location) => reply::redirect(&location),
-            Target::File(path) => self.file(path, &request, caller).await,
-            Target::Unknown => reply::not_found(),
-        }
-    }
-}
+/// Parts of the `User-Agent` of players that take pathways for qualities.
+const WITHOUT_FAILOVER: [&str; 5] = ["Lavf", "mpv", "GStreamer", "VLC", "Kodi"];
 
 impl RelaySite {
     /// Answers a path below `/NAME/`.
-    async fn file(&self, path: &str, request: &Request, caller: &Caller) -> Response {
+    pub(super) async fn file(&self, path: &str, request: &Request, caller: &Caller) -> Response {
         if let Some((track, file)) = path.split_once('/') {
             return self.segment(track, file, request, caller);
         }
@@ -93,7 +54,12 @@ impl RelaySite {
                 let list = self.snapshot().list(request.uri().query());
                 reply::fresh("application/cbor", list)
             }
-            ("status.json", _) => json(&self.status()),
+            ("status.json", _) => {
+                if media_lane(request) == Lane::Repair {
+                    self.on_test(header_text(request, VIA_HEADER), caller.ip);
+                }
+                json(&self.status())
+            }
             ("status", _) => html(
                 page::status(&self.identity.event.name, &self.event()),
                 caller,
@@ -142,7 +108,7 @@ impl RelaySite {
     }
 
     /// The multivariant playlist, which admits a new viewer. If the relay is full and another one
-    /// has room, redirects there instead. With the parameter `alone`, it lists only this relay.
+    /// has room, redirects there instead.
     async fn index(&self, request: &Request, caller: &Caller) -> Response {
         let (snapshot, peers, status) = (self.snapshot(), self.peers(), self.status());
         if snapshot.tracks.iter().all(|it| it.playlist.is_none()) {
@@ -155,20 +121,18 @@ impl RelaySite {
         let client = self.client(caller.ip, session(request));
         caller.set_watching(false);
         if !self.admit(client, rate, false) {
-            let read = async |base: String| self.reader.read(&base, STATUS_TIMEOUT).await;
+            let read = async |peer: Peer| self.reader.visit(&peer.url, peer.reach).await;
             let candidates = pathways.with_room().cloned().collect();
             if let Some(url) = self.overflow.target(candidates, rate, read).await {
                 self.redirects.fetch_add(1, Relaxed);
-                let query = request.uri().query().map(|query| format!("?{query}"));
-                let query = query.unwrap_or_default();
-                return reply::redirect(&format!("{url}/{name}/index.m3u8{query}"));
+                return redirect(&format!("{url}/{name}/index.m3u8"), request);
             }
             self.admit(client, rate, true);
         }
         let tracks = snapshot.tracks.iter();
         let tracks: Vec<_> = tracks.map(|it| (&*it.track, it.peak_bits_per_s)).collect();
         let backups: Vec<_> = pathways.backups().collect();
-        let backups = parameter(request, "alone").is_none().then_some(&*backups);
+        let backups = wants_backups(request).then_some(&*backups);
         let text = multivariant(name, &tracks, own, backups);
         reply::fresh(reply::PLAYLIST, text.into())
     }
@@ -192,10 +156,15 @@ impl RelaySite {
     /// The addresses that a viewer can use. Behind a proxy, only this relay's URL is a clue.
     fn reach(&self, request: &Request, caller: &Caller) -> Reach {
         let has = |name| request.headers().contains_key(name);
-        if has("x-forwarded-for") || has("forwarded") {
+        let reach = Reach::of(caller.ip).unwrap_or(Reach::Network);
+        // A proxy or tunnel on this machine may add no header.
+        let may_be_proxy = reach == Reach::Machine && self.reachable() == Some(true);
+        if has("x-forwarded-for") || has("forwarded") || may_be_proxy {
             return Reach::of_url(&self.identity.url).unwrap_or_default();
         }
-        Reach::of(caller.ip).unwrap_or(Reach::Network)
+        // Some routers and containers replace the viewer's address with their own.
+        let host = header_text(request, "host").and_then(|it| it.split(':').next()?.parse().ok());
+        host.and_then(Reach::of).map_or(reach, |it| it.max(reach))
     }
 
     /// The event as this relay knows it.
@@ -205,28 +174,28 @@ impl RelaySite {
             status if peer.is_up => status.clone(),
             status => RelayStatus::unreachable(&status.node, &status.url),
         });
-        let relays = others.chain([self.status()]).collect();
+        let is_hidden = |node: &&String| peers.relays.iter().all(|it| it.status.node != **node);
+        let hidden = peers.nodes.iter().filter(is_hidden);
+        let hidden = hidden.map(|node| RelayStatus::unreachable(node, ""));
+        let relays = others.chain(hidden).chain([self.status()]).collect();
         let mut event = EventStatus::new(&self.identity.event, relays);
         event.is_partial = peers.relays.len() + 1 >= RELAYS_MAX;
         event.add_total(self.viewers_total.load(Relaxed));
         event
     }
+}
 
-    fn metrics(&self) -> Response {
-        let snapshot = self.snapshot();
-        let totals = Totals {
-            sent_bytes: self.options.uplink.sent(),
-            requests: self.requests.load(Relaxed),
-            redirects: self.redirects.load(Relaxed),
-            connections: self.options.admission.open(),
-            refused: self.options.admission.refused(),
-            relays: self.peers().relays.iter().filter(|it| it.is_up).count(),
-            window_bytes: snapshot.counts.bytes,
-            rejected: snapshot.counts.rejected,
-        };
-        let text = metrics::render(&self.identity.event.name, &self.status(), &totals);
-        reply::fresh(metrics::CONTENT_TYPE, text.into())
-    }
+/// Whether the multivariant playlist should list other relays. A player without failover gains
+/// nothing from them, and waits for each one that it cannot reach. The page passes `alone`.
+fn wants_backups(request: &Request) -> bool {
+    let has = |name| request.headers().contains_key(name);
+    let agent = header_text(request, "user-agent").unwrap_or_default();
+    let lacks_failover = WITHOUT_FAILOVER.iter().any(|it| agent.contains(it))
+        // Programs built on ffmpeg send this header under any name.
+        || has("icy-metadata")
+        // Chromium's own player requests a range, unlike scripts such as hls.js.
+        || agent.contains("Chrome/") && has("range");
+    !lacks_failover && parameter(request, "alone").is_none()
 }
 
 /// The state of a request for a media playlist.
@@ -280,6 +249,12 @@ pub(super) fn html(text: String, caller: &Caller) -> Response {
     reply::with(response, header::CONTENT_SECURITY_POLICY, page::POLICY)
 }
 
+/// A redirect that keeps the query.
+pub(super) fn redirect(location: &str, request: &Request) -> Response {
+    let query = request.uri().query().map(|query| format!("?{query}"));
+    reply::redirect(&format!("{location}{}", query.unwrap_or_default()))
+}
+
 pub(super) fn json(value: &impl Serialize) -> Response {
     let body = serde_json::to_vec(value).expect("all keys are strings");
     reply::fresh(reply::JSON, body.into())
@@ -294,8 +269,12 @@ fn media_lane(request: &Request) -> Lane {
 }
 
 fn session(request: &Request) -> Option<&str> {
-    let header = || request.headers().get("cmcd-session")?.to_str().ok();
+    let header = || header_text(request, "cmcd-session");
     session_id(parameter(request, "CMCD").or_else(header)?)
+}
+
+fn header_text<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    request.headers().get(name)?.to_str().ok()
 }
 
 /// The value of a query parameter, still percent-encoded.

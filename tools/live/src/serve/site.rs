@@ -1,4 +1,4 @@
-//! The state that a relay's requests share, and the status that follows from it.
+//! The state that the requests for one event share, and the status that follows from it.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -15,11 +15,15 @@ use tokio::{
     time::{Duration, Instant, sleep},
 };
 
-use super::listener::Options;
+use super::reachability::{Obstacle, Reachability};
 use crate::{
     load::{FULL, Load},
+    metrics::Totals,
     node::Event,
-    peers::{Peers, RelayState, RelayStatus, SegmentCounts, StatusReader, StreamStatus, printable},
+    peers::{
+        Audience, Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, SegmentCounts, StatusReader,
+        StreamStatus, printable,
+    },
     record,
     status::peer_id,
     steering::Overflow,
@@ -27,10 +31,8 @@ use crate::{
     window::Snapshot,
 };
 
-/// Time between two samples of the upload.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-/// Samples between two counts of the viewers.
-const SAMPLES_PER_COUNT: u32 = 5;
+/// Time between two counts of the viewers, and between two verdicts on reachability.
+const INTERVAL: Duration = Duration::from_secs(1);
 /// A stream is stalled when a segment is overdue for this long. A takeover is faster.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 /// Segments over which the stream's rate is averaged.
@@ -44,6 +46,8 @@ pub(super) struct Identity {
     pub(super) node: String,
     /// Base URL for viewers.
     pub(super) url: String,
+    /// The port at which it listens.
+    pub(super) port: u16,
     /// Maximum upload, bit/s.
     pub(super) up: u64,
 }
@@ -60,12 +64,18 @@ pub(super) struct Feeds {
     pub(super) certificate: Option<opus_tls::Certificate>,
 }
 
-/// One relay, as its requests see it.
+/// The load of all rooms, with its clock.
+#[derive(Debug)]
+pub(super) struct SharedLoad {
+    started: Instant,
+    load: Mutex<Load>,
+}
+
+/// One event of a relay, as its requests see it.
 #[derive(Debug)]
 pub(super) struct RelaySite {
     pub(super) identity: Identity,
     pub(super) feeds: Feeds,
-    pub(super) options: Options,
     pub(super) reader: StatusReader,
     pub(super) overflow: Overflow,
     /// Requests so far.
@@ -76,10 +86,10 @@ pub(super) struct RelaySite {
     pub(super) redirects: AtomicU64,
     /// Viewers of all relays, from dicast.
     pub(super) viewers_total: AtomicU64,
-    started: Instant,
+    reachability: Mutex<Reachability>,
     /// Its random key keeps viewers' addresses out of `load`.
     hasher: RandomState,
-    load: Mutex<Load>,
+    load: Arc<SharedLoad>,
     viewers: Mutex<Viewers>,
     viewer_count: AtomicU64,
 }
@@ -90,49 +100,144 @@ impl Identity {
     }
 }
 
+impl SharedLoad {
+    pub(super) fn new(up: u64) -> Self {
+        Self {
+            started: Instant::now(),
+            load: Mutex::new(Load::new(up)),
+        }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Load> {
+        lock(&self.load)
+    }
+
+    /// The part of the status that all rooms share, for a limit of `up` bit/s.
+    pub(super) fn status(&self, up: u64) -> RelayStatus {
+        let load = (self.lock().fraction().min(1.0) * 1e3).round();
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "0 to 1000"
+        )]
+        let free = up / 1_000 * (1_000 - load as u64);
+        RelayStatus {
+            load: load / 1e3,
+            up,
+            free,
+            ..RelayStatus::default()
+        }
+    }
+}
+
 impl RelaySite {
     pub(super) fn new(
         identity: Identity,
         feeds: Feeds,
-        options: Options,
+        load: Arc<SharedLoad>,
         reader: StatusReader,
     ) -> Self {
         Self {
-            load: Mutex::new(Load::new(identity.up)),
+            load,
             identity,
             feeds,
-            options,
             reader,
             overflow: Overflow::default(),
             requests: AtomicU64::new(0),
             steered: AtomicUsize::new(0),
             redirects: AtomicU64::new(0),
             viewers_total: AtomicU64::new(0),
-            started: Instant::now(),
+            reachability: Mutex::default(),
             hasher: RandomState::new(),
             viewers: Mutex::default(),
             viewer_count: AtomicU64::new(0),
         }
     }
 
-    /// Keeps the load and the number of viewers current.
-    pub(super) async fn measure(&self) -> ! {
+    /// Keeps the number of viewers current.
+    pub(super) async fn count_viewers(&self) -> ! {
         loop {
-            let period = Duration::from_millis(stream_status(&self.snapshot()).segment_ms);
-            for _ in 0..SAMPLES_PER_COUNT {
-                sleep(SAMPLE_INTERVAL).await;
-                let sent = self.options.uplink.sent();
-                self.load().sample(self.started.elapsed(), sent, period);
-            }
-            let count = lock(&self.viewers).count(self.started.elapsed(), period);
+            sleep(INTERVAL).await;
+            let count = lock(&self.viewers).count(self.load.now(), self.period());
             self.viewer_count.store(count, Relaxed);
         }
+    }
+
+    /// Keeps the verdict on reachability current, and logs its changes.
+    pub(super) async fn watch_reachability(&self) -> ! {
+        let Identity { url, port, .. } = &self.identity;
+        loop {
+            sleep(INTERVAL).await;
+            let suspected = self.suspect().await;
+            let mut state = lock(&self.reachability);
+            let before = state.verdict;
+            state.judge(self.load.now(), suspected);
+            match (before, state.verdict) {
+                (_, Some(Err(it))) if before != state.verdict => {
+                    tracing::warn!(url, "{}; it still helps other relays", it.advice(*port));
+                }
+                (Some(Err(_)), Some(Ok(()))) => tracing::info!("viewers can reach this relay"),
+                _ => {}
+            }
+        }
+    }
+
+    /// The obstacle that would explain an absence of tests.
+    async fn suspect(&self) -> Option<Obstacle> {
+        let (peers, url) = (self.peers(), &self.identity.url);
+        if Reach::of_url(url) < peers.widest {
+            return Some(Obstacle::LocalAddress);
+        }
+        // With --acme, the authority has checked that the name leads here.
+        if self.feeds.certificate.is_none() && self.reachable() != Some(true) {
+            let status = self.reader.visit(url, Reach::Machine).await;
+            if status.is_none_or(|it| it.node != self.identity.node) {
+                return Some(Obstacle::WrongUrl);
+            }
+        }
+        // In a large event, each program tests only a sample of the relays.
+        let is_listed = peers.relays.len() + 1 < RELAYS_MAX;
+        let senders = self.feeds.senders.borrow();
+        let mut testers = peers.nodes.iter().chain(&*senders);
+        (is_listed && testers.any(|it| peers.outside.contains(it))).then_some(Obstacle::Firewall)
+    }
+
+    /// Records a status request of a source or relay at `ip`. `via` is the base URL that it tests.
+    pub(super) fn on_test(&self, via: Option<&str>, ip: IpAddr) {
+        let (widest, own) = (self.peers().widest, &self.identity.url);
+        // Others replace a local URL with the router's address, if that works.
+        let is_for_viewers = |url| url == own || Reach::of_url(url) > Reach::of_url(own);
+        let mut state = lock(&self.reachability);
+        match via {
+            Some(url) if is_for_viewers(url) && Reach::of_url(url) >= widest => {
+                state.tested = Some(self.load.now());
+            }
+            None if Reach::of(ip) >= widest => state.polled = Some(self.load.now()),
+            _ => {}
+        }
+    }
+
+    pub(super) fn reachable(&self) -> Option<bool> {
+        lock(&self.reachability).verdict.map(|it| it.is_ok())
+    }
+
+    pub(super) fn on_request(&self) {
+        self.requests.fetch_add(1, Relaxed);
+    }
+
+    /// The duration of a segment.
+    pub(super) fn period(&self) -> Duration {
+        Duration::from_millis(stream_status(&self.snapshot()).segment_ms)
     }
 
     /// See [`Viewers::on_playlist`].
     pub(super) fn on_playlist(&self, session: Option<&str>, is_new: bool) {
         if is_new || session.is_some() {
-            lock(&self.viewers).on_playlist(self.started.elapsed(), session, is_new);
+            lock(&self.viewers).on_playlist(self.load.now(), session, is_new);
         }
     }
 
@@ -144,7 +249,7 @@ impl RelaySite {
     /// Counts a new viewer with `rate` bit/s if the relay has room, or in any case if `is_forced`.
     /// Returns whether it did. One step, so that two viewers cannot share the last place.
     pub(super) fn admit(&self, client: u64, rate: u64, is_forced: bool) -> bool {
-        let (mut load, now) = (self.load(), self.started.elapsed());
+        let (mut load, now) = (self.load(), self.load.now());
         load.withdraw(now, client);
         let is_admitted = is_forced || load.fraction() <= FULL;
         if is_admitted {
@@ -154,7 +259,7 @@ impl RelaySite {
     }
 
     pub(super) fn load(&self) -> MutexGuard<'_, Load> {
-        lock(&self.load)
+        self.load.lock()
     }
 
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
@@ -168,13 +273,6 @@ impl RelaySite {
     /// The current status.
     pub(super) fn status(&self) -> RelayStatus {
         let (snapshot, feeds) = (self.snapshot(), &self.feeds);
-        let load = (self.load().fraction().min(1.0) * 1e3).round();
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "0 to 1000"
-        )]
-        let free = self.identity.up / 1_000 * (1_000 - load as u64);
         let source = snapshot.sources.first().map(|(it, _)| peer_id(it.node));
         let mut standby = feeds.senders.borrow().clone();
         if let Some(active) = standby.iter().position(|it| Some(it) == source.as_ref()) {
@@ -187,16 +285,16 @@ impl RelaySite {
             .and_then(|it| it.problem().as_deref().map(printable));
         let unrecorded = recording.iter().flat_map(|it| &it.error);
         let unrecorded = unrecorded.map(|error| format!("recording: {error}"));
-        let problems = unrecorded.chain(certificate.clone());
+        let obstacle = lock(&self.reachability).verdict.and_then(Result::err);
+        let advice = obstacle.map(|it| it.advice(self.identity.port));
+        let problems = unrecorded.chain(certificate.clone().or(advice));
         RelayStatus {
             app: self.identity.event.to_string(),
             node: self.identity.node.clone(),
             url: self.identity.page_url(),
             state: certificate.map_or_else(|| state(&snapshot), |_| RelayState::Waiting),
             viewers: self.viewer_count.load(Relaxed),
-            load: load / 1e3,
-            up: self.identity.up,
-            free,
+            audience: self.audience(),
             stream: stream_status(&snapshot),
             segments: SegmentCounts {
                 received: snapshot.counts.received,
@@ -208,6 +306,36 @@ impl RelaySite {
             standby,
             recorded: recording.as_ref().map(|it| it.segments),
             problems: problems.map(|it| printable(&it)).collect(),
+            ..self.load.status(self.identity.up)
+        }
+    }
+
+    fn audience(&self) -> Audience {
+        let peers = self.peers();
+        let answering = || peers.relays.iter().filter(|it| it.is_up);
+        let viewers = answering().map(|it| it.status.viewers);
+        let mut viewers_total = viewers.fold(self.viewer_count.load(Relaxed), u64::saturating_add);
+        // Dicast is seconds behind, so it counts only if some relays were not read.
+        let is_unread = |node: &String| answering().all(|it| it.status.node != *node);
+        if peers.relays.len() + 1 >= RELAYS_MAX || peers.nodes.iter().any(is_unread) {
+            viewers_total = viewers_total.max(self.viewers_total.load(Relaxed));
+        }
+        Audience {
+            title: None,
+            on_break: false,
+            viewers_total,
+            reachable: self.reachable(),
+        }
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        let counts = self.snapshot().counts;
+        Totals {
+            requests: self.requests.load(Relaxed),
+            redirects: self.redirects.load(Relaxed),
+            relays: self.peers().relays.iter().filter(|it| it.is_up).count(),
+            window_bytes: counts.bytes,
+            rejected: counts.rejected,
         }
     }
 }

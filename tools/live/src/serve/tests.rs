@@ -15,12 +15,13 @@ use tokio::{
 
 use super::{
     listener::{self, Options},
+    rooms::Rooms,
     site::{Feeds, Identity, RelaySite},
     uplink::UploadLimit,
 };
 use crate::{
     node::Event,
-    peers::{Peers, StatusReader, tests::peer},
+    peers::{Contact, Peers, StatusReader, tests::peer},
     playlist::Playlist,
     segment::testing::{data, info, sign, track},
     window::{Held, Snapshot, TrackView},
@@ -33,7 +34,7 @@ const FAST: u64 = 10_000_000_000;
 /// A server that neither samples its load nor asks for peers, so time does not change its answers.
 struct Relay {
     base: String,
-    site: Arc<RelaySite>,
+    rooms: Arc<Rooms>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     peers: watch::Sender<Arc<Peers>>,
     client: Client,
@@ -150,7 +151,7 @@ async fn polling_alone_never_fills_a_relay() {
 }
 
 #[tokio::test]
-async fn steering_lists_the_pathways_of_the_playlist() {
+async fn only_players_with_failover_get_the_steered_pathways() {
     let (relay, other) = (Relay::start(FAST), Relay::start(FAST));
     relay.publish(101, false);
     relay.knows(&other);
@@ -160,6 +161,11 @@ async fn steering_lists_the_pathways_of_the_playlist() {
     let ids: Vec<_> = variants.map(|it| it.rsplit('"').nth(1).unwrap()).collect();
     assert_eq!(ids.len(), 2, "{playlist}");
     assert_eq!(steering["PATHWAY-PRIORITY"], serde_json::json!(ids));
+    for (header, value) in [("user-agent", "libmpv"), ("icy-metadata", "1")] {
+        let request = relay.client.get(format!("{}/hall1/index.m3u8", relay.base));
+        let response = request.header(header, value).send().await.unwrap();
+        assert!(response.text().await.unwrap().ends_with("\nhi.m3u8\n"));
+    }
 }
 
 #[tokio::test]
@@ -171,7 +177,7 @@ async fn downloads_never_exceed_the_upload_limit() {
     let bodies = join_all((0..4).map(download)).await;
     assert!(bodies.iter().all(|body| *body == bytes));
     let allowed = 2e6 * (start.elapsed().as_secs_f64() + 0.05);
-    let sent = relay.site.options.uplink.sent() as f64;
+    let sent = relay.rooms.options.uplink.sent() as f64;
     assert!((1e6..=allowed).contains(&sent), "{sent} of {allowed}");
 }
 
@@ -194,8 +200,9 @@ async fn reader_accepts_only_a_relay_of_its_own_event() {
     let relay = Relay::start(FAST);
     for (owner, is_accepted) in [([1; 32], true), ([2; 32], false)] {
         let name = "hall1".to_owned();
-        let reader = StatusReader::new(&Event { name, owner }).unwrap();
-        let status = reader.read(&relay.base, Duration::from_secs(60)).await;
+        let reader = StatusReader::new(&Event { name, owner }, String::new()).unwrap();
+        let contacts = Contact::all("node", &[relay.base.replace("http://", "")], None, "hall1");
+        let status = reader.find(&contacts[0], Duration::from_secs(60)).await;
         assert_eq!(status.is_some(), is_accepted);
     }
 }
@@ -218,20 +225,23 @@ impl Relay {
             uplink: Arc::new(UploadLimit::new(up)),
             ..Options::default()
         };
-        let reader = StatusReader::new(&event).unwrap();
+        let reader = StatusReader::new(&event, String::new()).unwrap();
         let identity = Identity {
             event,
             node: "node".to_owned(),
             url: base.clone(),
+            port: 0,
             up,
         };
-        let site = Arc::new(RelaySite::new(identity, feeds, options.clone(), reader));
-        tokio::spawn(listener::serve(socket, Arc::clone(&site), options));
+        let rooms = Arc::new(Rooms::new(&["hall1"], options.clone(), base.clone(), up));
+        let site = RelaySite::new(identity, feeds, Arc::clone(&rooms.load), reader);
+        rooms.all[0].site.set(Arc::new(site)).unwrap();
+        tokio::spawn(listener::serve(socket, Arc::clone(&rooms), options));
         let client = Client::builder().no_proxy().tls_certs_only([]);
         let client = client.redirect(Policy::none()).build().unwrap();
         Self {
             base,
-            site,
+            rooms,
             snapshots,
             peers,
             client,

@@ -23,7 +23,7 @@ pub(crate) struct EventStatus {
     pub(crate) standby: Vec<String>,
     /// Viewers of all relays.
     pub(crate) viewers: u64,
-    /// Unused upload of the listed relays that keep up, bit/s.
+    /// Unused upload of the listed relays that keep up and are reachable, bit/s.
     pub(crate) free: u64,
     /// Further viewers of the best quality that fit into `free`.
     pub(crate) free_viewers: Option<u64>,
@@ -66,7 +66,7 @@ impl EventStatus {
         let free = || {
             relays
                 .iter()
-                .filter(|it| !it.is_lagging)
+                .filter(|it| !it.is_lagging && it.status.audience.reachable != Some(false))
                 .map(|it| it.status.free)
         };
         let viewers = relays.iter().map(|it| it.status.viewers);

@@ -1,7 +1,7 @@
 //! The status of an event in words, for the terminal and for the status page.
 
 use super::event::{EventStatus, RelayRow};
-use crate::peers::RelayState;
+use crate::peers::{RelayState, RelayStatus};
 
 /// The columns of the table of relays. The first two are text, the others are numbers.
 pub(crate) const COLUMNS: [&str; 8] = [
@@ -39,11 +39,13 @@ pub(crate) fn text(name: &str, status: &EventStatus) -> String {
 
 /// One sentence about the event.
 pub(crate) fn headline(name: &str, status: &EventStatus) -> String {
+    let is_silent = |it: &RelayRow| it.status.state == RelayState::Unreachable;
     match status.state {
         RelayState::Live => format!("{name} is on the air"),
         RelayState::Stalled => format!("{name} is interrupted: no new segments arrive"),
         RelayState::Ended => format!("{name} has ended"),
         _ if status.relays.is_empty() => format!("{name} has no relays"),
+        _ if status.relays.iter().all(is_silent) => format!("{name} has no reachable relay"),
         RelayState::Waiting | RelayState::Unreachable => format!("{name} is not on the air"),
     }
 }
@@ -75,7 +77,9 @@ pub(crate) fn facts(status: &EventStatus) -> [(&'static str, String); 5] {
 /// The values of a relay under [`COLUMNS`].
 pub(crate) fn cells(row: &RelayRow) -> [String; COLUMNS.len()] {
     let status = &row.status;
-    let state = if row.is_lagging {
+    let state = if status.audience.reachable == Some(false) {
+        "unreachable"
+    } else if row.is_lagging {
         "lagging"
     } else if status.state == RelayState::Live && status.is_full() {
         "full"
@@ -83,7 +87,7 @@ pub(crate) fn cells(row: &RelayRow) -> [String; COLUMNS.len()] {
         status.state.name()
     };
     let mut cells = [
-        status.url.clone(),
+        label(status).to_owned(),
         state.to_owned(),
         status.viewers.to_string(),
         format!("{:.0} %", status.load * 100.0),
@@ -102,15 +106,23 @@ pub(crate) fn cells(row: &RelayRow) -> [String; COLUMNS.len()] {
 pub(crate) fn warnings(status: &EventStatus) -> Vec<String> {
     let mut warnings = Vec::new();
     for RelayRow { status, is_lagging } in &status.relays {
-        let url = &status.url;
+        let url = label(status);
         if status.state == RelayState::Unreachable {
-            warnings.push(format!("{url} does not answer"));
+            let remedy = "open or forward its port, and check its --url";
+            warnings.push(format!("{url} does not answer; {remedy}"));
         } else if *is_lagging {
             warnings.push(format!("{url} lags behind the other relays"));
         }
         warnings.extend(status.problems.iter().map(|it| format!("{url}: {it}")));
     }
     warnings
+}
+
+fn label(status: &RelayStatus) -> &str {
+    match status.url.as_str() {
+        "" => &status.node,
+        url => url,
+    }
 }
 
 fn rate(bits_per_s: u64) -> String {
@@ -139,7 +151,7 @@ http://c/hall1  lagging            2  50 %  1.5 Mbit/s      -        0        0
 http://d/hall1  unreachable        -     -           -      -        -        -
 warning: http://c/hall1 lags behind the other relays
 warning: http://c/hall1: recording: <disk> is full
-warning: http://d/hall1 does not answer";
+warning: http://d/hall1 does not answer; open or forward its port, and check its --url";
         assert_eq!(text("hall1", &example()), expected);
     }
 }

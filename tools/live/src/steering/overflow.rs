@@ -40,7 +40,7 @@ impl Overflow {
         &self,
         mut candidates: Vec<Peer>,
         rate: u64,
-        read: impl Fn(String) -> F,
+        read: impl Fn(Peer) -> F,
     ) -> Option<String> {
         if candidates.is_empty() {
             return None;
@@ -52,7 +52,7 @@ impl Overflow {
             candidates.sort_by(|a, b| round.expected_load(a).total_cmp(&round.expected_load(b)));
             let started = Some(Instant::now());
             let asked = &candidates[..candidates.len().min(ASKED_MAX)];
-            let reads: Vec<_> = asked.iter().map(|it| read(it.base.clone())).collect();
+            let reads: Vec<_> = asked.iter().cloned().map(read).collect();
             let statuses = asked.iter().zip(join_all(reads).await);
             let answers = statuses.map(|(peer, it)| (peer.url.clone(), it.unwrap_or_default()));
             let answers = answers.collect();
@@ -90,7 +90,7 @@ mod tests {
     async fn burst_fills_only_the_room_that_relays_confirm() {
         let stale = ["http://half", "http://full", "http://dead"].map(|url| peer(url, 0.0));
         let (overflow, reads) = (Overflow::default(), AtomicUsize::new(0));
-        let read = async |base: String| {
+        let read = async |Peer { base, .. }| {
             reads.fetch_add(1, Relaxed);
             tokio::time::sleep(Duration::from_millis(20)).await;
             let load = if base == "http://half" { 0.5 } else { 1.0 };

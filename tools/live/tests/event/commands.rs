@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     bench::{eventually, run, until},
     encoder::Encoder,
-    http::{CLIENT, get, offers, receive_frames, variants},
+    http::{CLIENT, get, get_text, offers, receive_frames, variants},
     machine::{Machine, Network, Setup},
     viewer::Viewer,
 };
@@ -136,6 +136,49 @@ fn closed_event_accepts_only_admitted_relays() {
             is_live(status, &relay.url) && status["relays"][1].is_null()
         })
         .await;
+    });
+}
+
+#[test]
+fn rooms_share_a_port_with_waiting_and_refused_ones() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let studio = network.machine("studio").await;
+        let flags = format!("--closed --key owner.key --from {}", encoder.url);
+        let (mut sources, mut permits) = (Vec::new(), Vec::new());
+        for room in ["refused", "hall10", "hall1"] {
+            let mut source = studio.live(&format!("start {room} {flags}"));
+            source.prints("is on the air").await;
+            sources.push(source);
+            let admit = format!("admit {room} {} --key owner.key", studio.peer_id);
+            permits.push(format!("--permit {}", studio.live(&admit).succeeds().await));
+        }
+        let flags = format!("--keep talks {}", permits[1..].join(" "));
+        let mut relay = studio.relay("hall1 later refused hall10", &flags).await;
+        let base = relay.url.trim_end_matches("/hall1");
+        let text = async |path| get_text(&format!("{base}/{path}")).await.unwrap();
+        until("the refusal", async || {
+            text("refused/status.json").await.contains("permit")
+        })
+        .await;
+        assert_eq!(get(&format!("{base}/refused/hi.m3u8")).await, None);
+        offers(&relay.url, 1).await;
+        offers(&format!("{base}/hall10"), 1).await;
+        assert!(text("").await.contains("href=\"later\""));
+        let metrics = text("metrics").await;
+        // Each metric has two lines of comments.
+        assert_eq!(metrics.matches("opus_live_on_air").count(), 2 + 4);
+        assert_eq!(metrics.matches("opus_live_sent_bytes").count(), 2 + 1);
+
+        let address = base.trim_start_matches("http://");
+        for (rooms, advice) in [("hall3", "ITS_EVENTS hall3"), ("a b a", "name it once")] {
+            let mut second = studio.live(&format!("relay {rooms} --up 1Gbit/s --listen {address}"));
+            assert!(!second.ended().await.success() && second.log().contains(advice));
+        }
+        relay.process.stop().await;
+        for room in ["hall1", "hall10"] {
+            assert!(network.path(&format!("talks/{room}/hi.m3u8")).exists());
+        }
     });
 }
 

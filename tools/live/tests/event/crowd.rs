@@ -1,11 +1,11 @@
-//! More viewers than a relay can serve.
+//! More viewers than a relay can serve, and the relays to which it may send them.
 
 use futures::future::join_all;
 
 use crate::{
-    bench::{Task, run, until},
+    bench::{Task, is_isolated, run, skip, until},
     encoder::Encoder,
-    http::{CLIENT, get, offers, variants},
+    http::{CLIENT, get, get_text, offers, serve, variants},
     machine::Network,
 };
 
@@ -42,5 +42,42 @@ fn busy_relay_redirects_until_its_load_falls() {
         until("a redirect", async || serves(&large.url).await).await;
         drop(downloads);
         until("room again", async || serves(&url).await).await;
+    });
+}
+
+#[test]
+fn relay_is_offered_only_while_its_url_works() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let (one, two) = (network.machine("one").await, network.machine("two").await);
+        let source = one.source(&encoder.url).await;
+        let direct = one.relay(&source.app, "").await;
+        // At first, the proxy leads to the wrong relay.
+        let (port, target) = tokio::sync::watch::channel(one.http_port);
+        let (proxy, _task) = serve(move |path| {
+            let url = format!("http://127.0.0.1:{}{path}", *target.borrow());
+            async move { get(&url).await.map(Vec::from) }
+        })
+        .await;
+        let proxied = two.relay(&source.app, &format!("--url {proxy}")).await;
+        let has = async |url: &str, file, part| {
+            let text = get_text(&format!("{url}/{file}")).await;
+            text.is_some_and(|it| it.contains(part))
+        };
+        until("a warning in the log and in status", async || {
+            let advice = "check --url";
+            proxied.process.log().contains(advice) && has(&direct.url, "status", advice).await
+        })
+        .await;
+        assert!(has(&direct.url, "relays.json", "\"relays\":[]").await);
+        if !is_isolated() {
+            return skip("OPUS_REQUIRE_LIVE", "fixed ports need a network namespace");
+        }
+        port.send_replace(two.http_port);
+        until("a pathway through the proxy", async || {
+            has(&direct.url, "index.m3u8", &proxy).await
+                && has(&proxied.url, "status.json", "\"reachable\":true").await
+        })
+        .await;
     });
 }

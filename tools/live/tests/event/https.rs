@@ -9,10 +9,10 @@ use crate::{
     bench::{eventually, has_programs, is_isolated, run, skip, until},
     encoder::Encoder,
     http::{get, offers, variants},
-    machine::Network,
+    machine::{Network, Setup},
 };
 
-const HOST: &str = "relay.test";
+const HOST: &str = "localhost";
 
 #[test]
 fn relay_obtains_a_certificate_and_lists_only_https_relays() {
@@ -25,13 +25,14 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
-        let (one, two) = (network.machine("one").await, network.machine("two").await);
-        let plain = one.relay(&source.app, "").await;
-        let proxied = "--listen 127.0.0.1:0 --url https://proxy.test/live/";
-        let mut proxied = studio.live(&format!("relay hall1 --up 1Gbit/s {proxied}"));
-        assert_eq!(proxied.prints("").await, "https://proxy.test/live/hall1");
-
         let pebble = network.bench.pebble().await;
+        let trusting = Setup {
+            environment: vec![("SSL_CERT_FILE", "root.pem".to_owned())],
+            ..Setup::default()
+        };
+        let one = network.machine_with("one", trusting).await;
+        let two = network.machine("two").await;
+        let plain = one.relay(&source.app, "").await;
         let root = Certificate::from_pem(&fs::read(network.path("root.pem")).unwrap()).unwrap();
         let line = format!(
             "relay {} --up 1Gbit/s --acme {HOST} --acme-contact team@example.org \
@@ -40,7 +41,7 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         );
         let mut secure = two.live(&line);
         let url = secure.prints("").await;
-        assert_eq!(url, "https://relay.test/hall1");
+        assert_eq!(url, "https://localhost/hall1");
         let viewer = Client::builder().no_proxy().tls_certs_only([root]);
         let viewer = viewer.resolve(HOST, SocketAddr::from(([127, 0, 0, 1], 443)));
         let viewer = viewer.build().unwrap();
@@ -48,16 +49,17 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
             let response = viewer.get(url).send().await.ok()?;
             response.error_for_status().ok()?.bytes().await.ok()
         };
-        until("the plain relay lists the other two", async || {
-            variants(&plain.url).await.is_some_and(|it| it.len() == 6)
+        until("the plain relay lists the secure one", async || {
+            variants(&plain.url).await.is_some_and(|it| it.len() == 4)
         })
         .await;
-        let index = eventually("an HTTPS pathway", async || {
-            let text = String::from_utf8(load(&format!("{url}/index.m3u8")).await?.into()).ok()?;
-            text.contains("https://proxy.test/live/hall1/hi.m3u8")
-                .then_some(text)
+        until("the secure relay knows the plain one", async || {
+            let page = load(&format!("{url}/status")).await.unwrap_or_default();
+            String::from_utf8_lossy(&page).contains(&plain.url)
         })
         .await;
+        let index = load(&format!("{url}/index.m3u8")).await.unwrap();
+        let index = String::from_utf8_lossy(&index);
         assert!(!index.contains("http://"), "{index}");
         let segment = offers(&plain.url, 1).await.pop().unwrap().url;
         let secured = segment.replace(&plain.url, &url);
