@@ -13,6 +13,7 @@
 //! | `j`, `q`, `g` | discontinuity; discontinuity sequence; whether the segment is a gap |
 //! | `l`, `x` | length; digest |
 //! | `s` | the owner's signature over the application's name and all of the above |
+//! | `y` | the signed annex: a segment's tags, or an announcement's details |
 //! | `o`, `b`, `mb` | offset; data; data of the initialization segment |
 //! | `a`, `w` | in lists: announcement; descriptions, grouped by `h` |
 
@@ -29,6 +30,9 @@ mod tests;
 mod wire;
 
 pub(crate) use self::wire::Listing;
+
+/// The node's maximum payload.
+const PAYLOAD_MAX: usize = 64 << 10;
 
 /// Maximum data in a frame. The description fits into the rest of the node's 64 KiB.
 pub(crate) const DATA_BYTES_MAX: usize = 60_000;
@@ -81,6 +85,14 @@ pub(crate) enum Rejected {
 impl Listing {
     pub(crate) fn encode(&self) -> Bytes {
         codec::encode(&ListFrame::of(self)).into()
+    }
+
+    /// Omits the descriptions if they do not fit into a frame. Relays then request them.
+    pub(crate) fn into_frame(mut self) -> Bytes {
+        if self.encode().len() > PAYLOAD_MAX {
+            self.segments.clear();
+        }
+        self.encode()
     }
 
     /// Verifies all signatures, and stops at the first invalid one.
@@ -155,12 +167,13 @@ impl Decoder {
     }
 
     fn verify(&mut self, frame: &DataFrame<'_>) -> Result<Segment, Invalid> {
-        let (info, signature) = frame.description();
-        let is_same = |known: &&Segment| known.signature() == signature && ****known == info;
+        let (info, signature, annex) = frame.description();
+        // A frame with known signatures gets the description that they have verified.
+        let is_same = |known: &&Segment| known.signature() == signature && known.annex() == annex;
         if let Some(known) = self.remembered.iter().find(is_same) {
             return Ok(Arc::clone(known));
         }
-        let segment = self.verifier.segment(info, signature)?;
+        let segment = self.verifier.segment(info, signature, annex.cloned())?;
         self.remembered.truncate(REMEMBERED_MAX - 1);
         self.remembered.push_front(Arc::clone(&segment));
         Ok(segment)

@@ -13,7 +13,7 @@ mod signed;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub(crate) use self::signed::{Invalid, Signature, Signed, Signer, Verifier};
+pub(crate) use self::signed::{Invalid, Sealed, Signature, Signed, Signer, Verifier};
 
 /// Maximum number of tracks of an event.
 pub(crate) const TRACKS_MAX: usize = 16;
@@ -23,6 +23,12 @@ pub(crate) const SEGMENT_BYTES_MAX: u32 = 64 << 20;
 
 /// Maximum length of an initialization segment. Usual ones have about 1 kB.
 pub(crate) const INIT_BYTES_MAX: u32 = 1 << 20;
+
+/// Maximum length of a segment's tags. They fit into a frame beside the data.
+pub(crate) const TAGS_BYTES_MAX: usize = 3_000;
+
+/// Maximum length of a title: 200 characters of any script.
+pub(crate) const TITLE_BYTES_MAX: usize = 800;
 
 /// A segment's description with a valid signature.
 pub(crate) type Segment = Arc<Signed<SegmentInfo>>;
@@ -174,6 +180,8 @@ pub(crate) struct SegmentInfo {
     pub digest: Digest,
     /// Whether the encoder failed to deliver the segment. It then has no data.
     pub is_gap: bool,
+    /// Further lines of the playlist that apply to the segment, such as date ranges.
+    pub tags: Vec<String>,
 }
 
 impl SegmentInfo {
@@ -202,4 +210,36 @@ pub(crate) struct Announcement {
     pub ended: bool,
     /// In the order of the encoder's multivariant playlist.
     pub tracks: Vec<TrackRange>,
+    /// `None` if a program of the first release has sent the announcement or passed it on.
+    pub details: Option<Arc<Details>>,
+}
+
+/// The part of an announcement that may gain fields in later releases.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Details {
+    pub programme: Programme,
+    /// The encoder's multivariant playlist, if it has one.
+    pub layout: Vec<Declaration>,
+}
+
+/// The team's settings for the event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Programme {
+    pub title: Option<String>,
+    pub on_break: bool,
+    /// Whether the team has ended the event.
+    pub is_over: bool,
+    /// Grows with each change.
+    pub revision: u64,
+}
+
+/// A tag of the multivariant playlist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Declaration {
+    /// The whole line, without `URI`.
+    pub tag: String,
+    /// The track that it lists. Several tags may list the same one.
+    pub track: Option<String>,
 }

@@ -5,12 +5,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::segment::{
-    Announcement, Init, SegmentInfo, Signer, SourceInfo, Track, TrackRange,
+    Announcement, Init, SegmentInfo, Signer, SourceInfo, TAGS_BYTES_MAX, Track, TrackRange,
     testing::{announcement, data, info, sign, signer, source, track},
 };
-
-/// The node's maximum payload.
-const PAYLOAD_MAX: usize = 64 << 10;
 
 fn decode(frame: &Bytes) -> Result<Frame, Rejected> {
     Decoder::new(signer().verifier()).decode(frame)
@@ -53,6 +50,7 @@ fn largest_frames_fit_the_payload_limit() {
             track: Arc::clone(&track),
             source: Arc::clone(&source),
             init: Some(Init::of(&body)),
+            tags: vec!["a".repeat(30); TAGS_BYTES_MAX / 30],
             ..info(1 << 40, &body)
         });
         let frames = split(&segment, &body, Some(&body));
@@ -67,9 +65,10 @@ fn largest_frames_fit_the_payload_limit() {
         serial: u64::MAX,
         ended: false,
         tracks,
+        details: Some(Arc::default()),
     };
     listing.announcement = Some(signer().announcement(announcement).unwrap());
-    assert!(listing.encode().len() <= PAYLOAD_MAX);
+    assert!(listing.clone().into_frame().len() <= PAYLOAD_MAX);
     assert_eq!(decode(&listing.encode()), Ok(Frame::List(listing)));
 }
 
@@ -161,6 +160,7 @@ proptest! {
         let segment = sign(SegmentInfo {
             source: source(1),
             init: Some(Init::of(b"init")),
+            tags: vec!["#TAG".to_owned()],
             ..info(7, b"data")
         });
         let listing = Listing {
@@ -173,11 +173,13 @@ proptest! {
         decoder.decode(&frame).unwrap();
         let mut changed = frame.to_vec();
         changed[at.index(frame.len())] ^= mask;
+        // The first release passes a description on without its annex.
+        let genuine = [sign(SegmentInfo { tags: Vec::new(), ..(**segment).clone() }), segment];
         match decoder.decode(&changed.into()) {
-            Ok(Frame::Data(chunk)) => prop_assert_eq!(chunk.segment, segment),
+            Ok(Frame::Data(chunk)) => prop_assert!(genuine.contains(&chunk.segment)),
             Ok(Frame::List(list)) => {
                 prop_assert!(list.announcement.is_none_or(|it| Some(it) == listing.announcement));
-                prop_assert!(list.segments.iter().all(|it| *it == segment));
+                prop_assert!(list.segments.iter().all(|it| genuine.contains(it)));
             }
             Err(_) => {}
         }

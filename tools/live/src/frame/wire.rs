@@ -8,8 +8,8 @@ use opus_core::NodeId;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::segment::{
-    Announcement, Container, Digest, Init, Invalid, Segment, SegmentInfo, Signature, Signed,
-    SourceInfo, Track, TrackKind, TrackRange, Verifier,
+    Announcement, Container, Digest, Init, Invalid, Sealed, Segment, SegmentInfo, Signature,
+    Signed, SourceInfo, Track, TrackKind, TrackRange, Verifier,
 };
 
 /// The key that distinguishes lists from data frames.
@@ -36,6 +36,8 @@ pub(super) struct DataFrame<'a> {
     l: u32,
     x: Digest,
     s: Signature,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    y: Option<Sealed>,
     o: usize,
     #[serde(borrow, with = "serde_bytes")]
     b: &'a [u8],
@@ -62,6 +64,7 @@ impl<'a> DataFrame<'a> {
             l: segment.length,
             x: segment.digest,
             s: segment.signature(),
+            y: segment.annex().cloned(),
             o: offset,
             b: data,
             mb: init,
@@ -73,7 +76,7 @@ impl<'a> DataFrame<'a> {
         (self.o, self.b, self.mb)
     }
 
-    pub(super) fn description(&self) -> (SegmentInfo, Signature) {
+    pub(super) fn description(&self) -> (SegmentInfo, Signature, Option<&Sealed>) {
         let info = SegmentInfo {
             track: self.h.track.to_track(),
             source: self.h.source.to_source(),
@@ -87,8 +90,9 @@ impl<'a> DataFrame<'a> {
             length: self.l,
             digest: self.x,
             is_gap: self.g,
+            tags: Vec::new(),
         };
-        (info, self.s)
+        (info, self.s, self.y.as_ref())
     }
 }
 
@@ -104,6 +108,9 @@ pub(super) struct ListFrame {
     a: Option<WireAnnouncement>,
     /// Runs of segments that share a header.
     w: Vec<(Header, Vec<Row>)>,
+    /// The annex of each row.
+    #[serde(default)]
+    y: Vec<Option<Sealed>>,
 }
 
 impl ListFrame {
@@ -115,12 +122,18 @@ impl ListFrame {
         Self {
             a: listing.announcement.as_deref().map(WireAnnouncement::of),
             w: runs.map(group).collect(),
+            y: listing
+                .segments
+                .iter()
+                .map(|it| it.annex().cloned())
+                .collect(),
         }
     }
 
     pub(super) fn verify(self, verifier: &Verifier) -> Result<Listing, Invalid> {
         let announcement = self.a.map(|it| it.verify(verifier)).transpose()?;
         let mut segments = Vec::new();
+        let mut annexes = self.y.into_iter();
         for (header, rows) in self.w {
             let (track, source) = (header.track.to_track(), header.source.to_source());
             for Row(number, duration_ms, wall_ms, breaks, length, digest, signature) in rows {
@@ -138,8 +151,9 @@ impl ListFrame {
                     length,
                     digest,
                     is_gap,
+                    tags: Vec::new(),
                 };
-                segments.push(verifier.segment(info, signature)?);
+                segments.push(verifier.segment(info, signature, annexes.next().flatten())?);
             }
         }
         Ok(Listing {
@@ -254,6 +268,8 @@ struct WireAnnouncement {
     /// Track, first number and next number.
     tracks: Vec<(WireTrack, u64, u64)>,
     s: Signature,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    y: Option<Sealed>,
 }
 
 impl WireAnnouncement {
@@ -265,6 +281,7 @@ impl WireAnnouncement {
             end: announcement.ended,
             tracks: announcement.tracks.iter().map(range).collect(),
             s: announcement.signature(),
+            y: announcement.annex().cloned(),
         }
     }
 
@@ -279,7 +296,8 @@ impl WireAnnouncement {
             serial: self.serial,
             ended: self.end,
             tracks: self.tracks.into_iter().map(range).collect(),
+            details: None,
         };
-        verifier.announcement(announcement, self.s)
+        verifier.announcement(announcement, self.s, self.y)
     }
 }

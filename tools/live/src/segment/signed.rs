@@ -1,14 +1,17 @@
 //! The owner's signatures, and the limits that every signed value satisfies.
+//!
+//! The first release verifies a signature over a fixed list of fields. Later fields are in an
+//! *annex*, whose own signature binds it to the first one. That release drops the annex.
 
 use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
-use opus_core::codec;
-use serde::{Deserialize, Serialize};
+use opus_core::{Limits, codec};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Announcement, INIT_BYTES_MAX, SEGMENT_BYTES_MAX, Segment, SegmentInfo, SourceInfo, TRACKS_MAX,
-    Track, is_track_name,
+    Announcement, INIT_BYTES_MAX, SEGMENT_BYTES_MAX, Segment, SegmentInfo, SourceInfo,
+    TAGS_BYTES_MAX, TITLE_BYTES_MAX, TRACKS_MAX, Track, is_track_name,
 };
 
 /// Maximum length of a track's attributes. With [`TRACKS_MAX`], a list fits into one frame.
@@ -23,20 +26,42 @@ const DURATION_S_MAX: u32 = 3_600;
 /// Players written in JavaScript count exactly up to here.
 const NUMBER_MAX: u64 = 1 << 53;
 
+const SEALED_LIMITS: Limits = Limits {
+    bytes: 1 << 16,
+    depth: 8,
+    items: 1 << 16,
+    text_keys: true,
+};
+
 /// An Ed25519 signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Signature(#[serde(with = "serde_bytes")] [u8; 64]);
+
+impl Signature {
+    fn annex_domain(self) -> String {
+        format!("opus/live/annex/1/{}", blake3::hash(&self.0))
+    }
+}
+
+/// An encoded value and its signature, which also covers fields that this release does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sealed(serde_bytes::ByteBuf, Signature);
 
 /// A value that the owner has signed. Only [`Signer`] and [`Verifier`] create it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Signed<T> {
     value: T,
     signature: Signature,
+    annex: Option<Sealed>,
 }
 
 impl<T> Signed<T> {
     pub(crate) fn signature(&self) -> Signature {
         self.signature
+    }
+
+    pub(crate) fn annex(&self) -> Option<&Sealed> {
+        self.annex.as_ref()
     }
 }
 
@@ -69,6 +94,10 @@ pub(crate) enum Invalid {
     Length,
     #[error("a segment number is out of range")]
     Number,
+    #[error("a title must be one line of at most {TITLE_BYTES_MAX} bytes")]
+    Title,
+    #[error("a playlist tag or another signed value is malformed or too long")]
+    Content,
 }
 
 /// Signs for one application.
@@ -97,7 +126,8 @@ impl Signer {
     /// Fails if relays would reject the description.
     pub(crate) fn segment(&self, info: SegmentInfo) -> Result<Segment, Invalid> {
         let message = segment_message(&self.name, &info)?;
-        Ok(self.sign(info, &message))
+        let tags = Some(info.tags.clone()).filter(|it| !it.is_empty());
+        Ok(self.sign(info, &message, tags.as_ref()))
     }
 
     /// Fails if relays would reject the announcement.
@@ -106,12 +136,25 @@ impl Signer {
         announcement: Announcement,
     ) -> Result<Arc<Signed<Announcement>>, Invalid> {
         let message = announcement_message(&self.name, &announcement)?;
-        Ok(self.sign(announcement, &message))
+        let details = announcement.details.clone();
+        Ok(self.sign(announcement, &message, details.as_deref()))
     }
 
-    fn sign<T>(&self, value: T, message: &[u8]) -> Arc<Signed<T>> {
+    /// Signs any value. Each purpose needs its own `domain`.
+    pub(crate) fn seal(&self, domain: &str, value: &impl Serialize) -> Sealed {
+        let bytes = serde_bytes::ByteBuf::from(codec::encode(value));
+        let signature = self.key.sign(&message(domain, &(&*self.name, &bytes)));
+        Sealed(bytes, Signature(signature.to_bytes()))
+    }
+
+    fn sign<T>(&self, value: T, message: &[u8], annex: Option<&impl Serialize>) -> Arc<Signed<T>> {
         let signature = Signature(self.key.sign(message).to_bytes());
-        Arc::new(Signed { value, signature })
+        let annex = annex.map(|it| self.seal(&signature.annex_domain(), it));
+        Arc::new(Signed {
+            value,
+            signature,
+            annex,
+        })
     }
 }
 
@@ -137,32 +180,50 @@ impl Verifier {
 
     pub(crate) fn segment(
         &self,
-        info: SegmentInfo,
+        mut value: SegmentInfo,
         signature: Signature,
+        annex: Option<Sealed>,
     ) -> Result<Segment, Invalid> {
-        let message = segment_message(&self.name, &info)?;
-        self.verify(info, signature, &message)
+        let open = |it| self.open(&signature.annex_domain(), it);
+        value.tags = annex.as_ref().map(open).transpose()?.unwrap_or_default();
+        self.verify(signature, &segment_message(&self.name, &value)?)?;
+        Ok(Arc::new(Signed {
+            value,
+            signature,
+            annex,
+        }))
     }
 
     pub(crate) fn announcement(
         &self,
-        announcement: Announcement,
+        mut value: Announcement,
         signature: Signature,
+        annex: Option<Sealed>,
     ) -> Result<Arc<Signed<Announcement>>, Invalid> {
-        let message = announcement_message(&self.name, &announcement)?;
-        self.verify(announcement, signature, &message)
+        let open = |it| self.open(&signature.annex_domain(), it);
+        value.details = annex.as_ref().map(open).transpose()?.map(Arc::new);
+        self.verify(signature, &announcement_message(&self.name, &value)?)?;
+        Ok(Arc::new(Signed {
+            value,
+            signature,
+            annex,
+        }))
     }
 
-    fn verify<T>(
+    /// Verifies and decodes the result of [`Signer::seal`].
+    pub(crate) fn open<T: DeserializeOwned>(
         &self,
-        value: T,
-        signature: Signature,
-        message: &[u8],
-    ) -> Result<Arc<Signed<T>>, Invalid> {
+        domain: &str,
+        Sealed(bytes, signature): &Sealed,
+    ) -> Result<T, Invalid> {
+        self.verify(*signature, &message(domain, &(&*self.name, bytes)))?;
+        codec::decode(bytes, SEALED_LIMITS).map_err(|_| Invalid::Content)
+    }
+
+    fn verify(&self, signature: Signature, message: &[u8]) -> Result<(), Invalid> {
         let parsed = ed25519_dalek::Signature::from_bytes(&signature.0);
         let verified = self.key.verify_strict(message, &parsed);
-        verified.map_err(|_| Invalid::Signature)?;
-        Ok(Arc::new(Signed { value, signature }))
+        verified.map_err(|_| Invalid::Signature)
     }
 }
 
@@ -182,7 +243,11 @@ fn segment_message(name: &str, info: &SegmentInfo) -> Result<Vec<u8>, Invalid> {
         length,
         digest,
         is_gap,
+        tags,
     } = info;
+    if !is_line(&tags.concat(), TAGS_BYTES_MAX) {
+        return Err(Invalid::Content);
+    }
     if *duration_ms > DURATION_S_MAX * 1_000 {
         return Err(Invalid::Duration);
     }
@@ -207,7 +272,17 @@ fn announcement_message(name: &str, announcement: &Announcement) -> Result<Vec<u
         serial,
         ended,
         tracks,
+        details,
     } = announcement;
+    if let Some(details) = details {
+        let title = details.programme.title.as_deref().unwrap_or_default();
+        if !is_line(title, TITLE_BYTES_MAX) {
+            return Err(Invalid::Title);
+        }
+        if !details.layout.iter().all(|it| is_line(&it.tag, usize::MAX)) {
+            return Err(Invalid::Content);
+        }
+    }
     let names: BTreeSet<_> = tracks.iter().map(|range| &range.track.name).collect();
     if tracks.len() > TRACKS_MAX || names.len() < tracks.len() {
         return Err(Invalid::Tracks);

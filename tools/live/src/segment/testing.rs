@@ -55,6 +55,7 @@ pub(crate) fn info(number: u64, data: &[u8]) -> SegmentInfo {
         length: data.len().try_into().unwrap(),
         digest: Digest::of(data),
         is_gap: false,
+        tags: Vec::new(),
     }
 }
 
@@ -70,6 +71,7 @@ pub(crate) fn announcement(first: u64, next: u64, ended: bool) -> Arc<Signed<Ann
         serial: 2 * next + u64::from(ended),
         ended,
         tracks: vec![TrackRange { track, first, next }],
+        details: None,
     };
     signer().announcement(announcement).unwrap()
 }

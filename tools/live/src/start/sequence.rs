@@ -20,7 +20,7 @@ use self::{
 pub(super) use self::{lane::Tail, outgoing::Outgoing};
 use crate::{
     encoder::{Chunk, Update},
-    segment::{SegmentInfo, SourceInfo, Track},
+    segment::{Declaration, SegmentInfo, SourceInfo, Track},
     takeover::{Supply, tolerance},
     window::Snapshot,
 };
@@ -52,6 +52,7 @@ pub(super) struct Clock {
 #[derive(Debug)]
 pub(super) struct Sequencer {
     lanes: Vec<Lane>,
+    layout: Vec<Declaration>,
     clock: Clock,
     /// The stream as it was at the takeover, and when it had last advanced.
     inherited: (Tails, Instant),
@@ -78,6 +79,7 @@ impl Sequencer {
     pub(super) fn new(clock: Clock) -> Self {
         Self {
             lanes: Vec::new(),
+            layout: Vec::new(),
             clock,
             inherited: (Tails::new(), clock.at),
             anchor: None,
@@ -189,6 +191,10 @@ impl Sequencer {
         self.lanes
             .iter()
             .map(|lane| (lane.track(), lane.tail.map(|tail| tail.next)))
+    }
+
+    pub(super) fn layout(&self) -> Vec<Declaration> {
+        self.layout.clone()
     }
 
     pub(super) fn clock(&self) -> Clock {

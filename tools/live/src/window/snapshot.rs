@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::{
     frame::Listing,
     playlist::Playlist,
-    segment::{Announcement, Init, Segment, Signed, SourceInfo, Track},
+    segment::{Announcement, Details, Init, Segment, Signed, SourceInfo, Track},
 };
 
 /// The window at one moment. The default is the empty window before the event.
@@ -17,6 +17,8 @@ pub(crate) struct Snapshot {
     pub event: Option<u64>,
     /// The announcement in force.
     pub announcement: Option<Arc<Signed<Announcement>>>,
+    /// From the latest announcement that had details.
+    pub details: Option<Arc<Details>>,
     /// Whether the source has announced the end. Playlists may still wait for their last segments.
     pub ended: bool,
     /// The sources of the event, each with the time of its last new segment or announcement. The

@@ -44,6 +44,7 @@ pub(super) fn describe(
         length: u32::try_from(chunk.data.len()).unwrap_or(u32::MAX),
         digest: chunk.digest,
         is_gap: false,
+        tags: Vec::new(),
     }
 }
 
