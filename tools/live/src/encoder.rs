@@ -1,10 +1,13 @@
 //! Reads the tracks and segments of an HLS encoder, from files or over HTTP.
 //!
 //! Each track has a task of its own, so a late quality does not hold up the others. The encoder may
-//! start late, pause, and restart. The wall clock and the playlists' dates play no part.
+//! start late, pause, and restart. The playlists' dates only serve to place date ranges.
 
 mod content;
+mod cookies;
+mod dates;
 mod follow;
+mod layout;
 mod location;
 mod manifest;
 mod names;
@@ -13,31 +16,33 @@ mod reader;
 #[cfg(test)]
 mod tests;
 mod update;
+mod variables;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep},
 };
 
-use self::{
-    location::Loader,
-    manifest::{Manifest, Reference},
-    names::track_names,
-    poll::{Poller, refusal},
-    reader::TrackReader,
-    update::Updates,
-};
 pub(crate) use self::{
+    dates::Timeline,
     location::Location,
     update::{Chunk, PlaylistState, TrackSpec, Update},
 };
-use crate::{failure::Failure, segment::TrackKind};
-
-/// Interval between two reads of a media playlist. It adds to the viewers' delay.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use self::{
+    layout::Lineup,
+    location::Loader,
+    poll::{Feed, Poller, refusal},
+    reader::TrackReader,
+    update::Updates,
+};
+use crate::{failure::Failure, segment::Declaration};
 
 /// Interval between two checks for changed tracks.
 const TRACKS_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,14 +53,16 @@ const ABSENCES_MIN: u32 = 10;
 /// Reads the encoder whose playlist is at `from`. Returns only if its output can never work.
 pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failure {
     let mut encoder = Encoder {
-        loader: Loader::new(),
+        loader: Loader::new(from.clone()),
+        omitted: Arc::default(),
+        layout: Vec::new(),
         epoch: Instant::now(),
         updates: Updates(updates),
         tracks: Vec::new(),
         readers: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let mut poller = encoder.poller(from.clone());
+    let mut poller = encoder.poller(&watch::Sender::new(Feed::at(from.clone())));
     let mut absences = 0;
     loop {
         let next = async {
@@ -71,14 +78,15 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
             },
             Some(Ok(failure)) = encoder.tasks.join_next() => return failure,
         };
-        let tracks = match tracks_of(&manifest, &from, &base) {
-            Ok(tracks) => tracks,
-            Err(failure) if encoder.tracks.is_empty() => return failure,
-            Err(failure) => {
-                poller.complain(&failure.message);
+        let lineup = match Lineup::of(&manifest, &from, &base, &encoder.tracks) {
+            Ok(lineup) => lineup,
+            Err(cause) if encoder.tracks.is_empty() => return refusal(&from, &cause),
+            Err(cause) => {
+                poller.complain(&cause);
                 continue;
             }
         };
+        let tracks = &lineup.tracks;
         let is_listed = |name: &String| tracks.iter().any(|(spec, _)| spec.name == *name);
         let is_complete = encoder.readers.keys().all(is_listed);
         let has_new = tracks
@@ -86,7 +94,7 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
             .any(|it| !encoder.readers.contains_key(&it.0.name));
         absences = if is_complete { 0 } else { absences + 1 };
         if is_complete || absences >= if has_new { 2 } else { ABSENCES_MIN } {
-            encoder.set_tracks(tracks).await;
+            encoder.set_tracks(lineup).await;
         }
     }
 }
@@ -97,86 +105,51 @@ struct Encoder {
     epoch: Instant,
     updates: Updates,
     tracks: Vec<TrackSpec>,
-    /// The path of each track's playlist, and its task.
-    readers: BTreeMap<String, (String, AbortHandle)>,
+    layout: Vec<Declaration>,
+    omitted: Arc<Mutex<BTreeSet<String>>>,
+    /// The newest location of each track's playlist, and its task.
+    readers: BTreeMap<String, (watch::Sender<Feed>, AbortHandle)>,
     tasks: JoinSet<Failure>,
 }
 
 impl Encoder {
     /// Starts and stops readers, so that each of `tracks` has one.
-    async fn set_tracks(&mut self, tracks: Vec<(TrackSpec, Location)>) {
-        let mut stopped = false;
-        self.readers.retain(|name, (path, task)| {
-            let is_kept = tracks
-                .iter()
-                .any(|it| it.0.name == *name && it.1.path() == *path);
+    async fn set_tracks(&mut self, Lineup { tracks, layout }: Lineup) {
+        let specs: Vec<TrackSpec> = tracks.iter().map(|it| it.0.clone()).collect();
+        self.readers.retain(|name, (_, task)| {
+            let is_kept = specs.iter().any(|it| it.name == *name);
             if !is_kept {
                 task.abort();
-                stopped = true;
             }
             is_kept
         });
-        // A track whose playlist has moved starts anew, under the same name.
-        if stopped {
-            self.tracks.retain(|it| self.readers.contains_key(&it.name));
-            self.updates.send(Update::Tracks(self.tracks.clone())).await;
-        }
-        let specs: Vec<TrackSpec> = tracks.iter().map(|it| it.0.clone()).collect();
-        if specs != self.tracks {
+        if specs != self.tracks || layout != self.layout {
             self.tracks.clone_from(&specs);
-            self.updates.send(Update::Tracks(specs)).await;
+            self.layout.clone_from(&layout);
+            self.updates.send(Update::Tracks(specs, layout)).await;
         }
-        for (TrackSpec { name, .. }, location) in tracks {
-            if !self.readers.contains_key(&name) {
-                let (path, poller) = (location.path(), self.poller(location));
-                let (loader, updates) = (self.loader.clone(), self.updates.clone());
-                let reader = TrackReader::new(name.clone(), poller, loader, updates);
-                self.readers
-                    .insert(name, (path, self.tasks.spawn(reader.run())));
+        for (TrackSpec { name, .. }, feed) in tracks {
+            if let Some((offered, _)) = self.readers.get(&name) {
+                offered.send_replace(feed);
+                continue;
             }
+            let offered = watch::Sender::new(feed);
+            let (loader, updates) = (self.loader.clone(), self.updates.clone());
+            let reader = TrackReader::new(name.clone(), self.poller(&offered), loader, updates);
+            self.readers
+                .insert(name, (offered, self.tasks.spawn(reader.run())));
         }
     }
 
-    fn poller(&self, location: Location) -> Poller {
-        Poller::new(location, self.loader.clone(), self.epoch, POLL_INTERVAL)
+    fn poller(&self, offered: &watch::Sender<Feed>) -> Poller {
+        let omitted = Arc::clone(&self.omitted);
+        Poller::new(offered, self.loader.clone(), self.epoch, omitted)
     }
-}
-
-/// The tracks of the playlist at `from`, with their media playlists.
-fn tracks_of(
-    manifest: &Manifest,
-    from: &Location,
-    base: &Location,
-) -> Result<Vec<(TrackSpec, Location)>, Failure> {
-    let Manifest::Multivariant(references) = manifest else {
-        // The directory may differ at the standby's encoder, so it is no part of the name.
-        let path = from.path();
-        let spec = TrackSpec {
-            name: track_names(&[path.rsplit('/').next().unwrap_or_default()]).remove(0),
-            kind: TrackKind::Variant,
-            attributes: String::new(),
-        };
-        return Ok(vec![(spec, from.clone())]);
-    };
-    let uris: Vec<&str> = references.iter().map(|it| it.uri.as_str()).collect();
-    let track = |(reference, name): (&Reference, String)| {
-        let unsupported = || refusal(from, &format!("{:?} is not an HTTP URL", reference.uri));
-        let spec = TrackSpec {
-            name,
-            kind: reference.kind,
-            attributes: reference.attributes.clone(),
-        };
-        Ok((spec, base.join(&reference.uri).ok_or_else(unsupported)?))
-    };
-    references
-        .iter()
-        .zip(track_names(&uris))
-        .map(track)
-        .collect()
 }
 
 /// Whether `bytes` are a valid playlist: the fuzz target of the parser.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn is_playlist(bytes: &[u8]) -> bool {
-    manifest::parse(bytes, false).is_ok() | manifest::parse(bytes, true).is_ok()
+    let parse = |is_settled| manifest::parse(bytes, is_settled, variables::Scope::default());
+    parse(false).is_ok() | parse(true).is_ok()
 }

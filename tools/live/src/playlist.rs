@@ -1,12 +1,21 @@
 //! Renders media playlists, for viewers and for recordings (RFC 8216).
 
-use std::fmt::{self, Write};
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Write},
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
+use self::attributes::{attribute, rewrite};
 use crate::segment::SegmentInfo;
+
+pub(crate) mod attributes;
+
+pub(crate) const DATE_RANGE: &str = "#EXT-X-DATERANGE:";
+pub(crate) const INDEPENDENT: &str = "#EXT-X-INDEPENDENT-SEGMENTS";
 
 /// Minimum distance of players from the live edge. It covers a takeover, which delays a segment by
 /// a quarter of its duration and about a second more.
@@ -29,6 +38,8 @@ pub(crate) struct Entry {
     /// Includes these tags.
     pub discontinuity_sequence: u64,
     pub is_gap: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
 }
 
 impl Entry {
@@ -43,6 +54,7 @@ impl Entry {
             discontinuities: u64::from(info.discontinuity).min(info.discontinuity_sequence),
             discontinuity_sequence: info.discontinuity_sequence,
             is_gap: info.is_gap,
+            tags: info.tags.clone(),
         }
     }
 
@@ -102,8 +114,30 @@ pub(crate) fn recording(entries: &[Entry], ended: bool) -> String {
 fn render(header: &str, entries: &[Entry], target_s: u32, ended: bool) -> String {
     // Version 6 is the first with `EXT-X-MAP`. The version must not change when a map appears.
     let mut text = format!("#EXTM3U\n#EXT-X-VERSION:6\n#EXT-X-TARGETDURATION:{target_s}\n{header}");
+    let is_independent = |entry: &Entry| entry.tags.iter().any(|it| it == INDEPENDENT);
+    if entries.iter().any(is_independent)
+        && entries.iter().all(|it| it.is_gap || is_independent(it))
+    {
+        text.extend([INDEPENDENT, "\n"]);
+    }
+    let mut written = BTreeMap::new();
     let mut previous = None;
     for entry in entries {
+        // Segments repeat their ranges, and a standby dates them slightly differently.
+        for list in entry
+            .tags
+            .iter()
+            .filter_map(|it| it.strip_prefix(DATE_RANGE))
+        {
+            let id = attribute(list, "ID");
+            let count = written.len();
+            let list = rewrite(list, |key, value| {
+                Some((*written.entry((id, key)).or_insert(value)).to_owned())
+            });
+            if written.len() > count {
+                text.extend([DATE_RANGE, &list, "\n"]);
+            }
+        }
         write_entry(&mut text, entry, previous).expect("writing to a string cannot fail");
         previous = Some(entry);
     }
@@ -137,7 +171,7 @@ fn write_entry(text: &mut String, entry: &Entry, previous: Option<&Entry>) -> fm
 }
 
 /// Returns ISO 8601 with milliseconds, or `None` after the year 9999.
-fn date_time(wall_ms: u64) -> Option<String> {
+pub(crate) fn date_time(wall_ms: u64) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp((wall_ms / 1_000).try_into().ok()?).ok()?;
     let (date, (hour, minute, second), ms) = (time.date(), time.to_hms(), wall_ms % 1_000);
     Some(format!("{date}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z"))

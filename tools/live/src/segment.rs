@@ -103,6 +103,15 @@ pub(crate) enum TrackKind {
     Rendition,
 }
 
+impl TrackKind {
+    pub(crate) fn tag(self) -> &'static str {
+        match self {
+            Self::Variant => "#EXT-X-STREAM-INF",
+            Self::Rendition => "#EXT-X-MEDIA",
+        }
+    }
+}
+
 /// One media playlist of the encoder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Track {

@@ -18,6 +18,7 @@ pub(super) fn container(uri: &str, data: &[u8]) -> Container {
     match path.rsplit('.').next().unwrap_or_default() {
         _ if is_transport_stream(data) => Container::Ts,
         _ if is_mp4(data) => Container::Fmp4,
+        _ if data.starts_with(b"WEBVTT") => Container::Vtt,
         "m4s" | "mp4" | "m4a" | "m4v" | "cmfa" | "cmfv" => Container::Fmp4,
         "vtt" | "webvtt" => Container::Vtt,
         "aac" => Container::Aac,
@@ -80,7 +81,7 @@ mod tests {
     #[test]
     fn content_counts_before_the_extension() {
         assert_eq!(container("0.ts", FRAGMENT), Container::Fmp4);
-        assert_eq!(container("0.VTT?a=b.c", b"WEBVTT"), Container::Vtt);
+        assert_eq!(container("0.VTT?a=b.c", b"?"), Container::Vtt);
         assert_eq!(container("segment", b"?"), Container::Ts);
     }
 }

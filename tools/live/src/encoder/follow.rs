@@ -66,10 +66,17 @@ impl Follower {
                 .saturating_sub(count.into())
                 .max(first.sequence)
         });
-        let is_changed = |(known, ..): &(ListedSegment, Digest, usize)| {
-            index_of(entries, known.sequence).is_some_and(|at| !entries[at].is_like(known))
-        };
-        if last.sequence < self.first || self.history.iter().any(is_changed) {
+        let mut known = self
+            .history
+            .iter()
+            .filter_map(|(old, ..)| Some((&entries[index_of(entries, old.sequence)?], old)));
+        // Other paths may only have another session. The content decides.
+        let has_moved = known
+            .clone()
+            .next_back()
+            .is_some_and(|(new, old)| !new.has_path_of(old));
+        let is_changed = known.any(|(new, old)| !new.is_like(old));
+        if last.sequence < self.first || is_changed || (has_moved && last.sequence + 1 < next) {
             self.restart();
         } else if last.sequence + 1 < next {
             if self.behind.is_none() {
@@ -81,7 +88,7 @@ impl Follower {
         } else {
             self.behind = None;
             if last.sequence >= next
-                && self.has_paused(now, last)
+                && (self.has_paused(now, last) || (has_moved && self.checked_at < Some(now)))
                 && let Some(comparison) = self.comparison(entries)
             {
                 return Some(comparison);

@@ -2,25 +2,37 @@
 
 use std::{
     error::Error as _,
+    ffi::OsStr,
     fmt,
     fs::File,
     io::{self, Read, Seek, SeekFrom},
     path::{Path, PathBuf},
     str::FromStr,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use bytes::Bytes;
-use reqwest::{StatusCode, Url, header::RANGE};
+use clap::{
+    builder::{TypedValueParser, ValueParserFactory},
+    error::ErrorKind,
+};
+use reqwest::{
+    Response, StatusCode, Url,
+    header::{COOKIE, LOCATION, RANGE, SET_COOKIE},
+    redirect::Policy,
+};
 use tokio::task::spawn_blocking;
 
-use super::manifest::ByteRange;
+use super::{cookies::Cookies, manifest::ByteRange, variables::Variables};
 
 /// Longest silence of an encoder's server. A request that hangs holds up its track.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest download.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+const REDIRECTS_MAX: usize = 10;
 
 /// A file or a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,11 +63,14 @@ pub(super) struct Content {
     pub(super) base: Location,
 }
 
-/// Reads locations. Clones share connections.
+/// Reads locations. Clones share connections and cookies.
 #[derive(Clone, Debug)]
 pub(super) struct Loader {
     /// An error matters only for URLs.
     http: Result<reqwest::Client, String>,
+    /// The credentials of this location apply to its whole origin, and to no other.
+    from: Location,
+    cookies: Arc<Mutex<Cookies>>,
 }
 
 impl Location {
@@ -78,6 +93,15 @@ impl Location {
         }
     }
 
+    /// The parameters of the query. Unlike in a form, `+` is no space.
+    pub(super) fn query(&self) -> Variables {
+        let Self::Http(mut url) = self.clone() else {
+            return Variables::new();
+        };
+        url.set_query(url.query().map(|it| it.replace('+', "%2B")).as_deref());
+        url.query_pairs().into_owned().collect()
+    }
+
     /// The path, without a query.
     pub(super) fn path(&self) -> String {
         match self {
@@ -94,13 +118,42 @@ impl FromStr for Location {
         if !text.contains("://") {
             return Ok(Self::File(text.into()));
         }
-        let url = Url::parse(text).map_err(|error| error.to_string())?;
+        let url = Url::parse(text)
+            .map_err(|error| format!("{error}; in a password, write / ? # as %2F %3F %23"))?;
         if is_http(&url) {
             return Ok(Self::Http(url));
         }
         let file = url.to_file_path().ok().filter(|_| url.scheme() == "file");
         file.map(Self::File)
             .ok_or_else(|| "expected the file or the http(s) URL of an HLS playlist".to_owned())
+    }
+}
+
+/// Parses an argument. Clap's own errors would repeat it, with its password.
+#[derive(Clone, Debug)]
+pub(crate) struct LocationParser;
+
+impl ValueParserFactory for Location {
+    type Parser = LocationParser;
+
+    fn value_parser() -> LocationParser {
+        LocationParser
+    }
+}
+
+impl TypedValueParser for LocationParser {
+    type Value = Location;
+
+    fn parse_ref(
+        &self,
+        _: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Location, clap::Error> {
+        value.to_string_lossy().parse().map_err(|cause| {
+            let message = format!("invalid value for '--from <PLAYLIST>': {cause}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, message)
+        })
     }
 }
 
@@ -115,10 +168,11 @@ impl fmt::Display for Location {
 }
 
 impl Loader {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(from: Location) -> Self {
         let builder = || {
             reqwest::Client::builder()
                 .no_proxy()
+                .redirect(Policy::none())
                 .connect_timeout(IDLE_TIMEOUT)
                 .read_timeout(IDLE_TIMEOUT)
                 .timeout(TOTAL_TIMEOUT)
@@ -128,6 +182,8 @@ impl Loader {
         let http = http.or_else(|_| builder().tls_certs_only([]).build());
         Self {
             http: http.map_err(describe),
+            from,
+            cookies: Arc::default(),
         }
     }
 
@@ -165,13 +221,12 @@ impl Loader {
         bytes_max: usize,
     ) -> Result<Content, ReadError> {
         let failed = |error| unavailable(describe(error));
-        let mut request = self.http.as_ref().map_err(unavailable)?.get(url.clone());
-        if let Some(ByteRange { offset, length }) = range {
-            let last = offset.saturating_add(length).saturating_sub(1);
-            request = request.header(RANGE, format!("bytes={offset}-{last}"));
-        }
-        let mut response = request.send().await.map_err(failed)?;
+        let (mut response, base) = self.request(url.clone(), range).await?;
         let status = response.status();
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            let help = "check the token, or USER:PASSWORD@ (Basic authentication), in --from";
+            return Err(unavailable(format!("the server replied {status}; {help}")));
+        }
         if !status.is_success() {
             return Err(unavailable(format_args!("the server replied {status}")));
         }
@@ -193,8 +248,52 @@ impl Loader {
         data.shrink_to_fit();
         Ok(Content {
             data: data.into(),
-            base: Location::Http(response.url().clone()),
+            base: Location::Http(base),
         })
+    }
+
+    /// Follows redirects, each of which may set cookies. Also returns the last URL.
+    async fn request(
+        &self,
+        mut url: Url,
+        range: Option<ByteRange>,
+    ) -> Result<(Response, Url), ReadError> {
+        let cookies = || self.cookies.lock().unwrap_or_else(PoisonError::into_inner);
+        for _ in 0..=REDIRECTS_MAX {
+            if let Location::Http(from) = &self.from
+                && from.origin() == url.origin()
+                && url.username().is_empty()
+            {
+                // Both fail only for URLs without a host.
+                _ = url.set_username(from.username());
+                _ = url.set_password(from.password());
+            }
+            let mut request = self.http.as_ref().map_err(unavailable)?.get(url.clone());
+            if let Some(ByteRange { offset, length }) = range {
+                let last = offset.saturating_add(length).saturating_sub(1);
+                request = request.header(RANGE, format!("bytes={offset}-{last}"));
+            }
+            if let Some(header) = cookies().header(&url) {
+                request = request.header(COOKIE, header);
+            }
+            let response = request
+                .send()
+                .await
+                .map_err(describe)
+                .map_err(unavailable)?;
+            for header in response.headers().get_all(SET_COOKIE) {
+                cookies().set(&url, header.to_str().unwrap_or_default());
+            }
+            let target = response.headers().get(LOCATION);
+            let Some(target) = target.filter(|_| response.status().is_redirection()) else {
+                return Ok((response, url));
+            };
+            let target = url.join(&String::from_utf8_lossy(target.as_bytes())).ok();
+            url = target
+                .filter(is_http)
+                .ok_or_else(|| unavailable("it redirects to no HTTP URL"))?;
+        }
+        Err(unavailable("it redirects too often"))
     }
 }
 

@@ -2,7 +2,26 @@
 //!
 //! Attribute lists stay text, because relays pass them to players unchanged.
 
-use crate::segment::{TRACKS_MAX, TrackKind};
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{
+    dates::{DateRange, date_range, unix_ms},
+    variables::{Scope, Variables},
+};
+use crate::{
+    playlist::{
+        INDEPENDENT,
+        attributes::{GROUPS, attribute, rewrite, without},
+    },
+    segment::TrackKind,
+};
+
+/// Limits of a multivariant playlist's tags, which fit into a frame beside the tracks.
+const REFERENCES_MAX: usize = 128;
+const REFERENCES_BYTES_MAX: usize = 24_000;
+
+/// Longest `EXT-X-SESSION-DATA`. Each announcement repeats it.
+const SESSION_DATA_BYTES_MAX: usize = 4_096;
 
 /// Longest segment, ms. A player would start half an hour behind such a stream.
 const DURATION_MS_MAX: f64 = 600_000.0;
@@ -10,15 +29,15 @@ const DURATION_MS_MAX: f64 = 600_000.0;
 /// A playlist of the encoder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Manifest {
-    Multivariant(Vec<Reference>),
+    Multivariant(Vec<Reference>, Arc<Variables>),
     Media(MediaPlaylist),
 }
 
-/// A track in a multivariant playlist.
+/// A tag of a multivariant playlist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
-    pub(super) kind: TrackKind,
-    pub(super) uri: String,
+    pub(super) tag: String,
+    pub(super) uri: Option<String>,
     /// The attributes of its tag, without `URI`.
     pub(super) attributes: String,
 }
@@ -30,6 +49,8 @@ pub(super) struct MediaPlaylist {
     /// Segments with consecutive sequence numbers.
     pub(super) entries: Vec<ListedSegment>,
     pub(super) has_ended: bool,
+    pub(super) is_independent: bool,
+    pub(super) ranges: Vec<DateRange>,
 }
 
 /// A segment in a media playlist.
@@ -41,6 +62,8 @@ pub(super) struct ListedSegment {
     /// The initialization segment.
     pub(super) map: Option<Resource>,
     pub(super) duration_ms: u32,
+    /// The start on the encoder's clock, Unix ms.
+    pub(super) date_ms: Option<u64>,
     pub(super) is_discontinuous: bool,
     /// The encoder has marked the segment with `EXT-X-GAP`.
     pub(super) is_gap: bool,
@@ -72,25 +95,49 @@ pub(super) enum ManifestError {
     Foreign,
     #[error("its segments are encrypted (EXT-X-KEY), and relays do not distribute keys")]
     Encrypted,
-    #[error("it has more than {TRACKS_MAX} qualities and renditions")]
-    TooManyTracks,
+    #[error("it has more than {REFERENCES_MAX} tags or {REFERENCES_BYTES_MAX} bytes of attributes")]
+    TooManyTags,
+    #[error("no EXT-X-DEFINE gives its variable {0:?} a usable value")]
+    Undefined(String),
+}
+
+impl Reference {
+    pub(super) fn kind(&self) -> TrackKind {
+        if self.tag == TrackKind::Variant.tag() {
+            TrackKind::Variant
+        } else {
+            TrackKind::Rendition
+        }
+    }
+
+    pub(super) fn is_in_group(&self, kind: &str, id: &str) -> bool {
+        attribute(&self.attributes, "TYPE") == Some(kind)
+            && attribute(&self.attributes, "GROUP-ID") == Some(id.trim_matches('"'))
+    }
 }
 
 impl ListedSegment {
-    /// Whether this describes the same segment as `other`. The URI may be cut short, and its query
-    /// may hold a token that changes.
+    /// Whether this may describe the same segment as `other`.
     pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.media.range == other.media.range && self.duration_ms == other.duration_ms
+    }
+
+    /// The URI may be cut short, and its query may hold a token that changes.
+    pub(super) fn has_path_of(&self, other: &Self) -> bool {
         let path = self.media.uri.split('?').next().unwrap_or_default();
         other.media.uri.starts_with(path)
-            && self.media.range == other.media.range
-            && self.duration_ms == other.duration_ms
     }
 }
 
 /// Parses a playlist. Accepts a byte-order mark, CRLF, and white space around lines.
 ///
 /// A URI without a line end may be cut short. It counts only if the text `is_settled`.
-pub(super) fn parse(bytes: &[u8], is_settled: bool) -> Result<Manifest, ManifestError> {
+/// Also returns the names of the tags that relays cannot carry.
+pub(super) fn parse(
+    bytes: &[u8],
+    is_settled: bool,
+    scope: Scope,
+) -> Result<(Manifest, BTreeSet<String>), ManifestError> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let text = String::from_utf8_lossy(bytes);
     let start = text.trim_start();
@@ -103,22 +150,29 @@ pub(super) fn parse(bytes: &[u8], is_settled: bool) -> Result<Manifest, Manifest
         });
     }
     let (whole, rest) = text.rsplit_once('\n').unwrap_or(("", &text));
-    let mut parser = Parser::default();
+    let mut parser = Parser {
+        scope,
+        ..Parser::default()
+    };
     for (index, line) in whole.lines().enumerate() {
-        let read = parser.read(line.trim());
+        let line = parser.expand(line.trim())?;
+        let read = parser.read(&line);
         read.ok_or(ManifestError::Malformed(index + 1))?;
     }
-    let rest = rest.trim();
+    let rest = &parser.expand(rest.trim())?;
     let is_uri = !rest.starts_with('#') && (parser.variant.is_none() || rest.contains(".m3u8"));
     if rest == "#EXT-X-ENDLIST" || (is_settled && is_uri) {
         // If the line is cut short after all, the lines before it still hold.
         _ = parser.read(rest);
     }
-    parser.finish()
+    let omitted = std::mem::take(&mut parser.omitted);
+    Ok((parser.finish()?, omitted))
 }
 
 #[derive(Debug, Default)]
 struct Parser {
+    scope: Scope,
+    omitted: BTreeSet<String>,
     references: Vec<Reference>,
     /// The attributes of an `EXT-X-STREAM-INF` that waits for its URI.
     variant: Option<String>,
@@ -130,6 +184,15 @@ struct Parser {
 }
 
 impl Parser {
+    fn expand(&mut self, line: &str) -> Result<String, ManifestError> {
+        // Comments and the titles of segments have no variables.
+        if line.starts_with('#') && !line.starts_with("#EXT-X-") {
+            return Ok(line.to_owned());
+        }
+        let line = self.scope.expand(line).map_err(ManifestError::Undefined)?;
+        Ok(line.replace(char::is_control, " "))
+    }
+
     /// Returns `None` for a malformed line.
     fn read(&mut self, line: &str) -> Option<()> {
         if !line.starts_with('#') {
@@ -143,7 +206,11 @@ impl Parser {
         let value = value.trim();
         match tag {
             "#EXTINF" => {
-                self.next.duration_ms = milliseconds(value.split(',').next()?)?;
+                let (seconds, title) = value.split_once(',').unwrap_or((value, ""));
+                if !title.is_empty() {
+                    self.omit("the title in #EXTINF");
+                }
+                self.next.duration_ms = milliseconds(seconds)?;
                 self.has_duration = true;
             }
             "#EXT-X-TARGETDURATION" => {
@@ -169,25 +236,59 @@ impl Parser {
             "#EXT-X-ENDLIST" => self.playlist.has_ended = true,
             "#EXT-X-KEY" => self.is_encrypted |= attribute(value, "METHOD")? != "NONE",
             "#EXT-X-STREAM-INF" => self.variant = Some(value.to_owned()),
-            "#EXT-X-MEDIA" => self.references.extend(rendition(value)),
+            "#EXT-X-MEDIA" => self.declare(tag, without(value, &["URI"]), attribute(value, "URI")),
+            "#EXT-X-SESSION-DATA"
+                if attribute(value, "URI").is_none() && value.len() <= SESSION_DATA_BYTES_MAX =>
+            {
+                self.declare(tag, value.to_owned(), None)
+            }
+            "#EXT-X-VERSION" | INDEPENDENT => {
+                self.playlist.is_independent |= tag == INDEPENDENT;
+                self.declare(tag, value.to_owned(), None);
+            }
+            "#EXT-X-DEFINE" => self.scope.define(value),
+            "#EXT-X-PROGRAM-DATE-TIME" => self.next.date_ms = unix_ms(value),
+            "#EXT-X-DATERANGE" => match date_range(value, &self.playlist.ranges) {
+                Some(range) => self.playlist.ranges.push(range),
+                None => self.omit("a malformed or very long #EXT-X-DATERANGE"),
+            },
+            // These describe the encoder's own window and server.
+            "#EXTM3U"
+            | "#EXT-X-DISCONTINUITY-SEQUENCE"
+            | "#EXT-X-PLAYLIST-TYPE"
+            | "#EXT-X-SERVER-CONTROL"
+            | "#EXT-X-ALLOW-CACHE" => {}
+            _ if tag.starts_with("#EXT") => self.omit(tag),
             _ => {}
         }
         Some(())
     }
 
+    fn declare(&mut self, tag: &str, attributes: String, uri: Option<&str>) {
+        self.references.push(Reference {
+            tag: tag.to_owned(),
+            uri: uri.map(str::to_owned),
+            attributes,
+        });
+    }
+
+    fn omit(&mut self, what: &str) {
+        self.omitted.insert(what.chars().take(64).collect());
+    }
+
     fn read_uri(&mut self, uri: &str) -> Option<()> {
         if let Some(attributes) = self.variant.take() {
-            self.references.push(Reference {
-                kind: TrackKind::Variant,
-                uri: uri.to_owned(),
-                attributes,
-            });
+            self.declare(TrackKind::Variant.tag(), attributes, Some(uri));
             return Some(());
         }
         std::mem::take(&mut self.has_duration).then_some(())?;
         let following = ListedSegment {
             sequence: self.next.sequence.checked_add(1)?,
             map: self.next.map.clone(),
+            date_ms: self
+                .next
+                .date_ms
+                .map(|it| it + u64::from(self.next.duration_ms)),
             ..ListedSegment::default()
         };
         let mut entry = std::mem::replace(&mut self.next, following);
@@ -200,66 +301,50 @@ impl Parser {
         let has_variant = self
             .references
             .iter()
-            .any(|it| it.kind == TrackKind::Variant);
+            .any(|it| it.kind() == TrackKind::Variant);
         if self.is_encrypted {
             Err(ManifestError::Encrypted)
-        } else if self.references.len() > TRACKS_MAX {
-            Err(ManifestError::TooManyTracks)
         } else if has_variant {
+            let bytes: usize = self.references.iter().map(|it| it.attributes.len()).sum();
+            if self.references.len() > REFERENCES_MAX || bytes > REFERENCES_BYTES_MAX {
+                return Err(ManifestError::TooManyTags);
+            }
             drop_absent_groups(&mut self.references);
-            Ok(Manifest::Multivariant(self.references))
-        } else if self.playlist == MediaPlaylist::default() {
+            Ok(Manifest::Multivariant(
+                self.references,
+                self.scope.defined.into(),
+            ))
+        } else if self.playlist.target_s == 0
+            && self.playlist.entries.is_empty()
+            && !self.playlist.has_ended
+        {
             Err(ManifestError::Incomplete)
         } else {
+            // RFC 8216, 6.3.3: dates before the first one are extrapolated.
+            let mut later = None;
+            for entry in self.playlist.entries.iter_mut().rev() {
+                entry.date_ms = entry
+                    .date_ms
+                    .or_else(|| u64::checked_sub(later?, entry.duration_ms.into()));
+                later = entry.date_ms;
+            }
             Ok(Manifest::Media(self.playlist))
         }
     }
 }
 
-/// A rendition without a URI is part of the variants' own segments, and needs no track.
-fn rendition(list: &str) -> Option<Reference> {
-    Some(Reference {
-        kind: TrackKind::Rendition,
-        uri: attribute(list, "URI")?.to_owned(),
-        attributes: without(list, "URI"),
-    })
-}
-
-/// Removes the variants' references to groups without a track, which players would reject.
+/// Removes the variants' references to undeclared groups, which players would reject.
 fn drop_absent_groups(references: &mut [Reference]) {
-    let group = |it: &Reference| attribute(&it.attributes, "GROUP-ID").map(str::to_owned);
-    let groups: Vec<String> = references.iter().filter_map(group).collect();
-    for Reference { attributes, .. } in references {
-        for name in ["AUDIO", "VIDEO", "SUBTITLES", "CLOSED-CAPTIONS"] {
-            let is_absent = |id: &str| id != "NONE" && !groups.iter().any(|group| group == id);
-            if attribute(attributes, name).is_some_and(is_absent) {
-                *attributes = without(attributes, name);
-            }
-        }
+    let all = references.to_vec();
+    for variant in references
+        .iter_mut()
+        .filter(|it| it.kind() == TrackKind::Variant)
+    {
+        variant.attributes = rewrite(&variant.attributes, |key, value| {
+            let is_group = GROUPS.contains(&key) && value != "NONE";
+            (!is_group || all.iter().any(|it| it.is_in_group(key, value))).then(|| value.to_owned())
+        });
     }
-}
-
-/// Splits an attribute list at the commas outside of quotes.
-fn items(list: &str) -> impl Iterator<Item = &str> {
-    let mut is_quoted = false;
-    list.split(move |letter| {
-        is_quoted ^= letter == '"';
-        letter == ',' && !is_quoted
-    })
-}
-
-fn value_of<'a>(item: &'a str, name: &str) -> Option<&'a str> {
-    let value = item.trim().strip_prefix(name)?.strip_prefix('=')?;
-    Some(value.trim_matches('"'))
-}
-
-fn attribute<'a>(list: &'a str, name: &str) -> Option<&'a str> {
-    items(list).find_map(|item| value_of(item, name))
-}
-
-fn without(list: &str, name: &str) -> String {
-    let kept = items(list).filter(|item| value_of(item, name).is_none());
-    kept.collect::<Vec<_>>().join(",")
 }
 
 /// Parses `LENGTH[@OFFSET]`.

@@ -1,13 +1,25 @@
 //! Reads one playlist periodically, and reports why it is unusable.
+//!
+//! A server may open a session for each request of its multivariant playlist, or with each redirect.
+//! The URL of a media playlist therefore stays in use until it fails or stands still.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     location::{Content, Loader, Location, ReadError},
     manifest::{Manifest, ManifestError, parse},
+    variables::{Scope, Variables},
 };
 use crate::failure::Failure;
 
@@ -20,14 +32,39 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 /// Interval at which a lasting problem is logged again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Interval between two reads. It adds to the viewers' delay.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Omitted tags that are logged. Overflow: further ones are not.
+const OMITTED_MAX: usize = 64;
+
+/// A playlist's location, and the variables that it may import.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Feed {
+    pub(super) location: Location,
+    pub(super) imports: Arc<Variables>,
+}
+
+impl Feed {
+    pub(super) fn at(location: Location) -> Self {
+        let imports = Arc::default();
+        Self { location, imports }
+    }
+}
+
 /// The successive versions of a playlist.
 #[derive(Debug)]
 pub(super) struct Poller {
-    location: Location,
+    feed: Feed,
+    /// The feed that the server currently offers.
+    offered: watch::Receiver<Feed>,
+    /// When an unchanged playlist counts as abandoned.
+    stale_at: Instant,
     loader: Loader,
-    /// Polls are at multiples of `interval` after `epoch`, so all tracks see a segment at once.
+    /// Polls are at whole intervals after `epoch`, so all tracks see a segment at once.
     epoch: Instant,
-    interval: Duration,
+    /// The omitted tags that any poller has logged.
+    omitted: Arc<Mutex<BTreeSet<String>>>,
     text: Bytes,
     /// The result for `text`, once it was read twice.
     settled: Option<Arc<Manifest>>,
@@ -40,16 +77,18 @@ pub(super) struct Poller {
 
 impl Poller {
     pub(super) fn new(
-        location: Location,
+        offered: &watch::Sender<Feed>,
         loader: Loader,
         epoch: Instant,
-        interval: Duration,
+        omitted: Arc<Mutex<BTreeSet<String>>>,
     ) -> Self {
         Self {
-            location,
+            feed: offered.borrow().clone(),
+            offered: offered.subscribe(),
+            stale_at: epoch,
             loader,
             epoch,
-            interval,
+            omitted,
             text: Bytes::new(),
             settled: None,
             has_worked: false,
@@ -67,15 +106,19 @@ impl Poller {
             if !std::mem::take(&mut self.has_problem) {
                 self.recover();
             }
-            let polls = self.epoch.elapsed().as_nanos() / self.interval.as_nanos() + 1;
-            let offset = u64::try_from(polls * self.interval.as_nanos()).unwrap_or(u64::MAX);
+            let polls = self.epoch.elapsed().as_nanos() / POLL_INTERVAL.as_nanos() + 1;
+            let offset = u64::try_from(polls * POLL_INTERVAL.as_nanos()).unwrap_or(u64::MAX);
             sleep_until(self.epoch + Duration::from_nanos(offset)).await;
+            if Instant::now() >= self.stale_at && self.feed != *self.offered.borrow() {
+                self.feed = self.offered.borrow().clone();
+                self.settled = None;
+            }
             let read = self
                 .loader
-                .read(&self.location, None, PLAYLIST_BYTES_MAX)
+                .read(&self.feed.location, None, PLAYLIST_BYTES_MAX)
                 .await;
             let (cause, may_pass) = match read {
-                Ok(Content { data, base }) => match self.parse(data) {
+                Ok(Content { data, base }) => match self.parse(data, &base) {
                     Ok(manifest) => return Ok((manifest, base)),
                     Err(error @ (ManifestError::Incomplete | ManifestError::Malformed(_))) => {
                         (error.to_string(), true)
@@ -89,9 +132,12 @@ impl Poller {
             };
             if !may_pass && !self.has_worked {
                 let help = "--from with the .m3u8 playlist of an encoder, without encryption";
-                return Err(refusal(&self.location, &cause).help(help));
+                return Err(refusal(&self.feed.location, &cause).help(help));
             }
-            self.complain(&cause);
+            let help = self
+                .has_worked
+                .then_some("; if the event is over, run `opus-live end`");
+            self.complain(&(cause + help.unwrap_or_default()));
         }
     }
 
@@ -99,10 +145,16 @@ impl Poller {
     pub(super) fn complain(&mut self, cause: &str) {
         let now = Instant::now();
         self.has_problem = true;
+        self.renew();
         if now >= *self.report_at.get_or_insert(now + QUIET_TIME) {
             self.report_at = Some(now + REMINDER_INTERVAL);
-            tracing::warn!(playlist = %self.location, cause, "waiting for the encoder");
+            tracing::warn!(playlist = %self.feed.location, cause, "waiting for the encoder");
         }
+    }
+
+    /// Makes the next poll use the URL that the server currently offers.
+    pub(super) fn renew(&mut self) {
+        self.stale_at = self.epoch;
     }
 
     /// Ends the current problem.
@@ -110,14 +162,36 @@ impl Poller {
         self.report_at = None;
     }
 
-    fn parse(&mut self, text: Bytes) -> Result<Arc<Manifest>, ManifestError> {
+    fn parse(&mut self, text: Bytes, base: &Location) -> Result<Arc<Manifest>, ManifestError> {
         let is_settled = text == self.text;
         self.text = text;
         let known = self.settled.take().filter(|_| is_settled);
         let manifest = match known {
             Some(manifest) => manifest,
-            None => Arc::new(parse(&self.text, is_settled)?),
+            None => {
+                let scope = Scope {
+                    imports: Arc::clone(&self.feed.imports),
+                    query: base.query(),
+                    ..Scope::default()
+                };
+                let (manifest, omitted) = parse(&self.text, is_settled, scope)?;
+                let mut logged = self.omitted.lock().unwrap_or_else(PoisonError::into_inner);
+                for tag in omitted {
+                    if logged.len() < OMITTED_MAX && logged.insert(tag.clone()) {
+                        tracing::warn!(tag, "relays cannot carry this; viewers will not get it");
+                    }
+                }
+                Arc::new(manifest)
+            }
         };
+        if let Manifest::Media(playlist) = &*manifest
+            && !is_settled
+        {
+            // RFC 8216, 6.2.1: a live playlist changes within 1.5 target durations.
+            let lifetime = Duration::from_millis(1_500) * playlist.target_s;
+            self.stale_at = Instant::now() + lifetime * u32::from(!playlist.has_ended);
+            self.feed.location = base.clone();
+        }
         self.settled = is_settled.then(|| Arc::clone(&manifest));
         // An encoder names its key only with its first segment.
         self.has_worked |= !matches!(&*manifest, Manifest::Media(it) if it.entries.is_empty());

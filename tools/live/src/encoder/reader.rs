@@ -1,12 +1,13 @@
 //! Reads the segments of one track as the encoder lists them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::{
     content::{container, is_cut},
+    dates::{DateRange, select},
     follow::{FollowStep, Follower, duration},
     location::{IDLE_TIMEOUT, Loader, Location, ReadError},
     manifest::{ListedSegment, Manifest, MediaPlaylist, Resource},
@@ -43,6 +44,10 @@ pub(super) struct TrackReader {
     was_live: bool,
     has_delivered: bool,
     progress: Option<PlaylistState>,
+    /// The lowest target duration of this run. Some encoders raise theirs for good after one long
+    /// segment, whereas relays do so only while they list it.
+    target_s: Option<u32>,
+    sent_ranges: BTreeSet<DateRange>,
 }
 
 impl TrackReader {
@@ -59,6 +64,8 @@ impl TrackReader {
             was_live: false,
             has_delivered: false,
             progress: None,
+            target_s: None,
+            sent_ranges: BTreeSet::new(),
         }
     }
 
@@ -105,9 +112,13 @@ impl TrackReader {
         }
         if self.follower.run() != run {
             tracing::warn!(track = self.name, "the encoder restarted its numbering");
+            self.target_s = None;
+        }
+        if !entries.is_empty() {
+            self.target_s = Some(playlist.target_s.min(self.target_s.unwrap_or(u32::MAX)));
         }
         let progress = PlaylistState {
-            target_s: playlist.target_s,
+            target_s: self.target_s.unwrap_or(playlist.target_s),
             has_ended: playlist.has_ended && is_complete,
         };
         if self.progress.replace(progress) != Some(progress) {
@@ -151,8 +162,14 @@ impl TrackReader {
         let error = match read {
             Ok((data, init)) => {
                 let age = later.iter().map(duration).sum();
-                self.deliver(entry, data, init, since.checked_sub(age).unwrap_or(since))
-                    .await;
+                self.deliver(
+                    playlist,
+                    entry,
+                    data,
+                    init,
+                    since.checked_sub(age).unwrap_or(since),
+                )
+                .await;
                 return Ok(true);
             }
             Err(error) => error,
@@ -163,14 +180,19 @@ impl TrackReader {
             let help = "shorter segments, as with ffmpeg's -hls_time 2 and a key frame every 2 s";
             return Err(refusal(&segment, &error).help(help));
         }
-        if !(is_too_large || entry.is_gap || (is_late && has_successor)) {
+        // The segment's token may have expired, so it gets a second attempt with a new playlist.
+        if !(is_too_large || entry.is_gap || (is_late && has_successor && is_repeated)) {
+            self.poller.renew();
             if is_late {
                 self.poller
                     .complain(&format!("its segment {segment} is missing: {error}"));
             }
             return Ok(false);
         }
-        tracing::warn!(%segment, %error, "skipped a missing segment of the encoder");
+        // MediaMTX pads its first playlist with gaps.
+        if self.has_delivered || !entry.is_gap {
+            tracing::warn!(%segment, %error, "skipped a missing segment of the encoder");
+        }
         self.owes_discontinuity |= entry.is_discontinuous;
         self.follower.skip(entry);
         Ok(true)
@@ -178,6 +200,7 @@ impl TrackReader {
 
     async fn deliver(
         &mut self,
+        playlist: &MediaPlaylist,
         entry: &ListedSegment,
         data: Bytes,
         init: Option<Bytes>,
@@ -187,11 +210,20 @@ impl TrackReader {
         self.follower.take(now, entry, digest, data.len());
         self.has_delivered = true;
         self.poller.recover();
+        // The newest segment also carries the ranges that are still to come.
+        let dated = entry
+            .date_ms
+            .filter(|_| playlist.entries.last() != Some(entry));
+        let end_ms = dated.map_or(u64::MAX, |it| it + u64::from(entry.duration_ms));
+        let span = entry.date_ms.unwrap_or(0)..end_ms;
         let chunk = Chunk {
             run: self.follower.run(),
             sequence: entry.sequence,
             duration_ms: entry.duration_ms,
             is_discontinuous: std::mem::take(&mut self.owes_discontinuity) | entry.is_discontinuous,
+            is_independent: playlist.is_independent,
+            date_ms: entry.date_ms,
+            ranges: select(&playlist.ranges, span, &mut self.sent_ranges),
             container: container(&entry.media.uri, &data),
             data,
             init,

@@ -80,7 +80,7 @@ impl Studio {
     async fn chunk(&mut self) -> (String, Chunk) {
         self.next(|update| match update {
             Update::Chunk(track, chunk) => Some((track, chunk)),
-            Update::Tracks(_) | Update::Listed(..) => None,
+            Update::Tracks(..) | Update::Listed(..) => None,
         })
         .await
     }
@@ -214,7 +214,10 @@ async fn reads_byte_ranges_and_initialization_segments() {
 #[tokio::test]
 async fn refuses_input_that_cannot_work() {
     let huge = "#EXTM3U\n#EXTINF:1,\n#EXT-X-BYTERANGE:99999999@0\na.ts\n";
+    let many = (0..17).map(|it| format!("#EXT-X-STREAM-INF:\n{it}\n"));
+    let many = many.fold("#EXTM3U\n".to_owned(), |text, it| text + &it);
     for (text, cause) in [
+        (&*many, "more than 16 qualities"),
         ("<html>", "not an HLS playlist"),
         (
             "#EXTM3U\n#EXT-X-KEY:METHOD=AES-128,URI=\"k\"\n",

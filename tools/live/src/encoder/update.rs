@@ -5,13 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::{sync::mpsc, time::Instant};
 
-use crate::segment::{Container, Digest, TrackKind};
+use super::dates::DateRange;
+use crate::segment::{Container, Declaration, Digest, TrackKind};
 
 /// News from the encoder. Tracks are identified by their names.
 #[derive(Clone, Debug)]
 pub(crate) enum Update {
-    /// All tracks, in the encoder's order. Precedes their other updates.
-    Tracks(Vec<TrackSpec>),
+    /// All tracks, in the encoder's order, and their layout. Precedes their other updates.
+    Tracks(Vec<TrackSpec>, Vec<Declaration>),
     /// The next segment of a track.
     Chunk(String, Chunk),
     /// The state of a track's playlist. It first follows the segments that were already listed.
@@ -44,6 +45,10 @@ pub(crate) struct Chunk {
     pub(crate) sequence: u64,
     pub(crate) duration_ms: u32,
     pub(crate) is_discontinuous: bool,
+    pub(crate) is_independent: bool,
+    /// The start on the encoder's clock, Unix ms.
+    pub(crate) date_ms: Option<u64>,
+    pub(crate) ranges: Vec<DateRange>,
     pub(crate) container: Container,
     pub(crate) data: Bytes,
     pub(crate) init: Option<Bytes>,

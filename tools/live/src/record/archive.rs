@@ -5,7 +5,7 @@
 //! | `hi/120-3ce4c09e.ts` | a segment |
 //! | `hi.m3u8` | the track's playlist; it has `EXT-X-ENDLIST` once the recording is finished |
 //! | `hi.partial.m3u8` | until then, a copy with that tag, which is playable even after a crash |
-//! | `index.m3u8` | the multivariant playlist, if audio or subtitles are separate tracks |
+//! | `index.m3u8` | the multivariant playlist, if the encoder has one |
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -16,8 +16,9 @@ use std::{
 use super::journal::Journal;
 use crate::{
     playlist,
-    segment::{TrackKind, is_track_name},
-    window::{Held, Snapshot, TrackView},
+    segment::is_track_name,
+    steering::multivariant,
+    window::{Held, Snapshot},
 };
 
 /// The file that is being written, in the recording's directory.
@@ -151,22 +152,14 @@ impl Archive {
     }
 
     fn write_index(&mut self, snapshot: &Snapshot) -> io::Result<()> {
-        let is_rendition = |view: &TrackView| view.track.kind == TrackKind::Rendition;
-        if !snapshot.tracks.iter().any(is_rendition) {
+        if snapshot
+            .tracks
+            .iter()
+            .all(|it| it.track.attributes.is_empty())
+        {
             return Ok(());
         }
-        let line = |TrackView { track, .. }: &TrackView| {
-            let (name, attributes) = (&track.name, &track.attributes);
-            match track.kind {
-                TrackKind::Variant => format!("#EXT-X-STREAM-INF:{attributes}\n{name}.m3u8\n"),
-                TrackKind::Rendition => format!("#EXT-X-MEDIA:{attributes},URI=\"{name}.m3u8\"\n"),
-            }
-        };
-        // ffmpeg needs the renditions before the variants that use them.
-        let (renditions, variants): (Vec<_>, Vec<_>) =
-            snapshot.tracks.iter().partition(|view| is_rendition(view));
-        let lines: String = renditions.into_iter().chain(variants).map(line).collect();
-        let index = format!("#EXTM3U\n{lines}");
+        let index = multivariant("", snapshot, "", None);
         if self.index.as_ref() != Some(&index) {
             write(&self.dir, "index.m3u8", index.as_bytes())?;
             self.index = Some(index);

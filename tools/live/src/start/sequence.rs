@@ -19,7 +19,8 @@ use self::{
 };
 pub(super) use self::{lane::Tail, outgoing::Outgoing};
 use crate::{
-    encoder::{Chunk, Update},
+    encoder::{Chunk, Timeline, Update},
+    playlist::INDEPENDENT,
     segment::{Declaration, SegmentInfo, SourceInfo, Track},
     takeover::{Supply, tolerance},
     window::Snapshot,
@@ -54,6 +55,7 @@ pub(super) struct Sequencer {
     lanes: Vec<Lane>,
     layout: Vec<Declaration>,
     clock: Clock,
+    timeline: Timeline,
     /// The stream as it was at the takeover, and when it had last advanced.
     inherited: (Tails, Instant),
     anchor: Option<Anchor>,
@@ -81,6 +83,7 @@ impl Sequencer {
             lanes: Vec::new(),
             layout: Vec::new(),
             clock,
+            timeline: Timeline::default(),
             inherited: (Tails::new(), clock.at),
             anchor: None,
             anchors: 0,
@@ -89,7 +92,8 @@ impl Sequencer {
 
     pub(super) fn handle(&mut self, update: Update) {
         match update {
-            Update::Tracks(specs) => {
+            Update::Tracks(specs, layout) => {
+                self.layout = layout;
                 let (mut old, tails) = (std::mem::take(&mut self.lanes), &mut self.inherited.0);
                 tails.extend(
                     old.iter()
@@ -291,12 +295,13 @@ impl Sequencer {
             .variants()
             .filter_map(|it| Some(it.tail?.discontinuity_sequence));
         let before = tail.map(|it| it.discontinuity_sequence).or(of_others.max());
-        let info = SegmentInfo {
+        let mut info = SegmentInfo {
             wall_ms: self.start_ms(&chunk, plan, tail),
             discontinuity,
             discontinuity_sequence: before.unwrap_or(0) + u64::from(discontinuity),
             ..describe(lane, plan.number, &chunk, source)
         };
+        info.tags = self.tags(&chunk, info.wall_ms);
         if plan.junction == Junction::SetsAnchor {
             let number = if lane.is_variant() {
                 plan.number
@@ -326,6 +331,19 @@ impl Sequencer {
         let Chunk { data, init, .. } = chunk;
         outgoing.push(Outgoing { info, data, init });
         outgoing
+    }
+
+    /// The tags of a segment that starts at `wall_ms` in the stream.
+    fn tags(&mut self, chunk: &Chunk, wall_ms: u64) -> Vec<String> {
+        let ahead_ms = chunk
+            .date_ms
+            .map_or(0, |it| wall_ms.wrapping_sub(it).cast_signed());
+        let ranges = chunk
+            .ranges
+            .iter()
+            .map(|it| self.timeline.tag(it, ahead_ms));
+        let independent = chunk.is_independent.then(|| INDEPENDENT.to_owned());
+        ranges.chain(independent).collect()
     }
 
     /// The start of a segment in Unix ms, usually the end of its predecessor. Times that are ahead

@@ -1,25 +1,31 @@
 //! The multivariant playlist: every track at every pathway.
 
+use std::collections::BTreeSet;
+
 use super::pathway_id;
-use crate::segment::{Track, TrackKind};
+use crate::{
+    playlist::attributes::{GROUPS, attribute, rewrite},
+    segment::{Declaration, TrackKind},
+    window::Snapshot,
+};
 
-/// Attributes that name a group of renditions. Each pathway needs its own groups.
-const GROUPS: [&str; 4] = ["GROUP-ID", "AUDIO", "VIDEO", "SUBTITLES"];
-/// Attributes that belong to the relay, not to the encoder.
-const REPLACED: [&str; 2] = ["PATHWAY-ID", "URI"];
-
-/// Renders the playlist of the event `name`. Each track comes with its peak rate in bit/s, which is
-/// used if the encoder states none. `own` and `backups` are base URLs.
+/// Renders the playlist of the event `name`. `own` and `backups` are base URLs.
 ///
 /// This relay's URIs are relative, so they work under any of its names. With `backups` = `None`,
 /// the playlist has no content steering.
 pub(crate) fn multivariant(
     name: &str,
-    tracks: &[(&Track, u64)],
+    snapshot: &Snapshot,
     own: &str,
     backups: Option<&[&str]>,
 ) -> String {
     let mut lines = vec!["#EXTM3U".to_owned()];
+    let layout = layout(snapshot);
+    let kinds = [TrackKind::Rendition, TrackKind::Variant];
+    let general = layout
+        .iter()
+        .filter(|it| kinds.iter().all(|&kind| list_of(it, kind).is_none()));
+    lines.extend(general.map(|it| it.tag.clone()));
     let own_id = pathway_id(own);
     if backups.is_some() {
         lines.push(format!(
@@ -30,52 +36,86 @@ pub(crate) fn multivariant(
     let others = backups.unwrap_or_default().iter().map(backup);
     for (id, prefix) in std::iter::once((own_id, String::new())).chain(others) {
         let suffix = (!prefix.is_empty()).then_some(id.as_str());
-        for kind in [TrackKind::Rendition, TrackKind::Variant] {
-            for &(track, peak) in tracks.iter().filter(|(track, _)| track.kind == kind) {
-                let uri = format!("{prefix}{}.m3u8", track.name);
-                let mut list = attributes(&track.attributes, suffix);
+        // ffmpeg needs the renditions before the variants that use them.
+        for kind in kinds {
+            for (list, track) in layout
+                .iter()
+                .filter_map(|it| Some((list_of(it, kind)?, it.track.as_ref())))
+            {
+                let mut uri = track.map(|track| format!("{prefix}{track}.m3u8"));
+                let mut items = vec![for_pathway(list, suffix)];
                 if kind == TrackKind::Rendition {
-                    list.push(format!("URI=\"{uri}\""));
-                    lines.push(format!("#EXT-X-MEDIA:{}", list.join(",")));
-                    continue;
+                    items.extend(uri.take().map(|uri| format!("URI=\"{uri}\"")));
+                } else {
+                    if attribute(list, "BANDWIDTH").is_none() {
+                        let view = track.and_then(|it| snapshot.track(it));
+                        let peak = view.map_or(1, |it| it.peak_bits_per_s.max(1));
+                        items.insert(0, format!("BANDWIDTH={peak}"));
+                    }
+                    items.extend(backups.map(|_| format!("PATHWAY-ID=\"{id}\"")));
                 }
-                if !list.iter().any(|it| it.starts_with("BANDWIDTH=")) {
-                    list.insert(0, format!("BANDWIDTH={}", peak.max(1)));
-                }
-                list.extend(backups.map(|_| format!("PATHWAY-ID=\"{id}\"")));
-                lines.extend([format!("#EXT-X-STREAM-INF:{}", list.join(",")), uri]);
+                items.retain(|it| !it.is_empty());
+                lines.push(format!("{}:{}", kind.tag(), items.join(",")));
+                lines.extend(uri);
             }
         }
     }
     lines.join("\n") + "\n"
 }
 
-/// Splits an attribute list, and appends `suffix` to the names of groups.
-fn attributes(list: &str, suffix: Option<&str>) -> Vec<String> {
-    let mut is_quoted = false;
-    let parts = list.split(|it| {
-        is_quoted ^= it == '"';
-        it == ',' && !is_quoted
+/// The announced layout if it lists exactly the announced tracks, or else one tag for each track.
+fn layout(snapshot: &Snapshot) -> Vec<Declaration> {
+    let tracks = snapshot.tracks.iter().map(|it| &it.track);
+    let layout = snapshot.details.iter().flat_map(|it| &it.layout);
+    let listed: BTreeSet<_> = layout.clone().filter_map(|it| it.track.as_ref()).collect();
+    if listed == tracks.clone().map(|it| &it.name).collect() {
+        return layout.cloned().collect();
+    }
+    let plain = tracks.map(|it| Declaration {
+        tag: format!("{}:{}", it.kind.tag(), it.attributes),
+        track: Some(it.name.clone()),
     });
-    let pairs = parts.filter_map(|part| part.trim().split_once('='));
-    let render = |(key, value): (&str, &str)| match (suffix, value.strip_suffix('"')) {
-        (Some(suffix), Some(open)) if GROUPS.contains(&key) => format!("{key}={open}-{suffix}\""),
-        _ => format!("{key}={value}"),
-    };
-    let kept = pairs.filter(|(key, _)| !REPLACED.contains(key));
-    kept.map(render).collect()
+    plain.collect()
+}
+
+fn list_of(declaration: &Declaration, kind: TrackKind) -> Option<&str> {
+    let list = declaration.tag.strip_prefix(kind.tag())?;
+    Some(list.trim_start_matches(':'))
+}
+
+/// Appends `suffix` to the names of groups, because each pathway needs its own.
+fn for_pathway(list: &str, suffix: Option<&str>) -> String {
+    rewrite(list, |key, value| {
+        match suffix.zip(value.strip_suffix('"')) {
+            _ if key == "PATHWAY-ID" || key == "URI" => None,
+            Some((suffix, open)) if key == "GROUP-ID" || GROUPS.contains(&key) => {
+                Some(format!("{open}-{suffix}\""))
+            }
+            _ => Some(value.to_owned()),
+        }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{segment::Track, window::TrackView};
 
-    fn track(name: &str, kind: TrackKind, attributes: &str) -> Track {
-        Track {
+    fn track(name: &str, kind: TrackKind, attributes: &str) -> TrackView {
+        let track = Track {
             name: name.to_owned(),
             kind,
             attributes: attributes.to_owned(),
             target_s: 2,
+        };
+        TrackView {
+            track: track.into(),
+            playlist: None,
+            segments: Vec::new(),
+            newest: None,
+            overdue_at: None,
+            pending: 0,
+            peak_bits_per_s: 700,
         }
     }
 
@@ -85,8 +125,9 @@ mod tests {
         let video = track("hi", TrackKind::Variant, video);
         let audio = r#"TYPE=AUDIO,GROUP-ID="a",NAME="b,URI=c""#;
         let audio = track("en", TrackKind::Rendition, audio);
-        let tracks = [(&video, 1), (&audio, 1)];
-        let text = multivariant("hall1", &tracks, "http://own", Some(&["http://other"]));
+        let mut window = Snapshot::default();
+        window.tracks.extend([video, audio]);
+        let text = multivariant("hall1", &window, "http://own", Some(&["http://other"]));
         let playlist = m3u8_rs::parse_master_playlist_res(text.as_bytes()).unwrap();
         let uris: Vec<_> = playlist.variants.iter().map(|it| &it.uri).collect();
         assert_eq!(uris, ["hi.m3u8", "http://other/hall1/hi.m3u8"]);
@@ -102,9 +143,10 @@ mod tests {
 
     #[test]
     fn lone_track_gets_its_measured_bandwidth() {
-        let lone = track("main", TrackKind::Variant, "");
+        let mut window = Snapshot::default();
+        window.tracks.push(track("main", TrackKind::Variant, ""));
         assert_eq!(
-            multivariant("hall1", &[(&lone, 700)], "http://own", None),
+            multivariant("hall1", &window, "http://own", None),
             "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=700\nmain.m3u8\n"
         );
     }

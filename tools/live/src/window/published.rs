@@ -19,7 +19,7 @@ pub(super) struct Published {
     last: Option<Entry>,
     /// The signed discontinuity sequence of the newest described entry.
     signed_sequence: u64,
-    /// Grows only for a segment that would violate it.
+    /// The encoder's target duration. The playlist's is higher while it lists a longer segment.
     target_s: u32,
     /// `None` after a change.
     rendered: Option<Playlist>,
@@ -50,6 +50,7 @@ impl Published {
             entry.discontinuities = u64::from(breaks) * ahead.clamp(1, DISCONTINUITIES_MAX);
             entry.discontinuity_sequence = last.discontinuity_sequence + entry.discontinuities;
         }
+        self.target_s = info.track.target_s;
         self.signed_sequence = info.discontinuity_sequence;
         self.append(entry);
     }
@@ -80,8 +81,14 @@ impl Published {
     /// Renders the playlist, unless it is unchanged.
     pub(super) fn playlist(&mut self, ended: bool) -> Playlist {
         self.rendered.take_if(|playlist| playlist.ended != ended);
-        let render = || Playlist::live(&self.entries, self.next, self.target_s, ended);
+        let target_s = self.target_s();
+        let render = || Playlist::live(&self.entries, self.next, target_s, ended);
         self.rendered.get_or_insert_with(render).clone()
+    }
+
+    pub(super) fn target_s(&self) -> u32 {
+        let needed = self.entries.iter().map(Entry::target_s);
+        needed.fold(self.target_s.max(1), u32::max)
     }
 
     /// Returns the number of the oldest entry.
@@ -91,7 +98,6 @@ impl Published {
 
     fn append(&mut self, entry: Entry) {
         assert_eq!(entry.number, self.next, "entries are consecutive");
-        self.target_s = self.target_s.max(entry.target_s());
         self.next += 1;
         self.last = Some(entry.clone());
         self.entries.push(entry);

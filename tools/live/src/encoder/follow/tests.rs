@@ -91,11 +91,13 @@ fn half_written_or_stale_playlist_is_no_restart() {
 }
 
 #[test]
-fn lower_numbers_or_other_names_start_a_run() {
+fn lower_numbers_start_a_run_but_other_paths_do_not() {
     let mut trial = Trial::after(10..15);
     assert_eq!(trial.list(500, 0..1), [(1, 0)]);
     trial.prefix = "b";
-    assert_eq!(trial.list(500, 0..2), [(2, 0), (2, 1)]);
+    assert_eq!(trial.list(500, 0..2), [(1, 1)]);
+    (trial.prefix, trial.content) = ("c", "c");
+    assert_eq!(trial.list(500, 0..3), [(2, 0), (2, 1), (2, 2)]);
 }
 
 #[test]

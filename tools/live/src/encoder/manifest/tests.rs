@@ -9,10 +9,14 @@ const MEDIA: &str = "#EXTM3U\n#EXT-X-TARGETDURATION:2\n#EXT-X-MEDIA-SEQUENCE:17\
     #EXT-X-BYTERANGE:100@10\nall.mp4\n#EXTINF:2\n#EXT-X-BYTERANGE:50\nall.mp4\n\
     #EXT-X-DISCONTINUITY\n#EXT-X-MAP:URI=\"b.mp4\"\n#EXTINF:0.5,\nb19.m4s\n#EXT-X-ENDLIST\n";
 
+fn parse(bytes: &[u8], is_settled: bool) -> Result<Manifest, ManifestError> {
+    Ok(super::parse(bytes, is_settled, Scope::default())?.0)
+}
+
 fn media(text: &str, is_settled: bool) -> Option<MediaPlaylist> {
     match parse(text.as_bytes(), is_settled).ok()? {
         Manifest::Media(playlist) => Some(playlist),
-        Manifest::Multivariant(_) => None,
+        Manifest::Multivariant(..) => None,
     }
 }
 
@@ -51,29 +55,8 @@ fn half_written_playlist_yields_only_whole_entries() {
 }
 
 #[test]
-fn keeps_attributes_but_not_references_to_absent_groups() {
-    let text = "#EXTM3U\n\
-        #EXT-X-MEDIA:TYPE=AUDIO,GROUP-ID=\"a\",URI=\"en,1.m3u8\",NAME=\"x,URI=y\"\n\
-        #EXT-X-MEDIA:TYPE=CLOSED-CAPTIONS,GROUP-ID=\"cc\",INSTREAM-ID=\"CC1\"\n\
-        #EXT-X-STREAM-INF:BANDWIDTH=9,CODECS=\"a,b\",CLOSED-CAPTIONS=\"cc\",AUDIO=\"a\"\n\
-        \nhi.m3u8\n";
-    let Ok(Manifest::Multivariant(references)) = parse(text.as_bytes(), false) else {
-        panic!("not a multivariant playlist");
-    };
-    let rows: Vec<_> = references
-        .iter()
-        .map(|it| (&*it.uri, &*it.attributes))
-        .collect();
-    let expected = [
-        ("en,1.m3u8", "TYPE=AUDIO,GROUP-ID=\"a\",NAME=\"x,URI=y\""),
-        ("hi.m3u8", "BANDWIDTH=9,CODECS=\"a,b\",AUDIO=\"a\""),
-    ];
-    assert_eq!(rows, expected);
-}
-
-#[test]
 fn names_the_cause_of_a_refusal() {
-    let many = format!("#EXTM3U\n{}", "#EXT-X-STREAM-INF:\na\n".repeat(17));
+    let many = format!("#EXTM3U\n{}", "#EXT-X-STREAM-INF:\na\n".repeat(129));
     for (text, error) in [
         ("<html>", ManifestError::Foreign),
         (
@@ -82,7 +65,8 @@ fn names_the_cause_of_a_refusal() {
         ),
         ("#EXTM3U\n#EXTINF:NaN,\na.ts\n", ManifestError::Malformed(2)),
         ("#EXTM3U\na.ts\n", ManifestError::Malformed(2)),
-        (&many, ManifestError::TooManyTracks),
+        (&many, ManifestError::TooManyTags),
+        ("#EXTM3U\n{$a}\n", ManifestError::Undefined("a".to_owned())),
     ] {
         assert_eq!(parse(text.as_bytes(), true), Err(error));
     }

@@ -167,7 +167,7 @@ impl Lane {
         let newest_s = self
             .chunks
             .back()
-            .map_or(1, |it| it.duration_ms.div_ceil(1_000));
+            .map_or(1, |it| (it.duration_ms / 1_000).max(1));
         let target_s = self.progress.map(|it| it.target_s).filter(|&it| it > 0);
         Arc::new(Track {
             name: self.spec.name.clone(),

@@ -39,7 +39,7 @@ impl Team {
             },
             attributes: String::new(),
         };
-        sequencer.handle(Update::Tracks(tracks.iter().map(spec).collect()));
+        sequencer.handle(Update::Tracks(tracks.iter().map(spec).collect(), vec![]));
         for name in tracks {
             let progress = PlaylistState {
                 target_s: 1,
@@ -73,6 +73,9 @@ impl Team {
             sequence,
             duration_ms: 1_000,
             is_discontinuous: false,
+            is_independent: false,
+            date_ms: None,
+            ranges: Vec::new(),
             container: Container::Ts,
             digest: Digest::of(&data),
             data,
