@@ -113,14 +113,18 @@ impl TrackKind {
 }
 
 /// One media playlist of the encoder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Track {
     /// Satisfies [`is_track_name`].
+    #[serde(rename = "t")]
     pub name: String,
+    #[serde(rename = "k")]
     pub kind: TrackKind,
     /// The attributes of its tag, without `URI`. Empty if the encoder has only a media playlist.
+    #[serde(rename = "i")]
     pub attributes: String,
     /// The encoder's `EXT-X-TARGETDURATION`.
+    #[serde(rename = "td")]
     pub target_s: u32,
 }
 
@@ -134,11 +138,13 @@ pub(crate) fn is_track_name(name: &str) -> bool {
 }
 
 /// A program that sends the event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SourceInfo {
     /// Identifies the event, and survives a takeover. Relays follow the highest value, so a replay
     /// of an earlier event has no effect.
+    #[serde(rename = "e")]
     pub event: u64,
+    #[serde(rename = "id")]
     pub node: NodeId,
     /// Base URL where the source answers requests from relays.
     pub at: String,

@@ -191,6 +191,7 @@ impl Window {
         Some(Snapshot {
             event: self.event,
             announcement: self.sources.in_force().cloned(),
+            details: self.sources.details(),
             ended,
             sources: self.sources.recent(),
             tracks: self.tracks.iter_mut().map(|it| it.view(ended)).collect(),

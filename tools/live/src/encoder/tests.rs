@@ -32,7 +32,7 @@ impl Studio {
     async fn with_server(playlist: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let from = format!("http://{}/{playlist}", listener.local_addr().unwrap());
+        let from = format!("http://a:%40@{}/{playlist}", listener.local_addr().unwrap());
         tokio::spawn(serve(listener, directory.path().to_owned()));
         Self::new(directory, from.parse().unwrap())
     }
@@ -87,19 +87,9 @@ impl Studio {
 
     /// The next segment as `TRACK RUN/NUMBER CONTENT`.
     async fn text(&mut self) -> String {
-        let (
-            track,
-            Chunk {
-                run,
-                sequence,
-                data,
-                ..
-            },
-        ) = self.chunk().await;
-        format!(
-            "{track} {run}/{sequence} {}",
-            String::from_utf8_lossy(&data)
-        )
+        let (track, chunk) = self.chunk().await;
+        let content = String::from_utf8_lossy(&chunk.data);
+        format!("{track} {}/{} {content}", chunk.run, chunk.sequence)
     }
 
     async fn progress(&mut self, has_ended: bool) {
@@ -116,22 +106,21 @@ impl Studio {
     }
 }
 
-/// Serves files, and ignores ranges. `/moved` redirects to `/hls/all.m3u8`.
+/// Serves files behind a password, and ignores ranges. `/moved` redirects to `/hls/all.m3u8`, and
+/// sets the cookie for that directory. `/open` is for requests with neither.
 async fn serve(listener: TcpListener, root: PathBuf) {
+    const MOVED: &str = "302 Found\r\nLocation: /hls/all.m3u8?t=%37\r\nSet-Cookie: c=1";
     while let Ok((mut stream, _)) = listener.accept().await {
-        let (mut lines, mut path) = (BufReader::new(&mut stream).lines(), None);
-        while let Some(line) = lines
-            .next_line()
-            .await
-            .ok()
-            .flatten()
-            .filter(|it| !it.is_empty())
-        {
-            path = path.or(line.split([' ', '?']).nth(1).map(str::to_owned));
-        }
-        let path = path.unwrap_or_default();
+        let (mut reader, mut head) = (BufReader::new(&mut stream), String::new());
+        while reader.read_line(&mut head).await.is_ok_and(|it| it > 2) {}
+        let path = head.split([' ', '?']).nth(1).unwrap_or_default();
+        let is_allowed = match (head.contains("Basic YTpA"), head.contains("cookie: c=1")) {
+            secrets if path == "/open" => secrets == (false, false),
+            (password, cookie) => password && (cookie || !path.starts_with("/hls")),
+        };
         let (status, body) = match fs::read(root.join(path.trim_start_matches('/'))) {
-            _ if path == "/moved" => ("302 Found\r\nLocation: /hls/all.m3u8", Vec::new()),
+            _ if !is_allowed => ("401 Unauthorized", Vec::new()),
+            _ if path == "/moved" => (MOVED, Vec::new()),
             Ok(body) => ("200 OK", body),
             Err(_) => ("404 Not Found", Vec::new()),
         };
@@ -190,6 +179,23 @@ async fn reads_tracks_over_http_and_waits_for_none() {
     studio.write("7.ts", "large");
     studio.list("hi.m3u8", 7..8, "");
     assert_eq!(studio.text().await, "hi 0/7 large");
+}
+
+#[tokio::test]
+async fn follows_sessions_and_keeps_secrets_from_other_origins() {
+    let mut studio = Studio::with_server("moved").await;
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let open = format!("#EXTINF:1,\nhttp://{}/open\n", other.local_addr().unwrap());
+    tokio::spawn(serve(other, studio.directory.path().to_owned()));
+    studio.write("open", "public");
+    let head = "#EXTM3U\n#EXT-X-DEFINE:QUERYPARAM=\"t\"\n#EXT-X-STREAM-INF:";
+    for (session, more, expected) in [("a", "", "a 0/0 own"), ("b", &open, "a 0/1 public")] {
+        studio.write(&format!("hls/{session}7"), "own");
+        let media = format!("#EXT-X-DEFINE:IMPORT=\"t\"\n#EXTINF:1,\n{session}{{$t}}\n{more}");
+        studio.write(&format!("hls/{session}"), format!("#EXTM3U\n{media}"));
+        studio.write("hls/all.m3u8", format!("{head}\n{session}\n"));
+        assert_eq!(studio.text().await, expected);
+    }
 }
 
 #[tokio::test]

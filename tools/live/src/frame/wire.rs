@@ -4,12 +4,11 @@
 
 use std::sync::Arc;
 
-use opus_core::NodeId;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::segment::{
     Announcement, Container, Digest, Init, Invalid, Sealed, Segment, SegmentInfo, Signature,
-    Signed, SourceInfo, Track, TrackKind, TrackRange, Verifier,
+    Signed, SourceInfo, Track, TrackRange, Verifier,
 };
 
 /// The key that distinguishes lists from data frames.
@@ -78,8 +77,8 @@ impl<'a> DataFrame<'a> {
 
     pub(super) fn description(&self) -> (SegmentInfo, Signature, Option<&Sealed>) {
         let info = SegmentInfo {
-            track: self.h.track.to_track(),
-            source: self.h.source.to_source(),
+            track: Arc::new(self.h.track.clone()),
+            source: Arc::new(self.h.source.clone()),
             container: self.h.container,
             init: self.h.init,
             number: self.n,
@@ -135,7 +134,7 @@ impl ListFrame {
         let mut segments = Vec::new();
         let mut annexes = self.y.into_iter();
         for (header, rows) in self.w {
-            let (track, source) = (header.track.to_track(), header.source.to_source());
+            let (track, source) = (Arc::new(header.track), Arc::new(header.source));
             for Row(number, duration_ms, wall_ms, breaks, length, digest, signature) in rows {
                 let (discontinuity, discontinuity_sequence, is_gap) = breaks;
                 let info = SegmentInfo {
@@ -167,9 +166,9 @@ impl ListFrame {
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
     #[serde(rename = "t")]
-    track: WireTrack,
+    track: Track,
     #[serde(rename = "src")]
-    source: WireSource,
+    source: SourceInfo,
     #[serde(rename = "c")]
     container: Container,
     #[serde(rename = "m")]
@@ -179,8 +178,8 @@ struct Header {
 impl Header {
     fn of(info: &SegmentInfo) -> Self {
         Self {
-            track: WireTrack::of(&info.track),
-            source: WireSource::of(&info.source),
+            track: Track::clone(&info.track),
+            source: SourceInfo::clone(&info.source),
             container: info.container,
             init: info.init,
         }
@@ -208,65 +207,12 @@ impl Row {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct WireTrack {
-    t: String,
-    k: TrackKind,
-    i: String,
-    td: u32,
-}
-
-impl WireTrack {
-    fn of(track: &Track) -> Self {
-        Self {
-            t: track.name.clone(),
-            k: track.kind,
-            i: track.attributes.clone(),
-            td: track.target_s,
-        }
-    }
-
-    fn to_track(&self) -> Arc<Track> {
-        Arc::new(Track {
-            name: self.t.clone(),
-            kind: self.k,
-            attributes: self.i.clone(),
-            target_s: self.td,
-        })
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct WireSource {
-    e: u64,
-    id: NodeId,
-    at: String,
-}
-
-impl WireSource {
-    fn of(source: &SourceInfo) -> Self {
-        Self {
-            e: source.event,
-            id: source.node,
-            at: source.at.clone(),
-        }
-    }
-
-    fn to_source(&self) -> Arc<SourceInfo> {
-        Arc::new(SourceInfo {
-            event: self.e,
-            node: self.id,
-            at: self.at.clone(),
-        })
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
 struct WireAnnouncement {
-    src: WireSource,
+    src: SourceInfo,
     serial: u64,
     end: bool,
     /// Track, first number and next number.
-    tracks: Vec<(WireTrack, u64, u64)>,
+    tracks: Vec<(Track, u64, u64)>,
     s: Signature,
     #[serde(skip_serializing_if = "Option::is_none")]
     y: Option<Sealed>,
@@ -274,9 +220,9 @@ struct WireAnnouncement {
 
 impl WireAnnouncement {
     fn of(announcement: &Signed<Announcement>) -> Self {
-        let range = |it: &TrackRange| (WireTrack::of(&it.track), it.first, it.next);
+        let range = |it: &TrackRange| (Track::clone(&it.track), it.first, it.next);
         Self {
-            src: WireSource::of(&announcement.source),
+            src: SourceInfo::clone(&announcement.source),
             serial: announcement.serial,
             end: announcement.ended,
             tracks: announcement.tracks.iter().map(range).collect(),
@@ -286,13 +232,13 @@ impl WireAnnouncement {
     }
 
     fn verify(self, verifier: &Verifier) -> Result<Arc<Signed<Announcement>>, Invalid> {
-        let range = |(track, first, next): (WireTrack, u64, u64)| TrackRange {
-            track: track.to_track(),
+        let range = |(track, first, next): (Track, u64, u64)| TrackRange {
+            track: Arc::new(track),
             first,
             next,
         };
         let announcement = Announcement {
-            source: self.src.to_source(),
+            source: Arc::new(self.src),
             serial: self.serial,
             ended: self.end,
             tracks: self.tracks.into_iter().map(range).collect(),

@@ -141,7 +141,7 @@ impl Signer {
     }
 
     /// Signs any value. Each purpose needs its own `domain`.
-    pub(crate) fn seal(&self, domain: &str, value: &impl Serialize) -> Sealed {
+    fn seal(&self, domain: &str, value: &impl Serialize) -> Sealed {
         let bytes = serde_bytes::ByteBuf::from(codec::encode(value));
         let signature = self.key.sign(&message(domain, &(&*self.name, &bytes)));
         Sealed(bytes, Signature(signature.to_bytes()))
@@ -211,7 +211,7 @@ impl Verifier {
     }
 
     /// Verifies and decodes the result of [`Signer::seal`].
-    pub(crate) fn open<T: DeserializeOwned>(
+    fn open<T: DeserializeOwned>(
         &self,
         domain: &str,
         Sealed(bytes, signature): &Sealed,

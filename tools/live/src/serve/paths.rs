@@ -129,11 +129,9 @@ impl RelaySite {
             }
             self.admit(client, rate, true);
         }
-        let tracks = snapshot.tracks.iter();
-        let tracks: Vec<_> = tracks.map(|it| (&*it.track, it.peak_bits_per_s)).collect();
         let backups: Vec<_> = pathways.backups().collect();
         let backups = wants_backups(request).then_some(&*backups);
-        let text = multivariant(name, &tracks, own, backups);
+        let text = multivariant(name, &snapshot, own, backups);
         reply::fresh(reply::PLAYLIST, text.into())
     }
 

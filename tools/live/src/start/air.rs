@@ -21,7 +21,7 @@ use crate::{
     frame::Listing,
     output,
     peers::{Peers, RelayState},
-    segment::{Announcement, SourceInfo, Track, TrackRange},
+    segment::{Announcement, Details, SourceInfo, Track, TrackRange},
     takeover::{
         Decision, Edge, NodeEvidence, Position, RelayEvidence, Situation, Survey, Takeover,
         end_delay,
@@ -328,6 +328,10 @@ impl Air {
             serial: term.serial,
             ended: has_ended,
             tracks: self.sequencer.tracks().map(range).collect(),
+            details: Some(Arc::new(Details {
+                layout: self.sequencer.layout(),
+                ..Details::default()
+            })),
         })
     }
 

@@ -126,7 +126,7 @@ impl Sender {
             announcement: Some(Arc::clone(&announcement)),
             segments,
         };
-        self.send(&[listing.encode()], 0, members).await?;
+        self.send(&[listing.into_frame()], 0, members).await?;
         self.window.announce(announcement).await;
         Ok(())
     }

@@ -301,7 +301,6 @@ impl Sequencer {
             discontinuity_sequence: before.unwrap_or(0) + u64::from(discontinuity),
             ..describe(lane, plan.number, &chunk, source)
         };
-        info.tags = self.tags(&chunk, info.wall_ms);
         if plan.junction == Junction::SetsAnchor {
             let number = if lane.is_variant() {
                 plan.number
@@ -328,6 +327,7 @@ impl Sequencer {
         {
             (anchor.number, anchor.sequence, anchor.end) = (plan.number, chunk.sequence, chunk.end);
         }
+        info.tags = self.tags(&chunk, info.wall_ms);
         let Chunk { data, init, .. } = chunk;
         outgoing.push(Outgoing { info, data, init });
         outgoing

@@ -104,3 +104,20 @@ impl Published {
         self.rendered = None;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::segment::testing::info;
+
+    #[test]
+    fn long_segment_raises_the_target_only_while_listed() {
+        let mut published = super::Published::new(0, 10);
+        for (number, duration_ms, target_s) in [(0, 9_500, 10), (1, 900, 10), (2, 2_499, 2)] {
+            let mut segment = info(number, b"");
+            segment.duration_ms = duration_ms;
+            published.push(&segment, false);
+            published.drop_before(number.saturating_sub(1));
+            assert_eq!(published.playlist(false).target_s, target_s);
+        }
+    }
+}

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use tokio::time::Instant;
 
-use crate::segment::{Announcement, SegmentInfo, Signed, SourceInfo};
+use crate::segment::{Announcement, Details, SegmentInfo, Signed, SourceInfo};
 
 /// Maximum number of remembered sources. The least recently active one is dropped.
 const SOURCES_MAX: usize = 8;
@@ -14,6 +14,8 @@ const SOURCES_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     in_force: Option<Arc<Signed<Announcement>>>,
+    /// The highest announcement with details, which relays of the first release omit.
+    detailed: Option<Arc<Signed<Announcement>>>,
     /// Most recently active first.
     recent: Vec<Activity>,
 }
@@ -35,7 +37,12 @@ impl Sources {
         new: &Arc<Signed<Announcement>>,
         now: Instant,
     ) -> bool {
-        let order = |it: &Announcement| (it.serial, Reverse(it.source.node));
+        let order = |it: &Announcement| (it.serial, Reverse(it.source.node), it.details.is_some());
+        let known = self.detailed.as_ref().map(|it| order(it));
+        let has_details = new.details.is_some() && known < Some(order(new));
+        if has_details {
+            self.detailed = Some(Arc::clone(new));
+        }
         let wins = self
             .in_force
             .as_ref()
@@ -48,7 +55,7 @@ impl Sources {
         if is_new {
             self.touch(&new.source, now).serial = Some(new.serial);
         }
-        wins || is_new
+        wins || is_new || has_details
     }
 
     /// Notes a segment at the live edge. Returns whether it is the source's newest so far.
@@ -68,6 +75,10 @@ impl Sources {
 
     pub(super) fn in_force(&self) -> Option<&Arc<Signed<Announcement>>> {
         self.in_force.as_ref()
+    }
+
+    pub(super) fn details(&self) -> Option<Arc<Details>> {
+        self.detailed.as_ref()?.details.clone()
     }
 
     pub(super) fn current(&self) -> Option<&SourceInfo> {
