@@ -240,7 +240,7 @@ impl Parser {
             "#EXT-X-SESSION-DATA"
                 if attribute(value, "URI").is_none() && value.len() <= SESSION_DATA_BYTES_MAX =>
             {
-                self.declare(tag, value.to_owned(), None)
+                self.declare(tag, value.to_owned(), None);
             }
             "#EXT-X-VERSION" | INDEPENDENT => {
                 self.playlist.is_independent |= tag == INDEPENDENT;

@@ -166,23 +166,22 @@ impl Poller {
         let is_settled = text == self.text;
         self.text = text;
         let known = self.settled.take().filter(|_| is_settled);
-        let manifest = match known {
-            Some(manifest) => manifest,
-            None => {
-                let scope = Scope {
-                    imports: Arc::clone(&self.feed.imports),
-                    query: base.query(),
-                    ..Scope::default()
-                };
-                let (manifest, omitted) = parse(&self.text, is_settled, scope)?;
-                let mut logged = self.omitted.lock().unwrap_or_else(PoisonError::into_inner);
-                for tag in omitted {
-                    if logged.len() < OMITTED_MAX && logged.insert(tag.clone()) {
-                        tracing::warn!(tag, "relays cannot carry this; viewers will not get it");
-                    }
+        let manifest = if let Some(manifest) = known {
+            manifest
+        } else {
+            let scope = Scope {
+                imports: Arc::clone(&self.feed.imports),
+                query: base.query(),
+                ..Scope::default()
+            };
+            let (manifest, omitted) = parse(&self.text, is_settled, scope)?;
+            let mut logged = self.omitted.lock().unwrap_or_else(PoisonError::into_inner);
+            for tag in omitted {
+                if logged.len() < OMITTED_MAX && logged.insert(tag.clone()) {
+                    tracing::warn!(tag, "relays cannot carry this; viewers will not get it");
                 }
-                Arc::new(manifest)
             }
+            Arc::new(manifest)
         };
         if let Manifest::Media(playlist) = &*manifest
             && !is_settled

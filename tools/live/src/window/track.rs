@@ -131,7 +131,8 @@ impl TrackWindow {
     /// missing segments that a joining relay left out of its playlist.
     pub(super) fn trim(&mut self, window_ms: u64, keeps_unlisted: bool, now: Instant) {
         // RFC 8216, 6.2.2: a live playlist lasts at least three target durations.
-        let window_ms = window_ms.max(3 * self.target_ms());
+        let listed_s = self.published.as_ref().map_or(0, Published::target_s);
+        let window_ms = window_ms.max(3_000 * u64::from(listed_s.max(self.target_s())));
         let Some(next) = self.published_next() else {
             return self.drop_before(self.start_of(window_ms, self.next()), now);
         };
