@@ -23,7 +23,7 @@ use tokio::{
 use self::contact::STATUS_TIMEOUT;
 pub(crate) use self::{
     address::{AGENT, Reach, base_of, http_client, ip_of},
-    contact::{Contact, Peer, StatusReader, VIA_HEADER},
+    contact::{Contact, Peer, StatusReader, VIA},
     report::{Audience, RelayState, RelayStatus, SegmentCounts, StreamStatus, printable},
 };
 use crate::{failure::Failure, node::Event};

@@ -15,8 +15,9 @@ use super::{
 };
 use crate::{failure::Failure, node::Event};
 
-/// Header of a status request: the base URL that it tests, or `inside` if it proves nothing.
-pub(crate) const VIA_HEADER: &str = "opus-via";
+/// Header or parameter of a status request: the base URL that it tests from outside, or [`INSIDE`].
+pub(crate) const VIA: &str = "opus-via";
+const INSIDE: &str = "inside";
 /// Time for another relay to return its status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The problem of a relay that answers, but not at its URL.
@@ -144,7 +145,10 @@ impl StatusReader {
             return Some(peer);
         }
         let is_outside = contact.node != self.node && Reach::of_url(&peer.base) >= Some(peer.reach);
-        let answer = self.read(&peer.url, contact.reach, is_outside, limit).await;
+        let via = if is_outside { &peer.url } else { INSIDE };
+        // A proxy may drop the header, but players need it to pass the query.
+        let url = format!("{}?{VIA}={via}", self.url(&peer.url));
+        let answer = self.read(url, contact.reach, via, limit).await;
         let status = Arc::make_mut(&mut peer.status);
         if let Some((_, reach)) = answer.filter(|(it, _)| it.node == contact.node) {
             peer.is_url_tested = true;
@@ -158,7 +162,12 @@ impl StatusReader {
 
     /// Returns the status that a viewer with `reach` gets at the base URL `url`.
     pub(crate) async fn visit(&self, url: &str, reach: Reach) -> Option<RelayStatus> {
-        Some(self.read(url, reach, false, STATUS_TIMEOUT).await?.0)
+        let answer = self.read(self.url(url), reach, INSIDE, STATUS_TIMEOUT);
+        Some(answer.await?.0)
+    }
+
+    fn url(&self, base: &str) -> String {
+        format!("{base}/{}/status.json", self.event.name)
     }
 
     /// Returns the first answer from any of a relay's bases within `limit`. The first base has a
@@ -173,7 +182,8 @@ impl StatusReader {
             };
             tokio::time::sleep(delay).await;
             let limit = limit.saturating_sub(delay);
-            let status = self.read(base, Reach::Internet, is_outside, limit).await;
+            let via = if is_outside { base } else { INSIDE };
+            let status = self.read(self.url(base), Reach::Internet, via, limit).await;
             let peer = status.and_then(|(it, _)| contact.peer(base, it, &self.event.name));
             peer.ok_or(())
         };
@@ -184,19 +194,17 @@ impl StatusReader {
         Some(select_ok(attempts).await.ok()?.0)
     }
 
-    /// Returns the status at `base` and the reach of its address, if a relay of this event answers
+    /// Returns the status at `url` and the reach of its address, if a relay of this event answers
     /// within `limit`. A host name must lead to an address that `allowed` includes.
     async fn read(
         &self,
-        base: &str,
+        url: String,
         allowed: Reach,
-        is_outside: bool,
+        via: &str,
         limit: Duration,
     ) -> Option<(RelayStatus, Reach)> {
         let http = self.clients[allowed as usize].get_or_init(|| client_within(allowed).ok());
-        let url = format!("{base}/{}/status.json", self.event.name);
-        let via = if is_outside { base } else { "inside" };
-        let request = http.as_ref()?.get(url).header(VIA_HEADER, via);
+        let request = http.as_ref()?.get(url).header(VIA, via);
         let response = request.timeout(limit).send().await;
         let mut response = response.ok().filter(|it| it.status().is_success())?;
         let mut body = Vec::new();

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     page,
-    peers::{AGENT, Peer, RELAYS_MAX, Reach, RelayStatus, VIA_HEADER},
+    peers::{AGENT, Peer, RELAYS_MAX, Reach, RelayStatus, VIA},
     status::EventStatus,
     steering::{Pathways, multivariant},
     viewers::session_id,
@@ -55,8 +55,9 @@ impl RelaySite {
                 reply::fresh("application/cbor", list)
             }
             ("status.json", _) => {
-                if media_lane(request) == Lane::Repair {
-                    self.on_test(header_text(request, VIA_HEADER), caller.ip);
+                let via = header_text(request, VIA).or(parameter(request, VIA));
+                if via.is_some() || media_lane(request) == Lane::Repair {
+                    self.on_test(via, caller.ip);
                 }
                 json(&self.status())
             }
@@ -156,7 +157,7 @@ impl RelaySite {
         let has = |name| request.headers().contains_key(name);
         let reach = Reach::of(caller.ip).unwrap_or(Reach::Network);
         // A proxy or tunnel on this machine may add no header.
-        let may_be_proxy = reach == Reach::Machine && self.reachable() == Some(true);
+        let may_be_proxy = reach == Reach::Machine && self.peers().widest == Some(Reach::Internet);
         if has("x-forwarded-for") || has("forwarded") || may_be_proxy {
             return Reach::of_url(&self.identity.url).unwrap_or_default();
         }

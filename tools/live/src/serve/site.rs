@@ -94,12 +94,6 @@ pub(super) struct RelaySite {
     viewer_count: AtomicU64,
 }
 
-impl Identity {
-    pub(super) fn page_url(&self) -> String {
-        format!("{}/{}", self.url, self.event.name)
-    }
-}
-
 impl SharedLoad {
     pub(super) fn new(up: u64) -> Self {
         Self {
@@ -177,7 +171,7 @@ impl RelaySite {
             let before = state.verdict;
             state.judge(self.load.now(), suspected);
             match (before, state.verdict) {
-                (_, Some(Err(it))) if before != state.verdict => {
+                (None | Some(Ok(())), Some(Err(it))) => {
                     tracing::warn!(url, "{}; it still helps other relays", it.advice(*port));
                 }
                 (Some(Err(_)), Some(Ok(()))) => tracing::info!("viewers can reach this relay"),
@@ -221,7 +215,7 @@ impl RelaySite {
         }
     }
 
-    pub(super) fn reachable(&self) -> Option<bool> {
+    fn reachable(&self) -> Option<bool> {
         lock(&self.reachability).verdict.map(|it| it.is_ok())
     }
 
@@ -291,7 +285,7 @@ impl RelaySite {
         RelayStatus {
             app: self.identity.event.to_string(),
             node: self.identity.node.clone(),
-            url: self.identity.page_url(),
+            url: format!("{}/{}", self.identity.url, self.identity.event.name),
             state: certificate.map_or_else(|| state(&snapshot), |_| RelayState::Waiting),
             viewers: self.viewer_count.load(Relaxed),
             audience: self.audience(),
