@@ -49,8 +49,8 @@ impl Namespaces {
         }
         let mut again = self.command();
         again.arg(env::current_exe().map_err(|error| error.to_string())?);
-        let running = again.args(["--exact", &test, "--nocapture"]).output();
-        let output = timeout(wait_timeout() * 10, running).await;
+        again.args(["--exact", &test, "--nocapture", "--include-ignored"]);
+        let output = timeout(wait_timeout() * 10, again.output()).await;
         let Ok(Ok(output)) = output else {
             panic!("{test} did not end: {output:?}");
         };
