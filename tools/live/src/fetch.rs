@@ -7,12 +7,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::{Response, StatusCode};
-use tokio::{task::spawn_blocking, time::timeout};
+use reqwest::{Response, StatusCode, header::HeaderMap};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout, timeout_at},
+};
 
 use crate::{
     frame::{LIST_BYTES_MAX, Listing},
     segment::{Digest, TRACKS_MAX, Verifier},
+    tunnel::{self, Tunnels},
     window::Target,
 };
 
@@ -26,6 +30,9 @@ pub(crate) use self::schedule::{FetchAction, FetchOutcome, Request, Schedule, Se
 /// status 503, it names a relay that has the segment.
 pub(crate) const RELAY_HEADER: &str = "opus-relay";
 
+/// Header of a request with the sender's route, for referrals to a relay behind a router.
+pub(crate) const ROUTE_HEADER: &str = "opus-route";
+
 /// Descriptions per track in the list for an overdue segment. Any older ones take a second request.
 const NEWEST_LENGTH: u64 = 2;
 
@@ -36,11 +43,14 @@ const DESCRIPTION_BYTES_MAX: usize = 2_048;
 /// 6 s before a gap.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time for a whole reply at the live edge, unless the segment lasts longer.
+/// Initial time for a body at the live edge, unless the segment lasts longer.
 const LIVE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Time for an old segment or a whole list, which share the line with several others.
+/// The same for an old segment or a whole list, which share the line with several others.
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time that each byte adds to a download without an alternative: 32 kbit/s keep it going.
+const TIME_PER_BYTE: Duration = Duration::from_micros(250);
 
 /// A verified body.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,23 +82,16 @@ pub(crate) enum FetchError {
 pub(crate) struct Fetcher {
     /// Must not follow redirects.
     pub http: reqwest::Client,
+    pub tunnels: Option<Tunnels>,
     pub verifier: Verifier,
     pub own_url: Option<String>,
 }
 
 impl Fetcher {
     pub(crate) async fn fetch(&self, request: &Request) -> Result<Body, FetchError> {
-        let (headers_timeout, total_timeout) = timeouts(request);
         let (path, digest) = resource(&request.target);
-        let url = format!("{}/{}/{path}", request.server, self.verifier.name());
-        let bytes_max = bytes_max(&request.target);
-        let download = async {
-            let response = timeout(headers_timeout, self.send(url)).await;
-            let response = response.map_err(|_| FetchError::TimedOut)??;
-            read(response, bytes_max, 2 * headers_timeout).await
-        };
-        let body = timeout(total_timeout, download).await;
-        let body = body.map_err(|_| FetchError::TimedOut)??;
+        let response = timeout(headers_timeout(request), self.send(&request.server, &path)).await;
+        let body = read(response.map_err(|_| FetchError::TimedOut)??, request).await?;
         let verifier = self.verifier.clone();
         // A long list has thousands of signatures.
         let verify = move || match digest {
@@ -99,12 +102,22 @@ impl Fetcher {
         body.ok_or(FetchError::Invalid)
     }
 
-    async fn send(&self, url: String) -> Result<Response, FetchError> {
-        let mut request = self.http.get(url);
-        if let Some(own_url) = &self.own_url {
-            request = request.header(RELAY_HEADER, own_url);
+    async fn send(&self, server: &str, path: &str) -> Result<Response, FetchError> {
+        let route = self.tunnels.as_ref().map(Tunnels::own_route);
+        let mut headers = HeaderMap::new();
+        for (name, value) in [(RELAY_HEADER, &self.own_url), (ROUTE_HEADER, &route)] {
+            if let Some(Ok(value)) = value.as_deref().map(str::parse) {
+                headers.insert(name, value);
+            }
         }
-        let response = request.send().await.map_err(|_| FetchError::Connection)?;
+        let response = match &self.tunnels {
+            Some(tunnels) if tunnel::is_route(server) => tunnels.get(server, path, headers).await,
+            _ => {
+                let url = format!("{server}/{}/{path}", self.verifier.name());
+                self.http.get(url).headers(headers).send().await.ok()
+            }
+        };
+        let response = response.ok_or(FetchError::Connection)?;
         match response.status() {
             StatusCode::OK => Ok(response),
             StatusCode::NOT_FOUND => Err(FetchError::Absent),
@@ -150,37 +163,46 @@ fn bytes_max(target: &Target) -> usize {
     }
 }
 
-/// Returns the time for the headers and for the whole request. Both grow after rounds with
-/// timeouts, so that a slow or distant relay still gets its segments.
-fn timeouts(request: &Request) -> (Duration, Duration) {
-    let (headers, total) = match &request.target {
-        Target::Segment(info) if request.is_live => {
-            let duration = Duration::from_millis(info.duration_ms.into());
-            (
-                HEADERS_TIMEOUT,
-                duration.clamp(LIVE_TIMEOUT, BACKFILL_TIMEOUT),
-            )
-        }
-        Target::Segment(_) => (2 * HEADERS_TIMEOUT, BACKFILL_TIMEOUT),
-        Target::Older(None) => (HEADERS_TIMEOUT, BACKFILL_TIMEOUT / 2),
-        Target::Init(..) | Target::Newest | Target::Older(Some(_)) => {
-            (HEADERS_TIMEOUT, LIVE_TIMEOUT)
-        }
-    };
-    let factor = 1 + request.timeouts.min(3);
-    (headers * factor, total * factor)
+/// Grows after rounds with timeouts, so that a distant relay still gets its segments. A body may
+/// pause for twice this time.
+fn headers_timeout(request: &Request) -> Duration {
+    let is_patient =
+        matches!(request.target, Target::Segment(_)) && (request.is_source || !request.is_live);
+    let reply = HEADERS_TIMEOUT * (1 + u32::from(is_patient)) * (1 + request.timeouts.min(3));
+    reply + tunnel::OPEN_WAIT * u32::from(tunnel::is_route(&request.server))
 }
 
-async fn read(
-    mut response: Response,
-    bytes_max: usize,
-    stall_timeout: Duration,
-) -> Result<Bytes, FetchError> {
+/// Returns the time for a body of which `received` bytes have arrived. Progress extends it: up to
+/// three times while another server may be faster, and otherwise for as long as it lasts.
+fn body_timeout(request: &Request, received: usize) -> Duration {
+    let initial = match &request.target {
+        Target::Segment(info) if request.is_live => {
+            Duration::from_millis(info.duration_ms.into()).clamp(LIVE_TIMEOUT, BACKFILL_TIMEOUT)
+        }
+        Target::Segment(_) => BACKFILL_TIMEOUT,
+        Target::Older(None) => BACKFILL_TIMEOUT / 2,
+        Target::Init(..) | Target::Newest | Target::Older(Some(_)) => LIVE_TIMEOUT,
+    };
+    // Only one list is requested at a time, so a relay must not be able to draw it out.
+    let is_retry = request.timeouts > 0 && matches!(request.target, Target::Segment(_));
+    let earned = if request.is_source || is_retry {
+        TIME_PER_BYTE.mul_f64(received as f64)
+    } else {
+        initial.mul_f64(2.0 * received as f64 / bytes_max(&request.target).max(1) as f64)
+    };
+    initial * (1 + request.timeouts.min(3)) + earned
+}
+
+async fn read(mut response: Response, request: &Request) -> Result<Bytes, FetchError> {
+    let started = Instant::now();
+    let bytes_max = bytes_max(&request.target);
     let declared = response.content_length().unwrap_or(0);
     let declared = usize::try_from(declared).ok().filter(|it| *it <= bytes_max);
     let mut body = Vec::with_capacity(declared.ok_or(FetchError::Invalid)?);
     loop {
-        let chunk = timeout(stall_timeout, response.chunk()).await;
+        let stalled = Instant::now() + 2 * headers_timeout(request);
+        let deadline = stalled.min(started + body_timeout(request, body.len()));
+        let chunk = timeout_at(deadline, response.chunk()).await;
         match chunk.map_err(|_| FetchError::TimedOut)? {
             Ok(Some(chunk)) if body.len() + chunk.len() <= bytes_max => {
                 body.extend_from_slice(&chunk);

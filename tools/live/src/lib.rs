@@ -37,6 +37,7 @@ mod status;
 mod steering;
 mod takeover;
 mod tls;
+mod tunnel;
 mod units;
 mod viewers;
 mod window;

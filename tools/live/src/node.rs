@@ -58,6 +58,11 @@ impl Event {
         format!("{}{WEB_SUFFIX}", self.name)
     }
 
+    /// The service whose replicas are the source and its standbys.
+    pub(crate) fn origins(&self) -> AppRef {
+        AppRef::new(&format!("{}-src", self.name), self.owner)
+    }
+
     /// Returns `None` for a name without an owner.
     fn of(app: &AppRef) -> Option<Self> {
         Some(Self {

@@ -1,7 +1,6 @@
 //! The source's HTTP server, where relays fetch what neither the tree nor another relay delivered.
 //!
-//! It has no playlists, so it never serves viewers. If relays cannot reach it, as behind NAT, the
-//! event runs through the tree alone.
+//! It has no playlists, so it never serves viewers. Relays reach it directly or through a tunnel.
 
 use std::{
     convert::Infallible,
@@ -23,13 +22,14 @@ use tokio::{net::TcpListener, sync::watch, time::Instant};
 use self::ration::{Demand, Ration, Referral};
 use crate::{
     failure::Failure,
-    fetch::RELAY_HEADER,
+    fetch::{RELAY_HEADER, ROUTE_HEADER},
     peers::{AGENT, Peers, Reach, base_of, ip_of},
     segment::Digest,
     serve::{
         listener::{self, Caller, Handler, Request, Response},
         reply,
     },
+    tunnel,
     window::Snapshot,
 };
 
@@ -63,12 +63,12 @@ pub(crate) struct OriginServer {
     ration: Mutex<Ration>,
 }
 
-/// Opens the listener, and returns it with its base URL. Errors: invalid URL, or unusable address.
+/// Opens the listener, and returns it with its port and base URL. Errors: unusable URL or address.
 pub(crate) async fn bind(
     args: &Args,
     client: &Client,
     name: &str,
-) -> Result<(TcpListener, String), Failure> {
+) -> Result<(TcpListener, u16, String), Failure> {
     let url = args
         .url
         .as_deref()
@@ -90,7 +90,7 @@ pub(crate) async fn bind(
         Failure::failed(format!("cannot listen on {address}: {error}")).help("another --listen")
     })?;
     let url = url.unwrap_or_else(|| format!("http://{}", SocketAddr::new(ip, port)));
-    Ok((listener, url))
+    Ok((listener, port, url))
 }
 
 impl OriginServer {
@@ -125,6 +125,10 @@ impl OriginServer {
             return reply::error(StatusCode::FORBIDDEN, "the source serves only relays\n");
         }
         let (now, snapshot) = (Instant::now(), Arc::clone(&self.snapshots.borrow()));
+        let mut due = snapshot.tracks.iter().filter_map(|it| it.overdue_at);
+        if due.all(|at| at < now) {
+            self.ration().record_silence(now, snapshot.bits_per_s());
+        }
         let parts: Vec<&str> = request.uri().path().splitn(4, '/').collect();
         match parts[..] {
             ["", name, "window"] if name == self.name => {
@@ -138,8 +142,8 @@ impl OriginServer {
                 let Some(object) = snapshot.object(track, file) else {
                     return reply::not_found();
                 };
-                let granted = match self.demand(&snapshot, track, file, self.relay_of(request, ip))
-                {
+                let relay = self.relay_of(request, ip).or_else(|| route_of(request));
+                let granted = match self.demand(&snapshot, track, file, relay) {
                     Some(demand) => self.ration().segment(now, demand),
                     None => self
                         .ration()
@@ -173,8 +177,10 @@ impl OriginServer {
             .borrow()
             .relays
             .iter()
-            .any(|it| it.url == url || it.base == url);
-        (is_known || host == Ok(ip.to_canonical())).then_some(url)
+            .any(|it| it.is_up && (it.url == url || it.base == url));
+        // A firewall may block an untested address, so a route is better.
+        let is_own = host == Ok(ip.to_canonical()) && route_of(request).is_none();
+        (is_known || is_own).then_some(url)
     }
 
     /// Returns `None` for an initialization segment.
@@ -213,6 +219,11 @@ impl Handler for OriginServer {
     async fn handle(&self, request: Request, caller: &Caller) -> Response {
         self.answer(&request, caller.ip)
     }
+}
+
+fn route_of(request: &Request) -> Option<String> {
+    let route = request.headers().get(ROUTE_HEADER)?.to_str().ok()?;
+    tunnel::is_route(route).then(|| route.to_owned())
 }
 
 fn refer(Referral(relay): Referral) -> Response {

@@ -13,6 +13,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tracing::Instrument;
 
 use crate::{
     failure::Failure,
@@ -21,6 +22,7 @@ use crate::{
     node,
     peers::{Peers, Reach, base_of},
     segment::{Announcement, Segment, Signed, Verifier},
+    tunnel::{self, Tunnels},
     window::{self, Snapshot, Target, Via, Window},
 };
 
@@ -52,6 +54,7 @@ pub(crate) struct Config {
     pub peers: watch::Receiver<Arc<Peers>>,
     /// From [`crate::peers::http_client`].
     pub http: reqwest::Client,
+    pub tunnels: Tunnels,
 }
 
 /// The inputs of the task. It ends when the last clone is dropped.
@@ -68,7 +71,11 @@ pub(crate) fn channel() -> (watch::Sender<Arc<Snapshot>>, watch::Receiver<Arc<Sn
 /// Starts the task.
 pub(crate) fn spawn(config: Config, snapshots: watch::Sender<Arc<Snapshot>>) -> Receiver {
     let (inputs, queue) = mpsc::channel(QUEUE_MAX as usize);
-    tokio::spawn(ReceiveTask::new(config, snapshots).run(queue));
+    tokio::spawn(
+        ReceiveTask::new(config, snapshots)
+            .run(queue)
+            .in_current_span(),
+    );
     Receiver { inputs }
 }
 
@@ -169,6 +176,7 @@ impl ReceiveTask {
             schedule: Schedule::new(Seed::new(0).derive(&identity, 0).rng()),
             fetcher: Fetcher {
                 http: config.http,
+                tunnels: Some(config.tunnels),
                 verifier: config.verifier,
                 own_url: config.own_url,
             },
@@ -366,16 +374,35 @@ impl ReceiveTask {
         let peers = Arc::clone(&self.peers.borrow());
         let is_any_up = peers.relays.iter().any(|peer| peer.is_up);
         let relays = peers.relays.iter().filter(|peer| peer.is_up || !is_any_up);
+        let is_direct = |node: &String| {
+            peers
+                .relays
+                .iter()
+                .any(|it| it.is_up && it.status.node == *node)
+        };
+        let hidden = peers
+            .nodes
+            .iter()
+            .filter(|it| peers.is_resolved && !is_direct(it));
+        let routes = hidden.map(|node| tunnel::to_relay(node));
+        let source = self
+            .window
+            .source()
+            .filter(|it| Some(&it.at) != self.fetcher.own_url.as_ref());
+        let ways = source.map(|it| [self.vet(&it.at), Some(tunnel::to_source(it.node))]);
         Servers {
-            relays: relays.map(|peer| peer.base.clone()).collect(),
+            relays: relays.map(|peer| peer.base.clone()).chain(routes).collect(),
             is_resolved: peers.is_resolved || now >= self.started + RESOLVE_TIMEOUT,
-            source: self.window.source().and_then(|source| self.vet(&source.at)),
+            source: ways.into_iter().flatten().flatten().collect(),
         }
     }
 
     /// Returns the base of a URL from another node, unless it is this program's own or leads into
     /// a network in which the node has no peers.
     fn vet(&self, url: &str) -> Option<String> {
+        if tunnel::is_route(url) {
+            return Some(url.to_owned());
+        }
         let base = base_of(url, self.fetcher.verifier.name()).ok()?;
         let is_allowed = Reach::of_url(&base)? >= self.peers.borrow().reach;
         let own_url = self.fetcher.own_url.as_deref();

@@ -23,6 +23,7 @@ use crate::{
     record,
     segment::Verifier,
     serve::{self, Listening},
+    tunnel::Tunnels,
     units,
 };
 
@@ -101,6 +102,7 @@ async fn room(
         own_url: Some(web.base()),
         peers: web.peers(),
         http: peers::http_client()?,
+        tunnels: Tunnels::new(&client, &event),
     };
     let (publisher, snapshots) = receive::channel();
     let receiver = receive::spawn(config, publisher);

@@ -1,4 +1,4 @@
-//! The specs of an event's two applications, and their deployment.
+//! The specs of an event's three applications, and their deployment.
 
 use std::time::Duration;
 
@@ -57,6 +57,13 @@ pub(crate) fn web(event: &Event, is_closed: bool) -> Result<Spec, SpecError> {
         serve: Allowed::Owner,
         ..Access::default()
     });
+    Ok(spec)
+}
+
+/// The spec of the service through which relays reach a source. Viewers are never sent there.
+pub(crate) fn origins(event: &Event) -> Result<Spec, SpecError> {
+    let mut spec = web(event, true)?;
+    spec.name = event.origins().name;
     Ok(spec)
 }
 

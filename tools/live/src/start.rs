@@ -32,6 +32,7 @@ use crate::{
     receive,
     segment::Signer,
     specs,
+    tunnel::Tunnels,
 };
 
 mod air;
@@ -85,11 +86,11 @@ async fn broadcast(
     updates: mpsc::Receiver<encoder::Update>,
 ) -> Result<(), Failure> {
     let event = &owner.event;
-    let (listener, url) = origin::bind(&args.origin, &client, &event.name).await?;
+    let (listener, port, url) = origin::bind(&args.origin, &client, &event.name).await?;
     let known = specs::fetch(&client, &event.to_string(), Duration::ZERO).await?;
     let (link, is_closed) = join(&client, &owner, args.closed).await?;
     tracing::info!(%event, encoder = %args.from, origin = url, "joined the event");
-    let directory = Directory::new(client, event)?;
+    let directory = Directory::new(client.clone(), event)?;
     let signer = Signer::new(&event.name, owner.key.secret());
     let verifier = signer.verifier();
     let (new_snapshots, snapshots) = receive::channel();
@@ -101,6 +102,7 @@ async fn broadcast(
         own_url: Some(url.clone()),
         peers: directory.peers(),
         http: http_client()?,
+        tunnels: Tunnels::new(&client, event),
     };
     let window = receive::spawn(config, new_snapshots);
     let origin = Arc::new(OriginServer::new(
@@ -136,6 +138,7 @@ async fn broadcast(
         failure = air.run() => failure,
         failure = link.receive(&window, verifier, new_rivals) => failure,
         failure = link.watch_members(new_members) => failure,
+        never = link.offer_origin(&owner, port) => never,
         never = origin.serve(listener) => match never {},
         never = directory.run() => match never {},
         never = journal.keep(snapshots) => match never {},

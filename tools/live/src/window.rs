@@ -6,7 +6,7 @@
 //! - A segment is fetched if its frames stop for 0.7 s before it is complete.
 //! - The list of segments is requested if a segment is late by a quarter of its duration and 0.2 s.
 //! - A joining relay offers a playlist when it has the whole window, or after 8 s.
-//! - A playlist ends before a missing segment, and marks it as a gap after 6 s.
+//! - A playlist ends before a missing segment, and marks it as a gap after 6 to 8 s.
 //! - If two complete segments have the same number, the source with the lower node ID wins. A
 //!   listed segment is never replaced.
 
@@ -54,7 +54,7 @@ pub(crate) struct Config {
     pub duration: Duration,
     /// Maximum bytes. The newest two segments of each track stay even if they exceed it.
     pub memory: u64,
-    /// Whether to keep fetching segments that are too old for the playlist of a joining relay.
+    /// Whether to keep fetching segments that are too old for the playlist.
     pub is_recording: bool,
 }
 
@@ -80,6 +80,8 @@ pub(crate) struct Window {
     tracks: Vec<TrackWindow>,
     inits: Inits,
     pace: Pace,
+    /// Whether this program has been the source.
+    has_sent: bool,
     counts: Counts,
     /// Whether memory has limited the window's duration.
     is_cramped: bool,
@@ -96,6 +98,7 @@ impl Window {
             tracks: Vec::new(),
             inits: Inits::new(),
             pace: Pace::default(),
+            has_sent: false,
             counts: Counts::default(),
             is_cramped: false,
             has_changed: false,
@@ -136,6 +139,7 @@ impl Window {
     pub(crate) fn handle_segment(&mut self, info: &Segment, data: Bytes, via: Via, now: Instant) {
         if via == Via::Own {
             self.describe(info, via, now);
+            self.has_sent = true;
         }
         if self.slot(info).is_some_and(|slot| slot.fill(info, data)) && via != Via::Own {
             self.counts.fetched += 1;
@@ -200,12 +204,11 @@ impl Window {
         })
     }
 
-    /// Returns the missing data, most urgent first: lists, the segments that playlists wait for
-    /// from the oldest, then the others from the newest.
+    /// Returns the missing data, most urgent first: lists, the live edge, then older segments.
     pub(crate) fn wants(&self, now: Instant) -> Vec<Want> {
         let tracks = self.tracks.iter();
         let mut data: Vec<_> = tracks.flat_map(|it| it.wants(&self.inits)).collect();
-        data.sort_by_key(|(age, it)| if it.is_live { (0, !*age) } else { (1, *age) });
+        data.sort_by_key(|(rank, it)| (!it.is_live, *rank));
         let data = data.into_iter().map(|(_, want)| want);
         let lists = [Some(self.want_newest(now)), self.want_older(now)];
         lists.into_iter().flatten().chain(data).collect()
@@ -312,19 +315,19 @@ impl Window {
     fn trim(&mut self, now: Instant) {
         let duration_ms = u64::try_from(self.config.duration.as_millis()).unwrap_or(u64::MAX);
         for track in &mut self.tracks {
-            track.trim(duration_ms, self.config.is_recording, now);
+            track.trim(duration_ms, self.config.is_recording, self.has_sent, now);
         }
         let mut bytes = self.bytes();
         if bytes <= self.config.memory {
             return;
         }
-        self.is_cramped = true;
         // The longest track gives way, so that all tracks cover the same time.
         let spans = self.tracks.iter_mut().map(|track| (track.span_ms(), track));
         let mut spans: Vec<_> = spans.collect();
         while bytes > self.config.memory && !spans.is_empty() {
             spans.sort_by_key(|(span_ms, _)| Reverse(*span_ms));
             let (span_ms, track) = &mut spans[0];
+            self.is_cramped |= *span_ms <= duration_ms;
             if let Some((freed, ms)) = track.evict(now) {
                 (bytes, *span_ms) = (bytes - freed, *span_ms - ms);
                 self.has_changed = true;

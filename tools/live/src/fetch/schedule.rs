@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     segment::Digest,
+    tunnel::is_route,
     window::{Target, Want},
 };
 
@@ -41,14 +42,21 @@ const SOURCE_JITTER: Duration = Duration::from_millis(300);
 /// Pause of requests for old segments after the source has refused one.
 const SOURCE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The servers that may be asked, as base URLs.
+/// Requests for the live edge in flight at the source. More would only share its line.
+const LIVE_AT_SOURCE_MAX: usize = 3;
+
+/// After this wait for the source, another relay may have fetched the segment.
+const QUEUED_MAX: Duration = Duration::from_secs(2);
+
+/// The servers that may be asked, as base URLs or routes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Servers {
     pub relays: Vec<String>,
     /// Whether the search for relays has finished. Until then, old segments are not requested from
     /// the source.
     pub is_resolved: bool,
-    pub source: Option<String>,
+    /// The ways to the source, the direct one first.
+    pub source: Vec<String>,
 }
 
 /// One HTTP request.
@@ -94,6 +102,10 @@ pub(crate) struct Schedule {
     penalties: BTreeMap<String, (u32, Instant)>,
     /// The relay whose list last had a new segment. It is the first choice for that segment.
     informant: Option<String>,
+    /// The way by which the source last answered.
+    source_way: Option<String>,
+    /// Whether a segment at the live edge is overdue. Old ones then give way.
+    is_behind: bool,
     source_paused_until: Option<Instant>,
     deadline: Option<Instant>,
 }
@@ -121,7 +133,10 @@ struct Repair {
 struct Round {
     asked: Vec<String>,
     stage: Stage,
-
+    /// Since when it waits for other requests to the source.
+    queued: Option<Instant>,
+    /// Whether the source has named a relay, which will soon have the target.
+    is_referred: bool,
     has_timed_out: bool,
     /// Whether a relay that may have the target could not deliver it.
     is_doubtful: bool,
@@ -152,6 +167,8 @@ impl Schedule {
             running: Vec::new(),
             penalties: BTreeMap::new(),
             informant: None,
+            source_way: None,
+            is_behind: false,
             source_paused_until: None,
             deadline: None,
         }
@@ -167,6 +184,10 @@ impl Schedule {
         self.penalties
             .retain(|relay, _| servers.relays.contains(relay));
         self.deadline = None;
+        let mut segments = wants
+            .iter()
+            .filter(|it| matches!(it.target, Target::Segment(_)));
+        self.is_behind = segments.any(|it| it.is_live && it.due <= now);
         let (mut old, mut actions) = (std::mem::take(&mut self.repairs), Vec::new());
         for want in wants {
             let key = TargetKey::of(&want.target);
@@ -197,12 +218,16 @@ impl Schedule {
         let key = TargetKey::of(&request.target);
         self.running.retain(|(running, _)| *running != key);
         let server = &request.server;
-        if matches!(outcome, FetchOutcome::TimedOut | FetchOutcome::Failed) {
+        let has_failed = matches!(outcome, FetchOutcome::TimedOut | FetchOutcome::Failed);
+        if has_failed {
             let count = self.penalties.get(server).map_or(0, |(count, _)| *count) + 1;
             let until = now + backoff(count + 1, RETRY_MAX);
             self.penalties.insert(server.clone(), (count, until));
         } else {
             self.penalties.remove(server);
+            if request.is_source {
+                self.source_way = Some(server.clone());
+            }
         }
         if key == TargetKey::Newest && outcome == FetchOutcome::Useful {
             self.informant = Some(server.clone()).filter(|_| !request.is_source);
@@ -215,9 +240,14 @@ impl Schedule {
         };
         repair.round.has_timed_out |= outcome == FetchOutcome::TimedOut;
         repair.round.is_doubtful |= !matches!(outcome, FetchOutcome::Useful | FetchOutcome::Absent);
+        // A refusal usually means a dead source. A tunnel to it would delay the takeover.
+        if request.is_source && has_failed && (repair.round.has_timed_out || repair.rounds > 1) {
+            repair.round.stage = Stage::Paused;
+        }
         if let FetchOutcome::Busy(referral) = outcome
             && request.is_source
         {
+            repair.round.is_referred = referral.is_some();
             repair.referral = referral;
         }
     }
@@ -229,10 +259,13 @@ impl Schedule {
         }
     }
 
-    /// Returns up to `count` random relays, healthy ones first.
+    /// Returns up to `count` random relays, healthy ones first. Tunnels are the last resort.
     pub(crate) fn sample(&mut self, servers: &Servers, count: usize) -> Vec<String> {
         let shuffled = servers.relays.sample(&mut self.rng, servers.relays.len());
         let mut relays: Vec<_> = shuffled.cloned().collect();
+        if !relays.iter().all(|it| is_route(it)) {
+            relays.retain(|it| !is_route(it));
+        }
         relays.sort_by_key(|relay| self.penalties.contains_key(relay));
         relays.truncate(count);
         relays
@@ -257,6 +290,12 @@ impl Schedule {
             NextServer::Relay(relay) => (relay, false),
             NextServer::Source(source) => (source, true),
             NextServer::Wait => return None,
+            NextServer::EndRound if want.is_live && repair.round.is_referred => {
+                repair.end_round(&want.target, now);
+                repair.not_before = now + RETRY_MIN;
+                repair.rounds = 1;
+                return None;
+            }
             NextServer::EndRound => {
                 repair.end_round(&want.target, now);
                 return Some(FetchAction::Failed(want.target.clone()));
@@ -283,7 +322,8 @@ impl Schedule {
         match want.target {
             Target::Newest | Target::Older(_) => true,
             Target::Segment(_) | Target::Init(..) => {
-                self.running.len() < RUNNING_MAX && (want.is_live || backfill < BACKFILL_MAX)
+                let backfill_max = if self.is_behind { 2 } else { BACKFILL_MAX };
+                self.running.len() < RUNNING_MAX && (want.is_live || backfill < backfill_max)
             }
         }
     }
@@ -308,7 +348,11 @@ impl Schedule {
         if let Some(step) = self.pick_relay(want, repair, servers, now) {
             return step;
         }
-        let Some(source) = servers.source.clone() else {
+        let ways = servers
+            .source
+            .iter()
+            .filter(|it| !repair.round.asked.contains(it));
+        let Some(source) = ways.min_by_key(|it| self.source_way.as_ref() != Some(it)) else {
             return NextServer::EndRound;
         };
         let is_data = matches!(want.target, Target::Segment(_) | Target::Init(..));
@@ -316,22 +360,39 @@ impl Schedule {
             !want.is_live && repair.round.is_doubtful && repair.rounds < 2
         } else {
             // While the encoder is silent, all relays poll.
-            repair.rounds > 2 && !repair.rounds.is_multiple_of(4) && !servers.relays.is_empty()
+            want.target == Target::Newest
+                && repair.rounds > 2
+                && !repair.rounds.is_multiple_of(4)
+                && !servers.relays.is_empty()
         };
         let is_early =
             !servers.is_resolved && (!want.is_live || want.target == Target::Older(None));
         let is_paused = self.source_paused_until.is_some_and(|until| now < until);
         let has_rivals = is_data && want.is_live && !servers.relays.is_empty();
+        let is_occupied = if want.is_live {
+            let at_source = self.running.iter().filter(|(_, it)| it.is_source);
+            is_data && at_source.count() >= LIVE_AT_SOURCE_MAX
+        } else {
+            is_paused || self.is_behind || self.backfill_at(source) > 0
+        };
         if is_spared {
             NextServer::EndRound
-        } else if is_early || (!want.is_live && (is_paused || self.backfill_at(&source) > 0)) {
+        } else if is_early || is_occupied {
+            repair.round.queued.get_or_insert(now);
             NextServer::Wait
+        } else if repair
+            .round
+            .queued
+            .is_some_and(|since| now - since > QUEUED_MAX)
+        {
+            repair.round = Round::default();
+            self.step(want, repair, servers, now)
         } else if has_rivals && repair.round.stage == Stage::Relays {
             repair.round.stage = Stage::Paused;
             repair.not_before = now + SOURCE_JITTER.mul_f64(self.rng.random_range(0.01..1.0));
             NextServer::Wait
         } else {
-            NextServer::Source(source)
+            NextServer::Source(source.clone())
         }
     }
 
@@ -359,9 +420,14 @@ impl Schedule {
             .relays
             .iter()
             .filter(|relay| !repair.round.asked.contains(relay));
-        let usable: Vec<_> = relays
+        let mut usable: Vec<_> = relays
             .filter(|relay| tries_all || !is_avoided(relay))
             .collect();
+        // A tunnel takes time to open, and may burden a third node.
+        let is_hurried = want.is_live && repair.rounds == 0 && !repair.round.asked.is_empty();
+        if is_hurried || !usable.iter().all(|it| is_route(it)) {
+            usable.retain(|it| !is_route(it));
+        }
         let informant = usable
             .iter()
             .find(|relay| self.informant.as_ref() == Some(relay));

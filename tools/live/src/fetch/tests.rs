@@ -24,6 +24,7 @@ async fn fetch_target(target: Target, reply: &str) -> (Result<Body, FetchError>,
     let reply = format!("HTTP/1.1 {}", reply.replace("SERVER", &server));
     let fetcher = Fetcher {
         http: http_client().unwrap(),
+        tunnels: None,
         verifier: signer().verifier(),
         own_url: Some("http://own.test".to_owned()),
     };

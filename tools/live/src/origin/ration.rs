@@ -33,6 +33,13 @@ const LIST_DEBT_MAX: f64 = 64_000.0;
 /// segment goes out again. The time doubles with each copy.
 const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
 
+/// The same for an old segment, which may share a slow line with the stream.
+const HANDOVER_TIME_OLD: Duration = Duration::from_secs(5);
+
+/// After an old segment, further ones go only to the same relay for this time. After an outage all
+/// relays ask, and their downloads together would crowd the stream out of the line.
+const TURN_TIME: Duration = Duration::from_secs(2);
+
 /// Remembered segments. Overflow: the oldest is forgotten, and may go out again.
 const GRANTS_MAX: usize = 4_096;
 
@@ -94,6 +101,14 @@ impl Ration {
         self.credit = (self.credit + earned - cost).min(recent);
     }
 
+    /// Earns credit as if the stream had continued, so that repairs can finish after its end.
+    pub(super) fn record_silence(&mut self, now: Instant, bits_per_s: u64) {
+        let (limit, since) = self.recent;
+        let earned = (now - since).as_secs_f64() * bits_per_s as f64 / 8.0;
+        self.credit = (self.credit + earned).min(limit.max(self.credit));
+        self.recent = (limit, now);
+    }
+
     /// Decides whether a segment goes out, and charges it.
     pub(super) fn segment(&mut self, now: Instant, demand: Demand) -> Result<(), Referral> {
         self.spend_savings(RESPONSE_BYTES);
@@ -104,11 +119,23 @@ impl Ration {
         let grant = earlier.map(|index| &self.grants[index]);
         let cost = OVERHEAD * demand.bytes as f64;
         let needed = if demand.is_live { 1.0 } else { cost };
-        let is_recent = |it: &Handout| now - it.at < HANDOVER_TIME * (1 << (it.copies - 1).min(4));
+        let handover = if demand.is_live {
+            HANDOVER_TIME
+        } else {
+            HANDOVER_TIME_OLD
+        };
+        let turn = self
+            .grants
+            .iter()
+            .rfind(|it| !it.demand.is_live)
+            .filter(|it| {
+                !demand.is_live && now - it.at < TURN_TIME && it.demand.relay != demand.relay
+            });
+        let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
         // A lone relay that returns needs the whole window, also from before a takeover.
         let is_free = demand.is_only_copy && !demand.is_live && grant.is_none();
-        if (self.credit < needed && !is_free) || grant.is_some_and(is_recent) {
-            let holder = grant.and_then(|it| it.demand.relay.clone());
+        if (self.credit < needed && !is_free) || grant.is_some_and(is_recent) || turn.is_some() {
+            let holder = grant.or(turn).and_then(|it| it.demand.relay.clone());
             return Err(Referral(
                 holder.filter(|it| Some(it) != demand.relay.as_ref()),
             ));

@@ -79,6 +79,10 @@ impl Archive {
         self.tracks.values().map(|it| it.journal.len() as u64).sum()
     }
 
+    pub(super) fn holes(&self, event: u64) -> u64 {
+        self.tracks.values().map(|it| it.journal.holes(event)).sum()
+    }
+
     /// Reads an earlier recording, and checks before the event that the directory is writable.
     fn open(&mut self) -> io::Result<()> {
         if self.is_open {

@@ -71,6 +71,19 @@ impl Journal {
         line.is_some_and(|line| line.entry.uri.ends_with(&info.file_name()))
     }
 
+    /// Returns the number of segments that are absent between the recorded ones of `event`.
+    pub(super) fn holes(&self, event: u64) -> u64 {
+        let numbers = self
+            .lines
+            .range((event, 0)..=(event, u64::MAX))
+            .map(|((_, number), _)| number);
+        numbers
+            .clone()
+            .zip(numbers.skip(1))
+            .map(|(before, after)| after - before - 1)
+            .sum()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.lines.len()
     }

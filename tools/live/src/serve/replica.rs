@@ -1,7 +1,7 @@
 //! A relay as a replica of `NAME-web`: its attachment, and the reports of its load and viewers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -21,6 +21,7 @@ use crate::{
     failure::{Exit, Failure},
     node,
     status::totals,
+    tunnel,
 };
 
 /// Time between two reports, ms.
@@ -44,7 +45,11 @@ impl Reporter {
         permit: Option<Vec<u8>>,
     ) -> Self {
         let mut params = AttachParams::new(identity.event.web(), As::Replica);
-        params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
+        let requested = BTreeSet::from([port, tunnel::port(identity.node.as_bytes())]);
+        let served = requested
+            .into_iter()
+            .map(|it| ServedPort::new(Proto::Tcp, port, it));
+        params.ports = served.collect();
         params.permit = permit;
         if client.welcome().features.iter().any(|it| it == "routes") {
             (params.capacity, params.url) = (Some(identity.up), url);

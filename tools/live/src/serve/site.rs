@@ -277,7 +277,7 @@ impl RelaySite {
             .certificate
             .as_ref()
             .and_then(|it| it.problem().as_deref().map(printable));
-        let unrecorded = recording.iter().flat_map(|it| &it.error);
+        let unrecorded = recording.iter().filter_map(record::Status::problem);
         let unrecorded = unrecorded.map(|error| format!("recording: {error}"));
         let obstacle = lock(&self.reachability).verdict.and_then(Result::err);
         let advice = obstacle.map(|it| it.advice(self.identity.port));

@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use opus_apps::PermitRole;
 use opus_core::NodeId;
 use opus_ipc::{
     client::{Attachment, CallError, Client, SendOptions},
     message::{
-        AppShow, As, MemberEvent, MemberState, NodeConfig, NodePeers, NodeStatus, OverlayShow,
+        AppShow, As, AttachParams, MemberEvent, MemberState, NodeConfig, NodePeers, NodeStatus,
+        OverlayShow, Proto, ServedPort,
     },
 };
 use tokio::{
@@ -18,14 +20,20 @@ use tokio::{
 use crate::{
     failure::Failure,
     frame::{Decoder, Frame},
-    node::RETRY_DELAY,
+    node::{self, RETRY_DELAY},
+    owner::Owner,
     receive::Receiver,
     segment::{TrackKind, Verifier},
+    specs,
     takeover::{NodeEvidence, Position},
+    tunnel,
 };
 
 /// A node that takes longer to accept frames, or to answer, counts as frozen.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause after the node has refused the service for repairs.
+const OFFER_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Frames per call; more would exceed the socket protocol's 1 MiB.
 const FRAMES_PER_CALL: usize = 15;
@@ -79,6 +87,34 @@ impl Link {
             }
         }
         true
+    }
+
+    /// Lets relays reach the server at `port` through tunnels. The event can run without that.
+    pub(super) async fn offer_origin(&self, owner: &Owner, port: u16) -> ! {
+        loop {
+            if let Err(failure) = self.attach_origin(owner, port).await {
+                tracing::warn!("relays can fetch lost segments only at --listen: {failure}");
+                sleep(OFFER_RETRY_DELAY).await;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Stays attached while this program keeps its id, which a restart of the node may change.
+    async fn attach_origin(&self, owner: &Owner, port: u16) -> Result<(), Failure> {
+        let spec = specs::deploy(&self.client, owner, &specs::origins(&owner.event)?).await?;
+        let welcome = self.client.welcome();
+        let permit = owner.permit(&spec, &welcome.network, welcome.id, PermitRole::Serve);
+        let id = self.id();
+        let mut params = AttachParams::new(owner.event.origins().to_string(), As::Replica);
+        params.ports = vec![ServedPort::new(Proto::Tcp, port, tunnel::port(&id.0))];
+        params.permit = Some(permit.encode());
+        let attachment = node::attach(&self.client, params).await?;
+        while self.id() == id && attachment.reattach().await.is_ok() {
+            sleep(RETRY_DELAY).await;
+        }
+        drop(attachment.detach().await);
+        Ok(())
     }
 
     /// Whether the node runs and has this attachment, and how far it has joined.

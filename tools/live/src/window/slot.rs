@@ -26,6 +26,12 @@ const GAP_AFTER: Duration = Duration::from_secs(6);
 /// needs it to fetch the missed segments.
 const BLOCKED_MIN: Duration = Duration::from_secs(2);
 
+/// Maximum of that time. The live edge does not wait for a long repair.
+const BLOCKED_MAX: Duration = Duration::from_secs(8);
+
+/// Time for the recorder to write a late segment, and for other relays to fetch it.
+const LATE_HOLD: Duration = Duration::from_secs(30);
+
 /// Maximum number of different segments with one number. Further ones are ignored.
 const CANDIDATES_MAX: usize = 3;
 
@@ -168,8 +174,20 @@ impl Slot {
 
     /// Whether the playlist should continue without the segment.
     pub(super) fn is_lost(&self, now: Instant) -> bool {
-        let has_waited = self.blocked.is_some_and(|at| now >= at + BLOCKED_MIN);
-        self.has_failed && has_waited && now >= self.since + GAP_AFTER
+        let is_hopeless = self.has_failed && now >= self.since + GAP_AFTER;
+        let patience = if is_hopeless {
+            BLOCKED_MIN
+        } else {
+            BLOCKED_MAX
+        };
+        self.blocked.is_some_and(|at| now >= at + patience)
+    }
+
+    /// Whether a recording may still lack the segment.
+    pub(super) fn is_unrecorded(&self, now: Instant) -> bool {
+        self.held
+            .as_ref()
+            .is_none_or(|held| now < held.arrived + LATE_HOLD)
     }
 
     /// Returns the description of the held segment, or else of a candidate.

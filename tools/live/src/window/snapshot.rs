@@ -88,6 +88,19 @@ impl Snapshot {
         self.tracks.iter().find(|view| view.track.name == name)
     }
 
+    /// Returns the mean rate of the recent segments, summed over all tracks.
+    pub(crate) fn bits_per_s(&self) -> u64 {
+        let rates = self.tracks.iter().map(|track| {
+            let recent = track.segments.iter().rev().take(10);
+            let ms: u64 = recent
+                .clone()
+                .map(|it| u64::from(it.info.duration_ms))
+                .sum();
+            recent.map(|it| u64::from(it.info.length)).sum::<u64>() * 8_000 / ms.max(1)
+        });
+        rates.sum()
+    }
+
     /// Looks up a file such as `120-3ce4c09e.ts` or `init-3ce4c09e.mp4`.
     pub(crate) fn object(&self, track: &str, file: &str) -> Option<Object> {
         let segments = &self.track(track)?.segments;

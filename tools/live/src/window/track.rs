@@ -32,6 +32,9 @@ const JOIN_PATIENCE_MAX: Duration = Duration::from_secs(13);
 /// A playlist that is further behind than this and than the window starts again at the live edge.
 const BACKLOG_MS_MIN: u64 = 30_000;
 
+/// Age up to which segments are repaired after an outage, even if the window is shorter.
+const RESERVE_MS: u64 = 600_000;
+
 /// The segments `first..next()` of a track.
 #[derive(Debug)]
 pub(super) struct TrackWindow {
@@ -127,27 +130,38 @@ impl TrackWindow {
         has_changed
     }
 
-    /// Drops the segments that are older than `window_ms`. With `keeps_unlisted`, it retains
-    /// missing segments that a joining relay left out of its playlist.
-    pub(super) fn trim(&mut self, window_ms: u64, keeps_unlisted: bool, now: Instant) {
+    /// Drops the segments that are older than `window_ms`. For [`RESERVE_MS`], a source retains
+    /// them outside the playlist, and a relay retains those that its recording lacks.
+    pub(super) fn trim(
+        &mut self,
+        window_ms: u64,
+        is_recording: bool,
+        is_source: bool,
+        now: Instant,
+    ) {
         // RFC 8216, 6.2.2: a live playlist lasts at least three target durations.
         let listed_s = self.published.as_ref().map_or(0, Published::target_s);
         let window_ms = window_ms.max(3_000 * u64::from(listed_s.max(self.target_s())));
         let Some(next) = self.published_next() else {
             return self.drop_before(self.start_of(window_ms, self.next()), now);
         };
-        let backlog_start = self.start_of(window_ms.max(BACKLOG_MS_MIN), self.next());
+        let backlog_ms = BACKLOG_MS_MIN.max(RESERVE_MS * u64::from(is_recording));
+        let backlog_start = self.start_of(window_ms.max(backlog_ms), self.next());
         if next < backlog_start {
             return self.drop_before(self.start_of(window_ms, self.next()), now);
         }
         let start = self.start_of(window_ms, next);
-        self.drop_before(start.saturating_sub(GRACE_SLOTS), now);
+        let expired = start.saturating_sub(GRACE_SLOTS);
+        let kept = (self.start_of(RESERVE_MS, next)..expired).find(|number| {
+            is_source || is_recording && self.slot(*number).is_some_and(|it| it.is_unrecorded(now))
+        });
+        self.drop_before(kept.unwrap_or(expired), now);
         let Some(published) = &mut self.published else {
             return;
         };
         published.drop_before(start);
         let listed = published.first();
-        while !keeps_unlisted && self.first < listed && self.slots[0].held.is_none() {
+        while !is_recording && self.first < listed && self.slots[0].held.is_none() {
             self.drop_before(self.first + 1, now);
         }
     }
@@ -214,11 +228,13 @@ impl TrackWindow {
         self.slots().map(|slot| self.duration_ms(slot)).sum()
     }
 
-    /// Returns the missing data, each with its distance from the newest segment.
+    /// Returns the missing data, each with its rank. The oldest segment expires first, but a
+    /// joining relay needs the newest ones to start.
     pub(super) fn wants<'a>(&'a self, inits: &'a Inits) -> impl Iterator<Item = (u64, Want)> {
         let live = self
             .published_next()
-            .unwrap_or(self.next().saturating_sub(1));
+            .unwrap_or(self.next().saturating_sub(1))
+            .max(self.start_of(BACKLOG_MS_MIN, self.next()));
         (self.first..)
             .zip(&self.slots)
             .flat_map(move |(number, slot)| {
@@ -228,8 +244,13 @@ impl TrackWindow {
                     due,
                     is_live,
                 };
-                slot.targets(inits)
-                    .map(move |target| (self.next() - number, want(target)))
+                let age = self.next() - number;
+                let rank = if is_live || self.published.is_some() {
+                    u64::MAX - age
+                } else {
+                    age
+                };
+                slot.targets(inits).map(move |target| (rank, want(target)))
             })
     }
 

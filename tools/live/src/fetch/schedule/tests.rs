@@ -21,7 +21,7 @@ impl Driver {
             servers: Servers {
                 relays: (0..relays).map(|index| index.to_string()).collect(),
                 is_resolved: true,
-                source: Some("source".to_owned()),
+                source: vec!["source".to_owned()],
             },
             wants: Vec::new(),
             start: Instant::now(),
