@@ -1,5 +1,6 @@
 // The player: waits for the event, plays it, and starts again after any failure.
 
+import { Menus } from "./menus.mjs";
 import { Pool, sleep } from "./pool.js";
 
 /** Time between two requests for the list of relays, while playing and while waiting. */
@@ -8,16 +9,26 @@ const WAITING_MS = 1_500;
 /** Time without a new picture after which the page says so, and after which it starts again. */
 const NOTICE_MS = 2_000;
 const RESTART_MS = 12_000;
-/** A viewer who is further behind has probably paused or rewound, and gets a button instead. */
-const CATCH_UP_S = 10;
-/** Minimum time between two searches for a faster relay. */
-const SEARCH_MS = 20_000;
+/** Delay beyond the playlist's HOLD-BACK at which the player jumps, and at which it is not live. */
+const JUMP_S = 2.5;
+const BEHIND_S = 6;
+/** Minimum time between two jumps out of the buffer, each of which stops the picture. */
+const JUMP_MS = 10_000;
+/** Growth of a relay's lag after which others are asked, and the time until they are asked again. */
+const LAG_S = 1.5;
+const SEARCH_MS = 30_000;
+/** A longer lag exceeds the source's window, so the clock of the source or the relay is wrong. */
+const LAG_S_MAX = 330;
+/** Time without input after which the menus leave the picture, if they cover it. */
+const IDLE_MS = 4_000;
 
 /** The badge and the notice of each state. */
 const STATES = {
   connecting: ["Connecting", "Connecting…"],
   waiting: ["Not started", "The event has not started yet. It will play here by itself."],
   playing: ["Live", ""],
+  behind: ["Behind", ""],
+  break: ["Break", "We are taking a break. The stream will continue here."],
   paused: ["Paused", ""],
   replay: ["Ended", ""],
   interrupted: ["Interrupted", "The stream is interrupted. It will continue by itself."],
@@ -29,6 +40,8 @@ const STATES = {
 const element = (id) => document.getElementById(id);
 const video = document.querySelector("video");
 const home = location.origin + location.pathname;
+const room = document.title;
+const menus = new Menus();
 const hasMediaSource = window.Hls?.isSupported();
 const pool = new Pool(home, (url) => {
   document.body.dataset.relay = url;
@@ -40,9 +53,19 @@ const cmcd = `CMCD=${encodeURIComponent(`sid="${session}"`)}`;
 
 /** The event's state at the relays, or "offline", and the time at which it was requested. */
 let event, askedAt;
-/** The current playback: `{hls, movedAt, position, hasPlayed, hasFailed, isPaced}`. */
+/** When the relays last had nothing new to play. */
+let stalledAt = 0;
+/** The team's text during a break, which may be empty; otherwise null. */
+let breakText = null;
+/** The relay's Unix time minus `performance.now()`, ms. The viewer's clock may be wrong. */
+let clockMs;
+/** The current playback: `{hls, movedAt, position, hasPlayed, hasFailed, isPaced, lagS, ...}`. */
 let playback;
-let searchedAt = 0;
+/** Whether the viewer has paused or rewound, and has not returned to the live position. */
+let staysBehind = false;
+/** The last search for a relay with less lag. */
+let search = { at: 0, lagS: 0 };
+let touchedAt = 0;
 
 /** An hls.js loader that gets each file from the pool. */
 class PoolLoader {
@@ -76,17 +99,21 @@ class PoolLoader {
     const data = isText ? new TextDecoder().decode(result.data) : result.data;
     const redirected = result.url.match(/^(.*)\/index\.m3u8/);
     if (redirected) pool.use(redirected[1]);
-    if (stats.loading.end - result.started > context.frag?.duration * 1000) search();
     callbacks.onSuccess({ url: context.url, data, code: 200 }, stats, context, null);
   }
 
   async #get(url) {
     const file = url.pathname.slice(location.pathname.length + 1);
     const query = [url.search.slice(1), file.endsWith(".m3u8") && cmcd].filter(Boolean).join("&");
-    const segmentS = playback?.hls.latestLevelDetails?.averagetargetduration ?? 2;
+    const details = this.context.levelOrTrack?.details ?? playback.hls.latestLevelDetails;
+    const segmentMs = (details?.averagetargetduration ?? 2) * 1000;
+    let waitMs = url.searchParams.has("_HLS_msn") ? segmentMs : 0;
+    // A relay that is ahead of this one answers at once.
+    if (waitMs > 0 && this.context.type === "level" && startsSearch()) waitMs = 1;
     const options = {
       signal: this.#abort.signal,
-      waitMs: url.searchParams.has("_HLS_msn") ? segmentS * 1000 : 0,
+      waitMs,
+      budgetMs: segmentMs,
       onProgress: (loaded, total) => {
         // A slow start is no reason to start again.
         if (this.context.frag && !playback.hasPlayed) playback.movedAt = performance.now();
@@ -116,16 +143,21 @@ class PoolLoader {
   }
 }
 
-/** Looks for a faster relay, because the current one is too slow for the stream. */
-function search() {
-  if (performance.now() - searchedAt < SEARCH_MS) return;
-  searchedAt = performance.now();
-  pool.useFastest();
+/** Whether to look for a relay with less lag now. All relays may lag alike, so this is rare. */
+function startsSearch() {
+  const { lagS } = playback;
+  search.lagS = performance.now() - search.at > SEARCH_MS ? 0 : Math.min(search.lagS, lagS);
+  if (lagS < search.lagS + LAG_S) return false;
+  search = { at: performance.now(), lagS };
+  return true;
 }
 
 function start() {
+  staysBehind &&= !video.ended;
+  const resumeDate = staysBehind && (playback.resumeDate || playback.hls?.playingDate);
   playback?.hls?.destroy();
-  playback = { movedAt: performance.now(), position: null, hasPlayed: false, hasFailed: false };
+  const now = performance.now();
+  playback = { movedAt: now, jumpedAt: now, position: null, hasPlayed: false, lagS: 0, resumeDate };
   if (!hasMediaSource) {
     video.src = `${pool.current}/index.m3u8`;
     return;
@@ -136,46 +168,86 @@ function start() {
     loader: PoolLoader,
     lowLatencyMode: true,
     initialLiveManifestSize: 3,
+    liveSyncOnStallIncrease: 0,
+    captionsTextTrack1Label: "Captions",
+    captionsTextTrack2Label: "Captions 2",
     backBufferLength: 60,
     preserveManualLevelOnError: true,
     ignorePlaylistParsingErrors: true,
   });
   playback.hls = hls;
-  hls.on(Hls.Events.MANIFEST_PARSED, () => offerQualities(hls));
+  hls.on(Hls.Events.MANIFEST_LOADED, (_, { captions }) => menus.reset(captions));
+  hls.on(Hls.Events.LEVEL_UPDATED, (_, { details }) => measureLag(details));
   hls.on(Hls.Events.ERROR, (_, error) => (playback.hasFailed ||= error.fatal));
   hls.loadSource(`${home}/index.m3u8?alone`);
   hls.attachMedia(video);
 }
 
-function offerQualities(hls) {
-  const select = element("quality");
-  const chosen = select.selectedOptions[0]?.text;
-  const option = ({ height, bitrate }, index) => {
-    const rate = `${(bitrate / 1e6).toFixed(1)} Mbit/s`;
-    return new Option(height ? `${height}p, ${rate}` : rate, index);
-  };
-  select.replaceChildren(new Option("Automatic", -1), ...hls.levels.map(option).reverse());
-  select.parentElement.hidden = hls.levels.length < 2;
-  select.onchange = () => (hls.nextLevel = Number(select.value));
-  select.value = [...select.options].find((it) => it.text === chosen)?.value ?? -1;
-  hls.loadLevel = Number(select.value);
+/** Notes how old the newest segment was when the playlist first had it. */
+function measureLag({ endSN, fragments }) {
+  if (endSN === playback.newest) return;
+  playback.newest = endSN;
+  playback.grownAt = performance.now();
+  const lagS = (playback.grownAt + clockMs - fragments.at(-1)?.endProgramDateTime) / 1000;
+  playback.lagS = lagS > 0 && lagS < LAG_S_MAX ? lagS : 0;
+}
+
+/** The position that a live viewer should have, or NaN. It stops while the playlist does. */
+function livePosition() {
+  const { hls, grownAt } = playback;
+  if (!hls) return video.seekable.length > 0 ? video.seekable.end(0) : NaN;
+  const details = hls.latestLevelDetails;
+  if (!details?.live) return NaN;
+  const ageS = Math.min((performance.now() - grownAt) / 1000, details.targetduration);
+  // The usual delay on the way to the relay counts as part of the distance.
+  return details.edge + ageS + Math.min(playback.lagS, 0.5) - hls.targetLatency;
+}
+
+/** Seconds by which the picture is older than that of a live viewer at a healthy relay. */
+function delayS() {
+  return livePosition() - video.currentTime + playback.lagS;
+}
+
+/** Returns to the live position after a gap, or to the viewer's own after a restart. */
+function catchUp(hls) {
+  if (playback.resumeDate) {
+    if (!hls.playingDate) return;
+    video.currentTime += (playback.resumeDate - hls.playingDate) / 1000;
+    playback.resumeDate = null;
+  }
+  const behindS = livePosition() - video.currentTime;
+  if (behindS < 1) staysBehind = false;
+  if (staysBehind || !(behindS > JUMP_S)) {
+    playback.keptUpAt = performance.now();
+    return;
+  }
+  // The download gets time to reach the new position, so that the picture keeps moving.
+  const isBuffered = hls.mainForwardBufferInfo?.len > behindS + 2;
+  const dueAt = Math.max((playback.keptUpAt ?? 0) + NOTICE_MS, playback.jumpedAt + JUMP_MS);
+  if (isBuffered || (behindS > BEHIND_S && performance.now() > dueAt)) jump();
+}
+
+function jump() {
+  staysBehind = false;
+  playback.jumpedAt = performance.now();
+  video.currentTime = livePosition();
 }
 
 /**
  * Plays slower while the buffer is short. A pause of the source then does not stop the picture, and
- * the buffer grows back before the next one. Plays a little faster after a slow start.
+ * the buffer grows back before the next one. Plays faster to make up a delay too short for a jump.
  */
 function pace(hls) {
   const bufferedS = hls.mainForwardBufferInfo?.len ?? 0;
-  const behindS = hls.latency - hls.targetLatency;
+  const behindS = livePosition() - video.currentTime;
   let rate = behindS < (video.playbackRate < 1 ? 0 : -0.7) ? 0.95 : 1;
-  const canCatchUp = behindS < CATCH_UP_S && bufferedS > hls.targetLatency / 2;
-  if (canCatchUp && behindS > (video.playbackRate > 1 ? 0.3 : 1)) rate = 1.05;
+  if (bufferedS > hls.targetLatency / 2 && behindS > (video.playbackRate > 1 ? 0 : 0.5)) {
+    rate = behindS > 1 ? 1.15 : 1.05;
+  }
   if (bufferedS < 1.5) rate = bufferedS < 0.8 ? 0.5 : 0.75;
-  const isLive = hls.latestLevelDetails?.live;
-  if (isLive || playback.isPaced) video.playbackRate = isLive ? rate : 1;
-  playback.isPaced = isLive;
-  element("catch-up").hidden = !isLive || !(behindS > CATCH_UP_S);
+  const isPaced = hls.latestLevelDetails?.live && !staysBehind;
+  if (isPaced || playback.isPaced) video.playbackRate = isPaced ? rate : 1;
+  playback.isPaced = isPaced;
 }
 
 /** Follows the playback, restarts it if necessary, and returns the state of the page. */
@@ -186,9 +258,16 @@ function supervise() {
   // Browsers start no video in a hidden tab.
   const isIdle = (isPaused && !video.error) || (document.hidden && !playback.hasPlayed);
   if (video.currentTime !== playback.position || isIdle) playback.movedAt = now;
+  // Seeks of hls.js go forward, or back by a moment.
+  const hasRewound = video.currentTime < playback.position - 1;
+  staysBehind ||= playback.hasPlayed && !video.error && (isPaused || hasRewound);
   playback.position = video.currentTime;
   playback.hasPlayed ||= video.played.length > 0;
-  if (playback.hls && playback.hasPlayed) pace(playback.hls);
+  if (playback.hls?.levels.length > 0) menus.update(playback.hls, video);
+  if (playback.hls && playback.hasPlayed && !isPaused) {
+    catchUp(playback.hls);
+    pace(playback.hls);
+  }
   const stillMs = now - playback.movedAt;
   const hasFailed = playback.hasFailed || video.error || video.ended;
   // The browser's own player may not know the other relays, so it gets less time.
@@ -196,48 +275,105 @@ function supervise() {
   // After the end of the video, only a newer answer shows that the event goes on.
   const isResumed = event === "live" && askedAt > playback.movedAt;
   const canPlay = video.ended ? isResumed : event === "live" || event === "ended";
-  if (canPlay && stillMs > (hasFailed ? NOTICE_MS / 2 : patienceMs)) {
+  if (!canPlay) stalledAt = now;
+  if (Math.min(stillMs, now - stalledAt) > (hasFailed ? NOTICE_MS / 2 : patienceMs)) {
     if (!video.ended) pool.leave();
     start();
   }
   if (video.ended) return "ended";
   if (isPaused) return "paused";
-  if (playback.hasPlayed && stillMs < NOTICE_MS) return event === "ended" ? "replay" : "playing";
+  if (playback.hasPlayed && stillMs < NOTICE_MS) {
+    if (event === "ended") return "replay";
+    return delayS() > BEHIND_S ? "behind" : "playing";
+  }
   if (event === "offline") return "offline";
   return playback.hasPlayed || event === "stalled" ? "interrupted" : "connecting";
 }
 
-function show(state) {
+function show(playing) {
+  // A viewer who stays behind still watches the talk.
+  const isOwn = playing === "offline" || (staysBehind && ["paused", "behind"].includes(playing));
+  const state = breakText === null || isOwn ? playing : "break";
+  const [badge, notice] = STATES[state];
+  const isBehind = playback?.hasPlayed && livePosition() - video.currentTime > JUMP_S;
+  element("catch-up").hidden = !isBehind || (!staysBehind && state !== "behind");
   element("sound").hidden = !video.muted || !playback?.hasPlayed || state === "ended";
   video.controls = Boolean(playback);
-  if (state === document.body.dataset.state) return;
   document.body.dataset.state = state;
-  [element("badge").textContent, element("notice").textContent] = STATES[state];
+  document.body.classList.toggle("idle", performance.now() - touchedAt > IDLE_MS);
+  write("badge", state === "behind" ? `${span(delayS())} behind` : badge);
+  write("notice", (state === "break" && breakText) || notice);
+}
+
+/** Coarse, so that the text does not flicker. */
+function span(seconds) {
+  return seconds < 90 ? `${Math.ceil(seconds / 5) * 5} s` : `${Math.round(seconds / 60)} min`;
+}
+
+/** Leaves an equal text alone, which a screen reader would repeat. */
+function write(id, text) {
+  if (element(id).textContent !== text) element(id).textContent = text;
+}
+
+/** Takes in a relay's report. A relay of the first release has only the state. */
+function follow({ state, title, break_text, viewers_total, now_ms }) {
+  event = state;
+  if (now_ms === undefined) {
+    // This relay would not report the end of the break.
+    if (state === "live" || state === "ended") breakText = null;
+    return;
+  }
+  // The time at which a slow answer was written is too uncertain.
+  const isPrompt = performance.now() - askedAt < 1_000;
+  if (isPrompt || clockMs === undefined) clockMs = now_ms - performance.now();
+  breakText = break_text;
+  document.title = title ? `${title} – ${room}` : room;
+  write("title", title ?? "");
+  // The total is some seconds old, and may still lack this viewer.
+  const viewers = Math.max(viewers_total, 1);
+  const count = `${viewers.toLocaleString("en")} ${viewers === 1 ? "viewer" : "viewers"}`;
+  write("viewers", state === "waiting" || state === "ended" ? "" : count);
+}
+
+/** Fills the window with the picture if it is low, or if the URL has `?embed`. */
+function fit() {
+  const isEmbedded = new URLSearchParams(location.search).has("embed");
+  document.body.classList.toggle("compact", isEmbedded || innerHeight <= 480);
 }
 
 async function main() {
+  fit();
+  addEventListener("resize", fit);
+  for (const type of ["pointermove", "pointerdown", "keydown"]) {
+    addEventListener(type, () => (touchedAt = performance.now()), { capture: true });
+  }
   if (!hasMediaSource && !video.canPlayType("application/vnd.apple.mpegurl")) {
     show("unsupported");
     return;
   }
+  // A video that only plays automatically pauses while out of sight, as if the viewer had asked.
+  video.onplaying = () => video.paused || video.play();
   element("sound").onclick = () => {
     video.muted = false;
     video.play();
     video.focus();
   };
   element("catch-up").onclick = () => {
-    video.currentTime = playback.hls.liveSyncPosition;
+    jump();
     video.play();
   };
   setInterval(() => show(supervise()), 100);
   for (;;) {
     const now = performance.now();
-    [event, askedAt] = [await pool.refresh().catch(() => "offline"), now];
+    const report = await pool.refresh().catch(() => ({ state: "offline" }));
+    askedAt = now;
+    follow(report);
     if (!playback && event !== "waiting" && event !== "offline") {
       await pool.useFastest();
       start();
     }
-    await sleep(document.body.dataset.state === "playing" ? REFRESH_MS : WAITING_MS);
+    const isSteady = ["playing", "behind", "break"].includes(document.body.dataset.state);
+    await sleep(isSteady ? REFRESH_MS : WAITING_MS);
   }
 }
 

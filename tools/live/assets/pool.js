@@ -1,9 +1,9 @@
 // The relays of an event, used as one server.
 //
 // All relays have the same paths, so any of them can answer any request. A request goes to the
-// current relay. If that one fails or is silent, the next one is asked too, and the first complete
-// answer wins. hls.js sees none of this. Its own content steering needs several timeouts to leave a
-// frozen relay, and learns of no new relays once the steering server is gone.
+// current relay. If that one fails, is silent or is slow, the next one is asked too, and the first
+// complete answer wins. hls.js sees none of this. Its own content steering needs several timeouts
+// to leave a frozen relay, and learns of no new relays once the steering server is gone.
 
 const RELAYS_MAX = 24;
 /** Requests for one file at the same time. */
@@ -14,6 +14,8 @@ const SILENCE_MS = 50_000;
 const PATIENCE_MS = 800;
 /** Time for which a relay that has failed comes last. */
 const PENALTY_MS = 30_000;
+/** Time for which slow answers are accepted after a second relay was no faster. */
+const TOLERANCE_MS = 10_000;
 /** Time for the measurement of a relay. */
 const PROBE_MS = 1_500;
 
@@ -24,6 +26,7 @@ export class Pool {
   #relays = new Map();
   /** Further URLs of relays that are in the pool. */
   #aliases = new Set();
+  #tolerantUntil = 0;
 
   /** `home` is the URL of this page. `onSwitch` gets the URL of each new current relay. */
   constructor(home, onSwitch) {
@@ -44,7 +47,7 @@ export class Pool {
     this.use(this.#ranked()[0].url);
   }
 
-  /** Learns further relays, and returns the state of the event. Fails if no relay answers. */
+  /** Learns further relays, and returns `relays.json`. Fails if no relay answers. */
   async refresh() {
     const signal = AbortSignal.timeout(6_000);
     const { relay, data } = await this.get("relays.json", { signal, stays: true });
@@ -56,7 +59,7 @@ export class Pool {
       if (scheme.test(entry.url) && !this.#aliases.has(entry.url)) this.#add(entry);
     }
     // A relay that is still joining lists the relays that already serve.
-    return list.state === "waiting" && list.relays.length > 0 ? "live" : list.state;
+    return list.state === "waiting" && list.relays.length > 0 ? { state: "live" } : list;
   }
 
   /** Switches to the one of three relays that delivers a small file first. */
@@ -79,17 +82,19 @@ export class Pool {
    *
    * - `signal` cancels the request.
    * - `waitMs` is the time for which a healthy relay may hold the request.
+   * - `budgetMs` is the time within which it must deliver to keep up with the stream.
    * - `stays` keeps the current relay, whichever one answers.
    * - `onProgress` gets the received and the total bytes.
    */
-  async get(path, { signal, waitMs = 0, stays = false, onProgress = () => {} }) {
+  async get(path, { signal, waitMs = 0, budgetMs, stays = false, onProgress = () => {} }) {
     const queue = this.#ranked();
     const running = new Set();
-    const ask = (relay, patienceMs) => running.add(new Attempt(relay, path, patienceMs, onProgress));
+    const ask = (relay, limits) => running.add(new Attempt(relay, path, limits, onProgress));
     const cancel = () => running.forEach((attempt) => attempt.cancel());
     signal.addEventListener("abort", cancel);
     try {
-      ask(queue.shift(), waitMs + PATIENCE_MS);
+      const isTolerant = performance.now() < this.#tolerantUntil;
+      ask(queue.shift(), { waitMs, budgetMs: isTolerant ? Infinity : budgetMs });
       const [preferred] = running;
       for (;;) {
         const { attempt, result, error } = await Promise.race([...running].map((it) => it.next));
@@ -99,12 +104,19 @@ export class Pool {
           const canWait = waitMs > 0 && attempt !== preferred && running.has(preferred);
           const late = canWait && (await Promise.race([preferred.next, sleep(200)]))?.result;
           if (!late && attempt !== preferred && !stays) preferred.penalize();
-          if (!stays) this.use((late || result).relay.url);
-          return late || result;
+          if (attempt === preferred && preferred.isSlow) {
+            // The viewer's own line is the limit, and second requests only burden it.
+            this.#tolerantUntil = performance.now() + TOLERANCE_MS;
+          }
+          const winner = late || result;
+          // Another request may have left this relay in the meantime.
+          if (!stays && winner.relay.failedAt < winner.started) this.use(winner.relay.url);
+          return winner;
         }
         if (error) running.delete(attempt);
-        if (!stays && (error ? error.status === undefined : waitMs === 0)) attempt.penalize();
-        if (queue.length > 0 && running.size < PARALLEL_MAX) ask(queue.shift(), PATIENCE_MS);
+        const hasFailed = error ? error.status === undefined : waitMs === 0 && !attempt.isSlow;
+        if (!stays && hasFailed) attempt.penalize();
+        if (queue.length > 0 && running.size < PARALLEL_MAX) ask(queue.shift(), {});
         if (running.size === 0) throw error;
       }
     } finally {
@@ -135,12 +147,14 @@ export class Pool {
   }
 }
 
-/** One request to one relay. `next` resolves with its result or error, or once with its silence. */
+/** One request to one relay. `next` resolves with its result or error, or once when it is late. */
 class Attempt {
   #abort = new AbortController();
   #timers = [];
+  /** Whether data arrives too slowly for the budget. */
+  isSlow = false;
 
-  constructor(relay, path, patienceMs, onProgress) {
+  constructor(relay, path, { waitMs = 0, budgetMs = Infinity }, onProgress) {
     this.relay = relay;
     const started = performance.now();
     let first, onSilence;
@@ -152,9 +166,12 @@ class Attempt {
     const onData = (loaded, total) => {
       first ??= performance.now();
       arm(PATIENCE_MS);
+      const elapsedMs = performance.now() - (waitMs > 0 ? first : started);
+      this.isSlow ||= elapsedMs > PATIENCE_MS && elapsedMs * total > budgetMs * loaded;
+      if (this.isSlow) onSilence();
       onProgress(loaded, total);
     };
-    arm(patienceMs);
+    arm(waitMs + PATIENCE_MS);
     const done = download(`${relay.url}/${path}`, this.#abort.signal, onData)
       .then((file) => ({ attempt: this, result: { ...file, relay, started, first } }))
       .catch((error) => ({ attempt: this, error }))

@@ -1,4 +1,4 @@
-// Keeps the status page current, except while the reader selects text or follows its links.
+// Keeps a page current, except while the reader selects text or follows its links.
 
 for (;;) {
   await new Promise((resolve) => setTimeout(resolve, 2_000));

@@ -1,10 +1,10 @@
-//! The player's page, the status page, and the files that they load.
+//! The player's page, the list of rooms, the status page, and the files that they load.
 
 use maud::{DOCTYPE, Markup, html};
 
 use crate::status::{EventStatus, table};
 
-/// Content security policy of both pages. Relays come and go while a page is open, so media may
+/// Content security policy of all pages. Relays come and go while a page is open, so media may
 /// come from any host. Code comes only from this relay; hls.js starts its worker from a blob.
 pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src data:; worker-src blob:; connect-src http: https:; media-src blob: http: https:; \
@@ -31,6 +31,7 @@ pub(crate) fn asset(file: &str) -> Option<Asset> {
         HLS => (SCRIPT, include_bytes!("../assets/hls.min.js")),
         "hls.LICENSE" => ("text/plain", include_bytes!("../assets/hls.LICENSE")),
         "player.js" => (SCRIPT, include_bytes!("../assets/player.js")),
+        "menus.mjs" => (SCRIPT, include_bytes!("../assets/menus.mjs")),
         "pool.js" => (SCRIPT, include_bytes!("../assets/pool.js")),
         "status.js" => (SCRIPT, include_bytes!("../assets/status.js")),
         "page.css" => ("text/css", include_bytes!("../assets/page.css")),
@@ -52,15 +53,19 @@ pub(crate) fn player(name: &str) -> String {
             header {
                 h1 { (name) }
                 span #badge .badge { "Connecting" }
+                span #title dir="auto" {}
+                span #viewers {}
             }
             main {
                 div.screen {
                     video autoplay muted playsinline aria-label={ "Video of " (name) } {}
-                    p #notice role="status" { "Connecting…" }
+                    p #notice role="status" dir="auto" { "Connecting…" }
                 }
                 div.controls {
                     button #sound type="button" hidden { "Turn on sound" }
                     button #catch-up type="button" hidden { "Go to live" }
+                    label hidden { "Language" select #language {} }
+                    label hidden { "Subtitles" select #subtitles {} }
                     label hidden { "Quality" select #quality {} }
                 }
                 noscript { p { "Without JavaScript, open the playlist in a player." } }
@@ -68,6 +73,7 @@ pub(crate) fn player(name: &str) -> String {
             footer {
                 a href=(playlist) { "Playlist for other players" }
                 a href={ (name) "/status" } { "Status" }
+                a href="./" { "All rooms" }
                 span #relay {}
             }
             script defer src={ (name) "/" (HLS) } {}
