@@ -14,7 +14,15 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use crate::{admit, failure::Failure, node, relay, start, status};
+use crate::{
+    admit,
+    failure::Failure,
+    node,
+    programme::{Cue, parse_text},
+    relay,
+    start::{self, control},
+    status,
+};
 
 /// Time for a command to finish after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +42,26 @@ struct Cli {
 enum Command {
     /// Send an encoder's stream to the relays, or stand by while another source does
     Start(start::Args),
+    /// Show viewers the title of the current talk
+    Title {
+        #[command(flatten)]
+        event: control::Args,
+        /// The title; "" removes it
+        #[arg(value_parser = parse_text)]
+        text: String,
+    },
+    /// Show viewers a break instead of the picture; the encoder may stop meanwhile
+    Break {
+        #[command(flatten)]
+        event: control::Args,
+        /// A text such as "Back at 14:00"
+        #[arg(value_parser = parse_text)]
+        text: Option<String>,
+    },
+    /// End a break
+    Resume(control::Args),
+    /// End an event, even if its encoder still runs or its source is gone
+    End(control::Args),
     /// Print the permit of a volunteer for an event that was started with --closed
     Admit(admit::Args),
     /// Serve an event to viewers
@@ -89,11 +117,20 @@ async fn dispatch(cli: Cli, stop: &CancellationToken) -> Result<(), Failure> {
     if matches!(cli.command, Command::Start(_) | Command::Relay(_)) {
         tokio::spawn(node::report_limits(client.clone()));
     }
+    let give = |event, cue| until_stopped(stop, Box::pin(control::run(event, cue, client.clone())));
     match cli.command {
         Command::Start(args) => {
             let ended = stop.run_until_cancelled(Box::pin(start::run(args, client)));
             ended.await.unwrap_or(Ok(()))
         }
+        Command::Title { event, text } => {
+            give(event, Cue::Title(Some(text).filter(|it| !it.is_empty()))).await
+        }
+        Command::Break { event, text } => {
+            give(event, Cue::Break(Some(text.unwrap_or_default()))).await
+        }
+        Command::Resume(event) => give(event, Cue::Break(None)).await,
+        Command::End(event) => give(event, Cue::End).await,
         Command::Admit(args) => until_stopped(stop, admit::run(args, client)).await,
         Command::Relay(args) => Box::pin(relay::run(*args, client, stop.clone())).await,
         Command::Status(args) => until_stopped(stop, status::run(args, client)).await,

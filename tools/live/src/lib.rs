@@ -26,6 +26,7 @@ mod owner;
 mod page;
 mod peers;
 mod playlist;
+mod programme;
 mod receive;
 mod record;
 mod relay;

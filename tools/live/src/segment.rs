@@ -9,6 +9,8 @@ use data_encoding::HEXLOWER;
 use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::programme::Programme;
+
 mod signed;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -27,8 +29,9 @@ pub(crate) const INIT_BYTES_MAX: u32 = 1 << 20;
 /// Maximum length of a segment's tags. They fit into a frame beside the data.
 pub(crate) const TAGS_BYTES_MAX: usize = 3_000;
 
-/// Maximum length of a title: 200 characters of any script.
-pub(crate) const TITLE_BYTES_MAX: usize = 800;
+/// Lowest serial of a final announcement. No source counts this far, so it stays in force, also at
+/// relays of the first release.
+pub(crate) const FINAL_SERIAL: u64 = 1 << 48;
 
 /// A segment's description with a valid signature.
 pub(crate) type Segment = Arc<Signed<SegmentInfo>>;
@@ -229,6 +232,13 @@ pub(crate) struct Announcement {
     pub details: Option<Arc<Details>>,
 }
 
+impl Announcement {
+    /// Whether the team has ended the event. No segment revokes this end.
+    pub(crate) fn is_final(&self) -> bool {
+        self.ended && self.serial >= FINAL_SERIAL
+    }
+}
+
 /// The part of an announcement that may gain fields in later releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -236,18 +246,6 @@ pub(crate) struct Details {
     pub programme: Programme,
     /// The encoder's multivariant playlist, if it has one.
     pub layout: Vec<Declaration>,
-}
-
-/// The team's settings for the event.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Programme {
-    pub title: Option<String>,
-    pub on_break: bool,
-    /// Whether the team has ended the event.
-    pub is_over: bool,
-    /// Grows with each change.
-    pub revision: u64,
 }
 
 /// A tag of the multivariant playlist.

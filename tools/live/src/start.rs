@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use opus_apps::{AppRef, PermitRole};
+use opus_apps::{AppRef, PermitRole, Spec};
 use opus_ipc::{
     client::Client,
     message::{As, AttachParams},
@@ -36,6 +36,7 @@ use crate::{
 };
 
 mod air;
+pub(crate) mod control;
 mod journal;
 mod link;
 mod sender;
@@ -153,13 +154,18 @@ async fn join(
 ) -> Result<(Arc<Link>, bool), Failure> {
     let stream = specs::deploy(client, owner, &specs::stream(&owner.event)?).await?;
     let web = specs::deploy(client, owner, &specs::web(&owner.event, is_closed)?).await?;
+    let link = attach(client, owner, &stream).await?;
+    Ok((link, web.requires(PermitRole::Serve)))
+}
+
+async fn attach(client: &Client, owner: &Owner, stream: &Spec) -> Result<Arc<Link>, Failure> {
     let welcome = client.welcome();
-    let permit = owner.permit(&stream, &welcome.network, welcome.id, PermitRole::Send);
+    let permit = owner.permit(stream, &welcome.network, welcome.id, PermitRole::Send);
     // A standby is a sender from the start, so that its first frame needs no change of the tree.
     let mut params = AttachParams::new(owner.event.to_string(), As::Peer);
     params.permit = Some(permit.encode());
     let link = Link::new(client.clone(), node::attach(client, params).await?);
-    Ok((Arc::new(link), web.requires(PermitRole::Serve)))
+    Ok(Arc::new(link))
 }
 
 /// The commands for volunteers. A closed event also needs the key, for their permits.

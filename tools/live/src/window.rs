@@ -196,6 +196,7 @@ impl Window {
             event: self.event,
             announcement: self.sources.in_force().cloned(),
             details: self.sources.details(),
+            programme: self.sources.programme.clone(),
             ended,
             sources: self.sources.recent(),
             tracks: self.tracks.iter_mut().map(|it| it.view(ended)).collect(),
@@ -282,7 +283,9 @@ impl Window {
         if !self.enter(&info.source, now) {
             return false;
         }
-        let Some(track) = self.open_track(&info.track, now) else {
+        let is_over = self.sources.is_over();
+        let is_open = |track: &&mut TrackWindow| !is_over || Some(info.number) < track.announced;
+        let Some(track) = self.open_track(&info.track, now).filter(is_open) else {
             return false;
         };
         let is_newest = info.number + 1 >= track.next();
@@ -339,7 +342,8 @@ impl Window {
 
     fn has_ended(&self) -> bool {
         let continues = |track: &TrackWindow| track.held_next() > track.announced;
-        self.sources.in_force().is_some_and(|it| it.ended) && !self.tracks.iter().any(continues)
+        let is_revoked = !self.sources.is_over() && self.tracks.iter().any(continues);
+        self.sources.in_force().is_some_and(|it| it.ended) && !is_revoked
     }
 
     fn bytes(&self) -> u64 {

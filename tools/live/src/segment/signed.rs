@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Announcement, INIT_BYTES_MAX, SEGMENT_BYTES_MAX, Segment, SegmentInfo, SourceInfo,
-    TAGS_BYTES_MAX, TITLE_BYTES_MAX, TRACKS_MAX, Track, is_track_name,
+    TAGS_BYTES_MAX, TRACKS_MAX, Track, is_track_name,
 };
 
 /// Maximum length of a track's attributes. With [`TRACKS_MAX`], a list fits into one frame.
@@ -94,8 +94,6 @@ pub(crate) enum Invalid {
     Length,
     #[error("a segment number is out of range")]
     Number,
-    #[error("a title must be one line of at most {TITLE_BYTES_MAX} bytes")]
-    Title,
     #[error("a playlist tag or another signed value is malformed or too long")]
     Content,
 }
@@ -275,11 +273,8 @@ fn announcement_message(name: &str, announcement: &Announcement) -> Result<Vec<u
         details,
     } = announcement;
     if let Some(details) = details {
-        let title = details.programme.title.as_deref().unwrap_or_default();
-        if !is_line(title, TITLE_BYTES_MAX) {
-            return Err(Invalid::Title);
-        }
-        if !details.layout.iter().all(|it| is_line(&it.tag, usize::MAX)) {
+        let has_lines = details.layout.iter().all(|it| is_line(&it.tag, usize::MAX));
+        if !has_lines || !details.programme.is_valid() {
             return Err(Invalid::Content);
         }
     }

@@ -21,11 +21,13 @@ use crate::{
     frame::Listing,
     output,
     peers::{Peers, RelayState},
-    segment::{Announcement, Details, SourceInfo, Track, TrackRange},
+    programme::Programme,
+    segment::{Announcement, Details, FINAL_SERIAL, SourceInfo, Track, TrackRange},
     takeover::{
-        Decision, Edge, NodeEvidence, Position, RelayEvidence, Situation, Survey, Takeover,
+        Decision, Edge, NodeEvidence, Position, RelayEvidence, Situation, Supply, Survey, Takeover,
         end_delay,
     },
+    window::Snapshot,
 };
 
 /// Maximum time between two decisions.
@@ -45,6 +47,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE_MS_MAX: u64 = 6 * 3_600_000;
 
 const ON_THE_AIR: &str = "is on the air";
+const HAS_ENDED: &str = "has ended";
 const AWAITS_NODE: &str =
     "may have a source; waiting until the node has joined. If this lasts: opus-node doctor";
 
@@ -81,6 +84,8 @@ pub(super) struct Air {
     surveys: JoinSet<Survey>,
     /// `Some` while this program is the source.
     term: Option<Term>,
+    /// The last event that this program knew before the team ended it.
+    attended: Option<u64>,
     /// The last line about the role.
     shown: &'static str,
 }
@@ -101,6 +106,7 @@ struct Announced {
     joins: u64,
     tracks: Vec<Arc<Track>>,
     has_ended: bool,
+    programme: Programme,
 }
 
 impl Air {
@@ -118,6 +124,7 @@ impl Air {
             takeover: Takeover::new(Instant::now()),
             surveys: JoinSet::new(),
             term: None,
+            attended: None,
             shown: "",
         }
     }
@@ -171,6 +178,7 @@ impl Air {
         let seen = self.takeover.progressed_at().unwrap_or(now);
         let is_gone = edge.is_none_or(|it| it.has_ended || !others.contains(&it.source));
         let supply = self.sequencer.supply(now, &stream.tails, seen, is_gone);
+        let supply = self.permitted(supply, &snapshot);
         match self.takeover.poll(
             now,
             &Situation {
@@ -203,6 +211,34 @@ impl Air {
         edge
     }
 
+    /// The part of `supply` that the team's commands allow. After `end`, only a program that was
+    /// started later may begin the next event.
+    fn permitted(&mut self, supply: Supply, snapshot: &Snapshot) -> Supply {
+        if !snapshot.is_over() {
+            self.attended = snapshot.announcement.as_ref().map(|it| it.source.event);
+        } else if self.attended == snapshot.event {
+            self.show(HAS_ENDED);
+            return Supply::Nothing;
+        }
+        if supply == Supply::End && snapshot.programme.pause().is_some() {
+            return Supply::Nothing;
+        }
+        supply
+    }
+
+    /// The programme of `event`, from the window and from the journal.
+    fn programme(&self, event: u64) -> Programme {
+        let noted = self.config.journal.announcement.as_ref();
+        let noted = noted
+            .filter(|it| it.source.event == event)
+            .and_then(|it| it.details.as_ref());
+        let noted = noted.map(|it| it.programme.clone()).unwrap_or_default();
+        match self.sender.snapshot() {
+            window if window.event == Some(event) => window.programme.merged(&noted),
+            _ => noted,
+        }
+    }
+
     fn survey(&mut self) {
         let (link, window) = (Arc::clone(&self.sender.link), self.sender.window.clone());
         let mut peers = self.inputs.peers.clone();
@@ -233,7 +269,7 @@ impl Air {
 
     fn take_over(&mut self, mut stream: Stream, seen: Instant) {
         let unix_ms = self.sequencer.clock().unix_ms(Instant::now());
-        let is_live = self.takeover.has_seen_progress();
+        let is_live = self.takeover.has_seen_progress() && !self.sender.snapshot().is_over();
         let is_old = unix_ms.saturating_sub(stream.end_ms()) > SILENCE_MS_MAX;
         if !is_live && (stream.has_ended || is_old) {
             stream = stream.succeeded(unix_ms);
@@ -271,8 +307,11 @@ impl Air {
         if let Some(announcement) = self.announcement(members, edge) {
             let has_ended = announcement.ended;
             self.sender.announcement(announcement, members).await?;
-            self.show(if has_ended { "has ended" } else { ON_THE_AIR });
+            self.show(if has_ended { HAS_ENDED } else { ON_THE_AIR });
             return Ok(true);
+        }
+        if self.programme(source.event).must_end {
+            return Ok(false);
         }
         let batch = self.sequencer.next(&source);
         let has_sent = !batch.is_empty();
@@ -288,13 +327,13 @@ impl Air {
 
     /// Returns the next announcement, if it is due.
     fn announcement(&mut self, members: &Members, edge: Option<Edge>) -> Option<Announcement> {
+        let programme = self.programme(self.term.as_ref()?.source.event);
         let (now, snapshot, term) = (Instant::now(), self.sender.snapshot(), self.term.as_mut()?);
-        term.ended_since = self
-            .sequencer
-            .has_ended()
-            .then(|| term.ended_since.unwrap_or(now));
+        let is_ending = self.sequencer.has_ended() && programme.pause().is_none();
+        term.ended_since = is_ending.then(|| term.ended_since.unwrap_or(now));
         let delay = end_delay(edge.map_or(Duration::ZERO, |edge| edge.duration));
-        let has_ended = term.ended_since.is_some_and(|since| now - since >= delay);
+        let has_ended =
+            programme.must_end || term.ended_since.is_some_and(|since| now - since >= delay);
         let tracks: Vec<_> = self.sequencer.tracks().map(|(track, _)| track).collect();
         let joins = members.joins;
         let is_due = term.announced.as_ref().is_none_or(|last| {
@@ -303,7 +342,10 @@ impl Air {
             } else {
                 ANNOUNCE_INTERVAL_MIN
             };
-            now - last.at >= interval || last.tracks != tracks || last.has_ended != has_ended
+            now - last.at >= interval
+                || last.tracks != tracks
+                || last.has_ended != has_ended
+                || last.programme != programme
         });
         if !is_due || tracks.is_empty() {
             return None;
@@ -313,10 +355,14 @@ impl Air {
             joins,
             tracks,
             has_ended,
+            programme: programme.clone(),
         });
         let window = Some(&*snapshot).filter(|it| it.event == Some(term.source.event));
         let in_force = window.and_then(|it| it.announcement.as_ref());
         term.serial = in_force.map_or(0, |it| it.serial).max(term.serial) + 1;
+        if programme.must_end {
+            term.serial = term.serial.max(FINAL_SERIAL);
+        }
         let range = |(track, next): (Arc<Track>, Option<u64>)| {
             let oldest = window.and_then(|it| it.track(&track.name)?.segments.first());
             let next = next.unwrap_or(0);
@@ -330,7 +376,7 @@ impl Air {
             tracks: self.sequencer.tracks().map(range).collect(),
             details: Some(Arc::new(Details {
                 layout: self.sequencer.layout(),
-                ..Details::default()
+                programme,
             })),
         })
     }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::{
     frame::Listing,
     playlist::Playlist,
+    programme::Programme,
     segment::{Announcement, Details, Init, Segment, Signed, SourceInfo, Track},
 };
 
@@ -19,6 +20,8 @@ pub(crate) struct Snapshot {
     pub announcement: Option<Arc<Signed<Announcement>>>,
     /// From the latest announcement that had details.
     pub details: Option<Arc<Details>>,
+    /// Merged from all announcements of the event.
+    pub programme: Programme,
     /// Whether the source has announced the end. Playlists may still wait for their last segments.
     pub ended: bool,
     /// The sources of the event, each with the time of its last new segment or announcement. The
@@ -84,6 +87,11 @@ pub(crate) struct Counts {
 }
 
 impl Snapshot {
+    /// Whether the team has ended the event.
+    pub(crate) fn is_over(&self) -> bool {
+        self.announcement.as_ref().is_some_and(|it| it.is_final())
+    }
+
     pub(crate) fn track(&self, name: &str) -> Option<&TrackView> {
         self.tracks.iter().find(|view| view.track.name == name)
     }

@@ -4,7 +4,10 @@ use std::{cmp::Reverse, sync::Arc};
 
 use tokio::time::Instant;
 
-use crate::segment::{Announcement, Details, SegmentInfo, Signed, SourceInfo};
+use crate::{
+    programme::Programme,
+    segment::{Announcement, Details, SegmentInfo, Signed, SourceInfo},
+};
 
 /// Maximum number of remembered sources. The least recently active one is dropped.
 const SOURCES_MAX: usize = 8;
@@ -16,6 +19,7 @@ pub(super) struct Sources {
     in_force: Option<Arc<Signed<Announcement>>>,
     /// The highest announcement with details, which relays of the first release omit.
     detailed: Option<Arc<Signed<Announcement>>>,
+    pub(super) programme: Programme,
     /// Most recently active first.
     recent: Vec<Activity>,
 }
@@ -43,10 +47,13 @@ impl Sources {
         if has_details {
             self.detailed = Some(Arc::clone(new));
         }
-        let wins = self
-            .in_force
-            .as_ref()
-            .is_none_or(|old| order(new) > order(old));
+        let before = self.programme.clone();
+        if let Some(details) = &new.details {
+            self.programme = before.merged(&details.programme);
+        }
+        self.programme.must_end |= new.is_final();
+        let yields = |old: &Arc<Signed<Announcement>>| new.is_final() || order(new) > order(old);
+        let wins = !self.is_over() && self.in_force.as_ref().is_none_or(yields);
         if wins {
             self.in_force = Some(Arc::clone(new));
         }
@@ -55,7 +62,7 @@ impl Sources {
         if is_new {
             self.touch(&new.source, now).serial = Some(new.serial);
         }
-        wins || is_new || has_details
+        wins || is_new || has_details || self.programme != before
     }
 
     /// Notes a segment at the live edge. Returns whether it is the source's newest so far.
@@ -75,6 +82,10 @@ impl Sources {
 
     pub(super) fn in_force(&self) -> Option<&Arc<Signed<Announcement>>> {
         self.in_force.as_ref()
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.in_force.as_ref().is_some_and(|it| it.is_final())
     }
 
     pub(super) fn details(&self) -> Option<Arc<Details>> {

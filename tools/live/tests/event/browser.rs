@@ -1,4 +1,4 @@
-//! The picture in Chromium keeps moving while the relay, the source and the encoder are killed.
+//! The page in Chromium: its menus, and its picture while relay, source and encoder are killed.
 //!
 //! A busy machine also stops the picture, so the test prints the longest standstill but judges only
 //! the part that `opus-live` controls: the time for which the player had nothing to play.
@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use opus_harness::Chromium;
+use serde_json::json;
 
 use crate::{
-    bench::{has_programs, run_alone, scaled, until},
+    bench::{has_programs, run, run_alone, scaled, until},
     ffmpeg::Ffmpeg,
     http::{offers, variants},
     machine::Network,
@@ -18,6 +19,18 @@ const STANDSTILL_MAX: Duration = Duration::from_millis(500);
 
 /// Video to play in each phase beyond the buffer at its start: two segments.
 const PHASE_S: u32 = 4;
+
+/// The speaker's tone is part of the video's segments, and the interpreter's has a playlist.
+const TWO_LANGUAGES: &str = "-nostdin -re -f lavfi -i testsrc2=size=160x90:rate=10 \
+    -f lavfi -i sine=440 -f lavfi -i sine=880 -t 600 -map 0 -map 1 -map 2 -c:v libx264 \
+    -preset ultrafast -g 10 -c:a aac -aac_coder fast -f hls -hls_time 1 -hls_list_size 30 \
+    -var_stream_map";
+const TWO_LANGUAGES_PLAYLIST: &str = r#"#EXTM3U
+#EXT-X-MEDIA:TYPE=AUDIO,GROUP-ID="a",NAME="Speaker",LANGUAGE="en",DEFAULT=YES
+#EXT-X-MEDIA:TYPE=AUDIO,GROUP-ID="a",NAME="Interpreter",LANGUAGE="de",URI="de.m3u8"
+#EXT-X-STREAM-INF:BANDWIDTH=300000,CODECS="avc1.42c01e,mp4a.40.2",AUDIO="a"
+hi.m3u8
+"#;
 
 #[test]
 fn picture_keeps_moving_when_relay_source_and_encoder_die() {
@@ -80,6 +93,54 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
         // The observer does notice a real interruption.
         returned.kill().await;
         browser.until("observer.phase.dry > 500").await;
+    });
+}
+
+#[test]
+fn viewer_chooses_language_and_position_and_sees_the_programme() {
+    run(async {
+        if !has_programs(&["ffmpeg", "chromium"]) {
+            return;
+        }
+        let network = Network::new();
+        let mut ffmpeg = network.command("ffmpeg".as_ref(), TWO_LANGUAGES);
+        ffmpeg.args(["v:0,a:0,name:hi a:1,name:de", "%v.m3u8"]);
+        let _encoder = network.spawn("ffmpeg", &mut ffmpeg);
+        std::fs::write(network.path("master.m3u8"), TWO_LANGUAGES_PLAYLIST).unwrap();
+        let studio = network.machine("studio").await;
+        let source = studio.source("master.m3u8").await;
+        let relay = studio.relay(&source.app, "").await;
+        let mut browser = Chromium::start(&network.bench).await;
+        let frame = json!({"width": 560, "height": 315, "deviceScaleFactor": 1, "mobile": false});
+        browser
+            .call("Emulation.setDeviceMetricsOverride", frame)
+            .await;
+        browser.load(&relay.url).await;
+        // Sound needs a gesture.
+        browser.press("Enter").await;
+        browser.eval(include_str!("listener.js")).await;
+        studio
+            .live("title hall1 <b>Grüße --key owner.key")
+            .succeeds()
+            .await;
+        for (action, result) in [
+            ("", "hears(440) && shows('<b>Grüße') && shows('1 viewer')"),
+            ("", "video.getBoundingClientRect().bottom <= innerHeight"),
+            ("choose('Interpreter')", "hears(880)"),
+            ("choose('Speaker')", "hears(440)"),
+            ("choose('Interpreter'); video.src = ''", "hears(880)"),
+            ("video.pause()", "badge('Paused') && ahead() > 13"),
+            ("video.play()", "badge('behind')"),
+            ("click('catch-up')", "badge('Live')"),
+        ] {
+            browser.eval(action).await;
+            until(result, async || browser.eval(result).await == true).await;
+        }
+        studio
+            .live("break hall1 Lunch --key owner.key")
+            .succeeds()
+            .await;
+        browser.until("badge('Break') && shows('Lunch')").await;
     });
 }
 

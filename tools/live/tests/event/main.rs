@@ -10,6 +10,7 @@ mod bad_input;
 mod bench;
 mod browser;
 mod commands;
+mod control;
 mod crowd;
 mod encoder;
 mod failures;

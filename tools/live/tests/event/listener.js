@@ -1,0 +1,30 @@
+// Lets a test use the page as a viewer does: read it, choose from its menus, and listen.
+{
+  const video = document.querySelector("video");
+  const audio = new AudioContext();
+  const analyser = new AnalyserNode(audio, { smoothingTimeConstant: 0 });
+  audio.createMediaElementSource(video).connect(analyser);
+  video.muted = false;
+
+  Object.assign(window, {
+    video,
+    shows: (text) => document.body.innerText.includes(text),
+    badge: (text) => document.getElementById("badge").textContent.includes(text),
+    click: (id) => document.getElementById(id).click(),
+    ahead: () => video.seekable.end(0) - video.currentTime,
+    choose(name) {
+      const option = [...document.querySelectorAll("option")].find((it) => it.text === name);
+      option.selected = true;
+      option.parentElement.dispatchEvent(new Event("change"));
+    },
+    // Whether the loudest tone has this frequency.
+    hears(hertz) {
+      const levels = new Float32Array(analyser.frequencyBinCount);
+      analyser.getFloatFrequencyData(levels);
+      const loudest = (levels.indexOf(Math.max(...levels)) * audio.sampleRate) / analyser.fftSize;
+      return Math.abs(loudest - hertz) < 50;
+    },
+  });
+  // A result that the test can decode.
+  true;
+}
