@@ -2,7 +2,10 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::status::{EventStatus, table};
+use crate::{
+    peers::{RelayState, RelayStatus},
+    status::{EventStatus, table},
+};
 
 /// Content security policy of all pages. Relays come and go while a page is open, so media may
 /// come from any host. Code comes only from this relay; hls.js starts its worker from a blob.
@@ -112,9 +115,42 @@ pub(crate) fn status(name: &str, status: &EventStatus) -> String {
 }
 
 /// The page at `/`.
-pub(crate) fn rooms(rooms: &[crate::peers::RelayStatus]) -> String {
-    let names = rooms.iter().filter_map(|it| it.app.split('.').next());
-    html! { @for name in names { p { a href=(name) { (name) } } } }.into_string()
+pub(crate) fn rooms(rooms: &[RelayStatus]) -> String {
+    let first = rooms.first().map(room_name).unwrap_or_default();
+    let body = html! {
+        body {
+            p #offline .warning role="alert" hidden { "This relay does not answer." }
+            header { h1 { "Rooms" } }
+            main { ul.rooms { @for status in rooms { (room(status)) } } }
+            script type="module" src={ (first) "/status.js" } {}
+        }
+    };
+    document("Rooms", &format!("{first}/page.css"), &body)
+}
+
+fn room(status: &RelayStatus) -> Markup {
+    let badge = match status.state {
+        _ if status.audience.on_break => "Break",
+        RelayState::Live => "Live",
+        RelayState::Stalled => "Interrupted",
+        RelayState::Ended => "Ended",
+        RelayState::Waiting if status.problems.is_empty() => "Not started",
+        RelayState::Waiting | RelayState::Unreachable => "Unavailable",
+    };
+    html! {
+        li data-state=(badge.to_lowercase()) {
+            a href=(room_name(status)) {
+                h2 { (room_name(status)) }
+                span.badge { (badge) }
+                span.viewers { (status.audience.viewers_total) " watching" }
+                @if let Some(title) = &status.audience.title { p dir="auto" { (title) } }
+            }
+        }
+    }
+}
+
+fn room_name(status: &RelayStatus) -> &str {
+    status.app.split('.').next().unwrap_or_default()
 }
 
 fn relays(status: &EventStatus) -> Markup {
@@ -125,7 +161,7 @@ fn relays(status: &EventStatus) -> Markup {
                 @for row in &status.relays {
                     @let cells = table::cells(row);
                     tr data-state=(cells[1]) {
-                        th scope="row" { a href=(cells[0]) rel="noreferrer" { (cells[0]) } }
+                        th scope="row" { a href=(row.status.url) rel="noreferrer" { (cells[0]) } }
                         @for (column, cell) in table::COLUMNS.iter().zip(&cells).skip(1) {
                             td data-column=(column) { (cell) }
                         }

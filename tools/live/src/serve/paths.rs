@@ -5,12 +5,12 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{
     listener::{Caller, Request, Response},
     reply,
-    site::RelaySite,
+    site::{RelaySite, wall_ms},
     uplink::Lane,
 };
 use crate::{
@@ -48,7 +48,12 @@ impl RelaySite {
                 let turn = self.steered.fetch_add(1, Relaxed);
                 json(&pathways.manifest(current, self.load().is_saturated(), turn))
             }),
-            ("relays.json", _) => self.with_pathways(request, caller, |it| json(&it.list())),
+            ("relays.json", _) => self.with_pathways(request, caller, |pathways| {
+                let mut list = pathways.list();
+                list["break_text"] = self.snapshot().programme.pause().into();
+                list["now_ms"] = serde_json::json!(wall_ms(Instant::now()));
+                json(&list)
+            }),
             ("window", _) => {
                 caller.set_lane(media_lane(request));
                 let list = self.snapshot().list(request.uri().query());

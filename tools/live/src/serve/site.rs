@@ -314,9 +314,10 @@ impl RelaySite {
         if peers.relays.len() + 1 >= RELAYS_MAX || peers.nodes.iter().any(is_unread) {
             viewers_total = viewers_total.max(self.viewers_total.load(Relaxed));
         }
+        let programme = &self.snapshot().programme;
         Audience {
-            title: None,
-            on_break: false,
+            title: programme.title().map(str::to_owned),
+            on_break: programme.pause().is_some(),
             viewers_total,
             reachable: self.reachable(),
         }
@@ -374,7 +375,7 @@ fn stream_status(snapshot: &Snapshot) -> StreamStatus {
 }
 
 /// The Unix time of a past moment, ms.
-fn wall_ms(moment: Instant) -> Option<i128> {
+pub(super) fn wall_ms(moment: Instant) -> Option<i128> {
     #[expect(
         clippy::disallowed_methods,
         reason = "segments carry the source's wall clock"

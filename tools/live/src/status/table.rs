@@ -40,8 +40,16 @@ pub(crate) fn text(name: &str, status: &EventStatus) -> String {
 /// One sentence about the event.
 pub(crate) fn headline(name: &str, status: &EventStatus) -> String {
     let is_silent = |it: &RelayRow| it.status.state == RelayState::Unreachable;
+    let current = status
+        .relays
+        .iter()
+        .filter(|it| it.status.state == status.state);
+    let mut audiences = current.map(|it| &it.status.audience);
+    let title = audiences.clone().find_map(|it| it.title.as_ref());
+    let title = title.map(|it| format!(": {it}")).unwrap_or_default();
     match status.state {
-        RelayState::Live => format!("{name} is on the air"),
+        _ if audiences.any(|it| it.on_break) => format!("{name} is on a break{title}"),
+        RelayState::Live => format!("{name} is on the air{title}"),
         RelayState::Stalled => format!("{name} is interrupted: no new segments arrive"),
         RelayState::Ended => format!("{name} has ended"),
         _ if status.relays.is_empty() => format!("{name} has no relays"),
