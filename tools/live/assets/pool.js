@@ -12,6 +12,8 @@ const PARALLEL_MAX = 4;
 const SILENCE_MS = 50_000;
 /** Time without data after which one more relay is asked. */
 const PATIENCE_MS = 800;
+/** Time after which a relay that lacked a file is asked again. */
+const RETRY_MS = 300;
 /** Time for which a relay that has failed comes last. */
 const PENALTY_MS = 30_000;
 /** Time for which slow answers are accepted after a second relay was no faster. */
@@ -89,6 +91,7 @@ export class Pool {
   async get(path, { signal, waitMs = 0, budgetMs, stays = false, onProgress = () => {} }) {
     const queue = this.#ranked();
     const running = new Set();
+    const lacking = new Set();
     const ask = (relay, limits) => running.add(new Attempt(relay, path, limits, onProgress));
     const cancel = () => running.forEach((attempt) => attempt.cancel());
     signal.addEventListener("abort", cancel);
@@ -104,7 +107,8 @@ export class Pool {
           const canWait = waitMs > 0 && attempt !== preferred && running.has(preferred);
           const late = canWait && (await Promise.race([preferred.next, sleep(200)]))?.result;
           if (!late && attempt !== preferred && !stays) preferred.penalize();
-          if (attempt === preferred && preferred.isSlow) {
+          const hadRival = [...running].some((it) => it !== preferred && it.hasData);
+          if (attempt === preferred && preferred.isSlow && hadRival) {
             // The viewer's own line is the limit, and second requests only burden it.
             this.#tolerantUntil = performance.now() + TOLERANCE_MS;
           }
@@ -116,7 +120,15 @@ export class Pool {
         if (error) running.delete(attempt);
         const hasFailed = error ? error.status === undefined : waitMs === 0 && !attempt.isSlow;
         if (!stays && hasFailed) attempt.penalize();
-        if (queue.length > 0 && running.size < PARALLEL_MAX) ask(queue.shift(), {});
+        // This relay may get the file before the late one has delivered it.
+        if (error?.status && [...running].some((it) => it.isLate)) {
+          lacking.add(attempt.relay);
+          queue.push(attempt.relay);
+        }
+        if (queue.length > 0 && running.size < PARALLEL_MAX) {
+          const relay = queue.shift();
+          ask(relay, { delayMs: lacking.has(relay) ? RETRY_MS : 0 });
+        }
         if (running.size === 0) throw error;
       }
     } finally {
@@ -153,10 +165,13 @@ class Attempt {
   #timers = [];
   /** Whether data arrives too slowly for the budget. */
   isSlow = false;
+  /** Whether it has been slow or silent. */
+  isLate = false;
+  hasData = false;
 
-  constructor(relay, path, { waitMs = 0, budgetMs = Infinity }, onProgress) {
+  constructor(relay, path, { delayMs = 0, waitMs = 0, budgetMs = Infinity }, onProgress) {
     this.relay = relay;
-    const started = performance.now();
+    const started = performance.now() + delayMs;
     let first, onSilence;
     const silent = new Promise((resolve) => (onSilence = resolve));
     const arm = (ms) => {
@@ -165,19 +180,22 @@ class Attempt {
     };
     const onData = (loaded, total) => {
       first ??= performance.now();
+      this.hasData = true;
       arm(PATIENCE_MS);
       const elapsedMs = performance.now() - (waitMs > 0 ? first : started);
       this.isSlow ||= elapsedMs > PATIENCE_MS && elapsedMs * total > budgetMs * loaded;
       if (this.isSlow) onSilence();
       onProgress(loaded, total);
     };
-    arm(waitMs + PATIENCE_MS);
-    const done = download(`${relay.url}/${path}`, this.#abort.signal, onData)
+    arm(delayMs + waitMs + PATIENCE_MS);
+    const done = Promise.resolve(delayMs > 0 && sleep(delayMs))
+      .then(() => download(`${relay.url}/${path}`, this.#abort.signal, onData))
       .then((file) => ({ attempt: this, result: { ...file, relay, started, first } }))
       .catch((error) => ({ attempt: this, error }))
       .finally(() => this.#timers.forEach(clearTimeout));
     const report = () => {
       this.next = done;
+      this.isLate = true;
       return { attempt: this };
     };
     this.next = Promise.race([done, silent.then(report)]);

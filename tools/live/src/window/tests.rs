@@ -259,6 +259,19 @@ fn stream_continues_with_less_memory_than_a_segment() {
 }
 
 #[test]
+fn nothing_revokes_the_teams_end() {
+    let mut relay = Relay::live();
+    for (serial, next, ended) in [(FINAL_SERIAL, 1, true), (FINAL_SERIAL + 1, 2, false)] {
+        let mut new = Announcement::clone(&announcement(0, next, ended));
+        new.serial = serial;
+        let new = testing::signer().announcement(new).unwrap();
+        relay.window.announce(&new, Via::Frames, relay.now);
+    }
+    relay.receive(&segment(1));
+    assert!(relay.playlist().unwrap().end_list && relay.listed() == [0]);
+}
+
+#[test]
 fn later_segment_revokes_the_end() {
     let mut relay = Relay::live();
     relay.announce(0, 2, true);
