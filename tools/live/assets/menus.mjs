@@ -71,7 +71,6 @@ export class Menus {
    */
   reset(captions = []) {
     this.#declaredCaptions = captions.map((it) => it.name);
-    for (const menu of [this.#language, this.#subtitles, this.#quality]) menu.reapply();
   }
 
   /**
@@ -81,6 +80,10 @@ export class Menus {
    * @param {HTMLVideoElement} video
    */
   update(hls, video) {
+    // A player that fails or starts selects tracks by itself.
+    if (video.error || video.readyState < video.HAVE_CURRENT_DATA) {
+      for (const menu of [this.#language, this.#subtitles, this.#quality]) menu.reapply();
+    }
     const languages = hls.audioTracks.map((it) => it.name);
     this.#language.update(languages, hls.audioTrack, (index) => (hls.audioTrack = index));
     const qualities = ["Automatic", ...hls.levels.map(qualityName)];

@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use data_encoding::BASE64;
 use hyper::{
     Method, StatusCode,
     header::{HeaderValue, USER_AGENT},
@@ -40,6 +41,10 @@ mod tests;
 /// The newest segments of a track, for which viewers may be waiting.
 const LIVE_SEGMENTS: usize = 4;
 
+/// Header with a command of the team: a list in Base64, whose announcement has the new programme.
+pub(crate) const CUE_HEADER: &str = "opus-cue";
+const CUE_BYTES_MAX: usize = 4_096;
+
 const RATIONED: &str = "the source's upload is rationed; ask a relay\n";
 
 /// Options of `start` for the server.
@@ -61,6 +66,8 @@ pub(crate) struct OriginServer {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     peers: watch::Receiver<Arc<Peers>>,
     ration: Mutex<Ration>,
+    /// The latest cue, unverified. A command repeats its cue until it takes effect.
+    pub(crate) cue: watch::Sender<Option<Vec<u8>>>,
 }
 
 /// Opens the listener, and returns it with its port and base URL. Errors: unusable URL or address.
@@ -104,6 +111,7 @@ impl OriginServer {
             snapshots,
             peers,
             ration: Mutex::new(Ration::new(Instant::now())),
+            cue: watch::Sender::default(),
         }
     }
 
@@ -123,6 +131,11 @@ impl OriginServer {
             || !agent.is_some_and(|it| it.starts_with(AGENT.as_bytes()))
         {
             return reply::error(StatusCode::FORBIDDEN, "the source serves only relays\n");
+        }
+        if let Some(cue) = request.headers().get(CUE_HEADER)
+            && cue.len() <= CUE_BYTES_MAX
+        {
+            self.cue.send_replace(BASE64.decode(cue.as_bytes()).ok());
         }
         let (now, snapshot) = (Instant::now(), Arc::clone(&self.snapshots.borrow()));
         let mut due = snapshot.tracks.iter().filter_map(|it| it.overdue_at);

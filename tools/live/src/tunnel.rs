@@ -29,6 +29,9 @@ use crate::{node::Event, peers::AGENT, segment::Digest};
 const RELAY_PREFIX: &str = "opus-web:";
 const SOURCE_PREFIX: &str = "opus-src:";
 
+/// A port that sources and standbys share, for a client that knows no id yet.
+pub(crate) const ANY_SOURCE_PORT: u16 = 80;
+
 /// Time for which a request waits for a new tunnel. A slower one serves a later request.
 pub(crate) const OPEN_WAIT: Duration = Duration::from_secs(1);
 
@@ -65,6 +68,10 @@ pub(crate) fn to_relay(node: &str) -> String {
 
 pub(crate) fn to_source(id: NodeId) -> String {
     format!("{SOURCE_PREFIX}{}", port(&id.0))
+}
+
+pub(crate) fn to_any_source() -> String {
+    format!("{SOURCE_PREFIX}{ANY_SOURCE_PORT}")
 }
 
 /// Whether `server` is a valid route, and not a URL.

@@ -95,6 +95,7 @@ pub(super) struct Air {
 struct Term {
     source: Arc<SourceInfo>,
     serial: u64,
+    programme: Programme,
     /// Since when the encoder has ended.
     ended_since: Option<Instant>,
     announced: Option<Announced>,
@@ -208,7 +209,22 @@ impl Air {
         if self.term.take_if(|_| !self.takeover.is_source()).is_some() {
             tracing::warn!("stopped sending: another source is ahead, or this one was held up");
         }
+        self.update_programme(&snapshot);
         edge
+    }
+
+    /// As the source, adopts the commands that came here or through the tree.
+    fn update_programme(&mut self, snapshot: &Snapshot) {
+        let cue = self.sender.take_cue();
+        let Some(term) = &mut self.term else {
+            return;
+        };
+        if let Some(cued) = cue.and_then(|it| programme_in(&it, term.source.event)) {
+            term.programme = term.programme.merged(&cued);
+        }
+        if snapshot.event == Some(term.source.event) {
+            term.programme = term.programme.merged(&snapshot.programme);
+        }
     }
 
     /// The part of `supply` that the team's commands allow. After `end`, only a program that was
@@ -224,19 +240,6 @@ impl Air {
             return Supply::Nothing;
         }
         supply
-    }
-
-    /// The programme of `event`, from the window and from the journal.
-    fn programme(&self, event: u64) -> Programme {
-        let noted = self.config.journal.announcement.as_ref();
-        let noted = noted
-            .filter(|it| it.source.event == event)
-            .and_then(|it| it.details.as_ref());
-        let noted = noted.map(|it| it.programme.clone()).unwrap_or_default();
-        match self.sender.snapshot() {
-            window if window.event == Some(event) => window.programme.merged(&noted),
-            _ => noted,
-        }
     }
 
     fn survey(&mut self) {
@@ -286,6 +289,7 @@ impl Air {
         self.term = Some(Term {
             source: Arc::new(SourceInfo { event, node, at }),
             serial,
+            programme: programme_in(&self.config.journal, event).unwrap_or_default(),
             ended_since: None,
             announced: None,
         });
@@ -310,7 +314,7 @@ impl Air {
             self.show(if has_ended { HAS_ENDED } else { ON_THE_AIR });
             return Ok(true);
         }
-        if self.programme(source.event).must_end {
+        if self.term.as_ref().is_some_and(|it| it.programme.must_end) {
             return Ok(false);
         }
         let batch = self.sequencer.next(&source);
@@ -327,8 +331,8 @@ impl Air {
 
     /// Returns the next announcement, if it is due.
     fn announcement(&mut self, members: &Members, edge: Option<Edge>) -> Option<Announcement> {
-        let programme = self.programme(self.term.as_ref()?.source.event);
         let (now, snapshot, term) = (Instant::now(), self.sender.snapshot(), self.term.as_mut()?);
+        let programme = &term.programme;
         let is_ending = self.sequencer.has_ended() && programme.pause().is_none();
         term.ended_since = is_ending.then(|| term.ended_since.unwrap_or(now));
         let delay = end_delay(edge.map_or(Duration::ZERO, |edge| edge.duration));
@@ -345,7 +349,7 @@ impl Air {
             now - last.at >= interval
                 || last.tracks != tracks
                 || last.has_ended != has_ended
-                || last.programme != programme
+                || last.programme != *programme
         });
         if !is_due || tracks.is_empty() {
             return None;
@@ -376,7 +380,7 @@ impl Air {
             tracks: self.sequencer.tracks().map(range).collect(),
             details: Some(Arc::new(Details {
                 layout: self.sequencer.layout(),
-                programme,
+                programme: programme.clone(),
             })),
         })
     }
@@ -391,4 +395,10 @@ impl Air {
             output::line(&self.config.invitation);
         }
     }
+}
+
+fn programme_in(listing: &Listing, event: u64) -> Option<Programme> {
+    let announcement = listing.announcement.as_ref()?;
+    let details = announcement.details.as_ref()?;
+    (announcement.source.event == event).then(|| details.programme.clone())
 }

@@ -107,7 +107,10 @@ impl Link {
         let permit = owner.permit(&spec, &welcome.network, welcome.id, PermitRole::Serve);
         let id = self.id();
         let mut params = AttachParams::new(owner.event.origins().to_string(), As::Replica);
-        params.ports = vec![ServedPort::new(Proto::Tcp, port, tunnel::port(&id.0))];
+        let offered = [tunnel::port(&id.0), tunnel::ANY_SOURCE_PORT];
+        params.ports = offered
+            .map(|it| ServedPort::new(Proto::Tcp, port, it))
+            .into();
         params.permit = Some(permit.encode());
         let attachment = node::attach(&self.client, params).await?;
         while self.id() == id && attachment.reattach().await.is_ok() {

@@ -81,6 +81,12 @@ impl Sender {
         Arc::clone(&self.snapshots.borrow())
     }
 
+    /// Takes the latest command of the team, if the owner has signed it.
+    pub(super) fn take_cue(&self) -> Option<Listing> {
+        let cue = self.origin.cue.send_replace(None)?;
+        Listing::decode(&cue, &self.signer.verifier()).ok()
+    }
+
     /// Notes that the node answers, so that its next failure counts as a new one.
     pub(super) fn handle_node_up(&mut self) {
         if std::mem::take(&mut self.is_node_down) {

@@ -6,8 +6,8 @@ use super::*;
 use crate::{
     frame::DATA_BYTES_MAX,
     segment::{
-        SegmentInfo,
-        testing::{announcement, data, info, sign},
+        FINAL_SERIAL, SegmentInfo,
+        testing::{self, announcement, data, info, sign},
     },
 };
 

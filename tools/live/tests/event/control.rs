@@ -40,7 +40,7 @@ fn programme_outlasts_its_source_and_the_end_is_final() {
         standby.prints("hall1 has ended").await;
         second.kill().await;
         let overdue = encoder.serial() + 4;
-        team("title hall1 Late").logs("the event has ended").await;
+        assert_eq!(team("title hall1 Late").ended().await.code(), Some(1));
         until("further segments", async || encoder.serial() > overdue).await;
         assert!(!standby.output().contains("on the air"));
         standby.kill().await;
