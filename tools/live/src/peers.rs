@@ -24,7 +24,7 @@ use self::contact::STATUS_TIMEOUT;
 pub(crate) use self::{
     address::{AGENT, Reach, base_of, http_client, ip_of},
     contact::{Contact, Peer, StatusReader, VIA},
-    report::{Audience, RelayState, RelayStatus, SegmentCounts, StreamStatus, printable},
+    report::{RelayState, RelayStatus, SegmentCounts, StreamStatus, ViewerFacts, printable},
 };
 use crate::{failure::Failure, node::Event};
 

@@ -44,13 +44,13 @@ pub(crate) struct RelayStatus {
     /// Current errors, such as a failed recording.
     pub(crate) problems: Vec<String>,
     #[serde(flatten)]
-    pub(crate) audience: Audience,
+    pub(crate) audience: ViewerFacts,
 }
 
 /// The part of a status that concerns viewers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Audience {
+pub(crate) struct ViewerFacts {
     /// Title of the current talk.
     pub(crate) title: Option<String>,
     pub(crate) on_break: bool,
@@ -131,9 +131,9 @@ impl RelayStatus {
             node: node.to_owned(),
             url: url.to_owned(),
             state: RelayState::Unreachable,
-            audience: Audience {
+            audience: ViewerFacts {
                 reachable: Some(false),
-                ..Audience::default()
+                ..ViewerFacts::default()
             },
             ..Self::default()
         }

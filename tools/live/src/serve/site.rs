@@ -21,8 +21,8 @@ use crate::{
     metrics::Totals,
     node::Event,
     peers::{
-        Audience, Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, SegmentCounts, StatusReader,
-        StreamStatus, printable,
+        Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, SegmentCounts, StatusReader,
+        StreamStatus, ViewerFacts, printable,
     },
     record,
     status::peer_id,
@@ -304,7 +304,7 @@ impl RelaySite {
         }
     }
 
-    fn audience(&self) -> Audience {
+    fn audience(&self) -> ViewerFacts {
         let peers = self.peers();
         let answering = || peers.relays.iter().filter(|it| it.is_up);
         let viewers = answering().map(|it| it.status.viewers);
@@ -315,7 +315,7 @@ impl RelaySite {
             viewers_total = viewers_total.max(self.viewers_total.load(Relaxed));
         }
         let programme = &self.snapshot().programme;
-        Audience {
+        ViewerFacts {
             title: programme.title().map(str::to_owned),
             on_break: programme.pause().is_some(),
             viewers_total,
