@@ -308,20 +308,6 @@ impl Bed {
         node.with_context(|| format!("{host}: no node was started"))
     }
 
-    /// Copies the logs of each host to `to`.
-    pub(crate) fn save_logs(&self, to: &Path) -> anyhow::Result<()> {
-        fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
-        for host in self.net.hosts() {
-            for name in ["log", EVENTS] {
-                let file = directory(host).join(name);
-                if file.exists() {
-                    fs::copy(file, to.join(format!("{host}.{name}")))?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Fails if a task of a node has panicked. Released nodes are not under test.
     pub(crate) fn ensure_no_panic(&self) -> anyhow::Result<()> {
         for (host, node) in &self.nodes {
@@ -339,6 +325,20 @@ impl Bed {
         let hosts = self.nodes.keys().map(String::as_str);
         hosts.filter(|host| log_of(host).contains(text)).collect()
     }
+}
+
+/// Copies the logs of each host to `to`.
+pub(crate) fn save_logs(to: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
+    for host in fs::read_dir(DIR)?.flatten() {
+        for name in ["log", EVENTS] {
+            let file = host.path().join(name);
+            if file.exists() {
+                fs::copy(file, to.join(host.file_name()).with_extension(name))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Directory of files for a host.

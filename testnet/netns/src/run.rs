@@ -15,6 +15,7 @@ use opus_harness::scaled;
 
 use crate::{
     Bed, CASES, Case,
+    bed::save_logs,
     cases::{conference, soak},
     sandbox,
 };
@@ -110,6 +111,14 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
     // By its name, a program that contains a node knows what to run.
     symlink(&options.node, NODE)?;
     let mut bed = Bed::new(Path::new(NODE), options.log.clone())?;
+    // The harness reports its failures by panics.
+    if let Some(logs) = options.logs.as_ref().map(|logs| logs.join(case.name)) {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            drop(save_logs(&logs));
+            report(panic);
+        }));
+    }
     let mut hang = scaled(HANG);
     if case.name == SOAK {
         hang += soak::duration()?;
@@ -137,7 +146,7 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
         }
     }
     if let Some(logs) = &options.logs {
-        bed.save_logs(&logs.join(case.name))?;
+        save_logs(&logs.join(case.name))?;
     }
     Ok(if passed {
         ExitCode::SUCCESS

@@ -127,21 +127,21 @@ impl Conference<'_> {
         for room in ROOMS {
             let line = format!("start {room} --key owner.key --from {room}/hi.m3u8");
             self.programs.insert(room, self.live(SOURCE, &line)?);
-            let words = format!("{room} is on the air");
-            let on_air = async || output(SOURCE).contains(&words).then_some(());
-            let started = poll_for(scaled(PATIENCE), on_air).await;
-            started.with_context(|| format!("{room} does not start: {}", output(SOURCE)))?;
+            prints(SOURCE, &format!("{room} is on the air")).await?;
         }
-        RELAYS.into_iter().try_for_each(|host| self.relay(host))
+        RELAYS.into_iter().try_for_each(|host| self.relay(host))?;
+        prints(RELAYS[0], "http://").await
     }
 
     /// Causes the three faults at equal intervals, while the viewer watches for `length`.
     async fn disturb(&mut self, audience: &mut Audience, length: Duration) -> anyhow::Result<()> {
         let interval = length.saturating_sub(OUTAGE + RECOVERY) / 4;
-        audience.join(self.bed.net.address("p1", true)?).await?;
+        audience
+            .join(self.bed.net.address(RELAYS[0], true)?)
+            .await?;
         audience.watch("no fault", interval).await?;
 
-        let busiest = busiest().await?;
+        let busiest = busiest().await;
         let phase = format!("the line of {busiest} shrinks");
         let site = self.bed.net.site_of(busiest)?.space.name();
         self.bed.net.set_upload(site, Some(SHRUNK_KBIT_PER_S))?;
@@ -210,14 +210,20 @@ impl Conference<'_> {
 }
 
 /// The relay with the most children in the tree of the viewer's room.
-async fn busiest() -> anyhow::Result<&'static str> {
+async fn busiest() -> &'static str {
     let mut most = (0, RELAYS[0]);
     for host in RELAYS {
         let app = ROOMS[0].to_owned();
-        let place = ask(host, &OverlayShow { app }).await?.place;
-        most = most.max((place.children.len(), host));
+        let shown = ask(host, &OverlayShow { app }).await;
+        most = most.max((shown.map_or(0, |it| it.place.children.len()), host));
     }
-    Ok(most.1)
+    most.1
+}
+
+async fn prints(host: &str, words: &str) -> anyhow::Result<()> {
+    let seen = poll_for(scaled(PATIENCE), async || output(host).find(words)).await;
+    ensure!(seen.is_some(), "{host}: no {words:?} in {}", output(host));
+    Ok(())
 }
 
 fn output(host: &str) -> String {

@@ -61,7 +61,9 @@ impl Audience {
         self.browser.load(&url).await;
         let plays = "document.querySelector('video')?.played.length";
         self.browser.until(plays).await;
-        self.browser.eval(include_str!("../../../tests/audience.js")).await;
+        self.browser
+            .eval(include_str!("../../../tests/audience.js"))
+            .await;
         let observe = format!("observe({origin_ms}, {})", PICTURE.as_millis());
         self.browser.eval(&observe).await;
         Ok(())
