@@ -20,5 +20,6 @@ mod https;
 mod machine;
 mod meter;
 mod players;
+mod sources;
 mod speed;
 mod viewer;
