@@ -150,6 +150,6 @@ impl Encoder {
 /// Whether `bytes` are a valid playlist: the fuzz target of the parser.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn is_playlist(bytes: &[u8]) -> bool {
-    let parse = |is_settled| manifest::parse(bytes, is_settled, variables::Scope::default());
+    let parse = |is_settled| manifest::parse(bytes, is_settled, variables::Definitions::default());
     parse(false).is_ok() | parse(true).is_ok()
 }

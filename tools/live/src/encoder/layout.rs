@@ -22,7 +22,7 @@ pub(super) struct Lineup {
 }
 
 impl Lineup {
-    /// Reads the playlist at `from`, which has redirected to `base`. `known` are the current tracks.
+    /// Reads the playlist at `from`, which led to `base`. `known` are the current tracks.
     pub(super) fn of(
         manifest: &Manifest,
         from: &Location,

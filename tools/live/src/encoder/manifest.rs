@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     dates::{DateRange, date_range, unix_ms},
-    variables::{Scope, Variables},
+    variables::{Definitions, Variables},
 };
 use crate::{
     playlist::{
@@ -136,7 +136,7 @@ impl ListedSegment {
 pub(super) fn parse(
     bytes: &[u8],
     is_settled: bool,
-    scope: Scope,
+    scope: Definitions,
 ) -> Result<(Manifest, BTreeSet<String>), ManifestError> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let text = String::from_utf8_lossy(bytes);
@@ -171,7 +171,7 @@ pub(super) fn parse(
 
 #[derive(Debug, Default)]
 struct Parser {
-    scope: Scope,
+    scope: Definitions,
     omitted: BTreeSet<String>,
     references: Vec<Reference>,
     /// The attributes of an `EXT-X-STREAM-INF` that waits for its URI.

@@ -1,6 +1,6 @@
 //! Reads one playlist periodically, and reports why it is unusable.
 //!
-//! A server may open a session for each request of its multivariant playlist, or with each redirect.
+//! A server may open a session for each request of its multivariant playlist, or each redirect.
 //! The URL of a media playlist therefore stays in use until it fails or stands still.
 
 use std::{
@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     location::{Content, Loader, Location, ReadError},
     manifest::{Manifest, ManifestError, parse},
-    variables::{Scope, Variables},
+    variables::{Definitions, Variables},
 };
 use crate::failure::Failure;
 
@@ -169,10 +169,10 @@ impl Poller {
         let manifest = if let Some(manifest) = known {
             manifest
         } else {
-            let scope = Scope {
+            let scope = Definitions {
                 imports: Arc::clone(&self.feed.imports),
                 query: base.query(),
-                ..Scope::default()
+                ..Definitions::default()
             };
             let (manifest, omitted) = parse(&self.text, is_settled, scope)?;
             let mut logged = self.omitted.lock().unwrap_or_else(PoisonError::into_inner);

@@ -67,11 +67,8 @@ impl Studio {
 
     async fn next<T>(&mut self, pick: impl Fn(Update) -> Option<T>) -> T {
         loop {
-            let update = timeout(PATIENCE, self.updates.recv())
-                .await
-                .unwrap()
-                .unwrap();
-            if let Some(picked) = pick(update) {
+            let update = timeout(PATIENCE, self.updates.recv()).await.unwrap();
+            if let Some(picked) = pick(update.unwrap()) {
                 return picked;
             }
         }
@@ -98,11 +95,8 @@ impl Studio {
     }
 
     async fn failure(self) -> String {
-        timeout(PATIENCE, self.reader)
-            .await
-            .unwrap()
-            .unwrap()
-            .message
+        let failure = timeout(PATIENCE, self.reader).await.unwrap();
+        failure.unwrap().message
     }
 }
 
@@ -235,10 +229,6 @@ async fn refuses_input_that_cannot_work() {
         studio.write("hi.m3u8", text);
         assert!(studio.failure().await.contains(cause), "{cause}");
     }
-    assert!(
-        Studio::with_files(".")
-            .failure()
-            .await
-            .contains("not a regular file")
-    );
+    let failure = Studio::with_files(".").failure().await;
+    assert!(failure.contains("not a regular file"));
 }

@@ -11,7 +11,7 @@ pub(super) type Variables = BTreeMap<String, String>;
 
 /// The values that a playlist can use.
 #[derive(Debug, Default)]
-pub(super) struct Scope {
+pub(super) struct Definitions {
     /// The variables of the multivariant playlist.
     pub(super) imports: Arc<Variables>,
     /// The parameters of the playlist's URL.
@@ -20,7 +20,7 @@ pub(super) struct Scope {
     pub(super) expanded_bytes: usize,
 }
 
-impl Scope {
+impl Definitions {
     /// Reads the attributes of a definition. One without a value fails where it is used.
     pub(super) fn define(&mut self, list: &str) {
         let own = attribute(list, "NAME").zip(attribute(list, "VALUE"));

@@ -10,7 +10,7 @@ const MEDIA: &str = "#EXTM3U\n#EXT-X-TARGETDURATION:2\n#EXT-X-MEDIA-SEQUENCE:17\
     #EXT-X-DISCONTINUITY\n#EXT-X-MAP:URI=\"b.mp4\"\n#EXTINF:0.5,\nb19.m4s\n#EXT-X-ENDLIST\n";
 
 fn parse(bytes: &[u8], is_settled: bool) -> Result<Manifest, ManifestError> {
-    Ok(super::parse(bytes, is_settled, Scope::default())?.0)
+    Ok(super::parse(bytes, is_settled, Definitions::default())?.0)
 }
 
 fn media(text: &str, is_settled: bool) -> Option<MediaPlaylist> {
