@@ -21,9 +21,14 @@ class Menu {
   /** Whether the player has adopted the choice. */
   #isApplied = false;
   #select;
+  #entriesMin;
 
-  /** @param {string} id */
-  constructor(id) {
+  /**
+   * @param {string} id
+   * @param {number} entriesMin Fewer entries offer no choice, and the menu is hidden.
+   */
+  constructor(id, entriesMin = 2) {
+    this.#entriesMin = entriesMin;
     this.#select = /** @type {HTMLSelectElement} */ (document.getElementById(id));
     this.#select.onchange = () => {
       this.#chosen = this.#select.value;
@@ -44,7 +49,7 @@ class Menu {
     const select = this.#select;
     if (names.join("\n") !== Array.from(select.options, (it) => it.value).join("\n")) {
       select.replaceChildren(...names.map((name) => new Option(name, name)));
-      select.parentElement?.toggleAttribute("hidden", names.length < 2);
+      select.parentElement?.toggleAttribute("hidden", names.length < this.#entriesMin);
       this.reapply();
     }
     // The browser's own controls may also have a menu.
@@ -60,7 +65,7 @@ class Menu {
 export class Menus {
   #language = new Menu("language");
   #subtitles = new Menu("subtitles");
-  #quality = new Menu("quality");
+  #quality = new Menu("quality", 3);
   /** @type {string[]} */
   #declaredCaptions = [];
 

@@ -9,12 +9,12 @@ const WAITING_MS = 1_500;
 /** Time without a new picture after which the page says so, and after which it starts again. */
 const NOTICE_MS = 2_000;
 const RESTART_MS = 12_000;
-/** Delay beyond the playlist's HOLD-BACK at which the player jumps, and at which it is not live. */
+/** Delay beyond the playlist's HOLD-BACK at which the player jumps, and is no longer live. */
 const JUMP_S = 2.5;
 const BEHIND_S = 6;
 /** Minimum time between two jumps out of the buffer, each of which stops the picture. */
 const JUMP_MS = 10_000;
-/** Growth of a relay's lag after which others are asked, and the time until they are asked again. */
+/** Growth of a relay's lag after which others are asked, and the time between two searches. */
 const LAG_S = 1.5;
 const SEARCH_MS = 30_000;
 /** A longer lag exceeds the source's window, so the clock of the source or the relay is wrong. */
@@ -258,8 +258,8 @@ function supervise() {
   // Browsers start no video in a hidden tab.
   const isIdle = (isPaused && !video.error) || (document.hidden && !playback.hasPlayed);
   if (video.currentTime !== playback.position || isIdle) playback.movedAt = now;
-  // Seeks of hls.js go forward, or back by a moment.
-  const hasRewound = video.currentTime < playback.position - 1;
+  // Seeks of hls.js go forward, or back by a moment. A video that is reset has no data.
+  const hasRewound = video.readyState > 0 && video.currentTime < playback.position - 1;
   staysBehind ||= playback.hasPlayed && !video.error && (isPaused || hasRewound);
   playback.position = video.currentTime;
   playback.hasPlayed ||= video.played.length > 0;

@@ -131,7 +131,10 @@ fn viewer_chooses_language_and_position_and_sees_the_programme() {
             ("choose('Interpreter'); video.src = ''", "hears(880)"),
             ("video.pause()", "badge('Paused') && ahead() > 13"),
             ("video.play()", "badge('behind')"),
+            ("at = video.currentTime", "video.currentTime > at + 1"),
+            ("", "badge('behind')"),
             ("click('catch-up')", "badge('Live')"),
+            ("lag()", "badge('behind')"),
         ] {
             browser.eval(action).await;
             until(result, async || browser.eval(result).await == true).await;

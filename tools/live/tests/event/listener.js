@@ -12,6 +12,11 @@
     badge: (text) => document.getElementById("badge").textContent.includes(text),
     click: (id) => document.getElementById(id).click(),
     ahead: () => video.seekable.end(0) - video.currentTime,
+    // Makes all segments seem half a minute older, as at a relay that lags.
+    lag() {
+      const parse = Date.parse;
+      Date.parse = (text) => parse(text) - 30_000;
+    },
     choose(name) {
       const option = [...document.querySelectorAll("option")].find((it) => it.text === name);
       option.selected = true;
