@@ -16,7 +16,7 @@ const BEHIND_S = 6;
 const JUMP_MS = 10_000;
 /** Growth of a relay's lag after which others are asked, and the time between two searches. */
 const LAG_S = 1.5;
-const SEARCH_MS = 30_000;
+const SEARCH_MS = 10_000;
 /** A longer lag exceeds the source's window, so the clock of the source or the relay is wrong. */
 const LAG_S_MAX = 330;
 /** Time without input after which the menus leave the picture, if they cover it. */
