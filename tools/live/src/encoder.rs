@@ -18,16 +18,12 @@ mod tests;
 mod update;
 mod variables;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 pub(crate) use self::{
@@ -37,7 +33,6 @@ pub(crate) use self::{
 };
 use self::{
     layout::Lineup,
-    location::Loader,
     poll::{Feed, Poller, refusal},
     reader::TrackReader,
     update::Updates,
@@ -53,16 +48,14 @@ const ABSENCES_MIN: u32 = 10;
 /// Reads the encoder whose playlist is at `from`. Returns only if its output can never work.
 pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failure {
     let mut encoder = Encoder {
-        loader: Loader::new(from.clone()),
-        omitted: Arc::default(),
+        template: Poller::new(&from),
         layout: Vec::new(),
-        epoch: Instant::now(),
         updates: Updates(updates),
         tracks: Vec::new(),
         readers: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let mut poller = encoder.poller(&watch::Sender::new(Feed::at(from.clone())));
+    let mut poller = encoder.template.clone();
     let mut absences = 0;
     loop {
         let next = async {
@@ -101,12 +94,11 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
 
 #[derive(Debug)]
 struct Encoder {
-    loader: Loader,
-    epoch: Instant,
+    /// All pollers are copies of it, and share its connections, cookies and schedule.
+    template: Poller,
     updates: Updates,
     tracks: Vec<TrackSpec>,
     layout: Vec<Declaration>,
-    omitted: Arc<Mutex<BTreeSet<String>>>,
     /// The newest location of each track's playlist, and its task.
     readers: BTreeMap<String, (watch::Sender<Feed>, AbortHandle)>,
     tasks: JoinSet<Failure>,
@@ -134,16 +126,12 @@ impl Encoder {
                 continue;
             }
             let offered = watch::Sender::new(feed);
-            let (loader, updates) = (self.loader.clone(), self.updates.clone());
-            let reader = TrackReader::new(name.clone(), self.poller(&offered), loader, updates);
+            let mut poller = self.template.clone();
+            poller.offered = offered.subscribe();
+            let reader = TrackReader::new(name.clone(), poller, self.updates.clone());
             self.readers
                 .insert(name, (offered, self.tasks.spawn(reader.run())));
         }
-    }
-
-    fn poller(&self, offered: &watch::Sender<Feed>) -> Poller {
-        let omitted = Arc::clone(&self.omitted);
-        Poller::new(offered, self.loader.clone(), self.epoch, omitted)
     }
 }
 

@@ -53,14 +53,14 @@ impl Feed {
 }
 
 /// The successive versions of a playlist.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Poller {
     feed: Feed,
     /// The feed that the server currently offers.
-    offered: watch::Receiver<Feed>,
+    pub(super) offered: watch::Receiver<Feed>,
     /// When an unchanged playlist counts as abandoned.
     stale_at: Instant,
-    loader: Loader,
+    pub(super) loader: Loader,
     /// Polls are at whole intervals after `epoch`, so all tracks see a segment at once.
     epoch: Instant,
     /// The omitted tags that any poller has logged.
@@ -76,19 +76,15 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    pub(super) fn new(
-        offered: &watch::Sender<Feed>,
-        loader: Loader,
-        epoch: Instant,
-        omitted: Arc<Mutex<BTreeSet<String>>>,
-    ) -> Self {
+    pub(super) fn new(from: &Location) -> Self {
+        let feed = Feed::at(from.clone());
         Self {
-            feed: offered.borrow().clone(),
-            offered: offered.subscribe(),
-            stale_at: epoch,
-            loader,
-            epoch,
-            omitted,
+            offered: watch::channel(feed.clone()).1,
+            feed,
+            stale_at: Instant::now(),
+            loader: Loader::new(from.clone()),
+            epoch: Instant::now(),
+            omitted: Arc::default(),
             text: Bytes::new(),
             settled: None,
             has_worked: false,
@@ -113,10 +109,8 @@ impl Poller {
                 self.feed = self.offered.borrow().clone();
                 self.settled = None;
             }
-            let read = self
-                .loader
-                .read(&self.feed.location, None, PLAYLIST_BYTES_MAX)
-                .await;
+            let location = &self.feed.location;
+            let read = self.loader.read(location, None, PLAYLIST_BYTES_MAX).await;
             let (cause, may_pass) = match read {
                 Ok(Content { data, base }) => match self.parse(data, &base) {
                     Ok(manifest) => return Ok((manifest, base)),

@@ -9,7 +9,7 @@ use super::{
     content::{container, is_cut},
     dates::{DateRange, select},
     follow::{FollowStep, Follower, duration},
-    location::{IDLE_TIMEOUT, Loader, Location, ReadError},
+    location::{IDLE_TIMEOUT, Location, ReadError},
     manifest::{ListedSegment, Manifest, MediaPlaylist, Resource},
     poll::{Poller, refusal},
     update::{Chunk, PlaylistState, Update, Updates},
@@ -31,7 +31,6 @@ const SETTLE_TIME: Duration = Duration::from_millis(20);
 pub(super) struct TrackReader {
     name: String,
     poller: Poller,
-    loader: Loader,
     updates: Updates,
     follower: Follower,
     /// The run and number of the segment that is due, and when it was first attempted.
@@ -51,11 +50,10 @@ pub(super) struct TrackReader {
 }
 
 impl TrackReader {
-    pub(super) fn new(name: String, poller: Poller, loader: Loader, updates: Updates) -> Self {
+    pub(super) fn new(name: String, poller: Poller, updates: Updates) -> Self {
         Self {
             name,
             poller,
-            loader,
             updates,
             follower: Follower::default(),
             attempt: None,
@@ -276,11 +274,9 @@ impl TrackReader {
         let unavailable = |cause: &str| ReadError::Unavailable(cause.to_owned());
         let location = base.join(&resource.uri);
         let location = location.ok_or_else(|| unavailable("its URI is not supported"))?;
-        let data = self
-            .loader
-            .read(&location, resource.range, bytes_max as usize)
-            .await?
-            .data;
+        let loader = &self.poller.loader;
+        let read = loader.read(&location, resource.range, bytes_max as usize);
+        let data = read.await?.data;
         if data.is_empty() {
             return Err(unavailable("it is empty"));
         }

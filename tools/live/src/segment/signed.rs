@@ -37,12 +37,6 @@ const SEALED_LIMITS: Limits = Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Signature(#[serde(with = "serde_bytes")] [u8; 64]);
 
-impl Signature {
-    fn annex_domain(self) -> String {
-        format!("opus/live/annex/1/{}", blake3::hash(&self.0))
-    }
-}
-
 /// An encoded value and its signature, which also covers fields that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sealed(serde_bytes::ByteBuf, Signature);
@@ -56,6 +50,14 @@ pub(crate) struct Signed<T> {
 }
 
 impl<T> Signed<T> {
+    fn new(value: T, signature: Signature, annex: Option<Sealed>) -> Arc<Self> {
+        Arc::new(Self {
+            value,
+            signature,
+            annex,
+        })
+    }
+
     pub(crate) fn signature(&self) -> Signature {
         self.signature
     }
@@ -138,21 +140,14 @@ impl Signer {
         Ok(self.sign(announcement, &message, details.as_deref()))
     }
 
-    /// Signs any value. Each purpose needs its own `domain`.
-    fn seal(&self, domain: &str, value: &impl Serialize) -> Sealed {
-        let bytes = serde_bytes::ByteBuf::from(codec::encode(value));
-        let signature = self.key.sign(&message(domain, &(&*self.name, &bytes)));
-        Sealed(bytes, Signature(signature.to_bytes()))
-    }
-
     fn sign<T>(&self, value: T, message: &[u8], annex: Option<&impl Serialize>) -> Arc<Signed<T>> {
         let signature = Signature(self.key.sign(message).to_bytes());
-        let annex = annex.map(|it| self.seal(&signature.annex_domain(), it));
-        Arc::new(Signed {
-            value,
-            signature,
-            annex,
-        })
+        let annex = annex.map(|it| {
+            let bytes = serde_bytes::ByteBuf::from(codec::encode(it));
+            let seal = self.key.sign(&annex_message(signature, &bytes));
+            Sealed(bytes, Signature(seal.to_bytes()))
+        });
+        Signed::new(value, signature, annex)
     }
 }
 
@@ -182,14 +177,10 @@ impl Verifier {
         signature: Signature,
         annex: Option<Sealed>,
     ) -> Result<Segment, Invalid> {
-        let open = |it| self.open(&signature.annex_domain(), it);
+        let open = |it| self.open(signature, it);
         value.tags = annex.as_ref().map(open).transpose()?.unwrap_or_default();
         self.verify(signature, &segment_message(&self.name, &value)?)?;
-        Ok(Arc::new(Signed {
-            value,
-            signature,
-            annex,
-        }))
+        Ok(Signed::new(value, signature, annex))
     }
 
     pub(crate) fn announcement(
@@ -198,23 +189,16 @@ impl Verifier {
         signature: Signature,
         annex: Option<Sealed>,
     ) -> Result<Arc<Signed<Announcement>>, Invalid> {
-        let open = |it| self.open(&signature.annex_domain(), it);
+        let open = |it| self.open(signature, it);
         value.details = annex.as_ref().map(open).transpose()?.map(Arc::new);
         self.verify(signature, &announcement_message(&self.name, &value)?)?;
-        Ok(Arc::new(Signed {
-            value,
-            signature,
-            annex,
-        }))
+        Ok(Signed::new(value, signature, annex))
     }
 
-    /// Verifies and decodes the result of [`Signer::seal`].
-    fn open<T: DeserializeOwned>(
-        &self,
-        domain: &str,
-        Sealed(bytes, signature): &Sealed,
-    ) -> Result<T, Invalid> {
-        self.verify(*signature, &message(domain, &(&*self.name, bytes)))?;
+    /// Verifies and decodes the annex of the value with the signature `of`.
+    fn open<T: DeserializeOwned>(&self, of: Signature, annex: &Sealed) -> Result<T, Invalid> {
+        let Sealed(bytes, seal) = annex;
+        self.verify(*seal, &annex_message(of, bytes))?;
         codec::decode(bytes, SEALED_LIMITS).map_err(|_| Invalid::Content)
     }
 
@@ -291,6 +275,10 @@ fn announcement_message(name: &str, announcement: &Announcement) -> Result<Vec<u
     }
     let fields = (name, source_fields(source)?, serial, ended, ranges);
     Ok(message("opus/live/announcement/1", &fields))
+}
+
+fn annex_message(of: Signature, bytes: &serde_bytes::ByteBuf) -> Vec<u8> {
+    message("opus/live/annex/1", &(of, bytes))
 }
 
 fn track_fields(track: &Track) -> Result<impl Serialize, Invalid> {
