@@ -25,6 +25,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const STEP: u32 = 10;
 /// Minimum interval between two rows that differ only in the coordinate.
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(20);
+/// After this time, no predecessor of a row is still in transit.
+const SETTLED: Duration = Duration::from_secs(10);
 /// A row expires if it is not refreshed for this time.
 const EXPIRED: Duration = Duration::from_secs(1_000);
 
@@ -55,6 +57,17 @@ struct StoredRow {
     version: u64,
     /// The neighbour that sent the row.
     from: ShortId,
+}
+
+impl StoredRow {
+    fn row(&self, id: ShortId) -> LinkStateRow {
+        LinkStateRow {
+            id,
+            seq: self.seq,
+            edges: self.edges.clone(),
+            position: self.position,
+        }
+    }
 }
 
 impl LinkStateTable {
@@ -128,17 +141,22 @@ impl LinkStateTable {
         match self.rows.get(&row.id) {
             // The own row, from before a restart or forged: supersede it with a higher number.
             Some(own) if row.id == self.me => {
-                if row.seq == own.seq || newer(own) {
+                if newer(own) || (row.seq == own.seq && row.edges != own.edges) {
                     let own = LinkStateRow {
-                        id: row.id,
                         seq: row.seq.wrapping_add(1),
-                        edges: own.edges.clone(),
-                        position: own.position,
+                        ..own.row(row.id)
                     };
                     self.put(now, own.id, own);
                     return true;
                 }
                 false
+            }
+            // The member may have restarted its numbers. It supersedes this row once it sees it.
+            Some(known)
+                if !newer(known) && row.edges != known.edges && known.at + SETTLED < now =>
+            {
+                self.put(now, self.me, known.row(row.id));
+                true
             }
             Some(known) if !newer(known) => false,
             Some(_) | None => {
@@ -235,18 +253,13 @@ impl LinkStateTable {
         let mut covered = since;
         for (version, id) in fresh {
             let known = &self.rows[&id];
-            if known.from != to && id != to {
+            if known.from != to {
                 edges += known.edges.len();
                 if rows.len() == NEWS_ROWS_MAX || edges > NEWS_EDGES_MAX {
                     upto = covered;
                     break;
                 }
-                rows.push(LinkStateRow {
-                    id,
-                    seq: known.seq,
-                    edges: known.edges.clone(),
-                    position: known.position,
-                });
+                rows.push(known.row(id));
             }
             covered = version;
         }

@@ -479,6 +479,21 @@ impl Flooding {
     }
 }
 
+#[test]
+fn restarted_member_supersedes_a_row_that_only_a_distant_member_has() {
+    let tables = (0..3).map(|node| LinkStateTable::new(node, Time::ZERO));
+    let mut chain = Flooding {
+        tables: tables.collect(),
+        edges: vec![(0, 1, 10), (1, 2, 10)],
+        sent: BTreeMap::new(),
+    };
+    chain.tables[2].learn(Time::ZERO, 1, row(0, 400, &[(9, 10)]));
+    let now = Time::from_secs(60);
+    (0..3).for_each(|node| chain.publish(node, now));
+    chain.settle(now);
+    assert_eq!(chain.tables[2].paths().us(0), Some(20));
+}
+
 proptest! {
     #[test]
     fn tables_never_count_to_infinity_after_edge_loss(

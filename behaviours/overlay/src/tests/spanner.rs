@@ -208,13 +208,22 @@ proptest! {
         seed: u64,
         loss in 0..50_u32,
     ) {
-        let mut world = World::new(test_seed(seed), 20);
-        world.k_milli = Some(2_000);
-        storm(&mut world, loss, 60, |_| {});
-        world.run_secs(240);
-        prop_assert_eq!(world.one_sided(), []);
-        prop_assert_eq!(world.late_pairs(), []);
+        assert_mesh_recovers(test_seed(seed), loss);
     }
+}
+
+#[test]
+fn row_from_before_a_restart_hides_no_late_pair() {
+    assert_mesh_recovers(5_892_698_199_513_786_495, 15);
+}
+
+fn assert_mesh_recovers(seed: u64, loss: u32) {
+    let mut world = World::new(seed, 20);
+    world.k_milli = Some(2_000);
+    storm(&mut world, loss, 60, |_| {});
+    world.run_secs(240);
+    assert_eq!(world.one_sided(), []);
+    assert_eq!(world.late_pairs(), []);
 }
 
 #[test]
