@@ -204,12 +204,7 @@ impl Forward {
             return FrameResult::Dropped;
         };
         if !may_send {
-            let grace = self.config.grace;
-            if self
-                .peers
-                .get_mut(peer)
-                .is_stray_for(now, &header, transit, grace)
-            {
+            if self.peers.get_mut(peer).keeps_straying(now) {
                 return self.offence(from, Offence::Protocol);
             }
             self.early.keep(now, from, &header, frame, transit);

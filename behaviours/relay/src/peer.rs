@@ -13,10 +13,13 @@ use std::{collections::VecDeque, time::Duration};
 use opus_core::{Bucket, NodeId, Time};
 
 use self::{line_link::LineLink, losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
-use crate::{config::Config, flow::FlowRef, header::Header, queue::Queue};
+use crate::{config::Config, flow::FlowRef, queue::Queue};
 
-/// Longest time in transit that excuses a stray frame: the windows of a few links on a slow line.
-const STRAY_TRANSIT_MAX: Duration = Duration::from_secs(20);
+/// An honest peer stops sending on a former edge within this time. It may learn of the change only
+/// from missing heartbeats, and then drains its queue and its transport over a slow line.
+const STRAY_TIME_MAX: Duration = Duration::from_secs(120);
+/// A longer pause ends a run of stray frames.
+const STRAY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Invalid signatures per second that a node checks for one neighbour: 0.1 % of a core.
 const FORGERIES_PER_S: u32 = 20;
@@ -109,10 +112,6 @@ struct StrayRun {
     /// When the first and the latest one arrived.
     since: Time,
     last: Time,
-    /// When the first one was sent.
-    sent_since: Time,
-    /// Sequence number and hop clock of the latest one. A replay of it has no time in transit.
-    frame: (u64, u32),
 }
 
 impl RelayPeer {
@@ -153,32 +152,14 @@ impl RelayPeer {
 
     /// Records a frame that matches no edge. Returns whether such frames have kept arriving for
     /// longer than an honest peer needs to learn of an edge change.
-    pub(crate) fn is_stray_for(
-        &mut self,
-        now: Time,
-        header: &Header,
-        transit: Duration,
-        grace: Duration,
-    ) -> bool {
-        let frame = (header.seq, header.hop_clock);
-        // On a slow line, an honest peer's last frames arrive long after it has sent them.
-        let at = if self.conduct.stray.is_some_and(|run| run.frame == frame) {
-            now
-        } else {
-            Time(
-                now.0
-                    .saturating_sub((Time::ZERO + transit.min(STRAY_TRANSIT_MAX)).0),
-            )
-        };
-        let run = self.conduct.stray.filter(|run| now - run.last <= grace / 2);
-        let (since, sent_since) = run.map_or((now, at), |run| (run.since, run.sent_since));
-        let is_long = now - since > grace && at - sent_since > grace;
-        self.conduct.stray = Some(StrayRun {
-            since: if is_long { now } else { since },
-            sent_since: if is_long { at } else { sent_since },
-            last: now,
-            frame,
-        });
+    pub(crate) fn keeps_straying(&mut self, now: Time) -> bool {
+        let run = self
+            .conduct
+            .stray
+            .filter(|run| now - run.last <= STRAY_PAUSE);
+        let since = run.map_or(now, |run| run.since);
+        let is_long = now - since > STRAY_TIME_MAX;
+        self.conduct.stray = (!is_long).then_some(StrayRun { since, last: now });
         is_long
     }
 

@@ -217,13 +217,13 @@ fn drops_stray_frames_and_reports_persistent_senders() {
     }
     assert_eq!(delivered(&mut forward), 0);
     assert_eq!(offences(&mut forward), [], "its edge may be new");
-    // Occasional stray frames are tolerated, but two continuous seconds are an offence.
-    for millis in [3_000, 5_000, 5_800, 6_600] {
+    // A former parent on a slow line is tolerated, but two continuous minutes are an offence.
+    for millis in (5_000..=125_000).step_by(800) {
         let at = Time::from_millis(millis);
         let verdict = forward.on_frame(at, id(3), frames[0].clone());
         assert_eq!(verdict, FrameResult::Dropped);
     }
-    let later = Time::from_millis(7_400);
+    let later = Time::from_millis(125_800);
     let verdict = forward.on_frame(later, id(3), frames[0].clone());
     assert_eq!(verdict, FrameResult::Offence);
     assert_eq!(offences(&mut forward), [(3, Offence::Protocol)]);
