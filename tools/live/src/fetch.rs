@@ -172,8 +172,8 @@ fn headers_timeout(request: &Request) -> Duration {
     reply + tunnel::OPEN_WAIT * u32::from(tunnel::is_route(&request.server))
 }
 
-/// Returns the time for a body of which `received` bytes have arrived. Progress extends it: up to
-/// three times while another server may be faster, and otherwise for as long as it lasts.
+/// Returns the time for a body of which `received` bytes have arrived. While another server may be
+/// faster, a slow download ends early. Otherwise it continues as long as it makes progress.
 fn body_timeout(request: &Request, received: usize) -> Duration {
     let initial = match &request.target {
         Target::Segment(info) if request.is_live => {
@@ -183,14 +183,17 @@ fn body_timeout(request: &Request, received: usize) -> Duration {
         Target::Older(None) => BACKFILL_TIMEOUT / 2,
         Target::Init(..) | Target::Newest | Target::Older(Some(_)) => LIVE_TIMEOUT,
     };
-    // Only one list is requested at a time, so a relay must not be able to draw it out.
-    let is_retry = request.timeouts > 0 && matches!(request.target, Target::Segment(_));
-    let earned = if request.is_source || is_retry {
-        TIME_PER_BYTE.mul_f64(received as f64)
-    } else {
-        initial.mul_f64(2.0 * received as f64 / bytes_max(&request.target).max(1) as f64)
-    };
-    initial * (1 + request.timeouts.min(3)) + earned
+    let part = received as f64 / bytes_max(&request.target).max(1) as f64;
+    let earned = TIME_PER_BYTE.mul_f64(received as f64);
+    match request.target {
+        _ if request.is_source => 2 * initial + earned,
+        Target::Segment(_) if request.timeouts > 0 => initial + earned,
+        Target::Segment(_) => initial.mul_f64(0.4 + 1.6 * part),
+        // Only one list is requested at a time, so a relay must not be able to draw it out.
+        Target::Init(..) | Target::Newest | Target::Older(_) => {
+            initial * (1 + request.timeouts.min(3))
+        }
+    }
 }
 
 async fn read(mut response: Response, request: &Request) -> Result<Bytes, FetchError> {

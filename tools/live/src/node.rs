@@ -32,6 +32,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two questions about the node's limits. Its status names one for 5 s.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(4);
 
+/// The cause and the remedy for a stream that falls behind.
+pub(crate) const TOO_SLOW: &str = "the stream arrives late: a line has failed, or the stream \
+    exceeds a line or an upload limit; run `opus-node status` at the source, or lower the bit rate";
+
 /// Appended to an event's name for the service of its relays.
 const WEB_SUFFIX: &str = "-web";
 
@@ -105,22 +109,35 @@ pub(crate) async fn connect(socket: Option<String>) -> Result<Client, Failure> {
     }
 }
 
-/// Warns once about each limit of the node that holds back its programs.
+/// Warns once about each bottleneck.
 pub(crate) async fn report_limits(client: Client) -> ! {
     let mut reported = Vec::new();
     loop {
         sleep(LIMIT_INTERVAL).await;
-        let status = client.call(&NodeStatus {}).await;
-        if let Some(key) = status.ok().and_then(|it| it.limited_by)
-            && !reported.contains(&key)
+        if let Some(text) = bottleneck(&client)
+            .await
+            .filter(|it| !reported.contains(it))
         {
-            tracing::warn!(
-                "{key} of this node slows down the stream; to lift it: opus-node limit --{} none",
-                key.trim_start_matches("limits.")
-            );
-            reported.push(key);
+            tracing::warn!("{text}");
+            reported.push(text);
         }
     }
+}
+
+/// The cause and the remedy, while a limit of the node or a line holds back its streams.
+pub(crate) async fn bottleneck(client: &Client) -> Option<String> {
+    let status = client.call(&NodeStatus {}).await.ok()?;
+    if let Some(key) = status.limited_by {
+        return Some(format!(
+            "{key} of this node slows down the stream; to lift it: opus-node limit --{} none",
+            key.trim_start_matches("limits.")
+        ));
+    }
+    let is_late = status
+        .checks?
+        .iter()
+        .any(|it| it.name == "delivery" && !it.ok);
+    is_late.then(|| TOO_SLOW.to_owned())
 }
 
 /// Completes the name of an event that must exist. Errors: it is ambiguous, or unknown for 5 s.

@@ -212,7 +212,10 @@ impl OriginServer {
             .relays
             .iter()
             .filter(|it| Some(&it.url) != relay.as_ref());
-        let is_only_copy = !others.any(|it| it.is_up && it.status.is_serving());
+        let is_only_copy = !others.any(|it| {
+            let is_whole = it.status.is_serving() && it.status.segments.missing == 0;
+            it.is_up && is_whole && it.status.stream.newest >= Some(number)
+        });
         Some(Demand {
             // Segments with the same content, such as silence, are still fetched one by one.
             digest: Digest::of(format!("{track}/{file}").as_bytes()),

@@ -62,6 +62,9 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
     } else {
         table::text(&event.name, &status)
     });
+    if let Ok(Some(text)) = timeout(CALL_TIMEOUT, node::bottleneck(&client)).await {
+        tracing::warn!("{text}");
+    }
     Ok(())
 }
 

@@ -111,7 +111,10 @@ impl Window {
         if let Some(data) = &chunk.init {
             self.handle_init(data.clone());
         }
-        match self.slot(&chunk.segment).map(|slot| slot.add(chunk, due)) {
+        match self
+            .slot(&chunk.segment)
+            .map(|slot| slot.add(chunk, due, now))
+        {
             Some(Progress::Complete(_)) => self.counts.received += 1,
             Some(Progress::Damaged) => self.handle_rejected(),
             Some(Progress::Added | Progress::Repeated) | None => {}
@@ -157,6 +160,9 @@ impl Window {
 
     /// Notes that neither relays nor the source have delivered `target`.
     pub(crate) fn handle_failure(&mut self, target: &Target, now: Instant) {
+        for track in &mut self.tracks {
+            track.is_on_schedule &= *target != Target::Newest;
+        }
         for slot in self.tracks.iter_mut().flat_map(TrackWindow::slots_mut) {
             slot.has_failed |= match target {
                 Target::Segment(info) => slot.infos().any(|it| Arc::ptr_eq(it, info)),

@@ -100,6 +100,8 @@ pub(crate) struct Schedule {
     running: Vec<(TargetKey, Request)>,
     /// Relays that have hung or failed: the count in a row, and until when they are avoided.
     penalties: BTreeMap<String, (u32, Instant)>,
+    /// The relay that was last too slow for a segment. Its short replies end no penalty.
+    slow: Option<String>,
     /// The relay whose list last had a new segment. It is the first choice for that segment.
     informant: Option<String>,
     /// The way by which the source last answered.
@@ -166,6 +168,7 @@ impl Schedule {
             repairs: BTreeMap::new(),
             running: Vec::new(),
             penalties: BTreeMap::new(),
+            slow: None,
             informant: None,
             source_way: None,
             is_behind: false,
@@ -218,13 +221,19 @@ impl Schedule {
         let key = TargetKey::of(&request.target);
         self.running.retain(|(running, _)| *running != key);
         let server = &request.server;
+        let is_segment = matches!(request.target, Target::Segment(_));
+        if is_segment && !request.is_source && outcome == FetchOutcome::TimedOut {
+            self.slow = Some(server.clone());
+        }
         let has_failed = matches!(outcome, FetchOutcome::TimedOut | FetchOutcome::Failed);
         if has_failed {
             let count = self.penalties.get(server).map_or(0, |(count, _)| *count) + 1;
             let until = now + backoff(count + 1, RETRY_MAX);
             self.penalties.insert(server.clone(), (count, until));
         } else {
-            self.penalties.remove(server);
+            if self.slow.as_ref() != Some(server) || is_segment && outcome == FetchOutcome::Useful {
+                self.penalties.remove(server);
+            }
             if request.is_source {
                 self.source_way = Some(server.clone());
             }
@@ -338,7 +347,7 @@ impl Schedule {
         if let Some(relay) = repair
             .referral
             .clone()
-            .filter(|it| !repair.round.asked.contains(it))
+            .filter(|it| !repair.round.asked.contains(it) && !self.is_avoided(it, now))
         {
             return NextServer::Relay(relay);
         }
@@ -413,7 +422,7 @@ impl Schedule {
         if repair.round.asked.len() >= relays_max {
             return None;
         }
-        let is_avoided = |relay| self.penalties.get(relay).is_some_and(|(_, it)| now < *it);
+        let is_avoided = |relay: &String| self.is_avoided(relay, now);
         // If all are avoided, the fault was probably local. Later rounds try them anyway.
         let tries_all = repair.rounds > 0 && servers.relays.iter().all(is_avoided);
         let relays = servers
@@ -444,6 +453,10 @@ impl Schedule {
             .collect();
         idle.choose(&mut self.rng)
             .map(|relay| NextServer::Relay((*relay).clone()))
+    }
+
+    fn is_avoided(&self, relay: &str, now: Instant) -> bool {
+        self.penalties.get(relay).is_some_and(|(_, it)| now < *it)
     }
 
     fn backfill_at(&self, server: &str) -> usize {

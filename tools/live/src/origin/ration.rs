@@ -50,7 +50,7 @@ pub(super) struct Demand {
     pub(super) bytes: usize,
     /// Whether viewers wait for it. Older segments only fill the window of a relay that joins.
     pub(super) is_live: bool,
-    /// Whether no other relay could supply it.
+    /// Whether no other relay is known to have it.
     pub(super) is_only_copy: bool,
     /// The base URL of the relay, if it is credible.
     pub(super) relay: Option<String>,
@@ -132,8 +132,8 @@ impl Ration {
                 !demand.is_live && now - it.at < TURN_TIME && it.demand.relay != demand.relay
             });
         let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
-        // A lone relay that returns needs the whole window, also from before a takeover.
-        let is_free = demand.is_only_copy && !demand.is_live && grant.is_none();
+        // A refusal would lose the segment, whose copy for the tree may never have left.
+        let is_free = demand.is_only_copy && grant.is_none();
         if (self.credit < needed && !is_free) || grant.is_some_and(is_recent) || turn.is_some() {
             let holder = grant.or(turn).and_then(|it| it.demand.relay.clone());
             return Err(Referral(

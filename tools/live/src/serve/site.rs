@@ -19,7 +19,7 @@ use super::reachability::{Obstacle, Reachability};
 use crate::{
     load::{FULL, Load},
     metrics::Totals,
-    node::Event,
+    node::{Event, TOO_SLOW},
     peers::{
         Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, SegmentCounts, StatusReader,
         StreamStatus, ViewerFacts, printable,
@@ -281,7 +281,10 @@ impl RelaySite {
         let unrecorded = unrecorded.map(|error| format!("recording: {error}"));
         let obstacle = lock(&self.reachability).verdict.and_then(Result::err);
         let advice = obstacle.map(|it| it.advice(self.identity.port));
-        let problems = unrecorded.chain(certificate.clone().or(advice));
+        let starved = snapshot.is_starved().then(|| TOO_SLOW.to_owned());
+        let problems = unrecorded
+            .chain(starved)
+            .chain(certificate.clone().or(advice));
         RelayStatus {
             app: self.identity.event.to_string(),
             node: self.identity.node.clone(),

@@ -12,7 +12,7 @@ use super::{
     want::Target,
 };
 use crate::{
-    frame::Chunk,
+    frame::{self, Chunk},
     segment::{Init, Segment, SegmentInfo},
 };
 
@@ -102,8 +102,11 @@ impl Slot {
     }
 
     /// Adds a frame of a described segment. While frames arrive in order, each one postpones the
-    /// fetch to `due`.
-    pub(super) fn add(&mut self, chunk: &Chunk, due: Instant) -> Progress {
+    /// fetch to `due`, unless they come at less than two thirds of the stream's rate.
+    pub(super) fn add(&mut self, chunk: &Chunk, due: Instant, now: Instant) -> Progress {
+        let part = (chunk.index + 1) as f64 / frame::count(chunk.segment.length).max(1) as f64;
+        let played = Duration::from_millis(chunk.segment.duration_ms.into()).mul_f64(part);
+        let due = due.min(self.since + PATIENCE + played * 3 / 2);
         let candidate = self.candidate(&chunk.segment);
         let Some(candidate) = candidate.filter(|it| it.data.is_none() && !chunk.data.is_empty())
         else {
@@ -118,7 +121,7 @@ impl Slot {
                 (candidate.data, candidate.assembly) = (Some(data.clone()), None);
                 self.due = self.due.min(self.since);
             }
-            Progress::Added if !assembly.has_last() => self.due = due,
+            Progress::Added if !assembly.has_last() && due > now => self.due = due,
             Progress::Damaged => self.due = self.due.min(self.since),
             Progress::Added | Progress::Repeated => {}
         }

@@ -109,6 +109,19 @@ impl Snapshot {
         rates.sum()
     }
 
+    /// Whether a track lacks many of its newest ten segments, although the relay has joined.
+    pub(crate) fn is_starved(&self) -> bool {
+        self.tracks.iter().any(|track| {
+            let newest = track.newest.as_ref().map_or(0, |it| it.number);
+            let recent = track
+                .segments
+                .iter()
+                .rev()
+                .take_while(|it| newest - it.info.number < 10);
+            track.playlist.is_some() && track.pending >= 4 && recent.count() <= 6
+        })
+    }
+
     /// Looks up a file such as `120-3ce4c09e.ts` or `init-3ce4c09e.mp4`.
     pub(crate) fn object(&self, track: &str, file: &str) -> Option<Object> {
         let segments = &self.track(track)?.segments;

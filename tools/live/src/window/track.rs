@@ -49,6 +49,8 @@ pub(super) struct TrackWindow {
     pub(super) announced: Option<u64>,
     /// When the next segment is overdue.
     pub(super) overdue_at: Instant,
+    /// False if nobody had the overdue segment, so that the encoder itself is late.
+    pub(super) is_on_schedule: bool,
     /// Number of segments that the playlist has skipped.
     pub(super) gaps: u64,
 }
@@ -63,6 +65,7 @@ impl TrackWindow {
             joined: now,
             announced: None,
             overdue_at: now,
+            is_on_schedule: false,
             gaps: 0,
         };
         window.expect_next(now, false);
@@ -95,11 +98,16 @@ impl TrackWindow {
         let longest_ms = recent.map(|info| u64::from(info.duration_ms)).max();
         let duration = Duration::from_millis(longest_ms.unwrap_or(self.target_ms()));
         let on_time = now + duration;
+        let scheduled = (self.overdue_at + duration + duration / 50).max(now + duration * 3 / 4);
         self.overdue_at = if was_requested {
             on_time
         } else {
             on_time + duration / 4 + Duration::from_millis(200)
         };
+        // A tree that is a little too slow delays each segment a little more than the last.
+        if std::mem::replace(&mut self.is_on_schedule, true) {
+            self.overdue_at = self.overdue_at.min(scheduled);
+        }
     }
 
     /// Holds the complete segments, and extends the playlist. Returns whether anything changed.

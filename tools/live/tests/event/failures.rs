@@ -194,6 +194,32 @@ fn source_and_relay_resume_when_their_nodes_restart() {
 }
 
 #[test]
+fn relays_without_a_reachable_port_repair_through_tunnels() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let studio = network.machine("studio").await;
+        // Nothing listens at this URL.
+        let from = format!("{} --url http://127.0.0.1:1", encoder.url);
+        let source = studio.source(&from).await;
+        let serial = encoder.serial() + 1;
+        until("an old segment", async || encoder.serial() > serial).await;
+        let machines = [network.machine("a").await, network.machine("b").await];
+        let mut relays = Vec::new();
+        for (machine, dir) in machines.iter().zip(["first", "second"]) {
+            // The node does not list this address.
+            let flags = format!("--up 200Mbit/s --listen 127.0.0.2:0 --keep {dir}");
+            relays.push(machine.live(&format!("relay {} {flags}", source.app)));
+            until("the first segment is recorded", async || {
+                let text = std::fs::read_to_string(network.path(dir).join("hi.m3u8"));
+                text.is_ok_and(|it| it.contains("hi/0-"))
+            })
+            .await;
+            source.process.signal(Signal::STOP);
+        }
+    });
+}
+
+#[test]
 fn returning_source_stands_by_and_takes_over_again() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

@@ -109,6 +109,18 @@ fn failures_during_an_outage_cause_no_gap() {
 }
 
 #[test]
+fn recording_outlasts_the_window_while_the_live_edge_continues() {
+    let mut relay = Relay::new(6, 1 << 30).started();
+    relay.window.config.is_recording = true;
+    (100..103).for_each(|number| relay.receive(&segment(number)));
+    relay.wait(8_000);
+    relay.list(&[segment(1)]);
+    relay.fetch(&segment(1));
+    assert_eq!(relay.listed(), [100, 101, 102]);
+    assert!(relay.serves(&segment(1)));
+}
+
+#[test]
 fn rejoins_after_an_outage_longer_than_the_window() {
     let mut relay = Relay::new(6, 1 << 30).started();
     relay.receive(&segment(100));
