@@ -46,7 +46,7 @@ const SOURCE_PAUSE: Duration = Duration::from_secs(1);
 const LIVE_AT_SOURCE_MAX: usize = 3;
 
 /// After this wait for the source, another relay may have fetched the segment.
-const QUEUED_MAX: Duration = Duration::from_secs(2);
+const QUEUED_MAX: Duration = Duration::from_secs(1);
 
 /// The servers that may be asked, as base URLs or routes.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +57,9 @@ pub(crate) struct Servers {
     pub is_resolved: bool,
     /// The ways to the source, the direct one first.
     pub source: Vec<String>,
+    /// Whether the source's line has no room for a second copy of the live edge. Fetching it would
+    /// delay the frames further, and so cause ever more requests.
+    pub is_source_crowded: bool,
 }
 
 /// One HTTP request.
@@ -380,22 +383,20 @@ impl Schedule {
         let has_rivals = is_data && want.is_live && !servers.relays.is_empty();
         let is_occupied = if want.is_live {
             let at_source = self.running.iter().filter(|(_, it)| it.is_source);
-            is_data && at_source.count() >= LIVE_AT_SOURCE_MAX
+            is_data && (servers.is_source_crowded || at_source.count() >= LIVE_AT_SOURCE_MAX)
         } else {
             is_paused || self.is_behind || self.backfill_at(source) > 0
         };
+        let is_stale = repair.round.queued.is_some_and(|it| now - it > QUEUED_MAX);
         if is_spared {
             NextServer::EndRound
+        } else if is_stale && !servers.relays.is_empty() {
+            repair.rounds = repair.rounds.min(if want.is_live { 0 } else { 4 });
+            repair.end_round(&want.target, now);
+            NextServer::Wait
         } else if is_early || is_occupied {
             repair.round.queued.get_or_insert(now);
             NextServer::Wait
-        } else if repair
-            .round
-            .queued
-            .is_some_and(|since| now - since > QUEUED_MAX)
-        {
-            repair.round = Round::default();
-            self.step(want, repair, servers, now)
         } else if has_rivals && repair.round.stage == Stage::Relays {
             repair.round.stage = Stage::Paused;
             repair.not_before = now + SOURCE_JITTER.mul_f64(self.rng.random_range(0.01..1.0));
