@@ -33,6 +33,9 @@ pub(crate) const RELAY_HEADER: &str = "opus-relay";
 /// Header of a request with the sender's route, for referrals to a relay behind a router.
 pub(crate) const ROUTE_HEADER: &str = "opus-route";
 
+/// Header of a request with [`Request::can_wait`], as 0 or 1.
+pub(crate) const WAIT_HEADER: &str = "opus-wait";
+
 /// Descriptions per track in the list for an overdue segment. Any older ones take a second request.
 const NEWEST_LENGTH: u64 = 2;
 
@@ -90,7 +93,7 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     pub(crate) async fn fetch(&self, request: &Request) -> Result<Body, FetchError> {
         let (path, digest) = resource(&request.target);
-        let response = timeout(headers_timeout(request), self.send(&request.server, &path)).await;
+        let response = timeout(headers_timeout(request), self.send(request, &path)).await;
         let body = read(response.map_err(|_| FetchError::TimedOut)??, request).await?;
         let verifier = self.verifier.clone();
         // A long list has thousands of signatures.
@@ -102,9 +105,11 @@ impl Fetcher {
         body.ok_or(FetchError::Invalid)
     }
 
-    async fn send(&self, server: &str, path: &str) -> Result<Response, FetchError> {
+    async fn send(&self, request: &Request, path: &str) -> Result<Response, FetchError> {
+        let server = &request.server;
         let route = self.tunnels.as_ref().map(Tunnels::own_route);
         let mut headers = HeaderMap::new();
+        headers.insert(WAIT_HEADER, u16::from(request.can_wait).into());
         for (name, value) in [(RELAY_HEADER, &self.own_url), (ROUTE_HEADER, &route)] {
             if let Some(Ok(value)) = value.as_deref().map(str::parse) {
                 headers.insert(name, value);
@@ -166,10 +171,11 @@ fn bytes_max(target: &Target) -> usize {
 /// Grows after rounds with timeouts, so that a distant relay still gets its segments. A body may
 /// pause for twice this time.
 fn headers_timeout(request: &Request) -> Duration {
-    let is_patient =
-        matches!(request.target, Target::Segment(_)) && (request.is_source || !request.is_live);
+    let is_tunnel = tunnel::is_route(&request.server);
+    let is_patient = matches!(request.target, Target::Segment(_))
+        && (request.is_source && is_tunnel || !request.is_live);
     let reply = HEADERS_TIMEOUT * (1 + u32::from(is_patient)) * (1 + request.timeouts.min(3));
-    reply + tunnel::OPEN_WAIT * u32::from(tunnel::is_route(&request.server))
+    reply + tunnel::OPEN_WAIT * u32::from(is_tunnel)
 }
 
 /// Returns the time for a body of which `received` bytes have arrived. While another server may be

@@ -5,7 +5,7 @@
 use std::{
     convert::Infallible,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Once},
 };
 
 use data_encoding::BASE64;
@@ -23,7 +23,7 @@ use tokio::{net::TcpListener, sync::watch, time::Instant};
 use self::ration::{Demand, Ration, Referral};
 use crate::{
     failure::Failure,
-    fetch::{RELAY_HEADER, ROUTE_HEADER},
+    fetch::{RELAY_HEADER, ROUTE_HEADER, WAIT_HEADER},
     peers::{AGENT, Peers, Reach, base_of, ip_of},
     segment::Digest,
     serve::{
@@ -44,6 +44,9 @@ const LIVE_SEGMENTS: usize = 4;
 /// Header with a command of the team: a list in Base64, whose announcement has the new programme.
 pub(crate) const CUE_HEADER: &str = "opus-cue";
 const CUE_BYTES_MAX: usize = 4_096;
+
+const STILL_NEEDED: &str = "relays still fetch segments; keep this running until \
+    `opus-live status` reports no missing ones in a recording";
 
 const RATIONED: &str = "the source's upload is rationed; ask a relay\n";
 
@@ -66,6 +69,7 @@ pub(crate) struct OriginServer {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     peers: watch::Receiver<Arc<Peers>>,
     ration: Mutex<Ration>,
+    end_warning: Once,
     /// The latest cue, unverified. A command repeats its cue until it takes effect.
     pub(crate) cue: watch::Sender<Option<Vec<u8>>>,
 }
@@ -110,6 +114,7 @@ impl OriginServer {
             name: name.to_owned(),
             snapshots,
             peers,
+            end_warning: Once::new(),
             ration: Mutex::new(Ration::new(Instant::now())),
             cue: watch::Sender::default(),
         }
@@ -155,8 +160,12 @@ impl OriginServer {
                 let Some(object) = snapshot.object(track, file) else {
                     return reply::not_found();
                 };
+                if snapshot.ended {
+                    self.end_warning
+                        .call_once(|| tracing::warn!("{STILL_NEEDED}"));
+                }
                 let relay = self.relay_of(request, ip).or_else(|| route_of(request));
-                let granted = match self.demand(&snapshot, track, file, relay) {
+                let granted = match self.demand(&snapshot, track, file, relay, request) {
                     Some(demand) => self.ration().segment(now, demand),
                     None => self
                         .ration()
@@ -203,6 +212,7 @@ impl OriginServer {
         track: &str,
         file: &str,
         relay: Option<String>,
+        request: &Request,
     ) -> Option<Demand> {
         let number: u64 = file.split_once('-')?.0.parse().ok()?;
         let mut newest_first = snapshot.track(track)?.segments.iter().rev().enumerate();
@@ -222,6 +232,10 @@ impl OriginServer {
             bytes: held.data.len(),
             is_live: age < LIVE_SEGMENTS,
             is_only_copy,
+            can_wait: request
+                .headers()
+                .get(WAIT_HEADER)
+                .is_some_and(|it| it == "1"),
             relay,
         })
     }

@@ -264,6 +264,7 @@ impl ReceiveTask {
                     is_source: false,
                     is_live: true,
                     timeouts: 0,
+                    can_wait: false,
                 };
                 match timeout(REFRESH_TIMEOUT, fetcher.fetch(&request)).await {
                     Ok(Ok(Body::List(listing))) => Some(listing),

@@ -5,6 +5,7 @@ pub(crate) mod table;
 pub(crate) mod totals;
 
 use futures::{StreamExt, stream};
+use hyper::HeaderMap;
 use opus_apps::AppRef;
 use opus_ipc::{Code, client::Client};
 use tokio::time::{Duration, sleep, timeout};
@@ -14,7 +15,8 @@ use crate::{
     failure::{Exit, Failure},
     node::{self, Event},
     output,
-    peers::{self, Contact, RelayStatus, Replicas, StatusReader},
+    peers::{self, Contact, RelayStatus, Replicas, StatusReader, printable},
+    tunnel::{self, Tunnels},
 };
 
 /// Time for the list of relays. The node needs 5 s to conclude that there is none.
@@ -43,8 +45,9 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
     let (Replicas { nodes, contacts }, is_partial) = list(&client, &event).await?;
     let is_hidden = |node: &&String| contacts.iter().all(|it| it.node != **node);
     let hidden = nodes.iter().filter(is_hidden);
-    let hidden = stream::iter(hidden.map(|node| RelayStatus::unreachable(node, "")));
+    let tunnels = Tunnels::new(&client, &event);
     let reader = StatusReader::new(&event, client.welcome().node)?;
+    let hidden = stream::iter(hidden).map(|node| ask_hidden(&tunnels, &reader, node));
     let ask = async |contact: &Contact| {
         let peer = reader.find(contact, RELAY_TIMEOUT).await;
         let url = format!("{}/{}", contact.bases[0], event.name);
@@ -52,7 +55,13 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
         peer.map_or_else(silent, |peer| (*peer.status).clone())
     };
     let relays = stream::iter(&contacts).map(ask).buffer_unordered(PARALLEL);
-    let mut status = EventStatus::new(&event, relays.chain(hidden).collect().await);
+    let mut status = EventStatus::new(
+        &event,
+        relays
+            .chain(hidden.buffer_unordered(PARALLEL))
+            .collect()
+            .await,
+    );
     status.is_partial = is_partial;
     if let Ok(Some(total)) = timeout(CALL_TIMEOUT, totals::viewers(&client, &event)).await {
         status.add_total(total);
@@ -66,6 +75,27 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
         tracing::warn!("{text}");
     }
     Ok(())
+}
+
+/// Reads the status of a relay without a public address, through a tunnel to its node.
+async fn ask_hidden(tunnels: &Tunnels, reader: &StatusReader, node: &str) -> RelayStatus {
+    let route = tunnel::to_relay(node);
+    let ask = async {
+        loop {
+            match tunnels.get(&route, "status.json", HeaderMap::new()).await {
+                Some(response) => return reader.decode(response).await,
+                None => sleep(node::RETRY_DELAY).await,
+            }
+        }
+    };
+    match timeout(RELAY_TIMEOUT, ask).await {
+        Ok(Some(mut status)) if status.node == node => {
+            status.url = printable(&status.url);
+            status.audience.reachable.get_or_insert(false);
+            status
+        }
+        _ => RelayStatus::unreachable(node, ""),
+    }
 }
 
 /// Returns the relays, and whether they are only a sample.

@@ -42,8 +42,8 @@ const SOURCE_JITTER: Duration = Duration::from_millis(300);
 /// Pause of requests for old segments after the source has refused one.
 const SOURCE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Requests for the live edge in flight at the source. More would only share its line.
-const LIVE_AT_SOURCE_MAX: usize = 3;
+/// Requests for the live edge of one track at the source. More would only share its line.
+const LIVE_AT_SOURCE_MAX: usize = 2;
 
 /// After this wait for the source, another relay may have fetched the segment.
 const QUEUED_MAX: Duration = Duration::from_secs(1);
@@ -57,9 +57,6 @@ pub(crate) struct Servers {
     pub is_resolved: bool,
     /// The ways to the source, the direct one first.
     pub source: Vec<String>,
-    /// Whether the source's line has no room for a second copy of the live edge. Fetching it would
-    /// delay the frames further, and so cause ever more requests.
-    pub is_source_crowded: bool,
 }
 
 /// One HTTP request.
@@ -71,6 +68,8 @@ pub(crate) struct Request {
     pub is_live: bool,
     /// Earlier rounds with a timeout. Each gives the next request more time.
     pub timeouts: u32,
+    /// False if the relay that the source has named is unreachable or slow.
+    pub can_wait: bool,
 }
 
 /// The result of a request.
@@ -188,7 +187,7 @@ impl Schedule {
         now: Instant,
     ) -> Vec<FetchAction> {
         self.penalties
-            .retain(|relay, _| servers.relays.contains(relay));
+            .retain(|relay, (_, until)| now < *until || servers.relays.contains(relay));
         self.deadline = None;
         let mut segments = wants
             .iter()
@@ -323,6 +322,10 @@ impl Schedule {
             is_source,
             is_live: want.is_live,
             timeouts: repair.timeouts,
+            can_wait: repair
+                .referral
+                .as_ref()
+                .is_none_or(|it| !self.penalties.contains_key(it)),
         };
         self.running
             .push((TargetKey::of(&want.target), request.clone()));
@@ -383,7 +386,11 @@ impl Schedule {
         let has_rivals = is_data && want.is_live && !servers.relays.is_empty();
         let is_occupied = if want.is_live {
             let at_source = self.running.iter().filter(|(_, it)| it.is_source);
-            is_data && (servers.is_source_crowded || at_source.count() >= LIVE_AT_SOURCE_MAX)
+            let same_track = at_source.filter(|(_, it)| match (&it.target, &want.target) {
+                (Target::Segment(a), Target::Segment(b)) => a.track.name == b.track.name,
+                _ => false,
+            });
+            same_track.count() >= LIVE_AT_SOURCE_MAX
         } else {
             is_paused || self.is_behind || self.backfill_at(source) > 0
         };

@@ -34,6 +34,7 @@ async fn fetch_target(target: Target, reply: &str) -> (Result<Body, FetchError>,
         is_source: false,
         is_live: false,
         timeouts: 3,
+        can_wait: false,
     };
     let serve = async {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -98,4 +99,19 @@ async fn gives_up_on_a_stalled_reply() {
         fetch("200 OK\r\nx: stalls").await.0,
         Err(FetchError::TimedOut)
     );
+}
+
+#[test]
+fn slow_download_continues_unless_another_server_may_be_faster() {
+    for (is_source, timeouts, continues) in [(true, 0, true), (false, 1, true), (false, 0, false)] {
+        let request = Request {
+            target: Target::Segment(sign(info(7, &vec![0; 500_000]))),
+            server: String::new(),
+            is_source,
+            is_live: true,
+            timeouts,
+            can_wait: true,
+        };
+        assert_eq!(body_timeout(&request, 400_000).as_secs() > 60, continues);
+    }
 }

@@ -33,12 +33,12 @@ const LIST_DEBT_MAX: f64 = 64_000.0;
 /// segment goes out again. The time doubles with each copy.
 const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
 
-/// The same for an old segment, which may share a slow line with the stream.
-const HANDOVER_TIME_OLD: Duration = Duration::from_secs(5);
+/// The same while that relay answers. It is probably still downloading, over a full line.
+const HANDOVER_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// After an old segment, further ones go only to the same relay for this time. After an outage all
 /// relays ask, and their downloads together would crowd the stream out of the line.
-const TURN_TIME: Duration = Duration::from_secs(2);
+const TURN_TIME: Duration = Duration::from_secs(4);
 
 /// Remembered segments. Overflow: the oldest is forgotten, and may go out again.
 const GRANTS_MAX: usize = 4_096;
@@ -52,6 +52,8 @@ pub(super) struct Demand {
     pub(super) is_live: bool,
     /// Whether no other relay is known to have it.
     pub(super) is_only_copy: bool,
+    /// Whether the relay can get it from the one that has asked first.
+    pub(super) can_wait: bool,
     /// The base URL of the relay, if it is credible.
     pub(super) relay: Option<String>,
 }
@@ -119,17 +121,20 @@ impl Ration {
         let grant = earlier.map(|index| &self.grants[index]);
         let cost = OVERHEAD * demand.bytes as f64;
         let needed = if demand.is_live { 1.0 } else { cost };
-        let handover = if demand.is_live {
-            HANDOVER_TIME
+        let is_retry = grant.is_some_and(|it| it.demand.relay == demand.relay);
+        let handover = if demand.can_wait && !is_retry {
+            HANDOVER_TIME_MAX
         } else {
-            HANDOVER_TIME_OLD
+            HANDOVER_TIME
         };
         let turn = self
             .grants
             .iter()
             .rfind(|it| !it.demand.is_live)
             .filter(|it| {
-                !demand.is_live && now - it.at < TURN_TIME && it.demand.relay != demand.relay
+                !demand.is_live
+                    && now - it.at < TURN_TIME.min(handover)
+                    && it.demand.relay != demand.relay
             });
         let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
         // A refusal would lose the segment, whose copy for the tree may never have left.
@@ -192,6 +197,7 @@ mod tests {
             bytes: BYTES,
             is_live,
             is_only_copy: false,
+            can_wait: false,
             relay: Some(format!("http://relay{relay}")),
         }
     }
@@ -257,6 +263,19 @@ mod tests {
             (170 * BYTES..=200 * BYTES * 100 / 104).contains(&uploaded),
             "{uploaded}"
         );
+    }
+
+    #[test]
+    fn backlog_goes_to_one_relay_also_after_the_end() {
+        let start = Instant::now();
+        let mut ration = Ration::new(start);
+        ration.record(start, 9 * BYTES, 17 * BYTES);
+        assert!(ration.segment(start, demand(0, false, 1)).is_err());
+        let now = start + Duration::from_secs(9);
+        ration.record_silence(now, 8 * BYTES as u64);
+        let granted = [(0, 1), (1, 2), (1, 1)]
+            .map(|(number, relay)| ration.segment(now, demand(number, false, relay)).is_ok());
+        assert_eq!(granted, [true, false, true]);
     }
 
     #[test]

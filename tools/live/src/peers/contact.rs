@@ -206,7 +206,13 @@ impl StatusReader {
         let http = self.clients[allowed as usize].get_or_init(|| client_within(allowed).ok());
         let request = http.as_ref()?.get(url).header(VIA, via);
         let response = request.timeout(limit).send().await;
-        let mut response = response.ok().filter(|it| it.status().is_success())?;
+        let response = response.ok().filter(|it| it.status().is_success())?;
+        let reach = Reach::of(response.remote_addr()?.ip());
+        self.decode(response).await.zip(reach)
+    }
+
+    /// Returns the status in `response`, if it is of this event. The caller limits the time.
+    pub(crate) async fn decode(&self, mut response: reqwest::Response) -> Option<RelayStatus> {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.ok()? {
             if body.len() + chunk.len() > STATUS_MAX {
@@ -214,8 +220,7 @@ impl StatusReader {
             }
             body.extend_from_slice(&chunk);
         }
-        let status = RelayStatus::decode(&body).filter(|it| it.app == self.event.to_string());
-        status.zip(Reach::of(response.remote_addr()?.ip()))
+        RelayStatus::decode(&body).filter(|it| it.app == self.event.to_string())
     }
 }
 

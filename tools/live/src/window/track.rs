@@ -253,7 +253,9 @@ impl TrackWindow {
                     is_live,
                 };
                 let age = self.next() - number;
-                let rank = if is_live || self.published.is_some() {
+                // Behind a long backlog, the newest segments start the time limit for its gaps.
+                let is_edge = age <= 2 && number >= live + LISTED_MIN;
+                let rank = if self.published.is_some() && !is_edge {
                     u64::MAX - age
                 } else {
                     age

@@ -216,6 +216,7 @@ fn relays_without_a_reachable_port_repair_through_tunnels() {
             .await;
             source.process.signal(Signal::STOP);
         }
+        studio.live("status hall1").prints("http://127.0.0.2").await;
     });
 }
 
