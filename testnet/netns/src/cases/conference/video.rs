@@ -1,6 +1,6 @@
 //! The rooms' video: encoded beforehand, listed in real time, and compared with the recordings.
 
-use std::{fmt::Write, fs, time::Duration};
+use std::{env, fmt::Write, fs, time::Duration};
 
 use anyhow::{bail, ensure};
 use opus_harness::{Bench, errors, poll_for};
@@ -14,15 +14,16 @@ pub(super) const PICTURE: Duration = Duration::from_millis(40);
 const LISTED: u32 = 15;
 
 /// Encodes both rooms and lists their first segments. Each picture shows its number as 20 stripes,
-/// lowest bit first. Filler data makes 1 Mbit/s of it.
+/// lowest bit first. Filler data makes 1 Mbit/s of it, or `OPUS_ROOM_RATE` such as `600k`.
 pub(super) async fn encode(bench: &Bench, length: Duration) -> anyhow::Result<()> {
+    let rate = env::var("OPUS_ROOM_RATE").unwrap_or("1M".to_owned());
     for (room, tone_hz) in ROOMS.into_iter().zip([440, 660]) {
         list(bench, room, 1)?;
         let line = format!(
             "-loglevel error -f lavfi -i color=s=20x2:r=25 -f lavfi -i sine={tone_hz}:r=16000 \
              -vf geq='255*mod(floor(N/2^X),2)':128:128,scale=160:90:flags=neighbor -t {} \
-             -c:v libx264 -preset ultrafast -threads 1 -g 50 -b:v 1M -maxrate 1M -bufsize 200k \
-             -nal-hrd cbr -c:a aac -aac_coder fast -b:a 24k \
+             -c:v libx264 -preset ultrafast -threads 1 -g 50 -b:v {rate} -maxrate {rate} \
+             -bufsize {rate} -nal-hrd cbr -c:a aac -aac_coder fast -b:a 24k \
              -hls_time 2 -hls_segment_filename {room}/%d.ts {room}/encoded.m3u8",
             length.as_secs()
         );
