@@ -6,6 +6,7 @@ use std::{
     convert::Infallible,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     sync::{Arc, Mutex, MutexGuard, Once},
+    time::Duration,
 };
 
 use data_encoding::BASE64;
@@ -34,6 +35,7 @@ use crate::{
     window::Snapshot,
 };
 
+mod brake;
 mod ration;
 #[cfg(test)]
 mod tests;
@@ -44,6 +46,9 @@ const LIVE_SEGMENTS: usize = 4;
 /// Header with a command of the team: a list in Base64, whose announcement has the new programme.
 pub(crate) const CUE_HEADER: &str = "opus-cue";
 const CUE_BYTES_MAX: usize = 4_096;
+
+/// Delay of all tracks from which the encoder counts as silent.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
 
 const STILL_NEEDED: &str = "relays still fetch segments; keep this running until \
     `opus-live status` reports no missing ones in a recording";
@@ -144,7 +149,7 @@ impl OriginServer {
         }
         let (now, snapshot) = (Instant::now(), Arc::clone(&self.snapshots.borrow()));
         let mut due = snapshot.tracks.iter().filter_map(|it| it.overdue_at);
-        if due.all(|at| at < now) {
+        if due.all(|at| at + SILENCE_MIN < now) {
             self.ration().record_silence(now, snapshot.bits_per_s());
         }
         let parts: Vec<&str> = request.uri().path().splitn(4, '/').collect();
@@ -232,6 +237,11 @@ impl OriginServer {
             bytes: held.data.len(),
             is_live: age < LIVE_SEGMENTS,
             is_only_copy,
+            sent: held.arrived,
+            stream_time: Duration::from_millis(
+                u64::from(held.info.length) * 8_000 / snapshot.bits_per_s().max(1),
+            )
+            .min(Duration::from_millis(held.info.duration_ms.into())),
             can_wait: request
                 .headers()
                 .get(WAIT_HEADER)

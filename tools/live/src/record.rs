@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// After the end of the event, the playlists end once no missing segment has arrived for this time.
 const END_PATIENCE: Duration = Duration::from_secs(12);
 
-/// Until then, the relay requests them at this interval.
+/// For five times as long, the relay requests them at this interval.
 const END_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Minimum time between two lines in the log about absent segments.
@@ -73,7 +73,10 @@ pub(crate) async fn run(
             .then(|| unchanged.unwrap_or((missing, Instant::now())));
         let ends = ending.is_some_and(|(_, since)| missing == 0 || since.elapsed() >= END_PATIENCE);
         archive = write(archive, snapshot, ends, &status).await;
-        if ending.is_some() && !ends && Instant::now() >= retry_at {
+        if missing > 0
+            && ending.is_some_and(|(_, since)| since.elapsed() < 5 * END_PATIENCE)
+            && Instant::now() >= retry_at
+        {
             retry_at = Instant::now() + END_RETRY_INTERVAL;
             retry().await;
         }

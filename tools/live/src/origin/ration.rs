@@ -7,6 +7,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
+use super::brake::Brake;
 use crate::segment::Digest;
 
 /// Permitted upload per byte of the stream. The rest to 2 is for the nodes' own messages.
@@ -48,6 +49,9 @@ const GRANTS_MAX: usize = 4_096;
 pub(super) struct Demand {
     pub(super) digest: Digest,
     pub(super) bytes: usize,
+    /// When it went into the tree, and the time in which all tracks together have its size.
+    pub(super) sent: Instant,
+    pub(super) stream_time: Duration,
     /// Whether viewers wait for it. Older segments only fill the window of a relay that joins.
     pub(super) is_live: bool,
     /// Whether no other relay is known to have it.
@@ -71,6 +75,7 @@ pub(super) struct Ration {
     /// Bytes of lists that may go out, as of this time.
     lists: (f64, Instant),
     grants: VecDeque<Handout>,
+    brake: Brake,
 }
 
 #[derive(Debug)]
@@ -87,6 +92,7 @@ impl Ration {
             recent: (0.0, now),
             lists: (LIST_BURST_BYTES, now),
             grants: VecDeque::new(),
+            brake: Brake::default(),
         }
     }
 
@@ -109,6 +115,7 @@ impl Ration {
         let earned = (now - since).as_secs_f64() * bits_per_s as f64 / 8.0;
         self.credit = (self.credit + earned).min(limit.max(self.credit));
         self.recent = (limit, now);
+        self.brake = Brake::default();
     }
 
     /// Decides whether a segment goes out, and charges it.
@@ -139,12 +146,20 @@ impl Ration {
         let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
         // A refusal would lose the segment, whose copy for the tree may never have left.
         let is_free = demand.is_only_copy && grant.is_none();
-        if (self.credit < needed && !is_free) || grant.is_some_and(is_recent) || turn.is_some() {
+        // A relay that lacks what others have says nothing about this line.
+        let is_braked =
+            demand.is_only_copy && grant.is_none() && !self.brake.allows(now, demand.sent);
+        if is_braked
+            || (self.credit < needed && !is_free)
+            || grant.is_some_and(is_recent)
+            || turn.is_some()
+        {
             let holder = grant.or(turn).and_then(|it| it.demand.relay.clone());
             return Err(Referral(
                 holder.filter(|it| Some(it) != demand.relay.as_ref()),
             ));
         }
+        self.brake.charge(now, demand.stream_time);
         if is_free {
             self.spend_savings(cost);
         } else {
@@ -195,6 +210,8 @@ mod tests {
         Demand {
             digest: Digest::of(&number.to_be_bytes()),
             bytes: BYTES,
+            sent: Instant::now(),
+            stream_time: Duration::ZERO,
             is_live,
             is_only_copy: false,
             can_wait: false,

@@ -14,7 +14,7 @@ fn origin() -> (String, Bytes) {
     let (now, data) = (Instant::now(), data(1, 100_000));
     let segment = sign(info(7, &data));
     let config = window::Config {
-        duration: std::time::Duration::MAX,
+        duration: Duration::MAX,
         memory: u64::MAX,
         is_recording: false,
     };

@@ -216,7 +216,16 @@ fn relays_without_a_reachable_port_repair_through_tunnels() {
             .await;
             source.process.signal(Signal::STOP);
         }
-        studio.live("status hall1").prints("http://127.0.0.2").await;
+        until("the status has both relays", async || {
+            let mut status = studio.live("status hall1 --json");
+            status.ended().await;
+            status
+                .output()
+                .matches("\"url\":\"http://127.0.0.2")
+                .count()
+                == 2
+        })
+        .await;
     });
 }
 
