@@ -244,7 +244,8 @@ function pace(hls) {
   if (bufferedS > hls.targetLatency / 2 && behindS > (video.playbackRate > 1 ? 0 : 0.5)) {
     rate = behindS > 1 ? 1.15 : 1.05;
   }
-  if (bufferedS < 1.5) rate = bufferedS < 0.8 ? 0.5 : 0.75;
+  // The last two seconds last five: the time that relays need to replace a slow parent.
+  if (bufferedS < 2) rate = Math.max(1, Math.ceil(bufferedS * 1.5)) / 4;
   const isPaced = hls.latestLevelDetails?.live && !staysBehind;
   if (isPaced || playback.isPaced) video.playbackRate = isPaced ? rate : 1;
   playback.isPaced = isPaced;
