@@ -14,6 +14,8 @@ window.observe = (originMs, pictureMs) => {
   let sampledAt = Date.now();
   let stillMs = 0;
   let dryMs = 0;
+  // The last distances under the badge "Live". Badge and picture may change a moment apart.
+  let liveMs = Array(6).fill(0);
   const distanceMs = () => sampledAt - originMs - picture * pictureMs;
 
   function readPicture() {
@@ -49,10 +51,8 @@ window.observe = (originMs, pictureMs) => {
       dryMs += Math.min(stepMs, STEP_MS_MAX);
       phase.dry = Math.max(phase.dry, dryMs);
     }
-    // During a jump to the live edge, the previous picture is still there.
-    if (badge.textContent === "Live" && (stillMs === 0 || dryMs > 0) && !video.seeking) {
-      phase.live = Math.max(phase.live, distanceMs());
-    }
+    liveMs = [...liveMs.slice(1), badge.textContent === "Live" ? distanceMs() : 0];
+    phase.live = Math.max(phase.live, Math.min(...liveMs));
   }, SAMPLE_MS);
 
   function log(text) {

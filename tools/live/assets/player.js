@@ -200,12 +200,12 @@ function livePosition() {
   if (!details?.live) return NaN;
   const ageS = Math.min((performance.now() - grownAt) / 1000, details.targetduration);
   // The usual delay on the way to the relay counts as part of the distance.
-  return details.edge + ageS + Math.min(playback.lagS, 0.5) - hls.targetLatency;
+  return details.edge + ageS + Math.min(playback.lagS, 1) - hls.targetLatency;
 }
 
 /** Seconds by which the picture is older than that of a live viewer at a healthy relay. */
 function delayS() {
-  return livePosition() - video.currentTime + playback.lagS;
+  return livePosition() - playback.shown + playback.lagS;
 }
 
 /** Returns to the live position after a gap, or to the viewer's own after a restart. */
@@ -263,6 +263,8 @@ function supervise() {
   const hasRewound = video.readyState > 0 && video.currentTime < playback.position - 1;
   staysBehind ||= playback.hasPlayed && !video.error && (isPaused || hasRewound);
   playback.position = video.currentTime;
+  // The old picture stays until a jump has its data.
+  if (!video.seeking) playback.shown = video.currentTime;
   playback.hasPlayed ||= video.played.length > 0;
   if (playback.hls?.levels.length > 0) menus.update(playback.hls, video);
   if (playback.hls && playback.hasPlayed && !isPaused) {
