@@ -1,7 +1,7 @@
 //! A relay as a replica of `NAME-web`: its attachment, and the reports of its load and viewers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     convert::Infallible,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -45,14 +45,13 @@ impl Reporter {
         permit: Option<Vec<u8>>,
     ) -> Self {
         let mut params = AttachParams::new(identity.event.web(), As::Replica);
-        let requested = BTreeSet::from([port, tunnel::port(identity.node.as_bytes())]);
-        let served = requested
-            .into_iter()
-            .map(|it| ServedPort::new(Proto::Tcp, port, it));
-        params.ports = served.collect();
+        params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
         params.permit = permit;
         if client.welcome().features.iter().any(|it| it == "routes") {
             (params.capacity, params.url) = (Some(identity.up), url);
+            let route = tunnel::port(identity.node.as_bytes());
+            params.ports.push(ServedPort::new(Proto::Tcp, port, route));
+            params.ports.dedup();
         }
         Self { client, params }
     }
