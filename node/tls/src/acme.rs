@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -19,7 +20,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::{
-    Certificate, CertificateState, cache::KeyCache, expiry_s, is_past, provider, read_pem,
+    Certificate, CertificateState, cache::KeyCache, is_past, provider, read_pem, validity_s,
 };
 
 /// Bounds of the time for one step, which shrinks towards expiry. rustls-acme has no timeouts.
@@ -28,6 +29,8 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Pauses after a failed validation. Let's Encrypt allows five, and then one every 12 minutes.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(900);
+/// It issues five certificates for one name, and then one every 34 hours.
+const DUPLICATE_PAUSE_MAX: Duration = Duration::from_secs(34 * 3_600);
 
 /// The options of a command that uses ACME.
 #[derive(Clone, Debug, clap::Args)]
@@ -102,27 +105,39 @@ async fn renew(
             return has_expired.then(|| "the ACME server does not answer".to_owned());
         };
         match event {
-            Ok(EventOk::DeployedNewCert) => {
-                *pause = Duration::ZERO;
-                state.send_modify(|it| it.failure = None);
-            }
             // A new certificate reaches the cache, and shows its dates, only in the next step.
             Ok(EventOk::DeployedCachedCert | EventOk::CertCacheStore)
-            | Err(EventError::CertCacheStore(_)) => state.send_modify(|it| {
-                let pem = cache.latest.borrow();
-                it.expires_s = pem.as_deref().and_then(expiry_s).unwrap_or_default();
-                it.visitors = Some(acme.default_rustls_config_with_provider(provider()));
+            | Err(EventError::CertCacheStore(_)) => {
                 if let Err(error) = &event {
                     tracing::warn!(%error, "failed to store a certificate");
                 }
-            }),
-            Ok(EventOk::AccountCacheStore) => {}
+                let validity = cache.latest.borrow().as_deref().and_then(validity_s);
+                let validity = validity.unwrap_or_default();
+                let is_new = !matches!(event, Ok(EventOk::DeployedCachedCert));
+                state.send_modify(|it| {
+                    it.expires_s = validity.end;
+                    it.visitors = Some(acme.default_rustls_config_with_provider(provider()));
+                    it.failure.take_if(|_| is_new);
+                });
+                if is_new && is_due(&validity, UnixTime::now().as_secs()) {
+                    *pause = (*pause * 16).clamp(PAUSE_MIN, DUPLICATE_PAUSE_MAX);
+                    return Some("the new certificate is already old; check the clock".to_owned());
+                } else if is_new {
+                    *pause = Duration::ZERO;
+                }
+            }
+            Ok(EventOk::DeployedNewCert | EventOk::AccountCacheStore) => {}
             Err(error @ (EventError::Order(_) | EventError::NewCertParse(_))) => {
                 return Some(back_off(&error, pause));
             }
             Err(error) => tracing::warn!(%error, "failed to use the cache of certificates"),
         }
     }
+}
+
+/// Whether rustls-acme would renew a certificate at once: in the last third of its validity.
+fn is_due(validity_s: &Range<u64>, now_s: u64) -> bool {
+    now_s + validity_s.end.saturating_sub(validity_s.start) / 3 >= validity_s.end
 }
 
 /// Lengthens the `pause` after a failed order, and returns the cause.
@@ -196,6 +211,12 @@ mod tests {
                 assert_eq!(pause.as_secs(), expected, "{cause}");
             }
         }
+    }
+
+    #[test]
+    fn certificate_is_due_in_its_last_third() {
+        let due = [0, 159, 160, 999].map(|now_s| is_due(&(100..190), now_s));
+        assert_eq!(due, [false, false, true, true]);
     }
 
     #[tokio::test(start_paused = true)]

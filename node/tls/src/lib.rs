@@ -117,7 +117,8 @@ fn read_files(
     old: Option<&ServerConfig>,
 ) -> Result<CertificateState, Box<dyn Error>> {
     let pem = read_pem(chain)?;
-    let expires_s = expiry_s(&pem).ok_or("it contains no certificate in PEM format")?;
+    let validity = validity_s(&pem).ok_or("it contains no certificate in PEM format")?;
+    let expires_s = validity.end;
     if is_past(expires_s) {
         return Err("it has expired".into());
     }
@@ -156,11 +157,13 @@ fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     fs::read(path)
 }
 
-/// The end of the first certificate in `pem`, in Unix time.
-fn expiry_s(pem: &[u8]) -> Option<u64> {
+/// The validity of the first certificate in `pem`, in Unix time.
+fn validity_s(pem: &[u8]) -> Option<std::ops::Range<u64>> {
     let leaf = CertificateDer::from_pem_slice(pem).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).ok()?;
-    leaf.validity().not_after.timestamp().try_into().ok()
+    let start = leaf.validity().not_before.timestamp();
+    let end = leaf.validity().not_after.timestamp();
+    Some(start.try_into().unwrap_or(0)..end.try_into().ok()?)
 }
 
 fn is_past(unix_s: u64) -> bool {
