@@ -12,6 +12,8 @@ const RESTART_MS = 12_000;
 /** Delay beyond the playlist's HOLD-BACK at which the player jumps, and is no longer live. */
 const JUMP_S = 2.5;
 const BEHIND_S = 6;
+/** The lowest HOLD-BACK of a relay. */
+const DISTANCE_S_MIN = 5;
 /** Minimum time between two jumps out of the buffer, each of which stops the picture. */
 const JUMP_MS = 10_000;
 /** Growth of a relay's lag after which others are asked, and the time between two searches. */
@@ -177,7 +179,13 @@ function start() {
   });
   playback.hls = hls;
   hls.on(Hls.Events.MANIFEST_LOADED, (_, { captions }) => menus.reset(captions));
-  hls.on(Hls.Events.LEVEL_UPDATED, (_, { details }) => measureLag(details));
+  hls.on(Hls.Events.LEVEL_UPDATED, (_, { details }) => {
+    measureLag(details);
+    // One long segment raises HOLD-BACK for as long as the playlist lists it.
+    const recentS = Math.max(...details.fragments.slice(-4).map((it) => it.duration));
+    const distanceS = Math.max(3 * Math.round(recentS), DISTANCE_S_MIN);
+    hls.targetLatency = Math.min(distanceS, details.holdBack || distanceS);
+  });
   hls.on(Hls.Events.ERROR, (_, error) => (playback.hasFailed ||= error.fatal));
   hls.loadSource(`${home}/index.m3u8?alone`);
   hls.attachMedia(video);
@@ -305,7 +313,10 @@ function show(playing) {
   document.body.dataset.state = state;
   document.body.classList.toggle("idle", performance.now() - touchedAt > IDLE_MS);
   write("badge", state === "behind" ? `${span(delayS())} behind` : badge);
-  write("notice", (state === "break" && breakText) || notice);
+  // An interpreter's feed can stop while the others go on.
+  const hasChoice = state === "interrupted" && event === "live" && playback?.hls?.audioTracks[1];
+  const hint = hasChoice ? " Another language may still play." : "";
+  write("notice", (state === "break" && breakText) || notice + hint);
 }
 
 /** Coarse, so that the text does not flicker. */

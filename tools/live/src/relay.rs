@@ -118,8 +118,9 @@ async fn room(
             receiver.refresh().await;
         };
         let mut keep = args.keep.clone();
-        if args.names.len() > 1 {
-            keep = keep.map(|dir| dir.join(&event.name));
+        if let Some(dir) = keep.as_mut().filter(|_| args.names.len() > 1) {
+            dir.push(&event.name);
+            tracing::info!(dir = %dir.display(), "recording this room in its own directory");
         }
         match keep {
             Some(dir) => record::run(dir, snapshots, status, retry, stop.clone()).await,
