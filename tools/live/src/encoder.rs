@@ -57,10 +57,20 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
     };
     let mut poller = encoder.template.clone();
     let mut absences = 0;
+    let mut previous = Lineup::default();
+    // Consecutive reads with other URLs. A single one is only a new token.
+    let mut moves = 0_u32;
+    let mut is_confirming = false;
     loop {
+        let has_sessions = moves >= 2 && absences == 0 && !is_confirming;
         let next = async {
+            // A new session burdens the server, and may void the one in use.
+            let renewals = has_sessions.then(|| poller.renewals.subscribe());
             if !encoder.tracks.is_empty() {
                 sleep(TRACKS_INTERVAL).await;
+            }
+            if let Some(mut renewals) = renewals {
+                _ = renewals.changed().await;
             }
             poller.next().await
         };
@@ -71,7 +81,7 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
             },
             Some(Ok(failure)) = encoder.tasks.join_next() => return failure,
         };
-        let lineup = match Lineup::of(&manifest, &from, &base, &encoder.tracks) {
+        let mut lineup = match Lineup::of(&manifest, &from, &base, &encoder.tracks) {
             Ok(lineup) => lineup,
             Err(cause) if encoder.tracks.is_empty() => return refusal(&from, &cause),
             Err(cause) => {
@@ -79,12 +89,20 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
                 continue;
             }
         };
-        let tracks = &lineup.tracks;
-        let is_listed = |name: &String| tracks.iter().any(|(spec, _)| spec.name == *name);
-        let is_complete = encoder.readers.keys().all(is_listed);
-        let has_new = tracks
-            .iter()
-            .any(|it| !encoder.readers.contains_key(&it.0.name));
+        let earlier = std::mem::replace(&mut previous, lineup.clone());
+        let has_moved = lineup.feeds().ne(earlier.feeds());
+        moves = if has_moved { moves.min(1) + 1 } else { 0 };
+        let is_new = |name: &String| !encoder.readers.contains_key(name);
+        let has_new = lineup.tracks.iter().any(|it| is_new(&it.0.name));
+        if matches!(base, Location::Http(_)) {
+            // Only a second read shows whether a new name contains a session.
+            is_confirming = has_new && !is_confirming;
+            if is_confirming {
+                continue;
+            }
+            lineup.number_tracks(|name| is_new(name) && !earlier.lists(name));
+        }
+        let is_complete = encoder.readers.keys().all(|name| lineup.lists(name));
         absences = if is_complete { 0 } else { absences + 1 };
         if is_complete || absences >= if has_new { 2 } else { ABSENCES_MIN } {
             encoder.set_tracks(lineup).await;
@@ -128,6 +146,7 @@ impl Encoder {
             let offered = watch::Sender::new(feed);
             let mut poller = self.template.clone();
             poller.offered = offered.subscribe();
+            poller.offered.mark_changed();
             let reader = TrackReader::new(name.clone(), poller, self.updates.clone());
             self.readers
                 .insert(name, (offered, self.tasks.spawn(reader.run())));

@@ -2,7 +2,10 @@
 //!
 //! A range travels with each segment until it ends, so a relay that joins later has it too.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Once,
+};
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
@@ -62,28 +65,32 @@ impl Timeline {
 }
 
 /// Selects the ranges for a segment that covers `span`, and adds them to `sent`. If too many apply,
-/// those that were never sent go first, and then the newest.
+/// those that were never sent go first, then the running ones, and then the nearest.
 pub(super) fn select(
     listed: &[DateRange],
     span: std::ops::Range<u64>,
     sent: &mut BTreeSet<DateRange>,
 ) -> Vec<DateRange> {
+    static WARNING: Once = Once::new();
     *sent = listed.iter().filter_map(|it| sent.take(it)).collect();
-    let begun = listed
-        .iter()
-        .enumerate()
-        .rev()
-        .filter(|(_, it)| it.start_ms < span.end);
-    let (old, mut due): (Vec<_>, Vec<_>) = begun.partition(|(_, it)| sent.contains(it));
-    due.extend(
-        old.iter()
-            .filter(|(_, it)| it.end_ms.is_none_or(|end| end > span.start)),
-    );
+    let mut due: Vec<_> = listed.iter().enumerate().rev().collect();
+    due.retain(|(_, it)| {
+        let is_over = it.end_ms.is_some_and(|end| end <= span.start);
+        it.start_ms < span.end && !(is_over && sent.contains(it))
+    });
+    due.sort_by_cached_key(|(_, it)| {
+        let is_ahead = it.start_ms > span.start;
+        let distance = it.start_ms.abs_diff(span.start);
+        (sent.contains(it), is_ahead, it.end_ms.is_none(), distance)
+    });
     let mut bytes = 0;
     due.retain(|(_, it)| {
         bytes += it.attributes.len() + GROWTH_BYTES;
         bytes <= TAGS_BYTES_MAX
     });
+    if bytes > TAGS_BYTES_MAX {
+        WARNING.call_once(|| tracing::warn!("too many date ranges; late relays get the nearest"));
+    }
     due.sort_unstable();
     sent.extend(due.iter().map(|it| it.1.clone()));
     due.iter().map(|it| it.1.clone()).collect()

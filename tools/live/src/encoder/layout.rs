@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The tracks with their media playlists, and the tags that viewers get.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Lineup {
     pub(super) tracks: Vec<(TrackSpec, Feed)>,
     pub(super) layout: Vec<Declaration>,
@@ -100,6 +100,29 @@ impl Lineup {
         Ok(lineup)
     }
 
+    pub(super) fn lists(&self, name: &str) -> bool {
+        self.tracks.iter().any(|it| it.0.name == name)
+    }
+
+    pub(super) fn feeds(&self) -> impl Iterator<Item = &Feed> {
+        self.tracks.iter().map(|it| &it.1)
+    }
+
+    /// Replaces each name that `has_session` with a number, which a standby arrives at too.
+    pub(super) fn number_tracks(&mut self, has_session: impl Fn(&String) -> bool) {
+        for at in 0..self.tracks.len() {
+            let mut names = (1..=TRACKS_MAX).map(|number| format!("track-{number}"));
+            if has_session(&self.tracks[at].0.name)
+                && let Some(name) = names.find(|it| !self.lists(it))
+            {
+                let old = Some(std::mem::replace(&mut self.tracks[at].0.name, name.clone()));
+                for declaration in self.layout.iter_mut().filter(|it| it.track == old) {
+                    declaration.track = Some(name.clone());
+                }
+            }
+        }
+    }
+
     /// A path may contain a session. A track that differs in nothing else keeps its name.
     fn keep_names(&mut self, known: &[TrackSpec]) {
         let identity =
@@ -139,9 +162,11 @@ fn self_contained(reference: &Reference, all: &[Reference]) -> String {
         if !GROUPS.contains(&key) || value == "NONE" {
             return Some(value.to_owned());
         }
-        let member = all
-            .iter()
-            .find(|it| it.uri.is_some() && it.is_in_group(key, value))?;
+        // If the variant itself contains the default, another member would play in its place.
+        let members = all.iter().filter(|it| it.is_in_group(key, value));
+        let is_default = |it: &Reference| attribute(&it.attributes, "DEFAULT") == Some("YES");
+        let member = members.min_by_key(|it| (!is_default(it), it.uri.is_some()));
+        let member = member.filter(|it| it.uri.is_some())?;
         let group = attribute(&main_listing(member, all).attributes, "GROUP-ID")?;
         Some(format!("\"{group}\""))
     })

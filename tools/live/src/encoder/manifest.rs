@@ -23,6 +23,12 @@ const REFERENCES_BYTES_MAX: usize = 24_000;
 /// Longest `EXT-X-SESSION-DATA`. Each announcement repeats it.
 const SESSION_DATA_BYTES_MAX: usize = 4_096;
 
+/// Longest line with a URI, after expansion. Readers remember hundreds of them.
+const URI_BYTES_MAX: usize = 16_384;
+
+/// Limit of a playlist's segments and other tags, which take ten times the memory of their text.
+const ITEMS_MAX: usize = 500_000;
+
 /// Longest segment, ms. A player would start half an hour behind such a stream.
 const DURATION_MS_MAX: f64 = 600_000.0;
 
@@ -60,7 +66,7 @@ pub(super) struct ListedSegment {
     pub(super) sequence: u64,
     pub(super) media: Resource,
     /// The initialization segment.
-    pub(super) map: Option<Resource>,
+    pub(super) map: Option<Arc<Resource>>,
     pub(super) duration_ms: u32,
     /// The start on the encoder's clock, Unix ms.
     pub(super) date_ms: Option<u64>,
@@ -97,6 +103,8 @@ pub(super) enum ManifestError {
     Encrypted,
     #[error("it has more than {REFERENCES_MAX} tags or {REFERENCES_BYTES_MAX} bytes of attributes")]
     TooManyTags,
+    #[error("it has over {ITEMS_MAX} segments and tags, or a URI of over {URI_BYTES_MAX} bytes")]
+    TooLarge,
     #[error("no EXT-X-DEFINE gives its variable {0:?} a usable value")]
     Undefined(String),
 }
@@ -190,6 +198,12 @@ impl Parser {
             return Ok(line.to_owned());
         }
         let line = self.scope.expand(line).map_err(ManifestError::Undefined)?;
+        let tags = self.references.len() + self.omitted.len() + self.scope.defined.len();
+        let items = tags + self.playlist.entries.len() + self.playlist.ranges.len();
+        let has_uri = !line.starts_with('#') || line.starts_with("#EXT-X-MAP");
+        if items > ITEMS_MAX || (has_uri && line.len() > URI_BYTES_MAX) {
+            return Err(ManifestError::TooLarge);
+        }
         Ok(line.replace(char::is_control, " "))
     }
 
@@ -226,10 +240,10 @@ impl Parser {
             }
             "#EXT-X-MAP" => {
                 let range = attribute(value, "BYTERANGE").map(|it| byte_range(it, 0).ok_or(()));
-                self.next.map = Some(Resource {
+                self.next.map = Some(Arc::new(Resource {
                     uri: attribute(value, "URI")?.to_owned(),
                     range: range.transpose().ok()?,
-                });
+                }));
             }
             "#EXT-X-DISCONTINUITY" => self.next.is_discontinuous = true,
             "#EXT-X-GAP" => self.next.is_gap = true,

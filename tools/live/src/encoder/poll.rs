@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::{
@@ -34,6 +34,9 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval between two reads. It adds to the viewers' delay.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time that a new session gets to prove itself.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Omitted tags that are logged. Overflow: further ones are not.
 const OMITTED_MAX: usize = 64;
@@ -58,6 +61,10 @@ pub(super) struct Poller {
     feed: Feed,
     /// The feed that the server currently offers.
     pub(super) offered: watch::Receiver<Feed>,
+    /// Requests a new offer. It has a receiver only while the multivariant playlist is not polled.
+    pub(super) renewals: watch::Sender<()>,
+    /// The earliest time for the next request.
+    renewable_at: Instant,
     /// When an unchanged playlist counts as abandoned.
     stale_at: Instant,
     pub(super) loader: Loader,
@@ -81,6 +88,8 @@ impl Poller {
         Self {
             offered: watch::channel(feed.clone()).1,
             feed,
+            renewals: watch::Sender::new(()),
+            renewable_at: Instant::now(),
             stale_at: Instant::now(),
             loader: Loader::new(from.clone()),
             epoch: Instant::now(),
@@ -105,9 +114,8 @@ impl Poller {
             let polls = self.epoch.elapsed().as_nanos() / POLL_INTERVAL.as_nanos() + 1;
             let offset = u64::try_from(polls * POLL_INTERVAL.as_nanos()).unwrap_or(u64::MAX);
             sleep_until(self.epoch + Duration::from_nanos(offset)).await;
-            if Instant::now() >= self.stale_at && self.feed != *self.offered.borrow() {
-                self.feed = self.offered.borrow().clone();
-                self.settled = None;
+            if Instant::now() >= self.stale_at {
+                self.take_offer().await;
             }
             let location = &self.feed.location;
             let read = self.loader.read(location, None, PLAYLIST_BYTES_MAX).await;
@@ -154,6 +162,20 @@ impl Poller {
     /// Ends the current problem.
     pub(super) fn recover(&mut self) {
         self.report_at = None;
+        self.renewable_at = self.epoch;
+    }
+
+    async fn take_offer(&mut self) {
+        let is_used = matches!(self.offered.has_changed(), Ok(false));
+        if is_used && Instant::now() >= self.renewable_at && self.renewals.send(()).is_ok() {
+            self.renewable_at = Instant::now() + RENEWAL_INTERVAL;
+            _ = timeout(RENEWAL_INTERVAL / 3, self.offered.changed()).await;
+        }
+        if self.feed != *self.offered.borrow_and_update() {
+            self.feed = self.offered.borrow().clone();
+            self.settled = None;
+            self.stale_at = Instant::now() + RENEWAL_INTERVAL;
+        }
     }
 
     fn parse(&mut self, text: Bytes, base: &Location) -> Result<Arc<Manifest>, ManifestError> {

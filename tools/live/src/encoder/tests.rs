@@ -102,8 +102,10 @@ impl Studio {
 
 /// Serves files behind a password, and ignores ranges. `/moved` redirects to `/hls/all.m3u8`, and
 /// sets the cookie for that directory. `/open` is for requests with neither.
+/// `/login` opens a session, and voids the previous one.
 async fn serve(listener: TcpListener, root: PathBuf) {
     const MOVED: &str = "302 Found\r\nLocation: /hls/all.m3u8?t=%37\r\nSet-Cookie: c=1";
+    let mut session = 0;
     while let Ok((mut stream, _)) = listener.accept().await {
         let (mut reader, mut head) = (BufReader::new(&mut stream), String::new());
         while reader.read_line(&mut head).await.is_ok_and(|it| it > 2) {}
@@ -112,9 +114,16 @@ async fn serve(listener: TcpListener, root: PathBuf) {
             secrets if path == "/open" => secrets == (false, false),
             (password, cookie) => password && (cookie || !path.starts_with("/hls")),
         };
+        let path = path.replace(&format!("/secret{session}/"), "/");
         let (status, body) = match fs::read(root.join(path.trim_start_matches('/'))) {
             _ if !is_allowed => ("401 Unauthorized", Vec::new()),
             _ if path == "/moved" => (MOVED, Vec::new()),
+            _ if path == "/login" => {
+                session += 1;
+                let text = format!("#EXTM3U\n#EXT-X-STREAM-INF:\nsecret{session}/index.m3u8\n");
+                ("200 OK", text.into())
+            }
+            Ok(_) if path == "/9.ts" => ("200 OK", format!("session {session}").into()),
             Ok(body) => ("200 OK", body),
             Err(_) => ("404 Not Found", Vec::new()),
         };
@@ -231,4 +240,40 @@ async fn refuses_input_that_cannot_work() {
     }
     let failure = Studio::with_files(".").failure().await;
     assert!(failure.contains("not a regular file"));
+}
+
+#[tokio::test]
+async fn session_names_no_track_and_lasts_until_it_fails() {
+    let mut studio = Studio::with_server("login").await;
+    let head = "#EXTM3U\n#EXT-X-TARGETDURATION:600\n";
+    studio.write("index.m3u8", head);
+    studio.progress(false).await;
+    sleep(3 * TRACKS_INTERVAL).await;
+    // The second segment exists only in the next session.
+    let segments = "#EXTINF:99,\n9.ts\n#EXTINF:99,\n/secret3/9.ts\n";
+    studio.write("9.ts", "");
+    studio.write("index.m3u8", format!("{head}{segments}"));
+    assert_eq!(studio.text().await, "track-1 0/0 session 2");
+    assert_eq!(studio.text().await, "track-1 0/1 session 3");
+}
+
+#[tokio::test]
+async fn first_release_gets_no_group_without_its_default() {
+    let mut studio = Studio::with_files("all.m3u8");
+    let audio = "#EXT-X-MEDIA:TYPE=AUDIO,GROUP-ID=\"a\"";
+    let tags = format!("#EXT-X-STREAM-INF:AUDIO=\"a\"\nhi\n{audio},URI=\"de\"\n{audio}");
+    studio.write("all.m3u8", format!("#EXTM3U\n{tags},DEFAULT=YES\n"));
+    assert!(
+        matches!(studio.next(Some).await, Update::Tracks(it, _) if it[0].attributes.is_empty())
+    );
+}
+
+#[test]
+fn running_date_range_precedes_a_long_schedule() {
+    let list = |it| format!("ID={it},START-DATE=1970-01-01T00:{it:02}:00Z,DURATION=59");
+    let ranges = (0..60).filter_map(|it| dates::date_range(&list(it), &[]));
+    let ranges: Vec<_> = ranges.collect();
+    let mut sent = ranges.iter().cloned().collect();
+    let due = dates::select(&ranges, 90_000..u64::MAX, &mut sent);
+    assert_eq!(due[..2], ranges[1..3]);
 }

@@ -29,7 +29,10 @@ impl Definitions {
             let name = attribute(list, key)?;
             Some((name, values.get(name)?.as_str()))
         });
-        if let Some((name, value)) = own.or(found) {
+        if let Some((name, value)) = own.or(found)
+            && self.expanded_bytes < EXPANSION_BYTES_MAX
+        {
+            self.expanded_bytes += value.len();
             self.defined.insert(name.to_owned(), value.to_owned());
         }
     }

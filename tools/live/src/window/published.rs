@@ -13,6 +13,8 @@ const DISCONTINUITIES_MAX: u64 = 8;
 #[derive(Debug)]
 pub(super) struct Published {
     entries: Vec<Entry>,
+    /// Players do not get the entries before this number. Repairs still cover them.
+    shown_from: u64,
     /// The number of the next entry.
     pub(super) next: u64,
     /// The newest entry, which may have left `entries`.
@@ -29,6 +31,7 @@ impl Published {
     pub(super) fn new(first: u64, target_s: u32) -> Self {
         Self {
             entries: Vec::new(),
+            shown_from: first,
             next: first,
             last: None,
             signed_sequence: 0,
@@ -81,13 +84,34 @@ impl Published {
     /// Renders the playlist, unless it is unchanged.
     pub(super) fn playlist(&mut self, ended: bool) -> Playlist {
         self.rendered.take_if(|playlist| playlist.ended != ended);
-        let target_s = self.target_s();
-        let render = || Playlist::live(&self.entries, self.next, target_s, ended);
-        self.rendered.get_or_insert_with(render).clone()
+        let playlist = self.rendered.take().unwrap_or_else(|| {
+            self.shown_from = self.after_outlier().unwrap_or(self.shown_from);
+            Playlist::live(self.shown(), self.next, self.target_s(), ended)
+        });
+        self.rendered.insert(playlist).clone()
+    }
+
+    /// Returns the number after a segment that keeps players far behind, once they have passed it.
+    fn after_outlier(&self) -> Option<u64> {
+        let mut tolerated_s = self.target_s.saturating_add((self.target_s / 2).max(1));
+        let mut later_ms = 0;
+        for entry in self.shown().iter().rev() {
+            if entry.target_s() > tolerated_s && later_ms >= 3_000 * u64::from(entry.target_s()) {
+                return Some(entry.number + 1);
+            }
+            tolerated_s = tolerated_s.max(entry.target_s());
+            later_ms += u64::from(entry.duration_ms);
+        }
+        None
+    }
+
+    fn shown(&self) -> &[Entry] {
+        let is_hidden = |entry: &Entry| entry.number < self.shown_from;
+        &self.entries[self.entries.partition_point(is_hidden)..]
     }
 
     pub(super) fn target_s(&self) -> u32 {
-        let needed = self.entries.iter().map(Entry::target_s);
+        let needed = self.shown().iter().map(Entry::target_s);
         needed.fold(self.target_s.max(1), u32::max)
     }
 
@@ -110,14 +134,19 @@ mod tests {
     use crate::segment::testing::info;
 
     #[test]
-    fn long_segment_raises_the_target_only_while_listed() {
-        let mut published = super::Published::new(0, 10);
-        for (number, duration_ms, target_s) in [(0, 9_500, 10), (1, 900, 10), (2, 2_499, 2)] {
-            let mut segment = info(number, b"");
-            segment.duration_ms = duration_ms;
-            published.push(&segment, false);
-            published.drop_before(number.saturating_sub(1));
-            assert_eq!(published.playlist(false).target_s, target_s);
+    fn outlier_leaves_the_playlist_after_three_of_its_durations() {
+        for (long_s, later, expected) in [(12, 17, (0, 12)), (12, 18, (2, 2)), (3, 50, (0, 3))] {
+            let mut published = super::Published::new(0, 10);
+            for number in 0..2 + later {
+                let mut segment = info(number, b"");
+                segment.duration_ms = 1_000 * if number == 1 { long_s } else { 2 };
+                published.push(&segment, false);
+            }
+            let playlist = published.playlist(false);
+            assert_eq!((playlist.first, playlist.target_s), expected);
+            assert_eq!(published.first(), 0);
+            published.drop_before(2);
+            assert_eq!(published.playlist(false).target_s, 2);
         }
     }
 }

@@ -34,6 +34,8 @@ fn reads_numbers_ranges_and_changing_maps() {
         (19, 500, None, "b.mp4", true),
     ];
     assert_eq!(rows.collect::<Vec<_>>(), expected);
+    let map = playlist.entries[0].map.as_ref().unwrap();
+    assert_eq!(Arc::strong_count(map), 2, "entries share their map");
     assert_eq!((playlist.target_s, playlist.has_ended), (2, true));
 }
 
@@ -57,7 +59,9 @@ fn half_written_playlist_yields_only_whole_entries() {
 #[test]
 fn names_the_cause_of_a_refusal() {
     let many = format!("#EXTM3U\n{}", "#EXT-X-STREAM-INF:\na\n".repeat(129));
+    let long = format!("#EXTM3U\n#EXT-X-MAP:URI={}\n", "a".repeat(URI_BYTES_MAX));
     for (text, error) in [
+        (&*long, ManifestError::TooLarge),
         ("<html>", ManifestError::Foreign),
         (
             "#EXTM3U\n#EXT-X-KEY:METHOD=AES-128,URI=\"k\"\n",
