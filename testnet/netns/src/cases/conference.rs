@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{audience::Audience, video::ROOMS};
+use self::{audience::Spectator, video::ROOMS};
 use crate::{
     Bed, Fault, Home, Line, Nat, Start,
     bed::{EVENTS, PATIENCE, ask, directory, socket},
@@ -72,7 +72,7 @@ async fn conference(bed: &mut Bed, limit: Duration, length: Duration) -> anyhow:
     let bench = Bench::new(program);
     video::encode(&bench, length + scaled(PATIENCE) * 2).await?;
     build(bed).await?;
-    let mut audience = Audience::new(bed, &bench).await?;
+    let mut audience = Spectator::new(bed, &bench).await?;
     let mut event = Conference {
         bed,
         bench: &bench,
@@ -134,7 +134,7 @@ impl Conference<'_> {
     }
 
     /// Causes the three faults at equal intervals, while the viewer watches for `length`.
-    async fn disturb(&mut self, audience: &mut Audience, length: Duration) -> anyhow::Result<()> {
+    async fn disturb(&mut self, audience: &mut Spectator, length: Duration) -> anyhow::Result<()> {
         let interval = length.saturating_sub(OUTAGE + RECOVERY) / 4;
         audience
             .join(self.bed.net.address(RELAYS[0], true)?)

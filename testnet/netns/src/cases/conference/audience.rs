@@ -26,7 +26,7 @@ const LATENESS_MAX: Duration = Duration::from_secs(2);
 /// The page must not show "Live" at a greater distance.
 const FAR: Duration = Duration::from_secs(16);
 
-pub(super) struct Audience {
+pub(super) struct Spectator {
     browser: Chromium,
     /// One line for each second.
     log: File,
@@ -40,7 +40,7 @@ pub(super) struct Audience {
     live: Duration,
 }
 
-impl Audience {
+impl Spectator {
     pub(super) async fn new(bed: &Bed, bench: &Bench) -> anyhow::Result<Self> {
         fs::create_dir_all(directory(HOST))?;
         Ok(Self {
@@ -91,7 +91,7 @@ impl Audience {
         self.live = self.live.max(live);
         write!(self.log, "{name}\n{log}")?;
         print(&format!(
-            "{name}: standstill {standstill:.1?}, without data {dry:.1?}, then {distance:.1?} behind"
+            "{name}: standstill {standstill:.1?}, without data {dry:.1?}, {distance:.1?} behind"
         ));
         Ok([standstill, dry, distance])
     }
