@@ -213,7 +213,10 @@ function livePosition() {
 
 /** Seconds by which the picture is older than that of a live viewer at a healthy relay. */
 function delayS() {
-  return livePosition() - playback.shown + playback.lagS;
+  // The event goes on while the playlist stands still.
+  const ageS = (performance.now() - playback.grownAt) / 1000;
+  const overdueS = Math.max(0, ageS - playback.hls?.latestLevelDetails?.targetduration) || 0;
+  return livePosition() + overdueS - playback.shown + playback.lagS;
 }
 
 /** Returns to the live position after a gap, or to the viewer's own after a restart. */
