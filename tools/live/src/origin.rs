@@ -77,6 +77,8 @@ pub(crate) struct OriginServer {
     end_warning: Once,
     /// The latest cue, unverified. A command repeats its cue until it takes effect.
     pub(crate) cue: watch::Sender<Option<Vec<u8>>>,
+    /// The latest cue that waits for the event. Its command gets it back as a confirmation.
+    pub(crate) kept_cue: watch::Sender<bytes::Bytes>,
 }
 
 /// Opens the listener, and returns it with its port and base URL. Errors: unusable URL or address.
@@ -122,6 +124,7 @@ impl OriginServer {
             end_warning: Once::new(),
             ration: Mutex::new(Ration::new(Instant::now())),
             cue: watch::Sender::default(),
+            kept_cue: watch::Sender::default(),
         }
     }
 
@@ -145,6 +148,10 @@ impl OriginServer {
         if let Some(cue) = request.headers().get(CUE_HEADER)
             && cue.len() <= CUE_BYTES_MAX
         {
+            let kept = self.kept_cue.borrow().clone();
+            if *cue == BASE64.encode(&kept) {
+                return reply::fresh("application/cbor", kept);
+            }
             self.cue.send_replace(BASE64.decode(cue.as_bytes()).ok());
         }
         let (now, snapshot) = (Instant::now(), Arc::clone(&self.snapshots.borrow()));

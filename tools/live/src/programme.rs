@@ -5,6 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The event in a cue for a source that is not yet on the air. Real events have higher numbers.
+pub(crate) const NEXT_EVENT: u64 = 0;
+
 /// Maximum characters of a title or of a break's text.
 const TEXT_MAX: usize = 200;
 
@@ -15,6 +18,8 @@ pub(crate) struct Programme {
     pause: Revised,
     /// Whether the source must end the event for good.
     pub must_end: bool,
+    /// Whether a source has ever seen a relay. `end` then waits for one.
+    pub is_relayed: bool,
 }
 
 /// A text of which the highest revision counts.
@@ -51,6 +56,7 @@ impl Programme {
             title: (&self.title).max(&other.title).clone(),
             pause: (&self.pause).max(&other.pause).clone(),
             must_end: self.must_end || other.must_end,
+            is_relayed: self.is_relayed || other.is_relayed,
         }
     }
 

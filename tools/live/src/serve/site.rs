@@ -152,12 +152,18 @@ impl RelaySite {
         }
     }
 
-    /// Keeps the number of viewers current.
+    /// Keeps the number of viewers current, and logs tracks that stop.
     pub(super) async fn count_viewers(&self) -> ! {
+        let mut logged = None;
         loop {
             sleep(INTERVAL).await;
             let count = lock(&self.viewers).count(self.load.now(), self.period());
             self.viewer_count.store(count, Relaxed);
+            let stopped = stopped_tracks(&self.snapshot());
+            if let Some(problem) = stopped.as_ref().filter(|_| stopped != logged) {
+                tracing::warn!("{problem}");
+            }
+            logged = stopped;
         }
     }
 
@@ -195,8 +201,10 @@ impl RelaySite {
         }
         // In a large event, each program tests only a sample of the relays.
         let is_listed = peers.relays.len() + 1 < RELAYS_MAX;
+        // A source that has vanished stays a member for a while.
+        let is_live = state(&self.snapshot()) == RelayState::Live;
         let senders = self.feeds.senders.borrow();
-        let mut testers = peers.nodes.iter().chain(&*senders);
+        let mut testers = peers.nodes.iter().chain(senders.iter().filter(|_| is_live));
         (is_listed && testers.any(|it| peers.outside.contains(it))).then_some(Obstacle::Firewall)
     }
 
@@ -284,6 +292,7 @@ impl RelaySite {
         let starved = snapshot.is_starved().then(|| TOO_SLOW.to_owned());
         let problems = unrecorded
             .chain(starved)
+            .chain(stopped_tracks(&snapshot))
             .chain(certificate.clone().or(advice));
         RelayStatus {
             app: self.identity.event.to_string(),
@@ -350,6 +359,21 @@ fn state(snapshot: &Snapshot) -> RelayState {
     } else {
         RelayState::Live
     }
+}
+
+/// Names the tracks that stand still while another has gained three segments. Subtitles may pause.
+fn stopped_tracks(snapshot: &Snapshot) -> Option<String> {
+    let tracks = || snapshot.tracks.iter();
+    let third_newest = tracks().filter_map(|it| it.segments.iter().nth_back(2));
+    let grown = third_newest.map(|it| it.arrived).max()?;
+    let stopped = tracks().filter(|it| {
+        let patience = STALLED_AFTER + Duration::from_secs(it.track.target_s.into());
+        let is_late = it.overdue_at.is_some_and(|at| at + patience < grown);
+        is_late && !it.track.attributes.contains("TYPE=SUBTITLES")
+    });
+    let names: Vec<_> = stopped.map(|it| it.track.name.as_str()).collect();
+    let names = Some(names.join(", ")).filter(|it| !it.is_empty())?;
+    Some(format!("track {names} stands still; check the encoder"))
 }
 
 /// Describes the track with the highest rate. Without segments, their duration counts as 2 s.

@@ -21,7 +21,7 @@ use crate::{
     frame::Listing,
     output,
     peers::{Peers, RelayState},
-    programme::Programme,
+    programme::{NEXT_EVENT, Programme},
     segment::{Announcement, Details, FINAL_SERIAL, SourceInfo, Track, TrackRange},
     takeover::{
         Decision, Edge, NodeEvidence, Position, RelayEvidence, Situation, Supply, Survey, Takeover,
@@ -86,6 +86,10 @@ pub(super) struct Air {
     term: Option<Term>,
     /// The last event that this program knew before the team ended it.
     attended: Option<u64>,
+    /// The commands that came before the event.
+    prepared: Programme,
+    /// Whether the encoder has ended during a break, and has not returned.
+    is_encoder_resting: bool,
     /// The last line about the role.
     shown: &'static str,
 }
@@ -126,6 +130,8 @@ impl Air {
             surveys: JoinSet::new(),
             term: None,
             attended: None,
+            prepared: Programme::default(),
+            is_encoder_resting: false,
             shown: "",
         }
     }
@@ -213,12 +219,21 @@ impl Air {
         edge
     }
 
-    /// As the source, adopts the commands that came here or through the tree.
+    /// Adopts the commands that came here or through the tree.
     fn update_programme(&mut self, snapshot: &Snapshot) {
         let cue = self.sender.take_cue();
         let Some(term) = &mut self.term else {
+            let is_waiting = snapshot.announcement.is_none() || snapshot.ended;
+            if let Some(cue) = cue.filter(|_| is_waiting && self.shown != HAS_ENDED)
+                && let Some(cued) = programme_in(&cue, NEXT_EVENT)
+            {
+                self.prepared = self.prepared.merged(&cued);
+                self.sender.acknowledge(&cue);
+            }
             return;
         };
+        let peers = self.inputs.peers.borrow();
+        term.programme.is_relayed |= !peers.nodes.is_empty() || !peers.relays.is_empty();
         if let Some(cued) = cue.and_then(|it| programme_in(&it, term.source.event)) {
             term.programme = term.programme.merged(&cued);
         }
@@ -236,7 +251,9 @@ impl Air {
             self.show(HAS_ENDED);
             return Supply::Nothing;
         }
-        if supply == Supply::End && snapshot.programme.pause().is_some() {
+        self.is_encoder_resting |= snapshot.programme.pause().is_some();
+        self.is_encoder_resting &= self.sequencer.has_ended();
+        if supply == Supply::End && self.is_encoder_resting {
             return Supply::Nothing;
         }
         supply
@@ -286,10 +303,11 @@ impl Air {
         self.sequencer.resume(tails, seen, is_live);
         self.takeover.handle_sent(Position { event, next: 0 });
         let (node, at) = (self.sender.link.id(), self.config.url.clone());
+        let noted = programme_in(&self.config.journal, event).unwrap_or_default();
         self.term = Some(Term {
             source: Arc::new(SourceInfo { event, node, at }),
             serial,
-            programme: programme_in(&self.config.journal, event).unwrap_or_default(),
+            programme: noted.merged(&std::mem::take(&mut self.prepared)),
             ended_since: None,
             announced: None,
         });
@@ -333,7 +351,7 @@ impl Air {
     fn announcement(&mut self, members: &Members, edge: Option<Edge>) -> Option<Announcement> {
         let (now, snapshot, term) = (Instant::now(), self.sender.snapshot(), self.term.as_mut()?);
         let programme = &term.programme;
-        let is_ending = self.sequencer.has_ended() && programme.pause().is_none();
+        let is_ending = self.sequencer.has_ended() && !self.is_encoder_resting;
         term.ended_since = is_ending.then(|| term.ended_since.unwrap_or(now));
         let delay = end_delay(edge.map_or(Duration::ZERO, |edge| edge.duration));
         let has_ended =

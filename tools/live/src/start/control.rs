@@ -5,18 +5,21 @@
 //! children. Only the source and relays fill the command's window, so a change there confirms it.
 
 use std::{
+    future::pending,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use futures::future::join_all;
 use hyper::header::HeaderMap;
 use opus_apps::{AppRef, Spec};
+use opus_core::NodeId;
 use opus_ipc::client::Client;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{attach, clock, link::NODE_TIMEOUT};
@@ -27,10 +30,10 @@ use crate::{
     origin::CUE_HEADER,
     output,
     owner::{KeyArgs, Owner},
-    peers::{Directory, http_client},
-    programme::{Cue, Programme},
+    peers::{Directory, Peers, RelayState, http_client},
+    programme::{Cue, NEXT_EVENT, Programme},
     receive::{self, Receiver},
-    segment::{Announcement, Declaration, Details, FINAL_SERIAL, Signer},
+    segment::{Announcement, Declaration, Details, FINAL_SERIAL, Signer, SourceInfo, TrackRange},
     specs,
     tunnel::{self, Tunnels},
     window::Snapshot,
@@ -47,6 +50,13 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Time for the source to carry out a command.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Segments per track that confirm an end. A relay fetches the newest two before its backlog.
+const LAST_SEGMENTS: usize = 3;
+
+const SOURCE_UNAWARE: &str = "only relays have confirmed the end. If the source is cut off, keep \
+    it running, or its undelivered segments are lost. If it is of an older release, stop it, and \
+    upgrade it before you use this name again";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -81,6 +91,8 @@ pub(crate) async fn run(args: Args, cue: Cue, client: Client) -> Result<(), Fail
         tunnels: tunnels.clone(),
     };
     let desk = ControlDesk {
+        peers: directory.peers(),
+        has_source_ended: watch::Sender::new(false),
         tunnels,
         wanted: OnceLock::new(),
         signer,
@@ -89,10 +101,15 @@ pub(crate) async fn run(args: Args, cue: Cue, client: Client) -> Result<(), Fail
     };
     tokio::select! {
         done = timeout(CONFIRM_TIMEOUT, desk.confirm(&cue)) => done.map_err(|_| {
+            if *desk.has_source_ended.borrow() {
+                let message = format!("{name} has ended, but no relay has its last segments");
+                let help = "keep `start` running, and repeat `end` when it can reach a relay";
+                return Failure::new(Exit::TimedOut, message).help(help);
+            }
             let message = format!("neither a source nor a relay of {name} confirms the command");
             Failure::new(Exit::TimedOut, message).help(format!("opus-live status {name}"))
         })??,
-        Err(failure) = desk.ask_source() => return Err(failure),
+        kept = desk.ask_source(&cue) => kept?,
         Err(failure) = desk.replace_source(&client, &owner, &spec) => return Err(failure),
         never = directory.run() => match never {},
     }
@@ -109,6 +126,8 @@ pub(crate) async fn run(args: Args, cue: Cue, client: Client) -> Result<(), Fail
 /// A command's view of the event, and its ways to send.
 struct ControlDesk {
     tunnels: Tunnels,
+    peers: watch::Receiver<Arc<Peers>>,
+    has_source_ended: watch::Sender<bool>,
     /// The new programme, once the present one is known.
     wanted: OnceLock<Programme>,
     signer: Signer,
@@ -118,6 +137,7 @@ struct ControlDesk {
 
 impl ControlDesk {
     async fn confirm(&self, cue: &Cue) -> Result<(), Failure> {
+        let source_due = Instant::now() + SOURCE_TIMEOUT;
         let mut snapshots = self.snapshots.clone();
         drop(snapshots.wait_for(|it| it.announcement.is_some()).await);
         let mut wanted = snapshots.borrow().programme.clone();
@@ -130,31 +150,88 @@ impl ControlDesk {
                 .await,
         );
         if snapshots.borrow().is_over() && *cue != Cue::End {
+            // The source of the next event may still take the cue.
+            sleep(SOURCE_TIMEOUT).await;
             let failure = Failure::failed("the event has ended");
             return Err(failure.help("opus-live start, for a new event of this name"));
+        }
+        let is_unaware = || Instant::now() >= source_due && !*self.has_source_ended.borrow();
+        while *cue == Cue::End && !is_unaware() && !self.is_delivered().await {
+            sleep(REPEAT_INTERVAL).await;
+        }
+        if *cue == Cue::End && is_unaware() {
+            tracing::warn!("{SOURCE_UNAWARE}");
         }
         Ok(())
     }
 
-    async fn ask_source(&self) -> Result<(), Failure> {
-        loop {
-            let mut route = tunnel::to_any_source();
-            let mut headers = HeaderMap::new();
-            if let Some(mut cue) = self.amended(Vec::new()) {
-                route = tunnel::to_source(cue.source.node);
-                cue.tracks.clear();
-                let cue = BASE64.encode(&self.encode(cue)?).parse();
-                headers.insert(CUE_HEADER, cue.expect("Base64 is printable"));
-            }
-            let ask = async {
-                let reply = self.tunnels.get(&route, "window?newest=0", headers).await?;
-                reply.error_for_status().ok()?.bytes().await.ok()
+    /// Whether a relay has the end and the last segments, or the event never had a relay.
+    async fn is_delivered(&self) -> bool {
+        let peers = Arc::clone(&self.peers.borrow());
+        let known = Arc::clone(&self.snapshots.borrow());
+        if !known.programme.is_relayed {
+            return *self.has_source_ended.borrow();
+        }
+        let ranges = || known.announcement.iter().flat_map(|it| &it.tracks);
+        let statuses = || peers.relays.iter().map(|it| &it.status);
+        let has_all = async |node: &String| {
+            let Some(list) = self.ask(&tunnel::to_relay(node), LAST_SEGMENTS, None).await else {
+                // Relays of the first release have no route.
+                let end = ranges().filter_map(|it| it.next.checked_sub(1)).max();
+                let mut ended = statuses().filter(|it| it.state == RelayState::Ended);
+                return ended.any(|it| it.node == *node && it.stream.newest >= end);
             };
-            if let Ok(Some(list)) = timeout(SOURCE_TIMEOUT / 2, ask).await {
-                self.window.frame(list).await;
+            let is_whole = ranges().all(|TrackRange { track, first, next }| {
+                let held = list.segments.iter();
+                let held = held.filter(|it| it.track.name == track.name);
+                let mut tail = (*first..*next).rev().take(LAST_SEGMENTS);
+                tail.all(|number| held.clone().any(|it| it.number == number))
+            });
+            is_whole && list.announcement.is_some_and(|it| it.is_final())
+        };
+        let nodes = statuses().map(|it| &it.node).chain(&peers.nodes);
+        join_all(nodes.map(has_all)).await.contains(&true)
+    }
+
+    /// Returns if a source that waits for its encoder has kept the cue.
+    async fn ask_source(&self, cue: &Cue) -> Result<(), Failure> {
+        let early = self.encode(for_next_event(cue))?;
+        for attempt in 0_u32.. {
+            let known = Arc::clone(&self.snapshots.borrow());
+            let is_early = *cue != Cue::End && (known.event.is_none() || known.ended);
+            let (mut route, mut sent) = (tunnel::to_any_source(), None);
+            // Most attempts, and the first ones, are for an event that runs or may continue.
+            if is_early && attempt % 3 == 2 {
+                sent = Some(early.clone());
+            } else if let Some(mut new) = self.amended(Vec::new()) {
+                route = tunnel::to_source(new.source.node);
+                new.tracks.clear();
+                sent = Some(self.encode(new)?);
+            }
+            let reply = self.ask(&route, 0, sent).await;
+            if let Some(reply) = reply.and_then(|it| it.announcement) {
+                if reply.source.event == NEXT_EVENT {
+                    break;
+                }
+                self.has_source_ended.send_replace(reply.is_final());
+                self.window.announce(reply).await;
             }
             sleep(REPEAT_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    async fn ask(&self, route: &str, newest: usize, cue: Option<Bytes>) -> Option<Listing> {
+        let mut headers = HeaderMap::new();
+        if let Some(cue) = cue {
+            headers.insert(CUE_HEADER, BASE64.encode(&cue).parse().ok()?);
+        }
+        let ask = async {
+            let path = format!("window?newest={newest}");
+            let reply = self.tunnels.get(route, &path, headers).await?;
+            Listing::decode(&reply.bytes().await.ok()?, &self.signer.verifier()).ok()
+        };
+        timeout(SOURCE_TIMEOUT / 2, ask).await.ok()?
     }
 
     async fn replace_source(
@@ -164,6 +241,9 @@ impl ControlDesk {
         spec: &Spec,
     ) -> Result<(), Failure> {
         sleep(SOURCE_TIMEOUT).await;
+        if self.snapshots.borrow().is_over() {
+            return pending().await;
+        }
         tracing::warn!("the source does not respond, or is of an older release; trying the relays");
         let link = attach(node, owner, spec).await?;
         loop {
@@ -198,5 +278,21 @@ impl ControlDesk {
             range.next = newest.map_or(0, |it| it.number + 1).max(range.next);
         }
         Some(new)
+    }
+}
+
+fn for_next_event(cue: &Cue) -> Announcement {
+    let mut details = Details::default();
+    details.programme.apply(cue, clock().unix_ms);
+    Announcement {
+        source: Arc::new(SourceInfo {
+            event: NEXT_EVENT,
+            node: NodeId([0; 32]),
+            at: String::new(),
+        }),
+        serial: 0,
+        ended: false,
+        tracks: Vec::new(),
+        details: Some(Arc::new(details)),
     }
 }

@@ -87,6 +87,11 @@ impl Sender {
         Listing::decode(&cue, &self.signer.verifier()).ok()
     }
 
+    /// Tells the command that its cue is kept for the start of the event.
+    pub(super) fn acknowledge(&self, cue: &Listing) {
+        self.origin.kept_cue.send_replace(cue.encode());
+    }
+
     /// Notes that the node answers, so that its next failure counts as a new one.
     pub(super) fn handle_node_up(&mut self) {
         if std::mem::take(&mut self.is_node_down) {

@@ -52,8 +52,14 @@ impl Sources {
             self.programme = before.merged(&details.programme);
         }
         self.programme.must_end |= new.is_final();
-        let yields = |old: &Arc<Signed<Announcement>>| new.is_final() || order(new) > order(old);
-        let wins = !self.is_over() && self.in_force.as_ref().is_none_or(yields);
+        let length = |it: &Announcement| it.tracks.iter().map(|it| it.next).sum::<u64>();
+        let obeys = new.details.as_ref().is_some_and(|it| it.programme.must_end);
+        let wins = match &self.in_force {
+            // A source that was cut off during `end` has the rest of the recording.
+            Some(old) if old.is_final() => new.is_final() && obeys && length(new) > length(old),
+            Some(old) => new.is_final() || order(new) > order(old),
+            None => true,
+        };
         if wins {
             self.in_force = Some(Arc::clone(new));
         }

@@ -259,16 +259,18 @@ fn stream_continues_with_less_memory_than_a_segment() {
 }
 
 #[test]
-fn nothing_revokes_the_teams_end() {
+fn only_an_obeying_source_extends_the_teams_end() {
     let mut relay = Relay::live();
-    for (serial, next, ended) in [(FINAL_SERIAL, 1, true), (FINAL_SERIAL + 1, 2, false)] {
+    for (next, ended) in [(1, true), (2, true), (3, false), (4, true)] {
         let mut new = Announcement::clone(&announcement(0, next, ended));
-        new.serial = serial;
+        new.serial += FINAL_SERIAL;
+        let details = Arc::make_mut(new.details.insert(Arc::default()));
+        details.programme.must_end = next < 4;
         let new = testing::signer().announcement(new).unwrap();
         relay.window.announce(&new, Via::Frames, relay.now);
     }
-    relay.receive(&segment(1));
-    assert!(relay.playlist().unwrap().end_list && relay.listed() == [0]);
+    (1..3).for_each(|number| relay.receive(&segment(number)));
+    assert!(relay.playlist().unwrap().end_list && relay.listed() == [0, 1]);
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use rustix::process::Signal;
+
 use crate::{
     bench::{run, until},
     encoder::Encoder,
-    http::{get_text, offers},
+    http::get,
     machine::{Network, Relay},
 };
 
@@ -30,14 +32,21 @@ fn programme_outlasts_its_source_and_the_end_is_final() {
         has(&relay, "status.json", r#""Keynote","on_break":false"#).await;
 
         let mut standby = studio.standby(&encoder.url).await;
-        assert_eq!(team("end hall1").succeeds().await, "hall1 has ended\n");
+        has(&relay, "window", b"is_relayed\xf5").await; // CBOR for true
+        relay.process.signal(Signal::STOP);
+        let mut end = team("end hall1");
+        standby.prints("hall1 has ended").await;
+        let later = encoder.serial() + 2;
+        until("further segments", async || encoder.serial() > later).await;
+        end.assert_running();
+        relay.process.signal(Signal::CONT);
+        assert_eq!(end.succeeds().await, "hall1 has ended\n");
         has(&relay, "hi.m3u8", "ENDLIST").await;
         let recording = || fs::read_to_string(network.path("kept/hi.m3u8")).unwrap_or_default();
         until("a whole recording", async || {
             recording().contains("ENDLIST")
         })
         .await;
-        standby.prints("hall1 has ended").await;
         second.kill().await;
         let overdue = encoder.serial() + 4;
         assert_eq!(team("title hall1 Late").ended().await.code(), Some(1));
@@ -45,19 +54,29 @@ fn programme_outlasts_its_source_and_the_end_is_final() {
         assert!(!standby.output().contains("on the air"));
         standby.kill().await;
 
-        let mut next_day = studio.source(&encoder.url).await;
-        has(&relay, "status.json", r#""title":null"#).await;
-        offers(&relay.url, 1).await;
-        next_day.process.kill().await;
-        team("end hall1").succeeds().await;
+        let mut next_day = studio.live("start hall1 --key owner.key --from late.m3u8");
+        let pause = || studio.live("break hall1 --key owner.key");
+        until("a break", async || pause().ended().await.success()).await;
+        let hi = encoder.url.replace("master", "hi");
+        let tag = "#EXT-X-STREAM-INF:BANDWIDTH=9";
+        let playlist = format!("#EXTM3U\n{tag}\n{hi}\n{tag}\nde.m3u8\n");
+        fs::write(network.path("late.m3u8"), playlist).unwrap();
+        has(&relay, "status.json", r#""title":null,"on_break":true"#).await;
+        has(&relay, "status.json", "track de stands still").await;
+        next_day.kill().await;
+        let mut end = team("end hall1");
+        end.succeeds().await;
+        assert!(end.log().contains("undelivered segments"));
         has(&relay, "hi.m3u8", "ENDLIST").await;
     });
 }
 
-async fn has(relay: &Relay, file: &str, text: &str) {
+async fn has(relay: &Relay, file: &str, text: impl AsRef<[u8]>) {
+    let text = text.as_ref();
     let url = format!("{}/{file}", relay.url);
-    until(text, async || {
-        get_text(&url).await.is_some_and(|it| it.contains(text))
+    until(&String::from_utf8_lossy(text), async || {
+        let body = get(&url).await.unwrap_or_default();
+        body.windows(text.len()).any(|it| it == text)
     })
     .await;
 }
