@@ -213,7 +213,9 @@ impl Window {
 
     /// Returns the missing data, most urgent first: lists, the live edge, then older segments.
     pub(crate) fn wants(&self, now: Instant) -> Vec<Want> {
-        let tracks = self.tracks.iter();
+        // A command has no window, and must not use up the source's ration for relays.
+        let has_room = !self.config.duration.is_zero() || self.config.memory > 0;
+        let tracks = self.tracks.iter().filter(|_| has_room);
         let mut data: Vec<_> = tracks.flat_map(|it| it.wants(&self.inits)).collect();
         data.sort_by_key(|(rank, it)| (!it.is_live, *rank));
         let data = data.into_iter().map(|(_, want)| want);

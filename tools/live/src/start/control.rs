@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args, cue: Cue, client: Client) -> Result<(), Fail
     let config = receive::Config {
         verifier: signer.verifier(),
         window: Duration::ZERO,
-        memory: u64::MAX,
+        memory: 0,
         is_recording: false,
         own_url: None,
         peers: directory.peers(),
@@ -215,6 +215,9 @@ impl ControlDesk {
                 }
                 self.has_source_ended.send_replace(reply.is_final());
                 self.window.announce(reply).await;
+            }
+            if *cue == Cue::End && *self.has_source_ended.borrow() {
+                return pending().await;
             }
             sleep(REPEAT_INTERVAL).await;
         }
