@@ -155,7 +155,7 @@ fn resource(target: &Target) -> (String, Option<Digest>) {
 
 /// Returns the maximum size of the body. A short list must stay short: while a relay verifies
 /// thousands of repeated signatures, it asks nobody else for an overdue segment.
-fn bytes_max(target: &Target) -> usize {
+pub(crate) fn bytes_max(target: &Target) -> usize {
     let list = |per_track: u64| {
         let rows = usize::try_from(per_track.saturating_add(1)).unwrap_or(usize::MAX);
         LIST_BYTES_MAX.min(rows.saturating_mul(TRACKS_MAX * DESCRIPTION_BYTES_MAX))

@@ -22,7 +22,7 @@ use tokio::{
 
 use self::contact::STATUS_TIMEOUT;
 pub(crate) use self::{
-    address::{AGENT, Reach, base_of, http_client, ip_of},
+    address::{AGENT, Reach, base_of, http_client, ip_of, read_body},
     contact::{Contact, Peer, StatusReader, VIA},
     report::{RelayState, RelayStatus, SegmentCounts, StreamStatus, ViewerFacts, printable},
 };

@@ -114,6 +114,21 @@ pub(super) fn client_within(reach: Reach) -> Result<reqwest::Client, Failure> {
     client.map_err(|error| Failure::failed(format!("cannot create an HTTP client: {error}")))
 }
 
+/// Returns `None` for a body of more than `bytes_max`. The caller limits the time.
+pub(crate) async fn read_body(
+    mut response: reqwest::Response,
+    bytes_max: usize,
+) -> Option<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.ok()? {
+        if body.len() + chunk.len() > bytes_max {
+            return None;
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Some(body)
+}
+
 /// A resolver that keeps a stranger's host name from leading to a local service.
 struct NamesWithin(Reach);
 
@@ -176,6 +191,14 @@ mod tests {
             "http://example.org/\"\n#EXT-X-ENDLIST",
         ] {
             assert!(base_of(url, "hall1").is_err(), "{url}");
+        }
+    }
+
+    #[tokio::test]
+    async fn body_beyond_the_limit_is_refused() {
+        for (bytes_max, expected) in [(4, Some(b"body".to_vec())), (3, None)] {
+            let response = hyper::Response::new("body").into();
+            assert_eq!(read_body(response, bytes_max).await, expected);
         }
     }
 

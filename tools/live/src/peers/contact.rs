@@ -10,7 +10,7 @@ use std::{
 use futures::{FutureExt, future::select_ok};
 
 use super::{
-    address::{Reach, base_of, client_within},
+    address::{Reach, base_of, client_within, read_body},
     report::RelayStatus,
 };
 use crate::{failure::Failure, node::Event};
@@ -212,14 +212,8 @@ impl StatusReader {
     }
 
     /// Returns the status in `response`, if it is of this event. The caller limits the time.
-    pub(crate) async fn decode(&self, mut response: reqwest::Response) -> Option<RelayStatus> {
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.ok()? {
-            if body.len() + chunk.len() > STATUS_MAX {
-                return None;
-            }
-            body.extend_from_slice(&chunk);
-        }
+    pub(crate) async fn decode(&self, response: reqwest::Response) -> Option<RelayStatus> {
+        let body = read_body(response, STATUS_MAX).await?;
         RelayStatus::decode(&body).filter(|it| it.app == self.event.to_string())
     }
 }

@@ -25,18 +25,19 @@ use tokio::{
 use super::{attach, clock, link::NODE_TIMEOUT};
 use crate::{
     failure::{Exit, Failure},
+    fetch,
     frame::Listing,
     node::parse_name,
     origin::CUE_HEADER,
     output,
     owner::{KeyArgs, Owner},
-    peers::{Directory, Peers, RelayState, http_client},
+    peers::{Directory, Peers, RelayState, http_client, read_body},
     programme::{Cue, NEXT_EVENT, Programme},
     receive::{self, Receiver},
     segment::{Announcement, Declaration, Details, FINAL_SERIAL, Signer, SourceInfo, TrackRange},
     specs,
     tunnel::{self, Tunnels},
-    window::Snapshot,
+    window::{Snapshot, Target},
 };
 
 /// Longest wait for a spec that was just deployed through another node.
@@ -232,7 +233,8 @@ impl ControlDesk {
         let ask = async {
             let path = format!("window?newest={newest}");
             let reply = self.tunnels.get(route, &path, headers).await?;
-            Listing::decode(&reply.bytes().await.ok()?, &self.signer.verifier()).ok()
+            let bytes_max = fetch::bytes_max(&Target::Older(Some(newest as u64)));
+            Listing::decode(&read_body(reply, bytes_max).await?, &self.signer.verifier()).ok()
         };
         timeout(SOURCE_TIMEOUT / 2, ask).await.ok()?
     }
