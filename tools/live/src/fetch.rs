@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     frame::{LIST_BYTES_MAX, Listing},
-    segment::{Digest, TRACKS_MAX, Verifier},
+    segment::{Digest, TAGS_BYTES_MAX, TRACKS_MAX, Verifier},
     tunnel::{self, Tunnels},
     window::Target,
 };
@@ -40,7 +40,7 @@ pub(crate) const WAIT_HEADER: &str = "opus-wait";
 const NEWEST_LENGTH: u64 = 2;
 
 /// Maximum size of a description in a list, or of a track in its announcement.
-const DESCRIPTION_BYTES_MAX: usize = 2_048;
+const DESCRIPTION_BYTES_MAX: usize = 2_048 + TAGS_BYTES_MAX;
 
 /// Time for the headers of a reply at the live edge. Three hung relays and the source fit into the
 /// 6 s before a gap.

@@ -68,6 +68,8 @@ fn largest_frames_fit_the_payload_limit() {
         details: Some(Arc::default()),
     };
     listing.announcement = Some(signer().announcement(announcement).unwrap());
+    let request = crate::window::Target::Older(Some(LISTED_PER_TRACK as u64));
+    assert!(listing.encode().len() <= crate::fetch::bytes_max(&request));
     assert!(listing.clone().into_frame().len() <= PAYLOAD_MAX);
     assert_eq!(decode(&listing.encode()), Ok(Frame::List(listing)));
 }
