@@ -62,9 +62,8 @@ fn declarations_reach_viewers_and_recordings() {
         let relay = volunteer.relay(&source.app, "--keep talk").await;
         offers(&relay.url, 2).await;
         let served = async |name| {
-            get_text(&format!("{}/{name}?alone", relay.url))
-                .await
-                .unwrap()
+            let url = format!("{}/{name}?alone", relay.url);
+            eventually(name, async || get_text(&url).await).await
         };
         let text = served("hi.m3u8").await;
         let date = &text.split_once("DATE-TIME:").unwrap().1[..24];
