@@ -43,7 +43,7 @@ const SHRUNK_KBIT_PER_S: u32 = 500;
 const OUTAGE: Duration = Duration::from_secs(20);
 /// Time after the outage in which the viewer must catch up.
 const RECOVERY: Duration = Duration::from_secs(30);
-/// The killed relay returns while the others still offer what it missed.
+/// The killed relay returns while the others still offer its missing segments.
 const ABSENCE_MAX: Duration = Duration::from_secs(120);
 
 /// The length of the full run.

@@ -45,7 +45,7 @@ impl Timeline {
     pub(crate) fn tag(&mut self, range: &DateRange, ahead_ms: i64) -> String {
         let DateRange { id, start_ms, .. } = range;
         let mut namesakes = self.0.iter().filter(|it| it.0 == *id).peekable();
-        // A restarted encoder may use an ID again, but the stream's playlist goes on.
+        // A restarted encoder may use an ID again, but the stream's playlist continues.
         let is_reused = namesakes.peek().is_some_and(|it| it.1 != *start_ms);
         let known = namesakes.find(|it| it.1 == *start_ms).map(|it| it.2);
         if known.is_none() {
@@ -65,7 +65,7 @@ impl Timeline {
 }
 
 /// Selects the ranges for a segment that covers `span`, and adds them to `sent`. If too many apply,
-/// those that were never sent go first, then the running ones, and then the nearest.
+/// unsent ranges go first, then the running ones, and then the nearest.
 pub(super) fn select(
     listed: &[DateRange],
     span: std::ops::Range<u64>,

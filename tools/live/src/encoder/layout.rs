@@ -155,7 +155,7 @@ fn main_listing<'a>(reference: &'a Reference, all: &'a [Reference]) -> &'a Refer
         .unwrap_or(reference)
 }
 
-/// The attributes for a relay of the first release. It lists each track once and nothing else, and
+/// The attributes for a relay of the first release. It lists only tracks, each once, and
 /// players reject a reference to an absent group.
 fn self_contained(reference: &Reference, all: &[Reference]) -> String {
     rewrite(&reference.attributes, |key, value| {

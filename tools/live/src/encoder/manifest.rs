@@ -16,7 +16,7 @@ use crate::{
     segment::TrackKind,
 };
 
-/// Limits of a multivariant playlist's tags, which fit into a frame beside the tracks.
+/// Limits of a multivariant playlist's tags, which fit into a frame with the tracks.
 const REFERENCES_MAX: usize = 128;
 const REFERENCES_BYTES_MAX: usize = 24_000;
 

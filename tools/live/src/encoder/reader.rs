@@ -43,7 +43,7 @@ pub(super) struct TrackReader {
     was_live: bool,
     has_delivered: bool,
     progress: Option<PlaylistState>,
-    /// The lowest target duration of this run. Some encoders raise theirs for good after one long
+    /// The lowest target duration of this run. Some encoders raise it permanently after one long
     /// segment, whereas relays do so only while they list it.
     target_s: Option<u32>,
     sent_ranges: BTreeSet<DateRange>,

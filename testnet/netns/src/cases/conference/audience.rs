@@ -102,7 +102,7 @@ impl Spectator {
         Ok(address.as_str().context("no segment loaded")?.parse()?)
     }
 
-    /// Notes the figures, and returns those that miss their limits.
+    /// Notes the figures, and returns the missed limits.
     pub(super) fn judge(self, bed: &mut Bed) -> Vec<String> {
         // A busy machine also stops a picture for which the player has data.
         let is_busy = time_factor() > 1.0;
