@@ -13,10 +13,8 @@ mod proposal;
 mod tests;
 
 use std::{
-    fmt,
-    fs::{self, DirBuilder, Permissions},
+    fmt, fs,
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{self, Path, PathBuf},
 };
 
@@ -132,7 +130,7 @@ impl Invite {
     ///
     /// Errors: [`StoreError`].
     pub fn store(&self, dir: &Path) -> Result<Stored, StoreError> {
-        let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        let created = opus_keys::sys::create_dir(dir, 0o755);
         created.map_err(|error| StoreError {
             path: dir.to_owned(),
             error,
@@ -230,7 +228,7 @@ fn replace(dir: &Path, name: &str, text: &str, mode: u32) -> Result<PathBuf, Sto
         let mut file = tempfile::NamedTempFile::new_in(dir)?;
         file.write_all(text.as_bytes())?;
         file.as_file()
-            .set_permissions(Permissions::from_mode(mode))?;
+            .set_permissions(opus_keys::sys::permissions(mode))?;
         file.as_file().sync_all()?;
         file.persist(&path)?;
         fs::File::open(dir)?.sync_all()

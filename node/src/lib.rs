@@ -12,4 +12,5 @@ pub mod gateway;
 pub mod invite;
 pub mod names;
 pub mod runner;
+mod sys;
 pub mod systemd;

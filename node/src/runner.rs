@@ -17,10 +17,6 @@
 //!
 //! Source: Opus 2 (the site manager starts replicas); `docs/operations.md`.
 
-#[cfg(target_os = "linux")]
-pub mod confine;
-#[cfg(not(target_os = "linux"))]
-#[path = "runner/confine_elsewhere.rs"]
 pub mod confine;
 mod desired;
 mod directory;

@@ -13,7 +13,10 @@ pub use self::{
     notify::Notifier,
     unit::{SYSUSERS, Unit, UnitError},
 };
-use crate::runner::{COMPILER_SLOTS, MEMORY_PER_SLOT};
+use crate::{
+    runner::{COMPILER_SLOTS, MEMORY_PER_SLOT},
+    sys,
+};
 
 /// Name of the unit.
 pub const UNIT: &str = "opus-node.service";
@@ -71,8 +74,8 @@ pub(crate) fn memory_check(config: &Config) -> Option<Check> {
 
 /// The ceiling of this process. `None`: it does not run in the node's unit, or that has none.
 pub fn memory_ceiling() -> Option<Ceiling> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    ceiling(&groups, Path::new("/sys/fs/cgroup"))
+    let groups = fs::read_to_string(sys::OWN_CGROUPS).ok()?;
+    ceiling(&groups, Path::new(sys::CGROUP_ROOT))
 }
 
 /// `groups`: the content of `/proc/PID/cgroup`. `root`: where control groups are mounted.

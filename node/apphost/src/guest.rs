@@ -16,12 +16,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::time::{ClockId, clock_gettime};
 use wasmtime::{
     Caller, Config, Engine, Extern, Linker, Memory, Module, ResourceLimiter, Store, UpdateDeadline,
     bail, format_err,
 };
 
+use crate::sys::cpu_time;
 use crate::world::{Input, World};
 
 /// Maximum CPU time between two host calls.
@@ -244,12 +244,6 @@ fn memory<W>(call: &mut Caller<'_, Guest<W>>) -> wasmtime::Result<Memory> {
     call.get_export("memory")
         .and_then(Extern::into_memory)
         .ok_or_else(|| format_err!("the program does not export its `memory`"))
-}
-
-/// CPU time of the current thread.
-pub(crate) fn cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -20,4 +20,5 @@ pub mod clients;
 pub mod guest;
 pub mod http;
 pub mod member;
+mod sys;
 pub mod world;

@@ -4,7 +4,6 @@ use std::{
     fs,
     io::{self, Write as _},
     net::TcpListener,
-    os::fd::AsFd as _,
     path::PathBuf,
     sync::{
         Arc,
@@ -21,7 +20,6 @@ use opus_ipc::{
     client::{Attachment, Client},
     message::{AppAttach, AppReport, AppShow, As, LeaseState, Port, Proto},
 };
-use rustix::time::{ClockId, clock_gettime};
 use tokio::{
     runtime::Handle,
     signal::unix::{SignalKind, signal},
@@ -31,6 +29,7 @@ use tokio::{
 
 use crate::{
     clients::Clients,
+    sys::process_cpu_time,
     world::{Input, STATE_BYTES_MAX, World},
 };
 
@@ -84,7 +83,7 @@ impl Member {
         let view = client.call(&AppShow { app }).await?;
         let spec = Spec::from_cbor(&codec::encode(&view.spec))?;
         let port = (spec.kind == AppKind::Service)
-            .then(service_port)
+            .then(opus_ipc::inherited_listener)
             .transpose()?;
         let number = port.as_ref().map(TcpListener::local_addr).transpose()?;
         let attach = AppAttach {
@@ -135,16 +134,6 @@ impl Member {
     pub fn ending(&self) -> watch::Receiver<bool> {
         self.end.clone()
     }
-}
-
-/// The listening socket that the node passed as standard input.
-fn service_port() -> anyhow::Result<TcpListener> {
-    let handle = io::stdin().as_fd().try_clone_to_owned()?;
-    let listener = TcpListener::from(handle);
-    listener
-        .local_addr()
-        .context("a service needs a listening socket as standard input")?;
-    Ok(listener)
 }
 
 /// Returns a flag that becomes `true` on SIGTERM.
@@ -211,15 +200,12 @@ async fn report(
     clients: Clients,
     slots: Arc<AtomicUsize>,
 ) {
-    let used = || {
-        let time = clock_gettime(ClockId::ProcessCPUTime);
-        Duration::try_from(time).unwrap_or_default()
-    };
-    let (mut before, mut seconds) = (used(), interval(REPORT_INTERVAL));
+    let mut before = process_cpu_time();
+    let mut seconds = interval(REPORT_INTERVAL);
     loop {
         seconds.tick().await;
         let [in_time, served] = clients.served();
-        let now = used();
+        let now = process_cpu_time();
         let capacity =
             REPORT_INTERVAL.as_secs_f64() * CORE_PER_SLOT * slots.load(Ordering::Relaxed) as f64;
         let load = now

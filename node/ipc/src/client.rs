@@ -13,7 +13,6 @@ mod attachment;
 mod batch;
 mod connection;
 mod dial;
-#[cfg(unix)]
 mod forward;
 mod items;
 mod receive;
@@ -39,14 +38,11 @@ use tokio::{
     time::Instant,
 };
 
-#[cfg(unix)]
-pub use self::dial::{DiallingSocket, Paths};
-#[cfg(unix)]
-pub use self::forward::TunnelEvents;
 pub use self::{
     attachment::Attachment,
     batch::Batch,
-    dial::{Dial, Dialling, Io, Local},
+    dial::{Dial, Dialling, DiallingSocket, Io, Local, Paths},
+    forward::TunnelEvents,
     items::Items,
     receive::{Frames, Messages},
     receiver::Receiver,
@@ -185,7 +181,6 @@ struct Redial {
 
 impl Client {
     /// Connects to the first of `paths` that accepts. Fails at once if none does.
-    #[cfg(unix)]
     pub async fn connect(paths: &[PathBuf], app: &str) -> Result<Self, ConnectError> {
         let dial = Paths::new(paths.to_vec());
         Self::with(Box::new(dial), Config::new(app)).await

@@ -16,7 +16,7 @@ pub const NETWORK: &str = "main";
 
 /// Maximum length of a socket path. `sun_path` holds 108 bytes (104 on macOS) including the
 /// terminator, and the node needs one more byte for `<socket>~`.
-pub const PATH_MAX: usize = if cfg!(target_os = "macos") { 102 } else { 106 };
+pub const PATH_MAX: usize = crate::sys::SOCKET_PATH_BYTES - 2;
 
 /// Directory of the system service's sockets.
 pub const SYSTEM_DIR: &str = "/run/opus";
@@ -79,7 +79,7 @@ impl Endpoint {
         let runtime_dir = self
             .runtime_dir
             .as_ref()
-            .filter(|_| !cfg!(target_os = "macos"));
+            .filter(|_| crate::sys::HAS_RUNTIME_DIR);
         let directory = match runtime_dir {
             Some(runtime_dir) => runtime_dir.join("opus"),
             None => self.data_dir.join("run"),

@@ -23,8 +23,6 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-#[cfg(unix)]
-pub mod bind;
 pub mod body;
 pub mod client;
 mod cursor;
@@ -35,6 +33,7 @@ pub mod message;
 pub mod method;
 pub mod seal;
 pub mod serve;
+mod sys;
 pub mod tunnel;
 #[cfg(any(test, feature = "testing"))]
 pub mod vectors;
@@ -44,4 +43,5 @@ pub use crate::{
     body::{Body, Raw},
     message::{Code, Fault},
     method::{Call, Method, Watch},
+    sys::{bind, inherited_listener},
 };

@@ -4,8 +4,6 @@
 //! direction cleanly, and a socket that closes without it was cut. For TCP, block boundaries mean
 //! nothing. For UDP, each block is one datagram.
 
-#[cfg(unix)]
-pub mod descriptor;
 mod reader;
 mod writer;
 
@@ -20,6 +18,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 
 pub use self::{reader::BlockReader, writer::BlockWriter};
+pub use crate::sys::descriptor;
 
 /// Maximum size of a datagram, bytes.
 pub const DATAGRAM_MAX: usize = 65_535;
@@ -56,7 +55,6 @@ impl Tunnel {
     /// Returns the Unix socket and the bytes already read from it, for callers that move blocks
     /// themselves. Returns the tunnel if it has another transport, or is within or past its last
     /// block.
-    #[cfg(unix)]
     pub fn into_raw(self) -> Result<(tokio::net::UnixStream, bytes::Bytes), Self> {
         if !self.reader.is_between_blocks() || !self.writer.is_idle() {
             return Err(self);

@@ -1,9 +1,8 @@
 //! Reads and creates key files.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -96,7 +95,7 @@ impl Key {
     /// Errors: [`KeyError`].
     pub fn open(path: &Path) -> Result<(Self, bool), KeyError> {
         if let Some(parent) = path.parent() {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
+            let created = crate::sys::create_dir(parent, 0o700);
             created.map_err(failed("create the directory of", path))?;
         }
         match Self::load_or_create(path) {
@@ -109,7 +108,7 @@ impl Key {
     pub fn load(path: &Path) -> Result<Self, KeyError> {
         let mut file = File::open(path).map_err(failed("open", path))?;
         let metadata = file.metadata().map_err(failed("inspect", path))?;
-        let mode = metadata.mode() & 0o7777;
+        let mode = crate::sys::mode(&metadata);
         if mode & MODE_OTHERS != 0 {
             return Err(KeyError::Permissions {
                 path: path.to_owned(),
@@ -171,8 +170,8 @@ pub fn write_new(path: &Path, content: &[u8]) -> Result<(), KeyError> {
     let mut fresh = path.as_os_str().to_owned();
     fresh.push(format!(".{}.new", std::process::id()));
     let fresh = PathBuf::from(fresh);
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut options = crate::sys::private_file();
+    options.truncate(true);
     let written = options.open(&fresh).and_then(|mut file| {
         file.write_all(content)?;
         file.sync_all()
@@ -216,7 +215,7 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> KeyErr
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use super::*;
 

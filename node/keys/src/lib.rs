@@ -10,6 +10,7 @@
 
 mod envelope;
 mod key;
+pub mod sys;
 
 pub use self::{
     envelope::{Defect, FileKind},

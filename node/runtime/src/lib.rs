@@ -20,6 +20,7 @@ pub mod programs;
 mod runtime;
 pub mod service;
 pub mod specs;
+mod sys;
 pub mod tunnel;
 
 pub use self::runtime::*;

@@ -27,6 +27,7 @@ use self::{month::BudgetStage, record::Record};
 use crate::{
     runtime::{Handle, Level, Permits},
     specs::Specs,
+    sys,
 };
 
 pub use self::memory::share_for_buffers;
@@ -139,7 +140,7 @@ impl Limiter {
         ];
         let exempt = exempt.into_iter().filter(|(_, exempts)| *exempts);
         Resources {
-            memory: memory::resident_bytes().unwrap_or(0),
+            memory: sys::resident_bytes().unwrap_or(0),
             disk: self.0.dir.used_bytes(),
             started_s: self.0.started_s,
             month_ends_s,
@@ -203,7 +204,7 @@ impl Limiter {
         let mut reported = self.reported();
         let (stage_before, memory_before) = *reported;
         let stage = self.stage(limits);
-        let resident = memory::resident_bytes().unwrap_or(0);
+        let resident = sys::resident_bytes().unwrap_or(0);
         let memory = memory::restraint(resident, limits.memory_bytes, memory_before);
         *reported = (stage, memory);
         let log = |key: &str, finding: Option<(String, String)>| {

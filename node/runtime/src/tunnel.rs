@@ -23,17 +23,14 @@ mod blocks;
 mod clients;
 mod connect;
 mod datagrams;
-mod diag;
 mod dial;
 mod end;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod hosts;
 mod legacy;
-mod listeners;
 mod muxer;
 mod packets;
-mod pipe;
 mod probe;
 mod program;
 mod proxy;
@@ -73,7 +70,6 @@ use self::{
 pub use self::{
     clients::{ClientPermit, LimitWarning, raise_file_limit},
     hosts::{connect_any, resolve_host},
-    listeners::{Listeners, check_unix_listener},
     probe::probe,
     proxy_header::PROXY_HEADER_LOCAL,
     reply_socket::{Asker, ReplySocket},
@@ -82,6 +78,7 @@ pub use self::{
     stream::EndStream,
     verify::verify,
 };
+pub use crate::sys::listeners::{Listeners, check_unix_listener};
 use crate::{
     permits::{PermitScope, PermitStore},
     runtime::{Handle, Subscription},

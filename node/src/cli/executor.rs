@@ -1,11 +1,11 @@
 //! Runs asynchronous subcommands, and catches the signals that stop them.
 
-use std::{fs, future::poll_fn, task::Poll};
+use std::{future::poll_fn, task::Poll};
 
-use rustix::process::Signal as Number;
 use tokio::signal::unix::{self, SignalKind};
 
 use super::exit::{Exit, Failure};
+use crate::sys::{self, Signal as Number};
 
 /// A signal that ends a process unless it is caught.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,13 +64,9 @@ impl Signals {
     /// Also catches the other fatal signals, unless they are ignored, as SIGHUP is under `nohup`.
     /// Only Linux shows which ones are; elsewhere they stay as they are.
     pub(super) fn fatal() -> Result<Self, Failure> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
-        let is_fatal = |signal: &Signal| {
-            ignored.is_some_and(|ignored| ignored >> (signal.number.as_raw() - 1) & 1 == 0)
-        };
-        let others = Signal::OTHERS.into_iter().filter(is_fatal);
+        let others = Signal::OTHERS
+            .into_iter()
+            .filter(|it| sys::is_ignored(it.number) == Some(false));
         Self::catch(others.chain([Signal::INTERRUPT, Signal::TERMINATE]))
     }
 

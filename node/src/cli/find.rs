@@ -60,7 +60,7 @@ impl SocketSearch {
     /// Connects to the first node that matches; `patience` is for a node that goes away later.
     pub(super) async fn connect(self, patience: Duration) -> Result<Client, Failure> {
         let mut tried = Vec::new();
-        let mut cause = io::Error::from(rustix::io::Errno::NOENT);
+        let mut cause = io::Error::from(crate::sys::Errno::NOENT);
         for Candidate { socket, data_dir } in self.candidates {
             let name = socket.display().to_string();
             if tried.contains(&name) {

@@ -6,7 +6,6 @@ use std::{
 };
 
 use opus_config::{Sources, keys, owner, state::StateDir};
-use rustix::fs::{FlockOperation, flock};
 
 use super::{
     exit::{Exit, Failure},
@@ -110,7 +109,10 @@ impl NodePaths {
         let locks = [self.data_dir.join("lock"), socket_lock.into()];
         let mut files = locks.iter().filter_map(|path| File::open(path).ok());
         files.any(|file| {
-            flock(file, FlockOperation::NonBlockingLockShared) == Err(rustix::io::Errno::WOULDBLOCK)
+            matches!(
+                file.try_lock_shared(),
+                Err(std::fs::TryLockError::WouldBlock)
+            )
         })
     }
 }

@@ -13,7 +13,10 @@ use super::{
     output::warn,
     sources::{run_flags, sources},
 };
-use crate::daemon::{self, RunError, StartedBy};
+use crate::{
+    daemon::{self, RunError, StartedBy},
+    sys,
+};
 
 /// Runs a node until a signal or a client stops it.
 pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit, Failure> {
@@ -23,8 +26,7 @@ pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit
         warn(warning);
     }
     let log = daemon::start_log(&settings.current().log).map_err(Failure::usage)?;
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    map_large_blocks();
+    sys::map_large_blocks();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder
         .enable_all()
@@ -85,19 +87,4 @@ fn adopt_log_format(sources: Sources) -> bool {
 
 fn unstarted(error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
-}
-
-/// Keeps glibc from moving large blocks to the heap, as it does once the first has been freed.
-///
-/// Each dial-back over QUIC has a buffer of 3 MB. Mapped, it costs only the pages in use. On the
-/// heap it is cleared in full and stays resident, so a public node would grow in such steps.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[expect(unsafe_code, reason = "glibc's settings have no safe interface")]
-fn map_large_blocks() {
-    // SAFETY: `mallopt` takes two numbers, and locks the allocator.
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 5 << 19);
-        // The first call also fixes this one, and its default would trim after every burst.
-        libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20);
-    }
 }

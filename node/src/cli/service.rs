@@ -17,7 +17,6 @@ use opus_ipc::{
     endpoint::SYSTEM_DIR,
     message::{NodeStatus, Status, Verdict},
 };
-use rustix::{fs::Mode, process::umask};
 use serde_json::json;
 
 use self::manager::{Manager, failed};
@@ -132,7 +131,7 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     manager.require_own_unit()?;
     if scope == Scope::System {
         // The service and all clients read the new directories, whatever root's umask.
-        umask(Mode::WGRP | Mode::WOTH);
+        crate::sys::let_all_read_new_files();
     }
     manager.create_accounts()?;
     if let Some(invite) = &invite {

@@ -6,7 +6,6 @@
 use std::{
     fs::File,
     io::{self, Write},
-    os::fd::AsFd,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +29,7 @@ use super::{
     exit::{Exit, Failure},
     output::note,
 };
+use crate::sys::{AsFd, stdio};
 
 /// Events that wait for a slow reader of standard output. Overflow: new events are dropped.
 /// All clients of `forward` can be cut at once, and `limits.clients` defaults to 4,096.
@@ -116,7 +116,7 @@ pub(super) fn run_to(
     run_to_end(async {
         let mut signals = Signals::stops()?;
         // A handle of its own, so that a blocked write holds no lock that the exit needs.
-        let output = File::from(output.as_fd().try_clone_to_owned()?);
+        let output = stdio::duplicate(output)?;
         let (lines, queue) = mpsc::channel(EVENTS_MAX);
         let writer = spawn_blocking(move || write_lines(queue, output));
         let session = Session {

@@ -8,16 +8,15 @@
 
 use std::{
     collections::BTreeSet,
+    io,
     net::{IpAddr, SocketAddr},
-    os::fd::OwnedFd,
 };
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_config::Config;
-use rustix::{
-    io::Errno,
-    net::{AddressFamily, SocketType, bind, listen, socket, sockopt},
-};
+use socket2::{Domain, Socket, Type};
+
+use crate::sys::Errno;
 
 /// Connections that wait at a reserved port until libp2p listens there. They are reset.
 const BACKLOG: i32 = 1;
@@ -27,7 +26,7 @@ const BACKLOG: i32 = 1;
 pub(super) struct Reserved {
     /// In the order of the configuration.
     pub(super) addresses: Vec<Multiaddr>,
-    _ports: Vec<OwnedFd>,
+    _ports: Vec<Socket>,
 }
 
 /// Why the node cannot listen on an address.
@@ -91,7 +90,7 @@ pub enum ListenError {
         /// The configured address.
         address: Multiaddr,
         /// The system's error.
-        error: std::io::Error,
+        error: io::Error,
     },
     /// An address for clients, from another key than `listen`.
     #[error("cannot listen on {address}: {error}; choose another address for `{key}`")]
@@ -101,7 +100,7 @@ pub enum ListenError {
         /// The configured address.
         address: SocketAddr,
         /// The system's error.
-        error: std::io::Error,
+        error: io::Error,
     },
     /// The system supports none of the default addresses.
     #[error("this system supports neither IPv4 nor IPv6; check its network settings")]
@@ -110,10 +109,7 @@ pub enum ListenError {
 
 impl ListenError {
     /// Explains why `address`, the value of `key`, cannot be used.
-    pub(super) fn of(
-        key: &'static str,
-        address: SocketAddr,
-    ) -> impl FnOnce(std::io::Error) -> Self {
+    pub(super) fn of(key: &'static str, address: SocketAddr) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::Setting {
             key,
             address,
@@ -156,7 +152,7 @@ pub(super) fn reserve(config: &Config) -> Result<Reserved, ListenError> {
     }
     // From here on libp2p's listeners may join; programs without the option still may not.
     for port in &ports {
-        if let Err(error) = sockopt::set_socket_reuseport(port, true) {
+        if let Err(error) = port.set_reuse_port(true) {
             tracing::debug!(%error, "failed to share a reserved port with libp2p");
         }
     }
@@ -171,7 +167,7 @@ fn check(
     address: &Multiaddr,
     private: bool,
     all: &BTreeSet<Endpoint>,
-) -> Result<Option<OwnedFd>, ListenError> {
+) -> Result<Option<Socket>, ListenError> {
     let Some(endpoint) = endpoint_of(address) else {
         // libp2p reports the fault.
         return Ok(None);
@@ -204,34 +200,30 @@ fn is_covered(endpoint: Endpoint, all: &BTreeSet<Endpoint>) -> bool {
 
 /// Binds without sharing the port. On TCP, `SO_REUSEADDR` ignores closed connections (`TIME_WAIT`),
 /// but not listeners.
-fn open(endpoint: Endpoint) -> Result<OwnedFd, Errno> {
-    let family = match endpoint.at {
-        SocketAddr::V4(_) => AddressFamily::INET,
-        SocketAddr::V6(_) => AddressFamily::INET6,
-    };
+fn open(endpoint: Endpoint) -> io::Result<Socket> {
     let kind = if endpoint.udp {
-        SocketType::DGRAM
+        Type::DGRAM
     } else {
-        SocketType::STREAM
+        Type::STREAM
     };
-    let opened = socket(family, kind, None)?;
+    let opened = Socket::new(Domain::for_address(endpoint.at), kind, None)?;
     if endpoint.at.is_ipv6() {
-        sockopt::set_ipv6_v6only(&opened, true)?;
+        opened.set_only_v6(true)?;
     }
     if !endpoint.udp {
-        sockopt::set_socket_reuseaddr(&opened, true)?;
+        opened.set_reuse_address(true)?;
     }
-    bind(&opened, &endpoint.at)?;
+    opened.bind(&endpoint.at.into())?;
     if !endpoint.udp {
-        listen(&opened, BACKLOG)?;
+        opened.listen(BACKLOG)?;
     }
     Ok(opened)
 }
 
-fn explain(address: &Multiaddr, endpoint: Endpoint, error: Errno) -> ListenError {
+fn explain(address: &Multiaddr, endpoint: Endpoint, error: io::Error) -> ListenError {
     let (address, port) = (address.clone(), endpoint.at.port());
     let is_any = endpoint.at.ip().is_unspecified();
-    match error {
+    match Errno::from_io_error(&error).unwrap_or(Errno::IO) {
         Errno::ADDRINUSE => ListenError::InUse {
             address,
             transport: if endpoint.udp { "UDP" } else { "TCP" },
@@ -249,10 +241,7 @@ fn explain(address: &Multiaddr, endpoint: Endpoint, error: Errno) -> ListenError
             }
         }
         Errno::ACCESS if port < 1_024 => ListenError::Privileged { address, port },
-        error => ListenError::System {
-            address,
-            error: error.into(),
-        },
+        _ => ListenError::System { address, error },
     }
 }
 

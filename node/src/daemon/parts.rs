@@ -1,6 +1,6 @@
 //! Builds the runtime from the configuration.
 
-use std::{os::unix::fs::MetadataExt, path::Path};
+use std::path::Path;
 
 use libp2p::{identity::Keypair, multiaddr::Protocol, pnet::PreSharedKey};
 use opus_config::{Config, PrivateAddresses, Profile, settings::Settings, wall_clock::since_1970};
@@ -178,7 +178,7 @@ fn read_psk(path: &Path) -> Result<PreSharedKey, RunError> {
         why,
     };
     let key = opus_config::identity::read_psk(path).map_err(|error| failed(error.to_string()))?;
-    let mode = std::fs::metadata(path).map_or(0, |metadata| metadata.mode());
+    let mode = std::fs::metadata(path).map_or(0, |it| opus_keys::sys::mode(&it));
     if mode & 0o077 != 0 {
         let path = path.display();
         tracing::warn!("other users can read the private network key; run: chmod 600 {path}");

@@ -4,18 +4,14 @@
 //! descends one level at a time, and bounds the number of entries that it visits.
 
 use std::{
-    fs::{self, DirBuilder},
-    io,
-    os::{
-        fd::AsRawFd as _,
-        unix::fs::{DirBuilderExt as _, PermissionsExt as _},
-    },
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use opus_config::state;
 use opus_core::OverlayId;
 use opus_ipc::endpoint::PATH_MAX;
+use opus_keys::sys::{create_dir, permissions};
 use tokio::net::UnixListener;
 
 /// Maximum files and directories for each slot.
@@ -33,11 +29,7 @@ impl ComponentDir {
         let directory = Self {
             dir: root.join(format!("{:016x}", app.0)),
         };
-        let mut builder = DirBuilder::new();
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(directory.files())?;
+        create_dir(&directory.files(), 0o700)?;
         Ok(directory)
     }
 
@@ -60,13 +52,13 @@ impl ComponentDir {
     /// Deletes all of the component's files.
     pub(super) fn clear(&self) -> io::Result<()> {
         remove(&self.files())?;
-        DirBuilder::new().mode(0o700).create(self.files())
+        create_dir(&self.files(), 0o700)
     }
 
     /// Opens the component's socket, in place of a stale one.
     pub(super) fn listen(&self) -> io::Result<UnixListener> {
         let dir = fs::File::open(&self.dir)?;
-        let short = format!("/proc/self/fd/{}/s", dir.as_raw_fd());
+        let short = crate::sys::short_path(&dir).join("s");
         match fs::remove_file(&short) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => UnixListener::bind(short),
@@ -111,7 +103,7 @@ pub(super) fn remove(top: &Path) -> io::Result<()> {
 
 /// Makes a directory accessible, and moves it.
 fn move_dir(from: &Path, to: &Path) -> io::Result<()> {
-    fs::set_permissions(from, fs::Permissions::from_mode(0o700))?;
+    fs::set_permissions(from, permissions(0o700))?;
     fs::rename(from, to)
 }
 
@@ -170,11 +162,7 @@ mod tests {
         }
         symlink(&outside, directory.files().join("link")).unwrap();
         symlink(&outside, deep.join("link")).unwrap();
-        fs::set_permissions(
-            directory.files().join("d"),
-            fs::Permissions::from_mode(0o000),
-        )
-        .unwrap();
+        fs::set_permissions(directory.files().join("d"), permissions(0o000)).unwrap();
         drop(directory);
         assert!(outside.join("kept").exists());
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);

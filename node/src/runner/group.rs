@@ -12,10 +12,7 @@ use std::{
 use opus_core::OverlayId;
 
 use super::{MEMORY_PER_SLOT, THREADS_PER_SLOT};
-use crate::systemd::UNIT;
-
-/// Mount point of the cgroup hierarchy.
-const ROOT: &str = "/sys/fs/cgroup";
+use crate::{sys, systemd::UNIT};
 
 /// The node's own group.
 const OWN: &str = "node";
@@ -30,8 +27,8 @@ pub(super) struct Group(PathBuf);
 
 /// The directory in which this node may create groups, if any.
 pub(super) fn home() -> Option<PathBuf> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let root = Path::new(ROOT);
+    let groups = fs::read_to_string(sys::OWN_CGROUPS).ok()?;
+    let root = Path::new(sys::CGROUP_ROOT);
     let home = above(&groups, root).or_else(|| leave_unit(&groups, root))?;
     let given = fs::write(home.join("cgroup.subtree_control"), "+cpu +memory +pids");
     given.is_ok().then_some(home)

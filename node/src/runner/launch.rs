@@ -11,9 +11,9 @@ use opus_content::PieceDir;
 use opus_fetch::Digest;
 use tokio::process::Command;
 
-/// The node's executable, even after an upgrade has replaced its file.
-pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
-/// Its name in the process list. `opus-testnet` acts as the node only under this name.
+use crate::sys::OWN_PROGRAM;
+
+/// The node's name in the process list. `opus-testnet` acts as the node only under this name.
 pub(super) const OWN_NAME: &str = "opus-node";
 
 /// A program and its limits, as options of the subcommand `component`.

@@ -3,7 +3,6 @@
 use std::{
     io,
     net::{Ipv4Addr, TcpListener},
-    os::fd::OwnedFd,
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -29,11 +28,12 @@ use super::{
     desired::{Grant, ProgramSource},
     directory::{self, ComponentDir, ENTRIES_MAX},
     group::Group,
-    launch::{Launch, OWN_PROGRAM},
+    launch::Launch,
     ports, prepare, process, replica, socket, standby,
     tenant::Tenant,
     usage::{self, Excess},
 };
+use crate::sys::{self, OWN_PROGRAM};
 
 /// Interval between two checks of a component's limits and health.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -339,7 +339,7 @@ impl Lifecycle {
         if let Some(listener) = &place.port {
             // The node may have polled it, and a program may expect it to block.
             listener.set_nonblocking(false)?;
-            command.stdin(OwnedFd::from(listener.try_clone()?));
+            command.stdin(sys::stdio::duplicate(listener)?);
         }
         Ok(command)
     }
@@ -473,8 +473,7 @@ impl Lifecycle {
 
 /// Describes an exit status.
 fn ended(status: std::process::ExitStatus) -> String {
-    use std::os::unix::process::ExitStatusExt as _;
-    match (status.code(), status.signal()) {
+    match (status.code(), sys::exit_signal(status)) {
         (Some(code), _) => format!("it ended with exit code {code}"),
         (None, signal) => format!("it ended by signal {}", signal.unwrap_or(0)),
     }

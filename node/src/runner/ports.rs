@@ -2,7 +2,7 @@
 //! right to open ports. A native program may instead listen on one port of its own, `$PORT`.
 
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
 };
 
@@ -24,7 +24,7 @@ pub(super) fn open((first, last): (u16, u16), loopback: bool) -> io::Result<TcpL
         for &ip in &ips {
             match TcpListener::bind((ip, port)) {
                 Ok(listener) => {
-                    rustix::net::listen(&listener, BACKLOG)?;
+                    socket2::SockRef::from(&listener).listen(BACKLOG)?;
                     return Ok(listener);
                 }
                 Err(error) => failed = error,
@@ -45,13 +45,8 @@ pub(super) fn spare((first, last): (u16, u16), passed: u16) -> io::Result<u16> {
 
 /// The TCP addresses at which the process `pid` listens.
 pub(super) async fn of_process(pid: i32) -> Vec<SocketAddr> {
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
-    let links = files.flatten().flatten().map(|it| fs::read_link(it.path()));
-    let links: Vec<_> = links.flatten().collect();
     let all = Listeners::read(false).await;
-    let all = all.iter().flat_map(Listeners::sockets);
-    let own = all.filter(|(_, inode)| links.contains(&format!("socket:[{inode}]").into()));
-    own.map(|(address, _)| *address).collect()
+    all.map(|all| all.of_process(pid)).unwrap_or_default()
 }
 
 /// Closes each incoming connection until dropped.

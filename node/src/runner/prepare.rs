@@ -1,12 +1,11 @@
 //! Prepares programs: compiles hosted components, and fetches the WebAssembly that specs name.
 
-use std::{fs, io, os::unix::process::ExitStatusExt as _, path::PathBuf, time::Duration};
+use std::{fs, io, path::PathBuf, time::Duration};
 
 use opus_apps::ContentKind;
 use opus_config::state::{self, Priority};
 use opus_fetch::Digest;
 use opus_runtime::hosting::Held;
-use rustix::process::Signal;
 use tokio::{
     io::AsyncReadExt as _,
     sync::watch,
@@ -23,6 +22,7 @@ use super::{
     tenant::Tenant,
     usage::{self, Excess},
 };
+use crate::sys::{self, Signal};
 
 /// The largest component takes 80 s of a fast core. This allows for slow and busy machines.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -110,7 +110,7 @@ async fn compile(runner: &Runner, held: Held, host: PathBuf) -> io::Result<()> {
             .read_to_end(&mut text)
             .await?;
         let text = String::from_utf8_lossy(&text);
-        return Err(io::Error::other(match status.signal() {
+        return Err(io::Error::other(match sys::exit_signal(status) {
             None => text.trim().to_owned(),
             Some(signal) if signal == Signal::XFSZ.as_raw() => too_large.to_owned(),
             Some(_) => format!("the compiler ended ({status}), possibly for lack of memory"),

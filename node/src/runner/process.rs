@@ -6,7 +6,6 @@
 use std::{io, time::Duration};
 
 use opus_ipc::serve::Barred;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     process::{Child, Command},
     runtime::Handle,
@@ -68,8 +67,8 @@ impl Spawner {
 
 /// Sends SIGTERM, and kills the process after the grace period.
 pub(super) async fn end(child: &mut Child) {
-    if let Some(pid) = pid(child).and_then(Pid::from_raw)
-        && let Err(error) = kill_process(pid, Signal::TERM)
+    if let Some(pid) = pid(child)
+        && let Err(error) = crate::sys::terminate(pid)
     {
         tracing::debug!(%error, "component exited before SIGTERM");
     }

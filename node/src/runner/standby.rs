@@ -3,7 +3,7 @@
 //! The node keeps the listener, so clients wait in its backlog while no process runs. Processes
 //! without a lease share a bounded number of places, and yield them to applications that wait.
 
-use std::{io, net::TcpListener, os::fd::OwnedFd, time::Duration};
+use std::{io, net::TcpListener, time::Duration};
 
 use opus_apps::ContentKind;
 use tokio::{net::TcpStream, sync::watch, time::sleep};
@@ -30,7 +30,7 @@ pub(super) async fn until_needed(
     }
     port.set_nonblocking(true)?;
     // Unlike tokio's listener, a stream can wait without accepting.
-    let backlog = OwnedFd::from(port.try_clone()?);
+    let backlog = socket2::Socket::from(port.try_clone()?);
     TcpStream::from_std(backlog.into())?.readable().await?;
     let mut waiting = tenant.runner.0.unleased.subscribe();
     while !take_place(tenant) {

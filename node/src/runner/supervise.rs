@@ -28,7 +28,7 @@ use super::{
     DISK_PER_SLOT, Runner,
     desired::{self, DesiredComponent, Grant, HostPath},
     directory,
-    launch::{OWN_NAME, OWN_PROGRAM},
+    launch::OWN_NAME,
     lifecycle::Lifecycle,
     tenant::Tenant,
 };
@@ -255,7 +255,7 @@ impl Supervisor {
 
 /// Features of the sandbox that this system lacks. A child process tries them.
 async fn probe() -> Vec<String> {
-    let mut command = Command::new(OWN_PROGRAM);
+    let mut command = Command::new(crate::sys::OWN_PROGRAM);
     command.arg0(OWN_NAME);
     command.args(["component", "--probe"]).env_clear();
     command.stdin(Stdio::null()).kill_on_drop(true);

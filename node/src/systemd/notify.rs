@@ -5,11 +5,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use opus_ipc::message::{Status, Verdict};
 use opus_runtime::{Handle, service::NodeService};
-use sd_notify::NotifyState;
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{MissedTickBehavior, interval, timeout},
 };
+
+use crate::sys::service;
 
 /// Time between two checks of the verdict.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,7 +37,7 @@ impl Notifier {
         let mut tasks = JoinSet::new();
         let is_enabled = std::env::var_os("NOTIFY_SOCKET").is_some();
         let status = is_enabled.then(|| tasks.spawn(report_status(service).boxed()));
-        if let Some(period) = sd_notify::watchdog_enabled().filter(|_| is_enabled) {
+        if let Some(period) = service::watchdog_period().filter(|_| is_enabled) {
             tasks.spawn(feed_watchdog(handle, period).boxed());
         }
         Self { tasks, status }
@@ -48,15 +49,14 @@ impl Notifier {
             return;
         };
         status.abort();
-        let usec = u32::try_from(limit.saturating_add(EXIT_TIME).as_micros());
-        let messages = [
-            NotifyState::Stopping,
-            NotifyState::Status("draining"),
-            NotifyState::ExtendTimeoutUsec(usec.unwrap_or(u32::MAX)),
-        ];
+        let usec = limit
+            .saturating_add(EXIT_TIME)
+            .as_micros()
+            .min(u32::MAX.into());
+        let message = format!("STOPPING=1\nSTATUS=draining\nEXTEND_TIMEOUT_USEC={usec}");
         self.tasks.spawn(
             async move {
-                drop(timeout(SEND_LIMIT, send(move || sd_notify::notify(&messages))).await);
+                drop(timeout(SEND_LIMIT, send(message)).await);
             }
             .boxed(),
         );
@@ -75,11 +75,10 @@ async fn report_status(service: NodeService) {
         let line = summary(&status);
         match reported.replace(line.clone()) {
             None => {
-                send(move || sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&line)]))
-                    .await;
+                send(format!("READY=1\nSTATUS={line}")).await;
             }
             Some(before) if before == line => {}
-            Some(_) => send(move || sd_notify::notify(&[NotifyState::Status(&line)])).await,
+            Some(_) => send(format!("STATUS={line}")).await,
         }
     }
 }
@@ -93,13 +92,13 @@ async fn feed_watchdog(handle: Handle, period: Duration) {
         if handle.ask(|_| ()).await.is_err() {
             return;
         }
-        send(|| sd_notify::notify(&[NotifyState::Watchdog])).await;
+        send("WATCHDOG=1".to_owned()).await;
     }
 }
 
 /// Sends on another thread: the call blocks while the manager's queue is full.
-async fn send(notify: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
-    if let Ok(Err(error)) = spawn_blocking(notify).await {
+async fn send(message: String) {
+    if let Ok(Err(error)) = spawn_blocking(move || service::notify(&message)).await {
         tracing::debug!(%error, "failed to notify the service manager");
     }
 }

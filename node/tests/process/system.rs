@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use opus_ipc::message::NodeStatus;
+use opus_ipc::message::{NodeDoctor, NodeStatus};
 use rustix::process::Signal;
 use tokio::{net::UnixDatagram, process::Command};
 
@@ -40,6 +40,30 @@ async fn socket_returns_after_its_directory_was_removed() {
         );
         fs::rename(&session, bench.path(&format!("old{logout}"))).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_the_features_that_the_system_lacks() {
+    if !Namespaces::MOUNTS.enter().await {
+        return;
+    }
+    let bench = Bench::new();
+    mount(&["-t", "tmpfs", "none"], "/proc".as_ref());
+    let mut run = bench.command(&format!(
+        "run --data-dir d --socket s --listen {TCP} --no-mdns"
+    ));
+    let _node = Process::spawn(&mut run, &bench.path("node"));
+    let answers = async || ask(&bench.path("s"), &NodeDoctor {}).await.ok();
+    let checks = eventually("the socket answers", answers).await;
+    let check = checks.into_iter().find(|it| it.name == "platform").unwrap();
+    assert!(!check.ok);
+    assert!(
+        check
+            .cause
+            .unwrap()
+            .contains("limits.memory is not enforced")
+    );
+    assert!(check.fix.unwrap().contains("mount /proc"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,13 +1,9 @@
 //! The files of rustls-acme's `DirCache`, but private, replaced atomically, and checked.
 
-use std::{
-    fs::{self, DirBuilder, Permissions},
-    io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
-    path::PathBuf,
-};
+use std::{fs, io, path::PathBuf};
 
 use async_trait::async_trait;
+use opus_keys::sys;
 use rustls_acme::{AccountCache, CertCache, caches::DirCache};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -26,11 +22,11 @@ pub(crate) struct KeyCache {
 
 impl KeyCache {
     pub(crate) fn create(dir: PathBuf) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        sys::create_dir(&dir, 0o700)?;
         // Earlier releases left their keys readable for all users.
         for file in fs::read_dir(&dir)?.flatten() {
             if file.file_name().as_encoded_bytes().starts_with(b"cached_")
-                && let Err(error) = fs::set_permissions(file.path(), Permissions::from_mode(0o600))
+                && let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600))
             {
                 tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
             }
@@ -41,13 +37,13 @@ impl KeyCache {
 
     fn stage(&self) -> io::Result<TempDir> {
         tempfile::Builder::new()
-            .permissions(Permissions::from_mode(0o700))
+            .permissions(sys::permissions(0o700))
             .tempdir_in(&self.dir)
     }
 
     fn commit(&self, staged: &TempDir) -> io::Result<()> {
         for file in fs::read_dir(staged)?.flatten() {
-            fs::set_permissions(file.path(), Permissions::from_mode(0o600))?;
+            fs::set_permissions(file.path(), sys::permissions(0o600))?;
             fs::rename(file.path(), self.dir.join(file.file_name()))?;
         }
         Ok(())

@@ -6,5 +6,6 @@
 
 pub mod data;
 pub mod net;
+mod sys;
 pub mod task;
 pub mod traffic;

@@ -15,6 +15,7 @@ mod reply;
 mod server;
 mod site;
 mod site_replica;
+mod sys;
 mod transfer;
 mod upload;
 

@@ -5,7 +5,6 @@ use std::{
     env,
     fmt::Display,
     io::{self, Write as _},
-    os::fd::AsFd as _,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -85,12 +84,7 @@ pub struct WebReplica {
 impl WebReplica {
     /// Takes the listener from standard input, and the node from the environment.
     pub async fn of_process(dir: PieceDir, manifest: Digest) -> io::Result<Self> {
-        let listener = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-        if listener.local_addr().is_err() {
-            return Err(io::Error::other(
-                "standard input must be a listening socket",
-            ));
-        }
+        let listener = opus_ipc::inherited_listener()?;
         listener.set_nonblocking(true)?;
         let client = match env::var_os("OPUS_SOCKET") {
             Some(path) => Some(Client::connect(&[path.into()], "replica").await),
@@ -224,10 +218,7 @@ impl<H: Handler> HttpServer<H> {
     async fn serve_connection(&self, stream: TcpStream) {
         // These fail only on a broken connection, which the first read ends.
         stream.set_nodelay(true).ok();
-        #[cfg(target_os = "linux")]
-        if let Ok(stall_ms) = STALL_MAX.as_millis().try_into() {
-            rustix::net::sockopt::set_tcp_user_timeout(&stream, stall_ms).ok();
-        }
+        crate::sys::limit_stall(&stream, STALL_MAX);
         let expiry = Instant::now() + CONNECTION_AGE_MAX;
         let was_active = AtomicBool::new(false);
         let service = service_fn(|request| {

@@ -36,6 +36,7 @@ mod specs;
 mod start;
 mod status;
 mod steering;
+mod sys;
 mod takeover;
 mod tls;
 mod tunnel;

@@ -5,9 +5,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use rustix::process::Signal;
 use tokio::{
-    signal::unix::{SignalKind, signal},
     sync::watch,
     task::spawn_blocking,
     time::{Instant, timeout},
@@ -57,8 +55,7 @@ pub(crate) async fn run(
     retry: impl AsyncFn(),
     stop: CancellationToken,
 ) {
-    // By default, a write beyond `ulimit -f` kills the process. With a handler, it only fails.
-    let _size_limit = signal(SignalKind::from_raw(Signal::XFSZ.as_raw()));
+    crate::sys::survive_file_size_limit();
     let mut archive = Archive::new(dir);
     // The number of missing segments after the end, and since when.
     let mut ending: Option<(usize, Instant)> = None;

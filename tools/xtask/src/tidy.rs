@@ -7,6 +7,7 @@ mod cycles;
 mod layout;
 mod lex;
 mod links;
+mod platform;
 mod purity;
 mod rooms;
 mod structure;
@@ -65,6 +66,7 @@ fn check_files(tree: &Tree) -> Vec<Finding> {
     let mut findings = purity::check(tree);
     findings.extend(layout::check(tree));
     findings.extend(structure::check(tree));
+    findings.extend(platform::check(tree));
     findings.extend(cycles::check(tree));
     findings.extend(words::check(tree));
     findings.extend(links::check(tree));

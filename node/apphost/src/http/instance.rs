@@ -23,7 +23,7 @@ use super::{
     outgoing::Services,
     output::GuestOutput,
 };
-use crate::guest::cpu_time;
+use crate::sys::cpu_time;
 
 /// Maximum CPU time of a request.
 const CPU_TIME_MAX: Duration = Duration::from_secs(3);

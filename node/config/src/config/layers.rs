@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
 };
 
@@ -127,7 +126,7 @@ impl Sources {
     /// Whether `--config` names a pipe, which can be read only once.
     pub fn has_pipe(&self) -> bool {
         let metadata = self.file.as_ref().and_then(|path| path.metadata().ok());
-        metadata.is_some_and(|it| it.file_type().is_fifo() || it.file_type().is_socket())
+        metadata.is_some_and(|it| opus_keys::sys::is_pipe(&it))
     }
 
     /// The sources that can be read any number of times.

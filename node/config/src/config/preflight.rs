@@ -1,8 +1,9 @@
 //! Conditions of a node's next start, as checks of `doctor`.
 
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, io, path::Path};
 
 use opus_ipc::{endpoint::PATH_MAX, message::Check};
+use opus_keys::sys;
 
 use super::{Config, ConfigError};
 
@@ -62,13 +63,14 @@ fn bad_socket(socket: &Path) -> Option<String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return unwritable(directory),
         Err(error) => return Some(format!("cannot access {}: {error}", directory.display())),
     };
-    let (others, sticky) = (metadata.mode() & 0o022 != 0, metadata.mode() & 0o1000 != 0);
-    let open = others && !sticky;
+    let mode = sys::mode(&metadata);
+    let is_sticky = mode & 0o1000 != 0;
+    let open = mode & 0o022 != 0 && !is_sticky;
     open.then(|| format!("others may write in {}", directory.display()))
 }
 
 fn few_files() -> Option<String> {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current?;
+    let limit = sys::file_limit()?;
     (limit < FILES_MIN).then(|| format!("only {limit} files may be open at once"))
 }
 

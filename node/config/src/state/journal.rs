@@ -5,8 +5,7 @@
 
 use std::{
     fs::{self, OpenOptions},
-    io,
-    os::unix::fs::FileExt,
+    io::{self, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
 };
 
@@ -119,8 +118,9 @@ impl Journal {
     pub fn append(&mut self, frames: &[u8]) -> Result<(), StateError> {
         let path = self.path();
         let append = || {
-            let file = OpenOptions::new().write(true).open(&path)?;
-            file.write_all_at(frames, self.bytes as u64)?;
+            let mut file = OpenOptions::new().write(true).open(&path)?;
+            file.seek(SeekFrom::Start(self.bytes as u64))?;
+            file.write_all(frames)?;
             file.set_len((self.bytes + frames.len()) as u64)?;
             file.sync_data()
         };

@@ -5,10 +5,7 @@ use std::{
     sync::atomic::Ordering,
 };
 
-use super::{
-    StateDir,
-    space::{BLOCK_BYTES, free_bytes},
-};
+use super::{StateDir, space::BLOCK_BYTES};
 
 /// A disk with less free space is full. The node's own writes free and take a few blocks.
 const FREE_BYTES_MIN: u64 = 8 * BLOCK_BYTES;
@@ -43,7 +40,7 @@ impl StateDir {
 
     fn write_block(&self, passed: u32) -> io::Result<()> {
         let mut file = tempfile::tempfile_in(&self.path)?;
-        let free = free_bytes(&self.path);
+        let free = opus_keys::sys::free_bytes(&self.path);
         file.write_all(&[0x55; 4 << 10])?;
         if passed.is_multiple_of(PROBES_PER_SYNC) || free.is_none_or(|it| it < FREE_BYTES_AMPLE) {
             file.sync_all()?;

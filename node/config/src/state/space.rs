@@ -14,13 +14,14 @@ use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use opus_keys::sys::{self, free_bytes};
 
 use super::layout::{COMPONENTS_DIR, CONTENT_DIR, CORRUPT_DIR, PROGRAMS_DIR};
 
@@ -293,9 +294,8 @@ impl Space {
         if growth == 0 {
             return false;
         }
-        let mut options = OpenOptions::new();
-        options.append(true).create(true).mode(0o600);
-        let grown = options
+        let grown = sys::private_file()
+            .append(true)
             .open(self.root.join(RESERVE_FILE))
             .and_then(|mut file| file.write_all(&incompressible(before, growth)));
         if let Err(error) = grown {
@@ -336,17 +336,9 @@ impl Account {
     }
 }
 
-/// Bytes that this process may still write to the file system of `path`, if that reports them.
-pub(super) fn free_bytes(path: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(path).ok()?;
-    let is_root = rustix::process::geteuid().is_root();
-    let blocks = if is_root { disk.f_bfree } else { disk.f_bavail };
-    (disk.f_blocks > 0).then(|| blocks.saturating_mul(disk.f_frsize))
-}
-
 /// Bytes that a file or directory counts for.
 pub fn size(metadata: &fs::Metadata) -> u64 {
-    metadata.len().max(metadata.blocks().saturating_mul(512))
+    metadata.len().max(sys::allocated_bytes(metadata))
 }
 
 /// Bytes below `root`: of the node, and in the components' own directories. Follows no links.

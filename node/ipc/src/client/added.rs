@@ -154,7 +154,6 @@ impl Client {
             error,
         };
         let hello = Hello::new(&self.inner.config.app);
-        #[cfg(unix)]
         if let Some(socket) = dial.dial_socket() {
             return open_tunnel(socket.await.map_err(no_node)?, &hello, method, params).await;
         }

@@ -15,7 +15,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub type Dialling<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send + 'a>>;
 
 /// A future that resolves to a Unix socket.
-#[cfg(unix)]
 pub type DiallingSocket<'a> =
     Pin<Box<dyn Future<Output = io::Result<tokio::net::UnixStream>> + Send + 'a>>;
 
@@ -29,20 +28,17 @@ pub trait Dial: Send + Sync + fmt::Debug {
 
     /// Like [`Dial::dial`], if the transport is a Unix socket. A tunnel over it gives access to the
     /// socket itself.
-    #[cfg(unix)]
     fn dial_socket(&self) -> Option<DiallingSocket<'_>> {
         None
     }
 }
 
 /// Unix sockets, tried in order: the user's node before the system's.
-#[cfg(unix)]
 #[derive(Clone, Debug)]
 pub struct Paths {
     paths: Vec<PathBuf>,
 }
 
-#[cfg(unix)]
 impl Paths {
     /// Tries `paths` in this order.
     pub fn new(paths: Vec<PathBuf>) -> Self {
@@ -61,7 +57,6 @@ impl Paths {
     }
 }
 
-#[cfg(unix)]
 impl Dial for Paths {
     fn dial(&self) -> Dialling<'_> {
         Box::pin(async move { Ok(Box::new(self.connect().await?) as Box<dyn Io>) })

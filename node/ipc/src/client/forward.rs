@@ -1,9 +1,6 @@
 //! The client's side of `tunnel.forward`.
 
-use std::{
-    net::SocketAddr,
-    os::fd::{AsFd, BorrowedFd},
-};
+use std::net::SocketAddr;
 
 use bytes::BytesMut;
 use tokio::net::UnixStream;
@@ -13,6 +10,7 @@ use crate::{
     body::{Body, Raw},
     message::{Code, FORWARD_FEATURE, Fault, TunnelEvent, TunnelForward, TunnelOpen, TunnelOpened},
     method::AddedMethod,
+    sys::{AsFd, BorrowedFd},
     tunnel::{BlockReader, Tunnel, descriptor},
 };
 

@@ -7,7 +7,7 @@
 use std::fs;
 
 use super::{Barred, Peer};
-use crate::message::Role;
+use crate::{message::Role, sys};
 
 /// Group whose members are admins.
 const GROUP_ADMIN: &str = "opus-admin";
@@ -45,23 +45,20 @@ impl Roles {
     }
 
     /// This process's user and this machine's groups; a file that cannot be read has no members.
-    #[cfg(unix)]
     pub fn of_this_machine() -> Self {
         Self {
-            own_uid: rustix::process::geteuid().as_raw(),
+            own_uid: sys::own_uid(),
             barred: Barred::default(),
             accounts: None,
         }
     }
 
     /// This machine's id of the group `opus`.
-    #[cfg(unix)]
     pub(crate) fn app_gid() -> Option<u32> {
         Some(Accounts::of_this_machine().group(GROUP_APP)?.0)
     }
 
     /// This machine's id of the group `opus-admin`.
-    #[cfg(target_os = "linux")]
     pub(crate) fn admin_gid() -> Option<u32> {
         Some(Accounts::of_this_machine().group(GROUP_ADMIN)?.0)
     }
@@ -82,7 +79,7 @@ impl Roles {
         } else if let Some(accounts) = &self.accounts {
             accounts.role(uid, &[gid])?
         } else {
-            let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok());
+            let status = pid.and_then(sys::process_status);
             let mut gids = supplementary_groups(&status.unwrap_or_default(), uid);
             gids.push(gid);
             Accounts::of_this_machine().role(uid, &gids)?

@@ -15,10 +15,8 @@ use tokio::{
     time::Duration,
 };
 
-#[cfg(unix)]
-use super::Roles;
 use super::{
-    About, Budget, Config, Conn, Notice, Peer, Service,
+    About, Budget, Config, Conn, Notice, Peer, Roles, Service,
     connection::{drive, hello, turn_away},
     shared::SharedConnection,
     state::Closing,
@@ -146,7 +144,6 @@ impl Server {
     }
 
     /// Accepts connections forever, assigning roles from their kernel credentials.
-    #[cfg(unix)]
     #[expect(clippy::infinite_loop, reason = "until its task is dropped")]
     pub async fn accept(&self, listener: tokio::net::UnixListener, roles: Roles) {
         loop {
@@ -202,7 +199,6 @@ impl Server {
         &self.inner.budget
     }
 
-    #[cfg(unix)]
     async fn admit(&self, mut stream: tokio::net::UnixStream, peer: Option<Peer>) {
         if let Some(peer) = peer {
             if let Some((heir, buffered)) = self.converse(&mut stream, peer).await {

@@ -8,6 +8,8 @@
 use opus_config::units;
 use opus_site::Restraint;
 
+use crate::sys::resident_bytes;
+
 /// Percent of the limit from which the node accepts no new connections and no new work for others.
 const NO_NEW_WORK_PERCENT: u128 = 80;
 /// Percent of the limit from which it ends its work for others.
@@ -19,14 +21,6 @@ const HYSTERESIS_PERCENT: u128 = 5;
 /// or the cache of programs. An eighth of the limit, and at most the 64 MiB that they need.
 pub fn share_for_buffers(limit_bytes: u64) -> usize {
     usize::try_from((limit_bytes / 8).min(64 << 20)).expect("64 MiB fit")
-}
-
-/// Resident memory of this process; `None` on a system without `/proc`.
-pub(super) fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|it| it.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib << 10)
 }
 
 /// The restriction at `resident` bytes, given the previous restriction.

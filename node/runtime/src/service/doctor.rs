@@ -14,6 +14,7 @@ use super::{
 use crate::{
     limits::Limiter,
     runtime::{Core, HealthProblem, Reachability, Stopped},
+    sys,
 };
 
 mod capacity;
@@ -50,8 +51,9 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
             .iter()
             .map(|caution| bad(caution.name, caution.cause.clone(), caution.fix.clone())),
     );
-    // Last, because it fails until a restart and would hide later problems.
+    // Last, because they fail until a restart and would hide later problems.
     checks.push(panics_check());
+    checks.extend(sys::missing_features().map(|(cause, fix)| bad("platform", cause, fix)));
     Ok(checks)
 }
 

@@ -5,7 +5,6 @@
 
 use std::{
     io::{self, IoSlice},
-    os::fd::AsFd,
     task::{Context, Poll, ready},
 };
 
@@ -15,6 +14,7 @@ use socket2::SockRef;
 use tokio::{io::Interest, net::UnixStream};
 
 use super::end::{Chunk, End, Plain, Space, cut, when_ready};
+use crate::sys::AsFd;
 
 /// Size of a block's length, bytes.
 const HEADER: usize = size_of::<u32>();

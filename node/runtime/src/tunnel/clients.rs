@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use opus_keys::sys;
 use opus_tunnel::Budget;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Notify,
@@ -85,7 +85,7 @@ impl Clients {
             (self.limit.load(Relaxed), "raise limits.clients"),
             (admission.clients_max, "raise limits.memory"),
             (
-                clients_for(getrlimit(Resource::Nofile).current),
+                clients_for(sys::file_limit()),
                 "raise the hard limit on open files (ulimit -Hn, or LimitNOFILE)",
             ),
         ];
@@ -162,14 +162,7 @@ impl LimitWarning {
 
 /// Raises the process's soft limit on open files to its hard limit.
 pub fn raise_file_limit() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(FILES_MAX, |hard| hard.min(FILES_MAX));
-    if current.is_some_and(|soft| soft < wanted) {
-        let current = Some(wanted);
-        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-            tracing::debug!(%error, "failed to raise the limit on open files");
-        }
-    }
+    sys::raise_file_limit(FILES_MAX);
 }
 
 /// The number of clients that a limit on open files allows.

@@ -2,14 +2,13 @@
 
 use std::{
     io,
-    os::fd::BorrowedFd,
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::pipe::Pipe;
+use crate::sys::{self, BorrowedFd, pipe::Pipe};
 
 /// A byte stream in both directions that distinguishes a clean end from a cut.
 ///
@@ -67,7 +66,7 @@ impl<'a> Space<'a> {
         match self {
             Self::Memory(bytes) => {
                 let count = bytes.len().min(max);
-                Ok(rustix::io::read(socket, &mut bytes[..count])?)
+                sys::read(socket, &mut bytes[..count])
             }
             Self::Pipe(pipe) => pipe.fill(socket, max),
         }

@@ -16,8 +16,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{listeners::Listeners, socket::is_listening};
-use crate::runtime::Handle;
+use crate::{
+    runtime::Handle,
+    sys::listeners::{Listeners, is_listening},
+};
 
 /// Interval between two rounds of tests.
 const INTERVAL: Duration = Duration::from_secs(2);

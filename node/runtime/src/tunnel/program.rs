@@ -28,16 +28,20 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::{
     ClientOrigin,
     datagrams::Datagrams,
-    diag::confirms_listener,
     end::{Chunk, End, Plain, Space, cut},
     hosts::{connect_any, resolve_host},
-    listeners::{Listeners, check_unix_listener, find_process, is_running},
     proxy_header::proxy_header,
-    socket::{is_listening, prepare},
+    socket::prepare,
 };
-use crate::runtime::{
-    Handle,
-    replicas::{LOOP_CAUSE, ReplicaChoice, ReplicaClient, SharedPort},
+use crate::{
+    runtime::{
+        Handle,
+        replicas::{LOOP_CAUSE, ReplicaChoice, ReplicaClient, SharedPort},
+    },
+    sys::{
+        diag::confirms_listener,
+        listeners::{Listeners, check_unix_listener, find_process, is_listening, is_running},
+    },
 };
 
 /// Timeouts for connecting to a program whose backlog is full: the last replica, and earlier ones.

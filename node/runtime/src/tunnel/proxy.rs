@@ -18,8 +18,8 @@ use tokio::{
 use super::{
     clients::Clients,
     end::{Chunk, End, Space},
-    pipe::Pipe,
 };
+use crate::sys::pipe::Pipe;
 
 /// Size of a direction's buffer, bytes. It doubles whenever a read fills it.
 const BUFFER_MIN: usize = 4 << 10;

@@ -34,8 +34,7 @@ impl ReplySocket {
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(address)?;
         let state = UdpSocketState::new((&socket).into())?;
-        #[cfg(target_os = "linux")]
-        allow_fragments(&socket, address);
+        crate::sys::allow_fragments(&socket, address);
         Ok(Self {
             socket: UdpSocket::from_std(socket)?,
             state,
@@ -86,16 +85,5 @@ impl ReplySocket {
 
     fn merged(&self) -> MutexGuard<'_, VecDeque<(Vec<u8>, Asker)>> {
         self.merged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Restores the kernel's default, which [`UdpSocketState`] changes for QUIC.
-#[cfg(target_os = "linux")]
-fn allow_fragments(socket: &std::net::UdpSocket, address: SocketAddr) {
-    use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
-
-    sockopt::set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::WANT).ok();
-    if address.is_ipv6() {
-        sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::WANT).ok();
     }
 }

@@ -6,7 +6,6 @@
 use std::{
     io,
     net::{Shutdown, SocketAddr},
-    os::fd::AsFd,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
@@ -17,11 +16,12 @@ use opus_transport::traffic::{Counted, Metered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::Interest,
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::{TcpListener, TcpStream},
 };
 use tokio_util::compat::Compat;
 
 use super::end::{Chunk, End, Space, when_ready};
+use crate::sys::{AsFd, listeners::bound};
 
 /// Clients that wait to be accepted. The kernel may lower it.
 const BACKLOG: u32 = 4_096;
@@ -35,29 +35,6 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = bound(address)?;
     socket.listen(BACKLOG)
-}
-
-/// Whether a socket of this machine listens at `address`, or `None` if that cannot be tested.
-/// Unlike a connection, the test is invisible to the program.
-pub(super) fn is_listening(address: SocketAddr) -> Option<bool> {
-    match bound(address) {
-        Ok(_) => Some(false),
-        Err(error) => (error.kind() == io::ErrorKind::AddrInUse).then_some(true),
-    }
-}
-
-fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    if address.is_ipv6() && address.ip().is_unspecified() {
-        SockRef::from(&socket).set_only_v6(false)?;
-    }
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }
 
 /// Returns the next client, [`prepare`]d, and its address.

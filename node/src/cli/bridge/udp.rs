@@ -14,10 +14,10 @@ use std::{
 
 use bytes::Bytes;
 use opus_ipc::wire::PAYLOAD_MAX;
-use rustix::net::sockopt;
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::queue::Producer;
+use crate::sys;
 
 /// Requested size of the socket's buffers, bytes. The system may grant less.
 const BUFFER_BYTES: usize = 8 << 20;
@@ -104,7 +104,7 @@ impl Udp {
 
     fn bind(at: SocketAddr, target: Option<SocketAddr>) -> io::Result<Self> {
         let socket = UdpSocket::bind(at)?;
-        enlarge_buffers(&socket);
+        sys::enlarge_buffers(&socket, BUFFER_BYTES);
         Ok(Self {
             socket: Arc::new(socket),
             remote: watch::Sender::new(target),
@@ -112,15 +112,4 @@ impl Udp {
             dropped: Arc::default(),
         })
     }
-}
-
-/// Linux silently caps a request at `net.core.rmem_max`; macOS refuses one that is too large.
-fn enlarge_buffers(socket: &UdpSocket) {
-    let sizes = || (0..7).map(|halvings| BUFFER_BYTES >> halvings);
-    sizes().any(|size| sockopt::set_socket_send_buffer_size(socket, size).is_ok());
-    #[cfg(target_os = "linux")]
-    if sockopt::set_socket_recv_buffer_size_force(socket, BUFFER_BYTES).is_ok() {
-        return;
-    }
-    sizes().any(|size| sockopt::set_socket_recv_buffer_size(socket, size).is_ok());
 }

@@ -1,28 +1,24 @@
 //! `forward APP -`: one connection on standard input and output, as for ssh's `ProxyCommand`.
 
-use std::{
-    fs::File,
-    io::{self, IsTerminal},
-    net::Shutdown,
-    os::fd::AsFd,
-};
+use std::io::{self, IsTerminal};
 
 use opus_ipc::{
     message::TunnelOpen,
     tunnel::{Tunnel, TunnelReader, TunnelWriter},
 };
-use rustix::{
-    event::{PollFd, PollFlags, poll},
-    io::Errno,
-};
-use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::spawn_blocking,
 };
 
 use super::{opener::Opener, report::describe};
-use crate::cli::exit::{Exit, Failure};
+use crate::{
+    cli::exit::{Exit, Failure},
+    sys::{
+        Errno,
+        stdio::{close_output, read_input, write_output},
+    },
+};
 
 /// Buffer of each direction, bytes.
 const BUFFER: usize = 256 << 10;
@@ -100,41 +96,4 @@ async fn on_thread(
         Ok(Err(error)) => Err(EarlyEnd::Local(error.into())),
         Err(error) => Err(EarlyEnd::Local(error.into())),
     }
-}
-
-fn read_input(buffer: &mut Vec<u8>) -> Result<(), Errno> {
-    buffer.clear();
-    let read = || rustix::io::read(io::stdin(), rustix::buffer::spare_capacity(buffer));
-    when_ready(&io::stdin(), PollFlags::IN, read).map(drop)
-}
-
-fn write_output(buffer: &mut Vec<u8>) -> Result<(), Errno> {
-    while !buffer.is_empty() {
-        let write = || rustix::io::write(io::stdout(), buffer);
-        let count = when_ready(&io::stdout(), PollFlags::OUT, write)?;
-        buffer.drain(..count);
-    }
-    Ok(())
-}
-
-/// Blocks even on a descriptor that the parent has made non-blocking, where tokio's stdio fails.
-fn when_ready(
-    file: &impl AsFd,
-    flags: PollFlags,
-    mut call: impl FnMut() -> Result<usize, Errno>,
-) -> Result<usize, Errno> {
-    loop {
-        match call() {
-            Err(Errno::AGAIN | Errno::INTR) => poll(&mut [PollFd::new(file, flags)], None).ok(),
-            done => return done,
-        };
-    }
-}
-
-/// Gives the reader of standard output its end of file, while the input stays open.
-fn close_output() -> io::Result<()> {
-    // Under socat or inetd, both are one socket.
-    drop(SockRef::from(&io::stdout()).shutdown(Shutdown::Write));
-    let null = File::options().write(true).open("/dev/null")?;
-    Ok(nix::unistd::dup2_stdout(null)?)
 }

@@ -13,7 +13,6 @@ use opus_ipc::{
     tunnel::{DATAGRAM_MAX, Tunnel},
 };
 use opus_runtime::tunnel::{Asker, ReplySocket};
-use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::AsyncWriteExt,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -105,8 +104,7 @@ pub(super) async fn serve(socket: ReplySocket, opener: Arc<Opener>, target: Tunn
 
 /// The clients of each of `ports`, so that together they use at most half of the limit on files.
 fn clients_max(ports: usize) -> usize {
-    let files = getrlimit(Resource::Nofile).current;
-    let files = files
+    let files = opus_keys::sys::file_limit()
         .and_then(|it| usize::try_from(it).ok())
         .unwrap_or(usize::MAX);
     (files / 2 / FILES_PER_CLIENT / ports).clamp(1, CLIENTS_MAX)

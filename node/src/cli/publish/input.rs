@@ -7,25 +7,23 @@ use std::{
     collections::VecDeque,
     fs::File,
     io::{self, Read},
-    os::fd::AsFd,
     path::Path,
     time::Duration,
 };
 
 use opus_ipc::client::Batch;
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    io::Errno,
-};
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout_at},
 };
 
 use super::batch::{Chunk, LineSplitter};
-use crate::cli::{
-    exit::{Exit, Failure},
-    output::print_error,
+use crate::{
+    cli::{
+        exit::{Exit, Failure},
+        output::print_error,
+    },
+    sys::{Errno, stdio},
 };
 
 /// Time from the first byte until a byte stream is passed on. It joins the pieces of one write, and
@@ -56,7 +54,7 @@ impl Source {
                 Ok(file) => Ok(file.into_std().await),
                 Err(error) => Err(error),
             },
-            None => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+            None => stdio::duplicate(io::stdin()),
         };
         opened.and_then(Self::new).map_err(|error| {
             let name = path.unwrap_or("standard input".as_ref()).display();
@@ -109,13 +107,15 @@ impl Source {
         linger: Duration,
     ) -> io::Result<bool> {
         if *filled == 0 {
-            self.is_ready(None)?;
+            stdio::is_readable(&self.file, None)?;
         }
         let started = Instant::now();
         while *filled < buffer.len() {
             if *filled > 0 && !self.is_regular {
                 let waited = started.elapsed();
-                if waited > GATHER_MAX || !self.is_ready(Some(linger.saturating_sub(waited)))? {
+                if waited > GATHER_MAX
+                    || !stdio::is_readable(&self.file, Some(linger.saturating_sub(waited)))?
+                {
                     break;
                 }
             }
@@ -126,21 +126,12 @@ impl Source {
                 // The input is non-blocking, and another process has read from it.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && *filled > 0 => break,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.is_ready(None)?;
+                    stdio::is_readable(&self.file, None)?;
                 }
                 Err(error) => return Err(error),
             }
         }
         Ok(false)
-    }
-
-    /// Waits up to `limit` until a read would not block.
-    fn is_ready(&self, limit: Option<Duration>) -> io::Result<bool> {
-        let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-        let mut fds = [PollFd::new(&self.file, PollFlags::IN)];
-        rustix::io::retry_on_intr(|| poll(&mut fds, limit.as_ref()))?;
-        // macOS cannot poll terminals.
-        Ok(!fds[0].revents().difference(PollFlags::NVAL).is_empty())
     }
 }
 

@@ -1,9 +1,8 @@
 //! The files and commands of systemd that an installation uses.
 
 use std::{
-    fs::{self, DirBuilder, Permissions},
+    fs,
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -12,6 +11,7 @@ use opus_config::BaseDirectories;
 
 use crate::{
     cli::exit::{Exit, Failure},
+    sys::service::is_booted,
     systemd::{SYSUSERS, Scope, UNIT, Unit},
 };
 
@@ -77,7 +77,7 @@ impl Manager {
 
     /// Errors: the system's instance, and this process is not root's.
     pub(super) fn require_rights(&self) -> Result<(), Failure> {
-        if self.scope == Scope::User || rustix::process::geteuid().is_root() {
+        if self.scope == Scope::User || opus_keys::sys::is_root() {
             return Ok(());
         }
         let failure = Failure::new(Exit::Denied, "only root may change a system service");
@@ -207,10 +207,6 @@ pub(super) fn failed(
     move |error| Failure::new(Exit::Failed, format!("cannot {action} {path}: {error}"))
 }
 
-fn is_booted() -> bool {
-    sd_notify::booted().unwrap_or(false)
-}
-
 /// The standard output of a command that must succeed.
 fn run(command: &mut Command) -> Result<String, Failure> {
     let program = PathBuf::from(command.get_program());
@@ -228,11 +224,11 @@ fn run(command: &mut Command) -> Result<String, Failure> {
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let dir = path.parent().expect("units are in a directory");
     let write = || {
-        DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+        opus_keys::sys::create_dir(dir, 0o755)?;
         let mut file = tempfile::NamedTempFile::new_in(dir)?;
         file.write_all(text.as_bytes())?;
         file.as_file()
-            .set_permissions(Permissions::from_mode(0o644))?;
+            .set_permissions(opus_keys::sys::permissions(0o644))?;
         file.as_file().sync_all()?;
         file.persist(path).map(drop).map_err(|failed| failed.error)
     };

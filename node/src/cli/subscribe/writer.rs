@@ -6,26 +6,23 @@
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
-    os::fd::AsFd,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use bytes::Bytes;
-use rustix::{
-    event::{PollFd, PollFlags, poll},
-    fs::{Access, access},
-    io::{Errno, retry_on_intr},
-};
 use tokio::{
     sync::mpsc,
     task::{JoinHandle, spawn_blocking},
     time::sleep,
 };
 
-use crate::cli::{
-    executor::Signals,
-    exit::{Exit, Failure},
+use crate::{
+    cli::{
+        executor::Signals,
+        exit::{Exit, Failure},
+    },
+    sys::{self, Errno, stdio},
 };
 
 /// Messages that wait for the thread. Overflow: the receiver waits.
@@ -150,7 +147,7 @@ impl Destination {
 
     fn open(&self) -> io::Result<File> {
         let Some(path) = &self.path else {
-            return io::stdout().as_fd().try_clone_to_owned().map(File::from);
+            return stdio::duplicate(io::stdout());
         };
         let mut options = File::options();
         options.write(true).create(true);
@@ -167,14 +164,7 @@ struct Blocking(File);
 
 impl Write for Blocking {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        loop {
-            match self.0.write(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], None))?;
-                }
-                written => return written,
-            }
-        }
+        Ok(stdio::write(&self.0, bytes)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -188,12 +178,12 @@ fn probe(path: &Path) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => Err(Errno::ISDIR.into()),
         Ok(metadata) => {
-            access(path, Access::WRITE_OK)?;
+            sys::check_writable(path)?;
             Ok(metadata.is_file())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            access(parent.unwrap_or(".".as_ref()), Access::WRITE_OK)?;
+            sys::check_writable(parent.unwrap_or(".".as_ref()))?;
             Ok(true)
         }
         Err(error) => Err(error),

@@ -112,9 +112,9 @@ fn private_network_skips_quic_only_among_defaults() {
 
 #[test]
 fn missing_family_and_foreign_address_differ() {
-    let explained = |address: &str, error| {
+    let explained = |address: &str, error: Errno| {
         let address: Multiaddr = address.parse().unwrap();
-        explain(&address, endpoint_of(&address).unwrap(), error).to_string()
+        explain(&address, endpoint_of(&address).unwrap(), error.into()).to_string()
     };
     let message = explained("/ip6/::/tcp/4801", Errno::AFNOSUPPORT);
     assert!(message.contains("does not support IPv6"), "{message}");

@@ -11,7 +11,6 @@ use super::{Traffic, stream::Metered};
 
 /// Bytes that a client's socket may hold unsent under an owner's limit. They are counted when they
 /// are written, so a client that pauses and resumes would otherwise get megabytes in one burst.
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 /// The terms on which the node serves clients.
@@ -54,8 +53,7 @@ pub fn metered_socket(
     if let Some(bytes) = buffer.filter(|_| is_remote) {
         let options = SockRef::from(&socket);
         options.set_recv_buffer_size(bytes)?;
-        #[cfg(target_os = "linux")]
-        options.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        crate::sys::limit_unsent(&options, UNSENT_BYTES_MAX)?;
     }
     let metered = Metered::new(socket.compat(), traffic, route, Priority::Local);
     Ok((metered, is_remote))

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use opus_keys::sys::raise_file_limit;
 
 use crate::peers::Reach;
 
@@ -49,7 +49,7 @@ impl Admission {
     /// Behind a proxy, local addresses have no limit per block. The default limit also exempts
     /// `127.0.0.1` and `::1`, from which the node's tunnels connect.
     pub(crate) fn new(per_block_max: Option<usize>, is_behind_proxy: bool) -> Self {
-        let files = raise_file_limit();
+        let files = raise_file_limit(TOTAL_MAX + FILES_RESERVED);
         let total = files.saturating_sub(FILES_RESERVED).max(files / 2);
         Self {
             total_max: usize::try_from(total).unwrap_or(usize::MAX),
@@ -120,19 +120,6 @@ fn block_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & (u32::MAX << 8)).into(),
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 80)).into(),
-    }
-}
-
-/// Returns the number of files that the listener and the rest of the process may use.
-fn raise_file_limit() -> u64 {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.unwrap_or(u64::MAX).min(TOTAL_MAX + FILES_RESERVED);
-    let before = current.unwrap_or(u64::MAX);
-    let current = Some(wanted);
-    if before >= wanted || setrlimit(Resource::Nofile, Rlimit { current, maximum }).is_ok() {
-        wanted
-    } else {
-        before
     }
 }
 

@@ -21,7 +21,6 @@ const HEADERS_MAX: usize = 32 * 1024;
 /// Connections that the kernel queues. A failed relay's viewers all arrive at once.
 const BACKLOG: i32 = 4_096;
 /// Unsent bytes that the kernel holds for a slow client.
-#[cfg(target_os = "linux")]
 const UNSENT_MAX: u32 = 512 * 1024;
 /// Pause after a failed `accept`, which usually lacks a file descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -67,8 +66,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_notsent_lowat(UNSENT_MAX)?;
+    crate::sys::limit_unsent(&socket, UNSENT_MAX)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())

@@ -1,7 +1,7 @@
 //! The key-value store's command line. `kv serve` runs a replica, and `kv get` and `kv put` are
 //! clients that find one through their node.
 
-use std::{io::Write, os::fd::AsFd, path::PathBuf};
+use std::{io::Write, path::PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
@@ -89,8 +89,7 @@ async fn main() -> anyhow::Result<()> {
 
 /// Returns the listening socket that the node passed as standard input.
 fn inherited() -> anyhow::Result<TcpListener> {
-    let handle = std::io::stdin().as_fd().try_clone_to_owned()?;
-    let listener = std::net::TcpListener::from(handle);
+    let listener = opus_ipc::inherited_listener()?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener).context("standard input is not a listening socket")
 }

@@ -99,7 +99,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc"),
-    room("opus-tls", "node/tls", Kind::Plain, ""),
+    room("opus-tls", "node/tls", Kind::Plain, "keys"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, ""),
     room("opus-apphost", "node/apphost", Kind::Plain, "apps content core fetch ipc web"),
@@ -109,7 +109,7 @@ pub(super) const ROOMS: &[Room] = &[
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         content member stack swarm transport tunnel"),
+         content keys member stack swarm transport tunnel"),
     room("opus-node", "node", Kind::Network,
         "apps config content core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \

@@ -3,7 +3,7 @@
 //! The program either passes its listener, so that clients and their bytes bypass it, or requests a
 //! tunnel for one client.
 
-use std::{future::pending, io, net::SocketAddr, os::fd::AsFd, sync::Arc, time::Duration};
+use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use futures::FutureExt;
@@ -28,6 +28,7 @@ use super::tunnel::{admit, connect, reach, service_of};
 use crate::{
     runtime::Subscription,
     service::ctx::ServiceCtx,
+    sys::AsFd,
     tunnel::{ClientPermit, Reached, Via, has_left},
 };
 

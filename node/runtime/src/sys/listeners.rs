@@ -9,9 +9,8 @@ use std::{
 };
 
 use rustix::io::Errno;
-use tokio::task::spawn_blocking;
-
-use super::socket::is_listening;
+use socket2::SockRef;
+use tokio::{net::TcpSocket, task::spawn_blocking};
 
 /// The state of a listener in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
@@ -59,9 +58,14 @@ impl Listeners {
         Some(Self { is_udp, sockets })
     }
 
-    /// The address and the inode of each socket.
-    pub fn sockets(&self) -> &[(SocketAddr, u64)] {
-        &self.sockets
+    /// The addresses of the sockets that the process `pid` holds.
+    pub fn of_process(&self, pid: i32) -> Vec<SocketAddr> {
+        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
+        let links = files.flatten().flatten().map(|it| fs::read_link(it.path()));
+        let links: Vec<_> = links.flatten().collect();
+        let all = self.sockets.iter();
+        let own = all.filter(|(_, inode)| links.contains(&format!("socket:[{inode}]").into()));
+        own.map(|(address, _)| *address).collect()
     }
 
     /// The addresses of the sockets with this port, which may be unspecified.
@@ -120,6 +124,29 @@ fn parse_socket(line: &str) -> Option<(SocketAddr, u64)> {
     Some((address, fields.nth(7)?.parse().ok()?))
 }
 
+/// Whether a socket of this machine listens at `address`, or `None` if that cannot be tested.
+/// Unlike a connection, the test is invisible to the program.
+pub(crate) fn is_listening(address: SocketAddr) -> Option<bool> {
+    match bound(address) {
+        Ok(_) => Some(false),
+        Err(error) => (error.kind() == io::ErrorKind::AddrInUse).then_some(true),
+    }
+}
+
+pub(crate) fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
 /// Errors: no program has a stream socket at `path`, or this process may not use it.
 pub fn check_unix_listener(path: &str) -> io::Result<()> {
     // The kernel compares the types only after it has found a live socket.
@@ -132,7 +159,7 @@ pub fn check_unix_listener(path: &str) -> io::Result<()> {
 
 /// Finds the process with the TCP listener at `address`, and tries `likely` first. Only root sees
 /// the descriptors of other users. Blocks.
-pub(super) fn find_process(address: SocketAddr, likely: Option<i32>) -> Option<i32> {
+pub(crate) fn find_process(address: SocketAddr, likely: Option<i32>) -> Option<i32> {
     let link = format!(
         "socket:[{}]",
         Listeners::read_blocking(false)?.inode(address)?
@@ -149,7 +176,7 @@ pub(super) fn find_process(address: SocketAddr, likely: Option<i32>) -> Option<i
 }
 
 /// Whether a process has neither begun to exit nor received a fatal signal. `None`: unknown.
-pub(super) fn is_running(pid: i32) -> Option<bool> {
+pub(crate) fn is_running(pid: i32) -> Option<bool> {
     let mut stat = [0; 1_024];
     // The file of the whole process would add up the times of all its threads.
     let mut file = File::open(format!("/proc/{pid}/task/{pid}/stat")).ok()?;

@@ -275,7 +275,9 @@ fn admit_admins(path: &Path) {
 
 #[cfg(not(target_os = "linux"))]
 fn admit_admins(_: &Path) {
-    tracing::debug!("members of opus-admin must also be members of opus");
+    if Roles::admin_gid().is_some() {
+        tracing::warn!("on this system, members of opus-admin must also be members of opus");
+    }
 }
 
 /// Rejects a world-writable directory unless it is sticky.

@@ -16,7 +16,7 @@ static PIPES: Semaphore = Semaphore::const_new(8);
 
 /// A pipe that is filled only while it is empty, so that only the socket can make a call block.
 #[derive(Debug)]
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
     _permit: SemaphorePermit<'static>,
@@ -24,7 +24,7 @@ pub(super) struct Pipe {
 
 impl Pipe {
     /// Returns `None` if the system has no `splice`, or no pipe to spare.
-    pub(super) fn open() -> Option<Self> {
+    pub(crate) fn open() -> Option<Self> {
         let permit = PIPES.try_acquire().ok()?;
         let (read, write) = system::pipe(CAPACITY).ok()?;
         Some(Self {
@@ -35,12 +35,12 @@ impl Pipe {
     }
 
     /// Moves up to `max` bytes from `socket` into the pipe. Returns 0 at the end of the stream.
-    pub(super) fn fill(&self, socket: BorrowedFd<'_>, max: usize) -> io::Result<usize> {
+    pub(crate) fn fill(&self, socket: BorrowedFd<'_>, max: usize) -> io::Result<usize> {
         system::splice(socket, &self.write, max.min(CAPACITY))
     }
 
     /// Moves up to `max` bytes from the pipe to `socket`.
-    pub(super) fn drain(&self, socket: BorrowedFd<'_>, max: usize) -> io::Result<usize> {
+    pub(crate) fn drain(&self, socket: BorrowedFd<'_>, max: usize) -> io::Result<usize> {
         system::splice(&self.read, socket, max)
     }
 }

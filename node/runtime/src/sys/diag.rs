@@ -23,7 +23,7 @@ thread_local! {
 }
 
 /// Whether the kernel confirms a listener at the local `address`. Not every kernel can.
-pub(super) fn confirms_listener(address: SocketAddr) -> bool {
+pub(crate) fn confirms_listener(address: SocketAddr) -> bool {
     NETLINK.with(|socket| {
         let mut reply = [0; 256];
         socket.as_ref().is_some_and(|mut socket| {

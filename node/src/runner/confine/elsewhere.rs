@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, io};
 
-use super::launch::Launch;
+use crate::runner::launch::Launch;
 
 const WHY: &str = "components require Linux: this system has no supported sandbox";
 
@@ -16,18 +16,18 @@ pub fn probe() -> Result<Vec<&'static str>, &'static str> {
     Err(WHY)
 }
 
-pub(super) fn adjust(_: i32, _: u32, _: u32, _: u64) -> io::Result<()> {
+pub(crate) fn adjust(_: i32, _: u32, _: u32, _: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-pub(super) fn memory_bytes(_: i32) -> Option<u64> {
+pub(crate) fn memory_bytes(_: i32) -> Option<u64> {
     None
 }
 
-pub(super) fn threads(_: i32) -> Option<u64> {
+pub(crate) fn threads(_: i32) -> Option<u64> {
     None
 }
 
-pub(super) fn cpu_time(_: i32) -> Option<std::time::Duration> {
+pub(crate) fn cpu_time(_: i32) -> Option<std::time::Duration> {
     None
 }

@@ -1,0 +1,64 @@
+//! All that depends on the operating system: memory use, `splice`, and the kernel's sockets.
+
+pub(crate) mod diag;
+pub(crate) mod listeners;
+pub(crate) mod pipe;
+
+pub(crate) use std::os::fd::{AsFd, BorrowedFd};
+use std::{
+    io,
+    net::{SocketAddr, UdpSocket},
+    path::Path,
+};
+
+/// The kernel's files that features need, each with the effect of its absence.
+const NEEDED: [(&str, &str); 3] = [
+    ("/proc/self/status", "limits.memory is not enforced"),
+    ("/proc/self/exe", "sites and components cannot run"),
+    (
+        "/proc/net/tcp",
+        "the crash of a shared server may go unnoticed",
+    ),
+];
+
+/// Cause and remedy, if this system lacks something that the node uses.
+pub(crate) fn missing_features() -> Option<(String, String)> {
+    let missing = NEEDED
+        .iter()
+        .filter(|(file, _)| Path::new(file).symlink_metadata().is_err());
+    let effects: Vec<_> = missing.map(|(_, effect)| *effect).collect();
+    let fix = if cfg!(target_os = "linux") {
+        "mount /proc where the node runs"
+    } else {
+        "run the node on Linux if you need these features"
+    };
+    let cause = format!("on this system, {}", effects.join("; "));
+    (!effects.is_empty()).then(|| (cause, fix.to_owned()))
+}
+
+/// Resident memory of this process; `None` on a system without `/proc`.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|it| it.strip_prefix("VmRSS:"))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kib << 10)
+}
+
+/// Reads from a socket of any kind.
+pub(crate) fn read(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<usize> {
+    Ok(rustix::io::read(socket, bytes)?)
+}
+
+/// Restores the kernel's default, which `quinn_udp` changes for QUIC.
+#[cfg(target_os = "linux")]
+pub(crate) fn allow_fragments(socket: &UdpSocket, address: SocketAddr) {
+    use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
+
+    sockopt::set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::WANT).ok();
+    if address.is_ipv6() {
+        sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::WANT).ok();
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn allow_fragments(_: &UdpSocket, _: SocketAddr) {}
