@@ -12,6 +12,9 @@ const RESTART_MS = 12_000;
 /** Delay beyond the playlist's HOLD-BACK at which the player jumps, and is no longer live. */
 const JUMP_S = 2.5;
 const BEHIND_S = 6;
+/** For some time after an interruption, the viewer has lost the thread, and a jump costs less. */
+const RECOVERY_MS = 20_000;
+const RECOVERY_JUMP_S = 1.2;
 /** The lowest HOLD-BACK of a relay. */
 const DISTANCE_S_MIN = 5;
 /** Minimum time between two jumps out of the buffer, each of which stops the picture. */
@@ -57,6 +60,8 @@ const cmcd = `CMCD=${encodeURIComponent(`sid="${session}"`)}`;
 let event, askedAt;
 /** When the relays last had nothing new to play. */
 let stalledAt = 0;
+/** When the page last showed an interruption. */
+let interruptedAt = -Infinity;
 /** The team's text during a break, which may be empty; otherwise null. */
 let breakText = null;
 /** The relay's Unix time minus `performance.now()`, ms. The viewer's clock may be wrong. */
@@ -228,7 +233,8 @@ function catchUp(hls) {
   }
   const behindS = livePosition() - video.currentTime;
   if (behindS < 1) staysBehind = false;
-  if (staysBehind || !(behindS > JUMP_S)) {
+  const isRecovering = performance.now() - interruptedAt < RECOVERY_MS;
+  if (staysBehind || !(behindS > (isRecovering ? RECOVERY_JUMP_S : JUMP_S))) {
     playback.keptUpAt = performance.now();
     return;
   }
@@ -308,6 +314,7 @@ function show(playing) {
   // A viewer who stays behind still watches the talk.
   const isOwn = playing === "offline" || (staysBehind && ["paused", "behind"].includes(playing));
   const state = breakText === null || isOwn ? playing : "break";
+  if (state === "interrupted") interruptedAt = performance.now();
   const [badge, notice] = STATES[state];
   const isBehind = playback?.hasPlayed && livePosition() - video.currentTime > JUMP_S;
   element("catch-up").hidden = !isBehind || (!staysBehind && state !== "behind");
