@@ -2,13 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, fs, thread,
+    fmt::{self, Write},
+    fs, thread,
 };
 
 use serde::Serialize;
 
 use super::Side;
-use crate::report::line;
 
 /// The results of one line with one payload size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -193,6 +193,10 @@ fn machine() -> String {
         "{cores} cores of {}",
         name.unwrap_or("an unknown processor")
     )
+}
+
+fn line(text: &mut String, words: fmt::Arguments<'_>) {
+    writeln!(text, "{words}").expect("writing into a string cannot fail");
 }
 
 #[cfg(test)]

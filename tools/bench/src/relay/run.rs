@@ -55,11 +55,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn measure(options: &Options) -> anyhow::Result<Report> {
     let mut sides = vec![Side::Opus];
-    let beside = match &options.beside[..] {
-        [] => Side::BUILT,
-        some => some,
-    };
-    for &side in beside {
+    for &side in &options.beside {
         if !sides.contains(&side) {
             check(side)?;
             sides.push(side);
@@ -126,10 +122,6 @@ fn check(side: Side) -> anyhow::Result<()> {
     match side {
         Side::Opus => Ok(()),
         Side::Nats => nats::check(),
-        #[cfg(feature = "gossipsub")]
-        Side::Gossipsub => Ok(()),
-        #[cfg(feature = "zenoh")]
-        Side::Zenoh => Ok(()),
     }
 }
 
@@ -137,10 +129,6 @@ async fn start(side: Side, relays: usize, certs: &Certs) -> anyhow::Result<Line>
     let line = match side {
         Side::Opus => opus::start(relays).await,
         Side::Nats => nats::start(relays, certs).await,
-        #[cfg(feature = "gossipsub")]
-        Side::Gossipsub => super::gossipsub::start(relays).await,
-        #[cfg(feature = "zenoh")]
-        Side::Zenoh => super::zenoh::start(relays, certs).await,
     }?;
     drive::wait_until_it_flows(&line).await?;
     Ok(line)
