@@ -6,10 +6,9 @@
 //! node, but the network is a model. A message takes the delay given by the topology, loss on a
 //! stream becomes delay, and a connection takes one round trip.
 //!
-//! The faults are crashes and restarts, one-way and two-way cuts, held traffic, degraded links,
-//! stalls, clock skew and [`churn`]. Traffic is counted per node ([`driver::account`]). Simulating
-//! 10,000 nodes at two messages per second takes about one CPU second per virtual minute. The
-//! driver adds about 5 kB per node (`examples/load.rs`, `docs/performance.md`).
+//! The faults are crashes and restarts, one-way and two-way cuts, degraded links, stalls, clock
+//! skew and [`churn`]. Traffic is counted per node ([`driver::account`]). The scenario
+//! `dicast-100k` measures the simulator's own time and memory (`docs/performance.md`).
 //!
 //! A [`ScenarioFile`] states a claim, the settings of a [`ScenarioKind`] and bounds on the results.
 //! The kind of an overlay, [`Scenario`], drives programs that attach, publish and receive, injects
