@@ -1,4 +1,4 @@
-//! Crashed nodes and cuts between sets of nodes.
+//! Crashed nodes and cuts between sets of nodes. Across a cut, datagrams are lost and streams wait.
 
 use rustc_hash::FxHashSet;
 use thiserror::Error;
@@ -9,15 +9,6 @@ pub const CUTS_MAX: usize = 64;
 /// Identifies an active cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CutId(u64);
-
-/// The effect of a cut on the frames that cross it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// A partition: datagrams are lost, streams wait.
-    Drop,
-    /// Datagrams and streams both wait until the repair. Nothing is lost.
-    Hold,
-}
 
 /// A fault could not be applied. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -48,7 +39,6 @@ pub(crate) struct Faults {
 #[derive(Clone, Debug)]
 struct Cut {
     id: CutId,
-    effect: Effect,
     scope: CutScope,
 }
 
@@ -92,7 +82,6 @@ impl Faults {
         from: &[usize],
         to: &[usize],
         both_ways: bool,
-        effect: Effect,
     ) -> Result<CutId, FaultError> {
         let all = self.up.len();
         let (from, to) = (marked(all, from)?, marked(all, to)?);
@@ -101,27 +90,19 @@ impl Faults {
             to,
             both_ways,
         };
-        self.insert(effect, sets)
+        self.insert(sets)
     }
 
-    pub(crate) fn cut_ways(
-        &mut self,
-        ways: &[(usize, usize)],
-        effect: Effect,
-    ) -> Result<CutId, FaultError> {
+    pub(crate) fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
         let nodes = self.up.len();
         let ends = ways.iter().flat_map(|&(from, to)| [from, to]);
         if let Some(node) = ends.max().filter(|&node| node >= nodes) {
             return Err(FaultError::NoSuchNode { node, nodes });
         }
-        self.insert(effect, CutScope::Ways(ways.iter().copied().collect()))
+        self.insert(CutScope::Ways(ways.iter().copied().collect()))
     }
 
-    pub(crate) fn partition(
-        &mut self,
-        side: &[usize],
-        effect: Effect,
-    ) -> Result<CutId, FaultError> {
+    pub(crate) fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
         let from = marked(self.up.len(), side)?;
         let to = from.iter().map(|inside| !inside).collect();
         let sets = CutScope::Sets {
@@ -129,7 +110,7 @@ impl Faults {
             to,
             both_ways: true,
         };
-        self.insert(effect, sets)
+        self.insert(sets)
     }
 
     pub(crate) fn repair(&mut self, id: CutId) -> bool {
@@ -142,16 +123,8 @@ impl Faults {
         self.cuts.clear();
     }
 
-    /// Returns the effect on a frame. A drop takes precedence over a hold.
-    pub(crate) fn between(&self, from: usize, to: usize) -> Option<Effect> {
-        let mut found = None;
-        for cut in self.cuts.iter().filter(|cut| cut.affects(from, to)) {
-            match cut.effect {
-                Effect::Drop => return Some(Effect::Drop),
-                Effect::Hold => found = Some(Effect::Hold),
-            }
-        }
-        found
+    pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.cuts.iter().any(|cut| cut.affects(from, to))
     }
 
     pub(crate) fn crash(&mut self, node: usize) -> bool {
@@ -172,7 +145,7 @@ impl Faults {
         self.incarnation[node]
     }
 
-    fn insert(&mut self, effect: Effect, cut_scope: CutScope) -> Result<CutId, FaultError> {
+    fn insert(&mut self, cut_scope: CutScope) -> Result<CutId, FaultError> {
         if self.cuts.len() >= CUTS_MAX {
             return Err(FaultError::TooManyCuts);
         }
@@ -180,7 +153,6 @@ impl Faults {
         self.next_cut += 1;
         self.cuts.push(Cut {
             id,
-            effect,
             scope: cut_scope,
         });
         Ok(id)

@@ -35,7 +35,7 @@ pub mod underlay;
 
 pub use crate::{
     conditions::{BadConditions, Conditions, Loss},
-    fault::{CutId, Effect, FaultError},
+    fault::{CutId, FaultError},
     link::Fate,
     network::{Network, NetworkCounts},
     regions::{BadRegions, Point, RegionParameters, Regions},

@@ -26,7 +26,7 @@ pub enum Fate {
     /// It arrives twice, with the earlier time first.
     Twice(Time, Time),
     /// A cut holds the frame. The caller must keep it in order and resend it after the repair. Only
-    /// a network returns this.
+    /// streams are held.
     Held,
 }
 

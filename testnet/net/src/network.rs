@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use crate::{
     conditions::{BadConditions, Conditions},
     draws::Draws,
-    fault::{CutId, Effect, FaultError, Faults},
+    fault::{CutId, FaultError, Faults},
     link::{self, Fate, LinkState, RTO_MIN},
     risk::{Risk, RiskError, Risks},
     shape::{Shape, ShapeError, ShapeId, Shapes},
@@ -46,14 +46,8 @@ pub struct Network {
 pub struct NetworkCounts {
     /// Frames sent. A held frame counts only when it is resent.
     pub sent: u64,
-    /// Bytes sent.
-    pub bytes: u64,
     /// Lost by a link, at random or in a full queue.
     pub lost: u64,
-    /// Frames lost to a crashed node, a cut or an outage.
-    pub cut: u64,
-    /// Delivered twice.
-    pub doubled: u64,
 }
 
 impl Network {
@@ -79,19 +73,8 @@ impl Network {
 
     /// Sends a datagram of `bytes`. `now` must not decrease. Panics if a node is out of range.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
-        let reachable = self.is_up(from) && self.is_up(to);
-        match self.faults.between(from, to) {
-            None if reachable => {}
-            Some(Effect::Hold) if reachable => return Fate::Held,
-            None | Some(Effect::Drop | Effect::Hold) => {
-                self.count(bytes);
-                self.counts.cut += 1;
-                return Fate::Lost;
-            }
-        }
-        self.count(bytes);
-        if self.risks.out_until(now, key(from, to)).is_some() {
-            self.counts.cut += 1;
+        self.counts.sent += 1;
+        if !self.is_open(from, to) || self.risks.out_until(now, key(from, to)).is_some() {
             return Fate::Lost;
         }
         let (delay, conditions) = (self.one_way(from, to), self.conditions_of(from, to));
@@ -101,11 +84,7 @@ impl Network {
         let fate = self
             .link(now, from, to)
             .send(now, bytes, delay, &conditions);
-        match fate {
-            Fate::Lost => self.counts.lost += 1,
-            Fate::Twice(..) => self.counts.doubled += 1,
-            Fate::Deliver(_) | Fate::Held => {}
-        }
+        self.counts.lost += u64::from(fate == Fate::Lost);
         fate
     }
 
@@ -116,14 +95,13 @@ impl Network {
     /// decrease. Panics if a node is out of range.
     pub fn send_in_order(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
         if !(self.is_up(from) && self.is_up(to)) {
-            self.count(bytes);
-            self.counts.cut += 1;
+            self.counts.sent += 1;
             return Fate::Lost;
         }
-        if self.faults.between(from, to).is_some() {
+        if self.faults.is_cut(from, to) {
             return Fate::Held;
         }
-        self.count(bytes);
+        self.counts.sent += 1;
         let (delay, conditions) = (self.one_way(from, to), self.conditions_of(from, to));
         let out_until = self.risks.out_until(now, key(from, to));
         // A link with existing state may have bytes in flight, which these must not overtake.
@@ -162,37 +140,23 @@ impl Network {
     /// Cuts `side` off from all other nodes in both directions.
     ///
     /// Errors: [`FaultError`].
-    pub fn partition(&mut self, side: &[usize], effect: Effect) -> Result<CutId, FaultError> {
-        self.faults.partition(side, effect)
+    pub fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
+        self.faults.partition(side)
     }
 
     /// Cuts the links from each node of `from` to each node of `to`, in that direction only.
-    pub fn cut_one_way(
-        &mut self,
-        from: &[usize],
-        to: &[usize],
-        effect: Effect,
-    ) -> Result<CutId, FaultError> {
-        self.faults.cut(from, to, false, effect)
+    pub fn cut_one_way(&mut self, from: &[usize], to: &[usize]) -> Result<CutId, FaultError> {
+        self.faults.cut(from, to, false)
     }
 
     /// Cuts both directions between each node of `one` and each node of `other`.
-    pub fn cut(
-        &mut self,
-        one: &[usize],
-        other: &[usize],
-        effect: Effect,
-    ) -> Result<CutId, FaultError> {
-        self.faults.cut(one, other, true, effect)
+    pub fn cut(&mut self, one: &[usize], other: &[usize]) -> Result<CutId, FaultError> {
+        self.faults.cut(one, other, true)
     }
 
     /// Cuts the directed links given as (from, to). Together they count as one cut.
-    pub fn cut_ways(
-        &mut self,
-        ways: &[(usize, usize)],
-        effect: Effect,
-    ) -> Result<CutId, FaultError> {
-        self.faults.cut_ways(ways, effect)
+    pub fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
+        self.faults.cut_ways(ways)
     }
 
     /// Takes a node down, so that all its traffic is lost. Returns false if it was already down.
@@ -263,7 +227,7 @@ impl Network {
     /// Whether both nodes are up and no cut separates them. Random outages
     /// ([`Network::share_risk`]) are ignored.
     pub fn is_open(&self, from: usize, to: usize) -> bool {
-        self.is_up(from) && self.is_up(to) && self.faults.between(from, to).is_none()
+        self.is_up(from) && self.is_up(to) && !self.faults.is_cut(from, to)
     }
 
     /// Bytes queued for transmission on the link.
@@ -294,11 +258,6 @@ impl Network {
     /// The frame counters so far.
     pub const fn counts(&self) -> NetworkCounts {
         self.counts
-    }
-
-    fn count(&mut self, bytes: usize) {
-        self.counts.sent += 1;
-        self.counts.bytes += bytes as u64;
     }
 
     fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {

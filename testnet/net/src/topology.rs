@@ -116,14 +116,6 @@ impl Topology {
         }
     }
 
-    /// The node positions, if this is a region topology.
-    pub const fn regions(&self) -> Option<&Regions> {
-        match &self.delays {
-            Delays::Regions(regions) => Some(regions),
-            Delays::Matrix(_) | Delays::TransitStub(_) => None,
-        }
-    }
-
     /// The router of each node, or `None` for a matrix or regions.
     pub fn routers(&self) -> Option<&[usize]> {
         self.members.as_deref()

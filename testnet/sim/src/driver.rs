@@ -262,11 +262,6 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Number of scheduled events: timers, messages in flight and dials.
-    pub const fn pending(&self) -> usize {
-        self.queue.len()
-    }
-
     /// Counts over all nodes.
     pub const fn counts(&self) -> DriverCounts {
         self.counts

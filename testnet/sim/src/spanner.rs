@@ -63,7 +63,7 @@ impl StretchStats {
         let mut pairs = Self::default();
         let mut reached = 0;
         for (number, &from) in members.iter().step_by(step.max(1)).enumerate() {
-            let distances = graph.distances_ms(from, None, f64::INFINITY);
+            let distances = graph.distances_ms(from);
             for &to in members.iter().filter(|&&to| to != from) {
                 let direct = matrix.rtt_ms(from, to);
                 let allowed = (k * direct + DELTA_MS) * (1.0 + TOLERANCE);
@@ -111,9 +111,8 @@ impl Adjacency {
         Self(neighbours)
     }
 
-    /// Returns the shortest path lengths from `from`. The search stops at `to` and ignores paths
-    /// longer than `max`. Unreached nodes are infinite.
-    fn distances_ms(&self, from: usize, to: Option<usize>, max: f64) -> Vec<f64> {
+    /// Returns the shortest path lengths from `from`. Unreached nodes are infinite.
+    fn distances_ms(&self, from: usize) -> Vec<f64> {
         let mut distances = vec![f64::INFINITY; self.0.len()];
         let mut heap = BinaryHeap::from([Reverse((0, from))]);
         distances[from] = 0.0;
@@ -121,12 +120,9 @@ impl Adjacency {
             if when > ordered(distances[at]) {
                 continue;
             }
-            if Some(at) == to {
-                break;
-            }
             for &(next, direct) in &self.0[at] {
                 let there = distances[at] + direct;
-                if there < distances[next] && there <= max {
+                if there < distances[next] {
                     distances[next] = there;
                     heap.push(Reverse((ordered(there), next)));
                 }

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::seed::test_seed;
-use opus_net::Effect;
 use tokio::time::{Instant, sleep};
 
 use crate::common::TestApp;
@@ -47,7 +46,7 @@ async fn silent_member_is_removed_before_hold_expires() {
     let id = fixture.lab.id(victim);
     // The connections stay open but silent, as after a power failure.
     let wires = fixture.lab.wires();
-    wires.network().partition(&[victim], Effect::Drop).unwrap();
+    wires.network().partition(&[victim]).unwrap();
     let began = Instant::now();
     loop {
         let members = root.ask(move |core| core.site().members(overlay));

@@ -14,7 +14,7 @@ use opus_harness::chaos::{self, Testbed, Tolerance};
 use opus_ipc::client::Dial;
 use opus_lab::{Lab, LabConfig, run_paused};
 use opus_model::Matrix;
-use opus_net::{Conditions, CutId, Effect, Loss, Shape, ShapeId};
+use opus_net::{Conditions, CutId, Loss, Shape, ShapeId};
 
 /// The seeds that CI runs.
 const SEEDS: &str = "1..3";
@@ -102,9 +102,9 @@ impl LabTestbed {
     fn cut(&mut self, fault: &Fault, from: &[usize], to: &[usize]) -> anyhow::Result<()> {
         let mut network = self.lab.wires().network();
         let cut = if matches!(fault.what, Disturbance::OneWayCut { .. }) {
-            network.cut_one_way(from, to, Effect::Drop)?
+            network.cut_one_way(from, to)?
         } else {
-            network.cut(from, to, Effect::Drop)?
+            network.cut(from, to)?
         };
         self.cuts.insert(fault.number, cut);
         Ok(())

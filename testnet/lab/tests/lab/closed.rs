@@ -10,7 +10,6 @@ use opus_ipc::message::{
 };
 use opus_lab::{ClosedLab, Lab, LabConfig};
 use opus_member::{Membership, NetworkKey, Refusal, Ticket};
-use opus_net::Effect;
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
@@ -181,7 +180,7 @@ async fn revoke_and_expel_clients(lab: &Lab) {
     assert!(revoked.peer_addr().is_ok());
     // Node 9 misses its revocation, and resumes its session with another client waiting.
     let (_third, absent) = connect(9).await;
-    lab.wires().network().partition(&[9], Effect::Drop).unwrap();
+    lab.wires().network().partition(&[9]).unwrap();
     spec.version += 1;
     spec.revoked.extend([lab.id(8), lab.id(9)]);
     lab.deploy(&spec).await.unwrap();
@@ -210,10 +209,7 @@ async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
     revoke_and_expel_clients(&lab).await;
 
     let side: Vec<usize> = (50..100).collect();
-    lab.wires()
-        .network()
-        .partition(&side, Effect::Drop)
-        .unwrap();
+    lab.wires().network().partition(&side).unwrap();
     expel(&lab, 40, 3, &[7, 70]).await;
     sleep(2 * SETTLE).await;
     assert!(is_inside(&lab, 70).await);

@@ -14,7 +14,6 @@ use opus_ipc::{
     message::{As, Frame},
 };
 use opus_lab::{LabConfig, joined};
-use opus_net::fault::Effect;
 use opus_samples::lowloss::{self, Beat};
 
 use crate::common::TestApp;
@@ -91,7 +90,7 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
     match fault {
         Fault::Cut => {
             let mut network = fixture.lab.wires().network();
-            network.cut(&[0], &[next], Effect::Drop).unwrap();
+            network.cut(&[0], &[next]).unwrap();
         }
         Fault::Kill => fixture.lab.kill(next).await,
     }

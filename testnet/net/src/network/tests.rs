@@ -1,4 +1,4 @@
-//! Tests of partitions, holds, crashes and the independence of links.
+//! Tests of partitions, crashes and the independence of links.
 
 use opus_model::Matrix;
 
@@ -25,24 +25,15 @@ fn a_frame_takes_half_the_round_trip() {
         network.send(Time::from_secs(1), 1, 3, 500),
         Fate::Deliver(arrives)
     );
-    assert_eq!(
-        network.counts(),
-        NetworkCounts {
-            sent: 1,
-            bytes: 500,
-            ..NetworkCounts::default()
-        }
-    );
 }
 
 #[test]
 fn a_partition_cuts_both_ways_and_only_across() {
     let mut network = network(4, Conditions::default());
-    let cut = network.partition(&[0, 1], Effect::Drop).unwrap();
+    let cut = network.partition(&[0, 1]).unwrap();
     for (from, to, expected) in [(0, 1, true), (2, 3, true), (0, 2, false), (3, 1, false)] {
         assert_eq!(open(&mut network, from, to), expected, "{from} to {to}");
     }
-    assert_eq!(network.counts().cut, 2);
     assert!(network.repair(cut));
     assert!(!network.repair(cut));
     assert!(open(&mut network, 0, 2));
@@ -51,7 +42,7 @@ fn a_partition_cuts_both_ways_and_only_across() {
 #[test]
 fn one_way_cut_leaves_the_reverse_direction_open() {
     let mut network = network(4, Conditions::default());
-    network.cut_one_way(&[0, 1], &[2], Effect::Drop).unwrap();
+    network.cut_one_way(&[0, 1], &[2]).unwrap();
     assert!(!open(&mut network, 0, 2));
     assert!(open(&mut network, 2, 0));
     assert!(open(&mut network, 1, 3));
@@ -62,33 +53,15 @@ fn one_way_cut_leaves_the_reverse_direction_open() {
 #[test]
 fn a_cut_between_two_sets_leaves_third_nodes_alone() {
     let mut network = network(4, Conditions::default());
-    network.cut(&[0], &[1], Effect::Drop).unwrap();
+    network.cut(&[0], &[1]).unwrap();
     assert!(!open(&mut network, 0, 1) && !open(&mut network, 1, 0));
     assert!(open(&mut network, 0, 2) && open(&mut network, 3, 1));
 }
 
 #[test]
-fn held_frame_can_be_resent_after_the_repair() {
-    let mut network = network(3, Conditions::default());
-    let hold = network.partition(&[2], Effect::Hold).unwrap();
-    assert_eq!(network.send(Time::ZERO, 0, 2, 1), Fate::Held);
-    assert_eq!(network.send_in_order(Time::ZERO, 2, 1, 1), Fate::Held);
-    assert_eq!(network.counts().sent, 0);
-    // A partition on top: the frame is lost, not held.
-    let drop = network.partition(&[2], Effect::Drop).unwrap();
-    assert_eq!(network.send(Time::ZERO, 0, 2, 1), Fate::Lost);
-    network.repair(drop);
-    network.repair(hold);
-    assert!(matches!(
-        network.send(Time::from_secs(9), 0, 2, 1),
-        Fate::Deliver(_)
-    ));
-}
-
-#[test]
 fn partition_holds_a_stream_and_crash_breaks_it() {
     let mut network = network(3, Conditions::default());
-    let cut = network.partition(&[2], Effect::Drop).unwrap();
+    let cut = network.partition(&[2]).unwrap();
     assert_eq!(network.send_in_order(Time::ZERO, 0, 2, 1), Fate::Held);
     network.repair(cut);
     assert!(matches!(
@@ -112,25 +85,14 @@ fn crashed_node_has_no_traffic_until_restart() {
 }
 
 #[test]
-fn a_crashed_node_is_not_held() {
-    let mut network = network(3, Conditions::default());
-    network.partition(&[1], Effect::Hold).unwrap();
-    network.crash(1);
-    assert_eq!(network.send(Time::ZERO, 0, 1, 1), Fate::Lost);
-}
-
-#[test]
 fn bad_faults_are_refused() {
     let mut network = network(3, Conditions::default());
     let unknown = FaultError::NoSuchNode { node: 3, nodes: 3 };
-    assert_eq!(network.partition(&[0, 3], Effect::Drop), Err(unknown));
+    assert_eq!(network.partition(&[0, 3]), Err(unknown));
     for _ in 0..CUTS_MAX {
-        network.partition(&[0], Effect::Drop).unwrap();
+        network.partition(&[0]).unwrap();
     }
-    assert_eq!(
-        network.partition(&[0], Effect::Drop),
-        Err(FaultError::TooManyCuts)
-    );
+    assert_eq!(network.partition(&[0]), Err(FaultError::TooManyCuts));
 }
 
 const ROUGH: Conditions = Conditions {
@@ -193,14 +155,13 @@ fn counts_add_up() {
     let mut arrived = 0;
     for frame in 0..1_000 {
         match network.send(Time::from_millis(frame), 0, 1, 100) {
-            Fate::Deliver(_) => arrived += 1,
-            Fate::Twice(..) => arrived += 2,
+            Fate::Deliver(_) | Fate::Twice(..) => arrived += 1,
             Fate::Lost | Fate::Held => {}
         }
     }
     let counts = network.counts();
-    assert_eq!(counts.sent - counts.lost + counts.doubled, arrived);
-    assert!(counts.lost > 200 && counts.doubled > 30, "{counts:?}");
+    assert_eq!(counts.sent - counts.lost, arrived);
+    assert!(counts.lost > 200, "{counts:?}");
 }
 
 #[test]
@@ -323,7 +284,6 @@ fn shared_risk_drops_datagrams_together_and_delays_streams() {
         assert!(arrives >= last && (late || !there));
         last = arrives;
     }
-    assert_eq!(u64::from(out) * 2, network.counts().cut);
     assert!((600..1_400).contains(&out), "{out} of 5,000");
     assert_eq!(
         network.share_risk(&[(0, 4)], risk),

@@ -5,7 +5,7 @@
 //! protocol negotiation. A failed dial costs only what the dialler sent.
 //!
 //! A lost message counts as sent, and a duplicated one as received twice. A message that finds no
-//! connection is not received. Frames follow the same rule but are counted separately.
+//! connection is not received. Frames are not counted here.
 
 use opus_core::Time;
 
@@ -23,14 +23,8 @@ pub struct Traffic {
     pub sent: u64,
     /// Message and dial bytes received.
     pub received: u64,
-    /// Frame bytes sent.
-    pub frames_sent: u64,
-    /// Frame bytes received.
-    pub frames_received: u64,
     /// Messages sent.
     pub messages_sent: u64,
-    /// Messages received.
-    pub messages_received: u64,
     /// Dials that the node took part in, including failed ones.
     pub dials: u64,
 }
@@ -49,8 +43,6 @@ pub struct Snapshot {
 pub struct Usage {
     /// Mean send rate of the selected nodes.
     pub sent_mean: f64,
-    /// Mean receive rate of the selected nodes.
-    pub received_mean: f64,
     /// Highest send or receive rate of any selected node.
     pub worst: f64,
     /// The node with that rate, or `None` if the selection is empty.
@@ -73,10 +65,7 @@ impl Traffic {
         Self {
             sent: self.sent - earlier.sent,
             received: self.received - earlier.received,
-            frames_sent: self.frames_sent - earlier.frames_sent,
-            frames_received: self.frames_received - earlier.frames_received,
             messages_sent: self.messages_sent - earlier.messages_sent,
-            messages_received: self.messages_received - earlier.messages_received,
             dials: self.dials - earlier.dials,
         }
     }
@@ -88,7 +77,6 @@ impl Traffic {
 
     pub(super) const fn message_received(&mut self, body: usize) {
         self.received += wire_bytes(body);
-        self.messages_received += 1;
     }
 
     /// Counts one side of a dial. `answered` is true if the other side responded.
@@ -110,12 +98,11 @@ impl Snapshot {
         if seconds <= 0.0 {
             return usage;
         }
-        let (mut count, mut sent, mut received, mut worst) = (0_u64, 0, 0, 0);
+        let (mut count, mut sent, mut worst) = (0_u64, 0, 0);
         for node in of {
             let passed = self.nodes[node].since(&earlier.nodes[node]);
             count += 1;
             sent += passed.sent;
-            received += passed.received;
             let max = passed.sent.max(passed.received);
             if usage.worst_node.is_none() || max > worst {
                 worst = max;
@@ -124,7 +111,6 @@ impl Snapshot {
         }
         if count > 0 {
             usage.sent_mean = sent as f64 / count as f64 / seconds;
-            usage.received_mean = received as f64 / count as f64 / seconds;
             usage.worst = worst as f64 / seconds;
         }
         usage
@@ -167,7 +153,6 @@ mod tests {
             usage,
             Usage {
                 sent_mean: 10.0,
-                received_mean: 30.0,
                 worst: 60.0,
                 worst_node: Some(1),
             }

@@ -31,7 +31,6 @@ impl<H: Host> Driver<H> {
     ) {
         let bytes = self.bytes_of(from, &mut message, encoded);
         self.counts.messages += 1;
-        self.counts.datagrams += 1;
         self.counts.message_bytes += datagram::BYTES as u64;
         self.nodes[from].traffic.message_sent(datagram::BYTES);
         let on_wire = wire_bytes(datagram::BYTES);

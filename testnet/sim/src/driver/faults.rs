@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use opus_core::Time;
-use opus_net::{
-    BadConditions, Conditions, CutId, Effect, Fate, FaultError, Shape, ShapeError, ShapeId,
-};
+use opus_net::{BadConditions, Conditions, CutId, Fate, FaultError, Shape, ShapeError, ShapeId};
 
 use super::{
     Driver, Host,
@@ -74,7 +72,7 @@ impl<H: Host> Driver<H> {
 
     /// Cuts `side` off from all other nodes in both directions. Errors: [`FaultError`].
     pub fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
-        let cut = self.network.partition(side, Effect::Drop)?;
+        let cut = self.network.partition(side)?;
         self.watch_silence();
         Ok(cut)
     }
@@ -82,29 +80,21 @@ impl<H: Host> Driver<H> {
     /// Cuts the links from each of `from` to each of `to`, in that direction only. Errors:
     /// [`FaultError`].
     pub fn cut_one_way(&mut self, from: &[usize], to: &[usize]) -> Result<CutId, FaultError> {
-        let cut = self.network.cut_one_way(from, to, Effect::Drop)?;
+        let cut = self.network.cut_one_way(from, to)?;
         self.watch_silence();
         Ok(cut)
     }
 
     /// Cuts both directions between each of `one` and each of `other`. Errors: [`FaultError`].
     pub fn cut(&mut self, one: &[usize], other: &[usize]) -> Result<CutId, FaultError> {
-        let cut = self.network.cut(one, other, Effect::Drop)?;
+        let cut = self.network.cut(one, other)?;
         self.watch_silence();
         Ok(cut)
     }
 
     /// Cuts the directed links given as (from, to). Errors: [`FaultError`].
     pub fn cut_ways(&mut self, directed_links: &[(usize, usize)]) -> Result<CutId, FaultError> {
-        let cut = self.network.cut_ways(directed_links, Effect::Drop)?;
-        self.watch_silence();
-        Ok(cut)
-    }
-
-    /// Holds all traffic between `side` and the other nodes until the repair. Nothing is lost, not
-    /// even datagrams. Errors: [`FaultError`].
-    pub fn hold(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
-        let cut = self.network.partition(side, Effect::Hold)?;
+        let cut = self.network.cut_ways(directed_links)?;
         self.watch_silence();
         Ok(cut)
     }

@@ -72,10 +72,6 @@ pub struct DriverCounts {
     pub messages: u64,
     /// Encoded bytes of these messages. A datagram counts with its sealed size.
     pub message_bytes: u64,
-    /// Messages sent as datagrams.
-    pub datagrams: u64,
-    /// Writes of frames.
-    pub writes: u64,
     /// Frame bytes written, including headers.
     pub frame_bytes: u64,
     /// Connections made.
@@ -84,8 +80,6 @@ pub struct DriverCounts {
     pub penalties: u64,
     /// Messages that did not decode.
     pub malformed: u64,
-    /// Writes of frames that the receiver refused.
-    pub refused: u64,
     /// Commands and messages dropped because the buffer of a stalled node or a cut was full.
     pub overflowed: u64,
 }

@@ -132,7 +132,6 @@ impl<H: Host> Driver<H> {
 
     /// Sends whole frames: in one write on a stream, or one datagram each.
     fn write(&mut self, from: usize, to: usize, connection: u32, mut frames: Bytes) {
-        self.counts.writes += 1;
         self.counts.frame_bytes += frames.len() as u64;
         let is_faulty = self.faulty.contains_key(&from) || self.faulty.contains_key(&to);
         while !frames.is_empty() {
@@ -141,7 +140,6 @@ impl<H: Host> Driver<H> {
                 Transport::Streams | Transport::Datagrams => first_frame(&frames),
             };
             let content = frames.split_to(length);
-            self.nodes[from].traffic.frames_sent += wire_bytes(length);
             let arriving = if is_faulty {
                 self.mistreat(from, to, content)
             } else {
@@ -246,7 +244,7 @@ impl<H: Host> Driver<H> {
     pub(super) fn release_held(&mut self) {
         for ((from, to), held) in std::mem::take(&mut self.held) {
             for (connection, packet) in held {
-                if connection == NO_CONNECTION || self.connection(from, to) == Some(connection) {
+                if self.connection(from, to) == Some(connection) {
                     self.transmit(from, to, connection, packet);
                 } else {
                     self.packets.discard(packet);
@@ -290,7 +288,6 @@ impl<H: Host> Driver<H> {
         let message = match content {
             Content::Frames(frames) => {
                 self.packets.free(key, bytes);
-                self.nodes[to].traffic.frames_received += wire_bytes(frames.len());
                 self.trace_event(to, TraceKind::Frames, Some(from), H::traced(&frames));
                 self.read_frames(to, id_of(from), frames);
                 self.drain(to);
@@ -328,10 +325,9 @@ impl<H: Host> Driver<H> {
         self.trace_event(to, TraceKind::Received, Some(from), bytes);
     }
 
-    /// Counts refused frames. On streams this is a defect. With datagram loss, the ends of an edge
+    /// On streams, refused frames are a defect. With datagram loss, the ends of an edge
     /// may disagree for longer than the grace period for frames.
     fn on_refused(&mut self, to: usize, from: NodeId) {
-        self.counts.refused += 1;
         let sender = self.index_of(from).unwrap_or(to);
         if self.options.transport == Transport::Streams && !self.faulty.contains_key(&sender) {
             self.defect(

@@ -3,7 +3,7 @@
 use opus_net::Shape;
 
 use super::*;
-use crate::driver::account::{DIAL_BYTES, wire_bytes};
+use crate::driver::account::DIAL_BYTES;
 
 #[test]
 fn counts_dial_and_message_bytes_at_both_ends() {
@@ -29,10 +29,8 @@ fn counts_dial_and_message_bytes_at_both_ends() {
         (29, 1),
         "2 is not connected"
     );
-    assert_eq!(sent.frames_sent, wire_bytes(1_028));
     let received = after.nodes[1].since(&before.nodes[1]);
-    assert_eq!((received.received, received.messages_received), (29, 1));
-    assert_eq!(received.frames_received, wire_bytes(1_028));
+    assert_eq!(received.received, 29);
     let usage = after.usage(&before, 0..3);
     assert_eq!((usage.worst_node, usage.worst), (Some(0), 29.0));
     assert!((usage.sent_mean - 29.0 / 3.0).abs() < 1e-9);

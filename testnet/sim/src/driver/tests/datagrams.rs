@@ -16,8 +16,7 @@ fn datagram_needs_no_connection_and_costs_full_size() {
     let size = wire_bytes(datagram::BYTES);
     assert_eq!(driver.traffic_of(0).sent, size);
     assert_eq!(driver.traffic_of(1).received, size);
-    let counts = driver.counts();
-    assert_eq!((counts.datagrams, counts.connections), (1, 0));
+    assert_eq!(driver.counts().connections, 0);
     assert_eq!(driver.tallies_of(0).probe_bytes, size);
 }
 
@@ -44,18 +43,10 @@ fn hidden_node_receives_only_through_a_nat_mapping() {
 }
 
 #[test]
-fn crash_drops_datagram_and_hold_delays_it() {
+fn crash_drops_datagram() {
     let mut driver = driver();
     driver.crash(1, false);
     driver.command(0, Script::SendDatagram(1, 1));
     assert_eq!(events_until(&mut driver, 100), []);
-    driver.hold(&[2]).unwrap();
-    driver.command(0, Script::SendDatagram(2, 2));
-    assert_eq!(events_until(&mut driver, 200), []);
-    driver.repair_all();
-    assert_eq!(
-        events_until(&mut driver, 300),
-        [(210, 2, Observed::Message(0, 2))]
-    );
     assert_eq!(driver.packets.len(), 0);
 }

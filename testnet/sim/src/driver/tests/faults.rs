@@ -254,21 +254,15 @@ fn tampering_changes_only_messages_of_that_node() {
 }
 
 #[test]
-fn hold_delays_datagrams_and_partition_drops_them() {
-    for (clogs, expected) in [(true, vec![0, 1, 2, 3]), (false, vec![3])] {
-        let mut driver = dialled(Conditions::default(), over_datagrams());
-        let cut = if clogs {
-            driver.hold(&[1])
-        } else {
-            driver.partition(&[1])
-        };
-        send_all(&mut driver, 0, 1, 0..3);
-        assert!(events_until(&mut driver, 2_000).is_empty());
-        driver.repair(cut.unwrap());
-        send_all(&mut driver, 0, 1, 3..4);
-        assert_eq!(messages(&events_until(&mut driver, 3_000), 1), expected);
-        assert_eq!(driver.packets.len(), 0);
-    }
+fn partition_drops_datagrams() {
+    let mut driver = dialled(Conditions::default(), over_datagrams());
+    let cut = driver.partition(&[1]);
+    send_all(&mut driver, 0, 1, 0..3);
+    assert!(events_until(&mut driver, 2_000).is_empty());
+    driver.repair(cut.unwrap());
+    send_all(&mut driver, 0, 1, 3..4);
+    assert_eq!(messages(&events_until(&mut driver, 3_000), 1), [3]);
+    assert_eq!(driver.packets.len(), 0);
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn disturb(driver: &mut Driver<BusyHost>, rng: &mut Rng) {
             driver.crash(node, rng.random());
         }
         2 => drop(driver.partition(&[node, (node + 2) % NODES])),
-        3 => drop(driver.hold(&[node])),
+        3 => drop(driver.partition(&[node])),
         4 => driver.hide(node),
         5 => driver.skew(node, Duration::from_millis(3), 50_000),
         6 => driver.tamper(node, |message, _| *message /= 3, Seed::new(1).rng()),
