@@ -44,12 +44,7 @@ pub(super) struct DemoNetwork {
 impl DemoNetwork {
     pub(super) fn set(nodes: usize, seed: u64) -> anyhow::Result<Self> {
         let seed = Seed::new(seed);
-        let parameters = Parameters {
-            world_ms: WORLD_MS,
-            transit_ms: WORLD_MS / 2.0,
-            stub_ms: WORLD_MS / 4.0,
-            ..Parameters::default()
-        };
+        let parameters = Parameters::for_world(WORLD_MS);
         let network = TransitStub::new(&parameters, seed.derive("world", 0))?;
         let topology = Topology::of_transit_stub(network, nodes, seed.derive("places", 0))?;
         let mut config = LabConfig::new(topology, seed);

@@ -38,9 +38,9 @@ pub use crate::{
     fault::{CutId, FaultError},
     link::Fate,
     network::{Network, NetworkCounts},
-    regions::{BadRegions, Point, RegionParameters, Regions},
+    regions::{BadRegions, Point, Regions},
     risk::{Risk, RiskError},
     shape::{Shape, ShapeError, ShapeId},
     topology::{BadMembers, Topology},
-    transit_stub::{BadParameters, Parameters, TransitStub},
+    transit_stub::{Parameters, TooManyRouters, TransitStub},
 };

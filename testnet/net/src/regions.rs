@@ -17,53 +17,19 @@ use thiserror::Error;
 
 /// Maximum number of nodes, limited by index types elsewhere.
 pub const NODES_MAX: usize = 1 << 24;
-/// Maximum number of regions.
-pub const REGIONS_MAX: usize = 256;
-/// Maximum side, standard deviation or access delay. One second exceeds any distance on earth.
-pub const MS_MAX: f64 = 1_000.0;
+/// Number of centres. They are placed uniformly, and nodes pick one uniformly.
+pub const REGIONS: usize = 24;
+/// Side of the square, one way. It gives intercontinental delays of up to 130 ms.
+const SIDE_MS: f64 = 80.0;
+/// Standard deviation of a node's offset from its centre, per axis.
+const SIGMA_MS: f64 = 6.0;
+/// Minimum and maximum one-way access delay, sampled uniformly.
+const ACCESS_MS: (f64, f64) = (1.0, 10.0);
 
-/// Parameters of a region topology. Times are one-way milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct RegionParameters {
-    /// Number of centres, 1 to [`REGIONS_MAX`]. Centres are placed uniformly, and nodes pick one
-    /// uniformly.
-    pub regions: usize,
-    /// Side of the square.
-    pub side_ms: f64,
-    /// Standard deviation of a node's offset from its centre, per axis.
-    pub sigma_ms: f64,
-    /// Minimum and maximum access delay, sampled uniformly.
-    pub access_ms: (f64, f64),
-}
-
-impl Default for RegionParameters {
-    /// Intercontinental distances of up to 130 ms one way.
-    fn default() -> Self {
-        Self {
-            regions: 24,
-            side_ms: 80.0,
-            sigma_ms: 6.0,
-            access_ms: (1.0, 10.0),
-        }
-    }
-}
-
-/// Invalid region parameters.
-#[derive(Clone, Copy, Debug, PartialEq, Error)]
-pub enum BadRegions {
-    /// A parameter is out of range.
-    #[error("{name} {value} is not between {min} and {max}")]
-    Range {
-        /// The parameter.
-        name: &'static str,
-        /// Its value.
-        value: f64,
-        /// The minimum valid value.
-        min: f64,
-        /// The maximum valid value.
-        max: f64,
-    },
-}
+/// The number of nodes is out of range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("nodes {0} is not between 2 and {NODES_MAX}")]
+pub struct BadRegions(usize);
 
 /// The positions and access delays of all nodes.
 #[derive(Clone, Debug)]
@@ -84,7 +50,6 @@ pub struct Point {
 #[derive(Clone, Copy, Debug)]
 struct PlacedNode {
     place: Point,
-    /// Up to [`MS_MAX`], so 20 bits; the region needs 8.
     access_us: u32,
     region: u8,
 }
@@ -106,23 +71,20 @@ impl Point {
 impl Regions {
     /// Generates `nodes` nodes. A node's position depends only on the seed and its index, so a
     /// larger network extends a smaller one. Errors: [`BadRegions`].
-    pub fn new(
-        parameters: &RegionParameters,
-        nodes: usize,
-        seed: Seed,
-    ) -> Result<Self, BadRegions> {
-        check(parameters, nodes)?;
+    pub fn new(nodes: usize, seed: Seed) -> Result<Self, BadRegions> {
+        if !(2..=NODES_MAX).contains(&nodes) {
+            return Err(BadRegions(nodes));
+        }
         let mut rng = seed.derive("centres", 0).rng();
-        let side = parameters.side_ms;
-        let mut along = || micros(side * rng.random::<f64>());
-        let centres: Vec<Point> = (0..parameters.regions)
+        let mut along = || micros(SIDE_MS * rng.random::<f64>());
+        let centres: Vec<Point> = (0..REGIONS)
             .map(|_| Point {
                 x_us: along(),
                 y_us: along(),
             })
             .collect();
         let mut rng = seed.derive("places", 0).rng();
-        let nodes = (0..nodes).map(|_| node(parameters, &centres, &mut rng));
+        let nodes = (0..nodes).map(|_| node(&centres, &mut rng));
         Ok(Self {
             nodes: nodes.collect(),
             centres,
@@ -180,12 +142,12 @@ impl Regions {
     }
 }
 
-fn node(parameters: &RegionParameters, centres: &[Point], rng: &mut Rng) -> PlacedNode {
+fn node(centres: &[Point], rng: &mut Rng) -> PlacedNode {
     let region = rng.random_range(0..centres.len());
     let centre = centres[region];
-    let x_us = centre.x_us + scatter(parameters.sigma_ms, rng);
-    let y_us = centre.y_us + scatter(parameters.sigma_ms, rng);
-    let (min, max) = parameters.access_ms;
+    let x_us = centre.x_us + scatter(rng);
+    let y_us = centre.y_us + scatter(rng);
+    let (min, max) = ACCESS_MS;
     let access = micros(min + (max - min) * rng.random::<f64>());
     PlacedNode {
         place: Point { x_us, y_us },
@@ -195,46 +157,17 @@ fn node(parameters: &RegionParameters, centres: &[Point], rng: &mut Rng) -> Plac
 }
 
 /// Twelve uniform draws have variance 1 and mean 6.
-fn scatter(sigma_ms: f64, rng: &mut Rng) -> i32 {
+fn scatter(rng: &mut Rng) -> i32 {
     let sum: f64 = (0..12).map(|_| rng.random::<f64>()).sum();
-    micros(sigma_ms * (sum - 6.0))
+    micros(SIGMA_MS * (sum - 6.0))
 }
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "at most six times MS_MAX, far below 2^31 microseconds"
+    reason = "at most SIDE_MS, far below 2^31 microseconds"
 )]
 fn micros(ms: f64) -> i32 {
     (ms * 1e3).round() as i32
-}
-
-fn check(parameters: &RegionParameters, nodes: usize) -> Result<(), BadRegions> {
-    let (min, max) = parameters.access_ms;
-    let rows = [
-        ("nodes", nodes as f64, 2.0, NODES_MAX as f64),
-        (
-            "regions",
-            parameters.regions as f64,
-            1.0,
-            REGIONS_MAX as f64,
-        ),
-        ("side_ms", parameters.side_ms, 0.0, MS_MAX),
-        ("sigma_ms", parameters.sigma_ms, 0.0, MS_MAX),
-        ("access_ms", min, 0.0, MS_MAX),
-        ("access_ms", max, min, MS_MAX),
-    ];
-    for (name, value, min, max) in rows {
-        // NaN fails this range check too.
-        if !(min..=max).contains(&value) {
-            return Err(BadRegions::Range {
-                name,
-                value,
-                min,
-                max,
-            });
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -242,7 +175,7 @@ mod tests {
     use super::*;
 
     fn regions(nodes: usize, seed: u64) -> Regions {
-        Regions::new(&RegionParameters::default(), nodes, Seed::new(seed)).unwrap()
+        Regions::new(nodes, Seed::new(seed)).unwrap()
     }
 
     fn row(regions: &Regions) -> Vec<u32> {
@@ -315,31 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_out_of_range_are_refused() {
-        let good = RegionParameters::default();
-        let bad = [
-            RegionParameters { regions: 0, ..good },
-            RegionParameters {
-                regions: 257,
-                ..good
-            },
-            RegionParameters {
-                side_ms: f64::NAN,
-                ..good
-            },
-            RegionParameters {
-                sigma_ms: -1.0,
-                ..good
-            },
-            RegionParameters {
-                access_ms: (5.0, 4.0),
-                ..good
-            },
-        ];
-        for parameters in bad {
-            let refused = Regions::new(&parameters, 10, Seed::new(0));
-            assert!(refused.is_err(), "{parameters:?}");
-        }
-        assert!(Regions::new(&good, 1, Seed::new(0)).is_err());
+    fn rejects_a_single_node() {
+        assert!(Regions::new(1, Seed::new(0)).is_err());
     }
 }

@@ -229,7 +229,7 @@ fn micros(rtt_ms: f64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{regions::RegionParameters, transit_stub::Parameters};
+    use crate::transit_stub::Parameters;
 
     #[test]
     fn one_way_delays_add_up_to_the_round_trip() {
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn matrix_matches_the_generated_topology() {
         let network = TransitStub::new(&Parameters::default(), Seed::new(3)).unwrap();
-        let regions = Regions::new(&RegionParameters::default(), 50, Seed::new(3)).unwrap();
+        let regions = Regions::new(50, Seed::new(3)).unwrap();
         for topology in [
             Topology::of_transit_stub(network, 50, Seed::new(3)).unwrap(),
             Topology::from(regions),

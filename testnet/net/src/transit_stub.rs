@@ -19,7 +19,6 @@
 
 use opus_core::Seed;
 use opus_model::{Graph, graph::NODES_MAX, shortest_paths};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 mod draft;
@@ -27,81 +26,35 @@ mod draft;
 /// Minimum link length in round-trip milliseconds, as in GT-ITM.
 pub const LINK_MS_MIN: f64 = 1.0;
 
-/// Maximum of each count in [`Parameters`]. A domain stores 4 bytes per pair of routers.
-pub const COUNT_MAX: usize = 200;
-
-/// Maximum number of transit routers. Their delay table then takes 16 MiB.
-pub const TRANSIT_ROUTERS_MAX: usize = 2_000;
-
-/// Maximum side of the world, far beyond terrestrial delays.
-pub const WORLD_MS_MAX: f64 = 10_000.0;
-
 /// Shape and size of a generated network; the default has 600 routers.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Parameters {
     /// Transit domains.
-    pub transit_domains: usize,
+    transit_domains: usize,
     /// Mean number of routers of a transit domain.
-    pub transit_nodes: usize,
+    transit_nodes: usize,
     /// Mean number of stub domains at a transit router.
-    pub stubs: usize,
+    stubs: usize,
     /// Mean number of routers of a stub domain.
-    pub stub_nodes: usize,
+    stub_nodes: usize,
     /// Probability that two transit domains are linked; above 0.
-    pub domain_links: f64,
+    domain_links: f64,
     /// Probability that two routers of a transit domain are linked; above 0.
-    pub transit_links: f64,
+    transit_links: f64,
     /// Probability that two routers of a stub domain are linked; above 0.
-    pub stub_links: f64,
+    stub_links: f64,
     /// Side of the world, milliseconds of round trip.
-    pub world_ms: f64,
+    world_ms: f64,
     /// Side of the square of a transit domain, at most the world's.
-    pub transit_ms: f64,
+    transit_ms: f64,
     /// Side of the square of a stub domain, at most the world's.
-    pub stub_ms: f64,
+    stub_ms: f64,
 }
 
-/// A generator parameter is out of range.
-#[derive(Clone, Copy, Debug, PartialEq, Error)]
-pub enum BadParameters {
-    /// A number is not between 1 and [`COUNT_MAX`].
-    #[error("{name} {value} is not between 1 and {COUNT_MAX}")]
-    Count {
-        /// The field.
-        name: &'static str,
-        /// Its value.
-        value: usize,
-    },
-    /// Too many routers in total, or more than [`TRANSIT_ROUTERS_MAX`] in the backbone.
-    #[error(
-        "{routers} routers (at most {NODES_MAX}), \
-         {transit} of them transit (at most {TRANSIT_ROUTERS_MAX})"
-    )]
-    TooMany {
-        /// Routers in all.
-        routers: usize,
-        /// Transit routers.
-        transit: usize,
-    },
-    /// A probability is outside `(0, 1]`.
-    #[error("{name} {value} is not above 0 and at most 1")]
-    Probability {
-        /// The field.
-        name: &'static str,
-        /// Its value.
-        value: f64,
-    },
-    /// A side is not positive or exceeds its limit: the world's side, or [`WORLD_MS_MAX`] for the
-    /// world.
-    #[error("{name} {value} must be above 0 and at most world_ms and {WORLD_MS_MAX}")]
-    Side {
-        /// The field.
-        name: &'static str,
-        /// Its value.
-        value: f64,
-    },
-}
+/// The network would have too many routers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("{0} routers (at most {NODES_MAX})")]
+pub struct TooManyRouters(usize);
 
 impl Default for Parameters {
     fn default() -> Self {
@@ -142,45 +95,21 @@ impl Parameters {
         parameters
     }
 
-    /// Total number of routers. The counts must already be validated.
-    fn routers(&self) -> usize {
-        self.transit_domains * self.transit_nodes * (1 + self.stubs * self.stub_nodes)
+    /// The default counts in a world whose side is `world_ms` of round trip. Panics unless that is
+    /// between 1 ms and 10 s.
+    pub fn for_world(world_ms: f64) -> Self {
+        assert!((1.0..=10_000.0).contains(&world_ms), "{world_ms} ms");
+        Self {
+            world_ms,
+            transit_ms: world_ms / 2.0,
+            stub_ms: world_ms / 4.0,
+            ..Self::default()
+        }
     }
 
-    fn check(&self) -> Result<(), BadParameters> {
-        for (name, value) in [
-            ("transit_domains", self.transit_domains),
-            ("transit_nodes", self.transit_nodes),
-            ("stubs", self.stubs),
-            ("stub_nodes", self.stub_nodes),
-        ] {
-            if !(1..=COUNT_MAX).contains(&value) {
-                return Err(BadParameters::Count { name, value });
-            }
-        }
-        let (routers, transit) = (self.routers(), self.transit_domains * self.transit_nodes);
-        if routers > NODES_MAX || transit > TRANSIT_ROUTERS_MAX {
-            return Err(BadParameters::TooMany { routers, transit });
-        }
-        for (name, value) in [
-            ("domain_links", self.domain_links),
-            ("transit_links", self.transit_links),
-            ("stub_links", self.stub_links),
-        ] {
-            if !(value > 0.0 && value <= 1.0) {
-                return Err(BadParameters::Probability { name, value });
-            }
-        }
-        for (name, value, max) in [
-            ("world_ms", self.world_ms, WORLD_MS_MAX),
-            ("transit_ms", self.transit_ms, self.world_ms),
-            ("stub_ms", self.stub_ms, self.world_ms),
-        ] {
-            if !(value > 0.0 && value <= max) {
-                return Err(BadParameters::Side { name, value });
-            }
-        }
-        Ok(())
+    /// Total number of routers.
+    fn routers(&self) -> usize {
+        self.transit_domains * self.transit_nodes * (1 + self.stubs * self.stub_nodes)
     }
 }
 
@@ -209,9 +138,11 @@ struct Stub {
 
 impl TransitStub {
     /// Generates a network. Equal parameters and seeds give equal networks. Errors:
-    /// [`BadParameters`].
-    pub fn new(parameters: &Parameters, seed: Seed) -> Result<Self, BadParameters> {
-        parameters.check()?;
+    /// [`TooManyRouters`].
+    pub fn new(parameters: &Parameters, seed: Seed) -> Result<Self, TooManyRouters> {
+        if parameters.routers() > NODES_MAX {
+            return Err(TooManyRouters(parameters.routers()));
+        }
         let draft = draft::draw(parameters, seed.derive("transit-stub", 0).rng());
         let transit_routers = draft.transit_routers;
         let backbone = all_pairs(transit_routers, &draft.backbone);
@@ -257,11 +188,6 @@ impl TransitStub {
     /// Number of routers.
     pub const fn routers(&self) -> usize {
         self.transit_routers + self.stub_of.len()
-    }
-
-    /// Number of transit routers. They have the lowest indices.
-    pub const fn transit_routers(&self) -> usize {
-        self.transit_routers
     }
 
     /// Round-trip time of the shortest path between two routers, microseconds. Panics out of range.

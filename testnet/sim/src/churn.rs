@@ -2,8 +2,7 @@
 //!
 //! The number of crashes follows from the rate, and their times are uniform in the window. This is
 //! a Poisson process conditioned on its mean count, which needs no logarithm. Each crash hits a
-//! running node, which later rejoins as a new incarnation. Newcomers join once within the window
-//! and may crash afterwards. Equal seeds give equal schedules.
+//! running node, which later rejoins as a new incarnation. Equal seeds give equal schedules.
 //!
 //! Limits: all nodes behave alike, and session lengths lack the heavy tail of real deployments.
 
@@ -19,7 +18,7 @@ pub const CRASHES_MAX: usize = 1 << 20;
 /// Parameters of a churn schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Churn {
-    /// Start of the window for crashes and newcomers.
+    /// Start of the window for crashes.
     pub from: Time,
     /// End of the window, exclusive. Nodes that are down at this time still rejoin.
     pub until: Time,
@@ -29,10 +28,6 @@ pub struct Churn {
     pub down: (Duration, Duration),
     /// Fraction of crashes that are power failures, which peers detect only by timeout.
     pub silent: f64,
-    /// Nodes that never crash.
-    pub spared: Vec<usize>,
-    /// Nodes that first start during the window.
-    pub newcomers: Vec<usize>,
     /// Minimum number of running nodes. A crash that would go below it is skipped.
     pub up_min: usize,
 }
@@ -47,7 +42,7 @@ pub enum ChurnEvent {
         /// Whether peers detect the crash only by timeout.
         silent: bool,
     },
-    /// The node starts or restarts.
+    /// The node restarts.
     Join {
         /// Node index.
         node: usize,
@@ -56,31 +51,15 @@ pub enum ChurnEvent {
 
 /// Invalid churn parameters.
 #[derive(Clone, Debug, PartialEq, Error)]
-pub enum BadChurn {
-    /// A parameter is out of range.
-    #[error("{0}")]
-    Number(&'static str),
-    /// A node index is outside the network.
-    #[error("node {node} is outside the network of {nodes} nodes")]
-    NoSuchNode {
-        /// The invalid index.
-        node: usize,
-        /// Number of nodes in the network.
-        nodes: usize,
-    },
-}
+#[error("{0}")]
+pub struct BadChurn(&'static str);
 
 impl Churn {
     /// Returns the schedule for `nodes` nodes in time order. Errors: [`BadChurn`].
     pub fn schedule(&self, nodes: usize, seed: Seed) -> Result<Vec<(Time, ChurnEvent)>, BadChurn> {
         let crashes = self.crashes(nodes)?;
         let mut rng = seed.derive("churn", 0).rng();
-        let mut draft = ScheduleBuilder::new(self, nodes);
-        let newcomers: BTreeSet<usize> = self.newcomers.iter().copied().collect();
-        for node in newcomers {
-            let at = self.random_time(&mut rng);
-            draft.joins.insert((at, node));
-        }
+        let mut draft = ScheduleBuilder::new(nodes);
         let mut moments: Vec<Time> = (0..crashes).map(|_| self.random_time(&mut rng)).collect();
         moments.sort_unstable();
         for at in moments {
@@ -104,23 +83,17 @@ impl Churn {
     fn crashes(&self, nodes: usize) -> Result<usize, BadChurn> {
         let minutes = self.until.since(self.from).as_secs_f64() / 60.0;
         let crashes = (self.crashes_per_min * nodes as f64 * minutes).round();
-        let named = self.spared.iter().chain(&self.newcomers);
-        if let Some(&node) = named.into_iter().find(|&&node| node >= nodes) {
-            return Err(BadChurn::NoSuchNode { node, nodes });
-        }
         // Written so that NaN fails.
         if !(0.0..=CRASHES_MAX as f64).contains(&crashes) {
-            return Err(BadChurn::Number(
-                "the number of crashes must be between 0 and 2^20",
-            ));
+            return Err(BadChurn("the number of crashes must be between 0 and 2^20"));
         }
         if !(0.0..=1.0).contains(&self.silent) {
-            return Err(BadChurn::Number(
+            return Err(BadChurn(
                 "the fraction of silent crashes must be between 0 and 1",
             ));
         }
         if self.from >= self.until || self.down.0 > self.down.1 {
-            return Err(BadChurn::Number("a range ends before it begins"));
+            return Err(BadChurn("a range ends before it begins"));
         }
         Ok(crashes as usize)
     }
@@ -128,31 +101,17 @@ impl Churn {
 
 struct ScheduleBuilder {
     rows: Vec<(Time, ChurnEvent)>,
-    /// Running nodes that may crash, in arbitrary order.
+    /// Running nodes, in arbitrary order.
     candidates: Vec<usize>,
-    /// Per node: whether it is exempt from crashes.
-    spared: Vec<bool>,
-    up: usize,
     /// Pending joins as (time, node).
     joins: BTreeSet<(Time, usize)>,
 }
 
 impl ScheduleBuilder {
-    fn new(churn: &Churn, nodes: usize) -> Self {
-        let mut spared = vec![false; nodes];
-        for &node in &churn.spared {
-            spared[node] = true;
-        }
-        let mut absent = vec![false; nodes];
-        for &node in &churn.newcomers {
-            absent[node] = true;
-        }
-        let up = (0..nodes).filter(|&node| !absent[node]);
+    fn new(nodes: usize) -> Self {
         Self {
             rows: Vec::new(),
-            up: up.clone().count(),
-            candidates: up.filter(|&node| !spared[node]).collect(),
-            spared,
+            candidates: (0..nodes).collect(),
             joins: BTreeSet::new(),
         }
     }
@@ -164,21 +123,17 @@ impl ScheduleBuilder {
             }
             self.joins.pop_first();
             self.rows.push((at, ChurnEvent::Join { node }));
-            self.up += 1;
-            if !self.spared[node] {
-                self.candidates.push(node);
-            }
+            self.candidates.push(node);
         }
     }
 
     fn crash(&mut self, at: Time, churn: &Churn, rng: &mut Rng) {
-        if self.candidates.is_empty() || self.up <= churn.up_min {
+        if self.candidates.len() <= churn.up_min {
             return;
         }
         let node = self
             .candidates
             .swap_remove(rng.random_range(0..self.candidates.len()));
-        self.up -= 1;
         let silent = rng.random_bool(churn.silent);
         self.rows.push((at, ChurnEvent::Crash { node, silent }));
         let (min, max) = churn.down;
@@ -200,8 +155,6 @@ mod tests {
             crashes_per_min: 0.1,
             down: (Duration::from_secs(5), Duration::from_secs(60)),
             silent: 0.25,
-            spared: vec![0, 7],
-            newcomers: vec![100, 101, 7, 100],
             up_min: 10,
         }
     }
@@ -209,17 +162,14 @@ mod tests {
     /// Replays a schedule. Returns the number of crashes, the number of silent crashes and the
     /// minimum number of running nodes.
     fn replay(churn: &Churn, rows: &[(Time, ChurnEvent)], nodes: usize) -> (usize, usize, usize) {
-        let mut up: Vec<bool> = (0..nodes).map(|n| !churn.newcomers.contains(&n)).collect();
+        let mut up = vec![true; nodes];
         let (mut crashes, mut quiet) = (0, 0);
         let mut min = nodes;
         assert!(rows.is_sorted_by_key(|row| row.0));
         for &(at, change) in rows {
             match change {
                 ChurnEvent::Crash { node, silent } => {
-                    assert!(
-                        up[node] && !churn.spared.contains(&node),
-                        "{node} at {at:?}"
-                    );
+                    assert!(up[node], "{node} at {at:?}");
                     assert!((churn.from..churn.until).contains(&at));
                     up[node] = false;
                     crashes += 1;
@@ -243,7 +193,7 @@ mod tests {
         assert_eq!(crashes, 2_000);
         // Four standard deviations of Binomial(2000, 0.25) are 77.
         assert!((423..=577).contains(&silent), "{silent}");
-        assert_eq!(rows.len(), 4_003);
+        assert_eq!(rows.len(), 4_000);
     }
 
     #[test]
@@ -257,7 +207,6 @@ mod tests {
     fn keeps_the_minimum_number_of_nodes_running() {
         let hard = Churn {
             crashes_per_min: 50.0,
-            newcomers: vec![30],
             ..churn()
         };
         let rows = hard.schedule(40, Seed::new(3)).unwrap();
@@ -297,12 +246,7 @@ mod tests {
         ];
         for churn in bad {
             let refused = churn.schedule(200, Seed::new(1));
-            assert!(matches!(refused, Err(BadChurn::Number(_))), "{churn:?}");
+            assert!(matches!(refused, Err(BadChurn(_))), "{churn:?}");
         }
-        let unknown = BadChurn::NoSuchNode {
-            node: 100,
-            nodes: 50,
-        };
-        assert_eq!(good.schedule(50, Seed::new(1)), Err(unknown));
     }
 }

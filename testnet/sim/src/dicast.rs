@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use opus_core::{Contact, Rng, Seed, Time};
 use opus_dicast::{Command, Config, Event, Refusal, aggregate::KeyId, label::Label};
-use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, Regions, Topology};
 use opus_probe as probe;
 use opus_stack::{DicastNode, NodeEvent};
 use rand::RngExt;
@@ -66,8 +66,7 @@ fn run(
     run_options: RunOptions<'_>,
 ) -> Result<DicastOutcome, ScenarioError> {
     let seed = Seed::new(seed);
-    let regions = RegionParameters::default();
-    let regions = Regions::new(&regions, scenario.nodes, seed.derive("regions", 0))
+    let regions = Regions::new(scenario.nodes, seed.derive("regions", 0))
         .map_err(|error| ScenarioError::new("nodes", error))?;
     let conditions = Conditions {
         jitter: scenario.jitter,

@@ -15,7 +15,7 @@ fn default_networks_are_connected_with_plausible_delays() {
     let mut longest = Vec::new();
     for seed in 0..100 {
         let network = network(seed);
-        assert_eq!((network.routers(), network.transit_routers()), (600, 24));
+        assert_eq!((network.routers(), network.transit_routers), (600, 24));
         let graph = network.graph();
         assert!(graph.is_connected());
         let mut max = 0;
@@ -73,7 +73,7 @@ fn parameters_grow_with_the_members() {
         );
     }
     let beyond = TransitStub::new(&Parameters::for_members(usize::MAX), Seed::new(1));
-    assert!(matches!(beyond, Err(BadParameters::TooMany { .. })));
+    assert!(matches!(beyond, Err(TooManyRouters(_))));
 }
 
 #[test]
@@ -89,62 +89,6 @@ fn ten_thousand_members_need_no_matrix() {
         far += u32::from(rtt_us > 50_000);
     }
     assert!(far > 5_000, "{far}");
-}
-
-#[test]
-fn bad_parameters_are_refused() {
-    let of = |parameters: Parameters| TransitStub::new(&parameters, Seed::new(0));
-    let good = Parameters::default;
-    for value in [0, COUNT_MAX + 1, usize::MAX] {
-        let refused = of(Parameters {
-            stubs: value,
-            ..good()
-        });
-        assert_eq!(
-            refused,
-            Err(BadParameters::Count {
-                name: "stubs",
-                value
-            })
-        );
-    }
-    let backbone = Parameters {
-        transit_domains: 200,
-        transit_nodes: 11,
-        stubs: 1,
-        ..good()
-    };
-    let refused = BadParameters::TooMany {
-        routers: 19_800,
-        transit: 2_200,
-    };
-    assert_eq!(of(backbone), Err(refused));
-    for value in [0.0, 1.1, f64::NAN] {
-        let refused = of(Parameters {
-            stub_links: value,
-            ..good()
-        });
-        assert!(matches!(
-            refused,
-            Err(BadParameters::Probability {
-                name: "stub_links",
-                ..
-            })
-        ));
-    }
-    for value in [0.0, 220.0, f64::NAN] {
-        let refused = of(Parameters {
-            stub_ms: value,
-            ..good()
-        });
-        assert!(matches!(
-            refused,
-            Err(BadParameters::Side {
-                name: "stub_ms",
-                ..
-            })
-        ));
-    }
 }
 
 #[test]

@@ -86,8 +86,6 @@ impl Faults {
                     Duration::from_secs_f64(comings.away_s.1),
                 ),
                 silent: comings.crash,
-                spared: Vec::new(),
-                newcomers: Vec::new(),
                 up_min: 2,
             };
             let schedule = plan.schedule(driver.len(), seed);

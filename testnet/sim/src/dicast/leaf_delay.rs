@@ -174,12 +174,11 @@ fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use opus_core::Seed;
-    use opus_net::RegionParameters;
 
     use super::*;
 
     fn regions() -> Regions {
-        Regions::new(&RegionParameters::default(), 400, Seed::new(3)).unwrap()
+        Regions::new(400, Seed::new(3)).unwrap()
     }
 
     /// The agents that the baseline would choose.

@@ -53,14 +53,12 @@ fn of(site: usize) -> Label {
 mod tests {
     use std::collections::BTreeMap;
 
-    use opus_net::RegionParameters;
-
     use super::*;
 
     #[test]
     fn site_count_and_sizes_match_the_settings() {
         let seed = Seed::new(3);
-        let regions = Regions::new(&RegionParameters::default(), 2_000, seed).unwrap();
+        let regions = Regions::new(2_000, seed).unwrap();
         let sites = Sites {
             count: 30,
             least: 1,

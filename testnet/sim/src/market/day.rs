@@ -4,7 +4,7 @@
 //! current demand. No node knows that optimum.
 
 use opus_core::{Rng, Seed, Time};
-use opus_net::{RegionParameters, Regions};
+use opus_net::{Regions, regions::REGIONS};
 use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
@@ -104,9 +104,8 @@ impl Day {
         within("swing", self.swing, 0.0..=1.0)?;
         within("seconds", self.seconds, 1..=86_400)?;
         within("look_s", self.look_s, 1..=self.seconds)?;
-        let places = RegionParameters::default().regions;
         for crisis in &self.crises {
-            within("crises.place", crisis.place, 0..=places - 1)?;
+            within("crises.place", crisis.place, 0..=REGIONS - 1)?;
             below_one("crises.share", crisis.share)?;
             within("crises.times", crisis.times.unwrap_or(1.0), 0.0..=1e3)?;
         }
@@ -115,8 +114,7 @@ impl Day {
     }
 
     pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {
-        let parameters = RegionParameters::default();
-        let regions = Regions::new(&parameters, self.nodes, seed.derive("regions", 0));
+        let regions = Regions::new(self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let mut setup = self.deployment(&regions, &mut rng);

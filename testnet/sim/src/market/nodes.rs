@@ -6,7 +6,7 @@
 
 use opus_core::{Seed, Time};
 use opus_market::cell::OptimalityGap;
-use opus_net::{RegionParameters, Regions};
+use opus_net::Regions;
 use opus_stack::MarketNode;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -59,8 +59,7 @@ impl Nodes {
     }
 
     pub(super) fn run(&self, seed: Seed, threads: Threads, out: &mut Outcome) -> RunTotals {
-        let regions = RegionParameters::default();
-        let regions = Regions::new(&regions, self.nodes, seed.derive("regions", 0));
+        let regions = Regions::new(self.nodes, seed.derive("regions", 0));
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let size = (self.apps, self.slots, self.load);

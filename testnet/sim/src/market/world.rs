@@ -12,7 +12,7 @@ use opus_model::{
     terms::{TIER_DEFAULT, Terms, Worth},
     utility::{Curve, Shape},
 };
-use opus_net::{RegionParameters, Regions};
+use opus_net::Regions;
 use opus_optimum::instance::{App, Cell, Instance, Region};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -62,8 +62,7 @@ impl MarketWorld {
 
     /// Generates the market. Equal seeds give equal markets. Panics if the parameters are invalid.
     pub(super) fn draw(&self, seed: Seed) -> Instance {
-        let regions = Regions::new(&RegionParameters::default(), self.nodes, seed)
-            .expect("the default parameters and the node count are valid");
+        let regions = Regions::new(self.nodes, seed).expect("the node count is valid");
         let groups = groups(&regions, self.cells());
         let mut rng = seed.derive("cells", 0).rng();
         let cells: Vec<Cell> = (groups.iter().enumerate())

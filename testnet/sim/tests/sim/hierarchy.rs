@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use opus_core::{Contact, Rng, Seed, Time, testing::test_seed};
 use opus_dicast as dicast;
-use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, Regions, Topology};
 use opus_probe as probe;
 use opus_sim::{Census, Driver, DriverOptions, Hierarchy, Transport, driver::id_of};
 use opus_stack::{DicastNode, NodeEvent};
@@ -26,8 +26,7 @@ impl Testbed {
     fn start(default_seed: u64) -> Self {
         let seed = test_seed(default_seed);
         let seeds = Seed::new(seed);
-        let regions = RegionParameters::default();
-        let regions = Regions::new(&regions, NODES, seeds.derive("regions", 0));
+        let regions = Regions::new(NODES, seeds.derive("regions", 0));
         let topology = Topology::from(regions.expect("the default fits"));
         let conditions = Conditions {
             jitter: 0.1,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use opus_net::{RegionParameters, Regions};
 use rand::RngExt;
 
 use super::*;
@@ -101,18 +100,13 @@ impl Host for BusyHost {
 /// jitter, which gives the most ties.
 fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
     let (seed, spread) = (Seed::new(number), f64::from(number.is_multiple_of(2)));
-    let parameters = RegionParameters {
-        regions: 2,
-        side_ms: spread,
-        sigma_ms: spread / 4.0,
-        access_ms: (1.0, 1.0 + spread),
-    };
+    let mut rng = seed.derive("delays", 0).rng();
+    let delays = Matrix::from_fn(NODES, |_, _| 4.0 + 6.0 * spread * rng.random::<f64>());
     let conditions = Conditions {
         jitter: spread / 10.0,
         duplicate: 0.01,
         ..Conditions::lossy(0.01)
     };
-    let regions = Regions::new(&parameters, NODES, seed).unwrap();
     let options = DriverOptions {
         transport: [Transport::Streams, Transport::Datagrams][usize::from(number % 4 < 2)],
         encode: number % 5 == 4,
@@ -125,7 +119,7 @@ fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
         idle: Duration::from_millis(1),
         redial: Duration::from_millis(1),
     };
-    let network = Network::new(regions.into(), conditions, seed).unwrap();
+    let network = Network::new(delays.unwrap().into(), conditions, seed).unwrap();
     let mut driver = Driver::new(network, options);
     driver.use_threads(Threads::new(threads));
     driver.filter_events(|event| !matches!(event, Observed::Down(_)));
