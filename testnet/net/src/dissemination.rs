@@ -135,3 +135,33 @@ fn predicted(reach: &Reach<'_>, links: Vec<usize>) -> (Plan, Prediction) {
     let prediction = predict(reach, &plan, 0);
     (plan, prediction)
 }
+
+#[cfg(test)]
+mod tests {
+    use opus_model::plan::{Goal, plan};
+
+    use super::*;
+    use crate::flows::flow;
+
+    #[test]
+    fn plan_meets_target_with_at_most_two_path_cost() {
+        for id in [0, 8, 28, 35] {
+            let (network, flow) = flow(id, 0);
+            let reach = Reach::new(&network, flow);
+            let goal = Goal {
+                target: 0.999,
+                recovery: true,
+            };
+            let prediction = predict(&reach, &plan(&reach, goal), 0);
+            let two = two_paths(&reach).expect("these have two").1;
+            assert!(
+                prediction.reliability >= goal.target,
+                "{id}: {prediction:?}"
+            );
+            assert!(
+                prediction.sends <= 1.01 * two.sends,
+                "{id}: {prediction:?}, {two:?}"
+            );
+        }
+    }
+}
