@@ -30,7 +30,6 @@ pub(crate) struct Queue<T> {
     used: [u64; LEVELS],
     /// The time of the last popped entry.
     last: u64,
-    len: usize,
     /// The entries of the current time, in reverse order.
     ready: Vec<T>,
 }
@@ -51,20 +50,13 @@ impl<T> Queue<T> {
             slots: (0..LEVELS * SLOTS).map(|_| slot()).collect(),
             used: [0; LEVELS],
             last: 0,
-            len: 0,
             ready: Vec::new(),
         }
-    }
-
-    /// Number of queued entries.
-    pub(crate) const fn len(&self) -> usize {
-        self.len
     }
 
     /// Inserts an entry. Panics if `at` precedes the last popped time.
     pub(crate) fn push(&mut self, at: Time, what: T) {
         assert!(at.0 >= self.last, "time went backwards");
-        self.len += 1;
         self.place(at.0, what);
     }
 
@@ -101,7 +93,6 @@ impl<T> Queue<T> {
             return None;
         }
         let what = self.ready.pop()?;
-        self.len -= 1;
         Some((Time(self.last), what))
     }
 
@@ -184,7 +175,7 @@ mod tests {
         queue.push(Time(1_000_000), 5);
         let rest: Vec<i32> = std::iter::from_fn(|| Some(queue.pop(Time::MAX)?.1)).collect();
         assert_eq!(rest, [1, 2, 3, 4, 5]);
-        assert_eq!((queue.len(), queue.first_at()), (0, None));
+        assert_eq!(queue.first_at(), None);
     }
 
     #[test]
@@ -229,7 +220,6 @@ mod tests {
                     prop_assert!(at.0 >= now && queue.first_at().is_none_or(|next| next >= at));
                 }
                 prop_assert!(sorted.first().is_none_or(|first| first.0 > until));
-                prop_assert_eq!(queue.len(), sorted.len());
                 now = until;
             }
         }
