@@ -18,7 +18,7 @@ fn utility_matches_linear_program_after_each_change() {
         let mut rng = Rng::seed_from_u64(1);
         for step in 0..3 {
             market.solve();
-            let (ours, best) = (value(market.utility()), optimum(&market, usize::MAX));
+            let (ours, best) = (value(market.utility()), optimum(&market));
             assert!(
                 (ours / best - 1.0).abs() < 1e-6,
                 "{size:?}, {step}: {ours}, {best}"

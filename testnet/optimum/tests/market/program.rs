@@ -48,8 +48,8 @@ impl Program {
 }
 
 /// The maximum utility of a market without floors, by an interior point method with a relative
-/// error near 1e-8. Each region may use its `nearest` cells.
-pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
+/// error near 1e-8.
+pub(crate) fn optimum(market: &Market) -> f64 {
     let instance = market.instance();
     let cells = instance.cells.len();
     let pairs: Vec<(usize, usize)> = (0..instance.regions.len())
@@ -74,9 +74,7 @@ pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
             ranges.push((used, Some(1.0)));
         }
         let delay = |&cell: &usize| instance.delay_ms[region * cells + cell];
-        let mut order: Vec<usize> = (0..cells).filter(|cell| delay(cell).is_finite()).collect();
-        order.sort_by(|a, b| delay(a).total_cmp(&delay(b)));
-        for &cell in order.iter().take(nearest) {
+        for cell in (0..cells).filter(|cell| delay(cell).is_finite()) {
             let cost = instance
                 .delay_cost(app, region, cell)
                 .expect("it is finite");
