@@ -35,12 +35,12 @@ pub mod underlay;
 
 pub use crate::{
     conditions::{BadConditions, Conditions, Loss},
-    fault::{CutId, Effect, FaultError},
+    fault::{CutId, FaultError},
     link::Fate,
     network::{Network, NetworkCounts},
-    regions::{BadRegions, Point, RegionParameters, Regions},
+    regions::{BadRegions, Point, Regions},
     risk::{Risk, RiskError},
     shape::{Shape, ShapeError, ShapeId},
     topology::{BadMembers, Topology},
-    transit_stub::{BadParameters, Parameters, TransitStub},
+    transit_stub::{Parameters, TooManyRouters, TransitStub},
 };
