@@ -17,6 +17,7 @@ use rand::RngExt;
 use crate::{
     DirectoryName, Event, Message,
     cluster::{SLOTS_MAX, nodes_max},
+    config,
     ctx::Ctx,
     label::{self, Colocate, Label, LabelCount},
     membership::relocation::Relocation,
@@ -135,11 +136,8 @@ impl Colocation {
     fn look_up(&mut self, ctx: &mut Ctx, now: Time, label: Label) {
         let draw = ctx.rng.random_range(JITTER.0..JITTER.1);
         let (first, longest) = (
-            ctx.config
-                .discovery
-                .announce_interval
-                .mul_f64(FIRST_INTERVAL),
-            ctx.config.discovery.publish_interval,
+            config::ANNOUNCE_INTERVAL.mul_f64(FIRST_INTERVAL),
+            config::PUBLISH_INTERVAL,
         );
         let nodes = local_group(ctx, label).map_or(0, |group| group.nodes);
         let Some(search) = self.searches.get_mut(&label) else {
@@ -175,7 +173,7 @@ impl Colocation {
             .random_range(FIRST_QUERY_DELAY.0..FIRST_QUERY_DELAY.1);
         let search = LabelSearch {
             at,
-            query_at: now + ctx.config.discovery.announce_interval.mul_f64(soon),
+            query_at: now + config::ANNOUNCE_INTERVAL.mul_f64(soon),
             queries: 0,
             publish_at: None,
             asked: Vec::new(),
@@ -270,7 +268,6 @@ impl Colocation {
                 Message::LabelCount(group.to_message(label, false)),
             );
         }
-        let apart = ctx.config.discovery.query_interval;
         let Some(search) = self.searches.get_mut(&label) else {
             return;
         };
@@ -282,7 +279,7 @@ impl Colocation {
         }
         let more = rank(count) > rank(&ours);
         if count.asks {
-            if more && now.since(search.hinted_at) >= apart {
+            if more && now.since(search.hinted_at) >= config::QUERY_INTERVAL {
                 // The sender publishes once it has the reply, and the next lookup finds it.
                 search.hinted_at = now;
                 search.query_at = search.query_at.min(now + REPEAT_INTERVAL);

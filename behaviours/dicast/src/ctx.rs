@@ -9,8 +9,6 @@ use opus_core::{
 use opus_model::OptionalPosition;
 use rand::RngExt;
 
-#[cfg(test)]
-use crate::misreport::Misreport;
 use crate::{
     Config, DirectoryName, Event, Message, Refusal,
     audit::barred::BarredNodes,
@@ -25,6 +23,8 @@ use crate::{
     tree::TreePosition,
     values::own::OwnValues,
 };
+#[cfg(test)]
+use crate::{config, misreport::Misreport};
 
 /// Minimum interval between two reports of the same unresponsive peer.
 const UNRESPONSIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -113,7 +113,7 @@ impl Ctx {
             },
             health: Health::default(),
             tree: TreePosition::new(),
-            contacts: Contacts::new(config.discovery.seeds_max),
+            contacts: Contacts::new(config::SEEDS_MAX),
             keys: Keys::default(),
             values: OwnValues::default(),
             barred: BarredNodes::new(),
@@ -282,8 +282,7 @@ impl Ctx {
 
     /// Queries the directory, unless `name` was queried recently. Returns whether it did.
     pub(crate) fn query_directory(&mut self, now: Time, name: DirectoryName) -> bool {
-        let apart = self.config.discovery.query_interval;
-        let allowed = self.contacts.allow_query(now, name, apart);
+        let allowed = self.contacts.allow_query(now, name, config::QUERY_INTERVAL);
         if allowed {
             self.emit(Event::Want(name));
         }

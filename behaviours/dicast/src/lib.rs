@@ -107,7 +107,7 @@ pub mod wire;
 
 pub use crate::{
     collector::Echo,
-    config::{AgentConfig, Config, DiscoveryConfig, LivenessConfig, MembershipConfig},
+    config::{Config, LivenessConfig},
     event::{Command, DirectoryName, Event, Refusal},
     keys::Definition,
     machine::Dicast,

@@ -9,7 +9,7 @@ use opus_core::{Contact, FlatMap, LEVELS_MAX, NodeId, Time};
 use opus_model::OptionalPosition;
 
 use crate::{
-    Event, Message, Refusal,
+    Event, Message, Refusal, config,
     ctx::Ctx,
     timer::{PINGS_MAX, REQUESTS_MAX, Timer},
     tree::release_if_empty,
@@ -156,7 +156,7 @@ impl Requests {
             tries: 1,
         };
         self.pings.insert(nonce, ping);
-        let apart = ctx.health.stretch(ctx.config.liveness.ping_interval);
+        let apart = ctx.health.stretch(config::PING_INTERVAL);
         ctx.timers.set(Timer::Ping(nonce), now + apart);
     }
 
@@ -187,7 +187,7 @@ impl Requests {
             ctx.report_unresponsive(now, to);
         }
         ctx.send(now, to, Message::Ping(nonce));
-        let apart = ctx.health.stretch(ctx.config.liveness.ping_interval);
+        let apart = ctx.health.stretch(config::PING_INTERVAL);
         ctx.timers.set(Timer::Ping(nonce), now + apart);
         None
     }
@@ -210,7 +210,7 @@ impl Requests {
         let peer = to.id;
         self.indirect_pings
             .insert(nonce, PendingIndirectPing { peer, purpose });
-        let timeout = ctx.config.liveness.ping_interval * u32::from(3 * TRIES);
+        let timeout = config::PING_INTERVAL * u32::from(3 * TRIES);
         ctx.timers.set(Timer::IndirectPing(nonce), now + timeout);
         ctx.send_to(
             now,
@@ -348,10 +348,8 @@ impl Requests {
             rtts: Vec::new(),
         };
         self.measurements.insert(id, measurement);
-        ctx.timers.set(
-            Timer::Measure(id),
-            now + ctx.config.membership.measure_timeout,
-        );
+        ctx.timers
+            .set(Timer::Measure(id), now + config::MEASURE_TIMEOUT);
         ctx.emit(Event::Measure { id, targets });
     }
 

@@ -34,6 +34,13 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(300);
 /// Number of parts that an idle peer may request in one burst.
 const BURST: u32 = 64;
 
+/// Maximum number of concurrent downloads. Overflow: [`Event::Missing`] at once.
+const DOWNLOADS_MAX: usize = 8;
+/// Maximum number of tracked peers. Overflow: messages from further peers are ignored.
+const PEERS_MAX: usize = 16_384;
+/// Parts served per second and peer. Overflow: the request is ignored, and the peer repeats it.
+const PARTS_PER_S: u32 = 256;
+
 /// Resource limits of a [`Fetch`].
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
@@ -42,12 +49,6 @@ pub struct Config {
     pub items_max: usize,
     /// Maximum total size of the stored items, in bytes. Overflow: as for `items_max`.
     pub bytes_max: usize,
-    /// Maximum number of concurrent downloads. Overflow: [`Event::Missing`] at once.
-    pub downloads_max: usize,
-    /// Maximum number of tracked peers. Overflow: messages from further peers are ignored.
-    pub peers_max: usize,
-    /// Parts served per second and peer. Overflow: the request is ignored, and the peer repeats it.
-    pub parts_per_s: u32,
 }
 
 impl Default for Config {
@@ -55,9 +56,6 @@ impl Default for Config {
         Self {
             items_max: 64,
             bytes_max: 64 << 20,
-            downloads_max: 8,
-            peers_max: 16_384,
-            parts_per_s: 256,
         }
     }
 }
@@ -119,7 +117,6 @@ struct PeerQuota {
 /// The fetch protocol of one node; see the crate documentation.
 #[derive(Debug)]
 pub struct Fetch {
-    config: Config,
     rng: Rng,
     timers: Timers<Timer>,
     outputs: VecDeque<Output<Message, Event>>,
@@ -134,13 +131,12 @@ impl Fetch {
     /// Creates a machine without items or peers.
     pub fn new(config: Config, rng: Rng) -> Self {
         Self {
-            config,
             rng,
-            timers: Timers::new(config.items_max.max(1) + config.downloads_max),
+            timers: Timers::new(config.items_max.max(1) + DOWNLOADS_MAX),
             outputs: VecDeque::new(),
-            peers: BoundedMap::new(config.peers_max),
+            peers: BoundedMap::new(PEERS_MAX),
             store: ItemStore::new(config.items_max, config.bytes_max),
-            downloads: BoundedMap::new(config.downloads_max),
+            downloads: BoundedMap::new(DOWNLOADS_MAX),
             passes_on: true,
         }
     }
@@ -352,11 +348,10 @@ impl Fetch {
     }
 
     fn on_connected(&mut self, now: Time, peer: NodeId) {
-        let parts = self.config.parts_per_s;
         let quota = PeerQuota {
-            requests: Bucket::new(4 * parts, 8 * parts),
+            requests: Bucket::new(4 * PARTS_PER_S, 8 * PARTS_PER_S),
             // The burst covers the largest item.
-            parts: Bucket::new(parts, BURST),
+            parts: Bucket::new(PARTS_PER_S, BURST),
         };
         if self.peers.is_empty() {
             // Publications made without any connection were lost.

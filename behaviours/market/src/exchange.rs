@@ -67,7 +67,7 @@ pub mod wire;
 
 pub use self::{
     command::{Certificate, Command, Event, Lead, Limit, Moved, Refusal},
-    config::{BiddingConfig, Config, RequestConfig},
+    config::{BiddingConfig, Config},
     explain::{CellOption, Explanation},
     machine::Market,
     wire::Message,

@@ -179,7 +179,7 @@ pub struct Capacity {
     /// evicted, and leave once another parent has accepted them.
     pub cap: u8,
     /// Maximum number of children that may stay if they find no other parent; raised to at least
-    /// `cap`. Further children are dropped after [`crate::Config::evict`].
+    /// `cap`. Further children are dropped after `config::EVICTION_DELAY`.
     pub keep: u8,
     /// Whether the owner's policy forbids forwarding. Other members then send no offers.
     pub leaf: bool,

@@ -13,6 +13,7 @@ use std::{cmp::Reverse, time::Duration};
 use opus_core::{NodeId, Time};
 
 use crate::{
+    config,
     ctx::Ctx,
     tree::{self, Child, TreeState},
     wire::{ParentOffer, Pressure},
@@ -91,7 +92,7 @@ impl Crowding {
             yields: waiting.map_or(0, |it| it.yields),
             is_repeat: waiting.is_some_and(|it| it.id == from),
         });
-        if self.last_request + cx.local.config.heartbeat.period_early <= now {
+        if self.last_request + config::HEARTBEAT_EARLY <= now {
             self.request_slot(cx, self.refused);
         }
     }

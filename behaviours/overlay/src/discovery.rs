@@ -23,7 +23,7 @@ use self::{
     pool::Pool,
     view::{View, ViewPeer},
 };
-use crate::{ctx::Ctx, local::Local, tree::TreeState, wire::TreePosition};
+use crate::{config, ctx::Ctx, local::Local, tree::TreeState, wire::TreePosition};
 
 /// Size of each set in the view, in multiples of log2 of the overlay's size.
 const VIEW_LOGS: usize = 3;
@@ -66,11 +66,11 @@ impl Discovery {
 
     /// Expires and prunes the view, and returns its entries in ascending order of cost.
     pub(crate) fn on_tick(&mut self, cx: &mut Ctx<'_>, gossip_interval: u32) -> Vec<Ranked> {
-        let (now, config) = (cx.local.now, &cx.local.config);
-        self.queries_left = config.discovery.queries_per_tick;
-        let age_ticks = config.discovery.view_age_ticks * gossip_interval;
-        self.view.expire(now, config.tick * age_ticks);
-        self.pool.expire(now, config.discovery.pool_age);
+        let now = cx.local.now;
+        self.queries_left = config::QUERIES_PER_TICK;
+        let age_ticks = config::VIEW_AGE_TICKS * gossip_interval;
+        self.view.expire(now, config::TICK * age_ticks);
+        self.pool.expire(now, config::POOL_AGE);
         self.prune(cx)
     }
 
@@ -134,7 +134,7 @@ impl Discovery {
         if let Some(peer) = self.view.get_mut(id) {
             let ticks = REVERSAL_BACKOFF_TICKS << peer.reversals.min(REVERSAL_DOUBLINGS_MAX);
             peer.reversals = peer.reversals.saturating_add(1);
-            peer.next_reversal = local.now + local.config.tick * ticks;
+            peer.next_reversal = local.now + config::TICK * ticks;
         }
     }
 
@@ -254,14 +254,13 @@ fn view_capacity(local: &Local, tree: &TreeState) -> usize {
     } else {
         VIEW_LOGS
     };
-    let config = &local.config.discovery;
-    (logs * log).clamp(config.view_min, config.view_max)
+    (logs * log).clamp(config::VIEW_MIN, config::VIEW_MAX)
 }
 
 const fn pool_size(local: &Local, is_directory: bool) -> usize {
     if is_directory {
         DIRECTORY_SIZE
     } else {
-        local.config.discovery.pool_max
+        config::POOL_MAX
     }
 }

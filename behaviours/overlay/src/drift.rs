@@ -5,7 +5,7 @@ mod choice;
 use self::choice::Attachment;
 pub(crate) use self::choice::Choice;
 use crate::{
-    Event,
+    Event, config,
     ctx::Ctx,
     discovery::Discovery,
     wire::{OfferKind, Pressure},
@@ -61,7 +61,7 @@ impl Drift {
                 Pressure::Yield | Pressure::Leave => i64::MAX,
             },
             alpha_milli: tree.alpha_milli(),
-            gain_milli: local.config.gain_milli,
+            gain_milli: config::GAIN_MILLI,
             weighs_delay: self.costlier_switches_left > 0,
             must_go: pressure == Pressure::Leave,
         };

@@ -119,7 +119,7 @@ pub use crate::{
         AvoidReason, Avoided, Capacity, Command, EdgeStatus, Event, Exploration, FlowProgress,
         MeshStatus, OverlayKind, Refusal, Shape, StarvationStatus, Status,
     },
-    config::{Config, DiscoveryConfig, HeartbeatConfig, PeerConfig, SearchConfig},
+    config::Config,
     machine::Overlay,
     price::Provider,
     spanner::MeshSums,

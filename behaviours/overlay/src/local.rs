@@ -10,7 +10,7 @@ use opus_model::Position;
 use rand::RngExt;
 
 use crate::{
-    Config, Event,
+    Config, Event, config,
     connections::{Connections, SendOutcome},
     price::LocalPrices,
     rtt::RttCache,
@@ -87,8 +87,8 @@ impl Local {
             id,
             hint: Hint::default(),
             position: None,
-            rtts: RttCache::new(config.peers.rtts_max),
-            connections: Connections::new(config.peers.holds_max),
+            rtts: RttCache::new(config::RTTS_MAX),
+            connections: Connections::new(config::HOLDS_MAX),
             prices: LocalPrices::default(),
             helped: BTreeSet::new(),
             overlays: 0,
@@ -101,8 +101,8 @@ impl Local {
     /// Sends a message, and dials the peer first if necessary.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.timers
-            .set_earliest(Timer::Sweep, self.now + self.config.tick);
-        let until = self.now + self.config.peers.hold;
+            .set_earliest(Timer::Sweep, self.now + config::TICK);
+        let until = self.now + config::HOLD;
         match self.connections.send(to, message, until) {
             SendOutcome::Now(message) => self.output(to, message),
             SendOutcome::Later(true) => self.outputs.push_back(Output::Dial(to)),
@@ -113,8 +113,8 @@ impl Local {
     /// Keeps `peer` connected for the hold time, and beyond that while there is an edge to it.
     pub(crate) fn hold(&mut self, peer: NodeId) {
         self.timers
-            .set_earliest(Timer::Sweep, self.now + self.config.tick);
-        let until = self.now + self.config.peers.hold;
+            .set_earliest(Timer::Sweep, self.now + config::TICK);
+        let until = self.now + config::HOLD;
         if self.connections.hold(peer, until) {
             self.outputs.push_back(Output::Dial(peer));
         }
@@ -122,16 +122,15 @@ impl Local {
 
     /// Counts a message. Returns `false` if `from` has exceeded its limit since the last sweep.
     pub(crate) fn admit(&mut self, from: NodeId) -> bool {
-        let at = self.now + self.config.tick;
+        let at = self.now + config::TICK;
         self.timers.set_earliest(Timer::Sweep, at);
-        let max = self.config.peers.messages_per_tick_max;
         let count = self.received.entry(from).or_default();
         *count = count.saturating_add(1);
-        if *count == max + 1 {
+        if *count == config::MESSAGES_PER_TICK_MAX + 1 {
             let penalty = Output::Penalise(from, Offence::Flood);
             self.outputs.push_back(penalty);
         }
-        *count <= max
+        *count <= config::MESSAGES_PER_TICK_MAX
     }
 
     /// Releases the peers whose hold has expired, and resets the message counters.
@@ -141,7 +140,7 @@ impl Local {
         }
         self.received.clear();
         if !self.connections.idle() {
-            self.timers.set(Timer::Sweep, self.now + self.config.tick);
+            self.timers.set(Timer::Sweep, self.now + config::TICK);
         }
     }
 
@@ -169,7 +168,7 @@ impl Local {
 
     /// The RTT to `peer`, if it is recent enough to base a decision on.
     pub(crate) fn rtt(&self, peer: NodeId) -> Option<u32> {
-        self.rtts.fresh(self.now, peer, self.config.rtt_age)
+        self.rtts.fresh(self.now, peer, config::RTT_AGE)
     }
 
     /// Number of measurements requested since the start. Wraps around.
@@ -185,7 +184,7 @@ impl Local {
     pub(crate) fn flush(&mut self) {
         let targets = std::mem::take(&mut self.probes.targets);
         let repeats = std::mem::take(&mut self.probes.repeats);
-        for (targets, age_max) in [(targets, self.config.rtt_age), (repeats, Duration::ZERO)] {
+        for (targets, age_max) in [(targets, config::RTT_AGE), (repeats, Duration::ZERO)] {
             if !targets.is_empty() {
                 self.event(Event::Measure { targets, age_max });
             }

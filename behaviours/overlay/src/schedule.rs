@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::{
+    config,
     ctx::Ctx,
     local::{Local, Timer},
 };
@@ -32,7 +33,7 @@ impl Schedule {
     pub(crate) const fn new(local: &Local) -> Self {
         Self {
             ticks: 0,
-            early_ticks_left: local.config.ticks_early,
+            early_ticks_left: config::EARLY_TICKS,
             idle_ticks: 0,
             violating_ticks: 0,
         }
@@ -59,7 +60,7 @@ impl Schedule {
             return;
         }
         self.early_ticks_left = self.early_ticks_left.max(ticks);
-        let at = cx.local.now + cx.local.jittered(cx.local.config.tick_early);
+        let at = cx.local.now + cx.local.jittered(config::TICK_EARLY);
         cx.local
             .timers
             .set_earliest(Timer::Tick(cx.tree.overlay()), at);
@@ -67,8 +68,7 @@ impl Schedule {
 
     /// Starts a full series of early ticks.
     pub(crate) fn restart_early_ticks(&mut self, cx: &mut Ctx<'_>) {
-        let ticks = cx.local.config.ticks_early;
-        self.hurry(cx, ticks);
+        self.hurry(cx, config::EARLY_TICKS);
     }
 
     pub(crate) const fn cancel_early_ticks(&mut self) {
@@ -86,14 +86,13 @@ impl Schedule {
 
     /// The current tick interval.
     pub(crate) fn period(&self, cx: &Ctx<'_>) -> Duration {
-        let config = &cx.local.config;
         if self.is_early() {
-            config.tick_early
+            config::TICK_EARLY
         } else if cx.tree.violates() && !cx.tree.is_frugal() {
             let backoff = 1 << (self.violating_ticks / BACKOFF_TICKS).min(16);
-            config.tick.min(config.tick_early * backoff)
+            config::TICK.min(config::TICK_EARLY * backoff)
         } else {
-            config.tick
+            config::TICK
         }
     }
 

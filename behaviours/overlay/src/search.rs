@@ -20,7 +20,7 @@ use opus_core::{Contact, NodeId, Time};
 use rand::RngExt;
 
 use crate::{
-    Event,
+    Event, config,
     ctx::Ctx,
     discovery::{Discovery, FRESH_TICKS},
     local::Timer,
@@ -159,7 +159,7 @@ impl ParentSearch {
             }
             cx.measure(&contact);
             self.measuring = Some(contact.clone());
-            cx.set_timer(Timer::Search, now + cx.local.config.search.measure_timeout);
+            cx.set_timer(Timer::Search, now + config::MEASURE_TIMEOUT);
             return Some(SearchStep::Measuring(contact));
         }
         self.end_round(cx);
@@ -281,7 +281,7 @@ impl ParentSearch {
         let is_related = id == local.id || tree.child(id).is_some() || self.avoided() == Some(id);
         let is_unreachable = self.round == 0 && local.rtts.unreachable(local.now, id);
         let reported = known.peer(id).and_then(|peer| peer.reported);
-        let fresh = local.config.tick * FRESH_TICKS;
+        let fresh = config::TICK * FRESH_TICKS;
         let is_leaf = reported.is_some_and(|it| it.leaf && it.at + fresh > local.now);
         let is_last_resort = tree.parent().is_none() && self.round > 0;
         let is_avoided = tree.avoids(local.now, id) && !is_last_resort;
@@ -323,17 +323,16 @@ impl ParentSearch {
         let hit_limit = std::mem::take(&mut self.hit_limit);
         let is_evicted = cx.tree.parent().is_some();
 
-        let config = &cx.local.config.search;
-        let doubled = config.wait_min * (1 << (self.round - 1).min(16));
+        let doubled = config::SEARCH_WAIT_MIN * (1 << (self.round - 1).min(16));
         let pause = if is_evicted {
             doubled / EVICTED_SPEEDUP
         } else {
             doubled
         };
         let pause_max = if self.round < ROUNDS_FAST {
-            config.wait_max
+            config::SEARCH_WAIT_MAX
         } else {
-            config.wait_lost
+            config::SEARCH_WAIT_LOST
         };
         let at = cx.local.now + cx.local.jittered(pause.min(pause_max));
         cx.set_timer(Timer::Search, at);

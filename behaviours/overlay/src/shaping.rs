@@ -12,7 +12,7 @@ use opus_core::{Contact, NodeId, Time};
 use rand::seq::IndexedRandom;
 
 use crate::{
-    Shape,
+    Shape, config,
     ctx::Ctx,
     tree::Opening,
     wire::{Body, BranchShape, Gossip, Invitation, Purpose},
@@ -93,7 +93,7 @@ impl Shaping {
         if !cx.tree.is_shaped() {
             return false;
         }
-        if cx.local.now.since(self.invited_at) >= cx.local.config.search.measure_timeout {
+        if cx.local.now.since(self.invited_at) >= config::MEASURE_TIMEOUT {
             self.host = None;
         }
         self.note_changes(cx);

@@ -56,6 +56,7 @@ use self::{
     wire::{Distance, MeshMessage, ROWS_MAX, ShortId, TableUpdate},
 };
 use crate::{
+    config,
     ctx::Ctx,
     discovery::{Discovery, KNOWN_TICKS},
     local::Local,
@@ -65,7 +66,7 @@ use crate::{
 const OFFERS_PER_TICK: u8 = 8;
 const DROPS_PER_TICK: u8 = 4;
 
-/// A measurement is kept for this multiple of `Config::rtt_age`.
+/// A measurement is kept for this multiple of `config::RTT_AGE`.
 const RTT_AGES_MAX: u32 = 3;
 
 /// One member's part of the spanner.
@@ -129,7 +130,7 @@ impl Spanner {
         } else if is_unlimited && !is_early {
             self.probe(cx, known);
         }
-        let (now, rtt_age) = (cx.local.now, cx.local.config.rtt_age);
+        let now = cx.local.now;
         // A new member changes its parent too often for the mesh to follow.
         self.tree_parent = cx.tree.parent_id().filter(|_| !is_early);
         if let Some(parent) = cx
@@ -145,12 +146,12 @@ impl Spanner {
         self.probe_requests.on_tick();
         self.table.prune(now);
         self.landmarks.tick(now);
-        self.measured.expire(now, rtt_age * RTT_AGES_MAX);
+        self.measured.expire(now, config::RTT_AGE * RTT_AGES_MAX);
         let mesh_cx = &mut MeshCtx::of(cx);
         self.publish(mesh_cx);
-        self.stretch = self
-            .measured
-            .stretch(now, rtt_age, self.k_milli, self.table.paths());
+        self.stretch =
+            self.measured
+                .stretch(now, config::RTT_AGE, self.k_milli, self.table.paths());
         self.request_probes(mesh_cx);
         self.step(mesh_cx);
         self.probe_if_isolated(cx, known);
@@ -200,7 +201,7 @@ impl Spanner {
     /// Pauses offers to `peer`, whose reduced capacity would make it refuse them.
     pub(crate) fn on_peer_limited(&mut self, local: &Local, peer: NodeId) {
         self.measured
-            .defer(peer, local.now + local.config.tick * KNOWN_TICKS);
+            .defer(peer, local.now + config::TICK * KNOWN_TICKS);
     }
 
     /// Closes the edge to `peer`, and drops its measurement if the peer may have failed. A
@@ -357,8 +358,7 @@ impl Spanner {
             return u32::MAX;
         }
         let elapsed = local.now.since(self.threshold_start);
-        rule::threshold_us(elapsed, local.config.tick, self.measured.diameter_us())
-            .unwrap_or(u32::MAX)
+        rule::threshold_us(elapsed, config::TICK, self.measured.diameter_us()).unwrap_or(u32::MAX)
     }
 
     /// The paths that could be part of a detour around a direct edge of `rtt_us` to `peer`.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use opus_core::{NodeId, Time};
 
-use crate::{ctx::Ctx, discovery::Discovery, local::Timer, wire::NewestFrame};
+use crate::{config, ctx::Ctx, discovery::Discovery, local::Timer, wire::NewestFrame};
 
 /// Time for which a member may lack a frame: 500 ms, plus the interval of its node's reports.
 const PATIENCE: Duration = Duration::from_millis(700);
@@ -190,7 +190,7 @@ impl Starvation {
             || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
             || (expects_frames
                 && cx.tree.is_shaped()
-                && now.since(self.asked_at) >= cx.local.config.heartbeat.period);
+                && now.since(self.asked_at) >= config::HEARTBEAT);
         if has_doubts && now.since(self.asked_at) >= interval && cx.tree.explores() {
             self.asked_at = now;
             ask_ancestors(cx, known);

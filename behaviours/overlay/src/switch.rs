@@ -20,6 +20,7 @@ use opus_core::{BoundedMap, Contact, NodeId, Time};
 
 pub(crate) use self::claims::{accept_offer, refuse_offer};
 use crate::{
+    config,
     ctx::Ctx,
     local::{Local, Timer},
     search::ParentSearch,
@@ -156,7 +157,7 @@ impl Switches {
         Self {
             pending: None,
             serial: 0,
-            routes: BoundedMap::new(local.config.claims_max),
+            routes: BoundedMap::new(config::CLAIMS_MAX),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::{Bucket, FlatMap, NodeId, Time};
 
-use crate::Config;
+use crate::{Config, config};
 
 /// Maximum coordinate updates from one tracked sender; as many as one measurement causes.
 const STEPS_MAX: u8 = 2;
@@ -62,7 +62,7 @@ impl DatagramSenders {
             }
         }
         let sender = self.by_peer.get_or_insert_with(peer, || DatagramSender {
-            replies: Bucket::new(config.replies_per_s, config.replies_burst),
+            replies: Bucket::new(config::REPLIES_PER_S, config.replies_burst),
             steps: 0,
             seen_at: now,
         });

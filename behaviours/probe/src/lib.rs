@@ -70,7 +70,7 @@ mod wire;
 
 pub use crate::{
     command::{Command, Estimate, Event, Frames, PathStats, Refusal},
-    config::{Config, DatagramConfig, MeasureConfig, MonitorConfig, WatchConfig},
+    config::{Config, DatagramConfig, MeasureConfig},
     machine::Probe,
     wire::Message,
 };

@@ -10,7 +10,7 @@ use opus_model::coordinate::Coordinate;
 use rand::RngExt;
 
 use crate::{
-    Command, Config, Event, Message, PathStats, Refusal,
+    Command, Config, Event, Message, PathStats, Refusal, config,
     datagram::{DatagramBackoff, DatagramSenders},
     locator::Locator,
     measure::{Flight, Jobs, Phase},
@@ -84,7 +84,7 @@ impl Probe {
     /// Creates a probe without peers, with its coordinate at the origin.
     pub fn new(config: impl Into<Arc<Config>>, rng: Rng) -> Self {
         let config = config.into();
-        let timers = Timers::new(config.measure.jobs_max + config.watch.peers_max + LINKS_MAX + 3);
+        let timers = Timers::new(config.measure.jobs_max + config.watched_max + LINKS_MAX + 3);
         Self {
             rng: rng.into(),
             timers,
@@ -146,7 +146,7 @@ impl Probe {
         {
             return;
         }
-        let replies = Bucket::new(self.config.replies_per_s, self.config.replies_burst);
+        let replies = Bucket::new(config::REPLIES_PER_S, self.config.replies_burst);
         let link = ConnectionState {
             warm: false,
             replies,
@@ -299,8 +299,7 @@ impl Probe {
         let rtt_us = now.since(flight.sent_at).as_micros();
         let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX).max(1);
         if self.timers.get(Timer::Sweep).is_none() {
-            self.timers
-                .set(Timer::Sweep, now + self.config.path_idle / 2);
+            self.timers.set(Timer::Sweep, now + config::PATH_IDLE / 2);
         }
         let path = self.paths.touch(now, peer);
         path.coordinate = Some(coordinate);
@@ -317,11 +316,10 @@ impl Probe {
     fn sweep(&mut self, now: Time) {
         let (links, watched) = (&self.connections, &self.watched);
         let wanted = |peer| links.contains_key(&peer) || watched.contains_key(&peer);
-        self.paths.sweep(now, self.config.path_idle, wanted);
+        self.paths.sweep(now, config::PATH_IDLE, wanted);
         self.senders.sweep(now);
         if !self.paths.is_empty() {
-            self.timers
-                .set(Timer::Sweep, now + self.config.path_idle / 2);
+            self.timers.set(Timer::Sweep, now + config::PATH_IDLE / 2);
         }
     }
 

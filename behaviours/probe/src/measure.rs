@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use opus_core::{Bucket, FlatMap, NodeId, Time};
 
-use crate::{Config, Refusal};
+use crate::{Config, Refusal, config};
 
 /// One measurement of one peer.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ impl Jobs {
         Self {
             by_peer: FlatMap::new(),
             queue: VecDeque::new(),
-            budget: Bucket::new(config.measure.per_s, config.measure.burst),
+            budget: Bucket::new(config::MEASUREMENTS_PER_S, config::MEASUREMENTS_BURST),
         }
     }
 
@@ -88,7 +88,7 @@ impl Jobs {
                     waiters: Vec::new(),
                     phase: Phase::Queued,
                     pings_left: config.measure.pings.max(1),
-                    retries_left: config.measure.retries,
+                    retries_left: config::RETRIES,
                     answered: false,
                     datagrams_failed: false,
                 }

@@ -45,7 +45,7 @@ impl WatchedPeer {
     }
 }
 
-/// All watched peers, at most `WatchConfig::peers_max`. Overflow: the command is refused.
+/// All watched peers, at most `Config::watched_max`. Overflow: the command is refused.
 pub(crate) type Watched = BTreeMap<NodeId, WatchedPeer>;
 
 #[cfg(test)]

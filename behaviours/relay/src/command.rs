@@ -93,7 +93,7 @@ pub enum Command {
         child: NodeId,
     },
     /// A child switched to another parent, which takes over its branch once it learns the child's
-    /// position. The hold here is shortened to [`crate::CompleteConfig::moved`]. May arrive before
+    /// position. The hold here is shortened to `config::MOVED_HOLD`. May arrive before
     /// or after [`Command::Edges`].
     ChildMoved {
         /// Target overlay.

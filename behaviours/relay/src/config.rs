@@ -4,6 +4,32 @@ use std::time::Duration;
 
 use crate::{header, signature::FrameKeys};
 
+/// Maximum children per overlay; `opus-overlay` also stops at 64. Overflow: the rest are
+/// ignored.
+pub(crate) const CHILDREN_MAX: usize = 64;
+/// Grace period in which the previous parent may still send.
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
+/// Initial hop limit. 255 exceeds the height of any tree; deduplication stops loops.
+pub(crate) const HOPS_MAX: u8 = 255;
+/// Maximum frames per `send`.
+pub(crate) const BATCH_MAX: usize = 256;
+
+/// Acknowledged frames that trigger a digest. A leaf may delay it by `GAP_DELAY`, unless an
+/// eighth of the window is acknowledged sooner.
+pub(crate) const DIGEST_FRAMES: u64 = 64;
+/// Delay before a gap is reported, so that reordered frames can still fill it.
+pub(crate) const GAP_DELAY: Duration = Duration::from_millis(10);
+/// Time without progress after which a sink is detached, until a policy is set.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Hold period for a child that switched to another parent.
+pub(crate) const MOVED_HOLD: Duration = Duration::from_secs(3);
+
+/// A buffered frame stops waiting for a missing one this long before its own deadline.
+pub(crate) const REORDER_MARGIN: Duration = Duration::from_millis(2);
+
+/// Maximum bytes that a sink has received but not consumed, plus one frame.
+pub(crate) const UNCONSUMED_BYTES: usize = 256 << 10;
+
 /// Limits and timeouts. Nodes run with the defaults; tests use smaller values.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -11,17 +37,8 @@ pub struct Config {
     pub overlays_max: usize,
     /// Maximum number of neighbours with a channel or an edge. Overflow: new ones are ignored.
     pub peers_max: usize,
-    /// Maximum children per overlay; `opus-overlay` also stops at 64. Overflow: the rest are
-    /// ignored.
-    pub children_max: usize,
     /// Maximum local sinks per overlay. Overflow: `Sink` is refused.
     pub sinks_max: usize,
-    /// Grace period in which the previous parent may still send.
-    pub grace: Duration,
-    /// Initial hop limit. 255 exceeds the height of any tree; deduplication stops loops.
-    pub hops_max: u8,
-    /// Maximum frames per `send`.
-    pub batch_max: usize,
     /// Forwards every copy of a planned frame instead of only the first. A baseline for
     /// experiments, not for production.
     pub forward_each: bool,
@@ -51,11 +68,7 @@ impl Default for Config {
         Self {
             overlays_max: 64,
             peers_max: 1_024,
-            children_max: 64,
             sinks_max: 256,
-            grace: Duration::from_secs(2),
-            hops_max: 255,
-            batch_max: 256,
             forward_each: false,
             complete: CompleteConfig::default(),
             timed: TimedConfig::default(),
@@ -76,18 +89,9 @@ pub struct CompleteConfig {
     pub window_bytes: usize,
     /// Interval between digests and tops while frames are outstanding.
     pub digest_interval: Duration,
-    /// Acknowledged frames that trigger a digest. A leaf may delay it by `gap_delay`, unless an
-    /// eighth of the window is acknowledged sooner.
-    pub digest_frames: u64,
-    /// Delay before a gap is reported, so that reordered frames can still fill it.
-    pub gap_delay: Duration,
     /// Hold period for a lost child's unacknowledged frames, until a policy is set. Also the
     /// minimum time for which the flows of a former source stay open.
     pub hold: Duration,
-    /// Time without progress after which a sink is detached, until a policy is set.
-    pub stall_timeout: Duration,
-    /// Hold period for a child that switched to another parent.
-    pub moved: Duration,
 }
 
 impl CompleteConfig {
@@ -108,11 +112,7 @@ impl Default for CompleteConfig {
             window_frames: 2_048,
             window_bytes: 8 << 20,
             digest_interval: Duration::from_millis(200),
-            digest_frames: 64,
-            gap_delay: Duration::from_millis(10),
             hold: Duration::from_secs(30),
-            stall_timeout: Duration::from_secs(30),
-            moved: Duration::from_secs(3),
         }
     }
 }
@@ -126,8 +126,6 @@ pub struct TimedConfig {
     pub queue_bytes: usize,
     /// Maximum frames in a reorder buffer. Overflow: the first gap is skipped.
     pub reorder_frames: usize,
-    /// A buffered frame stops waiting for a missing one this long before its own deadline.
-    pub reorder_margin: Duration,
 }
 
 impl Default for TimedConfig {
@@ -136,7 +134,6 @@ impl Default for TimedConfig {
             queue_frames: 1_024,
             queue_bytes: 4 << 20,
             reorder_frames: 1_024,
-            reorder_margin: Duration::from_millis(2),
         }
     }
 }
@@ -171,8 +168,6 @@ pub struct SinkConfig {
     pub buffer_bytes: usize,
     /// Maximum deliveries that a sink has received but not consumed. Further frames are buffered.
     pub unconsumed_frames: usize,
-    /// Maximum bytes that a sink has received but not consumed, plus one frame.
-    pub unconsumed_bytes: usize,
 }
 
 impl Default for SinkConfig {
@@ -180,7 +175,6 @@ impl Default for SinkConfig {
         Self {
             buffer_bytes: 4 << 20,
             unconsumed_frames: 256,
-            unconsumed_bytes: 256 << 10,
         }
     }
 }

@@ -7,7 +7,7 @@ use opus_core::{NodeId, Offence, Time, Timers};
 
 use crate::{
     command::{Delivery, Event, Notice},
-    config::Config,
+    config::{self, Config},
     flow::FlowRef,
     header::{BODY_BYTES, FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
@@ -163,7 +163,7 @@ impl Ctx<'_> {
     /// A neighbour that joined since the change would take the original for a forgery.
     pub(crate) fn under_current_key(&self, frame: &[u8], age: Duration) -> Option<Bytes> {
         let former = self.former_key.as_ref()?;
-        let may_have_it = age + self.config.grace >= self.now - self.rekeyed_at;
+        let may_have_it = age + config::GRACE >= self.now - self.rekeyed_at;
         may_have_it.then(|| resealed(former, &self.key, frame))?
     }
 

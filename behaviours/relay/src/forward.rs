@@ -12,7 +12,7 @@ use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 use self::early::EarlyFrames;
 use crate::{
     command::{Command, Delivery, Event, FrameResult, Notice},
-    config::Config,
+    config::{self, Config},
     context::{Ctx, Outputs, Timer},
     flow::{FlowId, FlowRef},
     hasher::IdHasher,
@@ -189,12 +189,10 @@ impl Forward {
             return self.offence(from, Offence::Malformed);
         };
         let hop_seq = (!is_parallel(&frame)).then_some(header.hop_seq);
-        let transit = self.peers.get_mut(peer).on_hop(
-            now,
-            self.config.complete.gap_delay,
-            hop_seq,
-            header.hop_clock,
-        );
+        let transit =
+            self.peers
+                .get_mut(peer)
+                .on_hop(now, config::GAP_DELAY, hop_seq, header.hop_clock);
         if header.flow == EDGE_TAG && header.kind == FrameKind::Top {
             let result = self.on_line_frame(now, peer, &header, &frame);
             return result.unwrap_or_else(|| self.on_keepalive(now, peer, &header, &frame));
@@ -352,7 +350,7 @@ impl Forward {
         let bytes: usize = frames.iter().map(|frame| frame.len() + BODY_BYTES).sum();
         let never_fits = frames.len() > self.config.complete.window_frames
             || (bytes > self.config.complete.window_bytes && frames.len() > 1);
-        if frames.len() > self.config.batch_max
+        if frames.len() > config::BATCH_MAX
             || frames.iter().any(too_large)
             || (never_fits && !options.partial_ok)
         {

@@ -15,6 +15,7 @@ use self::{
 };
 use crate::{
     complete::{Complete, Role},
+    config,
     context::Ctx,
     flow::{FlowId, FlowName, FlowRef},
     header::wire_tag,
@@ -282,11 +283,11 @@ impl OpenOverlay {
         let config = ctx.config;
         let parent = parent.and_then(|id| ctx.peers.intern(id, config));
         if let Some(old) = self.parent.filter(|_| self.parent != parent) {
-            self.previous = Some((old, ctx.now + ctx.config.grace));
+            self.previous = Some((old, ctx.now + config::GRACE));
         }
         self.parent = parent;
         self.children.clear();
-        for &child in children.iter().take(config.children_max) {
+        for &child in children.iter().take(config::CHILDREN_MAX) {
             if let Some(peer) = ctx.peers.intern(child, config)
                 && parent != Some(peer)
                 && !self.children.contains(&peer)

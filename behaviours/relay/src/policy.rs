@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use opus_model::Class;
 
-use crate::{config::Config, header::SIGNATURE_BYTES};
+use crate::{
+    config::{self, Config},
+    header::SIGNATURE_BYTES,
+};
 
 /// Maximum kept frames per flow, since the byte limit alone would not bound tiny frames: 8 MiB of
 /// 32-byte payloads. Overflow: the oldest is dropped.
@@ -120,7 +123,7 @@ impl Policy {
         Self {
             behind: Behind::Wait,
             patience: config.complete.hold,
-            stall: config.complete.stall_timeout,
+            stall: config::STALL_TIMEOUT,
             is_chosen: false,
             keep_bytes: match class {
                 Class::Complete => config.buffers.tail_bytes,

@@ -14,7 +14,7 @@ use self::{
 };
 use crate::{
     command::Delivery,
-    config::Config,
+    config::{self, Config},
     context::Outputs,
     flow::{FlowId, FlowName, FlowRef},
     header::DELIVERY_GAP,
@@ -96,7 +96,7 @@ impl LocalSink {
     /// Whether the sink can accept another delivery.
     pub(crate) fn has_space(&self, config: &Config) -> bool {
         self.unconsumed.len() < config.sink.unconsumed_frames
-            && self.unconsumed_bytes < config.sink.unconsumed_bytes
+            && self.unconsumed_bytes < config::UNCONSUMED_BYTES
     }
 
     /// Delivers a frame. Returns `false` if it is withheld as the tail of a broken message.

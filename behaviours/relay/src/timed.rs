@@ -33,6 +33,7 @@ use self::{
 };
 use crate::{
     command::{Delivery, FrameResult},
+    config,
     context::{Ctx, Timer},
     dedup::{Dedup, DedupResult},
     flow::FlowName,
@@ -390,7 +391,7 @@ impl Timed {
             self.stats.bytes += payload.len() as u64;
             self.keep(ctx, seq, &frame, Duration::ZERO, sinks);
             self.deliver(ctx, seq, &frame, sinks);
-            let item = Queued::new(ctx.now, frame, expires, ctx.config.hops_max);
+            let item = Queued::new(ctx.now, frame, expires, config::HOPS_MAX);
             let copy = FrameCopy {
                 seq,
                 epoch,

@@ -22,6 +22,7 @@ use rand::RngExt;
 pub use self::watcher::CellWatcher;
 use crate::{
     command::CellEvent,
+    config,
     ctx::Ctx,
     membership::Memberships,
     timer::{Timer, jitter},
@@ -72,14 +73,14 @@ impl Cell {
             CellEvent::Apart(peer) | CellEvent::Gone(peer) => {
                 self.members.remove(&peer);
             }
-            CellEvent::Alone => *self = Self::new(ctx.config.cell.members_max),
+            CellEvent::Alone => *self = Self::new(config::CELL_MEMBERS_MAX),
         }
     }
 
     /// Schedules sending our overlays to the agent. The delay batches simultaneous changes.
     pub(crate) fn schedule_update(&self, ctx: &mut Ctx, now: Time) {
         if self.agent.is_some() {
-            let soon = now + ctx.config.members.flush_delay;
+            let soon = now + config::FLUSH_DELAY;
             ctx.timers.set_earliest(Timer::Cell, soon);
         }
     }
@@ -93,7 +94,7 @@ impl Cell {
         if carried.is_empty() && self.sent.is_empty() {
             return;
         }
-        let interval = jitter(ctx.config.cell.refresh_interval, ctx.rng.random());
+        let interval = jitter(config::CELL_REFRESH_INTERVAL, ctx.rng.random());
         ctx.timers.set(Timer::Cell, now + interval);
         if agent == ctx.me.id {
             let before = std::mem::replace(&mut self.sent, carried);

@@ -15,7 +15,7 @@ use crate::{
     access::Permits,
     apps::{Attachments, Directory},
     command::Event,
-    config::Config,
+    config::{self, Config},
     policy::{Carry, Lending, LineRate, Restraint},
     timer::Timer,
     wire::Message,
@@ -100,10 +100,10 @@ impl Ctx {
             position: None,
             draining: false,
             directory: Directory::new(&config.network, config.apps_max, config.charter.clone()),
-            attachments: Attachments::new(config.attachments_max),
+            attachments: Attachments::new(config::ATTACHMENTS_MAX),
             policy: Lending::default(),
             line: None,
-            links: BoundedMap::new(config.peers.peers_max),
+            links: BoundedMap::new(config::PEERS_MAX),
             interests: BTreeMap::new(),
             counters: Counters {
                 boots,
@@ -156,8 +156,7 @@ impl Ctx {
 
     /// Registers a connection. Returns `false` if it was already known or the table is full.
     pub(crate) fn connect(&mut self, peer: NodeId) -> bool {
-        let limits = &self.config.peers;
-        let allowance = Bucket::new(limits.messages_per_s, limits.messages_burst);
+        let allowance = Bucket::new(config::MESSAGES_PER_S, config::MESSAGES_BURST);
         // A dial of a peer that is already connected also reports a connection.
         !self.is_connected(peer) && self.links.insert(peer, allowance).is_ok()
     }

@@ -50,7 +50,7 @@
 //!   So do standby sources on two sides of a partition.
 //! - The directory stores any validly signed spec. A flood from many owners can keep an idle
 //!   application from spreading, but displaces none that is in use.
-//! - The root lists every member, up to [`MemberConfig::members_max`].
+//! - The root lists every member, up to [`Config::members_max`].
 //!
 //! Source: Opus sections 2 and 3.1; `docs/ipc.md`, "Applications" and "Delivery".
 
@@ -81,7 +81,7 @@ mod wire;
 pub use crate::{
     apps::{DirectoryCommand, LocalDirectory},
     command::{AttachOptions, CellEvent, Command, Ending, Event, Refusal},
-    config::{CellConfig, Config, JoinConfig, MemberConfig, PeerConfig},
+    config::{CellConfig, Config},
     machine::Site,
     policy::{Carry, Lending, Participation, Restraint},
     root::KnobChoice,

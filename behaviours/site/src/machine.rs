@@ -20,7 +20,7 @@ use crate::{
     apps::sync,
     cell::Cell,
     command::{Command, Event},
-    config::Config,
+    config::{self, Config},
     ctx::Ctx,
     measurements::Measurements,
     membership::{
@@ -70,9 +70,9 @@ impl Site {
             concessions: Concessions::default(),
             assignments: Assignments::default(),
             upload: Upload::default(),
-            services: Services::new(config.routes_max),
+            services: Services::new(config::ROUTES_MAX),
             measurements: Measurements::new(config.cell.suspects_max),
-            cell: Cell::new(config.cell.members_max),
+            cell: Cell::new(config::CELL_MEMBERS_MAX),
             ctx: Ctx::new(config, me, boots, seed),
         }
     }
@@ -287,7 +287,7 @@ impl Site {
             return;
         }
         ctx.timers
-            .set_earliest(Timer::Sync, now + ctx.config.peers.sync_interval);
+            .set_earliest(Timer::Sync, now + config::SYNC_INTERVAL);
         sync::send_digest(ctx, peer);
         self.measurements.mark_alive(peer);
         for membership in self.memberships.iter_mut() {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     Message,
     cluster::{Ancestor, MemberEntry, SLOTS_MAX, View, nodes_max},
-    colocation,
+    colocation, config,
     ctx::Ctx,
     decide, label,
     tree::role::{EpochRequest, Phase},
@@ -68,7 +68,7 @@ fn is_descending(ctx: &Ctx, now: Time) -> bool {
         .searches
         .get(&1)
         .and_then(|search| search.redirected_at);
-    redirected_at.is_some_and(|at| now.since(at) < ctx.config.membership.search_timeout)
+    redirected_at.is_some_and(|at| now.since(at) < config::SEARCH_TIMEOUT)
 }
 
 fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {

@@ -8,6 +8,7 @@ use rand::RngExt;
 
 use super::roster;
 use crate::{
+    config,
     ctx::Ctx,
     requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
@@ -23,7 +24,6 @@ const INDIRECT_PING_WINDOW: u32 = 3;
 
 /// Starts and advances suspicions against silent members.
 pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let lead = ctx.config.liveness.suspicion_lead;
     let silences = ctx.config.silences(level);
     let (me, health) = (ctx.id(), &ctx.health);
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
@@ -39,7 +39,9 @@ pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, l
         let under_way = |suspicion: MemberSuspicion| now.since(suspicion.began) < timeout;
         if child.suspicion.is_some_and(under_way) {
             pending.push(slot);
-        } else if entry.id() != me && now.since(child.last_received) + lead > timeout {
+        } else if entry.id() != me
+            && now.since(child.last_received) + config::SUSPICION_LEAD > timeout
+        {
             child.suspicion = Some(MemberSuspicion {
                 began: now,
                 unanswered: false,
@@ -61,11 +63,11 @@ pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, l
 /// Pings level-1 members whose heartbeat is late. A reply restarts the silence, so that a later
 /// stall does not add to lost heartbeats or a broken path.
 fn ping_late_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let (late, me) = (ctx.config.heartbeat + ctx.config.liveness.grace, ctx.id());
+    let (late, me) = (config::HEARTBEAT + config::GRACE, ctx.id());
     let Some(role) = ctx.tree.roles.get_mut(&level).filter(|_| level == 1) else {
         return;
     };
-    let (mut pinged, mut next) = (Vec::new(), now + ctx.config.heartbeat);
+    let (mut pinged, mut next) = (Vec::new(), now + config::HEARTBEAT);
     for (slot, entry) in role
         .view
         .roster
@@ -105,7 +107,7 @@ pub(crate) fn on_member_silent(
     if let Some(suspicion) = &mut child.suspicion {
         suspicion.unanswered = true;
         try_evict(ctx, now, level, slot);
-    } else if now.since(child.last_alive()) < ctx.config.heartbeat * INDIRECT_PING_WINDOW {
+    } else if now.since(child.last_alive()) < config::HEARTBEAT * INDIRECT_PING_WINDOW {
         request_indirect_ping(ctx, requests, now, level, slot);
     }
 }
@@ -165,7 +167,7 @@ pub(crate) fn retry_indirect_ping(
     level: u8,
     slot: u8,
 ) {
-    let late = ctx.config.heartbeat + ctx.config.liveness.grace;
+    let late = config::HEARTBEAT + config::GRACE;
     let role = ctx.tree.roles.get(&level);
     let child = role.and_then(|role| role.children.get(slot));
     if child.is_some_and(|child| now.since(child.last_alive()) > late) {
@@ -276,10 +278,9 @@ pub(crate) fn on_silence_timer(ctx: &mut Ctx, requests: &mut Requests, now: Time
 
 /// Whether all members have sent a recent heartbeat.
 pub(super) fn all_members_active(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let lately = ctx.config.gap_max();
     let role = ctx.tree.roles.get(&level);
     role.is_some_and(|role| {
         let mut children = role.children.values().iter();
-        children.all(|child| child.seq > 0 && now.since(child.last_received) <= lately)
+        children.all(|child| child.seq > 0 && now.since(child.last_received) <= config::GAP_MAX)
     })
 }

@@ -16,6 +16,7 @@ use rand::seq::SliceRandom;
 
 use crate::{
     cluster::{MemberEntry, Roster, SLOTS_MAX},
+    config,
     ctx::Ctx,
     requests::{IndirectPingPurpose, Requests},
     tree::membership::Membership,
@@ -51,10 +52,9 @@ pub(super) fn has_to_resign(ctx: &Ctx, now: Time, level: u8) -> bool {
     if ctx.me.reachable || !has_fit_deputy(ctx, level) {
         return false;
     }
-    let lately = ctx.config.gap_max();
     let deputy = first_deputy(ctx, level);
     let child = deputy.and_then(|(slot, _)| ctx.tree.roles.get(&level)?.children.get(slot));
-    child.is_some_and(|child| child.seq > 0 && now.since(child.last_received) <= lately)
+    child.is_some_and(|child| child.seq > 0 && now.since(child.last_received) <= config::GAP_MAX)
 }
 
 /// Whether poor local health requires transferring the role at `level`.

@@ -12,6 +12,7 @@ use crate::{
     Message,
     cluster::{MemberEntry, SLOTS_MAX},
     collector::DOUBLE_JOINED,
+    config,
     ctx::Ctx,
     label::MemberFlags,
     tree::membership::{AgentSuspicion, Membership},
@@ -44,9 +45,9 @@ pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: RoleClaim)
     let unacknowledged = child.is_none_or(|child| child.seq == 0);
     let timeout = if unacknowledged {
         // Children send a heartbeat as soon as they learn of a new parent.
-        ctx.config.heartbeat / 2
+        config::HEARTBEAT / 2
     } else {
-        ctx.config.heartbeat * ctx.config.liveness.missed_max
+        config::HEARTBEAT * config::MISSED_MAX
     };
     let silent = child.is_none_or(|child| now.since(child.last_received) > timeout);
     if unacknowledged && !silent && !claim.voluntary {

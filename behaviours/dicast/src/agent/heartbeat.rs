@@ -11,6 +11,7 @@ use crate::{
     cluster::{DEPUTIES, MemberEntry, nodes_max},
     collector::Ages,
     colocation::Colocation,
+    config,
     ctx::Ctx,
     label::MemberFlags,
     membership::relocation::Relocation,
@@ -137,7 +138,6 @@ pub(crate) fn on_role_tick(
 }
 
 fn send_round(ctx: &mut Ctx, now: Time, level: u8) {
-    let leaf_ratio = ctx.config.liveness.leaf_heartbeat_ratio.max(1);
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
@@ -146,7 +146,7 @@ fn send_round(ctx: &mut Ctx, now: Time, level: u8) {
     let mut due_slots = Vec::new();
     for (slot, _) in role.view.roster.iter() {
         let often = level > 1 || role.view.rank(slot).is_some_and(|rank| rank < DEPUTIES);
-        let turn = (role.heartbeats.round + u32::from(slot)) % leaf_ratio == 0;
+        let turn = (role.heartbeats.round + u32::from(slot)) % config::LEAF_HEARTBEAT_RATIO == 0;
         let lacks = level == 1 && !role.collector.snapshots.is_empty();
         let lacks = lacks
             && role
@@ -157,7 +157,7 @@ fn send_round(ctx: &mut Ctx, now: Time, level: u8) {
             due_slots.push((slot, level == 1 && (turn || lacks)));
         }
     }
-    if level == 1 && round % leaf_ratio == 0 {
+    if level == 1 && round % config::LEAF_HEARTBEAT_RATIO == 0 {
         snapshot::take_snapshot(ctx, now);
     }
     let ages = push::published_ages(ctx, now, level);

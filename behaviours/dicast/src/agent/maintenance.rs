@@ -7,6 +7,7 @@ use super::{eviction, fitness, merge, role, split, transfer};
 use crate::{
     Message,
     colocation::{self, Colocation},
+    config,
     ctx::Ctx,
     decide, label,
     membership::relocation::{self, Relocation},
@@ -96,9 +97,9 @@ fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
         .is_some_and(|it| role.leads_above(it.id()));
     // Coordinates drift, so a role that was just transferred stays for longer.
     let wait = if role.transferred {
-        ctx.config.membership.relocation_interval
+        ctx.config.relocation_interval
     } else {
-        ctx.config.agent.two_roles_max
+        config::TWO_ROLES_MAX
     };
     !busy
         && now.since(role.since) >= wait
@@ -108,9 +109,8 @@ fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
 
 /// Whether this node has held a higher role for long enough to give up the one at `level`.
 fn has_higher_role(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let two_roles_max = ctx.config.agent.two_roles_max;
     let mut higher = ctx.tree.roles.range(level + 1..);
-    higher.any(|(_, role)| now.since(role.since) >= two_roles_max)
+    higher.any(|(_, role)| now.since(role.since) >= config::TWO_ROLES_MAX)
 }
 
 /// Dissolves a root with at most one child, which becomes the root.

@@ -9,7 +9,7 @@ use crate::{
     Message,
     cluster::{SLOTS_MAX, View},
     collector::DOUBLE_JOINED,
-    colocation,
+    colocation, config,
     ctx::Ctx,
     decide, label,
     membership::relocation::Relocation,
@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const OVERLAP_FOR: Duration = Duration::from_secs(30);
 
 pub(super) fn begin_merge(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
-    let pause = now + ctx.config.agent.change_pause;
+    let pause = now + config::CHANGE_PAUSE;
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
@@ -80,7 +80,7 @@ pub(super) fn begin_merge(ctx: &mut Ctx, relocation: &mut Relocation, now: Time,
 }
 
 pub(crate) fn merge_into(ctx: &mut Ctx, now: Time, level: u8, into: &Contact) {
-    let until = now + ctx.config.agent.change_timeout;
+    let until = now + config::CHANGE_TIMEOUT;
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
@@ -135,7 +135,7 @@ pub(crate) fn on_merge(ctx: &mut Ctx, now: Time, from: NodeId, merge: Merge) {
     };
     let other = Box::new(merge);
     role.phase = Phase::AwaitingEpoch(EpochRequest::Absorb { other, from });
-    role.paused_until = now + ctx.config.agent.change_timeout;
+    role.paused_until = now + config::CHANGE_TIMEOUT;
     let next = role.view.cluster.next();
     if root {
         finish_absorb(ctx, now, level, next);

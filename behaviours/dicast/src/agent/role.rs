@@ -7,6 +7,7 @@ use crate::{
     Message,
     aggregate::KeyId,
     cluster::{DEPUTIES, MemberEntry, View, path_digest},
+    config,
     ctx::Ctx,
     decide,
     membership::relocation::Relocation,
@@ -29,7 +30,7 @@ pub(crate) fn start(
     up: Option<Membership>,
 ) {
     let level = view.level;
-    let role = AgentRole::new(now, view, up, &ctx.keys, now + ctx.config.heartbeat);
+    let role = AgentRole::new(now, view, up, &ctx.keys, now + config::HEARTBEAT);
     ctx.tree.roles.insert(level, Box::new(role));
     ctx.tree.searches.remove(&(level + 1));
     // A pending relocation would take this node away from its members.
@@ -94,14 +95,14 @@ pub(crate) fn inherited_uncertainty(ctx: &Ctx, view: &View) -> (u64, u64) {
 
 /// Ranks the deputies after a roster change: three at level 1, and all eligible members above.
 pub(super) fn rank_deputies(ctx: &mut Ctx, now: Time, level: u8) {
-    let (proven, me) = (ctx.config.agent.proven_uptime, ctx.id());
+    let me = ctx.id();
     let (roles, barred) = (&mut ctx.tree.roles, &ctx.barred);
     let Some(role) = roles.get_mut(&level) else {
         return;
     };
     let roster = &role.view.roster;
     let may = |entry: &MemberEntry| entry.id() != me && !barred.contains(entry.id());
-    let mut ranked = decide::deputies(&role.view.deputies.0, roster, proven, may);
+    let mut ranked = decide::deputies(&role.view.deputies.0, roster, config::PROVEN_UPTIME, may);
     // The agent of an ancestor comes last.
     let busy = |slot: &u8| {
         roster
@@ -129,7 +130,6 @@ pub(crate) fn on_path_changed(ctx: &mut Ctx, level: u8) {
 /// Sets the cluster's name or epoch and announces it to all members.
 pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
     let me = ctx.me.contact.clone();
-    let pause = ctx.config.heartbeat;
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
@@ -139,7 +139,7 @@ pub(super) fn rename(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
         up.uplink.renew();
     }
     role.phase = Phase::Idle;
-    role.paused_until = now + pause;
+    role.paused_until = now + config::HEARTBEAT;
     let slots = role.view.roster.iter().map(|(slot, _)| slot);
     ctx.tree.forwardings.push(Forwarding {
         old,
@@ -211,10 +211,8 @@ pub(super) fn ask_parent(ctx: &mut Ctx, now: Time, level: u8) {
             voluntary: true,
         }),
     };
-    ctx.timers.set(
-        Timer::Change(level),
-        now + ctx.config.membership.claim_timeout,
-    );
+    ctx.timers
+        .set(Timer::Change(level), now + config::CLAIM_TIMEOUT);
     ctx.send_to(now, &to, message);
 }
 
@@ -223,7 +221,7 @@ pub(super) fn abort_change(ctx: &mut Ctx, now: Time, level: u8) {
     ctx.timers.clear(Timer::Change(level));
     if let Some(role) = ctx.tree.roles.get_mut(&level) {
         role.phase = Phase::Idle;
-        role.paused_until = now + ctx.config.agent.change_pause;
+        role.paused_until = now + config::CHANGE_PAUSE;
     }
 }
 

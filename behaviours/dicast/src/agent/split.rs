@@ -12,6 +12,7 @@ use super::{role, roster, transfer};
 use crate::{
     Message,
     cluster::{EntryStatus, MemberEntry, Roster, View},
+    config,
     ctx::Ctx,
     decide,
     label::{self, MemberFlags},
@@ -32,7 +33,7 @@ const ANSWERED_PERCENT: usize = 80;
 
 /// Asks the members for their delay to two poles.
 pub(super) fn begin_split(ctx: &mut Ctx, now: Time, level: u8) {
-    let wait = ctx.config.agent.change_timeout / 2;
+    let wait = config::CHANGE_TIMEOUT / 2;
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
@@ -143,7 +144,7 @@ pub(super) fn split_off(
     level: u8,
     away: Vec<u8>,
 ) {
-    let (me, proven) = (ctx.id(), ctx.config.agent.proven_uptime);
+    let me = ctx.id();
     let size_min = ctx.config.size_min;
     let name = ctx.new_name();
     let (roles, barred) = (&mut ctx.tree.roles, &ctx.barred);
@@ -152,7 +153,7 @@ pub(super) fn split_off(
     };
     let side: Roster = entries_of(&role.view.roster, &away);
     let may = |entry: &MemberEntry| entry.id() != me && !barred.contains(entry.id());
-    let ranked = decide::rank(&side, proven, may);
+    let ranked = decide::rank(&side, config::PROVEN_UPTIME, may);
     let first = ranked.first().and_then(|&slot| side.get(slot));
     let Some(agent) = first.cloned() else {
         role::abort_change(ctx, now, level);
@@ -172,7 +173,7 @@ pub(super) fn split_off(
         ..agent
     };
     role.phase = Phase::AwaitingEpoch(EpochRequest::Split { away, sibling });
-    role.paused_until = now + ctx.config.agent.change_timeout;
+    role.paused_until = now + config::CHANGE_TIMEOUT;
     if role.up.is_none() && !ctx.tree.searches.contains_key(&(level + 1)) {
         split_root(ctx, relocation, now, level);
     } else {

@@ -6,6 +6,7 @@ use super::role;
 use crate::{
     Message,
     cluster::{Roster, View},
+    config,
     ctx::Ctx,
     membership::relocation::Relocation,
     timer::Timer,
@@ -33,7 +34,7 @@ pub(super) fn begin_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Ti
     let root = role.up.is_none();
     let contact = to.contact.clone();
     role.phase = Phase::AwaitingEpoch(EpochRequest::Transfer { to });
-    role.paused_until = now + ctx.config.agent.change_timeout;
+    role.paused_until = now + config::CHANGE_TIMEOUT;
     if root {
         let cluster = ctx.new_name();
         transfer_role(ctx, relocation, now, level, &contact, cluster, None);
@@ -170,10 +171,8 @@ pub(crate) fn on_transfer_timeout(
     pending.tries += 1;
     let transfer = pending.transfer.clone();
     let to = transfer.view.agent.clone();
-    ctx.timers.set(
-        Timer::RoleTransfer(level),
-        now + ctx.config.membership.claim_timeout,
-    );
+    ctx.timers
+        .set(Timer::RoleTransfer(level), now + config::CLAIM_TIMEOUT);
     ctx.send_to(now, &to, Message::RoleTransfer(Box::new(transfer)));
 }
 

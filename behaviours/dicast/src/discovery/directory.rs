@@ -11,7 +11,7 @@ use opus_core::Time;
 use rand::RngExt;
 
 use crate::{
-    DirectoryName, Event,
+    DirectoryName, Event, config,
     ctx::Ctx,
     timer::{JITTER, doubled},
 };
@@ -55,7 +55,7 @@ impl RootPublisher {
             Some(_) => {
                 if !ctx.query_directory(now, DirectoryName::Root) {
                     // The join search has just queried the directory without success.
-                    self.query_at = Some(now + ctx.config.discovery.query_interval);
+                    self.query_at = Some(now + config::QUERY_INTERVAL);
                     return;
                 }
                 let pause = self.next_interval(ctx);
@@ -67,7 +67,7 @@ impl RootPublisher {
                 let soon = ctx
                     .rng
                     .random_range(FIRST_QUERY_DELAY.0..FIRST_QUERY_DELAY.1);
-                ctx.config.discovery.announce_interval.mul_f64(soon)
+                config::ANNOUNCE_INTERVAL.mul_f64(soon)
             }
         };
         self.query_at = Some(now + pause);
@@ -76,9 +76,9 @@ impl RootPublisher {
     /// Returns the interval until the next query, before jitter.
     fn next_interval(&self, ctx: &Ctx) -> Duration {
         doubled(
-            ctx.config.discovery.announce_interval,
+            config::ANNOUNCE_INTERVAL,
             self.queries,
-            ctx.config.discovery.publish_interval,
+            config::PUBLISH_INTERVAL,
         )
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     agent::merge,
     aggregate::KeyId,
     cluster::{Ancestor, DEPUTIES, nodes_max},
+    config,
     ctx::Ctx,
     membership::{
         relocation::Relocation,
@@ -84,7 +85,7 @@ impl TreeMerge {
             (false, true) => SLOWDOWN_PARTITIONED,
             (false, false) => SLOWDOWN_STABLE,
         };
-        let wait = ctx.config.discovery.announce_interval * pause;
+        let wait = config::ANNOUNCE_INTERVAL * pause;
         if now < self.next_announcement {
             if self.next_announcement <= now + wait.mul_f64(JITTER.1) {
                 return;
@@ -136,7 +137,7 @@ impl TreeMerge {
         if now < self.next_announcement {
             return;
         }
-        let wait = ctx.config.discovery.announce_interval * SLOWDOWN_PARTITIONED;
+        let wait = config::ANNOUNCE_INTERVAL * SLOWDOWN_PARTITIONED;
         let drawn = wait.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1));
         let first = self.next_announcement == Time::ZERO;
         self.next_announcement = now + drawn;
@@ -177,7 +178,7 @@ impl TreeMerge {
             // One of two roots may be behind a router, and then only that one can dial the other.
             if !hello.relayed
                 && root.agent.id != ctx.id()
-                && now.since(self.last_forwarded) >= ctx.config.heartbeat
+                && now.since(self.last_forwarded) >= config::HEARTBEAT
             {
                 self.last_forwarded = now;
                 let relayed = Hello {
@@ -207,8 +208,7 @@ impl TreeMerge {
 
     /// Announces a root to newly connected peers, which may belong to another tree.
     pub(crate) fn announce_to_connected(&mut self, ctx: &mut Ctx, now: Time, contacts: &[Contact]) {
-        if ctx.tree.root_level().is_some()
-            && now.since(self.last_to_connected) >= ctx.config.heartbeat
+        if ctx.tree.root_level().is_some() && now.since(self.last_to_connected) >= config::HEARTBEAT
         {
             self.last_to_connected = now;
             announce_to_contacts(ctx, now, contacts);
@@ -218,7 +218,6 @@ impl TreeMerge {
 
 /// Points the search for a parent at an announced tree. Returns whether there is such a search.
 fn follow_hello(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, hello: &Hello) -> bool {
-    let join_wait = ctx.config.membership.join_timeout;
     let orphan = ctx
         .tree
         .searches
@@ -234,7 +233,7 @@ fn follow_hello(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, hello: &H
     // unknown peers from extending the search forever.
     let led = search
         .redirected_at
-        .is_some_and(|at| now.since(at) < join_wait);
+        .is_some_and(|at| now.since(at) < config::JOIN_TIMEOUT);
     if search.asked != Some(agent.id) && !led && search.named < HINTS_MAX {
         search.asked = None;
         search::ask_first(ctx, now, target, std::slice::from_ref(agent), hello.height);

@@ -7,6 +7,7 @@ use crate::{
     Command, Dicast, Event, Message,
     agent::{admit, eviction, grant, heartbeat, maintenance, merge, role, roster, split, transfer},
     audit::checks,
+    config,
     ctx::Ctx,
     membership::{search, takeover, updates},
     slot_map::SetBits,
@@ -240,9 +241,7 @@ impl Dicast {
     }
 
     fn on_tick(&mut self, now: Time) {
-        self.ctx
-            .timers
-            .set(Timer::Tick, now + self.ctx.config.heartbeat);
+        self.ctx.timers.set(Timer::Tick, now + config::HEARTBEAT);
         self.ctx.health.end_round();
         self.release_memory(now);
         let Self {

@@ -15,6 +15,7 @@ use crate::{
     agent::{maintenance, role},
     audit::Audits,
     colocation::Colocation,
+    config,
     discovery::tree_merge,
     label::Label,
     membership::{relocation::Relocation, search},
@@ -49,7 +50,7 @@ impl Dicast {
         }
         // A random phase spreads the heartbeats of nodes that start together.
         let phase = ctx.rng.random_range(0.0..1.0);
-        let first = ctx.config.heartbeat.mul_f64(phase) + Duration::from_micros(1);
+        let first = config::HEARTBEAT.mul_f64(phase) + Duration::from_micros(1);
         ctx.timers.set(Timer::Tick, now + first);
         if ctx.contacts.has_no_seeds() {
             search::found_tree(ctx, &mut self.relocation, now);
@@ -165,9 +166,8 @@ impl Dicast {
 
     /// Detects a stall of this node. Runs before every input and timeout.
     pub(super) fn detect_stall(&mut self, now: Time) {
-        let late_max = self.ctx.config.liveness.late_max;
         let due = self.ctx.timers.next(|_| "").map(|deadline| deadline.at);
-        let stalled = due.and_then(|due| self.ctx.health.detect_stall(now, due, late_max));
+        let stalled = due.and_then(|due| self.ctx.health.detect_stall(now, due, config::LATE_MAX));
         if let Some(stalled) = stalled {
             self.discount_stall(now, stalled);
         }
@@ -192,7 +192,7 @@ impl Dicast {
                 }
             }
         }
-        let read = now + ctx.config.liveness.ping_interval;
+        let read = now + config::PING_INTERVAL;
         ctx.timers.postpone(read, Timer::awaits_others);
     }
 
@@ -222,7 +222,7 @@ impl Dicast {
         let Some(since) = self.ctx.tree.leaving_since else {
             return;
         };
-        if !self.is_alone() && now.since(since) < self.ctx.config.agent.change_timeout {
+        if !self.is_alone() && now.since(since) < config::CHANGE_TIMEOUT {
             return;
         }
         if let Some(leaf) = self.ctx.tree.leaf.take() {

@@ -7,6 +7,7 @@ use crate::{
     Event, Message,
     agent::role,
     cluster::{MemberEntry, Path},
+    config,
     ctx::Ctx,
     timer::Timer,
     tree::membership::{AgentSuspicion, Membership},
@@ -88,11 +89,10 @@ pub(crate) fn represents_this_node(ctx: &Ctx, welcome: &Welcome) -> bool {
 
 /// Whether this node lacks a membership at `level` whose agent is known to be alive.
 pub(crate) fn lacks_live_agent(ctx: &Ctx, now: Time, level: u8) -> bool {
-    let timeout = ctx.config.gap_max();
     match ctx.tree.membership(level) {
         None => !ctx.tree.is_root(level - 1),
         Some(membership) => {
-            let silent = now.since(membership.last_received) > timeout;
+            let silent = now.since(membership.last_received) > config::GAP_MAX;
             membership.suspicion != AgentSuspicion::None || (level > 1 && silent)
         }
     }

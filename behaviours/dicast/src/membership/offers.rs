@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use opus_core::{BoundedQueue, ClusterRef, NodeId, Time};
 
-use crate::{Message, ctx::Ctx, wire::Leave};
+use crate::{Message, config, ctx::Ctx, wire::Leave};
 
 /// Maximum number of unsolicited offers remembered. Overflow: the oldest is dropped.
 const OFFERS_MAX: usize = 4;
@@ -64,7 +64,7 @@ impl Offers {
         let last = offers.find(|(offered, _)| *offered == offer);
         let before = last.map(|(_, first)| now.since(*first));
         if let Some(before) = before.filter(|before| *before < OFFER_LIFETIME) {
-            return before >= ctx.config.heartbeat;
+            return before >= config::HEARTBEAT;
         }
         self.offers.push((offer, now));
         false
@@ -78,7 +78,7 @@ impl Offers {
         agent: NodeId,
         tag: u16,
     ) {
-        if now.since(self.queried_at) >= ctx.config.heartbeat {
+        if now.since(self.queried_at) >= config::HEARTBEAT {
             self.queried_at = now;
             ctx.send(now, agent, Message::GetView(tag));
         }

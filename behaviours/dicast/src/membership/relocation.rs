@@ -147,9 +147,9 @@ impl Relocation {
         }
         let config = &ctx.config;
         let pause = if self.is_early(ctx) {
-            config.membership.early_relocation_interval
+            config.early_relocation_interval
         } else {
-            config.membership.relocation_interval
+            config.relocation_interval
         };
         let draw = ctx.rng.random_range(INTERVAL_JITTER.0..INTERVAL_JITTER.1);
         ctx.timers.set(Timer::Relocation, now + pause.mul_f64(draw));
@@ -157,18 +157,18 @@ impl Relocation {
 
     /// Whether the next attempt belongs to the early phase.
     fn is_early(&self, ctx: &Ctx) -> bool {
-        self.attempts < ctx.config.membership.early_relocations + self.extra_attempts
+        self.attempts < ctx.config.early_relocations + self.extra_attempts
     }
 
     /// Extends the early phase by a quarter of its attempts, rounded up. Used in a new cluster, and
     /// after a nearer cluster refused the join.
     pub(crate) fn extend_early_phase(&mut self, ctx: &mut Ctx, now: Time) {
-        let soon = ctx.config.membership.early_relocations;
+        let soon = ctx.config.early_relocations;
         let until = (self.attempts + soon.div_ceil(4)).min(soon * EARLY_EXTENSION_MAX);
         let extra_attempts = until.saturating_sub(soon);
         if extra_attempts > self.extra_attempts {
             self.extra_attempts = extra_attempts;
-            let due = now + ctx.config.membership.early_relocation_interval;
+            let due = now + ctx.config.early_relocation_interval;
             ctx.timers.set_earliest(Timer::Relocation, due);
         }
     }

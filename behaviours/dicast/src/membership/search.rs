@@ -13,6 +13,7 @@ use crate::{
     agent::{admit::ASK_ELSEWHERE, role},
     cluster::{Roster, View},
     collector::DOUBLE_JOINED,
+    config,
     ctx::Ctx,
     requests::{MeasurementPurpose, Requests},
     timer::Timer,
@@ -85,7 +86,7 @@ pub(crate) fn ask_next(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, ta
     };
     let failed = search.give_up(now);
     let silent = now.since(search.silent_since);
-    let timed_out = silent >= ctx.config.membership.search_timeout;
+    let timed_out = silent >= config::SEARCH_TIMEOUT;
     // A cluster becomes a root on timeout and announces itself from there; a node asks all
     // contacts first.
     let continues = target == 1 || !timed_out;
@@ -110,7 +111,7 @@ pub(crate) fn ask_next(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, ta
     }
     ctx.emit(Event::WantSeeds);
     refill(ctx, target);
-    pause_search(ctx, now, target, ctx.config.heartbeat);
+    pause_search(ctx, now, target, config::HEARTBEAT);
 }
 
 /// Returns true only the first time that a search asks to wait for the directory.
@@ -168,10 +169,8 @@ fn send_join(ctx: &mut Ctx, now: Time, target: u8, contact: &Contact, at: u8) {
         search.asked = Some(contact.id);
         search.asked_without_position = without_position.then(|| (contact.clone(), at));
     }
-    ctx.timers.set(
-        Timer::JoinSearch(target),
-        now + ctx.config.membership.join_timeout,
-    );
+    ctx.timers
+        .set(Timer::JoinSearch(target), now + config::JOIN_TIMEOUT);
     let alone = ctx
         .tree
         .roles
@@ -229,7 +228,7 @@ pub(crate) fn follow_redirect(
     if search.hops > HOPS_MAX || agents.is_empty() {
         search.next.clear();
         refill(ctx, target);
-        pause_search(ctx, now, target, ctx.config.heartbeat);
+        pause_search(ctx, now, target, config::HEARTBEAT);
         return;
     }
     if redirect.same || agents.len() == 1 {
@@ -252,7 +251,7 @@ fn measure_children(
     level: u8,
     mut agents: Vec<(Contact, OptionalPosition)>,
 ) {
-    agents.truncate(ctx.config.membership.measured_max);
+    agents.truncate(config::MEASURED_MAX);
     for (contact, _) in agents.iter().take(1) {
         ctx.add_seed(contact.clone());
     }
@@ -301,12 +300,7 @@ pub(crate) fn on_join_refused(
     search.silent_since = now;
     if search.next.is_empty() {
         refill(ctx, level);
-        pause_search(
-            ctx,
-            now,
-            level,
-            retry.min(ctx.config.membership.search_timeout),
-        );
+        pause_search(ctx, now, level, retry.min(config::SEARCH_TIMEOUT));
     } else {
         ctx.timers.set(Timer::JoinSearch(level), now);
     }

@@ -19,6 +19,7 @@ use crate::{
     agent::{fitness, role, transfer},
     audit::Audits,
     cluster::{Ancestor, DEPUTIES},
+    config,
     ctx::Ctx,
     requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
@@ -34,7 +35,6 @@ const CLAIM_SPREAD: f64 = 5.0;
 
 /// Handles failed pings of the agent at `level`.
 pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
-    let apart = ctx.config.membership.claim_interval;
     let (succeeds, dissolves) = (
         fitness::may_succeed(ctx, level),
         fitness::dissolves(ctx, level),
@@ -43,8 +43,8 @@ pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: T
     // A leaf with frequent messages from the agent suspects it later than the deputies do. Live
     // deputies would have claimed by then.
     let late = ctx.tree.membership(level).is_some_and(|membership| {
-        let often = membership.has_frequent_messages(&ctx.config);
-        often && now.since(membership.last_received) >= membership.timeout(&ctx.config)
+        let often = membership.has_frequent_messages();
+        often && now.since(membership.last_received) >= membership.timeout()
     });
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
@@ -65,12 +65,12 @@ pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: T
     membership.suspicion = AgentSuspicion::Claiming { tries: 0 };
     let rank = membership.view.rank(membership.slot);
     let turn = if let Some(rank) = rank.and_then(|rank| u32::try_from(rank).ok()) {
-        apart * rank
+        config::CLAIM_INTERVAL * rank
     } else {
         // Non-deputies are many, and most higher-ranked members may have crashed too. The
         // parent grants only one claim.
         let before = if late { 1 } else { DEPUTIES };
-        apart.mul_f64(before as f64 + ctx.rng.random_range(0.0..CLAIM_SPREAD))
+        config::CLAIM_INTERVAL.mul_f64(before as f64 + ctx.rng.random_range(0.0..CLAIM_SPREAD))
     };
     ctx.timers.set(Timer::Takeover(level), now + turn);
 }
@@ -82,7 +82,6 @@ pub(crate) fn on_claim_due(
     now: Time,
     level: u8,
 ) {
-    let claims_max = ctx.config.membership.claims_max;
     let Some(membership) = ctx.tree.membership(level) else {
         return;
     };
@@ -97,7 +96,7 @@ pub(crate) fn on_claim_due(
         && !contacts
             .iter()
             .any(|contact| ctx.links.is_connected(contact.id));
-    let gives_up = contacts.is_empty() || tries >= claims_max || lost;
+    let gives_up = contacts.is_empty() || tries >= config::CLAIMS_MAX || lost;
     let silent = (tries as usize).checked_sub(1);
     let silent = silent.and_then(|tried| contacts.get(tried % contacts.len().max(1)));
     ctx.report_all_unresponsive(now, silent.map(|contact| contact.id));
@@ -124,8 +123,8 @@ fn send_claim(ctx: &mut Ctx, now: Time, level: u8, peer: &Contact) {
         entry: ctx.own_entry(now, Some(cluster), 0),
         voluntary: false,
     };
-    let wait = ctx.config.membership.claim_timeout;
-    ctx.timers.set(Timer::Takeover(level), now + wait);
+    ctx.timers
+        .set(Timer::Takeover(level), now + config::CLAIM_TIMEOUT);
     ctx.send_to(now, peer, Message::RoleClaim(claim));
 }
 
@@ -367,24 +366,23 @@ pub(crate) fn check_agent(
     now: Time,
     level: u8,
 ) {
-    let config = &ctx.config;
     let Some(membership) = ctx.tree.membership(level) else {
         return;
     };
     let silent = now.since(membership.last_received);
-    if silent >= config.liveness.orphan_silence {
+    if silent >= config::ORPHAN_SILENCE {
         rejoin::lose_membership(ctx, relocation, now, level);
         return;
     }
     // Always ping the agent before the orphan timeout expires.
-    let timeout = ctx.health.stretch(membership.timeout(config));
-    let timeout = timeout.min(config.liveness.orphan_silence * 3 / 4);
+    let timeout = ctx.health.stretch(membership.timeout());
+    let timeout = timeout.min(config::ORPHAN_SILENCE * 3 / 4);
     if membership.suspicion != AgentSuspicion::None {
         return;
     }
     if silent > timeout {
         suspect_agent(ctx, requests, now, level);
-    } else if silent + config.heartbeat > timeout {
+    } else if silent + config::HEARTBEAT > timeout {
         // The timeout expires before the next tick.
         let due = membership.last_received + timeout + Duration::from_micros(1);
         ctx.timers.set(Timer::AgentSilence(level), due);
@@ -413,7 +411,7 @@ pub(crate) fn on_agent_alive(ctx: &mut Ctx, now: Time, level: u8, from: NodeId) 
     };
     // If the agent was not overdue, the cause was a closed connection or a lower sending rate,
     // and local health is unaffected.
-    let late = now.since(membership.last_received) > membership.silence_max(&ctx.config);
+    let late = now.since(membership.last_received) > membership.silence_max();
     if late {
         ctx.health.on_refuted();
     }

@@ -8,6 +8,7 @@ use crate::{
     agent::{role, transfer},
     cluster::{MemberEntry, Path, View, path_digest},
     collector::Ages,
+    config,
     ctx::Ctx,
     requests::Requests,
     timer::Timer,
@@ -31,7 +32,6 @@ pub(crate) fn apply_agent_heartbeat(
     level: u8,
     heartbeat: &AgentHeartbeat,
 ) {
-    let again = ctx.config.heartbeat;
     let digest = ctx.keys.digest();
     let Some(membership) = ctx.tree.membership_mut(level) else {
         return;
@@ -61,7 +61,9 @@ pub(crate) fn apply_agent_heartbeat(
         }
     }
     let path_differs = path_digest(&membership.path) != heartbeat.path;
-    let asked = membership.asked_at.is_some_and(|at| now.since(at) < again);
+    let asked = membership
+        .asked_at
+        .is_some_and(|at| now.since(at) < config::HEARTBEAT);
     if (view_differs || path_differs) && !asked {
         membership.asked_at = Some(now);
         let question = if view_differs {

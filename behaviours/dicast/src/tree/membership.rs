@@ -5,9 +5,9 @@ use std::time::Duration;
 use opus_core::{NodeId, Time};
 
 use crate::{
-    Config,
     cluster::{DEPUTIES, MemberEntry, Path, View},
     collector::Uplink,
+    config,
     wire::Welcome,
 };
 
@@ -69,28 +69,27 @@ impl Membership {
 
     /// Silence after which the agent is suspected. It is shorter for a leaf that has recently
     /// received messages as often as a deputy, which happens while values change.
-    pub(crate) fn timeout(&self, config: &Config) -> Duration {
-        if self.has_frequent_messages(config) {
-            self.silence_max(config)
-                .min(config.gap_max() + config.heartbeat)
+    pub(crate) fn timeout(&self) -> Duration {
+        if self.has_frequent_messages() {
+            self.silence_max().min(config::GAP_MAX + config::HEARTBEAT)
         } else {
-            self.silence_max(config)
+            self.silence_max()
         }
     }
 
     /// Maximum silence of a live agent whose messages arrive on time.
-    pub(crate) fn silence_max(&self, config: &Config) -> Duration {
+    pub(crate) fn silence_max(&self) -> Duration {
         let rank = self.view.rank(self.slot);
         if self.view.level > 1 || rank.is_some_and(|rank| rank < DEPUTIES) {
-            config.gap_max()
+            config::GAP_MAX
         } else {
-            config.liveness.agent_silence
+            config::AGENT_SILENCE
         }
     }
 
     /// Whether the agent's last three messages arrived as often as a deputy's.
-    pub(crate) fn has_frequent_messages(&self, config: &Config) -> bool {
-        self.gaps.iter().all(|gap| *gap <= config.gap_max())
+    pub(crate) fn has_frequent_messages(&self) -> bool {
+        self.gaps.iter().all(|gap| *gap <= config::GAP_MAX)
     }
 
     /// Records a message from the agent.

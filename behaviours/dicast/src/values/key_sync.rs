@@ -8,6 +8,7 @@ use crate::{
     Definition, Message, Refusal,
     aggregate::{KeyId, KeySpec, Sample, Summary, Urgency},
     collector::first_8,
+    config,
     ctx::Ctx,
     timer::Timer,
     wire::Specs,
@@ -81,7 +82,7 @@ impl KeySync {
                 membership.uplink.change_keys(&changed);
             }
         }
-        let next = self.flooded_at.map(|at| at + ctx.config.heartbeat);
+        let next = self.flooded_at.map(|at| at + config::HEARTBEAT);
         match next.filter(|next| *next > now) {
             Some(next) => ctx.timers.set_earliest(Timer::Keys, next),
             None => self.flood(ctx, now, from),

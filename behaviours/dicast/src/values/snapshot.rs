@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-#[cfg(test)]
-use crate::misreport::Misreport;
 use crate::{
     aggregate::{MemberValues, Snapshot, is_in_snapshots},
     ctx::Ctx,
 };
+#[cfg(test)]
+use crate::{config, misreport::Misreport};
 
 /// Takes the snapshot for the next agent heartbeats. Members without a recent report are
 /// omitted, because one age applies to all values.
 pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
-    let lately = ctx.config.gap_max();
     #[cfg(test)]
     let misreport = ctx.misreport.get();
     let (roles, keys) = (&mut ctx.tree.roles, &ctx.keys);
@@ -25,7 +24,7 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
     let mut values = MemberValues::default();
     let mut oldest = Duration::ZERO;
     for (slot, _) in role.view.roster.iter() {
-        let Some(age) = slots.age(slot, now).filter(|age| *age <= lately) else {
+        let Some(age) = slots.age(slot, now).filter(|age| *age <= config::GAP_MAX) else {
             continue;
         };
         for (key, spec) in keys.iter().filter(|(_, spec)| is_in_snapshots(spec)) {

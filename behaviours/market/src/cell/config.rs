@@ -2,7 +2,16 @@
 
 use std::time::Duration;
 
-use crate::{Money, exchange::RequestConfig};
+use crate::Money;
+
+/// Maximum number of applications. Overflow: further ones get no slots.
+pub(crate) const APPS_MAX: usize = 1_024;
+/// Maximum number of connected peers. Overflow: messages of further peers are ignored.
+pub(crate) const PEERS_MAX: usize = 16_384;
+/// Burst size of the message limit per peer.
+pub(crate) const MESSAGES_BURST: u32 = 4_096;
+/// Messages per second, per peer. Excess messages are dropped and the peer is penalised.
+pub(crate) const MESSAGES_PER_S: u32 = 1_024;
 
 /// Settings and limits of a [`Trader`](super::Trader).
 #[derive(Clone, Debug)]
@@ -20,14 +29,6 @@ pub struct Config {
     pub reserve: Money,
     /// Configuration of the exchange, which only agents run.
     pub market: crate::exchange::Config,
-    /// Maximum number of applications. Overflow: further ones get no slots.
-    pub apps_max: usize,
-    /// Maximum number of connected peers. Overflow: messages of further peers are ignored.
-    pub peers_max: usize,
-    /// Burst size of the message limit per peer.
-    pub messages_burst: u32,
-    /// Messages per second, per peer. Excess messages are dropped and the peer is penalised.
-    pub messages_per_s: u32,
 }
 
 impl Default for Config {
@@ -44,19 +45,12 @@ impl Default for Config {
                 silent_rounds: 15,
                 // By then the silent cell has written off its remote slots too.
                 lapse_rounds: 15,
-                requests: RequestConfig {
-                    // Connections are reliable, so retransmission only serves agents that do not
-                    // know this cell yet. With a shorter interval, distant agents would receive
-                    // each request twice.
-                    resend: Duration::from_millis(400),
-                    ..RequestConfig::default()
-                },
+                // Connections are reliable, so retransmission only serves agents that do not
+                // know this cell yet. With a shorter interval, distant agents would receive
+                // each request twice.
+                resend: Duration::from_millis(400),
                 ..crate::exchange::Config::default()
             },
-            apps_max: 1_024,
-            peers_max: 16_384,
-            messages_burst: 4_096,
-            messages_per_s: 1_024,
         }
     }
 }

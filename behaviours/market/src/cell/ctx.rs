@@ -7,7 +7,7 @@ use opus_core::{BoundedMap, Bucket, HybridMap, NodeId, Offence, Output, OverlayI
 use super::{
     clock::SharedClock,
     command::Event,
-    config::Config,
+    config::{self, Config},
     position::HierarchyPosition,
     terms::AppTerms,
     wire::{Message, OptimalityGap},
@@ -53,7 +53,7 @@ pub(super) struct TraderCtx {
     pub(super) timers: Timers<Timer>,
     /// Drained after each input, so it holds the outputs of one input.
     pub(super) outputs: VecDeque<Output<Message, Event>>,
-    /// The rate limit of each connected peer; at most `Config::peers_max`.
+    /// The rate limit of each connected peer; at most `config::PEERS_MAX`.
     peers: HybridMap<NodeId, Bucket>,
     pub(super) position: HierarchyPosition,
     pub(super) apps: BoundedMap<OverlayId, AppTerms>,
@@ -75,7 +75,7 @@ impl TraderCtx {
             outputs: VecDeque::new(),
             peers: HybridMap::default(),
             position: HierarchyPosition::default(),
-            apps: BoundedMap::new(config.apps_max),
+            apps: BoundedMap::new(config::APPS_MAX),
             cell: None,
             price: Money::ZERO,
             gap: None,
@@ -86,8 +86,8 @@ impl TraderCtx {
 
     /// Registers a connected peer. Returns `false` if the peer limit is reached.
     pub(super) fn add_peer(&mut self, peer: NodeId) -> bool {
-        let limit = Bucket::new(self.config.messages_per_s, self.config.messages_burst);
-        if !self.is_connected(peer) && self.peers.len() < self.config.peers_max {
+        let limit = Bucket::new(config::MESSAGES_PER_S, config::MESSAGES_BURST);
+        if !self.is_connected(peer) && self.peers.len() < config::PEERS_MAX {
             self.peers.insert(peer, limit);
         }
         self.is_connected(peer)

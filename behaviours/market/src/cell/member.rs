@@ -9,7 +9,7 @@ use opus_core::{NodeId, OverlayId, pack::Few};
 
 use super::{
     command::Event,
-    config::Config,
+    config::{self, Config},
     ctx::{Timer, TraderCtx},
     hub::total_demand,
     lease_table::{ChangeKind, LeaseChange, LeaseTable},
@@ -36,7 +36,7 @@ pub(super) struct MemberRole {
     leases: LeaseTable,
     /// The applications that may lease slots.
     filter: AppFilter,
-    /// The demand of local users, in slots; at most `Config::apps_max` entries.
+    /// The demand of local users, in slots; at most `config::APPS_MAX` entries.
     demand: BTreeMap<OverlayId, f64>,
     /// The demand that local programs have declared; bounded like `demand`.
     declared: BTreeMap<OverlayId, f64>,
@@ -91,13 +91,13 @@ impl MemberRole {
     }
 
     pub(super) fn set_demand(&mut self, ctx: &mut TraderCtx, app: OverlayId, slots: f64) {
-        set_entry(&mut self.demand, app, slots, ctx.config.apps_max);
+        set_entry(&mut self.demand, app, slots, config::APPS_MAX);
         let declared = self.counted_declarations(ctx).get(&app).copied();
         self.offer_if_changed(ctx, app, declared.unwrap_or(0.0));
     }
 
     pub(super) fn declare(&mut self, ctx: &mut TraderCtx, app: OverlayId, slots: f64) {
-        set_entry(&mut self.declared, app, slots, ctx.config.apps_max);
+        set_entry(&mut self.declared, app, slots, config::APPS_MAX);
         if !self.declared.contains_key(&app) {
             self.offer_if_changed(ctx, app, 0.0);
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_core::{FlatMap, NodeId};
 
 use super::{
+    config,
     ctx::TraderCtx,
     hub::apply_board,
     wire::{Board, ClusterReport, ListedCell},
@@ -132,7 +133,7 @@ impl PriceList {
             return false;
         }
         self.introductions.retain(|_, (_, at)| *at == epoch);
-        let is_full = self.introductions.len() >= ctx.config.peers_max;
+        let is_full = self.introductions.len() >= config::PEERS_MAX;
         let accepted = self
             .introductions
             .get(&agent)

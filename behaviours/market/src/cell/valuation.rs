@@ -8,6 +8,7 @@ use opus_model::terms::Part;
 use self::demand::{AppDemand, changed};
 use super::{
     budget::budget_of,
+    config,
     ctx::{Timer, TraderCtx},
     prices::PriceList,
     replicas::ReplicaSets,
@@ -37,7 +38,7 @@ const REFRESH_ROUNDS: u32 = 5;
 /// The demand of this region, and the terms that turn it into marginal values.
 #[derive(Debug, Default)]
 pub(super) struct Valuation {
-    /// The applications that this region bids for; at most `Config::apps_max`.
+    /// The applications that this region bids for; at most `config::APPS_MAX`.
     apps: BTreeMap<OverlayId, AppDemand>,
     /// The last time at which offers of members triggered an update.
     offers_valued_at: Time,
@@ -110,7 +111,7 @@ impl Valuation {
         }
         for (app, slots) in current {
             let app = OverlayId(app);
-            if self.apps.len() < ctx.config.apps_max && ctx.apps.contains_key(&app) {
+            if self.apps.len() < config::APPS_MAX && ctx.apps.contains_key(&app) {
                 self.apps.entry(app).or_default().record(slots, ctx.now);
                 self.updated_at = None;
             }

@@ -37,7 +37,7 @@ const MARGINALS_MAX: usize = 65_536;
 /// The local bidders.
 #[derive(Debug, Default)]
 pub(crate) struct Buyers {
-    /// At most `Config::pairs_max`. Overflow: `Table` is refused.
+    /// At most `Config::bidders_max`. Overflow: `Table` is refused.
     by_bidder: BTreeMap<Bidder, Buyer>,
     /// The bidder of each pending bid, by request number.
     by_request: BTreeMap<u64, Bidder>,

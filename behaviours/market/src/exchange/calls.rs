@@ -13,7 +13,7 @@ use std::{
 use opus_core::{NodeId, Time};
 
 use super::{
-    config::Config,
+    config::{self, Config},
     wire::{Message, Payload, Trade},
 };
 use crate::Cell;
@@ -26,7 +26,7 @@ pub(crate) type Key = (NodeId, u64);
 pub(crate) struct Calls {
     /// The number of the next request.
     next: u64,
-    /// At most `RequestConfig::calls_max`. Overflow: the request is not made.
+    /// At most `config::CALLS_MAX`. Overflow: the request is not made.
     open: BTreeMap<u64, Call>,
 }
 
@@ -88,11 +88,11 @@ impl Calls {
 
     /// Returns whether another request fits. Notifications have twice the limit, because dropping
     /// one leaves a book wrong until the next reconciliation.
-    pub(crate) fn has_room(&self, config: &Config, caller: Caller) -> bool {
+    pub(crate) fn has_room(&self, caller: Caller) -> bool {
         let max = match caller {
-            Caller::Notification => 2 * config.requests.calls_max,
+            Caller::Notification => 2 * config::CALLS_MAX,
             Caller::Purchase | Caller::Sale(..) | Caller::Concession(_) | Caller::Hint => {
-                config.requests.calls_max
+                config::CALLS_MAX
             }
         };
         self.open.len() < max

@@ -4,6 +4,25 @@ use std::time::Duration;
 
 use crate::Money;
 
+/// Time from the start of a round during which new trades may begin.
+pub(crate) const TRADING_WINDOW: Duration = Duration::from_millis(700);
+
+/// Bids per bidder and round.
+pub(crate) const BIDS_MAX: u32 = 48;
+/// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
+/// refusals.
+pub(crate) const REST_ROUNDS: u64 = 4;
+/// Upper limit of that backoff, in rounds.
+pub(crate) const REST_ROUNDS_MAX: u64 = 64;
+
+/// Pending outgoing requests. Overflow: the request is not made in this round.
+pub(crate) const CALLS_MAX: usize = 16_384;
+/// Incoming requests in progress or remembered. Overflow: the request is ignored, and its
+/// sender repeats it.
+pub(crate) const TASKS_MAX: usize = 16_384;
+/// The same limit per peer.
+pub(crate) const TASKS_OF_PEER_MAX: usize = 4_096;
+
 /// Timing, thresholds and limits of one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -11,8 +30,6 @@ pub struct Config {
     pub round: Duration,
     /// Maximum offset between the rounds of different agents.
     pub jitter: Duration,
-    /// Time from the start of a round during which new trades may begin.
-    pub window: Duration,
     /// Rounds between two certificates.
     pub epoch_rounds: u64,
     /// Minimum gain per slot for a trade. The default of 0.001 loses 0.04% of the optimum; 0.03
@@ -31,8 +48,10 @@ pub struct Config {
     pub bidders_max: usize,
     /// Limits and backoff of the bids of one bidder.
     pub bidding: BiddingConfig,
-    /// Retransmission and limits of requests between agents.
-    pub requests: RequestConfig,
+    /// Retransmission interval. It should exceed the round-trip time on reliable connections: at
+    /// 100 ms instead of 400 ms, a flash crowd among 3,000 nodes takes 3.4 million events instead
+    /// of 2.6.
+    pub resend: Duration,
 }
 
 impl Default for Config {
@@ -40,7 +59,6 @@ impl Default for Config {
         Self {
             round: Duration::from_secs(1),
             jitter: Duration::from_millis(300),
-            window: Duration::from_millis(700),
             epoch_rounds: 10,
             gain_min: Money(1_000),
             candidates_max: 7,
@@ -49,7 +67,7 @@ impl Default for Config {
             cells_max: 4_096,
             bidders_max: 4_096,
             bidding: BiddingConfig::default(),
-            requests: RequestConfig::default(),
+            resend: Duration::from_millis(100),
         }
     }
 }
@@ -62,13 +80,6 @@ pub struct BiddingConfig {
     pub batch: usize,
     /// Concurrent bids per bidder, each to a different cell.
     pub bids_open_max: usize,
-    /// Bids per bidder and round.
-    pub bids_max: u32,
-    /// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
-    /// refusals.
-    pub rest_rounds: u64,
-    /// Upper limit of that backoff, in rounds.
-    pub rest_rounds_max: u64,
 }
 
 impl Default for BiddingConfig {
@@ -76,36 +87,6 @@ impl Default for BiddingConfig {
         Self {
             batch: 4,
             bids_open_max: 4,
-            bids_max: 48,
-            rest_rounds: 4,
-            rest_rounds_max: 64,
-        }
-    }
-}
-
-/// Retransmission and limits of requests between agents.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RequestConfig {
-    /// Retransmission interval. It should exceed the round-trip time on reliable connections: at
-    /// 100 ms instead of 400 ms, a flash crowd among 3,000 nodes takes 3.4 million events instead
-    /// of 2.6.
-    pub resend: Duration,
-    /// Pending outgoing requests. Overflow: the request is not made in this round.
-    pub calls_max: usize,
-    /// Incoming requests in progress or remembered. Overflow: the request is ignored, and its
-    /// sender repeats it.
-    pub tasks_max: usize,
-    /// The same limit per peer.
-    pub tasks_of_peer_max: usize,
-}
-
-impl Default for RequestConfig {
-    fn default() -> Self {
-        Self {
-            resend: Duration::from_millis(100),
-            calls_max: 16_384,
-            tasks_max: 16_384,
-            tasks_of_peer_max: 4_096,
         }
     }
 }

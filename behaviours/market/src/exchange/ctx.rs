@@ -47,7 +47,7 @@ impl ExchangeCtx {
         caller: Caller,
         timeout: Timeout,
     ) -> Option<u64> {
-        if self.views.agent(to).is_none() || !self.calls.has_room(&self.local.config, caller) {
+        if self.views.agent(to).is_none() || !self.calls.has_room(caller) {
             return None;
         }
         let until = self.local.now + timeout.duration(&self.local.config);
@@ -75,7 +75,7 @@ impl ExchangeCtx {
             return;
         };
         let message = calls::message(self.local.cell, serial, floor, call.body.clone());
-        let again = (self.local.now + self.local.config.requests.resend).min(call.until);
+        let again = (self.local.now + self.local.config.resend).min(call.until);
         self.local.timers.set(Timer::Call(serial), again);
         self.local.send(to, message);
     }

@@ -10,7 +10,7 @@ use opus_core::{Lane, NodeId, Output, Rng, Time, Timers};
 use crate::{
     Cell,
     exchange::{
-        Config, Event,
+        Config, Event, config,
         wire::{Message, RATES},
     },
 };
@@ -68,7 +68,7 @@ struct PeerState {
 
 impl Local {
     pub(crate) fn new(id: NodeId, config: Config, rng: Rng) -> Self {
-        let timers = Timers::new(2 + 2 * config.requests.calls_max);
+        let timers = Timers::new(2 + 2 * config::CALLS_MAX);
         Self {
             config,
             rng,

@@ -214,7 +214,7 @@ impl Market {
             }
             return;
         }
-        if !self.ctx.tasks.has_room(&self.ctx.local.config, key.0) {
+        if !self.ctx.tasks.has_room(key.0) {
             return;
         }
         match request {

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use opus_core::NodeId;
 
 use super::{
-    buyers::concession::Concession, calls::Key, config::Config, seller::sale::Sale, wire::Payload,
+    buyers::concession::Concession,
+    calls::Key,
+    config::{self, Config},
+    seller::sale::Sale,
+    wire::Payload,
 };
 use crate::Bidder;
 
 /// Incoming requests that are in progress or may be repeated.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
-    /// At most `RequestConfig::tasks_max` in total and `RequestConfig::tasks_of_peer_max` per peer.
+    /// At most `config::TASKS_MAX` in total and `config::TASKS_OF_PEER_MAX` per peer.
     by: BTreeMap<Key, Task>,
     /// The floor of each known agent.
     floors: BTreeMap<NodeId, u64>,
@@ -56,10 +60,9 @@ impl Tasks {
     }
 
     /// Returns whether another request of `peer` fits.
-    pub(crate) fn has_room(&self, config: &Config, peer: NodeId) -> bool {
-        self.by.len() < config.requests.tasks_max
-            && self.by.range((peer, 0)..=(peer, u64::MAX)).count()
-                < config.requests.tasks_of_peer_max
+    pub(crate) fn has_room(&self, peer: NodeId) -> bool {
+        self.by.len() < config::TASKS_MAX
+            && self.by.range((peer, 0)..=(peer, u64::MAX)).count() < config::TASKS_OF_PEER_MAX
     }
 
     pub(crate) fn get(&self, key: Key) -> Option<&Task> {

@@ -6,7 +6,7 @@
 use opus_core::NodeId;
 
 use super::{Discovery, Ranked, budget, landmarks};
-use crate::{ctx::Ctx, rtt::SAMPLE_GAP, tree::DIRECT_SAMPLES};
+use crate::{config, ctx::Ctx, rtt::SAMPLE_GAP, tree::DIRECT_SAMPLES};
 
 /// Initial tokens reserved until a landmark has named this member's neighbours.
 const TOKENS_RESERVED: u32 = 18;
@@ -28,7 +28,7 @@ impl Discovery {
         }
         measure_ancestors(cx);
         landmarks::measure(cx);
-        let busy = cx.local.rtts.outstanding() >= cx.local.config.discovery.probes_open_max;
+        let busy = cx.local.rtts.outstanding() >= config::PROBES_OPEN_MAX;
         if cx.tree.parent().is_none() || busy {
             return;
         }
@@ -75,7 +75,7 @@ impl Discovery {
         let per_tick = if early || cx.tree.is_frugal() {
             1
         } else {
-            cx.local.config.discovery.probes_per_tick
+            config::PROBES_PER_TICK
         };
         per_tick.min(self.budget.tokens().saturating_sub(reserved) as usize)
     }
@@ -120,7 +120,7 @@ fn is_root_sample_due(cx: &Ctx<'_>) -> bool {
     let age = if cx.tree.violates() || samples < DIRECT_SAMPLES {
         SAMPLE_GAP
     } else {
-        cx.local.config.rtt_age
+        config::RTT_AGE
     };
     at + age <= cx.local.now
 }

@@ -12,6 +12,7 @@ use opus_model::{Bearings, Position};
 use super::triangle::Interval;
 use crate::{
     broken::{self, Rule},
+    config,
     local::Local,
     price::Price,
     tree::Vantage,
@@ -220,10 +221,9 @@ impl ViewPeer {
         let id = self.contact.id;
         let rtt_us = local.rtt(id)?;
         let cost_us = local.prices.cost_us(id, self.price, rtt_us);
-        let tick = local.config.tick;
         let Some(known) = self
             .reported
-            .filter(|it| it.at + tick * KNOWN_TICKS > local.now)
+            .filter(|it| it.at + config::TICK * KNOWN_TICKS > local.now)
         else {
             return Some(Candidate {
                 id,
@@ -239,7 +239,7 @@ impl ViewPeer {
             rtt_us,
             cost_us,
             delay_us: known.delay_us,
-            fresh: known.at + tick * FRESH_TICKS > local.now,
+            fresh: known.at + config::TICK * FRESH_TICKS > local.now,
             has_slot: known.slots > 0,
         })
     }
@@ -254,7 +254,7 @@ impl ViewPeer {
     /// Stores a relayed price, unless the peer's own report is recent. A missing price changes
     /// nothing, because the relaying member may not know it.
     pub(crate) fn on_relayed_price(&mut self, local: &Local, price: Option<Price>) {
-        let max_age = local.config.tick * KNOWN_TICKS;
+        let max_age = config::TICK * KNOWN_TICKS;
         let old = self
             .reported
             .is_none_or(|reported| reported.at + max_age <= local.now);

@@ -9,7 +9,7 @@ use opus_core::{Contact, NodeId};
 
 use super::Member;
 use crate::{
-    AvoidReason, Event, FlowProgress,
+    AvoidReason, Event, FlowProgress, config,
     ctx::Ctx,
     local::{Local, Timer},
     search::ParentSearch,
@@ -23,15 +23,15 @@ const SLACK_CHANGE_DIVISOR: i64 = 100;
 impl Member {
     /// Closes silent edges, and sends a heartbeat on the others.
     pub(crate) fn on_heartbeat_timer(&mut self, local: &mut Local) {
-        let (now, config) = (local.now, local.config.heartbeat.clone());
+        let now = local.now;
         let period = if self.schedule.is_early() {
-            config.period_early
+            config::HEARTBEAT_EARLY
         } else {
-            config.period
+            config::HEARTBEAT
         };
         let next = now + local.jittered(period);
         // The extra half interval absorbs jitter, so that two lost heartbeats never close an edge.
-        let timeout = config.period * (2 * config.missed_max + 1) / 2;
+        let timeout = config::HEARTBEAT * (2 * config::MISSED_MAX + 1) / 2;
         // Wake up exactly at the parent's deadline, because the whole branch depends on it.
         let deadline = self
             .tree
@@ -47,7 +47,7 @@ impl Member {
         self.tree.drop_surplus(local);
         // Children get one more interval: a silent child only occupies a slot.
         self.tree
-            .drop_silent_children(local, timeout + config.period);
+            .drop_silent_children(local, timeout + config::HEARTBEAT);
         if deadline.is_some_and(|at| at <= now) {
             self.orphan(local, None);
         }

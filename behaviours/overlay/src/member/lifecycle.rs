@@ -4,7 +4,7 @@ use opus_core::{Contact, NodeId};
 
 use super::Member;
 use crate::{
-    Capacity,
+    Capacity, config,
     ctx::Ctx,
     drift::Drift,
     local::{Local, Timer},
@@ -16,8 +16,8 @@ use crate::{
 impl Member {
     /// Starts the timers and, except at the root, the search for a parent.
     pub(crate) fn start(&mut self, local: &mut Local) {
-        let heartbeat = local.now + local.jittered(local.config.heartbeat.period_early);
-        let tick = local.now + local.jittered(local.config.tick_early);
+        let heartbeat = local.now + local.jittered(config::HEARTBEAT_EARLY);
+        let tick = local.now + local.jittered(config::TICK_EARLY);
         let cx = &mut Ctx::new(local, &mut self.tree);
         cx.set_timer(Timer::Heartbeat, heartbeat);
         cx.set_timer(Timer::Tick, tick);

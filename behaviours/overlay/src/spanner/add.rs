@@ -17,7 +17,7 @@ use super::{
     table::PathCache,
     wire::{Distance, EdgeDecision, EdgeOffer, EdgeReply, MeshMessage},
 };
-use crate::local::Local;
+use crate::{config, local::Local};
 
 /// Maximum age of a measurement for an offer to a peer without a mesh path. After that, the peer
 /// may have failed. A live peer reconnects through its own offers or the tree.
@@ -102,7 +102,7 @@ impl Spanner {
         };
         if let Some(ticks) = pause_ticks {
             self.measured
-                .on_refused(from, cx.local.now + cx.local.config.tick * ticks);
+                .on_refused(from, cx.local.now + config::TICK * ticks);
         } else {
             self.measured.on_accepted(from);
             if self.connects_all {

@@ -10,7 +10,7 @@ use super::{
     table::LinkStateTable,
     wire::{EDGES_MAX, MeshMessage, ShortId, TableUpdate},
 };
-use crate::local::Local;
+use crate::{config, local::Local};
 
 /// Ticks for which a walk pins an edge. By then, all members nearby have learned of the drop.
 const PINNED_TICKS: u32 = 2;
@@ -96,14 +96,14 @@ impl MeshNeighbours {
     /// Protects the edge to `peer` from being dropped for a while.
     pub(super) fn pin(&mut self, local: &Local, peer: NodeId) {
         if let Some(edge) = self.edges.get_mut(&peer) {
-            edge.pinned_until = local.now + local.config.tick * PINNED_TICKS;
+            edge.pinned_until = local.now + config::TICK * PINNED_TICKS;
         }
     }
 
     /// Postpones the next attempt to drop the edge to `peer`.
     pub(super) fn defer_drop(&mut self, local: &Local, peer: NodeId, ticks: u32) {
         if let Some(edge) = self.edges.get_mut(&peer) {
-            edge.next_drop = local.now + local.config.tick * ticks;
+            edge.next_drop = local.now + config::TICK * ticks;
         }
     }
 
@@ -136,7 +136,7 @@ impl MeshNeighbours {
         landmarks: &LandmarkTable,
         is_heartbeat: bool,
     ) {
-        let timeout = cx.local.config.heartbeat.period * 2;
+        let timeout = config::HEARTBEAT * 2;
         let mut has_more = false;
         for (&peer, edge) in &mut self.edges {
             let is_lost = edge.sent > edge.acked && edge.rows_sent_at + timeout <= cx.local.now;
@@ -182,7 +182,7 @@ impl MeshNeighbours {
 
     /// The neighbours that have missed too many heartbeats.
     pub(super) fn silent(&self, local: &Local) -> Vec<NodeId> {
-        let timeout = local.config.heartbeat.period * local.config.heartbeat.missed_max;
+        let timeout = config::HEARTBEAT * config::MISSED_MAX;
         self.edges
             .iter()
             .filter_map(|(&id, edge)| (edge.last_received + timeout <= local.now).then_some(id))
@@ -234,7 +234,7 @@ impl MeshEdge {
             rtt_us,
             last_received: local.now,
             pinned_until: Time::ZERO,
-            next_drop: local.now + local.config.tick,
+            next_drop: local.now + config::TICK,
             sent: 0,
             acked: 0,
             rows_sent_at: local.now,

@@ -11,7 +11,7 @@ use super::{
     probe_requests::ProbeSearch,
     wire::{MeshMessage, ProbeRequest},
 };
-use crate::{ctx::Ctx, discovery::Discovery};
+use crate::{config, ctx::Ctx, discovery::Discovery};
 
 /// Number of initial ticks that each measure a random member.
 const SAMPLE_TICKS: u32 = 24;
@@ -25,7 +25,7 @@ const RECONNECT_PROBES: usize = 4;
 impl Spanner {
     /// Measures a random member if one is due, and the closest member without a path.
     pub(super) fn probe(&mut self, cx: &mut Ctx<'_>, known: &Discovery) {
-        if cx.local.rtts.outstanding() >= cx.local.config.discovery.probes_open_max {
+        if cx.local.rtts.outstanding() >= config::PROBES_OPEN_MAX {
             return;
         }
         if (self.ticks < SAMPLE_TICKS || self.ticks.is_multiple_of(SAMPLE_INTERVAL_TICKS))
@@ -79,7 +79,7 @@ impl Spanner {
         for peer in closest {
             // Each failed dial leads here, and a peer penalises more than a few pings a second.
             let last = self.measured.get(peer.contact.id);
-            if last.is_none_or(|it| it.at + cx.local.config.tick / 2 <= cx.local.now) {
+            if last.is_none_or(|it| it.at + config::TICK / 2 <= cx.local.now) {
                 cx.local.measure_again(cx.tree.overlay(), &peer.contact);
             }
         }

@@ -13,7 +13,7 @@ use rand::RngExt;
 
 use super::{OVERLAY, World, enveloped, feed, fire_due, id, machine};
 use crate::{
-    Capacity, Command, Config, Message, OverlayKind, Shape,
+    Capacity, Command, Config, Message, OverlayKind, Shape, config,
     testing::{self, down, standing, up},
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,
@@ -211,7 +211,7 @@ fn ignores_flood_and_penalises_it_once() {
             invitation: None,
         })),
     };
-    let most = u64::from(Config::default().peers.messages_per_tick_max);
+    let most = u64::from(config::MESSAGES_PER_TICK_MAX);
     for _ in 0..2 * most {
         world.net.receive(id(0), id(1), ask.clone());
     }

@@ -19,7 +19,7 @@ use opus_core::{Contact, NodeId};
 
 use super::{Child, TreeState, admission};
 use crate::{
-    Capacity, Event, Exploration,
+    Capacity, Event, Exploration, config,
     local::Local,
     wire::{LeaveReason, OfferKind, ParentOffer, Pressure, Rate},
 };
@@ -79,7 +79,7 @@ impl TreeState {
     /// Drops the children beyond [`Capacity::keep`] once their time to find a parent is over.
     pub(crate) fn drop_surplus(&mut self, local: &mut Local) {
         let since = self.limits.surplus_since;
-        if since.is_none_or(|since| local.now.since(since) < local.config.evict) {
+        if since.is_none_or(|since| local.now.since(since) < config::EVICTION_DELAY) {
             return;
         }
         let keep = usize::from(self.limits.keep);

@@ -4,6 +4,7 @@ use opus_core::{Contact, Time};
 use opus_model::Position;
 
 use crate::{
+    config,
     local::Local,
     price::Price,
     sums::BranchSums,
@@ -114,7 +115,7 @@ impl Parent {
 
     /// The parent's current request. A request expires after one heartbeat interval.
     pub(crate) fn pressure(&self, local: &Local) -> Pressure {
-        if self.pressure_at + local.config.heartbeat.period > local.now {
+        if self.pressure_at + config::HEARTBEAT > local.now {
             self.pressure
         } else {
             Pressure::None

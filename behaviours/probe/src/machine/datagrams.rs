@@ -5,7 +5,7 @@ use opus_model::coordinate::Coordinate;
 
 use super::{Probe, Timer};
 use crate::{
-    Message,
+    Message, config,
     measure::{Flight, Job, Phase},
     path::Sample,
 };
@@ -69,9 +69,8 @@ impl Probe {
 
     /// Suspends datagrams to a peer that replied only over a connection.
     pub(super) fn on_datagrams_blocked(&mut self, now: Time, peer: NodeId) {
-        let suspension = self.config.datagram.suspension;
-        self.paths.touch(now, peer).no_datagrams_until = now + suspension;
-        self.backoff.on_failure(now, suspension);
+        self.paths.touch(now, peer).no_datagrams_until = now + config::DATAGRAM_SUSPENSION;
+        self.backoff.on_failure(now, config::DATAGRAM_SUSPENSION);
     }
 
     /// Answers a datagram ping.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use opus_core::{NodeId, Output, Time};
 
 use super::{Probe, Timer};
-use crate::{Config, Refusal, measure::Phase, path::Sample};
+use crate::{Config, Refusal, config, measure::Phase, path::Sample};
 
 impl Probe {
     pub(super) fn on_measure(&mut self, now: Time, id: u64, targets: &[NodeId], age_max: Duration) {
@@ -32,7 +32,7 @@ impl Probe {
         let Some(path) = self.paths.get(peer) else {
             return false;
         };
-        let unreachable_for = self.config.measure.unreachable_for.min(age_max);
+        let unreachable_for = config::UNREACHABLE_FOR.min(age_max);
         let unreachable = path
             .unreachable_at
             .is_some_and(|at| now.since(at) < unreachable_for);
@@ -138,7 +138,7 @@ impl Probe {
         if let Some(job) = self.jobs.get_mut(peer) {
             job.phase = Phase::Dialling;
             self.timers
-                .set(Timer::Job(peer), now + self.config.measure.dial_timeout);
+                .set(Timer::Job(peer), now + config::DIAL_TIMEOUT);
         }
     }
 
@@ -147,7 +147,7 @@ impl Probe {
         if let Some(job) = self.jobs.get_mut(peer) {
             job.phase = Phase::Pinging(flight);
             self.timers
-                .set(Timer::Job(peer), now + self.config.measure.ping_timeout);
+                .set(Timer::Job(peer), now + config::PING_TIMEOUT);
             self.send_ping(peer, flight);
         }
     }

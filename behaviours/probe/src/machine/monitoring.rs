@@ -9,6 +9,7 @@ use super::{Probe, Timer};
 use crate::{
     Event, Message, Refusal,
     command::{Estimate, Frames},
+    config,
     monitor::{
         link::{MonitoredLink, ProbeReply, SPREAD, SharedClock},
         pairs::{Arrivals, clock_us},
@@ -116,14 +117,13 @@ impl Probe {
 
     /// Takes a token for a probe or late reply of `from`, and penalises the peer if there is none.
     fn admit_link_probe(&mut self, now: Time, from: NodeId) -> Option<&mut ProbeReceiver> {
-        let config = &self.config;
         let receiver = self
             .connections
             .get_mut(&from)?
             .probes
             .get_or_insert_with(|| {
                 Box::new(ProbeReceiver {
-                    admitted: Bucket::new(config.monitor.probes_per_s, config.monitor.probes_burst),
+                    admitted: Bucket::new(config::PROBES_PER_S, config::PROBES_BURST),
                     arrivals: Arrivals::default(),
                 })
             });

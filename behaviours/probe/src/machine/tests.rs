@@ -213,10 +213,7 @@ fn refuses_whole_commands_beyond_the_limits() {
             waiters_max: 1,
             ..Default::default()
         },
-        watch: crate::WatchConfig {
-            peers_max: 1,
-            ..Default::default()
-        },
+        watched_max: 1,
         ..dialling()
     };
     let mut net = net_of(4, &config);
@@ -469,20 +466,10 @@ proptest! {
         inputs.extend((1..6).map(|peer| (last, Input::Command(Command::Unmonitor(id(peer))))));
         let end = last + Duration::from_secs(300);
         inputs.push((end, Input::Command(Command::Unwatch(id(1)))));
-        let config = Config {
-            paths_max: 3,
-            links_max: 3,
-datagram: crate::DatagramConfig {
-enabled: datagrams,
-senders_max: 2,
-..Default::default()
-},
-measure: crate::MeasureConfig {
-jobs_max: 4,
-..Default::default()
-},
-            ..Config::default()
-        };
+        let mut config = Config { paths_max: 3, links_max: 3, ..Config::default() };
+        config.datagram.enabled = datagrams;
+        config.datagram.senders_max = 2;
+        config.measure.jobs_max = 4;
         let log = contract::check(|| probe(0, config.clone()), &inputs);
         for (_, input) in &inputs {
             let Input::Command(Command::Measure { id, targets, .. }) = input else {

@@ -6,14 +6,14 @@ use opus_core::{NodeId, Output, Time};
 use rand::RngExt;
 
 use super::{Probe, Timer};
-use crate::{Refusal, path::Sample, watch::WatchedPeer};
+use crate::{Refusal, config, path::Sample, watch::WatchedPeer};
 
 impl Probe {
     pub(super) fn on_watch(&mut self, now: Time, peer: NodeId) {
         if self.watched.contains_key(&peer) {
             return;
         }
-        if self.watched.len() >= self.config.watch.peers_max {
+        if self.watched.len() >= self.config.watched_max {
             self.refuse(0, Refusal::Busy);
             return;
         }
@@ -52,7 +52,6 @@ impl Probe {
 
     /// Ends a watched peer's interval and starts the next.
     pub(super) fn on_watch_due(&mut self, now: Time, peer: NodeId) {
-        let silent_max = self.config.watch.silent_max.max(1);
         let connected = self.connections.contains_key(&peer);
         let Some(watch) = self.watched.get_mut(&peer) else {
             return;
@@ -61,7 +60,7 @@ impl Probe {
         if unanswered {
             self.paths.touch(now, peer).record(now, Sample::Lost);
         }
-        if (unanswered || !connected) && watch.count_silence(silent_max) {
+        if (unanswered || !connected) && watch.count_silence(config::SILENT_MAX) {
             self.report_unreachable(0, peer);
         }
         if connected {
@@ -82,7 +81,7 @@ impl Probe {
 
     pub(super) fn set_watch_timer(&mut self, now: Time, peer: NodeId) {
         let share = self.rng.random_range(900..=1_100);
-        let interval = self.config.watch.interval * share / 1_000;
+        let interval = config::WATCH_INTERVAL * share / 1_000;
         let interval = interval.max(Duration::from_micros(1));
         self.timers.set(Timer::Watch(peer), now + interval);
     }

@@ -10,7 +10,7 @@ use super::{
     Complete, Role,
     downstream::{Downstream, Presence, Sinks, SyncState, short_id_of},
 };
-use crate::{command::Event, context::Ctx, digest::Digest, peer::PeerIndex};
+use crate::{command::Event, config, context::Ctx, digest::Digest, peer::PeerIndex};
 
 impl Complete {
     /// Starts a hold for each attached child that is missing from `downstreams`.
@@ -20,7 +20,7 @@ impl Complete {
             if link.peer().is_some() && !is_down {
                 let mut hold = link.activity.patience_left(ctx);
                 if link.moved {
-                    hold = hold.min(ctx.config.complete.moved);
+                    hold = hold.min(config::MOVED_HOLD);
                 }
                 link.presence = Presence::Held(ctx.now + hold);
                 link.window.is_queued = false;
@@ -32,7 +32,7 @@ impl Complete {
     /// Shortens the hold of a child that switched parents, since the new parent takes over. The
     /// hold stays long if the new parent could be a lost child of this node.
     pub(crate) fn on_child_moved(&mut self, ctx: &mut Ctx<'_>, child: NodeId) {
-        let moved = ctx.now + ctx.config.complete.moved;
+        let moved = ctx.now + config::MOVED_HOLD;
         for link in self.links.iter_mut().filter(|link| link.is_of(child)) {
             link.moved = true;
             if let Presence::Held(until) = &mut link.presence {

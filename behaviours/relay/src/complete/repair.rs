@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     command::FrameResult,
+    config,
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     header::{
@@ -168,7 +169,7 @@ impl Complete {
                 .peers
                 .get(up)
                 .receiver
-                .hop_settled(ctx.now, ctx.config.complete.gap_delay),
+                .hop_settled(ctx.now, config::GAP_DELAY),
             has_sink: !self.cursors.is_empty(),
             credit: self.credit(ctx),
             words,
@@ -300,7 +301,7 @@ impl Complete {
         // Each digest costs a packet on every link up to the source. A relay passes on small steps,
         // because the delays of all levels would add up.
         let eighth = config.window_frames as u64 / 8;
-        let small = config.digest_frames.min(eighth);
+        let small = config::DIGEST_FRAMES.min(eighth);
         let (received_step, acked_step) = if self.upstreams.iter().any(|up| up.is_limited) {
             (small, small)
         } else if self.links.is_empty() {
@@ -345,10 +346,8 @@ impl Complete {
     pub(crate) fn schedule_gap(&mut self, ctx: &mut Ctx<'_>) {
         if !self.gap.is_set {
             self.gap.is_set = true;
-            ctx.timers.set(
-                Timer::Gap(self.name.at),
-                ctx.now + ctx.config.complete.gap_delay,
-            );
+            ctx.timers
+                .set(Timer::Gap(self.name.at), ctx.now + config::GAP_DELAY);
         }
         ctx.arm_tick();
     }

@@ -6,6 +6,7 @@
 
 use super::ring::{Ring, RingEntry};
 use crate::{
+    config,
     context::Ctx,
     header::{BODY_BYTES, Header},
     replay::{Earlier, Replay},
@@ -77,7 +78,7 @@ impl Seek {
     pub(super) fn find(&self, ctx: &Ctx<'_>, ring: &Ring, is_full: bool) -> Option<Found> {
         let (position, edge) = (ring.position()?, self.edge?);
         let is_owed = |entry: &RingEntry| {
-            let age = entry.age_min(ctx.now, ctx.config.hops_max);
+            let age = entry.age_min(ctx.now, config::HOPS_MAX);
             self.since.includes(ctx.now, age)
         };
         let is_current = position >= edge || ring.get(position - 1).is_some_and(is_owed);

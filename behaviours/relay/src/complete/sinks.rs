@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     command::{Delivery, Event, Notice},
+    config,
     context::Ctx,
     header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags},
     replay::flags_without_end,
@@ -316,7 +317,7 @@ impl Complete {
             .since
             .zip(self.ring.get(seq))
             .is_some_and(|(since, entry)| {
-                !since.includes(ctx.now, entry.age_min(ctx.now, ctx.config.hops_max))
+                !since.includes(ctx.now, entry.age_min(ctx.now, config::HOPS_MAX))
             });
         if seq <= next || is_earlier {
             return false;

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     command::Event,
+    config,
     context::Ctx,
     flow::FlowId,
     header::{BODY_BYTES, DelayBound, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
@@ -86,7 +87,7 @@ impl Complete {
                 frame,
                 arrived: ctx.now,
                 left: LEFT_MAX,
-                hop_limit: ctx.config.hops_max,
+                hop_limit: config::HOPS_MAX,
                 delay_bound: DelayBound::default(),
                 repaired: false,
                 authentic: true,

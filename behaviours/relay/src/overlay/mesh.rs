@@ -2,7 +2,7 @@
 
 use opus_core::{NodeId, Time};
 
-use crate::{context::Ctx, peer::PeerIndex, timed::eager::EagerPeers};
+use crate::{config, context::Ctx, peer::PeerIndex, timed::eager::EagerPeers};
 
 /// This node's view of the mesh.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl Mesh {
         neighbours: &[NodeId],
     ) -> Option<MeshChange> {
         let mut peers: Vec<PeerIndex> = Vec::new();
-        for &id in neighbours.iter().take(ctx.config.children_max) {
+        for &id in neighbours.iter().take(config::CHILDREN_MAX) {
             let peer = ctx.peers.intern(id, ctx.config);
             peers.extend(peer.filter(|peer| !peers.contains(peer)));
         }
@@ -48,7 +48,7 @@ impl Mesh {
         added.retain(|peer| !before.contains(peer));
         // Former neighbours may still send, so they are released at the next change.
         let released = std::mem::replace(&mut self.former, before);
-        self.until = ctx.now + ctx.config.grace;
+        self.until = ctx.now + config::GRACE;
         Some(MeshChange { added, released })
     }
 

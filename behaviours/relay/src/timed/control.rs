@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     command::{Event, FrameResult},
+    config,
     context::{ControlHeader, Ctx, Timer},
     digest::{Digest, Top},
     header::{FrameKind, Header},
@@ -158,7 +159,7 @@ impl Timed {
             let wait = GAP_WAIT_MAX.min(self.deadline / 8);
             ctx.timers.set_earliest(
                 Timer::Gap(self.name.at),
-                ctx.now + wait.max(ctx.config.complete.gap_delay),
+                ctx.now + wait.max(config::GAP_DELAY),
             );
         }
     }

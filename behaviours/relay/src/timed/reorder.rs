@@ -10,7 +10,7 @@ use bytes::Bytes;
 use opus_core::Time;
 
 use crate::{
-    config::Config,
+    config,
     context::{Ctx, Timer},
     flow::FlowRef,
     segments::incarnation,
@@ -85,7 +85,7 @@ impl ReorderBuffer {
         let gap = seq.saturating_sub(self.next);
         let restart = incarnation(seq) != incarnation(self.next);
         let full = self.frames.len() > ctx.config.timed.reorder_frames;
-        let mut until = give_up_at(ctx.config, self.last_deadline, first.deadline, gap);
+        let mut until = give_up_at(self.last_deadline, first.deadline, gap);
         if ctx.policy.has_failover {
             until = until.min(*arrived + FAILOVER_WAIT_MAX);
         }
@@ -135,10 +135,10 @@ impl ReorderBuffer {
 ///
 /// This is the interpolated deadline of the last missing frame. It always precedes `after`, so
 /// reordering makes no frame late.
-fn give_up_at(config: &Config, before: Time, after: Time, gap: u64) -> Time {
+fn give_up_at(before: Time, after: Time, gap: u64) -> Time {
     let span = after.0.saturating_sub(before.0);
     let own = before.0 + span - span / gap.saturating_add(1);
-    let margin = u64::try_from(config.timed.reorder_margin.as_micros()).unwrap_or(0);
+    let margin = u64::try_from(config::REORDER_MARGIN.as_micros()).unwrap_or(0);
     Time(own.min(after.0.saturating_sub(margin)))
 }
 
@@ -148,8 +148,7 @@ mod tests {
 
     #[test]
     fn skips_missing_frame_without_making_others_late() {
-        let config = Config::default();
-        let at = |before, after, gap| give_up_at(&config, Time(before), Time(after), gap);
+        let at = |before, after, gap| give_up_at(Time(before), Time(after), gap);
         assert_eq!(at(100_000, 200_000, 1), Time(150_000));
         assert_eq!(at(100_000, 200_000, 3), Time(175_000));
         assert_eq!(

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     command::{Event, Refusal},
+    config,
     ctx::Ctx,
     timer::{Timer, jitter},
     wire::{DigestEntry, Message, RootAnnouncement},
@@ -197,7 +198,7 @@ pub(crate) fn on_timer(ctx: &mut Ctx, now: Time) {
         return;
     };
     send_digest(ctx, peer);
-    let interval = jitter(ctx.config.peers.sync_interval, ctx.rng.random());
+    let interval = jitter(config::SYNC_INTERVAL, ctx.rng.random());
     ctx.timers.set(Timer::Sync, now + interval);
 }
 

@@ -98,7 +98,7 @@ impl Site {
                 return Err(Refusal::Senders(app.to_string()));
             }
         }
-        let members_max = self.ctx.config.members.members_max;
+        let members_max = self.ctx.config.members_max;
         self.memberships
             .get_or_insert_with(overlay, || {
                 Membership::new(overlay, app.clone(), members_max)
@@ -347,7 +347,7 @@ impl Site {
             .directory
             .get(overlay)
             .ok_or(help::Refusal::Unknown)?;
-        let members_max = self.ctx.config.members.members_max;
+        let members_max = self.ctx.config.members_max;
         let create = || Membership::new(overlay, known.app.app.clone(), members_max);
         let membership = self
             .memberships

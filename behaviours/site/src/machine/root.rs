@@ -21,6 +21,7 @@ use super::{SWEEP_INTERVAL, Site, senders, watch};
 use crate::{
     apps::sync,
     command::{Ending, Event, Refusal},
+    config,
     ctx::Ctx,
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
@@ -117,7 +118,7 @@ impl Site {
             if ctx.directory.has_many_senders(overlay) && membership.is_in_tree() {
                 // The edges and the kept frames stay while one of the senders takes over.
                 ctx.timers
-                    .set(Timer::Watch(overlay), now + ctx.config.join.claim_timeout);
+                    .set(Timer::Watch(overlay), now + config::CLAIM_TIMEOUT);
             } else {
                 self.leave_tree(now, overlay);
             }
@@ -246,7 +247,7 @@ impl Site {
             .map(census::keep_time)
             .unwrap_or_default();
         membership.root.handover = Handover::new(now, former.map(|it| (it, now + keep)));
-        membership.root.roster = Roster::new(ctx.config.members.members_max);
+        membership.root.roster = Roster::new(ctx.config.members_max);
         membership.stop_joining(ctx);
         membership.announce_root(ctx);
         membership.open_relay(ctx, key, me.id);

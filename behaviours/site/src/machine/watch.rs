@@ -19,6 +19,7 @@ use opus_core::{Contact, NodeId, OverlayId, Time};
 use super::{Site, senders};
 use crate::{
     command::Event,
+    config,
     membership::{Membership, Phase, Stage, census},
     timer::Timer,
     wire::Message,
@@ -108,7 +109,7 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
     let silence_max = match (is_dead, is_connected) {
         (true, _) => LAST_CHANCE,
         (false, true) => SILENCE_MAX,
-        (false, false) => ctx.config.join.claim_timeout,
+        (false, false) => config::CLAIM_TIMEOUT,
     };
     let is_silent = silence >= silence_max;
     let delay = if is_silent { LOST_INTERVAL } else { interval };

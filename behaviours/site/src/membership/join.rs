@@ -12,6 +12,7 @@ use super::{Edges, Membership, Phase, census};
 use crate::{
     apps::sync,
     command::Event,
+    config,
     ctx::{Ctx, Interest},
     root::{self, RosterEntry},
     timer::{Timer, backoff, jitter},
@@ -67,7 +68,7 @@ impl Membership {
         {
             root.clone_from(&known.root);
         }
-        let wait = backoff(ctx.config.join.retry_min, ctx.config.join.retry_max, *tries);
+        let wait = backoff(config::JOIN_RETRY_MIN, config::JOIN_RETRY_MAX, *tries);
         *tries = tries.saturating_add(1);
         let is_unanswered = *tries > UNANSWERED_MAX && !self.takeover.has_overridden(now, root.id);
         ctx.timers

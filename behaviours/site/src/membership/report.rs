@@ -12,6 +12,7 @@ use rand::RngExt;
 use super::{Membership, census};
 use crate::{
     command::Event,
+    config,
     ctx::Ctx,
     root::RosterEntry,
     timer::{Timer, jitter},
@@ -27,7 +28,7 @@ impl Membership {
 
     /// Sends this node's own row to the parent, and schedules the next report.
     pub(crate) fn report_self(&mut self, ctx: &mut Ctx, now: Time) {
-        let interval = jitter(ctx.config.members.report_interval, ctx.rng.random());
+        let interval = jitter(config::REPORT_INTERVAL, ctx.rng.random());
         if !self.is_attached() || self.is_rooted() {
             return;
         }
@@ -145,7 +146,7 @@ impl Membership {
         }
         if !self.is_rooted() {
             self.reports.push(*row);
-            let flush = now + ctx.config.members.flush_delay;
+            let flush = now + config::FLUSH_DELAY;
             ctx.timers.set_earliest(Timer::Flush(self.overlay), flush);
         } else if let Some(state) = self.root.roster.apply(row, now) {
             self.emit_member(ctx, now, row.member, row.role, state);
@@ -238,7 +239,7 @@ impl Membership {
 
     /// Runs the periodic maintenance: expires lost children and, at the root, silent members.
     pub(crate) fn sweep(&mut self, ctx: &mut Ctx, now: Time) {
-        let hold_us = u64::try_from(ctx.config.members.hold.as_micros()).unwrap_or(u64::MAX);
+        let hold_us = u64::try_from(config::CHILD_HOLD.as_micros()).unwrap_or(u64::MAX);
         if let Some(before) = now.0.checked_sub(hold_us) {
             for last in self.reports.take_lost(Time(before)) {
                 self.report_gone(ctx, now, last);
@@ -251,7 +252,7 @@ impl Membership {
         self.list_own_sinks(ctx, now);
         self.root.tune(ctx, now, self.overlay, &self.app);
         census::update(self, ctx, now);
-        for (member, role) in self.root.roster.expire(now, ctx.config.members.age_max) {
+        for (member, role) in self.root.roster.expire(now, config::REPORT_AGE_MAX) {
             self.emit_member(ctx, now, member, role, MemberState::Gone);
         }
     }

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Contact, NodeId, OverlayId, Time};
 
 use crate::{
+    config,
     ctx::{Ctx, Interest},
     timer::Timer,
     wire::{FormerSource, Message},
@@ -58,8 +59,8 @@ impl Takeover {
         }
         self.claim = Some(RootClaim { against: root.id });
         ctx.want(root, overlay, Interest::Claim);
-        let timeout = ctx.config.join.claim_timeout;
-        ctx.timers.set(Timer::Claim(overlay), now + timeout);
+        ctx.timers
+            .set(Timer::Claim(overlay), now + config::CLAIM_TIMEOUT);
         if ctx.is_connected(root.id) {
             ctx.send(root.id, Message::claim(overlay));
         }

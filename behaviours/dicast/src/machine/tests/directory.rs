@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Contact, Hint, Input, Machine, NodeId, Output, Seed, Time, testing::contract};
 
 use super::world::World;
-use crate::{Command, Config, Dicast, DirectoryName, Event, Message};
+use crate::{Command, Config, Dicast, DirectoryName, Event, Message, config};
 
 /// A directory that replies immediately and logs all queries and publications.
 #[derive(Default)]
@@ -70,7 +70,7 @@ fn isolated_node_queries_directory_at_limited_rate() {
     let founded = founded.expect("it founds a tree").0;
     assert!(first < founded, "asked at {first:?}, alone at {founded:?}");
     let apart = min_interval(&directory.wanted).expect("it asks again");
-    assert!(apart >= world.config.discovery.query_interval, "{apart:?}");
+    assert!(apart >= config::QUERY_INTERVAL, "{apart:?}");
 }
 
 #[test]
@@ -90,10 +90,7 @@ fn only_root_publishes_with_growing_intervals() {
     // The intervals are 20, 40, 80, 160 and then 300 s, with 25 % jitter.
     assert!((4..=12).contains(&late.len()), "{late:?}");
     let apart = min_interval(&late[4..]).expect("it keeps publishing");
-    assert!(
-        apart >= world.config.discovery.publish_interval.mul_f64(0.7),
-        "{late:?}"
-    );
+    assert!(apart >= config::PUBLISH_INTERVAL.mul_f64(0.7), "{late:?}");
     // The record lists the root's agent first.
     let contacts = &directory.records[&DirectoryName::Root];
     assert_eq!(contacts[0].id, root);
@@ -188,9 +185,7 @@ fn truncates_directory_results_and_drops_oversized_contacts() {
                 assert!(outputs.len() <= 20, "{} outputs", outputs.len());
                 let to_us: Output<Message, Event> = Output::Dial(machine.id());
                 assert!(!outputs.contains(&to_us));
-                assert!(
-                    machine.ctx.contacts.seeds().len() <= machine.ctx.config.discovery.seeds_max
-                );
+                assert!(machine.ctx.contacts.seeds().len() <= config::SEEDS_MAX);
                 let kept = machine.ctx.contacts.seeds().iter();
                 let long = kept.filter(|it| it.check().is_err()).count();
                 assert_eq!(long, 0);

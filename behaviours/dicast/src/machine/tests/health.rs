@@ -8,7 +8,7 @@ use opus_core::{
 };
 
 use super::world::World;
-use crate::{Dicast, Message, cluster::View, requests::PingPurpose};
+use crate::{Dicast, Message, cluster::View, config, requests::PingPurpose};
 
 /// The senders of pings, indirect pings and claims.
 type Accusers = Rc<RefCell<Vec<NodeId>>>;
@@ -33,7 +33,7 @@ fn watch(world: &mut World) -> Accusers {
 fn wakes_suspicious(world: &mut World, node: NodeId, stall: Duration, wake: Wake) -> bool {
     let accusers = watch(world);
     world.net.stall(node, stall, wake);
-    world.run_for(stall + world.config.heartbeat / 2);
+    world.run_for(stall + config::HEARTBEAT / 2);
     let accusers = accusers.borrow();
     accusers.contains(&node)
 }
@@ -127,7 +127,7 @@ fn stalled_deputy_reads_queued_replies_before_claiming() {
 
 /// Delays every timer of `slow` by 300 ms, for `seconds`.
 fn slow_down(world: &mut World, slow: NodeId, seconds: u32) {
-    let stall = world.config.heartbeat + Duration::from_millis(300);
+    let stall = config::HEARTBEAT + Duration::from_millis(300);
     let step = stall + Duration::from_millis(1);
     let rounds = (Duration::from_secs(seconds.into()).as_millis() / step.as_millis()).max(1);
     for _ in 0..rounds {

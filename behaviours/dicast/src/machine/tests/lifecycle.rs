@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Hint, NodeId};
 
 use super::world::World;
-use crate::{Command, Config, Dicast, Event, MembershipConfig, aggregate::KeyId, cluster::View};
+use crate::{Command, Config, Dicast, Event, aggregate::KeyId, cluster::View};
 
 #[test]
 fn nodes_that_wait_for_each_other_form_one_tree() {
@@ -89,10 +89,7 @@ fn trees_merge_although_roots_exceed_one_cluster() {
 fn flash(early_relocations: u32) -> (World, (u64, u64)) {
     let config = Config {
         size_min: 4,
-        membership: MembershipConfig {
-            early_relocations,
-            ..MembershipConfig::default()
-        },
+        early_relocations,
         ..Config::default()
     };
     let mut world = World::with(80, config, 96);

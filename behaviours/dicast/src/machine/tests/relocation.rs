@@ -8,7 +8,7 @@ use opus_core::{
 use opus_model::{OptionalPosition, Position};
 
 use crate::{
-    Command, Config, Dicast, Event, MembershipConfig, Message,
+    Command, Config, Dicast, Event, Message,
     cluster::{Ancestor, MemberEntry, Roster, View, tests::entry},
     wire::{Join, Redirect, Welcome},
 };
@@ -310,10 +310,7 @@ fn repeats_join_request_after_getting_a_coordinate() {
 fn refusal_by_nearer_cluster_extends_early_relocation() {
     let attempts = |refused: bool| {
         let mut bench = Bench::with(Config {
-            membership: MembershipConfig {
-                early_relocations: 2,
-                ..MembershipConfig::default()
-            },
+            early_relocations: 2,
             ..Config::default()
         });
         let receive_welcome =

@@ -6,7 +6,7 @@ use opus_core::{ClusterRef, NodeId, Rng, Seed, seed::test_seed};
 use rand::RngExt;
 
 use super::world::World;
-use crate::{Command, Config, MembershipConfig, cluster::MemberEntry};
+use crate::{Command, Config, cluster::MemberEntry};
 
 /// Returns the centre and `around` points on a circle of `radius_us`.
 fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item = (i32, i32)> {
@@ -26,10 +26,7 @@ fn ring(middle: (i32, i32), radius_us: f64, around: u32) -> impl Iterator<Item =
 fn config() -> Config {
     Config {
         size_min: 4,
-        membership: MembershipConfig {
-            relocation_interval: Duration::from_secs(60),
-            ..MembershipConfig::default()
-        },
+        relocation_interval: Duration::from_secs(60),
         ..Config::default()
     }
 }
@@ -105,7 +102,7 @@ fn transferred_role_stays_for_one_relocation_interval() {
     });
     let pauses: Vec<u64> = moved.windows(2).map(|at| at[1] - at[0]).collect();
     assert!(pauses.len() >= 2, "transferred at {moved:?} s");
-    let lower = config().membership.relocation_interval.as_secs();
+    let lower = config().relocation_interval.as_secs();
     assert!(
         pauses.iter().all(|&pause| pause >= lower),
         "transferred at {moved:?} s"

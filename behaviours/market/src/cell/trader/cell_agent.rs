@@ -123,7 +123,7 @@ impl Trader {
 
     pub(super) fn on_app(&mut self, app: OverlayId, terms: Option<Box<AppTerms>>) {
         let changed = match terms {
-            // See `Config::apps_max` for the overflow policy.
+            // See `config::APPS_MAX` for the overflow policy.
             Some(terms) => self.ctx.apps.insert(app, *terms).is_ok(),
             None => self.ctx.apps.remove(&app).is_some(),
         };

@@ -8,7 +8,11 @@ use super::{
 };
 use crate::{
     Cell, Money,
-    exchange::{config::Config, view::Views, wire::HopPrices},
+    exchange::{
+        config::{self, Config},
+        view::Views,
+        wire::HopPrices,
+    },
 };
 
 /// Refusals at one price after which the backoff starts to double. By then the trades in progress
@@ -111,15 +115,10 @@ impl Buyer {
         refused.is_some_and(|refused| self.round < refused.until)
     }
 
-    pub(super) fn on_refused(
-        &mut self,
-        route: (Option<Cell>, Cell),
-        price: Money,
-        config: &Config,
-    ) {
+    pub(super) fn on_refused(&mut self, route: (Option<Cell>, Cell), price: Money) {
         let times = self.refused.get(&route).map_or(0, |refused| refused.times);
         let doubled = times.saturating_sub(REFUSALS_BEFORE_DOUBLING).min(16);
-        let rest = (config.bidding.rest_rounds << doubled).min(config.bidding.rest_rounds_max);
+        let rest = (config::REST_ROUNDS << doubled).min(config::REST_ROUNDS_MAX);
         let refused = Refused {
             price,
             until: self.round + rest,
@@ -146,7 +145,7 @@ impl Buyer {
         self.round = round;
         self.refused.retain(|&(from, cell), refused| {
             if from.is_some() {
-                return round < refused.until + config.bidding.rest_rounds_max;
+                return round < refused.until + config::REST_ROUNDS_MAX;
             }
             let moved = views.asks(cell).last() - refused.price;
             let moved = Money(moved.0.abs());

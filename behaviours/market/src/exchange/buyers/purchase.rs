@@ -14,6 +14,7 @@ use crate::{
     exchange::{
         calls::{self, Caller, Timeout},
         command::{Event, Moved},
+        config,
         ctx::ExchangeCtx,
         wire::{Bid, Origin, Payload, SLOTS_MAX, Slots, Vote, VoteReason, worthwhile},
     },
@@ -22,7 +23,7 @@ use crate::{
 impl Buyers {
     /// Starts all profitable trades for `bidder` that this round still allows.
     pub(crate) fn trade_for(&mut self, ctx: &mut ExchangeCtx, may_buy: bool, bidder: Bidder) {
-        if ctx.local.since_round() >= ctx.local.config.window || !may_buy {
+        if ctx.local.since_round() >= config::TRADING_WINDOW || !may_buy {
             return;
         }
         while self.buy(ctx, bidder) {}
@@ -37,7 +38,7 @@ impl Buyers {
             return false;
         };
         let pending = buyer.bids().count();
-        if pending >= config.bidding.bids_open_max || buyer.tries >= config.bidding.bids_max {
+        if pending >= config.bidding.bids_open_max || buyer.tries >= config::BIDS_MAX {
             return false;
         }
         let coming: u32 = buyer.bids().map(|purchase| purchase.slots).sum();
@@ -93,7 +94,7 @@ impl Buyers {
         };
         let moving = |purchase: &Purchase| purchase.from.is_some() && !purchase.is_committed();
         let moves = buyer.purchases.values().any(moving);
-        if moves || buyer.tries >= config.bidding.bids_max {
+        if moves || buyer.tries >= config::BIDS_MAX {
             return;
         }
         let Some((from, to)) = buyer.best_move(&ctx.views, gain) else {
@@ -203,7 +204,7 @@ impl Buyers {
             }
             // A busy holder may be available again shortly, so there is no backoff.
             if vote.is_none_or(|vote| vote.why != VoteReason::Busy) {
-                buyer.on_refused(route, price, &ctx.local.config);
+                buyer.on_refused(route, price);
                 buyer.backoff.on_refused(expected_gain);
             }
             self.drop_purchase(serial);

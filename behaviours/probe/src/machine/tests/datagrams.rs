@@ -1,6 +1,7 @@
 //! Measurements by datagram, and the fallback when datagrams are blocked.
 
 use super::*;
+use crate::config;
 
 /// A network that drops all datagrams to the nodes selected by `blocked`.
 fn net_blocking(nodes: u32, blocked: fn(u32) -> bool) -> Net<Probe> {
@@ -70,7 +71,7 @@ fn dials_blocked_peer_and_suspends_its_datagrams() {
     assert_eq!(net.dials, 2);
     took(&mut net, 3, 2);
     assert_eq!(net.dials, 2, "other peers still get datagrams");
-    net.run_for(Config::default().datagram.suspension);
+    net.run_for(config::DATAGRAM_SUSPENSION);
     assert!(took(&mut net, 4, 1) > timeout, "datagrams are retried");
 }
 

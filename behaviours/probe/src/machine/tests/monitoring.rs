@@ -6,6 +6,7 @@ use rand::RngExt;
 use super::*;
 use crate::{
     command::{Estimate, Frames},
+    config,
     delay::Liveness,
     hint::Hint,
     map::LinkMap,
@@ -227,10 +228,6 @@ fn frame_acknowledgements_pause_probing() {
 
 #[test]
 fn penalises_floods_of_probes_and_replies() {
-    let crate::MonitorConfig {
-        probes_burst,
-        probes_per_s,
-    } = Config::default().monitor;
     let flood = [
         Message::LinkProbe {
             number: 1,
@@ -245,14 +242,10 @@ fn penalises_floods_of_probes_and_replies() {
     ];
     for message in flood {
         let mut net = monitoring(3);
-        for _ in 0..probes_burst + 10 {
+        for _ in 0..config::PROBES_BURST + 10 {
             net.receive(id(0), id(2), message);
         }
         assert!((9..=10).contains(&net.penalties.len()), "{message:?}");
-        assert!(
-            probes_per_s > 8,
-            "the limit must exceed the normal probe rate"
-        );
     }
 }
 

@@ -6,13 +6,13 @@ use rand::RngExt;
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::CellEvent;
 use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving};
 use crate::wire::{
     CARRIED_MAX, CELL_CONTACTS_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MemberRow, Rank,
     RootAnnouncement,
 };
 use crate::wire::{Census, Edition, Program, Programs, SENDERS_MAX, SenderRow};
+use crate::{CellEvent, config};
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.random_range(0..from.len())]
@@ -335,7 +335,7 @@ fn random_messages_cause_no_panic_or_growth() {
                 "{:?}",
                 site.measurements.watches()
             );
-            assert!(site.services.routes().len() <= site.ctx.config.routes_max);
+            assert!(site.services.routes().len() <= config::ROUTES_MAX);
             assert!(site.cell.len() <= 1 + 64 + 2, "{:?}", site.cell);
             for membership in site.memberships.iter() {
                 assert!(membership.root.roster.len() <= 10);

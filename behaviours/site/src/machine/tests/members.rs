@@ -226,7 +226,7 @@ fn attach_source_and_two_sinks(net: &mut Net<Site>) {
 fn full_root_refuses_join_and_attachment_ends() {
     let mut net = Net::new((0..3).map(|index| {
         let mut config = config();
-        config.members.members_max = 1;
+        config.members_max = 1;
         let seed = Seed::new(u64::from(index));
         let site = Site::new(config, Contact::bare(node(index)), 1, seed);
         (node(index), site)

@@ -1,6 +1,7 @@
 //! Tests of how the root of an overlay is chosen and replaced.
 
 use super::*;
+use crate::config;
 
 fn root(net: &Net<Site>, at: u32) -> Option<NodeId> {
     net.machine(node(at))
@@ -59,7 +60,7 @@ fn unresponsive_root_is_overridden_after_timeout() {
     let (mut net, overlay) = net_with_source(3);
     net.lose_if(|_, from, _, _| from == node(0));
     attach(&mut net, 2, 2, Role::Source);
-    net.run_for(config().join.claim_timeout + Duration::from_secs(1));
+    net.run_for(config::CLAIM_TIMEOUT + Duration::from_secs(1));
     assert_eq!(state(&net, 2, overlay), AppState::Rooted);
 }
 

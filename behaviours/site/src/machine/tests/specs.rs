@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::wire::RootAnnouncement;
+use crate::{config, wire::RootAnnouncement};
 
 /// A chain 0 - 1 - 2 - 3.
 fn chain() -> Net<Site> {
@@ -216,7 +216,7 @@ fn penalises_forged_spec_and_flood() {
             .collect()
     };
     assert_eq!(penalties(&net), [Offence::Forged]);
-    for _ in 0..=config().peers.messages_burst {
+    for _ in 0..=config::MESSAGES_BURST {
         net.input(node(0), have(signed(&spec("a", 1))));
     }
     assert!(penalties(&net).contains(&Offence::Flood));

@@ -9,6 +9,7 @@ use crate::{
     Dicast, Scope,
     aggregate::{KeyId, Value},
     cluster::{Roster, SLOTS_MAX, View},
+    config,
     contacts::REMOTE_MAX,
     timer::{PINGS_MAX, REQUESTS_MAX},
     tree::{
@@ -51,7 +52,7 @@ fn bounds(machine: &Dicast) -> Result<(), String> {
         (
             "seeds",
             machine.ctx.contacts.seeds().len(),
-            machine.ctx.config.discovery.seeds_max,
+            config::SEEDS_MAX,
         ),
         (
             "far contacts",

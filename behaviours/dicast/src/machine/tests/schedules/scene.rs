@@ -13,7 +13,7 @@ use opus_core::{
 use opus_model::Position;
 
 use super::{digest, invariants, network::is_apart};
-use crate::{Command, Config, Dicast, Event, MembershipConfig, Message};
+use crate::{Command, Config, Dicast, Event, Message};
 
 /// Maximum outputs per input: ten for each peer and level, with six nodes on three levels.
 const OUTPUTS_MAX: usize = 192;
@@ -119,11 +119,8 @@ impl Scene {
             config: Config {
                 size_min,
                 // Relocation would multiply the schedules that a walk must explore.
-                membership: MembershipConfig {
-                    early_relocations: 0,
-                    relocation_interval: Duration::from_secs(86_400),
-                    ..MembershipConfig::default()
-                },
+                early_relocations: 0,
+                relocation_interval: Duration::from_secs(86_400),
                 ..Config::default()
             },
             seed: Seed::new(seed),
@@ -145,8 +142,8 @@ impl Scene {
     /// Like [`Scene::new`], but all nodes attempt to relocate constantly.
     pub(super) fn relocating(nodes: u8, size_min: usize, seed: u64) -> Self {
         let mut scene = Self::new(nodes, size_min, seed);
-        scene.config.membership.early_relocation_interval = Duration::from_secs(1);
-        scene.config.membership.early_relocations = 80;
+        scene.config.early_relocation_interval = Duration::from_secs(1);
+        scene.config.early_relocations = 80;
         scene
     }
 
