@@ -84,6 +84,38 @@ macro_rules! packed {
     };
 }
 
+/// Implements [`Pack`] for an enum: the variant's number in one byte, then its fields in the order
+/// given. The text is the error for an unknown number.
+#[macro_export]
+macro_rules! packed_enum {
+    ($name:ident, $unknown:literal {
+        $($kind:literal => $variant:ident $(($body:ident))? $({ $($field:ident),* })?),* $(,)?
+    }) => {
+        impl $crate::pack::Pack for $name {
+            fn pack(&self, to: &mut $crate::pack::Writer) {
+                match self {
+                    $(Self::$variant $(($body))? $({ $($field),* })? => {
+                        to.raw(&[$kind]);
+                        $($crate::pack::Pack::pack($body, to);)?
+                        $($($crate::pack::Pack::pack($field, to);)*)?
+                    })*
+                }
+            }
+
+            fn unpack(from: &mut $crate::pack::Reader<'_>) -> Result<Self, $crate::Malformed> {
+                match from.byte()? {
+                    $($kind => {
+                        $(let $body = $crate::pack::Pack::unpack(from)?;)?
+                        $($(let $field = $crate::pack::Pack::unpack(from)?;)*)?
+                        Ok(Self::$variant $(($body))? $({ $($field),* })?)
+                    })*
+                    _ => Err($crate::Malformed::Invalid($unknown)),
+                }
+            }
+        }
+    };
+}
+
 /// Implements serde's traits for a type with [`Pack`], as one byte string.
 #[macro_export]
 macro_rules! serde_packed {

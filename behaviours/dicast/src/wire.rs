@@ -19,7 +19,7 @@ use std::time::Duration;
 use opus_core::{
     ClusterRef, Contact, Limits, Malformed, NodeId, Wire,
     pack::{Few, Pack, Reader, Writer},
-    packed, serde_packed,
+    packed, packed_enum, serde_packed,
 };
 use opus_model::OptionalPosition;
 
@@ -448,24 +448,7 @@ macro_rules! messages {
             }
         }
 
-        impl Pack for Message {
-            fn pack(&self, to: &mut Writer) {
-                match self {
-                    $(Self::$name(body) => {
-                        let kind: u8 = $kind;
-                        kind.pack(to);
-                        body.pack(to);
-                    })*
-                }
-            }
-
-            fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-                match from.byte()? {
-                    $($kind => <$body>::unpack(from).map(Self::$name),)*
-                    _ => Err(Malformed::Invalid("unknown message kind")),
-                }
-            }
-        }
+        packed_enum!(Message, "unknown message kind" { $($kind => $name(body)),* });
     };
 }
 

@@ -224,21 +224,11 @@ packed!(OutboundLink {
 });
 packed!(PrimaryLink { link, lazy });
 
-impl Pack for FlowId {
-    fn pack(&self, to: &mut Writer) {
-        self.overlay.0.pack(to);
-        self.source.pack(to);
-        self.flow.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            overlay: OverlayId(Pack::unpack(from)?),
-            source: Pack::unpack(from)?,
-            flow: Pack::unpack(from)?,
-        })
-    }
-}
+packed!(FlowId {
+    overlay,
+    source,
+    flow
+});
 
 #[cfg(test)]
 mod tests {

@@ -13,6 +13,7 @@ mod top;
 use opus_core::{
     Malformed,
     pack::{Pack, Reader, Writer},
+    packed_enum,
 };
 
 pub(super) use self::distinct::ERROR_SHARE;
@@ -236,58 +237,14 @@ fn length(spec: &KeySpec) -> u8 {
     }
 }
 
-/// Layout: one byte for the kind, then no payload (nothing, count), one `f64` (sum), two `f64`
-/// (weighted, moments), one `f32` (extreme), or the list or sketch.
-impl Pack for Summary {
-    fn pack(&self, to: &mut Writer) {
-        let kind: u8 = match self {
-            Self::Nothing => 0,
-            Self::Count => 1,
-            Self::Sum(_) => 2,
-            Self::Weighted { .. } => 3,
-            Self::Moments { .. } => 4,
-            Self::Extreme(_) => 5,
-            Self::Top(_) => 6,
-            Self::Quantiles(_) => 7,
-            Self::Distinct(_) => 8,
-        };
-        kind.pack(to);
-        match self {
-            Self::Nothing | Self::Count => {}
-            Self::Sum(sum) => sum.pack(to),
-            Self::Weighted { sum, weight } => {
-                sum.pack(to);
-                weight.pack(to);
-            }
-            Self::Moments { sum, square } => {
-                sum.pack(to);
-                square.pack(to);
-            }
-            Self::Extreme(value) => value.pack(to),
-            Self::Top(top) => top.pack(to),
-            Self::Quantiles(sketch) => sketch.pack(to),
-            Self::Distinct(sketch) => sketch.pack(to),
-        }
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(match from.byte()? {
-            0 => Self::Nothing,
-            1 => Self::Count,
-            2 => Self::Sum(f64::unpack(from)?),
-            3 => Self::Weighted {
-                sum: f64::unpack(from)?,
-                weight: f64::unpack(from)?,
-            },
-            4 => Self::Moments {
-                sum: f64::unpack(from)?,
-                square: f64::unpack(from)?,
-            },
-            5 => Self::Extreme(f32::unpack(from)?),
-            6 => Self::Top(Box::new(Top::unpack(from)?)),
-            7 => Self::Quantiles(Box::new(Quantiles::unpack(from)?)),
-            8 => Self::Distinct(Box::new(Distinct::unpack(from)?)),
-            _ => return Err(Malformed::Invalid("unknown summary kind")),
-        })
-    }
-}
+packed_enum!(Summary, "unknown summary kind" {
+    0 => Nothing,
+    1 => Count,
+    2 => Sum(sum),
+    3 => Weighted { sum, weight },
+    4 => Moments { sum, square },
+    5 => Extreme(value),
+    6 => Top(top),
+    7 => Quantiles(sketch),
+    8 => Distinct(sketch),
+});

@@ -3,7 +3,7 @@
 use opus_core::{
     Limits, Malformed, NodeId, Wire,
     pack::{Few, Pack, Reader, Writer},
-    packed, serde_packed,
+    packed, packed_enum, serde_packed,
 };
 use opus_model::OptionalPosition;
 
@@ -450,47 +450,20 @@ pub(super) const fn narrow(slots: f64) -> f32 {
     slots as f32
 }
 
-macro_rules! messages {
-    ($($kind:literal $name:ident),*) => {
-        impl Pack for Message {
-            fn pack(&self, to: &mut Writer) {
-                match self {
-                    $(Self::$name(body) => {
-                        to.raw(&[$kind]);
-                        body.pack(to);
-                    })*
-                    Self::Gather => to.raw(&[10]),
-                    Self::Ask { id, app } => {
-                        to.raw(&[6]);
-                        (*id, *app).pack(to);
-                    }
-                    Self::Close { epoch, head } => {
-                        to.raw(&[9]);
-                        (*epoch, *head).pack(to);
-                    }
-                    Self::AskReply { id, offers } => {
-                        to.raw(&[7]);
-                        id.pack(to);
-                        offers.pack(to);
-                    }
-                }
-            }
-
-            fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-                match from.byte()? {
-                    $($kind => Pack::unpack(from).map(Self::$name),)*
-                    6 => Pack::unpack(from).map(|(id, app)| Self::Ask { id, app }),
-                    7 => Pack::unpack(from).map(|(id, offers)| Self::AskReply { id, offers }),
-                    9 => Pack::unpack(from).map(|(epoch, head)| Self::Close { epoch, head }),
-                    10 => Ok(Self::Gather),
-                    _ => Err(Malformed::Invalid("unknown message kind")),
-                }
-            }
-        }
-    };
-}
-
-messages!(0 Trade, 1 Introduce, 2 Offer, 3 Tenants, 4 Report, 5 Board, 8 Sealed, 11 Merge);
+packed_enum!(Message, "unknown message kind" {
+    0 => Trade(message),
+    1 => Introduce(price),
+    2 => Offer(offer),
+    3 => Tenants(tenants),
+    4 => Report(report),
+    5 => Board(board),
+    6 => Ask { id, app },
+    7 => AskReply { id, offers },
+    8 => Sealed(seal),
+    9 => Close { epoch, head },
+    10 => Gather,
+    11 => Merge(merge),
+});
 
 serde_packed!(Message);
 

@@ -6,7 +6,7 @@
 use opus_core::{
     Malformed, NodeId, Wire,
     pack::{Few, Pack, Reader, Writer},
-    packed, serde_packed,
+    packed, packed_enum, serde_packed,
 };
 
 pub use self::savings::{SAVINGS_MAX, Savings};
@@ -312,22 +312,13 @@ pub enum VoteReason {
     Unserved,
 }
 
-impl Pack for VoteReason {
-    fn pack(&self, to: &mut Writer) {
-        (*self as u8).pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match from.byte()? {
-            0 => Ok(Self::Short),
-            1 => Ok(Self::Busy),
-            2 => Ok(Self::Gone),
-            3 => Ok(Self::Epoch),
-            4 => Ok(Self::Unserved),
-            _ => Err(Malformed::Invalid("unknown vote reason")),
-        }
-    }
-}
+packed_enum!(VoteReason, "unknown vote reason" {
+    0 => Short,
+    1 => Busy,
+    2 => Gone,
+    3 => Epoch,
+    4 => Unserved,
+});
 
 /// The slot counts of a range of one region's bidders in the sending cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -406,25 +397,10 @@ macro_rules! bodies {
             }
         }
 
-        impl Pack for Payload {
-            fn pack(&self, to: &mut Writer) {
-                match self {
-                    $(Self::$name(body) => {
-                        to.raw(&[$kind]);
-                        body.pack(to);
-                    })*
-                    $(Self::$word => to.raw(&[$bare]),)*
-                }
-            }
-
-            fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-                match from.byte()? {
-                    $($kind => Pack::unpack(from).map(Self::$name),)*
-                    $($bare => Ok(Self::$word),)*
-                    _ => Err(Malformed::Invalid("unknown message kind")),
-                }
-            }
-        }
+        packed_enum!(Payload, "unknown message kind" {
+            $($kind => $name(body),)*
+            $($bare => $word,)*
+        });
     };
 }
 

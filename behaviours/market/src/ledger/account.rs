@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use opus_core::{
     Malformed, OverlayId,
     pack::{Few, Pack, Reader, Writer},
-    packed,
+    packed, packed_enum,
 };
 
 use super::{LedgerEntry, LedgerError};
@@ -165,30 +165,11 @@ impl Accounts {
     }
 }
 
-impl Pack for Account {
-    fn pack(&self, to: &mut Writer) {
-        match self {
-            Self::Bidder(bidder) => {
-                to.raw(&[0]);
-                bidder.pack(to);
-            }
-            Self::App(app) => {
-                to.raw(&[1]);
-                app.0.pack(to);
-            }
-            Self::Others => to.raw(&[2]),
-        }
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match from.byte()? {
-            0 => Pack::unpack(from).map(Self::Bidder),
-            1 => Pack::unpack(from).map(|app| Self::App(OverlayId(app))),
-            2 => Ok(Self::Others),
-            _ => Err(Malformed::Invalid("unknown account kind")),
-        }
-    }
-}
+packed_enum!(Account, "unknown account kind" {
+    0 => Bidder(bidder),
+    1 => App(app),
+    2 => Others,
+});
 
 impl Pack for Accounts {
     fn pack(&self, to: &mut Writer) {

@@ -4,7 +4,7 @@ use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use opus_core::{
     Malformed, NodeId,
     pack::{Few, Pack, Reader, Writer, to_bytes},
-    packed,
+    packed, packed_enum,
 };
 
 use super::{Books, Hash, Head, LedgerEntry, LedgerError};
@@ -169,35 +169,9 @@ fn verify(signer: &NodeId, message: &[u8], signature: &[u8; 64]) -> Result<(), L
     fits.map_err(|_| LedgerError::Signature)
 }
 
-impl Pack for RecordBody {
-    fn pack(&self, to: &mut Writer) {
-        match self {
-            Self::Opened(books) => {
-                to.raw(&[0]);
-                books.pack(to);
-            }
-            Self::Used(entries) => {
-                to.raw(&[1]);
-                entries.pack(to);
-            }
-            Self::Sealed(seal) => {
-                to.raw(&[2]);
-                seal.pack(to);
-            }
-            Self::Repaired(bytes) => {
-                to.raw(&[3]);
-                bytes.pack(to);
-            }
-        }
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match from.byte()? {
-            0 => Pack::unpack(from).map(Self::Opened),
-            1 => Pack::unpack(from).map(Self::Used),
-            2 => Pack::unpack(from).map(Self::Sealed),
-            3 => Pack::unpack(from).map(Self::Repaired),
-            _ => Err(Malformed::Invalid("unknown record kind")),
-        }
-    }
-}
+packed_enum!(RecordBody, "unknown record kind" {
+    0 => Opened(books),
+    1 => Used(entries),
+    2 => Sealed(seal),
+    3 => Repaired(bytes),
+});
