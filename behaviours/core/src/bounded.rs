@@ -1,6 +1,9 @@
 //! Collections that cannot grow past a capacity. Each names its overflow policy.
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::{
+    collections::{BTreeMap, VecDeque, btree_map},
+    ops::Deref,
+};
 
 /// A map of at most `capacity` keys. Overflow: a new key is refused; the caller decides.
 #[derive(Clone, Debug)]
@@ -56,19 +59,9 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.capacity
     }
 
-    /// The value of `key`.
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.items.get(key)
-    }
-
     /// A mutable reference to the value of `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.items.get_mut(key)
-    }
-
-    /// Whether `key` is present.
-    pub fn contains_key(&self, key: &K) -> bool {
-        self.items.contains_key(key)
     }
 
     /// Removes `key`.
@@ -81,34 +74,18 @@ impl<K: Ord, V> BoundedMap<K, V> {
         self.items.retain(keep);
     }
 
-    /// Number of keys.
-    pub fn len(&self) -> usize {
-        self.items.len()
-    }
-
-    /// Whether the map is empty.
-    pub fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-
-    /// Iterates over the entries in key order.
-    pub fn iter(&self) -> btree_map::Iter<'_, K, V> {
-        self.items.iter()
-    }
-
     /// Iterates over the entries in key order, with mutable values.
     pub fn iter_mut(&mut self) -> btree_map::IterMut<'_, K, V> {
         self.items.iter_mut()
     }
+}
 
-    /// Iterates over the keys in ascending order.
-    pub fn keys(&self) -> btree_map::Keys<'_, K, V> {
-        self.items.keys()
-    }
+/// Read access only, since writes must respect the capacity.
+impl<K, V> Deref for BoundedMap<K, V> {
+    type Target = BTreeMap<K, V>;
 
-    /// Iterates over the values in key order.
-    pub fn values(&self) -> btree_map::Values<'_, K, V> {
-        self.items.values()
+    fn deref(&self) -> &Self::Target {
+        &self.items
     }
 }
 
@@ -214,29 +191,9 @@ impl<T> BoundedQueue<T> {
         self.items.pop_front()
     }
 
-    /// The oldest item.
-    pub fn front(&self) -> Option<&T> {
-        self.items.front()
-    }
-
-    /// Number of items.
-    pub fn len(&self) -> usize {
-        self.items.len()
-    }
-
     /// Whether the next push drops an item.
     pub fn is_full(&self) -> bool {
         self.items.len() >= self.capacity
-    }
-
-    /// Whether the queue is empty.
-    pub fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-
-    /// All items, oldest first.
-    pub fn iter(&self) -> std::collections::vec_deque::Iter<'_, T> {
-        self.items.iter()
     }
 
     /// Removes all items.
@@ -248,6 +205,15 @@ impl<T> BoundedQueue<T> {
     pub fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
         self.items.retain(keep);
         self.items.shrink_to_fit();
+    }
+}
+
+/// Read access only, since writes must respect the capacity.
+impl<T> Deref for BoundedQueue<T> {
+    type Target = VecDeque<T>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.items
     }
 }
 

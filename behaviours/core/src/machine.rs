@@ -87,6 +87,22 @@ pub enum Output<M, E> {
     Event(E),
 }
 
+impl<M, E> Output<M, E> {
+    /// Converts the message of a `Send`, for a machine that wraps another.
+    pub fn map_message<N>(self, convert: impl FnOnce(M) -> N) -> Output<N, E> {
+        match self {
+            Self::Send { to, message, lane } => {
+                let message = convert(message);
+                Output::Send { to, message, lane }
+            }
+            Self::Dial(peer) => Output::Dial(peer),
+            Self::Release(peer) => Output::Release(peer),
+            Self::Penalise(peer, offence) => Output::Penalise(peer, offence),
+            Self::Event(event) => Output::Event(event),
+        }
+    }
+}
+
 /// The send priority of a message. Each lane of a connection has its own bounded queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {

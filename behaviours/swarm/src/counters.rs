@@ -4,41 +4,30 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Totals over all peers since the behaviour was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct Stats<T = u64> {
     /// Messages written to a substream, or handed to the node as datagrams.
-    pub sent: u64,
+    pub sent: T,
     /// Messages received, decoded and checked.
-    pub received: u64,
+    pub received: T,
     /// Bytes written to substreams, including length prefixes. Excludes the overhead of Noise,
     /// yamux and the transport.
-    pub bytes_sent: u64,
+    pub bytes_sent: T,
     /// Bytes read from substreams, including length prefixes and rejected messages.
-    pub bytes_received: u64,
+    pub bytes_received: T,
     /// Messages dropped because their lane was full, the oldest first.
-    pub dropped: u64,
+    pub dropped: T,
     /// Outgoing messages that exceeded the protocol's limit or had no connected receiver.
-    pub unsendable: u64,
+    pub unsendable: T,
     /// Incoming messages rejected as malformed.
-    pub malformed: u64,
+    pub malformed: T,
     /// Inbound substreams refused because the peer opened too many.
-    pub refused: u64,
+    pub refused: T,
     /// Outbound substreams that broke or failed to open.
-    pub broken: u64,
+    pub broken: T,
 }
 
 /// The atomic counters behind [`Stats`].
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) sent: AtomicU64,
-    pub(crate) received: AtomicU64,
-    pub(crate) bytes_sent: AtomicU64,
-    pub(crate) bytes_received: AtomicU64,
-    pub(crate) dropped: AtomicU64,
-    pub(crate) unsendable: AtomicU64,
-    pub(crate) malformed: AtomicU64,
-    pub(crate) refused: AtomicU64,
-    pub(crate) broken: AtomicU64,
-}
+pub(crate) type Counters = Stats<AtomicU64>;
 
 impl Counters {
     pub(crate) fn stats(&self) -> Stats {

@@ -71,16 +71,7 @@ impl Machine for Dicast {
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
-        Some(match self.poll_boxed_output()? {
-            Output::Send { to, message, lane } => {
-                let message = *message;
-                Output::Send { to, message, lane }
-            }
-            Output::Dial(peer) => Output::Dial(peer),
-            Output::Release(peer) => Output::Release(peer),
-            Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
-            Output::Event(event) => Output::Event(event),
-        })
+        Some(self.poll_boxed_output()?.map_message(|message| *message))
     }
 }
 

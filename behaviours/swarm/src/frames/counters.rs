@@ -4,31 +4,23 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Totals over all peers since the behaviour was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct Stats<T = u64> {
     /// Frames handed to the plane.
-    pub frames_in: u64,
+    pub frames_in: T,
     /// Bytes received, including length prefixes.
-    pub bytes_in: u64,
+    pub bytes_in: T,
     /// Frames taken from the plane.
-    pub frames_out: u64,
+    pub frames_out: T,
     /// Bytes sent, including length prefixes.
-    pub bytes_out: u64,
+    pub bytes_out: T,
     /// Channels that broke, or failed to open.
-    pub broken: u64,
+    pub broken: T,
     /// Substreams closed or refused because the peer broke the protocol.
-    pub violations: u64,
+    pub violations: T,
 }
 
 /// The atomic counters behind [`Stats`].
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) frames_in: AtomicU64,
-    pub(super) bytes_in: AtomicU64,
-    pub(super) frames_out: AtomicU64,
-    pub(super) bytes_out: AtomicU64,
-    pub(super) broken: AtomicU64,
-    pub(super) violations: AtomicU64,
-}
+pub(super) type Counters = Stats<AtomicU64>;
 
 impl Counters {
     pub(super) fn stats(&self) -> Stats {

@@ -55,33 +55,21 @@ impl TestNode {
 
     /// Passes outputs between the two machines. Connections are never released.
     fn pump(&mut self, now: Time) {
-        while let Some(output) = self.site.poll_output() {
-            let output = match output {
-                Output::Event(Event::Access(command)) => {
-                    self.exchange.handle(now, Input::Command(command));
-                    continue;
-                }
-                Output::Event(event) => Output::Event(event),
-                Output::Send {
-                    to,
-                    mut message,
-                    lane,
-                } => {
-                    if let Message::Have {
-                        root: Some(root), ..
-                    } = &mut message
-                    {
-                        self.announced = Some(root.clone());
-                        root.proof.take_if(|_| self.drops_proofs);
-                    }
-                    let message = TestMessage::Site(message);
-                    Output::Send { to, message, lane }
-                }
-                Output::Dial(peer) => Output::Dial(peer),
-                Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
-                Output::Release(_) => continue,
-            };
-            self.outputs.push_back(output);
+        while let Some(mut output) = self.site.poll_output() {
+            if let Output::Event(Event::Access(command)) = output {
+                self.exchange.handle(now, Input::Command(command));
+                continue;
+            }
+            if let Output::Send { message, .. } = &mut output
+                && let Message::Have {
+                    root: Some(root), ..
+                } = message
+            {
+                self.announced = Some(root.clone());
+                root.proof.take_if(|_| self.drops_proofs);
+            }
+            self.outputs
+                .push_back(output.map_message(TestMessage::Site));
         }
         while let Some(output) = self.exchange.poll_output() {
             match output {

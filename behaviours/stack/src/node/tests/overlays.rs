@@ -188,17 +188,7 @@ impl Machine for TestNode {
             if let Output::Event(NodeEvent::Delivery(delivery)) = &output {
                 self.taken.push((delivery.att, delivery.data.len() as u64));
             }
-            return Some(match output {
-                Output::Send { to, message, lane } => Output::Send {
-                    to,
-                    message: TestMessage::Control(message),
-                    lane,
-                },
-                Output::Dial(peer) => Output::Dial(peer),
-                Output::Release(peer) => Output::Release(peer),
-                Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
-                Output::Event(event) => Output::Event(event),
-            });
+            return Some(output.map_message(TestMessage::Control));
         }
     }
 }
