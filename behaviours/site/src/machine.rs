@@ -23,9 +23,7 @@ use crate::{
     config::{self, Config},
     ctx::Ctx,
     measurements::Measurements,
-    membership::{
-        JoinRequest, Membership, Memberships, SenderList, Welcome, census, takeover::Concessions,
-    },
+    membership::{Membership, Memberships, SenderList, census, takeover::Concessions},
     plans::{Assignments, Plans},
     routes::{Router, Services},
     timer::Timer,
@@ -172,50 +170,8 @@ impl Site {
                 held,
                 former,
             } => self.on_answer(now, from, overlay, held, former),
-            Message::Join {
-                overlay,
-                role,
-                contact,
-                generation,
-                uplink,
-                stranded,
-                programs,
-                permit,
-            } => {
-                let join = JoinRequest {
-                    role,
-                    contact,
-                    generation,
-                    uplink,
-                    stranded,
-                    programs,
-                    permit,
-                };
-                joins::on_join(self, now, from, overlay, join);
-            }
-            Message::Welcome {
-                overlay,
-                generation,
-                epoch,
-                key,
-                members,
-                rate,
-                accepted,
-                former,
-                verifies,
-            } => {
-                let welcome = Welcome {
-                    generation,
-                    epoch,
-                    key: key.into_array(),
-                    members,
-                    rate,
-                    accepted,
-                    former,
-                    verifies,
-                };
-                joins::on_welcome(self, now, from, overlay, welcome);
-            }
+            Message::Join(join) => joins::on_join(self, now, from, join),
+            Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
             Message::Refuse { overlay, why, root } => {
                 joins::on_join_refused(self, now, from, overlay, why, root);
             }

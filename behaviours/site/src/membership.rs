@@ -22,12 +22,7 @@ use self::{
     senders::Senders,
     takeover::Takeover,
 };
-pub(crate) use self::{
-    join::{JoinRequest, Welcome},
-    programs::Stage,
-    senders::SenderList,
-    table::Memberships,
-};
+pub(crate) use self::{programs::Stage, senders::SenderList, table::Memberships};
 use crate::{
     ctx::Ctx,
     plans::SinkDelivery,

@@ -93,53 +93,9 @@ pub enum Message {
         former: Option<FormerSource>,
     },
     /// To the root: requests admission to the overlay.
-    Join {
-        /// The overlay.
-        overlay: OverlayId,
-        /// The sender's role.
-        role: Role,
-        /// The sender's id and address.
-        contact: Contact,
-        /// Increases with each attachment to the tree.
-        generation: u64,
-        /// The sender's restrictions, if it has any.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        uplink: Option<Uplink>,
-        /// The sender is a member already, but finds no free child slot.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        stranded: bool,
-        /// The sender's programs. Absent from nodes of earlier releases.
-        #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
-        programs: Option<Programs>,
-        /// The sender's permit, if the spec requires one.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        permit: Option<Box<Permit>>,
-    },
+    Join(JoinRequest),
     /// From the root: admits the receiver.
-    Welcome {
-        /// The overlay.
-        overlay: OverlayId,
-        /// Generation of the `Join` that this answers.
-        generation: u64,
-        /// The root's epoch.
-        epoch: u64,
-        /// Key of the frame tags.
-        key: ByteArray<32>,
-        /// A random sample of members, at most `SAMPLE_MAX`.
-        members: Vec<Contact>,
-        /// The rate that the root announces, if a member has restrictions.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        rate: Option<Rate>,
-        /// Indices of the receiver's programs that may send. Absent from roots of earlier releases.
-        #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
-        accepted: Option<Vec<u16>>,
-        /// The previous source, while its frames are kept.
-        #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
-        former: Option<FormerSource>,
-        /// Whether the root signs and verifies this application's frames.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        verifies: bool,
-    },
+    Welcome(Welcome),
     /// Refuses a `Join`.
     Refuse {
         /// The overlay.
@@ -257,6 +213,58 @@ pub enum Message {
     },
 }
 
+/// A request for admission to an overlay.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// The overlay.
+    pub overlay: OverlayId,
+    /// The sender's role.
+    pub role: Role,
+    /// The sender's id and address.
+    pub contact: Contact,
+    /// Increases with each attachment to the tree.
+    pub generation: u64,
+    /// The sender's restrictions, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uplink: Option<Uplink>,
+    /// The sender is a member already, but finds no free child slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stranded: bool,
+    /// The sender's programs. Absent from nodes of earlier releases.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub programs: Option<Programs>,
+    /// The sender's permit, if the spec requires one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permit: Option<Box<Permit>>,
+}
+
+/// The root's reply to an accepted [`JoinRequest`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Welcome {
+    /// The overlay.
+    pub overlay: OverlayId,
+    /// Generation of the `Join` that this answers.
+    pub generation: u64,
+    /// The root's epoch.
+    pub epoch: u64,
+    /// Key of the frame tags.
+    pub key: ByteArray<32>,
+    /// A random sample of members, at most `SAMPLE_MAX`.
+    pub members: Vec<Contact>,
+    /// The rate that the root announces, if a member has restrictions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
+    /// Indices of the receiver's programs that may send. Absent from roots of earlier releases.
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<Vec<u16>>,
+    /// The previous source, while its frames are kept.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<FormerSource>,
+    /// Whether the root signs and verifies this application's frames.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifies: bool,
+}
+
 /// The previous source of a complete application, whose node still keeps its frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerSource {
@@ -326,6 +334,18 @@ pub enum JoinRefusal {
 }
 
 impl RootAnnouncement {
+    /// The first announcement of `root` in `epoch`, without a proof.
+    pub(crate) const fn new(overlay: OverlayId, root: Contact, epoch: u64) -> Self {
+        Self {
+            overlay,
+            root,
+            epoch,
+            gone: false,
+            revision: 0,
+            proof: None,
+        }
+    }
+
     /// Returns the announcement's sort key.
     pub const fn rank(&self) -> Rank {
         Rank(self.epoch, self.root.id, self.gone, self.revision)
@@ -362,8 +382,8 @@ impl Message {
             | Self::Have { .. }
             | Self::Ask { .. }
             | Self::Answer { .. }
-            | Self::Join { .. }
-            | Self::Welcome { .. }
+            | Self::Join(_)
+            | Self::Welcome(_)
             | Self::Refuse { .. }
             | Self::Report { .. }
             | Self::Mates { .. }
@@ -408,21 +428,14 @@ impl Wire for Message {
             | Self::Links { .. }
             | Self::Install { .. }
             | Self::Installed { .. } => Ok(()),
-            Self::Join {
-                contact, programs, ..
-            } => {
-                programs.as_ref().map_or(Ok(()), Programs::check)?;
-                contact.check()
+            Self::Join(join) => {
+                join.programs.as_ref().map_or(Ok(()), Programs::check)?;
+                join.contact.check()
             }
-            Self::Welcome {
-                members,
-                epoch,
-                accepted,
-                ..
-            } => {
-                check_epoch(*epoch)?;
-                limit(accepted.as_ref().map_or(0, Vec::len), SENDERS_MAX)?;
-                check_contacts(members, SAMPLE_MAX)
+            Self::Welcome(welcome) => {
+                check_epoch(welcome.epoch)?;
+                limit(welcome.accepted.as_ref().map_or(0, Vec::len), SENDERS_MAX)?;
+                check_contacts(&welcome.members, SAMPLE_MAX)
             }
             Self::Refuse { root, .. } => root.as_ref().map_or(Ok(()), RootAnnouncement::check),
             Self::Report { rows, .. } => check_rows(rows),
@@ -480,7 +493,7 @@ fn check_contacts(contacts: &[Contact], max: usize) -> Result<(), Malformed> {
     contacts.iter().try_for_each(Contact::check)
 }
 
-fn check_epoch(epoch: u64) -> Result<(), Malformed> {
+pub(crate) fn check_epoch(epoch: u64) -> Result<(), Malformed> {
     if epoch > EPOCH_MAX {
         return Err(Malformed::Invalid("epoch too high"));
     }

@@ -155,14 +155,7 @@ impl World {
 }
 
 fn stranger(epoch: u64) -> RootAnnouncement {
-    RootAnnouncement {
-        overlay: overlay(),
-        root: Contact::bare(id(3)),
-        epoch,
-        gone: false,
-        revision: 0,
-        proof: None,
-    }
+    RootAnnouncement::new(overlay(), Contact::bare(id(3)), epoch)
 }
 
 #[test]

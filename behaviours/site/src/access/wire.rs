@@ -4,7 +4,7 @@ use opus_apps::Permit;
 use opus_core::{Limits, Malformed, NodeId, OverlayId, Wire};
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{EPOCH_MAX, Rank, RootAnnouncement};
+use crate::wire::{EPOCH_MAX, Rank, RootAnnouncement, check_epoch};
 
 /// A request for evidence, or the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +52,4 @@ impl Wire for Message {
             }
         }
     }
-}
-
-fn check_epoch(epoch: u64) -> Result<(), Malformed> {
-    if epoch > EPOCH_MAX {
-        return Err(Malformed::Invalid("epoch too high"));
-    }
-    Ok(())
 }

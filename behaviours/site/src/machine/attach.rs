@@ -316,14 +316,7 @@ impl Site {
         let overlay = call.overlay;
         self.may_help(overlay)?;
         if call.epoch > self.ctx.directory.root(overlay).map_or(0, |it| it.epoch) {
-            let announcement = RootAnnouncement {
-                overlay,
-                root: call.root.clone(),
-                epoch: call.epoch,
-                gone: false,
-                revision: 0,
-                proof: None,
-            };
+            let announcement = RootAnnouncement::new(overlay, call.root.clone(), call.epoch);
             self.on_announcement(now, from, &announcement);
         }
         let root = self

@@ -7,9 +7,9 @@ use opus_overlay::Rate;
 use super::{Site, senders};
 use crate::{
     command::{Ending, Event},
-    membership::{JoinRequest, Phase, Welcome, census},
+    membership::{Phase, census},
     timer::Timer,
-    wire::{JoinRefusal, Message, Role, RootAnnouncement},
+    wire::{JoinRefusal, JoinRequest, Message, Role, RootAnnouncement, Welcome},
 };
 
 /// Maximum roster size at which each join updates the announced rate immediately. Larger trees wait
@@ -17,19 +17,14 @@ use crate::{
 const RATE_PER_JOIN_MEMBERS_MAX: usize = 256;
 
 /// Handles a join from a node that believes this node to be the root.
-pub(super) fn on_join(
-    site: &mut Site,
-    now: Time,
-    from: NodeId,
-    overlay: OverlayId,
-    join: JoinRequest,
-) {
+pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, join: JoinRequest) {
+    let overlay = join.overlay;
     if join.contact.id != from {
         site.ctx.penalise(from, Offence::Forged);
         return;
     }
     let wants_census = join.programs.is_some();
-    match admit(site, now, overlay, join) {
+    match admit(site, now, join) {
         Ok(welcome) => {
             site.ctx.send(from, welcome);
             if wants_census {
@@ -44,12 +39,8 @@ pub(super) fn on_join(
     }
 }
 
-fn admit(
-    site: &mut Site,
-    now: Time,
-    overlay: OverlayId,
-    join: JoinRequest,
-) -> Result<Message, JoinRefusal> {
+fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinRefusal> {
+    let overlay = join.overlay;
     let membership = site
         .memberships
         .get_mut(overlay)
@@ -67,26 +58,11 @@ fn admit(
             .members
             .retain(|it| !roster.is_leaf(it.id, rate.bytes_per_s.into()));
     }
-    Ok(Message::Welcome {
-        overlay,
-        generation: welcome.generation,
-        epoch: welcome.epoch,
-        key: welcome.key.into(),
-        members: welcome.members,
-        rate,
-        accepted: welcome.accepted,
-        former: welcome.former,
-        verifies: welcome.verifies,
-    })
+    Ok(Message::Welcome(Welcome { rate, ..welcome }))
 }
 
-pub(super) fn on_welcome(
-    site: &mut Site,
-    now: Time,
-    from: NodeId,
-    overlay: OverlayId,
-    welcome: Welcome,
-) {
+pub(super) fn on_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
+    let overlay = welcome.overlay;
     let Some(membership) = site.memberships.get_mut(overlay) else {
         return;
     };
@@ -128,7 +104,7 @@ pub(super) fn on_welcome(
     };
     membership.share.rate = welcome.rate;
     membership.open_former(ctx, welcome.former);
-    membership.open_relay(ctx, welcome.key, from);
+    membership.open_relay(ctx, welcome.key.into_array(), from);
     site.enter_tree(now, overlay, &root);
     site.router().register(now, overlay);
 

@@ -18,8 +18,8 @@ use crate::{
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
     wire::{
-        EPOCH_MAX, FormerSource, JoinRefusal, MemberState, Message, Programs, Role,
-        RootAnnouncement, SAMPLE_MAX, Uplink,
+        EPOCH_MAX, FormerSource, JoinRefusal, JoinRequest, MemberState, Message, Programs, Role,
+        RootAnnouncement, SAMPLE_MAX, Uplink, Welcome,
     },
 };
 
@@ -27,32 +27,6 @@ use crate::{
 const UNANSWERED_MAX: u32 = 2;
 /// Minimum interval between warnings about refused releases, which retry ten times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The contents of a [`Message::Join`].
-#[derive(Debug)]
-pub(crate) struct JoinRequest {
-    pub(crate) role: Role,
-    pub(crate) contact: Contact,
-    pub(crate) generation: u64,
-    pub(crate) uplink: Option<Uplink>,
-    pub(crate) stranded: bool,
-    pub(crate) programs: Option<Programs>,
-    pub(crate) permit: Option<Box<Permit>>,
-}
-
-/// The contents of a [`Message::Welcome`].
-#[derive(Debug)]
-pub(crate) struct Welcome {
-    /// Generation of the join that it answers.
-    pub(crate) generation: u64,
-    pub(crate) epoch: u64,
-    pub(crate) key: [u8; 32],
-    pub(crate) members: Vec<Contact>,
-    pub(crate) rate: Option<Rate>,
-    pub(crate) accepted: Option<Vec<u16>>,
-    pub(crate) former: Option<FormerSource>,
-    pub(crate) verifies: bool,
-}
 
 impl Membership {
     /// Asks the root for admission, and schedules a retry with exponential backoff. Returns whether
@@ -91,7 +65,7 @@ impl Membership {
     pub(crate) fn repeat_join(&mut self, ctx: &mut Ctx, root: NodeId) {
         let uplink = self.uplink(ctx);
         self.share.reports.mark_reported(uplink);
-        let join = Message::Join {
+        let join = Message::Join(JoinRequest {
             overlay: self.overlay,
             role: self.role(),
             contact: ctx.me.clone(),
@@ -106,7 +80,7 @@ impl Membership {
                 .access
                 .own_permit(&ctx.directory, self.overlay)
                 .map(Box::new),
-        };
+        });
         ctx.send(root, join);
     }
 
@@ -242,11 +216,12 @@ impl Membership {
         let is_accepted = |index| is_service || table.has_accepted(program_id(id, index));
         let accepted = self.root.roster.retain_senders(id, is_accepted);
         Ok(Welcome {
+            overlay: self.overlay,
             accepted: is_current.then_some(accepted),
             former: self.root.handover.former(now),
             generation,
             epoch,
-            key,
+            key: key.into(),
             members,
             rate: None,
             verifies: ctx.directory.is_signed(self.overlay),

@@ -70,15 +70,12 @@ impl Membership {
     /// A connected root is also notified directly. If the parent were leaving too, the root would
     /// otherwise keep frames for this branch.
     pub(super) fn report_leaving(&self, ctx: &mut Ctx) {
-        let leaving = MemberRow {
-            member: ctx.me.id,
-            role: self.role(),
-            state: MemberState::Leaving,
-            generation: self.reports.generation(),
-            place: None,
-            missed: 0,
-            is_failing: false,
-        };
+        let leaving = MemberRow::new(
+            ctx.me.id,
+            self.role(),
+            MemberState::Leaving,
+            self.reports.generation(),
+        );
         let parent = self.edges.parent;
         if let Some(parent) = parent {
             let rows = std::iter::once(leaving).chain(self.reports.pending());
@@ -220,15 +217,7 @@ impl Membership {
             }
             return;
         }
-        let row = MemberRow {
-            member: me,
-            role: Role::Sink,
-            state: MemberState::Joined,
-            generation: 0,
-            place: None,
-            missed: 0,
-            is_failing: false,
-        };
+        let row = MemberRow::new(me, Role::Sink, MemberState::Joined, 0);
         let entered = roster.enter(ctx.me.clone(), Role::Sink, 0, now);
         if entered.is_some()
             && let Some(state) = roster.apply(&row, now)

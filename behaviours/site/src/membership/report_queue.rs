@@ -172,15 +172,12 @@ mod tests {
     use crate::wire::{MemberState, Role};
 
     fn row(child: u32, generation: u64) -> MemberRow {
-        MemberRow {
-            member: NodeId::from_index(child),
-            role: Role::Sink,
-            state: MemberState::Joined,
+        MemberRow::new(
+            NodeId::from_index(child),
+            Role::Sink,
+            MemberState::Joined,
             generation,
-            place: None,
-            missed: 0,
-            is_failing: false,
-        }
+        )
     }
 
     #[test]

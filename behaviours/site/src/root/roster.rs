@@ -344,15 +344,7 @@ mod tests {
     }
 
     fn row(member: u32, state: MemberState, generation: u64) -> MemberRow {
-        MemberRow {
-            member: node(member),
-            role: Role::Sink,
-            state,
-            generation,
-            place: None,
-            missed: 0,
-            is_failing: false,
-        }
+        MemberRow::new(node(member), Role::Sink, state, generation)
     }
 
     fn roster(members: u32) -> Roster {

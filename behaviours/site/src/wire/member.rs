@@ -52,6 +52,26 @@ pub struct MemberRow {
     pub is_failing: bool,
 }
 
+impl MemberRow {
+    /// A row without a position or delivery figures.
+    pub(crate) const fn new(
+        member: NodeId,
+        role: Role,
+        state: MemberState,
+        generation: u64,
+    ) -> Self {
+        Self {
+            member,
+            role,
+            state,
+            generation,
+            place: None,
+            missed: 0,
+            is_failing: false,
+        }
+    }
+}
+
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "serde passes a reference"

@@ -13,7 +13,7 @@ use super::{id, overlay};
 use crate::{
     Command, Config, Event, Role, RootAnnouncement, Site,
     access::{self, Exchange},
-    wire::Message,
+    wire::{JoinRequest, Message},
 };
 
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl Wire for TestMessage {
 
 /// A join of node 3, as an earlier release or a modified node sends it.
 pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
-    Message::Join {
+    Message::Join(JoinRequest {
         overlay: overlay(),
         role,
         contact: Contact::bare(id(3)),
@@ -160,5 +160,5 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         stranded: false,
         permit: permit.map(Box::new),
         programs: None,
-    }
+    })
 }

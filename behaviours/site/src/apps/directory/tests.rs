@@ -18,14 +18,11 @@ fn accept(directory: &mut Directory, signed: &[u8], origin: Origin) {
 
 fn announcement(directory: &Directory, name: &str, epoch: u64, root: u32) -> RootAnnouncement {
     let app = name.parse().unwrap();
-    RootAnnouncement {
-        overlay: directory.find(&app).unwrap().app.overlay,
-        root: Contact::bare(NodeId::from_index(root)),
+    RootAnnouncement::new(
+        directory.find(&app).unwrap().app.overlay,
+        Contact::bare(NodeId::from_index(root)),
         epoch,
-        gone: false,
-        revision: 0,
-        proof: None,
-    }
+    )
 }
 
 #[test]

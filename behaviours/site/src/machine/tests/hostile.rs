@@ -6,13 +6,16 @@ use rand::RngExt;
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving};
 use crate::wire::{
     CARRIED_MAX, CELL_CONTACTS_MAX, DigestEntry, EPOCH_MAX, JoinRefusal, MemberRow, Rank,
     RootAnnouncement,
 };
 use crate::wire::{Census, Edition, Program, Programs, SENDERS_MAX, SenderRow};
 use crate::{CellEvent, config};
+use crate::{
+    routes::{PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage, Serving},
+    wire::{JoinRequest, Welcome},
+};
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.random_range(0..from.len())]
@@ -167,7 +170,7 @@ fn wild_list(rng: &mut Rng, overlay: OverlayId) -> Message {
 }
 
 fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
-    Message::Join {
+    Message::Join(JoinRequest {
         permit: None,
         overlay,
         role: Role::Source,
@@ -186,11 +189,11 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
             verifies: false,
             ended: (0..rng.random_range(0..3)).map(|_| rng.random()).collect(),
         }),
-    }
+    })
 }
 
 fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
-    Message::Welcome {
+    Message::Welcome(Welcome {
         overlay,
         generation: wild_number(rng),
         epoch: wild_number(rng),
@@ -208,7 +211,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
             measured: rng.random(),
             load_percent: Some(rng.random()),
         }),
-    }
+    })
 }
 
 fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
@@ -347,23 +350,8 @@ fn random_messages_cause_no_panic_or_growth() {
 #[test]
 fn validation_rejects_oversized_lists_and_numbers() {
     let overlay = OverlayId(1);
-    let row = MemberRow {
-        member: node(1),
-        role: Role::Sink,
-        state: MemberState::Joined,
-        generation: 1,
-        place: None,
-        missed: 0,
-        is_failing: false,
-    };
-    let mut note = RootAnnouncement {
-        overlay,
-        root: Contact::bare(node(1)),
-        epoch: EPOCH_MAX,
-        gone: false,
-        revision: 0,
-        proof: None,
-    };
+    let row = MemberRow::new(node(1), Role::Sink, MemberState::Joined, 1);
+    let mut note = RootAnnouncement::new(overlay, Contact::bare(node(1)), EPOCH_MAX);
     let have = |note: &RootAnnouncement| Message::Have {
         signed: None,
         root: Some(note.clone()),
@@ -431,15 +419,7 @@ fn largest_replica() -> Replica {
 fn largest_valid_messages_fit_limits() {
     let overlay = OverlayId(u64::MAX);
     let contact = longest_contact(NodeId([255; 32]));
-    let row = MemberRow {
-        member: contact.id,
-        role: Role::Source,
-        state: MemberState::Joining,
-        generation: u64::MAX,
-        place: None,
-        missed: 0,
-        is_failing: false,
-    };
+    let row = MemberRow::new(contact.id, Role::Source, MemberState::Joining, u64::MAX);
     let note = RootAnnouncement {
         overlay,
         root: contact.clone(),
@@ -453,7 +433,7 @@ fn largest_valid_messages_fit_limits() {
             signed: Some(ByteBuf::from(vec![0; SignedApp::LIMITS.bytes])),
             root: Some(note),
         },
-        Message::Welcome {
+        Message::Welcome(Welcome {
             rate: None,
             former: None,
             verifies: false,
@@ -463,7 +443,7 @@ fn largest_valid_messages_fit_limits() {
             epoch: EPOCH_MAX,
             key: [0; 32].into(),
             members: vec![contact; crate::wire::SAMPLE_MAX],
-        },
+        }),
         Message::Carry {
             place: Some(Position([i32::MIN; 3], u32::MAX, u16::MAX).clamped()),
             overlays: (0..CARRIED_MAX as u64)

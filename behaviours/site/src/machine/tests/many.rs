@@ -69,9 +69,7 @@ fn sink_becomes_sender_despite_lost_join() {
     let (mut net, overlay) = timed(2, AppKind::MultiSender);
     let mut lost = false;
     net.set_fault(move |_, _, _, message| match message {
-        Message::Join {
-            role: Role::Source, ..
-        } if !lost => {
+        Message::Join(join) if join.role == Role::Source && !lost => {
             lost = true;
             LinkFault::Lose
         }

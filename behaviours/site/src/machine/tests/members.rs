@@ -197,15 +197,7 @@ fn rejects_forged_join_and_report_from_non_child() {
 
     plans::receive(&mut net, 0, 2, join);
     assert_eq!(net.penalties.last().unwrap().3, Offence::Forged);
-    let gone = MemberRow {
-        member: node(1),
-        role: Role::Sink,
-        state: MemberState::Gone,
-        generation: u64::MAX,
-        place: None,
-        missed: 0,
-        is_failing: false,
-    };
+    let gone = MemberRow::new(node(1), Role::Sink, MemberState::Gone, u64::MAX);
     let report = Message::Report {
         overlay,
         senders: Edition::default(),

@@ -13,7 +13,11 @@ use opus_probe::{
 use opus_relay::FlowId;
 
 use super::*;
-use crate::{CellEvent, plans::Job, wire::Enlistment};
+use crate::{
+    CellEvent,
+    plans::Job,
+    wire::{Enlistment, JoinRequest},
+};
 
 /// Returns a network in which node 0 is the source of a timed application that all nodes know.
 pub(super) fn timed(nodes: u32, kind: AppKind) -> (Net<Site>, OverlayId) {
@@ -39,7 +43,7 @@ pub(super) fn timed_spec(kind: AppKind, version: u64, deadline_ms: u32) -> Spec 
 
 /// The join of node `from` without any optional field, as earlier releases send it.
 pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: u64) -> Message {
-    Message::Join {
+    Message::Join(JoinRequest {
         overlay,
         role,
         contact: Contact::bare(node(from)),
@@ -48,7 +52,7 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
         programs: None,
         uplink: None,
         stranded: false,
-    }
+    })
 }
 
 pub(super) fn receive(net: &mut Net<Site>, at: u32, from: u32, message: Message) {

@@ -7,7 +7,7 @@ use super::{
     plans::{receive, timed},
     *,
 };
-use crate::wire::{Edition, JoinRefusal, SENDERS_MAX};
+use crate::wire::{Edition, JoinRefusal, SENDERS_MAX, Welcome};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -169,7 +169,7 @@ fn second_program_takes_over_from_an_old_root() {
     net.set_fault(|_, _, _, _| LinkFault::Lose);
     let admit = |net: &mut Net<Site>| {
         let (generation, key) = (u64::MAX, [1; 32].into());
-        let welcome = Message::Welcome {
+        let welcome = Message::Welcome(Welcome {
             overlay,
             generation,
             epoch,
@@ -179,7 +179,7 @@ fn second_program_takes_over_from_an_old_root() {
             former: None,
             verifies: false,
             accepted: None,
-        };
+        });
         receive(net, 1, 0, welcome);
     };
     join(&mut net, 1, 1, "alice");

@@ -225,14 +225,7 @@ fn penalises_forged_spec_and_flood() {
 #[test]
 fn drops_root_announcement_of_unknown_app() {
     let (mut net, _) = net_with_app(2);
-    let note = RootAnnouncement {
-        overlay: OverlayId(99),
-        root: Contact::bare(node(1)),
-        epoch: 1,
-        gone: false,
-        revision: 0,
-        proof: None,
-    };
+    let note = RootAnnouncement::new(OverlayId(99), Contact::bare(node(1)), 1);
     let message = Message::Have {
         signed: None,
         root: Some(note),
