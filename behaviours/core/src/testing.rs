@@ -7,9 +7,16 @@ mod capture;
 pub mod contract;
 mod draw;
 mod net;
+mod solo;
 
 pub use self::{
     draw::{Draw, Drawn},
     net::{LinkFault, Net, Wake},
+    solo::{Drained, drain, feed, fire_until, messages},
 };
 pub use crate::seed::test_seed;
+
+/// The identity of test node `index`.
+pub fn node(index: u32) -> crate::NodeId {
+    crate::NodeId::from_index(index)
+}

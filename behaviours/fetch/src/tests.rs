@@ -5,17 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use opus_core::{
     Input, Machine as _, NodeId, Offence, Output, Seed, Time, codec,
-    testing::{Net, contract, test_seed},
+    testing::{Net, contract, drain, messages, node, test_seed},
 };
 use proptest::prelude::*;
 
 use crate::{Command, Config, Digest, Event, Fetch, ITEM_BYTES_MAX, Message, PART_BYTES};
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
-}
 
 fn item(bytes: usize) -> Bytes {
     let byte = |at: usize| u8::try_from(at * at % 251).unwrap();
@@ -164,21 +160,10 @@ fn receive(fetch: &mut Fetch, from: u32, message: Message) {
     fetch.handle(Time::ZERO, Input::Received { from, message });
 }
 
-fn outputs(fetch: &mut Fetch) -> Vec<Output<Message, Event>> {
-    std::iter::from_fn(|| fetch.poll_output()).collect()
-}
-
 /// Drains the outputs, and returns the receivers of part requests.
 fn requested_from(fetch: &mut Fetch) -> Vec<NodeId> {
-    let mut asked = Vec::new();
-    for output in outputs(fetch) {
-        if let Output::Send { to, message, .. } = output
-            && matches!(message, Message::Get(..))
-        {
-            asked.push(to);
-        }
-    }
-    asked
+    let requests = messages(drain(fetch)).filter(|(_, it)| matches!(it, Message::Get(..)));
+    requests.map(|(to, _)| to).collect()
 }
 
 #[test]
@@ -188,10 +173,10 @@ fn penalises_forged_item_and_tries_next_source() {
     assert_eq!(requested_from(&mut fetch), [node(1)]);
     let false_part = Message::Part(digest, 0, Bytes::from(vec![0; 100]));
     receive(&mut fetch, 1, false_part);
-    let emitted = outputs(&mut fetch);
+    let emitted = drain(&mut fetch);
     assert!(emitted.contains(&Output::Penalise(node(1), Offence::Forged)));
     receive(&mut fetch, 2, Message::Part(digest, 0, item.clone()));
-    let emitted = outputs(&mut fetch);
+    let emitted = drain(&mut fetch);
     assert!(emitted.contains(&Output::Event(Event::Got(digest, item))));
     assert!(
         emitted.contains(&Output::Release(node(1))) && emitted.contains(&Output::Release(node(2)))
@@ -248,7 +233,7 @@ fn full_store_evicts_least_recently_used_item() {
         let now = Time::from_secs(second);
         fetch.handle(now, Input::Command(Command::Hold(items[of].clone())));
     }
-    assert!(outputs(&mut fetch).contains(&Output::Event(Event::Dropped(digests[1]))));
+    assert!(drain(&mut fetch).contains(&Output::Event(Event::Dropped(digests[1]))));
     assert_eq!(fetch.held().count(), 2);
     let too_large = Bytes::from(vec![1; ITEM_BYTES_MAX + 1]);
     fetch.handle(Time::MAX, Input::Command(Command::Hold(too_large)));
@@ -265,7 +250,7 @@ fn limits_and_penalises_request_flood() {
     for _ in 0..10_000 {
         receive(&mut fetch, 1, Message::Get(digest, 0));
     }
-    let emitted = outputs(&mut fetch);
+    let emitted = drain(&mut fetch);
     assert!(emitted.contains(&Output::Penalise(node(1), Offence::Flood)));
     let sent = emitted
         .iter()

@@ -404,24 +404,3 @@ fn machine(seed: Seed, index: usize, life: u64) -> Overlay {
         .rng();
     Overlay::new(id(index), Config::default(), rng)
 }
-
-/// Passes one input to a machine, and returns its outputs.
-fn feed(
-    machine: &mut Overlay,
-    now: Time,
-    input: Input<Command, Message>,
-) -> Vec<Output<Message, Event>> {
-    machine.handle(now, input);
-    std::iter::from_fn(|| machine.poll_output()).collect()
-}
-
-/// Fires the next timer if it is due; its outputs are dropped.
-fn fire_due(machine: &mut Overlay, now: Time) -> bool {
-    let due = machine.poll_timeout().map(|deadline| deadline.at);
-    let Some(due) = due.filter(|&due| due <= now) else {
-        return false;
-    };
-    machine.handle_timeout(due);
-    while machine.poll_output().is_some() {}
-    true
-}

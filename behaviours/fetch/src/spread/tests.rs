@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use opus_core::{
     Contact, Offence, Seed,
-    testing::{Net, test_seed},
+    testing::{Net, node, test_seed},
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
 
@@ -23,10 +23,6 @@ struct Volunteers {
     /// The sender of each piece.
     senders: Vec<NodeId>,
     liar: Option<NodeId>,
-}
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
 }
 
 /// Every eighth piece ends with a whole part.

@@ -364,14 +364,7 @@ mod tests {
     }
 
     fn quote(version: u64, ask: i64) -> Quote {
-        Quote {
-            version,
-            reserve: Money(1),
-            asks: HopPrices([Money(ask); crate::exchange::wire::PRICES]),
-            free: crate::exchange::wire::Slots(1),
-            leaves: None,
-            liked: crate::exchange::wire::Savings::default(),
-        }
+        Quote::flat(version, ask)
     }
 
     #[test]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use opus_core::{
     Contact, Hint, Input, NodeId, Offence, Rng, Seed, Time, Wire,
     codec::{decode_wire, encode},
-    testing::{Draw, contract, test_seed},
+    testing::{Draw, contract, feed, fire_until, test_seed},
 };
 use opus_model::Coordinate;
 use proptest::prelude::*;
 use rand::RngExt;
 
-use super::{OVERLAY, World, enveloped, feed, fire_due, id, machine};
+use super::{OVERLAY, World, enveloped, id, machine};
 use crate::{
     Capacity, Command, Config, Message, OverlayKind, Shape, config,
     testing::{self, down, standing, up},
@@ -187,7 +187,7 @@ fn state_stays_bounded_under_random_messages() {
     let mut machine = machine(seed, 1, 0);
     let mut largest = 0;
     for (at, input) in inputs(seed, 20_000) {
-        while fire_due(&mut machine, at) {}
+        fire_until(&mut machine, at);
         feed(&mut machine, at, input);
         largest = largest.max(machine.state_len());
     }

@@ -2,10 +2,13 @@
 
 use std::{rc::Rc, time::Duration};
 
-use opus_core::{Input, Machine as _, Seed, Wire as _, testing::test_seed};
+use opus_core::{
+    Input, Machine as _, Seed, Wire as _,
+    testing::{feed, test_seed},
+};
 use opus_model::{Matrix, Stretch, Weights, last};
 
-use super::{OVERLAY, World, contact, enveloped, feed, id, machine};
+use super::{OVERLAY, World, contact, enveloped, id, machine};
 use crate::{
     Command, Provider,
     price::{COST_US_MAX, HALF_US_MAX, Price},

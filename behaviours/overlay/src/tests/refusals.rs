@@ -1,8 +1,8 @@
 //! Tests of refused commands.
 
-use opus_core::{Input, Output, Seed, Time};
+use opus_core::{Input, Output, Seed, Time, testing::feed};
 
-use super::{OVERLAY, feed, machine};
+use super::{OVERLAY, machine};
 use crate::{Command, Event, OverlayKind, Refusal};
 
 #[test]

@@ -1,8 +1,11 @@
 //! Tests of the parent switch protocol on a single machine: node 1, with parent 0 and child 2.
 
-use opus_core::{Input, Machine as _, NodeId, Output, Seed, Time};
+use opus_core::{
+    Input, Machine as _, NodeId, Output, Seed, Time,
+    testing::{feed, fire_until, messages},
+};
 
-use super::{OVERLAY, contact, feed, id, machine};
+use super::{OVERLAY, contact, id, machine};
 use crate::{
     Command, Event, Message, Overlay,
     wire::{
@@ -55,15 +58,9 @@ impl Bench {
     /// Advances time, and returns the peers that were asked for their tree position.
     fn wait(&mut self, until: Time) -> Vec<NodeId> {
         let mut asked = Vec::new();
-        while let Some(deadline) = self.machine.poll_timeout().filter(|due| due.at <= until) {
-            self.machine.handle_timeout(deadline.at);
-            while let Some(output) = self.machine.poll_output() {
-                if let Output::Send { to, message, .. } = output
-                    && let Body::Gossip(gossip) = message.body
-                    && gossip.purpose == Purpose::Ask
-                {
-                    asked.push(to);
-                }
+        for (to, message) in messages(fire_until(&mut self.machine, until)) {
+            if matches!(message.body, Body::Gossip(it) if it.purpose == Purpose::Ask) {
+                asked.push(to);
             }
         }
         asked
@@ -75,11 +72,8 @@ impl Bench {
             from: id(peer),
             message: super::enveloped(body),
         };
-        let sent = |output: Output<Message, Event>| match output {
-            Output::Send { to, message, .. } => Some((to, message.body)),
-            Output::Dial(_) | Output::Release(_) | Output::Penalise(..) | Output::Event(_) => None,
-        };
-        self.feed(received).into_iter().filter_map(sent).collect()
+        let sent = messages(self.feed(received));
+        sent.map(|(to, message)| (to, message.body)).collect()
     }
 
     /// Makes node 1 offer itself to node 5, which is nearer than the root.

@@ -1,14 +1,10 @@
 //! Tests of the cell directory and of the translation of dicast events.
 
-use opus_core::{ClusterRef, Seed};
+use opus_core::{ClusterRef, Seed, testing::node};
 
 use opus_dicast::Dicast;
 
 use super::*;
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
-}
 
 fn contact(index: u32) -> Contact {
     Contact::bare(node(index))

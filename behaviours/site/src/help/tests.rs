@@ -4,16 +4,15 @@
     reason = "each test selects the events that it checks"
 )]
 
-use opus_core::{Seed, codec, testing::Net};
+use opus_core::{
+    Seed, codec,
+    testing::{Net, node},
+};
 use serde_bytes::ByteArray;
 
 use super::*;
 
 const OVERLAY: OverlayId = OverlayId(7);
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
-}
 
 fn net(nodes: u32) -> Net<Help> {
     let machine = |index| {

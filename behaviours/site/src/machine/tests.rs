@@ -23,17 +23,13 @@ use std::time::Duration;
 use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Input, NodeId, Offence, OverlayId, Rng, Seed, Time,
-    testing::{Net, contract},
+    testing::{Net, contract, node},
 };
 
 use super::*;
 use crate::{AppState, AttachOptions, MemberState, Refusal, Role, ctx::Interest};
 
 const OWNER: [u8; 32] = [9; 32];
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
-}
 
 fn config() -> Config {
     Config {

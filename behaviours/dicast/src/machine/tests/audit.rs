@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use opus_core::{ClusterRef, Input, Machine, NodeId, Output, Seed, Time, pack::Few, testing::Wake};
+use opus_core::{
+    ClusterRef, Input, Machine, NodeId, Output, Seed, Time,
+    pack::Few,
+    testing::{Wake, feed, messages},
+};
 
 use super::{
     values::{self, LOAD, Walk},
@@ -275,13 +279,9 @@ fn audit_replies_need_cluster_name_and_are_rate_limited() {
         let mut answers = 0;
         for _ in 0..200 {
             let message = message.clone();
-            machine.handle(now, Input::Received { from, message });
-            while let Some(output) = machine.poll_output() {
-                if let Output::Send {
-                    message: Message::AuditReply(reply),
-                    ..
-                } = output
-                {
+            let outputs = feed(&mut machine, now, Input::Received { from, message });
+            for (_, message) in messages(outputs) {
+                if let Message::AuditReply(reply) = message {
                     assert_eq!(reply.rows.0.len(), 2, "{reply:?}");
                     answers += 1;
                 }

@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::{Contact, Input, Machine, NodeId, Output, Seed, Time, pack::Few};
+use opus_core::{
+    Contact, Input, Machine, NodeId, Output, Seed, Time,
+    pack::Few,
+    testing::{Drained, feed, fire_until},
+};
 use opus_model::OptionalPosition;
 
 use super::world::{World, members_but};
@@ -232,22 +236,18 @@ impl Joiner {
     }
 
     fn handle(&mut self, input: Input<Command, Message>) {
-        self.machine.handle(self.now, input);
-        self.drain();
+        let outputs = feed(&mut self.machine, self.now, input);
+        self.record(outputs);
     }
 
     fn wait(&mut self, duration: Duration) {
-        let end = self.now + duration;
-        while let Some(due) = self.machine.poll_timeout().filter(|due| due.at <= end) {
-            self.now = self.now.max(due.at);
-            self.machine.handle_timeout(self.now);
-            self.drain();
-        }
-        self.now = end;
+        self.now = self.now + duration;
+        let outputs = fire_until(&mut self.machine, self.now);
+        self.record(outputs);
     }
 
-    fn drain(&mut self) {
-        while let Some(output) = self.machine.poll_output() {
+    fn record(&mut self, outputs: Drained<Dicast>) {
+        for output in outputs {
             match output {
                 Output::Send {
                     to,

@@ -8,7 +8,7 @@ use std::{
 use opus_core::{
     ClusterRef, Contact, Input, LEVELS_MAX, Machine, NodeId, Offence, Output, Seed, Time,
     codec::{decode_wire, encode},
-    testing::{Draw, contract, test_seed},
+    testing::{Draw, contract, drain, feed, test_seed},
 };
 use rand::RngExt;
 
@@ -32,11 +32,6 @@ fn started(config: Config, seed: Seed) -> Dicast {
     let seeds = Vec::new();
     machine.handle(Time::ZERO, Input::Command(Command::Start { id: 1, seeds }));
     machine
-}
-
-/// Drains the machine and returns the number of outputs.
-fn drain(machine: &mut Dicast) -> usize {
-    std::iter::from_fn(|| machine.poll_output()).count()
 }
 
 #[test]
@@ -66,8 +61,7 @@ fn arbitrary_messages_cause_no_panic_or_output_flood() {
             if let Input::Received { message, .. } = &input {
                 coverage.note(message);
             }
-            machine.handle(now, input);
-            let sent = drain(&mut machine);
+            let sent = feed(&mut machine, now, input).len();
             let upper = testing::OUTPUTS_MAX;
             assert!(sent < upper, "seed {seed:?} run {run}: {sent} outputs");
         }
@@ -90,8 +84,7 @@ fn flooding_peer_is_penalised_and_later_served_again() {
     drain(&mut machine);
     let mut ask = |now, from| {
         let message = Message::Ping(7);
-        machine.handle(now, Input::Received { from, message });
-        let sent: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+        let sent = feed(&mut machine, now, Input::Received { from, message });
         match &sent[..] {
             [
                 Output::Send {
@@ -252,8 +245,7 @@ fn indirect_pings_leave_capacity_for_own_pings() {
         entry: asker,
     };
     let message = Message::Join(join);
-    machine.handle(Time::ZERO, Input::Received { from, message });
-    drain(&mut machine);
+    feed(&mut machine, Time::ZERO, Input::Received { from, message });
     for nonce in 0..500_u32 {
         let message = Message::IndirectPing(IndirectPing {
             nonce: u64::from(nonce),
@@ -261,8 +253,7 @@ fn indirect_pings_leave_capacity_for_own_pings() {
         });
         // Every second request comes from a non-member and is ignored.
         let from = NodeId::from_index(1 + nonce % 2);
-        machine.handle(Time::ZERO, Input::Received { from, message });
-        drain(&mut machine);
+        feed(&mut machine, Time::ZERO, Input::Received { from, message });
         assert!(machine.requests.pings().count() <= usize::try_from(nonce / 2 + 1).unwrap());
     }
     let others = machine.requests.pings().count();

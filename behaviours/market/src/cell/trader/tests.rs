@@ -7,8 +7,10 @@ use std::{
 
 use opus_apps::{AppKind, Spec};
 use opus_core::{
-    ClusterRef, NodeId, OverlayId, Rng, Seed, Time, codec, pack::Few, seed::test_seed,
-    testing::contract,
+    ClusterRef, NodeId, OverlayId, Rng, Seed, Time, codec,
+    pack::Few,
+    seed::test_seed,
+    testing::{contract, feed, fire_until, messages},
 };
 use opus_model::{OptionalPosition, Position, availability::Consistency, grant::Grant};
 use rand::RngExt;
@@ -281,13 +283,9 @@ fn random_input_never_panics_or_oversells() {
                     Input::Received { from, message }
                 }
             };
-            trader.handle(now, input);
-            while trader.poll_output().is_some() {}
+            feed(&mut trader, now, input);
             now = now + Duration::from_millis(rng.random_range(0..3_000));
-            while let Some(due) = trader.poll_timeout().filter(|due| due.at <= now) {
-                contract::timeout(&mut trader, due.at);
-                while trader.poll_output().is_some() {}
-            }
+            fire_until(&mut trader, now);
             let (slots, taken) = trader.slots();
             // After the operator reduces the supply, tenants stay until their notice period ends.
             let leaving = trader
@@ -390,13 +388,8 @@ fn slowly_rising_demand_is_reported_before_the_repeat() {
     let (app, mut slots, mut reported) = (OverlayId(1), 3.0, 0.0);
     for second in 1..12 {
         let until = Time::from_secs(second);
-        while let Some(due) = trader.poll_timeout().filter(|due| due.at <= until) {
-            trader.handle_timeout(due.at);
-        }
-        while let Some(output) = trader.poll_output() {
-            if let Output::Send { message, .. } = output
-                && let Message::Offer(offer) = message
-            {
+        for (_, message) in messages(fire_until(&mut trader, until)) {
+            if let Message::Offer(offer) = message {
                 reported = offer.demand.0.first().map_or(0.0, |demand| demand.slots);
             }
         }

@@ -151,14 +151,7 @@ mod tests {
     use crate::exchange::wire::{HopPrices, Price, Quote, RATES, Savings};
 
     fn receive(views: &mut Views, cell: u64, version: u64, ask: i64) {
-        let quote = Quote {
-            version,
-            reserve: Money(1),
-            asks: HopPrices([Money(ask); PRICES]),
-            free: crate::exchange::wire::Slots(1),
-            leaves: None,
-            liked: Savings::default(),
-        };
+        let quote = Quote::flat(version, ask);
         let price = Price {
             cell: Cell(cell),
             agent: NodeId::from_index(1),

@@ -197,14 +197,7 @@ mod tests {
             agent: NodeId::from_index(2),
             epoch: 0,
             fixed: [Money(1); RATES],
-            quote: Quote {
-                version: 1,
-                reserve: Money(1),
-                asks: HopPrices([Money(1); PRICES]),
-                free: Slots(1),
-                leaves: None,
-                liked: Savings::default(),
-            },
+            quote: Quote::flat(1, 1),
         }
     }
 

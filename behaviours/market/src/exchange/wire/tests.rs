@@ -10,6 +10,20 @@ use proptest::prelude::*;
 use super::*;
 use crate::Region;
 
+impl Quote {
+    /// One free slot at a reserve of 1, with the same `ask` at any number of hops.
+    pub(crate) fn flat(version: u64, ask: i64) -> Self {
+        Self {
+            version,
+            reserve: Money(1),
+            asks: HopPrices([Money(ask); PRICES]),
+            free: Slots(1),
+            leaves: None,
+            liked: Savings::default(),
+        }
+    }
+}
+
 fn bidder(app: u64) -> Bidder {
     let cell = Cell(u64::MAX - app);
     let region = Region {

@@ -25,7 +25,7 @@ use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Deadline, Input, Lane, Limits, Machine, Malformed, NodeId, Output, OverlayId, Rng,
     Seed, Time, Wire,
-    testing::{Net, Wake, test_seed},
+    testing::{Net, Wake, node, test_seed},
 };
 use opus_relay::{SendError, SentBatch};
 use opus_site::{AttachOptions, CellEvent, Command, Event, MemberState, Role, Site};
@@ -191,10 +191,6 @@ impl Machine for TestNode {
             return Some(output.map_message(TestMessage::Control));
         }
     }
-}
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
 }
 
 /// Limits each sender to one copy.

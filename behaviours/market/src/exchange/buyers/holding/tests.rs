@@ -13,14 +13,7 @@ const THERE: Cell = Cell(2);
 fn holding(marginals: &[i64], asks: [i64; 2]) -> (Holding, Views) {
     let mut views = Views::new(4);
     for (cell, ask) in [HERE, THERE].into_iter().zip(asks) {
-        let quote = Quote {
-            version: 1,
-            reserve: Money(1),
-            asks: HopPrices([Money(ask); PRICES]),
-            free: crate::exchange::wire::Slots(1),
-            leaves: None,
-            liked: crate::exchange::wire::Savings::default(),
-        };
+        let quote = Quote::flat(1, ask);
         views.on_price(
             Time(1),
             &Price {
