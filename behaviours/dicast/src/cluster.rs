@@ -390,23 +390,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn view_digest_covers_identity_but_not_size() {
-        let mut view = View {
-            cluster: ClusterRef { id: 1, epoch: 1 },
-            level: 1,
-            agent: Contact::bare(NodeId::from_index(0)),
-            deputies: Few(vec![1]),
-            roster: [(0, entry(0)), (1, entry(1))].into_iter().collect(),
-        };
-        let before = view.digest();
-        view.roster.get_mut(1).unwrap().size = 9;
-        assert_eq!(view.digest(), before);
-        view.roster.get_mut(1).unwrap().incarnation = 2;
-        assert_ne!(view.digest(), before);
-    }
-
-    #[test]
-    fn cached_digest_follows_every_change() {
+    fn digest_follows_every_change_but_the_size() {
         let mut view = View {
             cluster: ClusterRef { id: 1, epoch: 1 },
             level: 1,
@@ -429,6 +413,9 @@ pub(crate) mod tests {
             assert_ne!(view.cached_digest(), before);
             assert_eq!(view.cached_digest(), view.digest());
         }
+        let before = view.digest();
+        view.roster.get_mut(1).unwrap().size = 9;
+        assert_eq!(view.digest(), before);
     }
 
     #[test]

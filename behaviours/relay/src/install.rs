@@ -11,7 +11,7 @@ use std::time::Duration;
 use opus_core::{
     NodeId, OverlayId,
     codec::Malformed,
-    pack::{self, Few, Pack, Reader, Writer},
+    pack::{self, Few, Pack},
     packed,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

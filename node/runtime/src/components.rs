@@ -13,6 +13,7 @@ use std::{
 use opus_core::{OverlayId, Time};
 use opus_ipc::message::Check;
 use opus_swarm::Clock;
+use opus_transport::task::lock;
 
 use self::health::{Health, STABLE_AFTER};
 pub(crate) use self::logs::printable;
@@ -214,8 +215,4 @@ impl ComponentStatus {
     fn is_stable(&self, now: Time) -> bool {
         self.started.is_some_and(|at| now - at >= STABLE_AFTER)
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

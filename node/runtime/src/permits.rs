@@ -3,11 +3,12 @@
 //! The node stores only permits that were valid for it. The site manager verifies them again at
 //! each use, so an expired or revoked one does no harm and waits to be replaced.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use opus_apps::Permit;
 use opus_config::state::{FileKind, Loaded, StateDir};
 use opus_core::OverlayId;
+use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
 
 /// Maximum stored permits. Overflow: the oldest one of the user with the most is dropped.
@@ -140,10 +141,6 @@ fn insert(permits: &mut Vec<(Option<u32>, Permit)>, uid: Option<u32>, permit: Pe
         permits.remove(evicted.expect("there are permits"));
     }
     true
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -12,13 +12,14 @@ mod names;
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use opus_config::state::StateDir;
 use opus_core::OverlayId;
 use opus_site::DirectoryCommand;
+use opus_transport::task::lock;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 pub use self::file::StorageProblem;
@@ -220,8 +221,4 @@ fn signed(core: &Core, needed: &BTreeSet<OverlayId>) -> Signed {
     apps.filter(|app| needed.contains(&app.overlay))
         .map(|app| (app.overlay, (app.spec.version, app.signed.encode())))
         .collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -67,7 +67,7 @@ impl PanicWatch {
 
     /// The panics so far, if there were any.
     pub fn panics(self) -> Option<Panics> {
-        let all = all_panics();
+        let all = lock(&PANICS);
         let own = all.iter().find(|(runtime, _)| *runtime == self.0);
         own.map(|(_, panics)| panics.clone())
     }
@@ -91,8 +91,9 @@ impl fmt::Display for Panics {
     }
 }
 
-fn all_panics() -> MutexGuard<'static, Vec<(Id, Panics)>> {
-    PANICS.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks `mutex` even after a holder has panicked, because a node outlives the panics of its tasks.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn record(info: &panic::PanicHookInfo<'_>) {
@@ -102,7 +103,7 @@ fn record(info: &panic::PanicHookInfo<'_>) {
     let Some(runtime) = current.or(OWNER_OF_THREADS.get().copied()) else {
         return;
     };
-    let mut all = all_panics();
+    let mut all = lock(&PANICS);
     if let Some((_, panics)) = all.iter_mut().find(|(other, _)| *other == runtime) {
         panics.count += 1;
         return;

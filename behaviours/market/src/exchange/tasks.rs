@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use opus_core::NodeId;
 
 use super::{
-    buyers::concession::Concession,
-    calls::Key,
-    config::{self, Config},
-    seller::sale::Sale,
-    wire::Payload,
+    buyers::concession::Concession, calls::Key, config, seller::sale::Sale, wire::Payload,
 };
 use crate::Bidder;
 

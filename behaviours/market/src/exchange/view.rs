@@ -359,19 +359,15 @@ mod tests {
             agent: NodeId::from_index(1),
             epoch: version / 10,
             fixed: [Money(ask); RATES],
-            quote: quote(version, ask),
+            quote: Quote::flat(version, ask),
         }
-    }
-
-    fn quote(version: u64, ask: i64) -> Quote {
-        Quote::flat(version, ask)
     }
 
     #[test]
     fn relayed_price_does_not_overwrite_newer_quote() {
         let mut views = Views::new(4);
         views.on_price(Time(1), &price(7, 10, 100));
-        views.on_quote(Cell(7), quote(12, 300));
+        views.on_quote(Cell(7), Quote::flat(12, 300));
         views.on_price(Time(3), &price(7, 11, 200));
         assert_eq!(views.asks(Cell(7)).last(), Money(300));
         views.on_price(Time(4), &price(7, 13, 400));
@@ -384,7 +380,7 @@ mod tests {
         views.on_price(Time(1), &price(7, 1, -100));
         assert_eq!(views.asks(Cell(7)).last(), Money(1));
         let reserve = Money(-9);
-        let cheap = quote(2, -100);
+        let cheap = Quote::flat(2, -100);
         views.on_quote(Cell(7), Quote { reserve, ..cheap });
         assert_eq!(views.asks(Cell(7)).last(), Money::ZERO);
         assert_eq!(views.get(Cell(7)).unwrap().quote.reserve, Money::ZERO);

@@ -2,8 +2,8 @@
 
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use opus_core::{
-    Malformed, NodeId,
-    pack::{Few, Pack, Reader, Writer, to_bytes},
+    NodeId,
+    pack::{Few, Pack, Writer, to_bytes},
     packed, packed_enum,
 };
 

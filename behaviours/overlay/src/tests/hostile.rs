@@ -13,7 +13,7 @@ use rand::RngExt;
 
 use super::{OVERLAY, World, enveloped, id, machine};
 use crate::{
-    Capacity, Command, Config, Message, OverlayKind, Shape, config,
+    Capacity, Command, Message, OverlayKind, Shape, config,
     testing::{self, down, standing, up},
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,

@@ -65,9 +65,7 @@ impl OpenOverlay {
         } else {
             &self.neighbours
         };
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Complete(flow)) => {
                 let units = transit.as_micros() / u128::from(LEFT_UNIT_US);
                 let entry = RingEntry {
@@ -113,9 +111,7 @@ impl OpenOverlay {
         let mesh = self.mesh.as_ref().map(|mesh| mesh.neighbours());
         let mesh = mesh.filter(|_| Self::is_mesh_slot(at.stream as usize));
         let targets = mesh.unwrap_or(&self.children);
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Complete(flow)) => flow.on_top(ctx, from, header, top, &mut self.sinks),
             Some(Flow::Timed(flow)) => flow.on_top(ctx, from, top, targets, &mut self.sinks),
             None => FrameResult::Dropped,
@@ -155,9 +151,7 @@ impl OpenOverlay {
 
     /// Counts a frame of flow `at` that expired in a queue.
     pub(crate) fn on_expired(&mut self, at: FlowRef) {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Timed(flow)) => flow.stats.dropped += 1,
             Some(Flow::Complete(_)) | None => {}
         }
@@ -165,9 +159,7 @@ impl OpenOverlay {
 
     /// Handles the reorder timer of flow `at`.
     pub(crate) fn on_reorder_timeout(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Timed(flow)) => flow.release(ctx, &mut self.sinks),
             Some(Flow::Complete(_)) | None => {}
         }
@@ -182,9 +174,7 @@ impl OpenOverlay {
 
     /// Handles the silence timer of flow `at`.
     pub(crate) fn on_silence(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Timed(flow)) => flow.on_silence(ctx),
             Some(Flow::Complete(_)) | None => {}
         }
@@ -206,9 +196,7 @@ impl OpenOverlay {
 
     /// Handles the gap timer of flow `at`.
     pub(crate) fn on_gap(&mut self, ctx: &mut Ctx<'_>, at: FlowRef) {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Complete(flow)) => flow.on_gap(ctx),
             Some(Flow::Timed(flow)) => flow.on_gap(ctx),
             None => {}
@@ -234,9 +222,7 @@ impl OpenOverlay {
         peer: PeerIndex,
         out: &mut BytesMut,
     ) {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        let flow = stream.and_then(|stream| stream.flows[at.flow as usize].as_mut());
+        let flow = existing_flow(&mut self.streams, at);
         match (flow, kind == FrameKind::Digest) {
             (Some(Flow::Complete(flow)), true) => flow.write_digest(ctx, peer, out),
             (Some(Flow::Complete(flow)), false) => flow.write_top(ctx, peer, out),
@@ -255,12 +241,14 @@ impl OpenOverlay {
         out: &mut BytesMut,
         budget: usize,
     ) -> bool {
-        let slot = self.streams.get_mut(at.stream as usize);
-        let stream = slot.and_then(Option::as_mut);
-        match stream.and_then(|stream| stream.flows[at.flow as usize].as_mut()) {
+        match existing_flow(&mut self.streams, at) {
             Some(Flow::Complete(flow)) => flow.write_data(ctx, peer, out, budget),
             Some(Flow::Timed(flow)) => flow.write_kept(ctx, peer, out, budget),
             None => false,
         }
     }
+}
+
+fn existing_flow(streams: &mut [Option<SourceFlows>], at: FlowRef) -> Option<&mut Flow> {
+    streams.get_mut(at.stream as usize)?.as_mut()?.flows[at.flow as usize].as_mut()
 }

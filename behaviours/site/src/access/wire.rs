@@ -4,7 +4,7 @@ use opus_apps::Permit;
 use opus_core::{Limits, Malformed, NodeId, OverlayId, Wire};
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{EPOCH_MAX, Rank, RootAnnouncement, check_epoch};
+use crate::wire::{Rank, RootAnnouncement, check_epoch};
 
 /// A request for evidence, or the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Permit, Spec};
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Spec};
 use opus_core::{Contact, NodeId, Time};
-use opus_overlay::{Command, Rate};
+use opus_overlay::Command;
 use opus_relay::program_id;
 use rand::RngExt;
 
@@ -18,8 +18,8 @@ use crate::{
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
     wire::{
-        EPOCH_MAX, FormerSource, JoinRefusal, JoinRequest, MemberState, Message, Programs, Role,
-        RootAnnouncement, SAMPLE_MAX, Uplink, Welcome,
+        EPOCH_MAX, JoinRefusal, JoinRequest, MemberState, Message, Programs, Role,
+        RootAnnouncement, SAMPLE_MAX, Welcome,
     },
 };
 

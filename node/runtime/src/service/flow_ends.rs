@@ -5,7 +5,7 @@
 //! A returning program that resends its frames knows better, and passes [`After`].
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use opus_core::{
 };
 use opus_ipc::message::After;
 use opus_relay::Predecessor;
+use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -268,10 +269,6 @@ const fn precedes_first_frame(seq: u64) -> bool {
 
 fn now_ms() -> u64 {
     since_1970().as_millis().try_into().unwrap_or(u64::MAX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -110,11 +110,7 @@ fn message(
 
 /// The record key of a service in `network`.
 pub fn key_of(network: &str, service: OverlayId) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
-    hasher.update(network.as_bytes());
-    hasher.update(&[0]);
-    hasher.update(&service.0.to_be_bytes());
-    *hasher.finalize().as_bytes()
+    super::record::hash(CONTEXT, network, &service.0.to_be_bytes())
 }
 
 /// Encodes a record's value with as many endpoints as fit.

@@ -46,22 +46,18 @@ pub fn label_of_item(network: &str, digest: &[u8; 32]) -> Label {
 }
 
 fn label(context: &str, network: &str, of: &[u8]) -> Label {
-    let mut hasher = blake3::Hasher::new_derive_key(context);
-    hasher.update(network.as_bytes());
-    hasher.update(&[0]);
-    hasher.update(of);
     let mut label = [0; 16];
-    label.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    label.copy_from_slice(&hash(context, network, of)[..16]);
     Label(label)
 }
 
 /// The record key of `name` in `network`.
 pub fn key_of(network: &str, name: DirectoryName) -> [u8; 32] {
-    hash(network, &bytes_of(name))
+    hash(CONTEXT, network, &bytes_of(name))
 }
 
-fn hash(network: &str, name: &[u8]) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
+pub(super) fn hash(context: &str, network: &str, name: &[u8]) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_derive_key(context);
     hasher.update(network.as_bytes());
     hasher.update(&[0]);
     hasher.update(name);
@@ -78,7 +74,7 @@ pub fn value_of(name: DirectoryName, contacts: &[Contact]) -> Vec<u8> {
 /// Decodes a record that belongs to `network` and `key`. It has one to four contacts.
 pub fn read(network: &str, key: &[u8], value: &[u8]) -> Option<(DirectoryName, Vec<Contact>)> {
     let Value(name, contacts) = codec::decode(value, LIMITS).ok()?;
-    let belongs = key == hash(network, &name);
+    let belongs = key == hash(CONTEXT, network, &name);
     let name = name_of(&name).filter(|_| belongs)?;
     let fits = (1..=CONTACTS_MAX).contains(&contacts.len());
     let contacts = contacts.into_iter().map(|(id, hint)| Contact { id, hint });
@@ -150,7 +146,10 @@ mod tests {
         assert_eq!(read("other", &key, &value), None);
         assert_eq!(read("main", &[0; 32], &value), None);
         let unknown_name = codec::encode(&Value(ByteBuf::from(*b"else"), Vec::new()));
-        assert_eq!(read("main", &hash("main", b"else"), &unknown_name), None);
+        assert_eq!(
+            read("main", &hash(CONTEXT, "main", b"else"), &unknown_name),
+            None
+        );
     }
 
     #[test]

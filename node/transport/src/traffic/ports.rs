@@ -18,7 +18,7 @@ use std::{
     future::pending,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -31,6 +31,8 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
+
+use crate::task::lock;
 
 /// Shortest silence that causes a check.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
@@ -220,10 +222,6 @@ fn quic_port(address: &Multiaddr) -> Option<SocketAddr> {
         (Protocol::Ip6(ip), Protocol::Udp(port), Protocol::QuicV1) => Some((ip, port).into()),
         _ => None,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

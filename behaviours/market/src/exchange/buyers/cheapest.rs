@@ -148,7 +148,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::exchange::wire::{HopPrices, Price, Quote, RATES, Savings};
+    use crate::exchange::wire::{Price, Quote, RATES};
 
     fn receive(views: &mut Views, cell: u64, version: u64, ask: i64) {
         let quote = Quote::flat(version, ask);

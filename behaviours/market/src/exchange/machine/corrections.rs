@@ -187,7 +187,7 @@ mod tests {
         Money, Region,
         exchange::{
             Command, Config, Lead,
-            wire::{HopPrices, PRICES, Price, Quote, RATES, Savings, Slots},
+            wire::{Price, Quote, RATES, Slots},
         },
     };
 

@@ -5,13 +5,14 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
 };
 
 use opus_ipc::message::ServerHost;
 use opus_site::routes::{ClientKey, Port};
+use opus_transport::task::lock;
 use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -203,8 +204,4 @@ impl Drop for ReplicaClient {
     fn drop(&mut self) {
         self.0.replica.clients.fetch_sub(1, SeqCst);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

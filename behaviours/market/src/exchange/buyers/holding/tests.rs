@@ -4,7 +4,7 @@ use opus_core::{NodeId, Time};
 use proptest::prelude::*;
 
 use super::*;
-use crate::exchange::wire::{PRICES, Price, Quote};
+use crate::exchange::wire::{Price, Quote};
 
 const HERE: Cell = Cell(1);
 const THERE: Cell = Cell(2);
