@@ -64,6 +64,7 @@ pub(crate) const SEEDS_MAX: usize = 16;
 pub struct Config {
     /// Minimum size of a non-root cluster, called d. A smaller cluster merges, and one of 3d
     /// members splits. Opus 3.3 leaves d open; at 16 a tree of 10,000 nodes has height 3.
+    /// At 1, a tree has more roles than nodes and never settles.
     pub size_min: usize,
     /// Time after which a key without values expires.
     pub key_unused: Duration,
