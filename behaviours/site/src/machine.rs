@@ -20,12 +20,10 @@ use crate::{
     apps::sync,
     cell::Cell,
     command::{Command, Event},
-    config::Config,
+    config::{self, Config},
     ctx::Ctx,
     measurements::Measurements,
-    membership::{
-        JoinRequest, Membership, Memberships, SenderList, Welcome, census, takeover::Concessions,
-    },
+    membership::{Membership, Memberships, SenderList, census, takeover::Concessions},
     plans::{Assignments, Plans},
     routes::{Router, Services},
     timer::Timer,
@@ -70,9 +68,9 @@ impl Site {
             concessions: Concessions::default(),
             assignments: Assignments::default(),
             upload: Upload::default(),
-            services: Services::new(config.routes_max),
+            services: Services::new(config::ROUTES_MAX),
             measurements: Measurements::new(config.cell.suspects_max),
-            cell: Cell::new(config.cell.members_max),
+            cell: Cell::new(config::CELL_MEMBERS_MAX),
             ctx: Ctx::new(config, me, boots, seed),
         }
     }
@@ -172,50 +170,8 @@ impl Site {
                 held,
                 former,
             } => self.on_answer(now, from, overlay, held, former),
-            Message::Join {
-                overlay,
-                role,
-                contact,
-                generation,
-                uplink,
-                stranded,
-                programs,
-                permit,
-            } => {
-                let join = JoinRequest {
-                    role,
-                    contact,
-                    generation,
-                    uplink,
-                    stranded,
-                    programs,
-                    permit,
-                };
-                joins::on_join(self, now, from, overlay, join);
-            }
-            Message::Welcome {
-                overlay,
-                generation,
-                epoch,
-                key,
-                members,
-                rate,
-                accepted,
-                former,
-                verifies,
-            } => {
-                let welcome = Welcome {
-                    generation,
-                    epoch,
-                    key: key.into_array(),
-                    members,
-                    rate,
-                    accepted,
-                    former,
-                    verifies,
-                };
-                joins::on_welcome(self, now, from, overlay, welcome);
-            }
+            Message::Join(join) => joins::on_join(self, now, from, join),
+            Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
             Message::Refuse { overlay, why, root } => {
                 joins::on_join_refused(self, now, from, overlay, why, root);
             }
@@ -287,7 +243,7 @@ impl Site {
             return;
         }
         ctx.timers
-            .set_earliest(Timer::Sync, now + ctx.config.peers.sync_interval);
+            .set_earliest(Timer::Sync, now + config::SYNC_INTERVAL);
         sync::send_digest(ctx, peer);
         self.measurements.mark_alive(peer);
         for membership in self.memberships.iter_mut() {

@@ -7,6 +7,7 @@ use crate::{
     Command, Dicast, Event, Message,
     agent::{admit, eviction, grant, heartbeat, maintenance, merge, role, roster, split, transfer},
     audit::checks,
+    config,
     ctx::Ctx,
     membership::{search, takeover, updates},
     slot_map::SetBits,
@@ -70,16 +71,7 @@ impl Machine for Dicast {
     }
 
     fn poll_output(&mut self) -> Option<Output<Message, Event>> {
-        Some(match self.poll_boxed_output()? {
-            Output::Send { to, message, lane } => {
-                let message = *message;
-                Output::Send { to, message, lane }
-            }
-            Output::Dial(peer) => Output::Dial(peer),
-            Output::Release(peer) => Output::Release(peer),
-            Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
-            Output::Event(event) => Output::Event(event),
-        })
+        Some(self.poll_boxed_output()?.map_message(|message| *message))
     }
 }
 
@@ -240,9 +232,7 @@ impl Dicast {
     }
 
     fn on_tick(&mut self, now: Time) {
-        self.ctx
-            .timers
-            .set(Timer::Tick, now + self.ctx.config.heartbeat);
+        self.ctx.timers.set(Timer::Tick, now + config::HEARTBEAT);
         self.ctx.health.end_round();
         self.release_memory(now);
         let Self {

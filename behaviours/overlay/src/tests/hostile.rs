@@ -5,15 +5,15 @@ use std::time::Duration;
 use opus_core::{
     Contact, Hint, Input, NodeId, Offence, Rng, Seed, Time, Wire,
     codec::{decode_wire, encode},
-    testing::{Draw, contract, test_seed},
+    testing::{Draw, contract, feed, fire_until, test_seed},
 };
 use opus_model::Coordinate;
 use proptest::prelude::*;
 use rand::RngExt;
 
-use super::{OVERLAY, World, enveloped, feed, fire_due, id, machine};
+use super::{OVERLAY, World, enveloped, id, machine};
 use crate::{
-    Capacity, Command, Config, Message, OverlayKind, Shape,
+    Capacity, Command, Message, OverlayKind, Shape, config,
     testing::{self, down, standing, up},
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,
@@ -187,7 +187,7 @@ fn state_stays_bounded_under_random_messages() {
     let mut machine = machine(seed, 1, 0);
     let mut largest = 0;
     for (at, input) in inputs(seed, 20_000) {
-        while fire_due(&mut machine, at) {}
+        fire_until(&mut machine, at);
         feed(&mut machine, at, input);
         largest = largest.max(machine.state_len());
     }
@@ -211,7 +211,7 @@ fn ignores_flood_and_penalises_it_once() {
             invitation: None,
         })),
     };
-    let most = u64::from(Config::default().peers.messages_per_tick_max);
+    let most = u64::from(config::MESSAGES_PER_TICK_MAX);
     for _ in 0..2 * most {
         world.net.receive(id(0), id(1), ask.clone());
     }

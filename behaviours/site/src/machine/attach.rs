@@ -98,7 +98,7 @@ impl Site {
                 return Err(Refusal::Senders(app.to_string()));
             }
         }
-        let members_max = self.ctx.config.members.members_max;
+        let members_max = self.ctx.config.members_max;
         self.memberships
             .get_or_insert_with(overlay, || {
                 Membership::new(overlay, app.clone(), members_max)
@@ -316,14 +316,7 @@ impl Site {
         let overlay = call.overlay;
         self.may_help(overlay)?;
         if call.epoch > self.ctx.directory.root(overlay).map_or(0, |it| it.epoch) {
-            let announcement = RootAnnouncement {
-                overlay,
-                root: call.root.clone(),
-                epoch: call.epoch,
-                gone: false,
-                revision: 0,
-                proof: None,
-            };
+            let announcement = RootAnnouncement::new(overlay, call.root.clone(), call.epoch);
             self.on_announcement(now, from, &announcement);
         }
         let root = self
@@ -347,7 +340,7 @@ impl Site {
             .directory
             .get(overlay)
             .ok_or(help::Refusal::Unknown)?;
-        let members_max = self.ctx.config.members.members_max;
+        let members_max = self.ctx.config.members_max;
         let create = || Membership::new(overlay, known.app.app.clone(), members_max);
         let membership = self
             .memberships

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Permit, Spec};
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Spec};
 use opus_core::{Contact, NodeId, Time};
-use opus_overlay::{Command, Rate};
+use opus_overlay::Command;
 use opus_relay::program_id;
 use rand::RngExt;
 
@@ -12,13 +12,14 @@ use super::{Edges, Membership, Phase, census};
 use crate::{
     apps::sync,
     command::Event,
+    config,
     ctx::{Ctx, Interest},
     root::{self, RosterEntry},
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
     wire::{
-        EPOCH_MAX, FormerSource, JoinRefusal, MemberState, Message, Programs, Role,
-        RootAnnouncement, SAMPLE_MAX, Uplink,
+        EPOCH_MAX, JoinRefusal, JoinRequest, MemberState, Message, Programs, Role,
+        RootAnnouncement, SAMPLE_MAX, Welcome,
     },
 };
 
@@ -26,32 +27,6 @@ use crate::{
 const UNANSWERED_MAX: u32 = 2;
 /// Minimum interval between warnings about refused releases, which retry ten times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The contents of a [`Message::Join`].
-#[derive(Debug)]
-pub(crate) struct JoinRequest {
-    pub(crate) role: Role,
-    pub(crate) contact: Contact,
-    pub(crate) generation: u64,
-    pub(crate) uplink: Option<Uplink>,
-    pub(crate) stranded: bool,
-    pub(crate) programs: Option<Programs>,
-    pub(crate) permit: Option<Box<Permit>>,
-}
-
-/// The contents of a [`Message::Welcome`].
-#[derive(Debug)]
-pub(crate) struct Welcome {
-    /// Generation of the join that it answers.
-    pub(crate) generation: u64,
-    pub(crate) epoch: u64,
-    pub(crate) key: [u8; 32],
-    pub(crate) members: Vec<Contact>,
-    pub(crate) rate: Option<Rate>,
-    pub(crate) accepted: Option<Vec<u16>>,
-    pub(crate) former: Option<FormerSource>,
-    pub(crate) verifies: bool,
-}
 
 impl Membership {
     /// Asks the root for admission, and schedules a retry with exponential backoff. Returns whether
@@ -67,7 +42,7 @@ impl Membership {
         {
             root.clone_from(&known.root);
         }
-        let wait = backoff(ctx.config.join.retry_min, ctx.config.join.retry_max, *tries);
+        let wait = backoff(config::JOIN_RETRY_MIN, config::JOIN_RETRY_MAX, *tries);
         *tries = tries.saturating_add(1);
         let is_unanswered = *tries > UNANSWERED_MAX && !self.takeover.has_overridden(now, root.id);
         ctx.timers
@@ -90,7 +65,7 @@ impl Membership {
     pub(crate) fn repeat_join(&mut self, ctx: &mut Ctx, root: NodeId) {
         let uplink = self.uplink(ctx);
         self.share.reports.mark_reported(uplink);
-        let join = Message::Join {
+        let join = Message::Join(JoinRequest {
             overlay: self.overlay,
             role: self.role(),
             contact: ctx.me.clone(),
@@ -105,7 +80,7 @@ impl Membership {
                 .access
                 .own_permit(&ctx.directory, self.overlay)
                 .map(Box::new),
-        };
+        });
         ctx.send(root, join);
     }
 
@@ -241,11 +216,12 @@ impl Membership {
         let is_accepted = |index| is_service || table.has_accepted(program_id(id, index));
         let accepted = self.root.roster.retain_senders(id, is_accepted);
         Ok(Welcome {
+            overlay: self.overlay,
             accepted: is_current.then_some(accepted),
             former: self.root.handover.former(now),
             generation,
             epoch,
-            key,
+            key: key.into(),
             members,
             rate: None,
             verifies: ctx.directory.is_signed(self.overlay),

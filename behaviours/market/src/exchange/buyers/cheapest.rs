@@ -148,17 +148,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::exchange::wire::{HopPrices, Price, Quote, RATES, Savings};
+    use crate::exchange::wire::{Price, Quote, RATES};
 
     fn receive(views: &mut Views, cell: u64, version: u64, ask: i64) {
-        let quote = Quote {
-            version,
-            reserve: Money(1),
-            asks: HopPrices([Money(ask); PRICES]),
-            free: crate::exchange::wire::Slots(1),
-            leaves: None,
-            liked: Savings::default(),
-        };
+        let quote = Quote::flat(version, ask);
         let price = Price {
             cell: Cell(cell),
             agent: NodeId::from_index(1),

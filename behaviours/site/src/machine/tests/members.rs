@@ -197,15 +197,7 @@ fn rejects_forged_join_and_report_from_non_child() {
 
     plans::receive(&mut net, 0, 2, join);
     assert_eq!(net.penalties.last().unwrap().3, Offence::Forged);
-    let gone = MemberRow {
-        member: node(1),
-        role: Role::Sink,
-        state: MemberState::Gone,
-        generation: u64::MAX,
-        place: None,
-        missed: 0,
-        is_failing: false,
-    };
+    let gone = MemberRow::new(node(1), Role::Sink, MemberState::Gone, u64::MAX);
     let report = Message::Report {
         overlay,
         senders: Edition::default(),
@@ -226,7 +218,7 @@ fn attach_source_and_two_sinks(net: &mut Net<Site>) {
 fn full_root_refuses_join_and_attachment_ends() {
     let mut net = Net::new((0..3).map(|index| {
         let mut config = config();
-        config.members.members_max = 1;
+        config.members_max = 1;
         let seed = Seed::new(u64::from(index));
         let site = Site::new(config, Contact::bare(node(index)), 1, seed);
         (node(index), site)

@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 
 use super::*;
-use crate::wire::RootAnnouncement;
+use crate::{config, wire::RootAnnouncement};
 
 /// A chain 0 - 1 - 2 - 3.
 fn chain() -> Net<Site> {
@@ -216,7 +216,7 @@ fn penalises_forged_spec_and_flood() {
             .collect()
     };
     assert_eq!(penalties(&net), [Offence::Forged]);
-    for _ in 0..=config().peers.messages_burst {
+    for _ in 0..=config::MESSAGES_BURST {
         net.input(node(0), have(signed(&spec("a", 1))));
     }
     assert!(penalties(&net).contains(&Offence::Flood));
@@ -225,14 +225,7 @@ fn penalises_forged_spec_and_flood() {
 #[test]
 fn drops_root_announcement_of_unknown_app() {
     let (mut net, _) = net_with_app(2);
-    let note = RootAnnouncement {
-        overlay: OverlayId(99),
-        root: Contact::bare(node(1)),
-        epoch: 1,
-        gone: false,
-        revision: 0,
-        proof: None,
-    };
+    let note = RootAnnouncement::new(OverlayId(99), Contact::bare(node(1)), 1);
     let message = Message::Have {
         signed: None,
         root: Some(note),

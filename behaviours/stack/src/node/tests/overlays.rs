@@ -25,7 +25,7 @@ use opus_apps::{AppKind, AppRef, SignedApp, Spec, owner_of};
 use opus_core::{
     Contact, Deadline, Input, Lane, Limits, Machine, Malformed, NodeId, Output, OverlayId, Rng,
     Seed, Time, Wire,
-    testing::{Net, Wake, test_seed},
+    testing::{Net, Wake, node, test_seed},
 };
 use opus_relay::{SendError, SentBatch};
 use opus_site::{AttachOptions, CellEvent, Command, Event, MemberState, Role, Site};
@@ -188,23 +188,9 @@ impl Machine for TestNode {
             if let Output::Event(NodeEvent::Delivery(delivery)) = &output {
                 self.taken.push((delivery.att, delivery.data.len() as u64));
             }
-            return Some(match output {
-                Output::Send { to, message, lane } => Output::Send {
-                    to,
-                    message: TestMessage::Control(message),
-                    lane,
-                },
-                Output::Dial(peer) => Output::Dial(peer),
-                Output::Release(peer) => Output::Release(peer),
-                Output::Penalise(peer, offence) => Output::Penalise(peer, offence),
-                Output::Event(event) => Output::Event(event),
-            });
+            return Some(output.map_message(TestMessage::Control));
         }
     }
-}
-
-fn node(index: u32) -> NodeId {
-    NodeId::from_index(index)
 }
 
 /// Limits each sender to one copy.
