@@ -37,6 +37,7 @@ mod output;
 mod overlays;
 mod owner;
 mod permit;
+mod ping;
 mod prices;
 mod publish;
 mod resolve;
@@ -52,6 +53,7 @@ mod sources;
 mod status;
 mod subscribe;
 mod ticket;
+mod tree;
 mod tune;
 mod usage;
 mod versions;
@@ -141,6 +143,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Deploy(args) => blocking(deploy::deploy(global, args, output)),
         Command::Status(args) => blocking(status::status(global, args, output)),
         Command::Peers => blocking(status::peers(global, output)),
+        Command::Ping(args) => blocking(ping::ping(global, args, output)),
         Command::Overlays(args) => blocking(overlays::overlays(global, args, output)),
         Command::Prices(args) => blocking(prices::prices(global, args, output)),
         Command::Market(args) => blocking(market::market(global, args, output)),

@@ -23,6 +23,7 @@ pub mod overlay;
 pub mod replicas;
 pub mod route;
 pub mod shares;
+pub mod survey;
 pub mod url;
 pub mod usage;
 

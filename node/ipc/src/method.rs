@@ -250,6 +250,10 @@ pub enum AddedMethod {
     ContentReport,
     /// `content.show`
     ContentShow,
+    /// `overlay.tree`
+    OverlayTree,
+    /// `node.ping`
+    NodePing,
 }
 
 impl AddedMethod {
@@ -271,6 +275,8 @@ impl AddedMethod {
         Self::ContentWant,
         Self::ContentReport,
         Self::ContentShow,
+        Self::OverlayTree,
+        Self::NodePing,
     ];
 
     /// Returns the name used on the wire.
@@ -292,6 +298,8 @@ impl AddedMethod {
             Self::ContentWant => "content.want",
             Self::ContentReport => "content.report",
             Self::ContentShow => "content.show",
+            Self::OverlayTree => "overlay.tree",
+            Self::NodePing => "node.ping",
         }
     }
 
@@ -308,6 +316,8 @@ impl AddedMethod {
             | Self::TunnelForward
             | Self::ShareList
             | Self::ContentPut
+            | Self::OverlayTree
+            | Self::NodePing
             | Self::ContentShow => Role::App,
             Self::NameSet
             | Self::NameForget

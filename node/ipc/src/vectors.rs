@@ -97,6 +97,8 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::ContentWant, message::Empty>("content.want"),
     types::<message::ContentReport, message::ContentServing>("content.report"),
     types::<message::ContentShow, message::ContentView>("content.show"),
+    types::<message::OverlayShow, message::survey::OverlayTree>("overlay.tree"),
+    types::<message::survey::NodePing, message::survey::Pinged>("node.ping"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

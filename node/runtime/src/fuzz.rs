@@ -15,6 +15,7 @@ pub const TARGETS: &[Target] = &[
     ("kademlia_records", records),
     ("length_prefixes", length_prefixes),
     ("member_exchange", crate::admission::fuzz::stranger),
+    ("survey_wire", crate::survey::merge::fuzz_reply),
     ("tunnel_frames", crate::tunnel::fuzz::frames),
 ];
 

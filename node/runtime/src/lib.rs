@@ -20,6 +20,7 @@ pub mod programs;
 mod runtime;
 pub mod service;
 pub mod specs;
+mod survey;
 pub mod tunnel;
 
 pub use self::runtime::*;

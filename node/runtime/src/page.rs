@@ -1,4 +1,4 @@
-//! The page and the metrics of a node: two renderings of its [`Status`].
+//! The page and the metrics of a node: renderings of its [`Status`] and its [`Overview`].
 //!
 //! The page is one HTML document with inline style and script. The script fetches the document
 //! again and copies the differences, so only the node formats numbers. Each field of the status
@@ -12,17 +12,28 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use opus_ipc::message::{Status, Verdict};
 use sha2::{Digest, Sha256};
 
-use self::words::{Unit, count};
+use self::{
+    nodes::NodeIndex,
+    overview::Overview,
+    words::{Unit, count},
+};
 
 mod apps;
+mod chart;
+mod drawing;
 mod findings;
 mod lend;
 mod limits;
+mod map;
 pub mod metrics;
+mod network;
+mod nodes;
+pub mod overview;
 #[cfg(any(test, feature = "testing"))]
 pub mod sample;
 #[cfg(test)]
 mod tests;
+mod trees;
 pub mod words;
 
 const STYLE: &str = include_str!("page/style.css");
@@ -42,7 +53,8 @@ pub fn policy() -> &'static str {
 }
 
 /// The page as an HTML document. `now_s`: the current time, seconds since 1970.
-pub fn render(status: &Status, now_s: u64) -> String {
+pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
+    let index = NodeIndex::new(&status.peer_id, overview);
     let document = html! {
         (DOCTYPE)
         html lang="en" {
@@ -58,6 +70,9 @@ pub fn render(status: &Status, now_s: u64) -> String {
                 (header())
                 main {
                     (summary(status))
+                    (network::section(status, overview, &index, now_s))
+                    (trees::section(overview, &index))
+                    (chart::section(&overview.history))
                     (apps::section(status))
                     (limits::section(status, now_s))
                     (lend::section(status))
@@ -77,6 +92,9 @@ fn header() -> Markup {
         header {
             h1 { "Opus node" }
             nav aria-label="Sections" {
+                a href="#network" { "Network" }
+                a href="#trees" { "Trees" }
+                a href="#traffic" { "Traffic" }
                 a href="#applications" { "Applications" }
                 a href="#limits" { "Limits" }
                 a href="#lend" { "Lend less" }

@@ -15,6 +15,7 @@ use opus_ipc::{
     message::{
         CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
         SHARES_FEATURE, Status, attach::GAPS_FEATURE, network::NETWORK_FEATURE,
+        survey::SURVEY_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -23,13 +24,19 @@ use tokio::sync::watch;
 
 use self::{
     attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds,
-    request_counts::RequestCounts, slow_clients::SlowClients,
+    overview::OverviewCache, request_counts::RequestCounts, slow_clients::SlowClients,
 };
 pub use self::{
     ctx::{LogControl, ProcessInfo, StartupWarning},
     shares::{KeptRun, KeptShares},
 };
-use crate::{direct::Direct, page::metrics::Series, runtime::Handle, tunnel::Tunnels};
+use crate::{
+    direct::Direct,
+    page::{metrics::Series, overview::Overview},
+    runtime::Handle,
+    survey::Surveys,
+    tunnel::Tunnels,
+};
 
 mod apps;
 mod attach;
@@ -56,6 +63,8 @@ pub mod network;
 mod node;
 mod outbox;
 mod overlays;
+mod overview;
+mod ping;
 mod plan;
 mod prices;
 mod request_counts;
@@ -63,6 +72,7 @@ pub(crate) mod routes;
 mod shares;
 mod slow_clients;
 mod status;
+mod trees;
 mod usage;
 
 /// The service of one node. Cheap to clone.
@@ -75,6 +85,7 @@ struct ServiceState {
     attachments: Arc<Attachments>,
     served: Mutex<RequestCounts>,
     disk: DiskProbe,
+    overview: Arc<OverviewCache>,
     /// The time limit for draining, once a client has asked the node to stop.
     stop: watch::Sender<Option<Duration>>,
 }
@@ -92,6 +103,7 @@ impl NodeService {
             ctx: Arc::new(ServiceCtx {
                 tunnels: Tunnels::new(handle.clone(), process.permits.clone()),
                 direct: Arc::new(Direct::start(handle.clone())),
+                surveys: Surveys::start(handle.clone()),
                 flow_ends: process
                     .state
                     .as_ref()
@@ -104,6 +116,7 @@ impl NodeService {
             attachments: Arc::default(),
             served: Mutex::default(),
             disk: DiskProbe::default(),
+            overview: OverviewCache::new(),
             stop: watch::channel(None).0,
         }))
     }
@@ -121,6 +134,11 @@ impl NodeService {
     /// The status, as an admin sees it. Errors: the node is stopping.
     pub async fn status(&self) -> Result<Status, Fault> {
         status::status(&self.0.ctx, &self.0.disk, Role::Admin).await
+    }
+
+    /// The network, for the page. Errors: the node is stopping.
+    pub async fn overview(&self) -> Result<Overview, Fault> {
+        self.0.overview.read(&self.0.ctx).await
     }
 
     /// The metrics of this node as `OpenMetrics` text. `series` holds the counters per application
@@ -188,6 +206,7 @@ impl Service for NodeService {
                     PRIVATE_FEATURE,
                     NETWORK_FEATURE,
                     CONTENT_FEATURE,
+                    SURVEY_FEATURE,
                 ],
             ]
             .concat()
@@ -323,6 +342,8 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
         Extended::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
         Extended::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
+        Extended::OverlayTree(params, reply) => reply.end(trees::tree(ctx, &params.app).await),
+        Extended::NodePing(params, reply) => reply.end(ping::ping(ctx, params).await),
         request => request.refuse(out_of_order()),
     }
 }

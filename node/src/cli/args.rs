@@ -192,6 +192,9 @@ impl From<TreeScope> for opus_ipc::message::Scope {
 pub(super) struct OverlaysArgs {
     /// Show only the overlay of this application, as name or name.owner
     pub(super) app: Option<String>,
+    /// Draw the whole tree, with each member's delay to its parent and its rates
+    #[arg(long, requires = "app")]
+    pub(super) tree: bool,
 }
 
 /// Options of `events`.

@@ -18,6 +18,7 @@ use super::{
     market::MarketArgs,
     members::ExpelArgs,
     name::NameArgs,
+    ping::PingArgs,
     prices::PricesArgs,
     publish::PublishArgs,
     resolve::ResolveArgs,
@@ -66,6 +67,8 @@ pub(super) enum Command {
     Reload,
     /// List connected peers
     Peers,
+    /// Measure the path and the delay to another node
+    Ping(PingArgs),
     /// Show the cluster hierarchy and network-wide aggregates
     Dicast(DicastArgs),
     /// Show slot prices, leases and the optimality gap

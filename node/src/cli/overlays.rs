@@ -11,6 +11,7 @@ use super::{
     connect::connect,
     exit::{Exit, Failure},
     output::{Output, duration, table},
+    tree::draw,
 };
 
 /// Lists all overlays, or shows one in detail.
@@ -20,7 +21,10 @@ pub(super) async fn overlays(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    if let Some(app) = args.app.clone() {
+    if let Some(app) = args.app.clone().filter(|_| args.tree) {
+        let tree = client.tree(&OverlayShow { app }).await?;
+        output.result(&tree, |to| draw(to, &tree, &client.welcome().node))?;
+    } else if let Some(app) = args.app.clone() {
         let view = client.call(&OverlayShow { app }).await?;
         output.result(&view, |to| show(to, &view))?;
     } else {

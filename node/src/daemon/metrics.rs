@@ -187,8 +187,9 @@ impl Server {
         let mut series = self.series.lock().await;
         Ok(match route {
             Resource::Page => {
+                let overview = self.service.overview().await?;
                 let status = self.service.status().await?;
-                let html = page::render(&status, since_1970().as_secs());
+                let html = page::render(&status, &overview, since_1970().as_secs());
                 Response::ok("text/html; charset=utf-8", html)
             }
             Resource::Metrics(format) => {

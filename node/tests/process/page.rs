@@ -16,6 +16,7 @@ use tokio::{
 use super::bench::{Bench, Namespaces, Node, ends, eventually, has_programs};
 
 mod browser;
+mod network;
 
 /// Metrics that every node has from its first second.
 const NAMES: [&str; 18] = [

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 
 use self::zones::Zones;
 pub use self::{
-    activity::{Activity, AppBytes, AppTable},
+    activity::{Activity, AppBytes, AppTable, PastRates},
     clients::Admission,
     tally::{Payload, SendReason, Tally},
 };

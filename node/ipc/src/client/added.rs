@@ -9,10 +9,11 @@ use crate::{
     message::{
         Code, ContentPut, ContentReport, ContentServing, ContentShow, ContentView, ContentWant,
         Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine, NameList,
-        NameSet, Names, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
-        TunnelOpen, TunnelOpened, TunnelPermit,
+        NameSet, Names, OverlayShow, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop,
+        Shares, TunnelOpen, TunnelOpened, TunnelPermit,
         frame::Named,
         network::{NetworkUpdate, NetworkView},
+        survey::{NodePing, OverlayTree, Pinged},
     },
     method::AddedMethod,
     tunnel::{Transport, Tunnel},
@@ -72,6 +73,16 @@ impl Client {
     pub async fn update_network(&self, params: &NetworkUpdate) -> Result<(), CallError> {
         let Empty {} = self.call_added(AddedMethod::NetworkUpdate, params).await?;
         Ok(())
+    }
+
+    /// Returns the whole tree of an overlay of which the node is a member.
+    pub async fn tree(&self, params: &OverlayShow) -> Result<OverlayTree, CallError> {
+        self.call_added(AddedMethod::OverlayTree, params).await
+    }
+
+    /// Measures the path to another node. Fails with `deadline` if that node does not reply.
+    pub async fn ping(&self, params: &NodePing) -> Result<Pinged, CallError> {
+        self.call_added(AddedMethod::NodePing, params).await
     }
 
     /// Passes pieces of a hosted application to the node.

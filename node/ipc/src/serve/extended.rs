@@ -9,10 +9,11 @@ use crate::{
     message::{
         AttachParams, Attached, ContentPut, ContentReport, ContentServing, ContentShow,
         ContentView, ContentWant, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
-        NameForget, NameLine, NameList, NameSet, Names, ReplicaPage, ReportParams, Reported,
-        ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine, ShareStop,
-        Shares, TunnelForward, TunnelOpen, TunnelPermit,
+        NameForget, NameLine, NameList, NameSet, Names, OverlayShow, ReplicaPage, ReportParams,
+        Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine,
+        ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         network::{NetworkUpdate, NetworkView},
+        survey::{NodePing, OverlayTree, Pinged},
     },
     method::{AddedMethod, Method},
 };
@@ -71,6 +72,10 @@ pub enum Extended {
     ContentReport(ContentReport, Reply<ContentServing>),
     /// `content.show`
     ContentShow(ContentShow, Reply<ContentView>),
+    /// `overlay.tree`
+    OverlayTree(OverlayShow, Reply<OverlayTree>),
+    /// `node.ping`
+    NodePing(NodePing, Reply<Pinged>),
 }
 
 impl Extended {
@@ -99,6 +104,8 @@ impl Extended {
             Self::ContentWant(..) => AddedMethod::ContentWant.name(),
             Self::ContentReport(..) => AddedMethod::ContentReport.name(),
             Self::ContentShow(..) => AddedMethod::ContentShow.name(),
+            Self::OverlayTree(..) => AddedMethod::OverlayTree.name(),
+            Self::NodePing(..) => AddedMethod::NodePing.name(),
         }
     }
 
@@ -116,6 +123,7 @@ impl Extended {
             Self::ContentWant(params, _) => Some(&params.app),
             Self::ContentReport(params, _) => Some(&params.app),
             Self::ContentShow(params, _) => params.app.as_deref(),
+            Self::OverlayTree(params, _) => Some(&params.app),
             Self::FramesSend(..)
             | Self::MembershipWatch(..)
             | Self::AppReport(..)
@@ -125,6 +133,7 @@ impl Extended {
             | Self::NetworkShow(..)
             | Self::NetworkUpdate(..)
             | Self::NameList(..)
+            | Self::NodePing(..)
             | Self::NameForget(..) => None,
         }
     }
@@ -146,6 +155,8 @@ impl Extended {
             | Self::NetworkUpdate(_, reply) => reply.err(fault),
             Self::ContentReport(_, reply) => reply.err(fault),
             Self::ContentShow(_, reply) => reply.err(fault),
+            Self::OverlayTree(_, reply) => reply.err(fault),
+            Self::NodePing(_, reply) => reply.err(fault),
             Self::NetworkShow(_, reply) => reply.err(fault),
             Self::NameList(_, reply) => reply.err(fault),
             Self::NameSet(_, reply) => reply.err(fault),
@@ -184,6 +195,8 @@ impl Extended {
             | Self::ContentWant(..)
             | Self::ContentReport(..)
             | Self::ContentShow(..)
+            | Self::OverlayTree(..)
+            | Self::NodePing(..)
             | Self::ShareKeep(..)
             | Self::ShareList(..)
             | Self::ShareStop(..)
@@ -252,6 +265,10 @@ impl Extended {
             AddedMethod::ContentShow => {
                 Self::ContentShow(Body::read(params)?, Reply::new(ticket()))
             }
+            AddedMethod::OverlayTree => {
+                Self::OverlayTree(Body::read(params)?, Reply::new(ticket()))
+            }
+            AddedMethod::NodePing => Self::NodePing(Body::read(params)?, Reply::new(ticket())),
             AddedMethod::TunnelOpen => {
                 let open = Body::read(params)?;
                 match TunnelPermit::read(params)?.permit {

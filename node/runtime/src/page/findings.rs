@@ -84,14 +84,14 @@ fn title(name: &str) -> &str {
     }
 }
 
-/// `text` without multiaddresses, IP addresses, `host:port` pairs and the host names in them.
-fn without_addresses(text: &str) -> String {
+/// `text` without multiaddresses, URLs, IP addresses, `host:port` pairs and the host names in them.
+pub(super) fn without_addresses(text: &str) -> String {
     let is_inside = |c: char| c.is_alphanumeric() || "./:-_%[]".contains(c);
-    let words = || text.split(move |c| !is_inside(c));
+    let words = text.split(|c| !is_inside(c));
     // An error of the resolver repeats the host name outside its multiaddress.
-    let hosts: Vec<&str> = words().filter_map(host_name).collect();
+    let hosts: Vec<&str> = words.filter_map(host_name).collect();
     let mut result = String::new();
-    for piece in text.split_inclusive(|c| !is_inside(c)) {
+    for piece in without_urls(text).split_inclusive(|c| !is_inside(c)) {
         let word = piece.trim_end_matches(|c| !is_inside(c));
         let bare = word.trim_end_matches(['.', ':']);
         if is_address(bare) || hosts.contains(&bare) {
@@ -107,10 +107,25 @@ fn without_addresses(text: &str) -> String {
     result
 }
 
-/// The host name in a multiaddress such as `/dns4/example.org/tcp/1`.
+/// A URL may also hold a password or a token, so all of it is replaced.
+fn without_urls(mut text: &str) -> String {
+    let mut result = String::new();
+    while let Some((before, rest)) = text.split_once("://") {
+        result.push_str(before.trim_end_matches(char::is_alphanumeric));
+        result.push_str(HIDDEN);
+        let url = rest.split(char::is_whitespace).next().unwrap_or_default();
+        text = &rest[url.trim_end_matches(|c| ".,:;)\"'`".contains(c)).len()..];
+    }
+    result + text
+}
+
+/// The host name in a URL, or in a multiaddress such as `/dns4/example.org/tcp/1`.
 fn host_name(word: &str) -> Option<&str> {
-    let (_, rest) = word.split_once("/dns")?;
-    rest.split('/').nth(1).filter(|host| !host.is_empty())
+    let host = match word.split_once("://") {
+        Some((_, rest)) => rest.split(['/', ':']).next(),
+        None => word.split_once("/dns")?.1.split('/').nth(1),
+    };
+    host.filter(|host| !host.is_empty())
 }
 
 fn is_address(word: &str) -> bool {
@@ -119,8 +134,9 @@ fn is_address(word: &str) -> bool {
         .any(|part| part.trim_matches('.').parse::<Ipv4Addr>().is_ok());
     let has_ipv6 = (word.split(|c: char| !c.is_ascii() || "[]/%".contains(c)))
         .any(|part| part.trim_end_matches('.').parse::<Ipv6Addr>().is_ok());
-    let has_port = word.rsplit_once(':').is_some_and(|(host, port)| {
-        let is_host = host.contains('.') && host.contains(char::is_alphabetic);
+    let has_port = word.rsplit_once(':').is_some_and(|(host, rest)| {
+        let port = rest.split('/').next().unwrap_or_default();
+        let is_host = host.contains(char::is_alphabetic) && !["tcp", "udp"].contains(&host);
         is_host && port.parse::<u16>().is_ok()
     });
     is_multiaddress || has_ipv4 || has_ipv6 || has_port
@@ -145,6 +161,9 @@ mod tests {
             "::ffff:203.0.113.7",
             "[fe80::1%eth0]:4801",
             "boot.example.org:4801",
+            "nas:8080/health",
+            "https://example.org",
+            "http://user:secret@nas/a?token=1&b",
         ] {
             for frame in ["at @ now", "(@), and", "\"@\"", "--bootstrap=@", "é@"] {
                 let shown = without_addresses(&frame.replace('@', address));

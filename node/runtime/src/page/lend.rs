@@ -40,7 +40,7 @@ pub(super) fn section(status: &Status) -> Markup {
                  unless you are in the group " code { "opus-admin" } "."
             }
         }
-        ul #commands {
+        ul #commands .commands {
             @for Suggestion { id, effect, options } in suggestions(status) {
                 li id={ "lend-" (id) } {
                     span { (effect) }
@@ -92,7 +92,7 @@ fn half_of(limit: Option<u64>, steps: &[u64]) -> Option<u64> {
 }
 
 /// The option that selects this node; empty if commands find it by themselves.
-fn selector(status: &Status) -> String {
+pub(super) fn selector(status: &Status) -> String {
     let Status {
         socket, network, ..
     } = status;

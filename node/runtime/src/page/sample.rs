@@ -1,7 +1,18 @@
-//! A status for the tests of its renderings.
+//! A status and a network for the tests of their renderings.
 
+use opus_apps::PeerName;
 use opus_config::preflight;
-use opus_ipc::message::{AppTraffic, Check, NodeLimits, Resources, Status, Traffic, Verdict};
+use opus_core::{NodeId, Seed};
+use opus_ipc::message::{
+    AppTraffic, Check, ListedReplica, NodeLimits, ReplicaPage, Resources, Status, Traffic, Verdict,
+    Via,
+    network::{NetworkMember, NetworkView},
+    survey::{OverlayTree, TreeMember},
+};
+use opus_transport::traffic::PastRates;
+use rand::RngExt;
+
+use super::overview::{AppOverview, NearNode, Overview};
 
 /// 26 December 2026, 00:00 UTC.
 pub const NOW_S: u64 = 1_798_243_200;
@@ -78,4 +89,96 @@ pub fn app(name: &str, why: &str, carried: u64) -> AppTraffic {
 pub fn check(name: &str, problem: Option<&str>) -> Check {
     let fix = problem.unwrap_or_default();
     preflight::check(name, problem.map(str::to_owned), fix)
+}
+
+/// A closed network of `size` nodes around the node of [`status`], with a stream and a service.
+pub fn overview(size: usize) -> Overview {
+    let mut rng = Seed::new(1).rng();
+    let mut peers: Vec<_> = (0..size)
+        .map(|_| PeerName(NodeId(rng.random())).to_string())
+        .collect();
+    let me = status().peer_id;
+    peers[size / 4].clone_from(&me);
+    let nodes = peers.iter().filter(|it| **it != me).map(|peer| {
+        let via = Some(if rng.random_bool(0.8) {
+            Via::Direct
+        } else {
+            Via::Relay
+        });
+        let rtt_ms = Some(rng.random_range(1.5..15.0_f64).powi(2));
+        (
+            peer.clone(),
+            NearNode {
+                via,
+                rtt_ms,
+                angle: None,
+            },
+        )
+    });
+    let members = peers.iter().enumerate().map(|(at, peer)| NetworkMember {
+        peer: peer.clone(),
+        state: "member".to_owned(),
+        label: Some(format!("room {at}")),
+        invitation: None,
+        joined: NOW_S - 9_000,
+    });
+    let closed = NetworkView {
+        members: members.collect(),
+        invitations: Vec::new(),
+        expelled: Vec::new(),
+        inviter: Some(me.clone()),
+        version: 1,
+        unlisted: None,
+    };
+    let tree = OverlayTree {
+        app: "news.yqzr2w3kabcd".to_owned(),
+        kind: "tree".to_owned(),
+        root: peers[0].clone(),
+        complete: true,
+        age_ms: 0,
+        nodes: branch(&peers, 0, 0),
+    };
+    let stream = AppOverview {
+        app: tree.app.clone(),
+        tree: Some(tree),
+        ..AppOverview::default()
+    };
+    let replicas = peers
+        .iter()
+        .map(|it| ListedReplica::new(it.clone(), vec!["192.0.2.9:80".to_owned()]));
+    let service = AppOverview {
+        app: "web.yqzr2w3kabcd".to_owned(),
+        is_service: true,
+        replicas: Some(Ok(ReplicaPage::new(replicas.collect(), None))),
+        ..AppOverview::default()
+    };
+    let history = (0..360).map(|step| PastRates {
+        from_s: 3_600 - 10 * step,
+        up: step / 100 * 1_000_000,
+        down: 1_200_000,
+    });
+    Overview {
+        nodes: nodes.collect(),
+        closed: Some(closed),
+        apps: vec![stream, service],
+        history: history.collect(),
+    }
+}
+
+/// The member `at` and its descendants, in a tree with three children for each member.
+fn branch(peers: &[String], at: usize, depth: u8) -> Vec<TreeMember> {
+    let children = 3 * at + 1..peers.len().min(3 * at + 4);
+    let mut members = vec![TreeMember {
+        peer: peers[at].clone(),
+        label: None,
+        parent: at.checked_sub(1).map(|it| peers[it / 3].clone()),
+        depth,
+        state: "reported".to_owned(),
+        rtt_ms: (at > 0).then_some(12.0),
+        rate_in: Some(1_000_000),
+        rate_out: Some(1_000_000 * children.len() as u64),
+        unlisted: 0,
+    }];
+    members.extend(children.flat_map(|child| branch(peers, child, depth + 1)));
+    members
 }

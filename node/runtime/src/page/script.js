@@ -3,6 +3,8 @@
 // the focus, the selection, the scroll position and a screen reader's place survive an update.
 
 const INTERVAL_MS = 2000;
+// Each update makes the node ask other nodes, so a hidden tab updates rarely.
+const HIDDEN_INTERVAL_MS = 60000;
 const TIMEOUT_MS = 5000;
 // Attributes that the reader controls.
 const LOCAL = ["open", "data-copied"];
@@ -12,7 +14,7 @@ let paused = false;
 let updatedAt = new Date();
 
 // Nodes with equal keys take each other's place, in order.
-const key = (node) => `${node.nodeName}#${node.id ?? ""}`;
+const key = (node) => `${node.nodeName}#${node.id || node.dataset?.node || ""}`;
 
 function morph(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) {
@@ -78,7 +80,11 @@ function show(fresh) {
     morph(document.querySelector(tag), fresh.querySelector(tag));
   }
   restoreSelection();
-  if (heading && !focused.isConnected) heading.focus({ preventScroll: true });
+  if (heading && (document.activeElement !== focused || focused.closest("[hidden]"))) {
+    // An element loses the focus when it moves, too.
+    const remains = focused.isConnected && !focused.closest("[hidden]");
+    (remains ? focused : heading).focus({ preventScroll: true });
+  }
   if (document.title !== fresh.title) document.title = fresh.title;
   const newState = byId("state").textContent;
   if (newState !== state) speak(`This node ${newState}.`);
@@ -123,14 +129,15 @@ async function update() {
 
 async function tick() {
   try {
-    if (!paused) await update();
+    const rests = document.hidden && new Date() - updatedAt < HIDDEN_INTERVAL_MS;
+    if (!paused && !rests) await update();
   } finally {
     setTimeout(tick, INTERVAL_MS);
   }
 }
 
 async function copy(button) {
-  const command = button.parentNode.querySelector("code");
+  const command = button.parentNode.querySelector(":scope > code");
   try {
     await navigator.clipboard.writeText(command.textContent);
     button.toggleAttribute("data-copied", true);
@@ -138,7 +145,7 @@ async function copy(button) {
     speak(`Copied: ${command.textContent}`);
   } catch {
     getSelection().selectAllChildren(command);
-    speak("The browser did not allow copying. The command is selected.");
+    speak("The browser did not allow copying. The text is selected.");
   }
 }
 

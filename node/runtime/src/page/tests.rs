@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::{
-    sample::{NOW_S, app, check, status},
+    sample::{NOW_S, app, check, overview, status},
     *,
 };
 
 /// The text of the page's `main` element, without tags.
 fn text(status: &Status) -> String {
-    let page = render(status, NOW_S);
+    let page = render(status, &overview(12), NOW_S);
     let (_, main) = page.split_once("<main").unwrap();
     let (main, _) = main.split_once("</main>").unwrap();
     let texts = main.split('<').filter_map(|part| part.split_once('>'));
@@ -44,7 +44,7 @@ fn numbers_have_their_json_path_and_ids_are_unique() {
     let mut status = failing("no peer");
     let apps = status.apps.as_mut().unwrap();
     apps.extend([app("", "circuit", 7), app("*", "plan", 8)]);
-    let page = render(&status, NOW_S);
+    let page = render(&status, &overview(12), NOW_S);
     for datum in [
         r#"<data id="traffic.up" value="3100000">3.1 Mbit/s</data>"#,
         r#"<data id="limits.month" value="536870912000">500 GiB</data>"#,
@@ -82,7 +82,7 @@ fn extreme_values_keep_bars_in_range() {
     status.traffic.as_mut().unwrap().up = u64::MAX;
     let limits = status.limits.as_mut().unwrap();
     (limits.up, limits.down) = (Some(1), Some(0));
-    let full_bars = render(&status, NOW_S)
+    let full_bars = render(&status, &overview(12), NOW_S)
         .matches("<rect width=\"100%\"")
         .count();
     assert_eq!(full_bars, 2);
@@ -91,9 +91,26 @@ fn extreme_values_keep_bars_in_range() {
 #[test]
 fn shows_no_addresses() {
     let status = failing("the node at /ip4/203.0.113.7/tcp/1 does not answer");
-    let page = render(&status, NOW_S);
+    let page = render(&status, &overview(12), NOW_S);
     assert_eq!(page.matches("at [address] does not answer").count(), 3);
     assert!(!page.contains("203.0.113") && !page.contains("192.0.2"));
+}
+
+#[test]
+fn points_out_old_and_detached_trees() {
+    let mut overview = overview(12);
+    overview.apps[0].age_s = 40;
+    let tree = overview.apps[0].tree.as_mut().unwrap();
+    tree.root = "another".to_owned();
+    tree.complete = false;
+    let page = render(&status(), &overview, NOW_S);
+    for words in [
+        "up to 40 seconds old",
+        "cut off from the root",
+        "may be missing",
+    ] {
+        assert!(page.contains(words), "{words}");
+    }
 }
 
 #[test]
@@ -108,7 +125,7 @@ fn names_stay_text() {
         checks: Some(vec![check(name, Some(name)), check(name, None)]),
         ..failing(name)
     };
-    let page = render(&status, NOW_S);
+    let page = render(&status, &overview(12), NOW_S);
     assert!(!page.contains("<img"));
     assert!(page.contains("&quot;&gt;&lt;img src=x"));
 }

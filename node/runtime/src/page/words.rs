@@ -1,11 +1,19 @@
 //! Human-readable quantities, dates and terms. The page and `opus-node status` share them.
 
 use opus_config::units;
-use opus_ipc::message::{AppTraffic, Status};
+use opus_ipc::message::{
+    AppTraffic, Status,
+    survey::{OverlayTree, TreeMember},
+};
 use time::OffsetDateTime;
 
 /// Letters of an owner's key that are shown: 40 bits, enough to tell owners apart.
 const OWNER_LETTERS: usize = 8;
+
+/// The start of every peer id.
+pub const ID_PREFIX: &str = "12D3KooW";
+/// Letters of a peer id that are shown after it: 33 bits.
+const ID_LETTERS: usize = 6;
 
 /// Maximum digits of a limit that is shown exactly.
 const EXACT_DIGITS_MAX: usize = 4;
@@ -169,6 +177,84 @@ pub fn carry(policy: &str) -> Option<&'static str> {
         "own" => "forwards data only for your own applications, while a program here uses them",
         "nothing" => "forwards no data for others",
         _ => return None,
+    })
+}
+
+/// The first letters in which a peer id differs from others.
+pub fn short_id(peer: &str) -> &str {
+    let letters = peer.strip_prefix(ID_PREFIX).unwrap_or(peer);
+    letters.get(..ID_LETTERS).unwrap_or(letters)
+}
+
+/// `0.4 ms`, `23 ms`, or a dash if it is unknown.
+pub fn delay(ms: Option<f64>) -> String {
+    match ms {
+        Some(ms) if ms < 9.95 => format!("{ms:.1} ms"),
+        Some(ms) => format!("{ms:.0} ms"),
+        None => "-".to_owned(),
+    }
+}
+
+/// `3.1 Mbit/s`, or a dash if it is unknown.
+pub fn rate(bits_per_s: Option<u64>) -> String {
+    bits_per_s.map_or_else(|| "-".to_owned(), units::about_rate)
+}
+
+/// The size of a tree, and the place of the node `me` in it.
+pub fn tree_summary(tree: &OverlayTree, me: &str) -> String {
+    let size = count(
+        tree.nodes.iter().map(|it| 1 + u64::from(it.unlisted)).sum(),
+        if tree.complete { "node" } else { "known node" },
+    );
+    let is_rooted = tree.nodes.first().is_some_and(|it| it.peer == tree.root);
+    let place = match tree.nodes.iter().find(|it| it.peer == me) {
+        _ if me == tree.root => "the root".to_owned(),
+        Some(own) if is_rooted => format!("{} below the root", count(own.depth.into(), "hop")),
+        Some(_) | None => "cut off from the root".to_owned(),
+    };
+    if tree.kind == "spanner" {
+        return format!("A mesh of {size}, which this tree coordinates. This node is {place}.");
+    }
+    let children = tree
+        .nodes
+        .iter()
+        .filter(|it| it.parent.as_deref() == Some(me));
+    match children.count() as u64 {
+        0 => format!("A tree of {size}. This node is {place}."),
+        n => format!(
+            "A tree of {size}. This node is {place} and feeds {}.",
+            count(n, "node")
+        ),
+    }
+}
+
+/// Why a tree is incomplete, if it is.
+pub fn tree_gap(tree: &OverlayTree) -> Option<String> {
+    let has = |state| tree.nodes.iter().any(|it| it.state == state);
+    let cause = if has("older") {
+        "nodes of an older version hide the members behind them"
+    } else if has("silent") {
+        "a node did not reply, and may have crashed"
+    } else if tree.nodes.iter().any(|it| it.unlisted > 0) {
+        "it is too large to list"
+    } else {
+        "a node is looking for a parent"
+    };
+    (!tree.complete).then(|| format!("Part of the tree may be missing: {cause}."))
+}
+
+/// What is unknown about a member, if anything.
+pub fn member_gap(member: &TreeMember) -> Option<String> {
+    let cause = match member.state.as_str() {
+        "reported" if member.unlisted == 0 => return None,
+        "reported" => "list shortened",
+        "older" => "older version",
+        "silent" => "no reply",
+        _ => "no report",
+    };
+    Some(match member.unlisted {
+        0 => cause.to_owned(),
+        more => format!("{cause}, {more} more below"),
     })
 }
 

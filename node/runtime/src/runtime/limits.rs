@@ -48,8 +48,8 @@ pub struct Permits {
 #[derive(Debug)]
 pub(super) struct LimitState {
     activity: Activity,
-    /// Frames that each flow had dropped at the last collection.
-    dropped: BTreeMap<FlowId, u64>,
+    /// The dropped frames and the arrived bytes of each flow at the last collection.
+    flows: BTreeMap<FlowId, [u64; 2]>,
     /// The configured listeners. They have no id while the node is offline.
     listeners: Vec<(Multiaddr, Option<ListenerId>)>,
     programs_may_send: bool,
@@ -67,7 +67,7 @@ impl LimitState {
     pub(super) fn new(listeners: Vec<(Multiaddr, Option<ListenerId>)>) -> Self {
         Self {
             activity: Activity::default(),
-            dropped: BTreeMap::new(),
+            flows: BTreeMap::new(),
             listeners,
             programs_may_send: true,
             cut_off: BTreeSet::new(),
@@ -117,9 +117,9 @@ impl LimitState {
         ctx.data.count_upload();
         let totals = traffic.meter().totals();
         self.last_tick = (now, totals);
-        self.activity.sample(now, totals);
         self.collect_payload(ctx);
         self.collect_participation(ctx);
+        self.activity.sample(now, totals);
         let down = traffic.meter().rate(Direction::Down);
         let down = down.filter(|it| !it.is_default && !ctx.site().attachments().is_empty());
         let received = totals.down - before.down;
@@ -218,23 +218,26 @@ impl LimitState {
         }
     }
 
-    /// Lists the applications that have a program or a flow here, with their dropped frames.
+    /// Lists the applications that have a program or a flow here, with their new counts.
     fn collect_participation(&mut self, ctx: &RuntimeCtx) {
         let attached = ctx.site().attachments().into_iter();
-        let mut duties: BTreeMap<OverlayId, u64> = attached.map(|it| (it.overlay, 0)).collect();
-        let before = std::mem::take(&mut self.dropped);
+        let mut duties: BTreeMap<_, _> = attached.map(|it| (it.overlay, [0; 2])).collect();
+        let before = std::mem::take(&mut self.flows);
         for (flow, stats) in ctx.data.inspect(opus_relay::Forward::flows) {
-            let known = before.get(&flow).copied().unwrap_or(0);
-            // A lower count means that the flow has restarted.
-            let dropped = stats.dropped + stats.late;
-            let new = dropped.checked_sub(known).unwrap_or(dropped);
-            *duties.entry(flow.overlay).or_default() += new;
-            self.dropped.insert(flow, dropped);
+            let known = before.get(&flow).copied().unwrap_or_default();
+            let counts = [stats.dropped + stats.late, stats.bytes];
+            let sums = duties.entry(flow.overlay).or_default();
+            for ((sum, count), known) in sums.iter_mut().zip(counts).zip(known) {
+                // A lower count means that the flow has restarted.
+                *sum += count.checked_sub(known).unwrap_or(count);
+            }
+            self.flows.insert(flow, counts);
         }
-        for (overlay, dropped) in duties {
+        for (overlay, [dropped, arrived]) in duties {
             if let Some(duty) = ctx.site().participation(overlay) {
                 let app = app_name(ctx, overlay);
-                self.activity.add_participation(&app, why_of(duty), dropped);
+                self.activity
+                    .add_participation(&app, why_of(duty), dropped, arrived);
             }
         }
     }

@@ -74,6 +74,13 @@ pub(crate) struct PathView {
     pub(crate) packets_to: Option<IpAddr>,
 }
 
+/// The connection of a survey's substream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SurveyPath {
+    pub(crate) carrier: Carrier,
+    pub(crate) relay: Option<PeerId>,
+}
+
 impl Redials {
     pub(super) fn new() -> Self {
         Self {
@@ -177,6 +184,23 @@ impl PathControl<'_> {
             &mut opus.tunnels_2
         };
         Some(streams.open_on(peer, best))
+    }
+
+    /// Takes the receiver of inbound surveys; `None` after the first call.
+    pub(crate) fn take_surveys(&mut self) -> Option<Inbound> {
+        self.ctx.behaviour().opus.survey.inbound()
+    }
+
+    /// Opens the substream of a survey on the best connection.
+    pub(crate) fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
+        let (best, end) = self.streams().connections(peer).next()?;
+        let relay = match end {
+            ConnectedPoint::Dialer { address, .. } => relay_of(address),
+            ConnectedPoint::Listener { local_addr, .. } => relay_of(local_addr),
+        };
+        let carrier = carrier_of(end);
+        let opening = self.ctx.behaviour().opus.survey.open_on(peer, best);
+        Some((SurveyPath { carrier, relay }, opening))
     }
 
     /// Carries out `actions`, and returns the substreams that are opening.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use libp2p::Swarm;
-use opus_core::Seed;
+use opus_core::{NodeId, OverlayId, Seed};
 use opus_stack::wiring::Wiring;
 use opus_transport::{
     data::Data,
@@ -92,6 +92,20 @@ impl Core {
     /// Operations on the paths of tunnels.
     pub(crate) const fn paths(&mut self) -> PathControl<'_> {
         self.redials.control(&mut self.ctx)
+    }
+
+    /// Copies the addresses that the machines have for `node` into the address book.
+    pub(crate) fn learn_addresses(&mut self, node: NodeId) {
+        let contacts: Vec<_> = self.contacts().filter(|it| it.id == node).collect();
+        for contact in &contacts {
+            self.ctx.learn_hint(contact);
+        }
+    }
+
+    /// The recent payload of an application, in and out, bit/s.
+    pub(crate) fn app_rates(&mut self, app: OverlayId) -> (u64, u64) {
+        let activity = self.limits.activity(&self.ctx);
+        activity.app_rates(self.ctx.now(), &self.ctx.name_of(app))
     }
 
     /// Operations on hosted content.

@@ -13,6 +13,7 @@ use crate::{
     limits::Limiter,
     permits::PermitStore,
     runtime::{Handle, Level},
+    survey::Surveys,
     tunnel::Tunnels,
 };
 
@@ -23,6 +24,7 @@ pub(super) struct ServiceCtx {
     pub(super) process: ProcessInfo,
     pub(super) direct: Arc<Direct>,
     pub(super) flow_ends: FlowEnds,
+    pub(super) surveys: Arc<Surveys>,
     pub(super) tunnels: Tunnels,
     pub(super) slow_clients: SlowClients,
 }

@@ -38,7 +38,8 @@ fn lines(core: &Core) -> Vec<OverlayLine> {
     core.site().apps().filter_map(line).collect()
 }
 
-fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
+/// Errors: the application is unknown, or this node is outside its overlay.
+pub(super) fn membership<'a>(core: &'a Core, app: &AppRef) -> Result<(AppRow<'a>, Status), Fault> {
     let row = core.site().app(app).map_err(refused)?;
     let status = core.overlay().status(row.app.overlay).ok_or_else(|| {
         let msg = format!(
@@ -47,6 +48,19 @@ fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
         );
         Fault::new(Code::NotFound, msg).help("opus-node overlays")
     })?;
+    Ok((row, status))
+}
+
+pub(super) const fn kind(status: &Status) -> &'static str {
+    if status.mesh.is_some() {
+        "spanner"
+    } else {
+        "tree"
+    }
+}
+
+fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
+    let (row, status) = membership(core, app)?;
     Ok(OverlayView {
         line: line(core, &row, &status),
         place: place(core, &status),
@@ -55,14 +69,9 @@ fn view(core: &Core, app: &AppRef) -> Result<OverlayView, Fault> {
 
 fn line(core: &Core, row: &AppRow<'_>, status: &Status) -> OverlayLine {
     let whole = status.root == core.me();
-    let kind = if status.mesh.is_some() {
-        "spanner"
-    } else {
-        "tree"
-    };
     OverlayLine {
         app: row.app.app.to_string(),
-        kind: kind.to_owned(),
+        kind: kind(status).to_owned(),
         root: opus_swarm::peer_id(&status.root).to_string(),
         knob: f64::from(status.alpha_milli) / 1e3,
         epoch: status.epoch.into(),

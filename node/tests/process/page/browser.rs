@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::send_film;
 use crate::bench::{Bench, Chromium, Namespaces, assert_has, eventually, has_programs};
 
-const URL: &str = "http://127.0.0.1:4880/";
+pub(super) const URL: &str = "http://127.0.0.1:4880/";
 
 /// Fields that grow all the time.
 const INCREASING: [&str; 4] = [
@@ -29,7 +29,7 @@ const LISTEN: &str = "
     }";
 
 /// The lowest contrast of any text on its background, as WCAG 2 defines it.
-const CONTRAST_MIN: &str = r"{
+pub(super) const CONTRAST_MIN: &str = r"{
     const luminance = (colour) => colour.match(/[\d.]+/g).slice(0, 3)
         .map((c) => c / 255).map((c) => c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4)
         .reduce((sum, c, i) => sum + c * [0.2126, 0.7152, 0.0722][i], 0.05);
@@ -43,13 +43,13 @@ const CONTRAST_MIN: &str = r"{
     }))
 }";
 
-async fn may_run() -> bool {
+pub(super) async fn may_run() -> bool {
     has_programs("OPUS_REQUIRE_NETNS", &["chromium"])
         && Namespaces::NETWORK_AND_PROCESSES.enter().await
 }
 
 /// Waits for the next update of the page.
-async fn updated(page: &mut Chromium) {
+pub(super) async fn updated(page: &mut Chromium) {
     let uptime = "document.getElementById('uptime_ms').value";
     let before = page.eval(uptime).await;
     page.until(&format!("{uptime} != {before}")).await;
@@ -92,7 +92,7 @@ async fn agreed_numbers(bench: &Bench, page: &mut Chromium) -> BTreeMap<String, 
 }
 
 /// No exception, no violation of the page's policy, and no request except for the page.
-fn assert_quiet(page: &Chromium) {
+pub(super) fn assert_quiet(page: &Chromium) {
     for event in &page.events {
         match event["method"].as_str().unwrap() {
             "Runtime.exceptionThrown" | "Log.entryAdded" => panic!("{event}"),
@@ -135,14 +135,18 @@ async fn numbers_follow_the_node_and_survive_its_restart() {
     assert_eq!(rows, 0, "a restarted node has no applications yet");
 }
 
+/// Sets the width of the window, and checks that the page needs no horizontal scrolling.
+pub(super) async fn assert_fits(page: &mut Chromium, width: u32) {
+    let screen = json!({"width": width, "height": 600, "deviceScaleFactor": 1, "mobile": false});
+    page.call("Emulation.setDeviceMetricsOverride", screen)
+        .await;
+    let overflow = "(root => root.scrollWidth - root.clientWidth)(document.documentElement)";
+    assert_eq!(page.eval(overflow).await, 0, "at {width} px");
+}
+
 async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
     for width in [1_000, 320] {
-        let screen =
-            json!({"width": width, "height": 600, "deviceScaleFactor": 1, "mobile": false});
-        page.call("Emulation.setDeviceMetricsOverride", screen)
-            .await;
-        let overflow = "(root => root.scrollWidth - root.clientWidth)(document.documentElement)";
-        assert_eq!(page.eval(overflow).await, 0, "at {width} px");
+        assert_fits(page, width).await;
         let tree = page.accessibility().await;
         let names = |role: &str| {
             let nodes = tree.iter().filter(|node| node.role == role);
@@ -151,12 +155,22 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
         for landmark in ["banner", "navigation", "main", "contentinfo"] {
             assert_eq!(names(landmark).len(), 1, "{landmark}");
         }
-        let sections = ["Applications", "Limits", "Lend less", "Health"];
+        let sections = [
+            "Network",
+            "Trees and replicas",
+            "Traffic in the last hour",
+            "Applications",
+            "Limits",
+            "Lend less",
+            "Health",
+        ];
         assert_eq!(names("region"), sections);
         assert!(sections.iter().all(|it| names("heading").contains(it)));
-        assert_eq!(names("table"), sections[..2]);
+        assert_eq!(names("table")[0], "Peers");
+        assert!(names("table").ends_with(&sections[3..5]));
         assert!(names("columnheader").contains(&"Carried for others"));
         let rows = names("rowheader");
+        let rows = &rows[rows.len() - 6..];
         assert!(rows[0].starts_with("film owner "), "{rows:?}");
         assert_eq!(
             rows[1..],
@@ -164,7 +178,11 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
         );
         assert!(names("cell").contains(&"80 Mbit/s"), "{tree:?}");
         assert!(names("cell").contains(&"0 B"), "labels are not repeated");
-        assert!(names("image").is_empty(), "bars are hidden");
+        assert_eq!(
+            names("image").len(),
+            2,
+            "the map and the chart, but no bars"
+        );
     }
 }
 
@@ -177,24 +195,33 @@ async fn keyboard_reaches_everything_and_updates_keep_the_place() {
     let _a = bench.local("a", "").await;
     let mut page = Chromium::open(&bench, URL).await;
     let mut stops = Vec::new();
-    for _ in 0..13 {
+    for _ in 0..18 {
         page.press("Tab").await;
         stops.push(page.focused().await);
         let outline = page.eval("getComputedStyle(document.activeElement).outlineStyle");
         assert_eq!(outline.await, "solid", "{stops:?}");
     }
-    assert_eq!(stops[3..5], ["link Health", "button Pause updates"]);
+    assert_eq!(
+        stops[6..9],
+        [
+            "link Health",
+            "button Pause updates",
+            "button Copy this node's id"
+        ]
+    );
     let is_copy = |stop: &String| stop.starts_with("button Copy command: ");
-    assert!(stops[5..11].iter().all(is_copy), "{stops:?}");
-    assert!(stops[11].ends_with(" checks passed"), "{stops:?}");
-    assert_eq!(stops[12], "link Prometheus metrics");
+    assert!(stops[9..16].iter().all(is_copy), "{stops:?}");
+    assert!(stops[16].ends_with(" checks passed"), "{stops:?}");
+    assert_eq!(stops[17], "link Prometheus metrics");
 
-    page.eval("document.querySelector('summary').focus()").await;
+    page.eval("document.querySelector('#passed summary').focus()")
+        .await;
     page.press("Enter").await;
     let select = "{ const text = document.getElementById('uptime_ms').firstChild;
         getSelection().setBaseAndExtent(text, 0, text, text.length); }";
     page.eval(select).await;
-    page.eval("document.querySelector('summary').focus()").await;
+    page.eval("document.querySelector('#passed summary').focus()")
+        .await;
     let place = "[scrollY > 0 && scrollY, document.activeElement.tagName, passed.open]";
     let before = page.eval(place).await;
     assert!(before[0].is_number() && before[2] == true, "{before}");

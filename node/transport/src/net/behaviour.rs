@@ -29,7 +29,9 @@ use super::{
     corrected::{BestListeners, BoundedPunches, Corrected, DirectedTests, ReservationQuota},
     limits,
     peers::{self, MeshConfig},
-    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3},
+    protocols::{
+        DIRECT_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
+    },
     transport::Guard,
     twins,
 };
@@ -135,6 +137,8 @@ pub struct Opus {
     pub tunnels_3: streams::Behaviour,
     /// Messages to one member of a group.
     pub direct: streams::Behaviour,
+    /// Requests for the tree of an overlay.
+    pub survey: streams::Behaviour,
 }
 
 /// Limits on the services of a verified public node to nodes behind NATs.
@@ -165,6 +169,8 @@ impl PublicQuota {
 
 /// Substreams of a tunnel session: two lanes, and the stripes for datagrams.
 const SESSION_SUBSTREAMS: u32 = 50;
+/// Substreams of surveys: one for each overlay.
+const SURVEY_SUBSTREAMS: u32 = 64;
 
 /// Which of libp2p's protocols run, and the limits.
 #[derive(Clone, Debug)]
@@ -388,6 +394,9 @@ impl Behaviour {
             tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
                 .with_substreams(SESSION_SUBSTREAMS),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
+            survey: streams::Behaviour::new(SURVEY_PROTOCOL, local)
+                .with_substreams(SURVEY_SUBSTREAMS)
+                .passive(),
         };
         let control = Control { links, opus, reach };
         Self {

@@ -11,3 +11,6 @@ pub const TUNNEL_PROTOCOL_3: &str = "/opus/tunnel/3";
 
 /// Messages to one member of a group.
 pub const DIRECT_PROTOCOL: &str = "/opus/direct/1";
+
+/// Requests for the tree of an overlay.
+pub const SURVEY_PROTOCOL: &str = "/opus/survey/1";

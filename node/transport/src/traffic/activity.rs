@@ -14,6 +14,9 @@ use super::{SendReason, tally::PayloadSums};
 
 /// Period of the rates in `status`. A node counts as a receiver for as long.
 const WINDOW: Duration = Duration::from_secs(10);
+/// Length and resolution of the history.
+const HISTORY: Duration = Duration::from_secs(3_600);
+const HISTORY_STEP: Duration = Duration::from_secs(10);
 /// Applications that `status` lists.
 const APPS_MAX: usize = 256;
 /// The row of applications that no longer have their own.
@@ -48,6 +51,21 @@ pub struct Activity {
     receivers: BTreeMap<String, BTreeMap<NodeId, Time>>,
     /// The meter's totals at each second of [`WINDOW`], oldest first.
     samples: VecDeque<(Time, Totals)>,
+    /// Payload bytes in and out after each of `samples`, for the applications with any.
+    recent: VecDeque<BTreeMap<String, (u64, u64)>>,
+    /// The bytes sent and received until each step of [`HISTORY`], oldest first.
+    history: VecDeque<(Time, u64, u64)>,
+}
+
+/// The mean rates in one step of the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PastRates {
+    /// Seconds since the step began.
+    pub from_s: u64,
+    /// Sent, bit/s.
+    pub up: u64,
+    /// Received, bit/s.
+    pub down: u64,
 }
 
 impl AppBytes {
@@ -109,12 +127,15 @@ impl Activity {
         };
         self.apps.add(app, bytes);
         self.unrecorded.add(app, bytes);
+        self.add_recent(app, 0, bytes.total());
         let receivers = self.receivers.entry(app.to_owned()).or_default();
         receivers.extend(sums.receivers.iter().map(|node| (*node, now)));
     }
 
-    /// Lists an application in which the node takes part, and adds the frames that it dropped.
-    pub fn add_participation(&mut self, app: &str, why: SendReason, dropped: u64) {
+    /// Lists an application in which the node takes part, and adds the frames that it dropped
+    /// and the bytes that have arrived.
+    pub fn add_participation(&mut self, app: &str, why: SendReason, dropped: u64, arrived: u64) {
+        self.add_recent(app, arrived, 0);
         let bytes = AppBytes {
             dropped,
             ..AppBytes::new(why)
@@ -122,12 +143,29 @@ impl Activity {
         self.apps.add(app, bytes);
     }
 
+    fn add_recent(&mut self, app: &str, arrived: u64, sent: u64) {
+        if let Some(second) = self.recent.back_mut().filter(|_| arrived > 0 || sent > 0) {
+            let bytes = second.entry(app.to_owned()).or_default();
+            *bytes = (bytes.0 + arrived, bytes.1 + sent);
+        }
+    }
+
     /// Records the meter's totals. Call it once a second.
     pub fn sample(&mut self, now: Time, totals: Totals) {
         self.samples.push_back((now, totals));
+        self.recent.push_back(BTreeMap::new());
         let is_old = |(at, _): &(Time, Totals)| now - *at >= WINDOW;
         while self.samples.get(1).is_some_and(is_old) {
             self.samples.pop_front();
+            self.recent.pop_front();
+        }
+        if self
+            .history
+            .back()
+            .is_none_or(|last| now - last.0 >= HISTORY_STEP)
+        {
+            self.history.retain(|step| now - step.0 <= HISTORY);
+            self.history.push_back((now, totals.sent, totals.received));
         }
         self.receivers.retain(|_, receivers| {
             receivers.retain(|_, at| now - *at < WINDOW);
@@ -151,9 +189,7 @@ impl Activity {
         let Some((at, then)) = start.or(self.samples.front()) else {
             return 0;
         };
-        let bytes = u128::from(counter(&totals).saturating_sub(counter(then)));
-        let ms = (now - *at).as_millis().max(1_000);
-        u64::try_from(bytes * 1_000 / ms).unwrap_or(u64::MAX)
+        per_second(counter(&totals).saturating_sub(counter(then)), now - *at)
     }
 
     /// Sending and receiving rate over the last 10 s, bit/s.
@@ -161,6 +197,28 @@ impl Activity {
         let sent = self.rate((now, totals), WINDOW, |totals| totals.sent);
         let received = self.rate((now, totals), WINDOW, |totals| totals.received);
         (sent.saturating_mul(8), received.saturating_mul(8))
+    }
+
+    /// Payload of `app` that arrived and that was sent over the last 10 s, bit/s.
+    pub fn app_rates(&self, now: Time, app: &str) -> (u64, u64) {
+        let period = self.samples.front().map_or(WINDOW, |(at, _)| now - *at);
+        let seconds = self.recent.iter().filter_map(|it| it.get(app));
+        let (arrived, sent) = seconds.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        (
+            per_second(8 * arrived, period),
+            per_second(8 * sent, period),
+        )
+    }
+
+    /// The rates of the last hour, oldest first.
+    pub fn history(&self, now: Time) -> Vec<PastRates> {
+        let steps = self.history.iter().zip(self.history.iter().skip(1));
+        let rates = steps.map(|(from, to)| PastRates {
+            from_s: (now - from.0).as_secs(),
+            up: per_second(8 * to.1.saturating_sub(from.1), to.0 - from.0),
+            down: per_second(8 * to.2.saturating_sub(from.2), to.0 - from.0),
+        });
+        rates.collect()
     }
 
     /// The latest reason of `app`, if it has a row.
@@ -187,6 +245,10 @@ impl Activity {
     }
 }
 
+fn per_second(amount: u64, period: Duration) -> u64 {
+    u64::try_from(u128::from(amount) * 1_000 / period.as_millis().max(1_000)).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,6 +265,23 @@ mod tests {
         }
         let rows: Vec<_> = table.rows().map(|(app, row)| (app, row.carried)).collect();
         assert_eq!(rows, [("*", 21), ("a", 1_000), ("d", 300)]);
+    }
+
+    #[test]
+    fn history_covers_an_hour_and_app_rates_ten_seconds() {
+        let mut activity = Activity::default();
+        let mut totals = Totals::default();
+        for second in 0..=7_200 {
+            let bytes = if second > 7_195 { 3_000 } else { 1_000 };
+            totals.received += bytes;
+            activity.add_participation("news", SendReason::Attached, 0, bytes);
+            activity.sample(Time::from_secs(second), totals);
+        }
+        let now = Time::from_secs(7_200);
+        assert_eq!(activity.app_rates(now, "news"), (16_000, 0));
+        let history = activity.history(now);
+        let ends = [history[0], history[359]].map(|it| (it.from_s, it.up, it.down));
+        assert_eq!(ends, [(3_600, 0, 8_000), (10, 0, 16_000)]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 use opus_apps::{AppRef, Permit, Spec};
-use opus_core::{Machine, NodeId, OverlayId, Time};
+use opus_core::{Contact, Machine, NodeId, OverlayId, Time};
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
 use opus_market::{
@@ -290,6 +290,46 @@ impl Core {
     pub fn relayed_peer_count(&self) -> usize {
         let links = self.ctx.peers.iter().map(|(_, link)| link);
         links.filter(|link| link.direct().next().is_none()).count()
+    }
+
+    /// This node, and those that it is connected to, has measured, has admitted or can contact.
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
+        let mut nodes = vec![self.me()];
+        nodes.extend(
+            self.ctx
+                .peers
+                .iter()
+                .filter_map(|it| opus_swarm::node_id(it.0)),
+        );
+        nodes.extend(self.probe().paths(self.now()).map(|it| it.0));
+        nodes.extend(self.contacts().map(|it| it.id));
+        if let Some(gatekeeper) = &self.ctx.gatekeeper {
+            nodes.extend(
+                gatekeeper
+                    .read()
+                    .guests()
+                    .admitted()
+                    .iter()
+                    .map(|it| it.node),
+            );
+        }
+        nodes
+    }
+
+    /// The members of this node's cell, the roots of applications, and the members of its own.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = Contact> {
+        let cell = self
+            .dicast()
+            .leaf()
+            .into_iter()
+            .flat_map(|it| it.0.roster.iter());
+        let roots = self.site().apps().filter_map(|it| it.root);
+        let members = self
+            .overlay()
+            .overlays()
+            .flat_map(|it| self.site().members(it));
+        let others = cell.map(|it| &it.1.contact).chain(roots).cloned();
+        others.chain(members.map(|it| it.contact))
     }
 
     /// Connected peers, ascending by id.

@@ -157,6 +157,7 @@ impl Core {
                 OpusEvent::Tunnels(never)
                 | OpusEvent::Tunnels2(never)
                 | OpusEvent::Tunnels3(never)
+                | OpusEvent::Survey(never)
                 | OpusEvent::Direct(never) => match never {},
             },
         }

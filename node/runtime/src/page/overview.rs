@@ -1,0 +1,43 @@
+//! The network as this node knows it: the input of the page, next to the status.
+
+use std::collections::BTreeMap;
+
+use opus_ipc::message::{ReplicaPage, Via, network::NetworkView, survey::OverlayTree};
+use opus_site::AppState;
+use opus_transport::traffic::PastRates;
+
+#[derive(Clone, Debug, Default)]
+pub struct Overview {
+    /// Connected and recently measured nodes, by peer id.
+    pub(crate) nodes: BTreeMap<String, NearNode>,
+    pub(crate) closed: Option<NetworkView>,
+    pub(crate) apps: Vec<AppOverview>,
+    /// Oldest first.
+    pub(crate) history: Vec<PastRates>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NearNode {
+    /// `None` without a connection.
+    pub(crate) via: Option<Via>,
+    pub(crate) rtt_ms: Option<f64>,
+    /// Direction of its network coordinate, radians.
+    pub(crate) angle: Option<f64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AppOverview {
+    /// `name.owner`.
+    pub(crate) app: String,
+    pub(crate) is_service: bool,
+    /// Its state, if this node is no member of its overlay.
+    pub(crate) outside: Option<AppState>,
+    /// Payload at this node, bit/s.
+    pub(crate) rate_in: u64,
+    pub(crate) rate_out: u64,
+    /// Time since `tree` and `replicas` arrived.
+    pub(crate) age_s: u64,
+    pub(crate) tree: Option<OverlayTree>,
+    /// The list of a service's root, or why it is missing.
+    pub(crate) replicas: Option<Result<ReplicaPage, String>>,
+}

@@ -1,0 +1,243 @@
+//! Surveys: the whole tree of an overlay, collected on request along its edges.
+//!
+//! A member knows only its ancestors and its children. It requests the whole tree from its parent,
+//! which does the same, up to the root. Each member requests its children's branches. A request
+//! takes one substream of an existing connection, so a survey dials nothing.
+//!
+//! Members reuse results for a while, so the traffic does not grow with the number of readers.
+//! They reply only to their parent and their children.
+//!
+//! Limitations: reports are unverified, and serve only for display. A released node hides the
+//! part of the tree behind it.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use futures::{AsyncReadExt, AsyncWriteExt, StreamExt, future::join_all};
+use libp2p::Stream;
+use opus_core::{
+    Bucket, NodeId, OverlayId, Time,
+    codec::{self, Wire},
+};
+use opus_overlay::Status;
+use tokio::{sync::OnceCell, time::timeout};
+
+use self::wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope};
+use crate::runtime::Handle;
+
+pub(crate) mod merge;
+pub(crate) mod wire;
+
+/// Time for which the root waits for its children.
+const ROOT_PATIENCE: Duration = Duration::from_secs(4);
+/// Least difference between the timeouts of a parent and its child.
+const HOP_MARGIN: Duration = Duration::from_millis(50);
+/// Timeout for a whole inbound substream.
+const INBOUND_TIMEOUT: Duration = Duration::from_secs(15);
+/// Concurrent inbound requests. Overflow: further ones wait, or are dropped.
+const INBOUND_MAX: usize = 256;
+/// Rate and burst of the replies of each scope. Overflow: a request gets no reply.
+const REPLY_BYTES_PER_S: u32 = 32 << 10;
+const REPLY_BYTES_BURST: u32 = 512 << 10;
+/// Time for which the nodes of a result remain known to `ping`.
+const KEEP_TIME: Duration = Duration::from_secs(600);
+
+/// The time and the reports of a survey, once it has ended.
+type SharedResult = Arc<OnceCell<(Time, Vec<MemberReport>)>>;
+
+/// Runs the surveys of one node, and replies to those of its neighbours.
+#[derive(Debug)]
+pub(crate) struct Surveys {
+    handle: Handle,
+    /// Two for each overlay of which this node was recently a member.
+    results: Mutex<BTreeMap<SurveyRequest, SharedResult>>,
+    reply_bytes: [Mutex<Bucket>; 2],
+}
+
+/// Time for which a list of `nodes` is reused. It keeps a survey near 3 kB/s on any edge.
+pub(crate) fn lifetime(nodes: usize) -> Duration {
+    Duration::from_millis(1_000 + 20 * nodes as u64)
+}
+
+impl Surveys {
+    pub(crate) fn start(handle: Handle) -> Arc<Self> {
+        let bucket = |_| Mutex::new(Bucket::new(REPLY_BYTES_PER_S, REPLY_BYTES_BURST));
+        let this = Arc::new(Self {
+            handle: handle.clone(),
+            results: Mutex::default(),
+            reply_bytes: std::array::from_fn(bucket),
+        });
+        opus_transport::task::spawn(serve(handle, Arc::downgrade(&this)));
+        this
+    }
+
+    /// The tree in which this node has the place `status`, in depth-first order.
+    pub(crate) async fn whole(&self, status: &Status) -> Vec<MemberReport> {
+        let Some(parent) = status.parent else {
+            return self.branch(status).await;
+        };
+        let request = SurveyRequest(status.overlay, SurveyScope::Whole);
+        let above = self.cached(request, async {
+            let reply = self.request(parent, request, ROOT_PATIENCE + margin(status));
+            reply
+                .await
+                .unwrap_or_else(|state| vec![MemberReport::new(parent, state)])
+        });
+        let (above, branch) = tokio::join!(above, self.branch(status));
+        merge::whole(&status.path, &above, &branch)
+    }
+
+    /// The nodes in recent results.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = results.values().filter_map(|it| it.get());
+        ended.flat_map(|it| &it.1).map(|it| it.node).collect()
+    }
+
+    async fn branch(&self, status: &Status) -> Vec<MemberReport> {
+        let overlay = status.overlay;
+        let request = SurveyRequest(overlay, SurveyScope::Branch);
+        let patience = ROOT_PATIENCE.saturating_sub(margin(status)).max(HOP_MARGIN);
+        let collect = async {
+            let mut replies = Vec::new();
+            for (&(child, rtt_us), &covered) in status.children.iter().zip(&status.branches) {
+                replies.push(async move {
+                    let reply = self.request(child, request, patience).await;
+                    merge::child(child, rtt_us, covered, reply)
+                });
+            }
+            let branches = join_all(replies).await;
+            let own = MemberReport {
+                rtt_us: status.parent.map(|_| status.parent_edge.rtt_us),
+                rates: self.rates(overlay).await,
+                ..MemberReport::new(self.handle.me(), ReportState::Reported)
+            };
+            merge::branch(own, &branches)
+        };
+        self.cached(request, collect).await
+    }
+
+    async fn rates(&self, overlay: OverlayId) -> Option<(u64, u64)> {
+        self.handle
+            .ask(move |core| core.app_rates(overlay))
+            .await
+            .ok()
+    }
+
+    /// The recent result of `request`, or that of `collect`. Concurrent callers share one run.
+    async fn cached(
+        &self,
+        request: SurveyRequest,
+        collect: impl Future<Output = Vec<MemberReport>>,
+    ) -> Vec<MemberReport> {
+        let clock = self.handle.clock();
+        let result = self.result_of(request, clock.now());
+        let ended = result.get_or_init(|| async {
+            let reports = collect.await;
+            (clock.now(), reports)
+        });
+        let (at, mut reports) = ended.await.clone();
+        let age_ms = u32::try_from(clock.now().since(at).as_millis()).unwrap_or(u32::MAX);
+        for report in &mut reports {
+            report.age_ms = report.age_ms.saturating_add(age_ms);
+        }
+        reports
+    }
+
+    fn result_of(&self, request: SurveyRequest, now: Time) -> SharedResult {
+        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        results.retain(|key, result| match result.get() {
+            Some((at, reports)) if *key == request => now.since(*at) < lifetime(reports.len()),
+            Some((at, _)) => now.since(*at) < KEEP_TIME,
+            None => Arc::strong_count(result) > 1,
+        });
+        Arc::clone(results.entry(request).or_default())
+    }
+
+    /// Errors: why the peer's reports are missing.
+    async fn request(
+        &self,
+        peer: NodeId,
+        request: SurveyRequest,
+        patience: Duration,
+    ) -> Result<Vec<MemberReport>, ReportState> {
+        let exchange = async {
+            let opening = self.handle.ask(move |core| core.paths().open_survey(peer));
+            let (_, opening) = opening.await.ok()??;
+            let Some(mut stream) = opening.await.ok()? else {
+                return Some(Err(ReportState::Older));
+            };
+            write(&mut stream, &codec::encode(&request)).await.ok()?;
+            let SurveyReply(reports) = read(&mut stream).await.ok()?;
+            Some(Ok(reports))
+        };
+        let reply = timeout(patience, exchange).await.ok().flatten();
+        reply.unwrap_or(Err(ReportState::Silent))
+    }
+
+    async fn reply(&self, peer: NodeId, mut stream: Stream) -> io::Result<()> {
+        let SurveyRequest(overlay, scope) = read(&mut stream).await?;
+        let status = self.handle.ask(move |core| core.overlay().status(overlay));
+        let mut reports = match (scope, status.await.map_err(io::Error::other)?) {
+            (SurveyScope::Branch, Some(it)) if it.parent == Some(peer) => self.branch(&it).await,
+            (SurveyScope::Whole, Some(it)) if it.children.iter().any(|child| child.0 == peer) => {
+                self.whole(&it).await
+            }
+            _ => return write(&mut stream, &codec::encode(&SurveyReply(Vec::new()))).await,
+        };
+        merge::truncate(&mut reports);
+        let bytes = codec::encode(&SurveyReply(reports));
+        if !self.may_send(scope, bytes.len()) {
+            return Err(io::Error::other("replies exceed their rate"));
+        }
+        write(&mut stream, &bytes).await
+    }
+
+    fn may_send(&self, scope: SurveyScope, bytes: usize) -> bool {
+        let bucket = self.reply_bytes[scope as usize].lock();
+        let mut bucket = bucket.unwrap_or_else(PoisonError::into_inner);
+        u32::try_from(bytes).is_ok_and(|it| bucket.take_many(self.handle.clock().now(), it))
+    }
+}
+
+/// The difference between this node's timeouts and the root's. A node must give up before the one
+/// that asked it, or one silent member would hide the whole tree. A hop takes up to 4 round trips.
+fn margin(status: &Status) -> Duration {
+    let hops = u32::try_from(status.path.len()).unwrap_or(u32::MAX);
+    let trips = Duration::from_micros(status.delay_us.into()) * 4;
+    (HOP_MARGIN * hops + trips).min(ROOT_PATIENCE)
+}
+
+async fn serve(handle: Handle, surveys: Weak<Surveys>) {
+    let Ok(Some(inbound)) = handle.ask(|core| core.paths().take_surveys()).await else {
+        return;
+    };
+    // Holding the handle would keep the node running.
+    drop(handle);
+    let surveys = &surveys;
+    let replies = inbound.for_each_concurrent(INBOUND_MAX, |(peer, stream)| async move {
+        if let Some(surveys) = surveys.upgrade() {
+            let result = timeout(INBOUND_TIMEOUT, surveys.reply(peer, stream)).await;
+            tracing::debug!(?peer, ?result, "inbound survey ended");
+        }
+    });
+    replies.await;
+}
+
+async fn write(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.close().await
+}
+
+async fn read<M: Wire>(stream: &mut Stream) -> io::Result<M> {
+    let mut bytes = Vec::new();
+    stream
+        .take(M::LIMITS.bytes as u64)
+        .read_to_end(&mut bytes)
+        .await?;
+    codec::decode_wire(&bytes).map_err(io::Error::other)
+}

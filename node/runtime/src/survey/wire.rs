@@ -1,0 +1,110 @@
+//! The messages of `/opus/survey/1`. Each direction of a substream carries one CBOR item.
+
+use opus_core::{
+    Malformed, NodeId, OverlayId,
+    codec::{Limits, Wire},
+};
+use serde::{Deserialize, Serialize};
+
+/// Maximum reports in a reply. Overflow: the first report counts the rest.
+pub(super) const REPORTS_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct SurveyRequest(pub(super) OverlayId, pub(super) SurveyScope);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum SurveyScope {
+    /// From the parent: the receiver and the members below it.
+    Branch,
+    /// From a child: all members.
+    Whole,
+}
+
+/// Reports in depth-first order. Empty if the two nodes are not parent and child.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SurveyReply(pub(super) Vec<MemberReport>);
+
+/// One member. Its parent is the last earlier report with a smaller depth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    #[serde(rename = "n")]
+    pub(crate) node: NodeId,
+    #[serde(rename = "d")]
+    pub(crate) depth: u8,
+    #[serde(rename = "s")]
+    pub(crate) state: ReportState,
+    /// Round trip to its parent.
+    #[serde(rename = "t")]
+    pub(crate) rtt_us: Option<u32>,
+    /// Payload in and out, bit/s.
+    #[serde(rename = "r")]
+    pub(crate) rates: Option<(u64, u64)>,
+    /// Members below it without a report.
+    #[serde(rename = "u")]
+    pub(crate) unlisted: u32,
+    #[serde(rename = "a")]
+    pub(crate) age_ms: u32,
+}
+
+/// The origin of a report, the most reliable first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum ReportState {
+    /// The member itself.
+    #[serde(rename = "r")]
+    Reported,
+    /// A neighbour, because the member lacks this protocol.
+    Older,
+    /// A neighbour, because the member did not reply.
+    Silent,
+    /// A descendant's path to the root.
+    Unasked,
+}
+
+impl MemberReport {
+    pub(super) const fn new(node: NodeId, state: ReportState) -> Self {
+        Self {
+            node,
+            depth: 0,
+            state,
+            rtt_us: None,
+            rates: None,
+            unlisted: 0,
+            age_ms: 0,
+        }
+    }
+}
+
+impl Wire for SurveyRequest {
+    fn check(&mut self) -> Result<(), Malformed> {
+        Ok(())
+    }
+}
+
+impl Wire for SurveyReply {
+    const LIMITS: Limits = Limits {
+        bytes: 128 * REPORTS_MAX,
+        items: 24 * REPORTS_MAX,
+        ..Limits::STRICT
+    };
+
+    fn check(&mut self) -> Result<(), Malformed> {
+        if self.0.len() > REPORTS_MAX {
+            return Err(Malformed::Invalid("too many reports"));
+        }
+        Ok(())
+    }
+}
+
+/// Each report with its parent. Those at the top get `parent`.
+pub(crate) fn with_parents(
+    parent: Option<NodeId>,
+    reports: &[MemberReport],
+) -> impl Iterator<Item = (Option<NodeId>, MemberReport)> {
+    let mut ancestors = Vec::new();
+    reports.iter().map(move |report| {
+        ancestors.truncate(report.depth.into());
+        let parent = ancestors.last().copied().or(parent);
+        ancestors.push(report.node);
+        (parent, *report)
+    })
+}

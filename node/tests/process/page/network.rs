@@ -1,0 +1,267 @@
+//! The network on the page, in `overlays --tree` and in `ping`.
+
+use opus_ipc::{
+    client::Client,
+    message::{As, OverlayShow},
+};
+use opus_runtime::page::{render, sample};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+};
+
+use super::browser::{CONTRAST_MIN, URL, assert_fits, assert_quiet, may_run, updated};
+use crate::bench::{Bench, Chromium, Node, Release, Running, TCP, ask, assert_has, until};
+
+const SHOWN_PARENTS: &str = "Object.fromEntries([...document.querySelectorAll('.tree tbody tr')]
+    .map((row) => [row.dataset.node, row.dataset.parent ?? null]))";
+
+/// The parent of each node by its own `overlay.show`, which involves no survey.
+async fn real_parents(nodes: &[&Node]) -> Value {
+    let mut parents = json!({});
+    for node in nodes {
+        let app = "film".to_owned();
+        let view = ask(&node.socket, &OverlayShow { app }).await.ok();
+        parents[node.id().await] = json!(view.as_ref().and_then(|it| it.place.path.first()));
+    }
+    parents
+}
+
+/// Builds the tree in which `nodes[n + 1]` has the parent `parents[n]`, by pricing all other links.
+async fn grow(bench: &Bench, nodes: &[&Node], parents: &[usize]) -> Vec<Client> {
+    bench.deploy_film("a").await;
+    bench
+        .json("--socket a/s app tune film --alpha 16 --key owner.key")
+        .await;
+    let mut clients = vec![nodes[0].attach("film", As::Source).await];
+    for (at, (node, &parent)) in nodes[1..].iter().zip(parents).enumerate() {
+        for other in (0..=at).filter(|&it| it != parent) {
+            let link = format!("--link {}=5000", nodes[other].id().await);
+            bench
+                .json(&format!(
+                    "--socket {} prices set {link}",
+                    node.socket.display()
+                ))
+                .await;
+        }
+        clients.push(node.attach("film", As::Sink).await);
+        let wanted = json!({node.id().await: nodes[parent].id().await});
+        until("the cheap parent", async || {
+            real_parents(&[node]).await == wanted
+        })
+        .await;
+    }
+    clients
+}
+
+/// Waits until all `nodes` are in one tree, which the page and the command at each node show.
+async fn shows_real_tree(bench: &Bench, page: &mut Chromium, nodes: &[&Node]) {
+    until("the real tree", async || {
+        let real = real_parents(nodes).await;
+        for node in nodes {
+            let line = format!("--socket {} overlays film --tree", node.socket.display());
+            let tree = bench.json(&line).await;
+            let members = tree["nodes"].as_array().unwrap().iter();
+            let parents = members.map(|it| (it["peer"].as_str().unwrap(), it["parent"].clone()));
+            if tree["complete"] != true || parents.collect::<Value>() != real {
+                return false;
+            }
+        }
+        page.eval(SHOWN_PARENTS).await == real
+    })
+    .await;
+}
+
+async fn draws(bench: &Bench, node: &str, parts: &[&str]) {
+    until(&format!("{parts:?} at {node}"), async || {
+        let text = bench
+            .text(&format!("--socket {node}/s overlays film --tree"))
+            .await;
+        parts.iter().all(|it| text.contains(it))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tree_equals_real_parents_before_and_after_a_crash() {
+    if !may_run().await {
+        return;
+    }
+    let bench = Bench::new();
+    // The first node has the page.
+    let [leaf, root, mut inner, uncle, cousin] = bench.nodes(["a", "b", "c", "d", "e"], "").await;
+    let nodes = [&root, &inner, &uncle, &leaf, &cousin];
+    let _clients = grow(&bench, &nodes, &[0, 0, 1, 2]).await;
+    let mut page = Chromium::open(&bench, URL).await;
+    shows_real_tree(&bench, &mut page, &nodes).await;
+    draws(
+        &bench,
+        "a",
+        &["2 hops below", "\n├─ 12D3", "\n│  └─ 12D3", "\n   └─ 12D3"],
+    )
+    .await;
+    inner.kill().await;
+    shows_real_tree(&bench, &mut page, &[&root, &uncle, &leaf, &cousin]).await;
+    assert_eq!(
+        page.eval("document.querySelectorAll('.drawing line').length")
+            .await,
+        3
+    );
+    assert_quiet(&page);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_node_answers_pings_and_leaves_a_marked_gap() {
+    for release in Release::all() {
+        let bench = Bench::new();
+        let [root, leaf] = bench.nodes(["a", "b"], "").await;
+        let flags = format!(
+            "--listen {TCP} --no-mdns --bootstrap {}",
+            root.address("tcp").await
+        );
+        let old = bench
+            .unstarted_by(&release.node(), "old", &flags)
+            .started()
+            .await;
+        let _clients = grow(&bench, &[&root, &old, &leaf], &[0, 1]).await;
+        draws(
+            &bench,
+            "a",
+            &["3 known nodes", "(older version, 1 more below)"],
+        )
+        .await;
+        draws(
+            &bench,
+            "b",
+            &["may be missing", "(no report)", "(older version)"],
+        )
+        .await;
+        let reply = bench
+            .json(&format!("--socket a/s ping {}", old.id().await))
+            .await;
+        assert!(reply["rtt_ms"].as_f64() > Some(0.0), "{reply}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_have_labels_and_no_addresses_or_codes() {
+    if !may_run().await {
+        return;
+    }
+    let [host, guest] = [Bench::new(), Bench::new()];
+    let start = |home: &Bench, words: &str| {
+        let line = format!("{words} --socket n/s --data-dir n/d --listen {TCP}");
+        Node::new(home.command(&line), home.path("n")).started()
+    };
+    let _first = start(&host, "create").await;
+    let label = "<img/src=x>@10.1.2.3";
+    let invitation = host
+        .json(&format!("--socket n/s invite --uses 2 --label {label}"))
+        .await;
+    let [code, code_id] = ["code", "id"].map(|it| invitation[it].as_str().unwrap());
+    let second = start(&guest, &format!("join {code}")).await;
+    let _server = TcpListener::bind("127.0.0.1:8080").await.unwrap();
+    let _share = Running::ready(&guest, "n", "share 8080 --name web").await;
+    let mut page = Chromium::open(&host, URL).await;
+    let id = second.id().await;
+    for table in ["peers", "members", "replicas"] {
+        let row = format!("document.querySelector('.{table} [data-node=\"{id}\"]')?.textContent");
+        page.until(&format!(
+            "{row}.startsWith('<img/src=x>@[address] {}direct')",
+            &id[8..14]
+        ))
+        .await;
+    }
+    assert_fits(&mut page, 320).await;
+    let html = page.eval("document.documentElement.outerHTML").await;
+    for hidden in [
+        "127.0.0.", "10.1.2.3", "/ip4", ":8080", "<img", code, code_id,
+    ] {
+        assert!(!html.as_str().unwrap().contains(hidden), "{hidden}");
+    }
+    assert_eq!(
+        host.json(&format!("--socket n/s ping {label}")).await["peer"],
+        id
+    );
+    host.json(&format!("--socket n/s expel {id}")).await;
+    host.fails(&format!("--socket n/s ping {label}"), 4, "is expelled")
+        .await;
+    page.until("members.textContent.includes('expelled')").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ping_measures_anew_and_explains_failures() {
+    let bench = Bench::new();
+    let [a, mut b] = bench.nodes(["a", "b"], "").await;
+    let id = b.id().await;
+    let ping = |peer: &str| format!("--socket a/s ping {peer}");
+    for name in [&id[..], &id[..14], &id[8..14]] {
+        assert_has(
+            &bench.text(&ping(name)).await,
+            &format!("{id}\npath   direct, over tcp\n"),
+        );
+    }
+    bench.fails(&ping("12D3KooW"), 1, "matches 2 nodes").await;
+    bench.fails(&ping("laptop"), 1, "no known node").await;
+    bench.fails(&ping(&a.id().await), 1, "is this node").await;
+    let hurried = ping(&format!("{id} --wait 1"));
+    b.signal(Signal::STOP);
+    bench.fails(&hurried, 6, "no reply within 1s").await;
+    b.kill().await;
+    bench.fails(&hurried, 6, "there is no path").await;
+}
+
+/// Serves the page of a made-up network, which a node joins or leaves with each request.
+async fn serve_sample(listener: TcpListener) {
+    let mut status = sample::status();
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let mut lines = BufReader::new(&mut stream).lines();
+        while lines
+            .next_line()
+            .await
+            .is_ok_and(|it| it.is_some_and(|it| !it.is_empty()))
+        {}
+        status.uptime_ms += 1;
+        let overview = sample::overview(500 + usize::from(status.uptime_ms.is_multiple_of(2)));
+        let page = render(&status, &overview, sample::NOW_S);
+        let response = format!("HTTP/1.0 200 OK\r\ncontent-type: text/html\r\n\r\n{page}");
+        drop(stream.write_all(response.as_bytes()).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn five_hundred_nodes_stay_short_and_keep_the_place() {
+    if !may_run().await {
+        return;
+    }
+    tokio::spawn(serve_sample(
+        TcpListener::bind("127.0.0.1:4880").await.unwrap(),
+    ));
+    let bench = Bench::new();
+    let mut page = Chromium::open(&bench, URL).await;
+    assert!(page.eval(SHOWN_PARENTS).await.as_object().unwrap().len() >= 500);
+    assert!(page.eval(CONTRAST_MIN).await.as_f64() >= Some(4.5));
+    let spoken = page.accessibility().await;
+    assert!(spoken.iter().filter(|it| it.role == "row").count() < 60);
+    assert!(
+        spoken
+            .iter()
+            .any(|it| it.name.contains("5 hops below the root"))
+    );
+    page.eval("document.querySelector('.tree + details summary').focus()")
+        .await;
+    page.press("Enter").await;
+    for width in [1_000, 320] {
+        assert_fits(&mut page, width).await;
+    }
+    page.eval("document.activeElement.scrollIntoView()").await;
+    let place = "(it => [it.parentNode.open, Math.round(it.getBoundingClientRect().top)])
+        (document.activeElement)";
+    let before = page.eval(place).await;
+    assert_eq!(before[0], true);
+    updated(&mut page).await;
+    assert_eq!(page.eval(place).await, before);
+    assert_quiet(&page);
+}
