@@ -214,125 +214,69 @@ impl Watch for MembersParams {
     type Item = MemberEvent;
 }
 
-/// A method that one of the [`ADDED_FEATURES`] brings. Each ends with one RES or ERR.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum AddedMethod {
-    /// `name.list`
-    NameList,
-    /// `name.set`
-    NameSet,
-    /// `name.forget`
-    NameForget,
-    /// `tunnel.open`
-    TunnelOpen,
-    /// `route.list`
-    RouteList,
-    /// `tunnel.forward`
-    TunnelForward,
-    /// `share.keep`
-    ShareKeep,
-    /// `share.list`
-    ShareList,
-    /// `share.stop`
-    ShareStop,
-    /// `tunnel.permit`
-    TunnelPermit,
-    /// `network.show`
-    NetworkShow,
-    /// `network.update`
-    NetworkUpdate,
-    /// `content.put`
-    ContentPut,
-    /// `content.want`
-    ContentWant,
-    /// `content.report`
-    ContentReport,
-    /// `content.show`
-    ContentShow,
-    /// `overlay.tree`
-    OverlayTree,
-    /// `node.ping`
-    NodePing,
-}
-
-impl AddedMethod {
-    /// All added methods.
-    pub const ALL: &[Self] = &[
-        Self::NameList,
-        Self::NameSet,
-        Self::NameForget,
-        Self::TunnelOpen,
-        Self::RouteList,
-        Self::TunnelForward,
-        Self::ShareKeep,
-        Self::ShareList,
-        Self::ShareStop,
-        Self::TunnelPermit,
-        Self::NetworkShow,
-        Self::NetworkUpdate,
-        Self::ContentPut,
-        Self::ContentWant,
-        Self::ContentReport,
-        Self::ContentShow,
-        Self::OverlayTree,
-        Self::NodePing,
-    ];
-
-    /// Returns the name used on the wire.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::NameList => "name.list",
-            Self::NameSet => "name.set",
-            Self::NameForget => "name.forget",
-            Self::TunnelOpen => "tunnel.open",
-            Self::RouteList => "route.list",
-            Self::TunnelForward => "tunnel.forward",
-            Self::ShareKeep => "share.keep",
-            Self::ShareList => "share.list",
-            Self::ShareStop => "share.stop",
-            Self::TunnelPermit => "tunnel.permit",
-            Self::NetworkShow => "network.show",
-            Self::NetworkUpdate => "network.update",
-            Self::ContentPut => "content.put",
-            Self::ContentWant => "content.want",
-            Self::ContentReport => "content.report",
-            Self::ContentShow => "content.show",
-            Self::OverlayTree => "overlay.tree",
-            Self::NodePing => "node.ping",
+/// Passes the table of added methods to a macro. The columns are the variant, name, minimum role,
+/// parameter type, and the server's reply type.
+macro_rules! for_each_added_method {
+    ($then:ident) => {
+        $then! {
+            NameList, "name.list", App, NameList, Reply<Names>;
+            NameSet, "name.set", Admin, NameSet, Reply<NameLine>;
+            NameForget, "name.forget", Admin, NameForget, Reply<Empty>;
+            TunnelOpen, "tunnel.open", Component, TunnelOpen, TunnelReply;
+            RouteList, "route.list", Component, RouteList, Reply<ReplicaPage>;
+            TunnelForward, "tunnel.forward", App, TunnelForward, TunnelReply;
+            ShareKeep, "share.keep", Admin, ShareKeep, Reply<ShareLine>;
+            ShareList, "share.list", App, Empty, Reply<Shares>;
+            ShareStop, "share.stop", Admin, ShareStop, Reply<Empty>;
+            TunnelPermit, "tunnel.permit", Component, TunnelPermit, Reply<Empty>;
+            NetworkShow, "network.show", Admin, Empty, Reply<NetworkView>;
+            NetworkUpdate, "network.update", Admin, NetworkUpdate, Reply<Empty>;
+            ContentPut, "content.put", App, ContentPut, Reply<Empty>;
+            ContentWant, "content.want", Component, ContentWant, Reply<Empty>;
+            ContentReport, "content.report", Component, ContentReport, Reply<ContentServing>;
+            ContentShow, "content.show", App, ContentShow, Reply<ContentView>;
+            OverlayTree, "overlay.tree", App, OverlayShow, Reply<OverlayTree>;
+            NodePing, "node.ping", App, NodePing, Reply<Pinged>;
         }
-    }
-
-    /// Looks up a method by name.
-    pub fn parse(name: &str) -> Option<Self> {
-        let mut all = Self::ALL.iter().copied();
-        all.find(|method| method.name() == name)
-    }
-
-    /// Returns the minimum role that may call the method.
-    pub fn role(self) -> Role {
-        match self {
-            Self::NameList
-            | Self::TunnelForward
-            | Self::ShareList
-            | Self::ContentPut
-            | Self::OverlayTree
-            | Self::NodePing
-            | Self::ContentShow => Role::App,
-            Self::NameSet
-            | Self::NameForget
-            | Self::ShareKeep
-            | Self::ShareStop
-            | Self::NetworkShow
-            | Self::NetworkUpdate => Role::Admin,
-            Self::TunnelOpen
-            | Self::RouteList
-            | Self::TunnelPermit
-            | Self::ContentWant
-            | Self::ContentReport => Role::Component,
-        }
-    }
+    };
 }
+pub(crate) use for_each_added_method;
+
+macro_rules! added_table {
+    ($($method:ident, $name:literal, $role:ident, $params:ty, $reply:ty;)*) => {
+        /// A method that one of the [`ADDED_FEATURES`] brings. Each ends with one RES or ERR.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum AddedMethod {
+            $(#[doc = concat!("`", $name, "`")] $method,)*
+        }
+
+        impl AddedMethod {
+            /// All added methods.
+            pub const ALL: &[Self] = &[$(Self::$method,)*];
+
+            /// Returns the name used on the wire.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$method => $name,)*
+                }
+            }
+
+            /// Looks up a method by name.
+            pub fn parse(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|method| method.name() == name)
+            }
+
+            /// Returns the minimum role that may call the method.
+            pub fn role(self) -> Role {
+                match self {
+                    $(Self::$method => Role::$role,)*
+                }
+            }
+        }
+    };
+}
+for_each_added_method!(added_table);
 
 #[cfg(test)]
 mod tests {
