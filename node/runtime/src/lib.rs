@@ -21,6 +21,7 @@ mod runtime;
 pub mod service;
 pub mod specs;
 mod sys;
+mod survey;
 pub mod tunnel;
 
 pub use self::runtime::*;
