@@ -1,8 +1,8 @@
-//! Development tasks: `cargo xtask tidy | fast | ci | vectors | deb`.
+//! Development tasks: `cargo xtask tidy | fast | ci | vectors | deb | dist | dist-check | check-macos`.
 //!
 //! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
-//! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors,
-//! and `deb` builds the Debian package.
+//! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors.
+//! The others build and check a release (docs/install.md).
 //!
 //! This crate depends on no other workspace crate, so it builds in seconds and runs even when they
 //! do not compile.
@@ -10,7 +10,7 @@
 //! The source rules work on tokens, so they miss names that a macro assembles.
 
 mod changed;
-mod deb;
+mod dist;
 mod steps;
 mod tidy;
 mod vectors;
@@ -52,10 +52,16 @@ enum Task {
     },
     /// Build target/deb/opus-node_VERSION_ARCH.deb from a release build
     Deb {
-        /// Package this node, and any opus-live next to it; the node must run on this machine
+        /// Package this node and the programs next to it
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
+    /// Build archives, Debian packages, images and wheels of static programs in target/dist
+    Dist(dist::DistArgs),
+    /// Install each artefact in an empty Debian system and join a network; needs root
+    DistCheck,
+    /// Check that the programs compile for macOS
+    CheckMacos,
 }
 
 fn main() -> Result<ExitCode> {
@@ -73,7 +79,10 @@ fn main() -> Result<ExitCode> {
                 .with_context(|| format!("cannot start {}", script.display()))?
                 .success()
         }
-        Task::Deb { binary } => deb::run(&root, binary, &mut out)?,
+        Task::Deb { binary } => dist::run_deb(&root, binary, &mut out)?,
+        Task::Dist(args) => dist::run(&root, &args, &mut out)?,
+        Task::DistCheck => dist::check(&root)?,
+        Task::CheckMacos => dist::check_macos(&root)?,
         Task::Vectors { check } => vectors::run(&root, check, &mut out)?,
     };
     Ok(if ok {

@@ -157,6 +157,8 @@ fn conditional(own: u64, may_listen: bool) -> Result<Vec<(i64, Vec<SeccompRule>)
         (sys::SYS_mmap, vec![of_a_file, private]),
         (sys::SYS_kill, vec![itself()?]),
         (sys::SYS_tgkill, vec![itself()?]),
+        // musl's `raise` and `abort`. The filter knows only the id of the first thread.
+        (sys::SYS_tkill, vec![itself()?]),
         (sys::SYS_prlimit64, vec![sets_none]),
         (sys::SYS_prctl, vec![other]),
         (sys::SYS_fcntl, vec![none_of(&SIGNAL_FCNTL)?]),
