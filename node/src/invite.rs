@@ -22,9 +22,11 @@ use std::{
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use libp2p::{Multiaddr, pnet::PreSharedKey};
+use opus_apps::pasted;
 use opus_config::keys::{self, Key};
 use opus_core::NodeId;
 use opus_member::Ticket;
+use opus_text::file::read_document;
 
 pub use self::{code::CodeError, proposal::Proposal};
 pub use opus_config::JOINED_FILE;
@@ -188,7 +190,7 @@ pub(crate) struct Backup([(&'static str, Option<String>); 3]);
 impl Backup {
     pub(crate) fn of(dir: &Path) -> Self {
         let names = [KEY_FILE, TICKET_FILE, JOINED_FILE];
-        Self(names.map(|name| (name, fs::read_to_string(dir.join(name)).ok())))
+        Self(names.map(|name| (name, read_document(&dir.join(name)).ok())))
     }
 
     pub(crate) fn restore(self, dir: &Path) -> Result<(), StoreError> {
@@ -208,7 +210,7 @@ impl Backup {
 /// Reads a [`TICKET_FILE`]. Errors: it is unreadable, or has another format.
 pub(crate) fn read_ticket(path: &Path) -> io::Result<Ticket> {
     let bytes = HEXLOWER
-        .decode(fs::read(path)?.trim_ascii())
+        .decode(pasted::bare(&read_document(path)?).as_bytes())
         .map_err(io::Error::other)?;
     let (inviter, secret) = bytes
         .split_first_chunk()

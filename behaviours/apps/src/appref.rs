@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use data_encoding::BASE32_NOPAD;
 use opus_core::OverlayId;
 
-use crate::spec::check_label;
+use crate::{pasted, spec::check_label};
 
 /// Length of an owner's key in base32: 32 bytes at 5 bits per character.
 const OWNER_LETTERS: usize = 52;
@@ -44,9 +44,14 @@ impl AppRef {
         }
     }
 
-    /// Like [`str::parse`], but also accepts an owner that is shortened as in tables.
-    pub fn from_input(text: &str) -> Result<Self, AppRefError> {
-        let (name, owner) = text.split_once('.').unwrap_or((text, ""));
+    /// Like [`str::parse`], but also accepts pasted text, and an owner shortened as in tables.
+    pub fn from_input(input: &str) -> Result<Self, AppRefError> {
+        let text = pasted::bare(input);
+        // `web.$OWNER` with an empty variable must not select another owner's `web`.
+        if input.contains('.') && !text.contains('.') {
+            return Err(AppRefError::Owner);
+        }
+        let (name, owner) = text.split_once('.').unwrap_or((&text, ""));
         if !(OWNER_LETTERS_MIN..OWNER_LETTERS).contains(&owner.len()) || !is_base32(owner) {
             return text.parse();
         }

@@ -9,6 +9,9 @@ const LETTERS_MAX: usize = 4_096;
 /// Maximum number of words with the prefix. Overflow: later ones are not tried.
 const STARTS_MAX: usize = 64;
 
+/// Quotes and markup on either side of a name or an address.
+const WRAPPERS: &str = "\"'`“”„‘’‚«»<>()*";
+
 /// The gaps that a token may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenGaps {
@@ -54,6 +57,37 @@ pub fn find<T: PartialEq>(
         };
     }
     found
+}
+
+/// Returns a name or an address without quotes, markup, invisible characters and the punctuation
+/// that follows it. Such a value has no checksum, so other words stay, and its parser refuses them.
+pub fn bare(text: &str) -> String {
+    let is_wrapper = |it: char| it.is_whitespace() || WRAPPERS.contains(it);
+    let visible = text.replace(is_invisible, "");
+    let value = visible.trim_start_matches(is_wrapper);
+    let value = value.trim_end_matches(|it| is_wrapper(it) || ".,;…".contains(it));
+    match value.lines().next() {
+        None => text.to_owned(),
+        // Mail wraps only long values: full names and addresses.
+        Some(first) if first.contains(['.', '/']) => value
+            .lines()
+            .map(|it| it.trim_matches([' ', '>']))
+            .collect(),
+        Some(_) => value.to_owned(),
+    }
+}
+
+/// Parses the [`bare`] value. Errors: those of `T`.
+pub fn parse<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
+    bare(text).parse()
+}
+
+/// Whether `letter` has no width: soft hyphens, joiners, direction marks, byte-order marks.
+pub fn is_invisible(letter: char) -> bool {
+    matches!(
+        letter,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'
+    ) || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns the joined words, and the offsets of their starts and ends. A forbidden gap stays as a

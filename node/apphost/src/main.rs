@@ -1,7 +1,7 @@
 //! `opus-apphost PROGRAM`: runs a WebAssembly program as a component of a node.
 //! With `--compile` or `--http`, it handles a deployed `wasi:http` component.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::{Context as _, anyhow};
 use clap::Parser;
@@ -13,8 +13,12 @@ use opus_apphost::{
 };
 use opus_content::PieceDir;
 use opus_fetch::Digest;
+use opus_text::{file, terminal};
 use opus_web::WebReplica;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// As for a component. Nodes pass on modules of 1 MB at most.
+const MODULE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Parser)]
 #[command(version, about = "Run an application's WebAssembly program at a node")]
@@ -45,7 +49,15 @@ struct ReleaseArgs {
     manifest: Digest,
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> ExitCode {
+    let Err(error) = run() else {
+        return ExitCode::SUCCESS;
+    };
+    terminal::complain(&format!("opus-apphost: {error:#}"));
+    ExitCode::FAILURE
+}
+
+fn run() -> anyhow::Result<()> {
     let mode = std::env::args_os().nth(1).unwrap_or_default();
     if mode != "--compile" && mode != "--http" {
         return run_module(Args::parse());
@@ -77,7 +89,8 @@ async fn serve(dir: PieceDir, manifest: Digest) -> wasmtime::Result<()> {
 
 fn run_module(args: Args) -> anyhow::Result<()> {
     let shown = args.program.display();
-    let wasm = std::fs::read(&args.program).with_context(|| format!("cannot read {shown}"))?;
+    let wasm = file::read(&args.program, MODULE_BYTES_MAX)
+        .with_context(|| format!("cannot read {shown}"))?;
     let program = Program::compile(&wasm).map_err(|error| anyhow!("{error:#}"))?;
     let lease = args.lease.map(|lease| HEXLOWER.decode(lease.as_bytes()));
     let options = AttachOptions {

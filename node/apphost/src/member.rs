@@ -274,8 +274,13 @@ impl World for Member {
     }
 
     fn load(&mut self) -> Vec<u8> {
-        // The file is missing until the first `store`.
-        fs::read(&self.state).unwrap_or_default()
+        opus_text::file::read(&self.state, STATE_BYTES_MAX).unwrap_or_else(|error| {
+            // The file is missing until the first `store`.
+            if error.kind() != io::ErrorKind::NotFound {
+                self.log(&format!("ignoring the stored state: {error}"));
+            }
+            Vec::new()
+        })
     }
 
     fn store(&mut self, state: &[u8]) -> bool {
@@ -286,7 +291,11 @@ impl World for Member {
 
     fn log(&mut self, line: &str) {
         // A closed log must not stop the program.
-        drop(writeln!(io::stdout(), "{line}"));
+        drop(writeln!(
+            io::stdout(),
+            "{}",
+            opus_text::terminal::lines(line)
+        ));
     }
 
     fn memory(&self) -> usize {

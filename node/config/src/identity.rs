@@ -2,7 +2,7 @@
 //!
 //! The node creates its key on the first start. A corrupt file stops the node.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use libp2p::{PeerId, identity, pnet::PreSharedKey};
 use opus_apps::pasted::{self, TokenGaps};
@@ -84,7 +84,7 @@ pub fn create_psk(path: &Path) -> Result<PreSharedKey, IdentityError> {
 pub fn read_psk(path: &Path) -> io::Result<[u8; 32]> {
     /// The letters of libp2p's header, `/key/swarm/psk/1.0.0/` and `/base16/`.
     const HEADER: &str = "keyswarmpsk100base16";
-    let text = crate::text::decode(&fs::read(path)?).to_ascii_lowercase();
+    let text = opus_text::file::read_document(path)?.to_ascii_lowercase();
     let key = pasted::find(&text, HEADER, TokenGaps::LineBreaks, |it| {
         crate::programs::digest(it.strip_prefix(HEADER)?)
     });

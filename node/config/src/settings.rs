@@ -4,7 +4,7 @@
 //! node follows it by [`Settings::watch`]. Keys that need a restart keep their first values.
 
 use std::{
-    fs, io,
+    io,
     net::{SocketAddr, TcpListener},
     path::{self, Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -233,7 +233,7 @@ pub fn catch_hangups() {
 
 /// The socket of the last node that ran in `data_dir`. Another node may have that socket now.
 pub fn recorded_socket(data_dir: &Path) -> Option<PathBuf> {
-    fs::read_to_string(data_dir.join(SOCKET_FILE))
+    opus_text::file::read_document(&data_dir.join(SOCKET_FILE))
         .ok()
         .map(PathBuf::from)
 }

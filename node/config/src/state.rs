@@ -327,7 +327,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 
 /// Reads at most `bytes_max + 1` bytes of a file. `None`: it does not exist.
 fn read(path: &Path, bytes_max: usize) -> Result<Option<Vec<u8>>, StateError> {
-    let file = match File::open(path) {
+    let file = match opus_text::file::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("open", path)(error)),

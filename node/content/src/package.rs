@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Display,
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _, Seek as _, SeekFrom},
     path::{Path, PathBuf},
 };
@@ -214,7 +214,10 @@ fn check_component(path: &Path) -> io::Result<ListedFile> {
         ));
     }
     let bytes = if metadata.is_file() {
-        fs::read(path)?
+        opus_text::file::read(
+            path,
+            usize::try_from(metadata.len()).map_err(io::Error::other)?,
+        )?
     } else {
         Vec::new()
     };

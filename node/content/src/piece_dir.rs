@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
+    fs,
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
@@ -75,7 +75,7 @@ impl PieceDir {
 
     /// Reads a piece. Errors: `NotFound`, or `InvalidData` if it is damaged.
     pub fn read(&self, digest: &Digest) -> io::Result<Bytes> {
-        let file = File::open(self.path_of(digest))?;
+        let file = opus_text::file::open(&self.path_of(digest))?;
         let size = usize::try_from(file.metadata()?.len()).unwrap_or(0);
         let mut bytes = Vec::with_capacity(size.min(PIECE_BYTES));
         file.take(PIECE_BYTES as u64 + 1).read_to_end(&mut bytes)?;

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -107,7 +107,9 @@ impl Key {
 
     /// Loads the key from `path`. Errors: [`KeyError`].
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let mut file = File::open(path).map_err(failed("open", path))?;
+        let file = opus_text::file::open(path).map_err(failed("open", path))?;
+        // Before the check of the mode, whose remedy does not help with a wrong file.
+        let bytes = opus_text::file::read_from(&file, 1_024).map_err(failed("read", path))?;
         let metadata = file.metadata().map_err(failed("inspect", path))?;
         let mode = metadata.mode() & 0o7777;
         if mode & MODE_OTHERS != 0 {
@@ -116,9 +118,6 @@ impl Key {
                 mode,
             });
         }
-        let mut bytes = Vec::new();
-        let count = Read::by_ref(&mut file).take(1_024).read_to_end(&mut bytes);
-        count.map_err(failed("read", path))?;
         let corrupt = |defect| KeyError::Corrupt {
             path: path.to_owned(),
             defect,

@@ -49,7 +49,7 @@ impl Programs {
     pub fn keep(&self, program: &[u8]) -> io::Result<()> {
         let dir = self.dir();
         let path = dir.join(HEXLOWER.encode(&Digest::of(program).0));
-        if fs::read(&path).is_ok_and(|stored| stored == program) {
+        if opus_text::file::read(&path, program.len()).is_ok_and(|stored| stored == program) {
             let given = SystemTime::UNIX_EPOCH + opus_config::wall_clock::since_1970();
             return File::options().write(true).open(path)?.set_modified(given);
         }
@@ -68,10 +68,7 @@ impl Programs {
     pub fn read(&self) -> Vec<Bytes> {
         let paths = self.paths().unwrap_or_default();
         let read = paths.into_iter().filter_map(|(path, _)| {
-            let mut program = Vec::new();
-            let file = File::open(&path).ok()?;
-            let bytes_max = ITEM_BYTES_MAX as u64 + 1;
-            file.take(bytes_max).read_to_end(&mut program).ok()?;
+            let program = opus_text::file::read(&path, ITEM_BYTES_MAX).ok()?;
             let named = HEXLOWER.encode(&Digest::of(&program).0);
             let whole = path.file_name().is_some_and(|name| name == named.as_str());
             whole.then(|| Bytes::from(program))

@@ -18,6 +18,7 @@ use opus_ipc::{
     message::{AppDeploy, AppLine, AppList, AppRetire, AppUpdate},
 };
 use opus_runtime::service::clock;
+use opus_text::file::{DOCUMENT_BYTES_MAX, read, read_document};
 use serde_json::json;
 
 use super::{
@@ -133,8 +134,7 @@ fn sign(
     out: &Path,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let bytes = fs::read(file).map_err(|error| failed("read", file, &error))?;
-    let text = opus_config::text::decode(&bytes);
+    let text = read_document(file).map_err(|error| failed("read", file, &error))?;
     let refused = |error: opus_apps::SpecError| {
         Failure::new(Exit::Failed, format!("{}: {error}", file.display()))
     };
@@ -340,7 +340,7 @@ fn kind_name(kind: opus_ipc::message::Kind) -> &'static str {
 }
 
 fn signed(file: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = fs::read(file).map_err(|error| failed("read", file, &error))?;
+    let bytes = read(file, DOCUMENT_BYTES_MAX).map_err(|error| failed("read", file, &error))?;
     // Validate here, where the error can name the file.
     SignedApp::decode(&bytes).map_err(|error| {
         let message = format!("{} is not a signed spec: {error}", file.display());

@@ -22,6 +22,9 @@ use super::{
 };
 use crate::runner::{self, confine, launch::Launch};
 
+/// Largest native program. A node computes its digest at each start, at about 1 GB/s.
+const PROGRAM_BYTES_MAX: usize = 2 << 30;
+
 /// Options of `component`, which the node passes to a new component process.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ComponentArgs {
@@ -54,6 +57,7 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
 pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let unread = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
     let path = std::path::absolute(file).map_err(unread)?;
+    opus_text::file::check_regular(&path, PROGRAM_BYTES_MAX).map_err(unread)?;
     let mut opened = File::open(&path).map_err(unread)?;
     let digest = HEXLOWER.encode(&runner::digest(&opened).map_err(unread)?);
     let wasm = programs::is_wasm(&mut opened).map_err(unread)?;
@@ -87,7 +91,7 @@ pub(super) async fn upload_program(
         return Ok(());
     };
     let shown = file.display();
-    let read = std::fs::read(file);
+    let read = opus_text::file::read(file, opus_fetch::ITEM_BYTES_MAX);
     let program = read.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     let digest = Digest::of(&program).0;
     let signed = SignedApp::decode(signed).ok();

@@ -15,6 +15,7 @@ use opus_ipc::{
     message::{Check, NodeConfigCheck, NodeDoctor},
 };
 use opus_runtime::service::clock;
+use opus_text::terminal;
 
 use super::{
     args::{Global, NodeArgs},
@@ -107,9 +108,9 @@ fn show(to: &mut dyn Write, checks: &[Check]) -> io::Result<()> {
         }
         let cause = check.cause.as_deref().unwrap_or("check failed");
         let label = if check.ok { "note" } else { "FAIL" };
-        writeln!(to, "{label}  {name}: {cause}")?;
+        writeln!(to, "{label}  {name}: {}", terminal::line(cause))?;
         if let Some(fix) = check.fix.as_deref().filter(|fix| !fix.is_empty()) {
-            writeln!(to, "        try: {fix}")?;
+            writeln!(to, "        try: {}", terminal::line(fix))?;
         }
     }
     Ok(())

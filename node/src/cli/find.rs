@@ -182,7 +182,7 @@ async fn runs_in(client: &Client, data_dir: &Path) -> bool {
         return theirs.is_some() && theirs == data_dir.canonicalize().ok();
     }
     // Older nodes do not report their directory, but its lock file names their process.
-    let holder = fs::read_to_string(data_dir.join("lock")).unwrap_or_default();
+    let holder = opus_text::file::read_document(&data_dir.join("lock")).unwrap_or_default();
     let status = client.call(&NodeStatus {}).await;
     status.is_ok_and(|status| holder.trim().parse() == Ok(status.pid))
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
+use opus_apps::pasted;
 use opus_config::{Gate, GateUrl};
 use opus_ipc::message::{NodeDoctor, NodeLimitSet};
 use opus_tls::AcmeOptions;
@@ -33,6 +34,7 @@ enum GatewayCommand {
     /// Stop serving a URL
     Remove {
         /// The URL, as listed
+        #[arg(value_parser = pasted::parse::<GateUrl>)]
         url: GateUrl,
     },
 }
@@ -42,6 +44,7 @@ struct NewGateway {
     /// The service, as NAME.OWNER or a local name
     app: String,
     #[arg(help = "http://HOST, https://HOST or tls://HOST, with an optional port; or IP:PORT")]
+    #[arg(value_parser = pasted::parse::<GateUrl>)]
     url: GateUrl,
     /// PEM file with the certificate chain. The node follows its changes
     #[arg(long, value_name = "FILE", requires = "cert_key")]

@@ -1,7 +1,7 @@
 //! `invite` prints an invitation code, and `join` starts a node from one.
 
 use std::{
-    io::{self, BufRead, IsTerminal, Read, Write},
+    io::{self, BufRead, IsTerminal, Write},
     path::Path,
     time::Duration,
 };
@@ -39,7 +39,7 @@ const LISTEN_ATTEMPTS: u32 = 30;
 const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum bytes that `join -` reads; the longest code has under 1,000.
-const INPUT_BYTES_MAX: u64 = 65_536;
+const INPUT_BYTES_MAX: usize = 65_536;
 
 /// Options of `invite`.
 #[derive(Clone, Debug, clap::Args)]
@@ -51,7 +51,7 @@ pub(super) struct InviteArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     propose: Vec<Proposal>,
     /// Use this address instead of the node's own choice; up to three
-    #[arg(long, value_name = "MULTIADDR")]
+    #[arg(long, value_name = "MULTIADDR", value_parser = opus_apps::pasted::parse::<Multiaddr>)]
     address: Vec<Multiaddr>,
     #[command(flatten)]
     ticket: TicketArgs,
@@ -261,7 +261,8 @@ fn explain(invite: &Invite) {
             "on this machine"
         };
         note(&format!(
-            "the code works only {scope}; --address adds a public address"
+            "the code works only {scope}; other homes need a code from a public node, or one \
+             with --address and a port that your router forwards"
         ));
     }
 }
@@ -273,13 +274,16 @@ fn parse(code: &str) -> Result<Invite, Failure> {
     if io::stdin().is_terminal() {
         note("paste the code; Ctrl-D ends the input");
     }
-    let mut input = io::stdin().lock().take(INPUT_BYTES_MAX);
+    let mut input = io::stdin().lock();
     let mut bytes = Vec::new();
     // A terminal or a pipe may stay open after the code.
     loop {
         let count = bytes.write(input.fill_buf().unwrap_or_default())?;
         input.consume(count);
-        match opus_config::text::decode(&bytes).parse() {
+        opus_text::file::check_size(bytes.len() as u64, INPUT_BYTES_MAX).map_err(|error| {
+            Failure::usage(format!("standard input has no invitation code; {error}"))
+        })?;
+        match opus_text::decode(&bytes).parse() {
             Err(CodeError::Prefix | CodeError::Checksum) if count > 0 => {}
             parsed => return Ok(parsed?),
         }

@@ -1,7 +1,7 @@
 //! The local effects of `join`: it stores the invitation, and carries over the owner's limits.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     path::{Path, PathBuf},
 };
 
@@ -72,8 +72,8 @@ pub(super) fn keep_limits(old_dir: &Path, new_dir: &Path) -> Result<(), Failure>
         return Ok(());
     }
     let copy = || -> anyhow::Result<()> {
-        let limits = fs::read(&old)?;
-        Ok(StateDir::open(new_dir)?.replace(owner::FILE, &limits)?)
+        let limits = opus_text::file::read_document(&old)?;
+        Ok(StateDir::open(new_dir)?.replace(owner::FILE, limits.as_bytes())?)
     };
     copy().map_err(|error| {
         let message = format!("cannot copy your limits from {from}: {error}; nothing has changed");

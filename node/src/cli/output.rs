@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use opus_text::terminal::{self, Escaping};
 use serde::Serialize;
 use serde_json::json;
 use tracing::Level;
@@ -15,8 +16,9 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Writes to `to`.
+    /// Writes to `to`, and escapes the characters that could control a terminal.
     pub(super) fn new(json: bool, to: Box<dyn Write>) -> Self {
+        let to = Box::new(Escaping::new(to));
         Self { json, to }
     }
 
@@ -53,7 +55,7 @@ impl Output {
         self.to.flush()
     }
 
-    /// Writes raw bytes.
+    /// Writes text that has no JSON form.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.to.write_all(bytes)
     }
@@ -80,13 +82,16 @@ pub(super) fn columns(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()
     let count = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        cells
+            .map(|cell| terminal::line(cell).chars().count())
+            .max()
+            .unwrap_or(0)
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
     for row in rows {
         let cells = row.iter().zip(&widths);
         let padded: Vec<String> = cells
-            .map(|(cell, &width)| format!("{cell:<width$}"))
+            .map(|(cell, &width)| format!("{:<width$}", terminal::line(cell)))
             .collect();
         writeln!(to, "{}", padded.join("  ").trim_end())?;
     }
@@ -150,6 +155,12 @@ mod tests {
         let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
         let text = rendered(|to| columns(to, &[row(["a", "b"]), row(["long", ""])]));
         assert_eq!(text, "a     b\nlong\n");
+    }
+
+    #[test]
+    fn cell_cannot_forge_a_row() {
+        let text = rendered(|to| columns(to, &[vec!["0.1\n12D3".to_owned()]]));
+        assert_eq!(text, "0.1\\n12D3\n");
     }
 
     #[test]

@@ -245,6 +245,6 @@ fn event_line(name: &str, mut fields: Value) -> String {
 
 fn write_lines(mut queue: mpsc::Receiver<Option<String>>, mut to: File) {
     while let Some(Some(line)) = queue.blocking_recv() {
-        drop(to.write_all(line.as_bytes()));
+        drop(to.write_all(opus_text::terminal::lines(&line).as_bytes()));
     }
 }

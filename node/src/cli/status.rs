@@ -11,6 +11,7 @@ use opus_ipc::message::{
     Verdict, Via,
 };
 use opus_runtime::page::words::Unit;
+use opus_text::terminal;
 
 use super::{
     args::{DrainArgs, EventsArgs, Global, StatusArgs},
@@ -92,7 +93,7 @@ pub(super) async fn events(
         output.item(&item, |to| match &item {
             EventItem::Event(line) => {
                 let (level, kind) = (&line.level, &line.kind);
-                writeln!(to, "{level:<5}  {kind:<8}  {}", line.msg)
+                writeln!(to, "{level:<5}  {kind:<8}  {}", terminal::line(&line.msg))
             }
             EventItem::Lost(n) => writeln!(to, "..     {n} events skipped"),
         })?;
@@ -136,26 +137,14 @@ fn watched(status: &Status) -> String {
     verdict(status) + &rates.unwrap_or_default()
 }
 
-/// `text` with its control characters escaped, so that a name cannot steer the terminal.
-fn printable(text: &str) -> String {
-    let escape = |c: char| {
-        if c.is_control() {
-            c.escape_default().to_string()
-        } else {
-            c.to_string()
-        }
-    };
-    text.chars().map(escape).collect()
-}
-
 /// `now_s`: the current time, seconds since 1970.
 fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()> {
     writeln!(to, "{}", verdict(status))?;
     if let Some(cause) = &status.cause {
-        writeln!(to, "  cause    {}", printable(cause))?;
+        writeln!(to, "  cause    {}", terminal::line(cause))?;
     }
     if let Some(fix) = &status.fix {
-        writeln!(to, "  try      {}", printable(fix))?;
+        writeln!(to, "  try      {}", terminal::line(fix))?;
     }
     writeln!(to, "  peer id  {}", status.peer_id)?;
     for address in &status.listen {
@@ -168,7 +157,7 @@ fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()
     if let Some(nodes) = &status.nodes {
         writeln!(to, "  nodes    {}", node_count(nodes))?;
     }
-    writeln!(to, "  socket   {}", printable(&status.socket))?;
+    writeln!(to, "  socket   {}", terminal::line(&status.socket))?;
     if let Some(page) = &status.page {
         writeln!(to, "  page     {page}")?;
     }

@@ -36,6 +36,7 @@ pub(super) struct TicketArgs {
     label: Option<String>,
     /// End the code with this id; nodes that used it stay
     #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label"])]
+    #[arg(value_parser = opus_apps::pasted::parse::<String>)]
     pub(super) cancel: Option<String>,
     #[command(flatten)]
     key: NetworkKeyArg,

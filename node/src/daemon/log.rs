@@ -17,12 +17,19 @@ use std::{
 
 use opus_config::{Config, Log, LogFormat, filter};
 use opus_runtime::service::LogControl;
+use opus_text::terminal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::{Level, Metadata};
 use tracing_subscriber::{
     EnvFilter, Registry,
-    fmt::{self, MakeWriter, format::Writer, time::FormatTime, writer::MakeWriterExt},
+    field::MakeExt,
+    fmt::{
+        self, MakeWriter,
+        format::{Writer, debug_fn},
+        time::FormatTime,
+        writer::MakeWriterExt,
+    },
     layer::SubscriberExt,
     reload,
     util::SubscriberInitExt,
@@ -46,9 +53,12 @@ struct Stderr(Urgency);
 
 impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // Text is escaped when it is formatted, because it has colours of its own.
+        let json = is_json().then(|| terminal::lines(&String::from_utf8_lossy(line)));
+        let shown = json.as_ref().map_or(line, String::as_bytes);
         match QUEUE.get() {
-            Some(queue) => queue.push(line, self.0),
-            None => io::stderr().write_all(line)?,
+            Some(queue) => queue.push(shown, self.0),
+            None => io::stderr().write_all(shown)?,
         }
         Ok(line.len())
     }
@@ -112,9 +122,11 @@ impl LogControl for FilterHandle {
 pub fn start_log(log: &Log) -> Result<FilterHandle, String> {
     set_log_format(log.format);
     let (filter, handle) = reload::Layer::new(parse(&log.filter)?);
+    let fields = debug_fn(|to, field, value| terminal::log_field(to, field.name(), value));
     // Both layers format each event, and one writes it. Per-layer filters would hide the maximum
     // level, which keeps disabled events cheap on the data path.
     let text = fmt::layer()
+        .fmt_fields(fields.delimited(" "))
         .with_writer(Stderr(Urgency::Normal).with_filter(|_| !is_json()))
         .log_internal_errors(false)
         .with_ansi(has_colours())
@@ -179,7 +191,7 @@ fn line(level: Level, text: &str, fields: &Value) -> String {
         });
         format!("{document}\n")
     } else {
-        format!("{text}\n")
+        terminal::message(text) + "\n"
     }
 }
 

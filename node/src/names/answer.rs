@@ -98,7 +98,13 @@ pub(super) fn read(request: &Message, zone: &Name) -> QueryTarget {
     let Some(labels) = labels.collect::<Option<Vec<String>>>() else {
         return QueryTarget::Nothing;
     };
-    let app = |labels: &[String]| AppRef::from_input(&labels.join(".")).ok();
+    let app = |labels: &[String]| {
+        let name = labels.join(".");
+        // A query is not pasted text.
+        AppRef::from_input(&name)
+            .ok()
+            .filter(|it| it.to_string() == name)
+    };
     let target = match &labels[..] {
         [] => Some(QueryTarget::Zone(kind)),
         [owner] if format!("a.{owner}").parse::<AppRef>().is_ok() => Some(QueryTarget::Owner),

@@ -29,9 +29,13 @@ impl KeyCache {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         // Earlier releases left their keys readable for all users.
         for file in fs::read_dir(&dir)?.flatten() {
-            if file.file_name().as_encoded_bytes().starts_with(b"cached_")
-                && let Err(error) = fs::set_permissions(file.path(), Permissions::from_mode(0o600))
-            {
+            if !file.file_name().as_encoded_bytes().starts_with(b"cached_") {
+                continue;
+            }
+            // `DirCache` reads without a limit.
+            opus_text::file::check_regular(&file.path(), crate::PEM_BYTES_MAX)
+                .map_err(|error| io::Error::other(format!("{}: {error}", file.path().display())))?;
+            if let Err(error) = fs::set_permissions(file.path(), Permissions::from_mode(0o600)) {
                 tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
             }
         }

@@ -5,7 +5,7 @@ mod cache;
 
 use std::{
     error::Error,
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -34,7 +34,7 @@ pub const HANDSHAKE: u8 = 0x16;
 /// Interval at which the files of a certificate are read again.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum size of a PEM file. The bundle of all public roots has about 220 KB.
-const PEM_BYTES_MAX: u64 = 1 << 20;
+const PEM_BYTES_MAX: usize = 1 << 20;
 
 /// The certificate of one host. A task renews it until the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -150,11 +150,8 @@ fn read_files(
 }
 
 fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    let file = fs::metadata(path)?;
-    if !file.is_file() || file.len() > PEM_BYTES_MAX {
-        return Err(io::Error::other("it is not a regular file of up to 1 MiB"));
-    }
-    fs::read(path)
+    opus_text::file::check_regular(path, PEM_BYTES_MAX)?;
+    opus_text::file::read_document(path).map(String::into_bytes)
 }
 
 /// The validity of the first certificate in `pem`, in Unix time.

@@ -11,7 +11,7 @@ mod run;
 mod scale;
 mod up;
 
-use std::{io::Write, path::Path, process::ExitCode};
+use std::{path::Path, process::ExitCode};
 
 use clap::{Parser, Subcommand};
 use mockalloc::Mockalloc;
@@ -94,8 +94,7 @@ fn main() -> ExitCode {
         Command::Figures(args) => figures::run(&args),
     };
     result.unwrap_or_else(|error| {
-        // If standard error is closed, the exit code still reports the failure.
-        drop(writeln!(std::io::stderr(), "opus-testnet: {error:#}"));
+        opus_text::terminal::complain(&format!("opus-testnet: {error:#}"));
         ExitCode::FAILURE
     })
 }

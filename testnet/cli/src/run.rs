@@ -22,6 +22,8 @@ use opus_sim::{
     ConsistencyScenario, DicastScenario, RelayScenario, Scenario, ScenarioFile, ScenarioKind,
     Threads, live, market, whole,
 };
+pub(crate) use opus_text::terminal::complain;
+use opus_text::terminal::lines;
 
 use self::report::{Present, RunReport};
 pub(crate) use self::{overlay::data_folder, sweep::in_parallel};
@@ -165,7 +167,7 @@ pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
             report.violations,
         )
     };
-    writeln!(std::io::stdout(), "{text}").context("cannot write to standard output")?;
+    writeln!(std::io::stdout(), "{}", lines(&text)).context("cannot write to standard output")?;
     for notice in &notices {
         complain(notice);
     }
@@ -219,8 +221,10 @@ fn run_kind<K: Present>(args: &RunArgs, text: &str) -> anyhow::Result<RunReport>
     RunReport::new(args, &file, &sweep::run(args, &file)?)
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
+    let bytes = opus_text::file::read(file, opus_text::file::TABLE_BYTES_MAX);
+    let text = bytes.map(|it| opus_text::decode(&it));
+    text.with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Writes a file, and creates its directory if it is missing.
@@ -228,10 +232,4 @@ pub(crate) fn write_file(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
     let written = created.and_then(|()| std::fs::write(file, bytes));
     written.with_context(|| format!("cannot write {}", file.display()))
-}
-
-/// Prints a line to standard error.
-pub(crate) fn complain(text: &str) {
-    // If standard error is closed, the exit code still reports the failure.
-    drop(writeln!(std::io::stderr(), "{text}"));
 }

@@ -1,18 +1,15 @@
 //! The command line, the log, and the signals that stop a command.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{io, process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand};
+use opus_text::terminal;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::{EnvFilter, filter::LevelFilter};
+use tracing_subscriber::{EnvFilter, field::MakeExt, filter::LevelFilter, fmt::format::debug_fn};
 
 use crate::{
     admit,
@@ -77,7 +74,7 @@ pub fn main() -> ExitCode {
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            drop(writeln!(io::stderr(), "opus-live: {failure}"));
+            terminal::complain(&format!("opus-live: {failure}"));
             failure.exit.into()
         }
     }
@@ -86,7 +83,9 @@ pub fn main() -> ExitCode {
 /// Logs to standard error, at the levels of `RUST_LOG`.
 fn start_log() {
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
+    let fields = debug_fn(|to, field, value| terminal::log_field(to, field.name(), value));
     tracing_subscriber::fmt()
+        .fmt_fields(fields.delimited(" "))
         .with_env_filter(filter.from_env_lossy())
         .with_writer(io::stderr)
         .with_ansi(false)

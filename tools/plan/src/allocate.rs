@@ -12,11 +12,12 @@ mod previous;
 pub(crate) mod protocol;
 mod why;
 
-use std::{collections::BTreeMap, fmt::Write, io, path::PathBuf};
+use std::{collections::BTreeMap, fmt::Write, path::PathBuf};
 
 use clap::Args;
 use opus_model::money::{Micro, micro, value};
 use opus_optimum::allocate::{AllotmentRow, Market, MarketError};
+use opus_text::terminal;
 use serde::Serialize;
 use thiserror::Error;
 
@@ -121,11 +122,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Allotted, AllocateError> {
         market.restore(&previous.rows, &previous.prices, micro(args.eps));
     }
     market.solve();
-    // The result does not depend on standard error being open.
-    drop(io::Write::write_all(
-        &mut io::stderr(),
-        instance::lines(&notes).as_bytes(),
-    ));
+    instance::report(&notes);
     let prices = market.prices();
     Ok(Allotted {
         why: asked.map(|app| why::rows(&mut market, app, &prices)),
@@ -219,7 +216,7 @@ fn text(allotted: &Allotted, answer: &AllotmentJson) -> String {
     });
     line(format!("\n  {:<24}{:>12}", "application", "slots"));
     for (app, slots) in instance.apps.iter().zip(by_app).take(LINES_MAX) {
-        line(format!("  {:<24}{slots:>12}", app.name));
+        line(format!("  {:<24}{slots:>12}", terminal::line(&app.name)));
     }
     line(format!(
         "\n  {:<24}{:>12}{:>12}{:>14}",
@@ -229,11 +226,12 @@ fn text(allotted: &Allotted, answer: &AllotmentJson) -> String {
     for ((cell, used), price) in cells.take(LINES_MAX) {
         line(format!(
             "  {:<24}{used:>12}{:>12}{price:>14.6}",
-            cell.name, cell.slots
+            terminal::line(&cell.name),
+            cell.slots
         ));
     }
     for floor in answer.floors.iter().filter(|floor| floor.met < floor.asked) {
-        let name = &instance.apps[floor.app].name;
+        let name = terminal::line(&instance.apps[floor.app].name);
         line(format!(
             "\n  {name}: {} of {} slots of its floor",
             floor.met, floor.asked

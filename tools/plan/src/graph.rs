@@ -15,11 +15,7 @@
 
 mod unknown;
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Read, Write},
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, io, path::PathBuf};
 
 use clap::Args;
 use opus_model::{Flow, Link, LinkFault, Network, NetworkError, Sampling, network::NODES_MAX};
@@ -244,32 +240,19 @@ const fn one() -> f64 {
 
 /// Reads the graph. Command-line options override its fields.
 pub(crate) fn read(args: &GraphArgs) -> Result<FlowQuery, GraphError> {
-    let text = text(&args.file).map_err(|source| GraphError::Unreadable {
+    let text = crate::text::read(&args.file).map_err(|source| GraphError::Unreadable {
         path: args.file.clone(),
         source,
     })?;
-    // Some editors add a byte order mark, which is not valid JSON.
-    let text = text.trim_start_matches('\u{feff}');
-    let file = serde_json::from_str(text).map_err(|source| GraphError::NoGraph {
+    let file = serde_json::from_str(&text).map_err(|source| GraphError::NoGraph {
         path: args.file.clone(),
         source,
     })?;
     let query = query(file, args)?;
-    for warning in unknown::warnings(text) {
-        // The result does not depend on standard error being open.
-        drop(writeln!(io::stderr(), "opus-plan: {warning}"));
+    for warning in unknown::warnings(&text) {
+        opus_text::terminal::complain(&format!("opus-plan: {warning}"));
     }
     Ok(query)
-}
-
-/// Reads a file, or standard input for `-`.
-pub(crate) fn text(file: &Path) -> io::Result<String> {
-    if file != Path::new("-") {
-        return crate::text::decode(std::fs::read(file)?);
-    }
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
-    crate::text::decode(bytes)
 }
 
 fn query(file: File, args: &GraphArgs) -> Result<FlowQuery, GraphError> {

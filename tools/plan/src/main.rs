@@ -16,7 +16,7 @@ mod reliability;
 mod sheet;
 mod text;
 
-use std::{fmt::Display, io::Write, process::ExitCode};
+use std::{fmt::Display, process::ExitCode};
 
 use clap::{Parser, Subcommand};
 
@@ -81,7 +81,6 @@ fn run<O, A, E: Display>(
         },
         Err(error) => (ExitCode::from(USAGE), error.to_string()),
     };
-    // If standard error is closed, the exit code still reports the failure.
-    drop(writeln!(std::io::stderr(), "{prefix}: {why}"));
+    opus_text::terminal::complain(&format!("{prefix}: {why}"));
     code
 }

@@ -46,7 +46,7 @@ pub(crate) fn write(
     }
     let mut stdout = std::io::stdout().lock();
     let written = stdout
-        .write_all(out.as_bytes())
+        .write_all(opus_text::terminal::lines(&out).as_bytes())
         .and_then(|()| stdout.flush());
     written.context("cannot write to standard output")
 }

@@ -1,10 +1,6 @@
 //! One configuration file: its settings, each with its line.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::{io, path::Path};
 
 use serde::Deserialize;
 use toml::{
@@ -13,9 +9,6 @@ use toml::{
 };
 
 use super::{ConfigError, text};
-
-/// Largest file. The longest valid lists take about 200 kB.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Characters of a faulty line that an error quotes.
 const QUOTE_CHARS_MAX: usize = 100;
@@ -45,12 +38,7 @@ pub(super) struct Document {
 impl Document {
     /// Reads the file at `path`. Errors: it cannot be read, or it is larger than 4 MiB.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
-        let mut bytes = Vec::new();
-        let mut file = File::open(path)?.take(FILE_BYTES_MAX + 1);
-        if file.read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-            return Err(io::Error::other("it is larger than 4 MiB"));
-        }
-        Ok(Self::parse(path, &text::decode(&bytes)))
+        Ok(Self::parse(path, &opus_text::file::read_document(path)?))
     }
 
     /// Parses `text`; errors name `path`. Valid TOML is never altered.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use hickory_proto::rr::Name;
 use libp2p::Multiaddr;
+use opus_apps::pasted;
 use toml::Value;
 
 use super::{
@@ -83,7 +84,7 @@ impl ValueKind {
     /// Errors: a sentence that names the value, the cause and the valid values.
     pub fn accept(self, value: &Value) -> Result<Value, String> {
         let written = match value.as_str() {
-            Some(text) => plain(text),
+            Some(text) => self.clean(text),
             None => value.to_string(),
         };
         let lower = written.to_lowercase();
@@ -152,6 +153,19 @@ impl ValueKind {
         accepted.ok_or_else(|| invalid(","))
     }
 
+    /// Removes what a mail or a chat adds. In paths and free text, punctuation is content.
+    fn clean(self, text: &str) -> String {
+        let is_name = matches!(
+            self,
+            Self::Label | Self::Apps(_) | Self::Addresses | Self::Rules
+        );
+        if is_name || matches!(self, Self::PublicKey | Self::PublicKeys | Self::Owners) {
+            plain(&pasted::bare(text))
+        } else {
+            plain(text)
+        }
+    }
+
     /// Whether release `a2768d6` started with this invalid value. It enforced no limit, and took
     /// any word for a log filter.
     pub(super) fn is_tolerated(self, value: &Value) -> bool {
@@ -166,6 +180,13 @@ impl ValueKind {
         let Some(text) = value.as_str() else {
             return value.as_array().cloned();
         };
+        // An address that a mail has wrapped is one item. Two addresses would also parse as one.
+        let joined = pasted::bare(text);
+        let starts = text.lines().filter(|it| pasted::bare(it).starts_with('/'));
+        let is_one = starts.count() == 1 && !joined.contains([',', ' ']);
+        if self == Self::Addresses && is_one && joined.parse::<Multiaddr>().is_ok() {
+            return Some(vec![joined.into()]);
+        }
         let text = plain(text);
         let text = text
             .strip_prefix('[')
@@ -175,7 +196,7 @@ impl ValueKind {
         let parts = text.split(|it| it == ',' || (it == ' ' && self != Self::Programs));
         let parts = parts
             .map(|it| unquoted(it.trim()))
-            .filter(|it| !it.is_empty());
+            .filter(|it| !it.trim_matches(['>', '`']).is_empty());
         let item = |part: &str| {
             if self == Self::Links {
                 prices::read_link(part)
@@ -201,7 +222,7 @@ impl ValueKind {
         }
         let texts = items.iter().map(|item| {
             let text = item.as_str().ok_or("must be a list of strings")?;
-            self.accept_item(plain(text)).map(Value::from)
+            self.accept_item(self.clean(text)).map(Value::from)
         });
         let list = Value::from(texts.collect::<Result<Vec<_>, String>>()?);
         if let Self::Apps(max) = self

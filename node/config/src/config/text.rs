@@ -1,36 +1,11 @@
-//! Text as editors save it and web pages show it: encodings, line ends, typographic characters.
+//! Text as web pages and word processors show it: special spaces and typographic characters.
 //!
 //! Every function keeps the line numbers, so that errors name the line that the editor shows.
 
-/// The characters of Windows-1252 at 0x80 to 0x9F; its other bytes are those of Latin-1.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+pub use opus_apps::pasted::is_invisible;
 
 const DOUBLE_QUOTES: [char; 7] = ['"', '“', '”', '„', '«', '»', '″'];
 const SINGLE_QUOTES: [char; 4] = ['\'', '‘', '’', '‚'];
-
-/// Decodes UTF-8 or UTF-16, with or without a byte-order mark, and ends all lines with `\n`.
-/// Bytes that are not UTF-8 are read as Windows-1252.
-pub fn decode(bytes: &[u8]) -> String {
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
-    };
-    // DOS editors end a file with Ctrl-Z.
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\u{1a}');
-    let text = text.replace("\r\r\n", "\n").replace("\r\n", "\n");
-    text.replace('\r', "\n")
-}
-
-/// Whether `letter` has no width: soft hyphens, joiners, direction marks, byte-order marks.
-pub fn is_invisible(letter: char) -> bool {
-    matches!(
-        letter,
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}'
-    )
-}
 
 /// Whether `letter` is a straight or a typographic quotation mark.
 pub fn is_quote(letter: char) -> bool {
@@ -124,24 +99,4 @@ fn copy_string(text: &str, opening: char, to: &mut String) -> usize {
     to.push_str(&line[..at]);
     to.push(straight);
     opening.len_utf8() + at + quote.len_utf8()
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let units = bytes.chunks(2).map(|pair| {
-        // Half a unit: `echo >>` has appended to the file. The parser then names the line.
-        <[u8; 2]>::try_from(pair).map_or(0xfffd, unit)
-    });
-    String::from_utf16_lossy(&units.collect::<Vec<_>>())
-}
-
-fn utf8(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().iter().map(|&byte| {
-            let special = WINDOWS_1252.chars().nth(usize::from(byte & 0x7f));
-            special.unwrap_or(char::from(byte))
-        }));
-    }
-    text
 }

@@ -10,6 +10,7 @@ use std::{
 
 use opus_core::{Bucket, NodeId, Time};
 use opus_swarm::Clock;
+use opus_text::terminal::steers;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
     sync::watch,
@@ -154,10 +155,6 @@ impl Log {
 
 /// Replaces characters that control a terminal or reverse the direction of text.
 pub(crate) fn printable(line: &str) -> String {
-    let steers = |c: char| {
-        (c.is_control() && c != '\t')
-            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
     let replace = |c| if steers(c) { '\u{fffd}' } else { c };
     line.chars().map(replace).collect()
 }

@@ -3,7 +3,10 @@
 use std::error::Error;
 
 use libp2p::{Multiaddr, PeerId, swarm::DialError};
-use opus_transport::net::addr::without_peer;
+use opus_transport::net::addr::{Reach, reach_of, without_peer};
+
+const PUBLIC_NODE: &str = "nodes in different homes need one public node: ask for a code from a \
+    server, or from a node whose router forwards port 4801 (TCP and UDP)";
 
 /// The newest failure of a dial to a configured bootstrap address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +60,22 @@ impl BootstrapFailure {
         }
     }
 
+    /// Returns the cause and the remedy.
     pub(super) fn explain(&self, network: &str, me: PeerId) -> (String, String) {
+        let (cause, fix) = self.describe(network, me);
+        let scope = match (self, reach_of(self.address())) {
+            (Self::Closes { .. } | Self::Network { .. }, _) => return (cause, fix),
+            (_, Some(Reach::Private)) => "private, so it works only in its own local network",
+            (_, Some(Reach::Loopback)) => "loopback, so it works only on its own machine",
+            // A home also has global addresses, which its router blocks.
+            (Self::Unreachable { .. }, _) => return (cause, format!("{fix}; {PUBLIC_NODE}")),
+            (Self::Identity { .. }, _) => return (cause, fix),
+        };
+        let cause = format!("{cause}; that address is {scope}");
+        (cause, format!("{PUBLIC_NODE}; otherwise, {fix}"))
+    }
+
+    fn describe(&self, network: &str, me: PeerId) -> (String, String) {
         let at = without_peer(self.address().clone());
         match self {
             Self::Unreachable { why, .. } => (
@@ -75,8 +93,7 @@ impl BootstrapFailure {
             ),
             Self::Identity { obtained, .. } if *obtained == me => (
                 format!(
-                    "no peer is connected; the bootstrap address {at} leads to this node itself, \
-                     or to a node with a copy of its identity"
+                    "no peer is connected; the bootstrap address {at} leads to this node itself"
                 ),
                 "use an address at which other machines reach the bootstrap node: its first in \
                  `opus-node status --json`"
@@ -94,7 +111,11 @@ impl BootstrapFailure {
                     "no peer is connected; the bootstrap node at {at} belongs to the network \
                      {theirs:?}, and this node to {network:?}"
                 ),
-                format!("to join that network: opus-node run --network {theirs}"),
+                // The peer chooses the name, and the user may paste this command into a shell.
+                format!(
+                    "to join that network: opus-node run --network {}",
+                    theirs.replace(|it: char| !it.is_ascii_alphanumeric() && it != '-', "_")
+                ),
             ),
         }
     }

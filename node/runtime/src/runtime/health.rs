@@ -14,6 +14,8 @@ use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
 
 /// Shorter problems are part of a normal start or recovery.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// Time in which another bootstrap address usually answers, if the first one fails.
+const BOOTSTRAP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The network may be partitioned if at least one in this many nodes is missing.
 const MISSING_DIVISOR: u64 = 20;
 /// How long dicast counts a lost node as missing.
@@ -26,6 +28,8 @@ const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 pub(super) struct Health {
     /// Whether a peer has identified itself since the start.
     joined: bool,
+    /// Whether the log explains why no peer has done so.
+    is_isolation_logged: bool,
     /// Why the last dial of a bootstrap address failed.
     bootstrap_failure: Option<BootstrapFailure>,
     /// When a neighbour last proved that this identity runs twice.
@@ -80,6 +84,7 @@ impl Health {
         let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
         self.outside = since(self.outside, outside);
         self.alone = since(self.alone, alone);
+        self.log_isolation(ctx);
         let before = self.missing.map(|(at, ..)| at);
         let all = count + missing;
         let is_split = missing > 0 && missing * MISSING_DIVISOR >= all;
@@ -95,6 +100,20 @@ impl Health {
         {
             self.panics_logged = panics.count;
             ctx.log.record(Level::Warn, "life", panics.to_string());
+        }
+    }
+
+    /// Gives the user of `join` or `run` the explanation of `status`, once.
+    fn log_isolation(&mut self, ctx: &RuntimeCtx) {
+        let lasts = self
+            .alone
+            .is_some_and(|at| ctx.now() - at >= BOOTSTRAP_GRACE_PERIOD);
+        let has_failed = !self.joined && ctx.peers.is_empty() && self.bootstrap_failure.is_some();
+        if lasts && has_failed && !self.is_isolation_logged {
+            self.is_isolation_logged = true;
+            let (cause, fix) = self.explain_isolation(ctx);
+            ctx.log
+                .record(Level::Warn, "reach", format!("{cause}; {fix}"));
         }
     }
 

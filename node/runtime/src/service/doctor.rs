@@ -32,6 +32,7 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     let mut checks = Vec::from_iter(ctx.handle.gatekeeper().map(super::network::check));
     checks.extend(ctx.process.limiter.iter().flat_map(Limiter::checks));
     checks.extend(ctx.handle.ask(network_checks).await?);
+    explain_joining(ctx, &mut checks);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);
     let gateways = ctx.tunnels.gateways();
@@ -53,6 +54,19 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     // Last, because it fails until a restart and would hide later problems.
     checks.push(panics_check());
     Ok(checks)
+}
+
+/// Adds to the membership check why the inviter is out of reach, since `status` shows one check.
+fn explain_joining(ctx: &ServiceCtx, checks: &mut [Check]) {
+    let membership = ctx.handle.gatekeeper().map(|it| it.read().membership());
+    if membership == Some(opus_member::Membership::Joining)
+        && let [first, others @ ..] = checks
+        && let Some(peers) = others.iter().find(|it| it.name == "peers")
+        && let (Some(cause), Some(why)) = (&mut first.cause, &peers.cause)
+    {
+        *cause = format!("{cause}: {why}");
+        first.fix.clone_from(&peers.fix);
+    }
 }
 
 fn panics_check() -> Check {

@@ -87,7 +87,7 @@ impl Manager {
     /// Errors: the administrator wrote or masked a unit of this name.
     pub(super) fn require_own_unit(&self) -> Result<(), Failure> {
         let path = self.dir.join(UNIT);
-        match fs::read_to_string(&path) {
+        match opus_text::file::read_document(&path) {
             Ok(text) if !text.contains(MARK) => {
                 let path = path.display();
                 let message = format!("{path} is masked or was not written by this command");

@@ -8,7 +8,7 @@ use std::{
 use opus_ipc::message::{AppTraffic, Status};
 use opus_runtime::page::words::{self, Budget, Outlook, Unit};
 
-use super::{printable, table};
+use super::table;
 
 /// Maximum applications in the table. Overflow: a line counts the others.
 const ROWS_MAX: usize = 20;
@@ -30,7 +30,7 @@ pub(super) fn show(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Resul
             .as_ref()
             .filter(|key| key.ends_with(budget.key))
         {
-            let lift = printable(&words::lift(key));
+            let lift = opus_text::terminal::line(&words::lift(key));
             writeln!(
                 to,
                 "           holds back your own programs; to lift it: {lift}"
@@ -108,7 +108,7 @@ fn row(app: &AppTraffic) -> Vec<String> {
         (name, None) => name.to_owned(),
     };
     vec![
-        printable(&name),
+        name,
         app.why.clone(),
         Unit::Bytes.about(app.carried),
         Unit::Bytes.about(app.own),

@@ -5,13 +5,14 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, Write},
+    io::{self, BufWriter, IsTerminal, Write},
     os::fd::AsFd,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use bytes::Bytes;
+use opus_text::terminal::Escaping;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     fs::{Access, access},
@@ -131,7 +132,13 @@ impl Destination {
                 return Ok(());
             }
         }
-        let mut to = BufWriter::with_capacity(BUFFER_BYTES, Blocking(self.open()?));
+        let file = self.open()?;
+        let mut to: Box<dyn Write> = Box::new(Blocking(file.try_clone()?));
+        // `--out` may name a serial line, which needs the exact bytes.
+        if self.path.is_none() && file.is_terminal() {
+            to = Box::new(Escaping::new(to));
+        }
+        let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
         while let Some(message) = next.or_else(|| messages.blocking_recv()) {
             if let Some(message) = message {
                 to.write_all(&message)?;
@@ -143,7 +150,7 @@ impl Destination {
             }
         }
         if self.is_regular {
-            to.get_ref().0.sync_all()?;
+            file.sync_all()?;
         }
         Ok(())
     }

@@ -61,8 +61,7 @@ pub(super) fn ts600(data: &Path, extent: Extent) -> anyhow::Result<Worlds> {
     let mut worlds = Vec::new();
     for number in 0..graphs {
         let file = data.join(format!("ts600/ts600-{number}.alt"));
-        let text = std::fs::read_to_string(&file)
-            .with_context(|| format!("cannot read {}", file.display()))?;
+        let text = crate::run::read(&file)?;
         let graph =
             alt::parse(&text).with_context(|| format!("invalid graph in {}", file.display()))?;
         for draw in 0..draws {

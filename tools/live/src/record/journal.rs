@@ -5,11 +5,12 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, OpenOptions},
+    fs::OpenOptions,
     io::{self, Write},
     path::{Path, PathBuf},
 };
 
+use opus_text::file;
 use serde::{Deserialize, Serialize};
 
 use crate::{playlist::Entry, segment::SegmentInfo};
@@ -36,7 +37,7 @@ impl Journal {
     /// whose files have been deleted.
     pub(super) fn open(dir: &Path, track: &str) -> io::Result<Self> {
         let path = dir.join(track).join(FILE_NAME);
-        let bytes = match fs::read(&path) {
+        let bytes = match file::read(&path, file::TABLE_BYTES_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };

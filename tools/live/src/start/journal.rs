@@ -5,8 +5,7 @@
 
 use std::{
     convert::Infallible,
-    fs,
-    io::{self, Read},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -18,7 +17,7 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use crate::{frame::Listing, node::Event, segment::Verifier, window::Snapshot};
 
 /// A list of one segment for each of 16 tracks has less than 64 kB.
-const BYTES_MAX: u64 = 1 << 20;
+const BYTES_MAX: usize = 1 << 20;
 
 /// Minimum time between two writes. The qualities of one segment then share a write.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,15 +41,10 @@ impl Journal {
     /// Returns an empty list if the file is missing or invalid.
     pub(super) fn read(&self, verifier: &Verifier) -> Listing {
         let read = |path| {
-            let mut bytes = Vec::new();
-            fs::File::open(path)
-                .ok()?
-                .take(BYTES_MAX)
-                .read_to_end(&mut bytes)
-                .ok()?;
+            let bytes = opus_text::file::read(path, BYTES_MAX).ok()?;
             Listing::decode(&bytes, verifier).ok()
         };
-        self.path.as_ref().and_then(read).unwrap_or_default()
+        self.path.as_deref().and_then(read).unwrap_or_default()
     }
 
     /// Writes the end of each new snapshot.

@@ -46,13 +46,11 @@ pub(crate) enum FileError {
 /// Reads JSON from a file; `-` is standard input.
 pub(super) fn parse<T: DeserializeOwned>(file: &Path, what: &'static str) -> Result<T, FileError> {
     let path = file.display().to_string();
-    let text = match crate::graph::text(file) {
+    let text = match crate::text::read(file) {
         Ok(text) => text,
         Err(source) => return Err(FileError::Unreadable { path, source }),
     };
-    // Some editors add a byte order mark, which is not valid JSON.
-    let text = text.trim_start_matches('\u{feff}');
-    serde_json::from_str(text).map_err(|source| FileError::NotOne { path, what, source })
+    serde_json::from_str(&text).map_err(|source| FileError::NotOne { path, what, source })
 }
 
 /// Converts `value` to an integer, rejecting fractions and negative numbers.

@@ -12,7 +12,7 @@
 //!
 //! Source: Opus 3.2.
 
-use std::{collections::BTreeMap, fmt::Write, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use opus_model::{
     money::micro,
@@ -324,10 +324,9 @@ fn nearest(delay_ms: &[f64]) -> u64 {
     nearest.map_or(0, |(cell, _)| cell as u64)
 }
 
-/// One line for each note.
-pub(super) fn lines(notes: &[String]) -> String {
-    notes.iter().fold(String::new(), |mut lines, note| {
-        writeln!(lines, "{note}").expect("writing into a string cannot fail");
-        lines
-    })
+/// Prints the notes on standard error.
+pub(super) fn report(notes: &[String]) {
+    for note in notes {
+        opus_text::terminal::complain(note);
+    }
 }

@@ -135,10 +135,7 @@ pub(crate) fn answer(args: &AllocateArgs) -> Result<Run, RunError> {
         Money(price).max(scene.cells[cell].1)
     });
     let run = run(args, &scene, &prices.collect::<Vec<_>>())?;
-    drop(std::io::Write::write_all(
-        &mut std::io::stderr(),
-        instance::lines(&notes).as_bytes(),
-    ));
+    instance::report(&notes);
     Ok(run)
 }
 

@@ -216,8 +216,7 @@ fn drawn(
 }
 
 fn text(file: &Path) -> Result<String, InputError> {
-    let text = std::fs::read(file).and_then(crate::text::decode);
-    text.map_err(|source| InputError::Unreadable {
+    crate::text::read(file).map_err(|source| InputError::Unreadable {
         path: file.to_owned(),
         source,
     })

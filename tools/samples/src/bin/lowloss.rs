@@ -97,7 +97,7 @@ async fn main() -> anyhow::Result<()> {
 
 fn sealed(attachment: Attachment, file: &Path) -> anyhow::Result<Attachment> {
     let shown = file.display();
-    let key = std::fs::read(file).with_context(|| format!("cannot read {shown}"))?;
+    let key = opus_text::file::read(file, 1_024).with_context(|| format!("cannot read {shown}"))?;
     let key: [u8; 32] = key.try_into().map_err(|key: Vec<u8>| {
         anyhow::anyhow!(
             "{shown} has {} bytes, not 32: head -c 32 /dev/urandom > {shown}",

@@ -1,0 +1,112 @@
+//! Reads files, pipes and devices within a size limit. All functions block.
+//!
+//! Errors state the cause without the path, which the caller adds.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read},
+    path::Path,
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+/// Limit for keys, specs and settings. The longest valid settings take about 200 kB.
+pub const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+/// Limit for tables and graphs. The delays between 5,000 nodes take about 200 MB.
+pub const TABLE_BYTES_MAX: usize = 256 << 20;
+
+/// Time for a writer to open a named pipe. It may then write slowly, as after a password prompt.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads a key, a spec or settings as text, by [`decode`](crate::decode). Errors: as [`read`].
+pub fn read_document(path: &Path) -> io::Result<String> {
+    read(path, DOCUMENT_BYTES_MAX).map(|bytes| crate::decode(&bytes))
+}
+
+/// Reads a whole file. Errors: those of [`open`], or `FileTooLarge`.
+pub fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let file = open(path)?;
+    let size = check_size(file.metadata()?.len(), bytes_max)?;
+    read_into(Vec::with_capacity(size), file, bytes_max)
+}
+
+/// Reads a stream to its end. Errors: those of the stream, or `FileTooLarge`.
+pub fn read_from(from: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
+    read_into(Vec::new(), from, bytes_max)
+}
+
+/// Opens a file. Errors: those of the system; it is a directory, or a pipe without a writer.
+pub fn open(path: &Path) -> io::Result<File> {
+    let metadata = path.metadata()?;
+    if metadata.is_file() {
+        return File::open(path);
+    }
+    if metadata.is_dir() {
+        return Err(io::Error::new(
+            ErrorKind::IsADirectory,
+            "it is a directory, not a file",
+        ));
+    }
+    // Opening a pipe cannot be cancelled, so the thread stays until a writer comes.
+    let (sender, opened) = mpsc::sync_channel(1);
+    let path = path.to_owned();
+    thread::Builder::new().spawn(move || drop(sender.send(File::open(path))))?;
+    let cause = "it is a pipe without a writer; name a regular file, or start the writer first";
+    let opened = opened.recv_timeout(OPEN_TIMEOUT);
+    opened.map_err(|_| io::Error::new(ErrorKind::TimedOut, cause))?
+}
+
+/// Checks a file that is read repeatedly. Errors: it is missing, too large, or not regular.
+pub fn check_regular(path: &Path, bytes_max: usize) -> io::Result<()> {
+    let metadata = path.metadata()?;
+    if !metadata.is_file() {
+        let limit = show_size(bytes_max);
+        return Err(io::Error::other(format!(
+            "it is not a regular file of at most {limit}"
+        )));
+    }
+    check_size(metadata.len(), bytes_max).map(drop)
+}
+
+/// Returns `size`. Errors: `FileTooLarge`.
+pub fn check_size(size: u64, bytes_max: usize) -> io::Result<usize> {
+    let size = usize::try_from(size).ok().filter(|&it| it <= bytes_max);
+    size.ok_or_else(|| {
+        let cause = format!(
+            "it is too large: at most {} are allowed",
+            show_size(bytes_max)
+        );
+        io::Error::new(ErrorKind::FileTooLarge, cause)
+    })
+}
+
+fn read_into(mut bytes: Vec<u8>, mut from: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let limit = bytes_max as u64;
+    if from.by_ref().take(limit).read_to_end(&mut bytes)? == bytes_max {
+        // One more byte in `bytes` could double its capacity.
+        let excess = from.take(1).read_to_end(&mut Vec::new())?;
+        check_size(limit + excess as u64, bytes_max)?;
+    }
+    Ok(bytes)
+}
+
+fn show_size(bytes: usize) -> String {
+    if bytes.is_multiple_of(1 << 20) {
+        format!("{} MiB", bytes >> 20)
+    } else {
+        format!("{bytes} bytes")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_the_limit_and_refuses_one_more_byte() {
+        assert_eq!(read_from(&b"abc"[..], 3).unwrap(), b"abc");
+        let error = read_from(&b"abcd"[..], 3).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FileTooLarge);
+    }
+}
