@@ -56,10 +56,12 @@ mod tune;
 mod usage;
 mod versions;
 
-use std::process::ExitCode;
+use std::{any::TypeId, convert::Infallible, process::ExitCode};
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
+use opus_apps::AppRef;
 use opus_config::settings::catch_hangups;
+use opus_text::terminal;
 use serde_json::json;
 use tracing::Level;
 
@@ -80,7 +82,9 @@ pub fn main() -> ExitCode {
     {
         catch_hangups();
     }
-    let cli = match Cli::try_parse_from(std::env::args_os().map(accept_pasted)) {
+    let words = std::env::args_os().map(accept_pasted);
+    let matches = accept_pasted_names(Cli::command()).try_get_matches_from(words);
+    let cli = match matches.and_then(|it| Cli::from_arg_matches(&it)) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
@@ -99,6 +103,22 @@ pub fn main() -> ExitCode {
     };
     flush_log();
     code
+}
+
+/// Cleans each argument that names an application, since opus-ipc accepts only exact names.
+fn accept_pasted_names(command: clap::Command) -> clap::Command {
+    command
+        .mut_subcommands(accept_pasted_names)
+        .mut_args(|arg| {
+            let is_text = arg.get_value_parser().type_id() == TypeId::of::<String>();
+            if !is_text || !["app", "name"].contains(&arg.get_id().as_str()) {
+                return arg;
+            }
+            arg.value_parser(|text: &str| {
+                let app = AppRef::from_input(text);
+                Ok::<_, Infallible>(app.map_or_else(|_| text.to_owned(), |it| it.to_string()))
+            })
+        })
 }
 
 /// Adapts an argument with a pasted code or permit that clap would reject.
@@ -173,8 +193,12 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
         Exit::Done
     };
     let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    if error.use_stderr() && run::adopt_log_format_of(&words.collect::<Vec<_>>()) {
-        write_stderr(Level::ERROR, "", &json!({"message": error.to_string()}));
+    let words: Vec<String> = words.collect();
+    // clap quotes an argument as it is.
+    let steers = words.iter().any(|it| it.contains(terminal::steers));
+    if error.use_stderr() && (run::adopt_log_format_of(&words) || steers) {
+        let text = error.to_string();
+        write_stderr(Level::ERROR, &text, &json!({"message": text}));
         return exit.into();
     }
     match error.print() {

@@ -1,6 +1,6 @@
 //! `app digest`, `app logs`, and the hidden subcommand `component`, which starts a component.
 
-use std::{fs::File, path::Path};
+use std::path::Path;
 
 use clap::Args;
 use data_encoding::HEXLOWER;
@@ -21,9 +21,6 @@ use super::{
     output::Output,
 };
 use crate::runner::{self, confine, launch::Launch};
-
-/// Largest native program. A node computes its digest at each start, at about 1 GB/s.
-const PROGRAM_BYTES_MAX: usize = 2 << 30;
 
 /// Options of `component`, which the node passes to a new component process.
 #[derive(Args, Clone, Debug)]
@@ -57,8 +54,8 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
 pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let unread = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
     let path = std::path::absolute(file).map_err(unread)?;
-    opus_text::file::check_regular(&path, PROGRAM_BYTES_MAX).map_err(unread)?;
-    let mut opened = File::open(&path).map_err(unread)?;
+
+    let mut opened = opus_text::file::open(&path).map_err(unread)?;
     let digest = HEXLOWER.encode(&runner::digest(&opened).map_err(unread)?);
     let wasm = programs::is_wasm(&mut opened).map_err(unread)?;
     let start = if wasm { "wasm" } else { "native" };

@@ -105,8 +105,11 @@ impl Launch {
     }
 }
 
-/// Computes the BLAKE3 digest of a file.
+/// Computes the BLAKE3 digest of a program. Errors: it is too large, or no regular file.
 pub fn digest(file: &std::fs::File) -> io::Result<[u8; 32]> {
+    /// A node hashes the program at each start.
+    const BYTES_MAX: usize = 2 << 30;
+    opus_text::file::check_regular(&file.metadata()?, BYTES_MAX)?;
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;
     Ok(*hasher.finalize().as_bytes())

@@ -1,5 +1,7 @@
 //! Runs the subcommands of `opus-node` that need no node.
 
+mod input;
+
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use opus_apps::SignedApp;

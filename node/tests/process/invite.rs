@@ -2,10 +2,10 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
 
-use tokio::io::AsyncWriteExt;
+use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{
-    bench::{Bench, Node, TCP, code, errors},
+    bench::{Bench, Namespaces, Node, Process, TCP, assert_has, code, errors},
     settings::configure,
 };
 
@@ -74,6 +74,35 @@ async fn code_with_key_joins_a_private_network_for_good() {
     assert_eq!(key.permissions().mode() & 0o777, 0o600);
     let later = guest.local("h", "").await;
     later.knows(&member.id().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_and_status_explain_a_code_from_another_home() {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let own = Command::new("ip")
+        .args(["addr", "add", "192.168.1.2", "dev", "lo"])
+        .status();
+    assert!(own.await.unwrap().success());
+    // The guest has the first address too, and no route to the second.
+    for (start, ip) in [("run", "192.168.1.2"), ("create", "10.0.0.2")] {
+        let host = Bench::new();
+        let command = host.command(&format!("{start} --socket a/s --listen {TCP}"));
+        let _inviter = Node::new(command, host.path("a")).started().await;
+        let code = host
+            .text(&format!("--socket a/s invite --address /ip4/{ip}/tcp/4801"))
+            .await;
+        let guest = Bench::new();
+        let mut command = guest.command(&format!("join {code} --no-mdns --no-upnp"));
+        let mut join = Process::spawn(&mut command, &guest.path("join"));
+        join.logs("public node").await;
+        for text in [join.log(), guest.text("status").await] {
+            assert_has(&text, "only in its own local network");
+            assert_has(&text, "need one public node");
+        }
+        join.kill().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

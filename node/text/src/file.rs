@@ -3,7 +3,7 @@
 //! Errors state the cause without the path, which the caller adds.
 
 use std::{
-    fs::File,
+    fs::{File, Metadata},
     io::{self, ErrorKind, Read},
     path::Path,
     sync::mpsc,
@@ -57,9 +57,8 @@ pub fn open(path: &Path) -> io::Result<File> {
     opened.map_err(|_| io::Error::new(ErrorKind::TimedOut, cause))?
 }
 
-/// Checks a file that is read repeatedly. Errors: it is missing, too large, or not regular.
-pub fn check_regular(path: &Path, bytes_max: usize) -> io::Result<()> {
-    let metadata = path.metadata()?;
+/// Checks a file that is read repeatedly. Errors: it is too large, or not regular.
+pub fn check_regular(metadata: &Metadata, bytes_max: usize) -> io::Result<()> {
     if !metadata.is_file() {
         let limit = show_size(bytes_max);
         return Err(io::Error::other(format!(

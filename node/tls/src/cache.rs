@@ -33,7 +33,7 @@ impl KeyCache {
                 continue;
             }
             // `DirCache` reads without a limit.
-            opus_text::file::check_regular(&file.path(), crate::PEM_BYTES_MAX)
+            opus_text::file::check_regular(&file.path().metadata()?, crate::PEM_BYTES_MAX)
                 .map_err(|error| io::Error::other(format!("{}: {error}", file.path().display())))?;
             if let Err(error) = fs::set_permissions(file.path(), Permissions::from_mode(0o600)) {
                 tracing::warn!(%error, path = ?file.path(), "failed to make a key private");

@@ -150,7 +150,7 @@ fn read_files(
 }
 
 fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    opus_text::file::check_regular(path, PEM_BYTES_MAX)?;
+    opus_text::file::check_regular(&path.metadata()?, PEM_BYTES_MAX)?;
     opus_text::file::read_document(path).map(String::into_bytes)
 }
 

@@ -108,8 +108,7 @@ pub(super) fn link(entry: &toml::Value) -> Result<(PeerId, u32), String> {
     }
     let peer = table.get("peer").and_then(toml::Value::as_str);
     let peer = peer.ok_or(EXPECTED)?;
-    let id: PeerId = peer
-        .parse()
+    let id: PeerId = opus_apps::pasted::parse(peer)
         .map_err(|error| format!("{peer:?} is not a peer id: {error}"))?;
     let cost_ms = table.get("cost_ms").and_then(number).ok_or(EXPECTED)?;
     Ok((id, cost_us(cost_ms)?))

@@ -59,7 +59,8 @@ pub(super) fn text(rows: &[WhyRow]) -> String {
         });
         let loses = row.loses.as_ref();
         let loses = loses.map_or_else(String::new, |app| format!("; {app} would lose one"));
-        writeln!(text, "  {at}: {why}{short}{loses}").expect("writing into a string cannot fail");
+        let line = opus_text::terminal::line(&format!("{at}: {why}{short}{loses}"));
+        writeln!(text, "  {line}").expect("writing into a string cannot fail");
     }
     text
 }

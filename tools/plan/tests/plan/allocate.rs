@@ -40,6 +40,13 @@ fn earlier(dir: &Path, answer: &str) -> String {
 }
 
 #[test]
+fn refuses_endless_file_and_escapes_names() {
+    run(EXAMPLE, "--incremental /dev/zero").assert_refused("too large");
+    let shown = run(&EXAMPLE.replace("web", r"w\u001b[2J\nb"), "").stdout;
+    assert_contains(&shown, r"w\u{1b}[2J\nb");
+}
+
+#[test]
 fn example_output_matches_exactly() {
     run(EXAMPLE, "--json -").assert_prints(ALLOTMENT);
 }
