@@ -1,11 +1,20 @@
 //! Runs pages as written: creates their files, runs their commands and compares the output.
 
-use std::{fs, net::TcpListener};
+use std::{collections::BTreeSet, fs, net::TcpListener, path::Path};
 
 use super::{
-    bench::{Bench, Process, TCP, until},
+    bench::{Bench, Namespaces, PROGRAM, Process, TCP, has_programs, skip, until, wait_timeout},
     clients::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run},
 };
+
+/// The README's lines that build or install. They take minutes, and are checked for each release.
+const BUILD_LINES: [&str; 4] = [
+    "tar xf opus-0.1.0-x86_64-linux.tar.gz && \
+     export PATH=\"$PWD/opus-0.1.0-x86_64-linux/bin:$PATH\"",
+    "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
+    "cargo run --bin opus-demo",
+    "cargo test --workspace",
+];
 
 /// The fenced blocks of the page: language and text.
 fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -39,6 +48,57 @@ async fn hosting_page_runs_as_written() {
 #[ignore = "takes minutes, and needs --release, opus-apphost and the page's three toolchains"]
 async fn components_page_runs_as_written() {
     run_page_with_node(include_str!("../../../docs/components.md")).await;
+}
+
+#[tokio::test]
+async fn readme_runs_as_written() {
+    let bench = Bench::new();
+    let mut probe = Namespaces::ALL.command();
+    let probe = probe
+        .args(["ip", "link", "add", "type", "veth"])
+        .output()
+        .await;
+    if !probe.is_ok_and(|it| it.status.success()) {
+        return skip("OPUS_REQUIRE_NETNS", "no network namespaces here");
+    }
+    if !Path::new(PROGRAM).with_file_name("opus-live").exists() {
+        return skip("CI", "opus-live is not built");
+    }
+    if !has_programs("OPUS_REQUIRE_FFMPEG", &["ffmpeg", "curl"])
+        || !is_available(&bench, HAS_PYTHON).await
+    {
+        return;
+    }
+    let (examples, program) = readme_examples();
+    bench.replace("examples", &examples.join("\n"));
+    bench.replace("example.py", program);
+    let (_, install) = program.lines().next().unwrap().split_once("# ").unwrap();
+    let script = format!(
+        "python3 -m venv venv\n(. venv/bin/activate; cd \"$SRC\"; {install})\n\
+         PATIENCE_S={} unshare -rnpf --kill-child --mount-proc \
+         bash \"$SRC/node/tests/process/tutorial/readme.sh\"",
+        wait_timeout().as_secs()
+    );
+    run(&bench, &script).await;
+    let ran = fs::read_to_string(bench.path("ran")).unwrap();
+    let known: BTreeSet<_> = ran.lines().chain(BUILD_LINES).collect();
+    assert_eq!(BTreeSet::from_iter(examples), known, "update readme.sh");
+}
+
+/// The README's commands, from blocks and from sentences, and its Python program.
+fn readme_examples() -> (Vec<&'static str>, &'static str) {
+    let page = include_str!("../../../README.md");
+    let mut examples: Vec<_> = page.split('`').skip(1).step_by(2).collect();
+    examples.retain(|it| it.contains(' ') && (it.starts_with("opus-") || it.starts_with("cargo ")));
+    let mut program = None;
+    for (language, text) in blocks(page) {
+        if language == "python" && program.is_none() {
+            program = Some(text);
+        } else {
+            examples.extend(text.lines().map(|it| it.split(" #").next().unwrap().trim()));
+        }
+    }
+    (examples, program.unwrap())
 }
 
 async fn run_page_with_node(page: &str) {

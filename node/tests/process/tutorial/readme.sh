@@ -1,0 +1,85 @@
+# Runs the examples of the README on two machines: `a` is this network namespace, and `b` a new one.
+# The file `examples` has their text. This script adds what the reader brings, and checks the results.
+set -eu
+trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
+CODE='' PEER='' OWNER=''
+
+# on MACHINE COMMAND
+on() {
+  local enter=()
+  [ "$1" = a ] || enter=(nsenter -t "$holder" -n)
+  "${enter[@]}" env -i HOME="$PWD/$1" PATH="$(dirname "$NODE_PROGRAM"):$PATH" bash -c "$2"
+}
+
+# example MACHINE START: runs the first example that begins so, and records it in `ran`.
+example() {
+  local line
+  line=$(grep -m 1 "^$2" examples) || { echo "the README lacks: $2" >&2; return 1; }
+  echo "$line" >>ran
+  line=${line//CODE/$CODE} && line=${line//PEER/$PEER} && line=${line//OWNER/$OWNER}
+  on "$1" "$line"
+}
+
+# shows PATTERN COMMAND...: repeats the command until it succeeds with such output.
+shows() {
+  local end=$((SECONDS + PATIENCE_S))
+  until "${@:2}" >last.log 2>&1 && grep -qa "$1" last.log; do
+    [ $SECONDS -lt $end ] || { echo "no '$1' from: ${*:2}"; return 1; }
+    sleep 0.2
+  done
+}
+
+mkdir a b public hls
+echo 'hello, reader' >public/index.html
+unshare -n sh -c 'echo made; exec sleep infinity' >holder.log &
+holder=$!
+shows made cat holder.log
+ip link add left type veth peer name right netns $holder
+on a 'ip addr add 192.168.7.1/24 dev left && ip link set left up && ip link set lo up'
+on b 'ip addr add 192.168.7.2/24 dev right && ip link set right up && ip link set lo up'
+ffmpeg -v error -re -f lavfi -i testsrc2=size=64x64:rate=10 -b:v 50k -g 10 -hls_time 1 \
+  -master_pl_name master.m3u8 hls/low.m3u8 >encoder.log 2>&1 &
+
+example a 'opus-node create' >a.log 2>&1 &
+shows 192.168.7.1 on a 'opus-node status'
+CODE=$(example a 'opus-node invite')
+example b 'opus-node join' >b.log 2>&1 &
+joined=$!
+shows ' 1 peer' example b 'opus-node status'
+shows '<html' on b "curl -fsS $(grep -o 'http://127[^ ]*' "$SRC/README.md")"
+shows '12D3.*laptop' example a 'opus-node members'
+PEER=$(grep laptop last.log | grep -om 1 '12D3\w*')
+shows direct example a 'opus-node ping'
+
+on b 'opus-node drain'
+wait $joined
+example b 'opus-node run' >>b.log 2>&1 &
+shows ' 1 peer' on b 'opus-node status'
+shows '20 Mbit/s' example b 'opus-node limit --up'
+
+example b 'opus-node limit --hosting'
+example a 'opus-node deploy' >deploy.log
+OWNER=$(grep -oPm 1 'site\.\K\w{52}' deploy.log)
+example a 'opus-node gateway'
+shows 'hello, reader' on b 'curl -fsS --connect-to ::192.168.7.1: http://example.org:8000/'
+
+python3 -m http.server 8080 --bind 127.0.0.1 -d public >server.log 2>&1 &
+example a 'opus-node share' >share.log 2>&1 &
+shows "forward web.$OWNER" cat share.log
+example b 'opus-node forward' >forward.log 2>&1 &
+shows 'hello, reader' on b 'curl -fsS http://127.0.0.1:9000/'
+
+example a 'opus-node bridge' >bridge.log 2>&1 &
+shows hall on b 'opus-node app list'
+on b 'venv/bin/python -u example.py' >python.log 2>&1 &
+shows packet on a 'echo packet >/dev/udp/127.0.0.1/9000; cat python.log'
+shows "${PEER:0:14}" example a 'opus-node overlays'
+
+example a 'opus-live start' >start.log 2>&1 &
+shows "relay hall1.$OWNER" cat start.log
+example b 'opus-live relay' >relay.log 2>&1 &
+shows EXTM3U on a 'curl -fsS http://192.168.7.2:8080/hall1/index.m3u8'
+shows 'has the title' example a 'opus-live title'
+
+example a 'opus-node expel'
+shows expelled on b 'opus-node status'
