@@ -2,11 +2,8 @@
 
 use std::process::ExitCode;
 
-/// The data path needs an allocator without a global lock, and `limits.memory` needs one that
-/// returns freed memory. musl's fails the first need, and Zig's replacement for it the second.
-#[cfg(target_env = "musl")]
-#[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+#[path = "sys/allocator.rs"]
+mod allocator;
 
 fn main() -> ExitCode {
     opus_node::cli::main()

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -106,7 +106,9 @@ impl Key {
 
     /// Loads the key from `path`. Errors: [`KeyError`].
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let mut file = File::open(path).map_err(failed("open", path))?;
+        let file = opus_text::file::open(path).map_err(failed("open", path))?;
+        // Before the check of the mode, whose remedy does not help with a wrong file.
+        let bytes = opus_text::file::read_from(&file, 1_024).map_err(failed("read", path))?;
         let metadata = file.metadata().map_err(failed("inspect", path))?;
         let mode = crate::sys::mode(&metadata);
         if mode & MODE_OTHERS != 0 {
@@ -115,9 +117,6 @@ impl Key {
                 mode,
             });
         }
-        let mut bytes = Vec::new();
-        let count = Read::by_ref(&mut file).take(1_024).read_to_end(&mut bytes);
-        count.map_err(failed("read", path))?;
         let corrupt = |defect| KeyError::Corrupt {
             path: path.to_owned(),
             defect,

@@ -1,6 +1,6 @@
 //! `app digest`, `app logs`, and the hidden subcommand `component`, which starts a component.
 
-use std::{fs::File, path::Path};
+use std::path::Path;
 
 use clap::Args;
 use data_encoding::HEXLOWER;
@@ -54,7 +54,8 @@ pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exi
 pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let unread = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
     let path = std::path::absolute(file).map_err(unread)?;
-    let mut opened = File::open(&path).map_err(unread)?;
+
+    let mut opened = opus_text::file::open(&path).map_err(unread)?;
     let digest = HEXLOWER.encode(&runner::digest(&opened).map_err(unread)?);
     let wasm = programs::is_wasm(&mut opened).map_err(unread)?;
     let start = if wasm { "wasm" } else { "native" };
@@ -87,7 +88,7 @@ pub(super) async fn upload_program(
         return Ok(());
     };
     let shown = file.display();
-    let read = std::fs::read(file);
+    let read = opus_text::file::read(file, opus_fetch::ITEM_BYTES_MAX);
     let program = read.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     let digest = Digest::of(&program).0;
     let signed = SignedApp::decode(signed).ok();
