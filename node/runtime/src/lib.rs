@@ -20,8 +20,8 @@ pub mod programs;
 mod runtime;
 pub mod service;
 pub mod specs;
-mod sys;
 mod survey;
+mod sys;
 pub mod tunnel;
 
 pub use self::runtime::*;
