@@ -107,56 +107,6 @@ impl<'a, K: Ord, V> IntoIterator for &'a mut BoundedMap<K, V> {
     }
 }
 
-/// A set of at most `capacity` keys. Overflow: a new key is refused.
-#[derive(Clone, Debug)]
-pub struct BoundedSet<K>(BoundedMap<K, ()>);
-
-impl<K: Ord> BoundedSet<K> {
-    /// An empty set of at most `capacity` keys.
-    pub fn new(capacity: usize) -> Self {
-        Self(BoundedMap::new(capacity))
-    }
-
-    /// Inserts `key`. Returns whether it was new, or [`Full`].
-    pub fn insert(&mut self, key: K) -> Result<bool, Full> {
-        self.0.insert(key, ()).map(|old| old.is_none())
-    }
-
-    /// Whether `key` is present.
-    pub fn contains(&self, key: &K) -> bool {
-        self.0.contains_key(key)
-    }
-
-    /// Removes `key`. Returns whether it was present.
-    pub fn remove(&mut self, key: &K) -> bool {
-        self.0.remove(key).is_some()
-    }
-
-    /// Number of keys.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Iterates over the keys in ascending order.
-    pub fn iter(&self) -> btree_map::Keys<'_, K, ()> {
-        self.0.keys()
-    }
-}
-
-impl<'a, K: Ord> IntoIterator for &'a BoundedSet<K> {
-    type Item = &'a K;
-    type IntoIter = btree_map::Keys<'a, K, ()>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
 /// A queue of at most `capacity` items. Overflow: a push evicts and returns the oldest item.
 #[derive(Clone, Debug)]
 pub struct BoundedQueue<T> {
@@ -247,13 +197,5 @@ mod tests {
         assert_eq!(queue.push(2), None);
         assert_eq!(queue.push(3), Some(1));
         assert_eq!(queue.iter().copied().collect::<Vec<_>>(), [2, 3]);
-    }
-
-    #[test]
-    fn full_set_refuses_new_keys() {
-        let mut set = BoundedSet::new(1);
-        assert_eq!(set.insert(1), Ok(true));
-        assert_eq!(set.insert(1), Ok(false));
-        assert_eq!(set.insert(2), Err(Full));
     }
 }

@@ -36,7 +36,7 @@ pub mod timers;
 pub mod units;
 
 pub use crate::{
-    bounded::{BoundedMap, BoundedQueue, BoundedSet},
+    bounded::{BoundedMap, BoundedQueue},
     bucket::Bucket,
     cluster::{ClusterRef, LEVELS_MAX},
     codec::{Limits, Malformed, Wire},

@@ -128,8 +128,6 @@ pub struct PathStats {
     pub rtt_floor_us: u32,
     /// Exponentially smoothed round-trip time.
     pub rtt_smoothed_us: u32,
-    /// 95th percentile of the window.
-    pub rtt_p95_us: u32,
     /// Pings in the window.
     pub sent: u32,
     /// Pings in the window that timed out.

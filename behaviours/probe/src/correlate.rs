@@ -53,8 +53,6 @@ const GROUPS_MAX: usize = 1_024;
 pub struct Finding {
     /// The links in ascending order.
     pub links: [LinkId; 2],
-    /// Their correlation coefficient, -1..=1.
-    pub phi: f64,
     /// Probability of at least as many joint failures by chance (the p-value).
     pub chance: f64,
 }
@@ -125,7 +123,6 @@ impl Rows {
             let [a, b] = candidate.rows.map(|at| &self.rows[at]);
             Finding {
                 links: [a.link, b.link],
-                phi: candidate.known.phi(a, b, candidate.common.lost),
                 chance: candidate.p_value * candidate.weight,
             }
         });

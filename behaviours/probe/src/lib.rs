@@ -7,7 +7,7 @@
 //! several such peers in a row, the node suspends all datagram pings. The first round trip on a
 //! connection includes stream setup, so it counts only while there is no other sample.
 //!
-//! The last 64 pings per peer yield the minimum, smoothed and 95th-percentile round-trip time, and
+//! The last 64 pings per peer yield the minimum and the smoothed round-trip time, and
 //! the loss count. Fresh results are served from the cache, and concurrent requests share one
 //! measurement. Measurements are rate-limited because each may cost a dial. A *watched* peer, such
 //! as a tree neighbour, is pinged periodically outside that limit. The caller is notified when its

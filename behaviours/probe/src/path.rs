@@ -71,13 +71,11 @@ impl Path {
         round_trips.sort_unstable();
         let rtt_min_us = *round_trips.first()?;
         let next_us = round_trips.get(1).copied().unwrap_or(rtt_min_us);
-        let rtt_p95_us = *round_trips.get(rank_p95(round_trips.len()))?;
         let lost = self.window.iter().filter(|&&s| s == Sample::Lost).count();
         Some(PathStats {
             rtt_min_us,
             rtt_floor_us: rtt_min_us - (next_us - rtt_min_us).min(rtt_min_us / FLOOR_DIVISOR),
             rtt_smoothed_us: self.smoothed_us.map_or(rtt_min_us, NonZeroU32::get),
-            rtt_p95_us,
             sent: u32::try_from(self.window.len()).expect("a window is small"),
             lost: u32::try_from(lost).expect("a window is small"),
             age: now.since(self.answered_at),
@@ -114,11 +112,6 @@ fn smooth(before: Option<u32>, rtt_us: u32) -> u32 {
     u32::try_from(sum / 8).expect("a mean of u32 values fits in u32")
 }
 
-/// Index of the 95th percentile among `len` sorted values, by the nearest rank.
-fn rank_p95(len: usize) -> usize {
-    (len * 95).div_ceil(100).saturating_sub(1)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -138,7 +131,7 @@ mod tests {
         let answers = (1..=20).map(|ms| Sample::Answered(ms * 1_000));
         let path = path(answers.chain([Sample::Lost, Sample::Lost]));
         let stats = path.stats(Time::from_secs(25)).unwrap();
-        assert_eq!((stats.rtt_min_us, stats.rtt_p95_us), (1_000, 19_000));
+        assert_eq!(stats.rtt_min_us, 1_000);
         assert_eq!(stats.rtt_floor_us, 950);
         assert_eq!((stats.sent, stats.lost), (22, 2));
         assert_eq!(stats.age, Duration::from_secs(5));
@@ -152,7 +145,6 @@ mod tests {
         let more = path([Sample::Setup(90), Sample::Answered(100)]);
         let stats = more.stats(Time::from_secs(2)).unwrap();
         assert_eq!((stats.rtt_min_us, stats.rtt_smoothed_us), (100, 100));
-        assert_eq!(stats.rtt_p95_us, 100);
     }
 
     #[test]
@@ -178,15 +170,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn statistics_are_ordered_and_within_the_samples(
+        fn statistics_are_within_the_samples(
             rtts in proptest::collection::vec(any::<u32>(), 1..100),
         ) {
             let path = path(rtts.iter().map(|&rtt| Sample::Answered(rtt)));
             let stats = path.stats(Time::from_secs(200)).unwrap();
             let max = *rtts.iter().max().unwrap();
             let min = *rtts.iter().min().unwrap();
-            prop_assert!(stats.rtt_min_us <= stats.rtt_p95_us);
-            prop_assert!(stats.rtt_min_us >= min && stats.rtt_p95_us <= max);
+            prop_assert!((min..=max).contains(&stats.rtt_min_us));
             prop_assert!((min..=max).contains(&stats.rtt_smoothed_us));
         }
     }

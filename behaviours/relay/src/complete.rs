@@ -562,7 +562,6 @@ impl Complete {
         FlowStats {
             progress: FlowProgress {
                 held: self.ring.frames(),
-                held_bytes: self.ring.bytes(),
                 next: self.ring.position().unwrap_or(0),
                 acked: self.acked().unwrap_or(0),
                 stable: self.stable,

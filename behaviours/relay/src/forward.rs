@@ -362,11 +362,6 @@ impl Forward {
         .unwrap_or(Err(SendError::NoSource))
     }
 
-    /// Next sequence number of the local source on `flow`; `None` without a source.
-    pub fn next_seq(&mut self, now: Time, overlay: OverlayId, flow: u8) -> Option<u64> {
-        self.next_seq_of(now, self.own_flow(overlay, flow))
-    }
-
     /// Next sequence number of `flow`; `None` unless its source is attached here and may send.
     pub fn next_seq_of(&mut self, now: Time, flow: FlowId) -> Option<u64> {
         self.with(now, flow.overlay, |overlay, ctx| {

@@ -9,9 +9,8 @@
 use std::time::Duration;
 
 use opus_core::{
-    NodeId, OverlayId,
-    codec::Malformed,
-    pack::{self, Few, Pack},
+    NodeId,
+    pack::{self, Few},
     packed,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -84,9 +83,6 @@ pub struct PrimaryLink {
 /// Why a plan was rejected. State is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InstallError {
-    /// The message failed to decode.
-    #[error("malformed plan: {0}")]
-    Malformed(#[from] Malformed),
     /// The plan is inconsistent or exceeds a limit.
     #[error("the plan {0}")]
     Invalid(&'static str),
@@ -110,31 +106,8 @@ pub enum InstallError {
 }
 
 impl Install {
-    /// Maximum message size in bytes.
-    pub const BYTES_MAX: usize = 4_096;
     /// Maximum number of inbound links, and of outbound links.
     pub const LINKS_MAX: usize = 32;
-
-    /// Encodes the message.
-    pub fn encode(&self) -> Vec<u8> {
-        pack::to_bytes(self)
-    }
-
-    /// Decodes a message, clamping durations to one minute.
-    ///
-    /// Errors: `Malformed`, `Invalid`.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InstallError> {
-        if bytes.len() > Self::BYTES_MAX {
-            return Err(InstallError::Malformed(Malformed::TooLarge {
-                bytes: bytes.len(),
-                limit: Self::BYTES_MAX,
-            }));
-        }
-        let mut install: Self = pack::from_bytes(bytes)?;
-        install.clamp();
-        install.check()?;
-        Ok(install)
-    }
 
     /// Required size of the dedup window: the maximum number of frames in flight.
     pub(crate) fn window(&self) -> u64 {
@@ -206,7 +179,7 @@ impl Serialize for Install {
 }
 
 impl<'de> Deserialize<'de> for Install {
-    /// Clamps and validates like [`Install::decode`].
+    /// Clamps durations to one minute, and rejects inconsistent plans.
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut install: Self = pack::deserialize(from)?;
         install.clamp();
@@ -232,12 +205,18 @@ packed!(FlowId {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::OverlayId;
     use proptest::prelude::*;
+    use serde::de::value::{BytesDeserializer, Error};
 
     use super::*;
 
     fn id(node: u32) -> NodeId {
         NodeId::from_index(node)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Install, Error> {
+        Install::deserialize(BytesDeserializer::new(bytes))
     }
 
     fn install() -> Install {
@@ -298,9 +277,9 @@ mod tests {
             .map(|&link| PrimaryLink { link, lazy: true })
             .collect();
         install.standby.0 = links;
-        let bytes = install.encode();
-        assert!(bytes.len() <= Install::BYTES_MAX, "{} bytes", bytes.len());
-        assert_eq!(Install::decode(&bytes), Ok(install));
+        let bytes = pack::to_bytes(&install);
+        assert!(bytes.len() <= 4_096, "{} bytes", bytes.len());
+        assert_eq!(decode(&bytes), Ok(install));
     }
 
     #[test]
@@ -308,7 +287,7 @@ mod tests {
         let of = |change: fn(&mut Install)| {
             let mut install = install();
             change(&mut install);
-            Install::decode(&install.encode()).unwrap_err().to_string()
+            decode(&pack::to_bytes(&install)).unwrap_err().to_string()
         };
         for (change, what) in [
             ((|i| i.flow.flow = 16) as fn(&mut Install), "above 15"),
@@ -320,11 +299,6 @@ mod tests {
         ] {
             assert!(of(change).contains(what), "{}", of(change));
         }
-        let long = vec![0; Install::BYTES_MAX + 1];
-        assert!(matches!(
-            Install::decode(&long),
-            Err(InstallError::Malformed(Malformed::TooLarge { .. }))
-        ));
     }
 
     #[test]
@@ -332,7 +306,7 @@ mod tests {
         let mut install = install();
         install.outbound.0[0].timeout_us = 0;
         install.outbound.0[1].delay_us = u32::MAX;
-        let read = Install::decode(&install.encode()).unwrap();
+        let read = decode(&pack::to_bytes(&install)).unwrap();
         assert_eq!(read.outbound.0[0].timeout_us, 1_000);
         assert_eq!(read.outbound.0[1].delay_us, 60_000_000);
     }
@@ -340,12 +314,12 @@ mod tests {
     proptest! {
         #[test]
         fn corrupt_message_is_rejected_or_valid(at in 0_usize..200, byte in any::<u8>()) {
-            let mut bytes = install().encode();
+            let mut bytes = pack::to_bytes(&install());
             let at = at % bytes.len();
             bytes[at] = byte;
-            if let Ok(read) = Install::decode(&bytes) {
+            if let Ok(read) = decode(&bytes) {
                 prop_assert!(read.check().is_ok());
-                prop_assert_eq!(Install::decode(&read.encode()), Ok(read));
+                prop_assert_eq!(decode(&pack::to_bytes(&read)), Ok(read));
             }
         }
     }

@@ -46,8 +46,6 @@ pub struct FlowStats {
 pub struct FlowProgress {
     /// Frames in the ring or reorder buffer.
     pub held: usize,
-    /// Bytes in the ring or reorder buffer.
-    pub held_bytes: usize,
     /// Next sequence number to receive or send; 0 before the first frame.
     pub next: u64,
     /// Complete class: highest sequence number acknowledged by all sinks at or below this node.
@@ -56,18 +54,10 @@ pub struct FlowProgress {
     pub stable: u64,
 }
 
-impl FlowStats {
-    /// Copies sent per frame; `None` before the first frame.
-    pub fn copies_per_frame(&self) -> Option<f64> {
-        (self.frames > 0).then(|| self.copies as f64 / self.frames as f64)
-    }
-}
-
 /// A histogram of durations in 64 buckets, each about 1.4 times as wide as the previous one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latency {
     count: u64,
-    sum_us: u64,
     max_us: u64,
     buckets: [u32; Self::BUCKETS],
 }
@@ -76,7 +66,6 @@ impl Default for Latency {
     fn default() -> Self {
         Self {
             count: 0,
-            sum_us: 0,
             max_us: 0,
             buckets: [0; Self::BUCKETS],
         }
@@ -91,7 +80,6 @@ impl Latency {
     pub(crate) fn record(&mut self, latency: Duration) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.count += 1;
-        self.sum_us = self.sum_us.saturating_add(us);
         self.max_us = self.max_us.max(us);
         let bucket = &mut self.buckets[bucket_of(us)];
         *bucket = bucket.saturating_add(1);
@@ -100,13 +88,6 @@ impl Latency {
     /// Number of deliveries counted.
     pub fn count(&self) -> u64 {
         self.count
-    }
-
-    /// Arithmetic mean; `None` before the first delivery.
-    pub fn mean(&self) -> Option<Duration> {
-        self.sum_us
-            .checked_div(self.count)
-            .map(Duration::from_micros)
     }
 
     /// Maximum; `None` before the first delivery.
@@ -164,12 +145,10 @@ mod tests {
             assert!(got >= exact && got <= 1.51 * exact, "{q}: {got}");
         }
         assert_eq!(latency.max(), Some(Duration::from_millis(10)));
-        assert_eq!(latency.mean(), Some(Duration::from_millis(5)));
     }
 
     #[test]
     fn empty_histogram_has_no_statistics() {
         assert_eq!(Latency::default().quantile(0.5), None);
-        assert_eq!(Latency::default().mean(), None);
     }
 }

@@ -444,7 +444,6 @@ impl Timed {
             offered: self.stats.offered + tail,
             progress: FlowProgress {
                 held: self.reorder.len(),
-                held_bytes: self.reorder.bytes(),
                 next: self.source.next().unwrap_or(self.reorder.next()),
                 ..FlowProgress::default()
             },

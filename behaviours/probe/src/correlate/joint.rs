@@ -116,17 +116,6 @@ impl JointSlots {
         // This scaling gives weighted counts the variance of plain counts.
         poisson_tail(episodes / self.weight, expected / self.weight)
     }
-
-    /// Correlation coefficient of the two links, -1..=1.
-    pub(super) fn phi(&self, a: &LossHistory, b: &LossHistory, lost: f64) -> f64 {
-        let by_chance = a.loss_rate * b.loss_rate;
-        let spread = by_chance * (1.0 - a.loss_rate) * (1.0 - b.loss_rate);
-        if self.slots > 0.0 && spread > 0.0 {
-            ((lost / self.slots - by_chance) / spread.sqrt()).clamp(-1.0, 1.0)
-        } else {
-            0.0
-        }
-    }
 }
 
 /// A weighted sample of slots, and which of them are known for each row.

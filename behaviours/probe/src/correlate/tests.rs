@@ -180,11 +180,10 @@ fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
     let mut all = Vec::new();
     for (one, a) in rows.rows.iter().enumerate() {
         for b in &rows.rows[one + 1..] {
-            let (mut lost, mut episodes, mut before) = (0.0, 0.0, None);
+            let (mut episodes, mut before) = (0.0, None);
             for slot in 0..64 * rows.weights.len() {
                 let weight = rows.weights[slot / 64];
                 if (a.lost[slot / 64] & b.lost[slot / 64]) >> (slot % 64) & 1 == 1 {
-                    lost += weight;
                     let begins = before.is_none_or(|before| slot - before > 16);
                     episodes += if begins { weight } else { 0.0 };
                     before = Some(slot);
@@ -193,7 +192,6 @@ fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
             let known = JointSlots::new(a, b, &rows.weights);
             all.push(Finding {
                 links: [a.link, b.link],
-                phi: known.phi(a, b, lost),
                 chance: known.p_value(a, b, episodes),
             });
         }
@@ -224,7 +222,6 @@ fn batched_comparison_matches_the_pairwise_reference() {
             assert_eq!(got.len(), right.len(), "{own:?}, {sharing}");
             for right in &right {
                 let got = got.iter().find(|got| got.links == right.links).unwrap();
-                assert!((got.phi - right.phi).abs() < 1e-9, "{got:?}, {right:?}");
                 let values = (got.chance - right.chance).abs();
                 assert!(values <= 1e-6 * right.chance, "{got:?}, {right:?}");
             }
@@ -290,10 +287,6 @@ fn links_with_a_shared_outage_form_one_group() {
     assert!(
         group.found && (0.014..0.026).contains(&group.outage),
         "{group:?}"
-    );
-    assert!(
-        findings.iter().all(|finding| finding.phi > 0.2),
-        "{findings:?}"
     );
     let limited = rows.groups(&findings, &BTreeMap::new(), |_| 0.005);
     assert!(

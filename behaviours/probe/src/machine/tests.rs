@@ -159,7 +159,7 @@ fn statistics_reflect_delay_and_loss_of_the_path() {
     measure(&mut net, 0, 1, &[1], LONG);
     net.run_for(Duration::from_secs(10));
     let path = net.machine(id(0)).path(net.now(), id(1)).unwrap();
-    assert_eq!((path.rtt_min_us, path.rtt_p95_us), (40_000, 50_000));
+    assert_eq!(path.rtt_min_us, 40_000);
     assert_eq!((path.sent, path.lost), (5, 1));
     assert!(path.rtt_smoothed_us > 40_000 && path.rtt_smoothed_us < 50_000);
     assert!(path.age > Duration::from_secs(5));

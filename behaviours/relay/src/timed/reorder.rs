@@ -111,11 +111,6 @@ impl ReorderBuffer {
         self.frames.len()
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        let frames = self.frames.values().filter_map(|(it, _)| it.frame.as_ref());
-        frames.map(Bytes::len).sum()
-    }
-
     /// Frames below `top` that are missing at the end of the stream.
     pub(super) fn missing_tail(&self, top: u64) -> u64 {
         if self.next > 0 && self.frames.is_empty() {

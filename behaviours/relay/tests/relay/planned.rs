@@ -405,7 +405,7 @@ fn source_relay_and_sink_count_the_same_frames() {
     let [source, relay, other, sink] = [0, 1, 2, 3].map(|node| net.stats(node, 0));
     assert_eq!((source.offered, source.refused), (2_100, 50));
     assert_eq!(source.copies, 4_200);
-    assert_eq!(source.copies_per_frame(), Some(4_200.0 / 2_150.0));
+    assert_eq!(source.frames, 2_150);
     assert_eq!((relay.copies, other.copies), (relay.frames, 2_100));
     assert!((1_950..2_040).contains(&relay.frames), "{relay:?}");
     assert_eq!(sink.offered, 2_150, "{sink:?}");

@@ -190,13 +190,6 @@ impl Site {
         self.ctx.is_narrow()
     }
 
-    /// Returns whether a local program sends into `overlay`, or has sent frames that are still
-    /// draining.
-    pub fn is_source(&self, overlay: OverlayId) -> bool {
-        let membership = self.memberships.get(overlay);
-        membership.is_some_and(|it| it.is_source(&self.ctx))
-    }
-
     /// Returns whether the owner's policy lets this node work for other nodes in `overlay`: in
     /// plans, as a helper, and with market slots.
     pub fn carries(&self, overlay: OverlayId) -> bool {

@@ -103,11 +103,6 @@ impl AddressBook {
         self.me
     }
 
-    /// The policy in force.
-    pub fn policy(&self) -> &Policy {
-        &self.policy
-    }
-
     /// Adds a configured address.
     pub fn add_configured(&mut self, now: Time, peer: PeerId, address: Multiaddr) {
         let address = without_peer(address);
@@ -276,16 +271,6 @@ impl AddressBook {
             .filter(|(_, entry)| !(entry.configured.is_empty() && entry.learned.is_empty()))
             .map(|(peer, entry)| (peer, !entry.configured.is_empty()))
     }
-
-    /// Number of peers known.
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    /// Whether no peer is known.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
 }
 
 fn allows(policy: &Policy, is_secluded: bool, address: &Multiaddr, source: AddressSource) -> bool {
@@ -386,7 +371,7 @@ mod tests {
                 AddressSource::Remote,
             );
         }
-        assert_eq!(book.len(), PEERS_MAX);
+        assert_eq!(book.entries.len(), PEERS_MAX);
         assert!(book.addresses(&peers[0]).is_empty());
         assert!(!book.addresses(&friend).is_empty());
     }

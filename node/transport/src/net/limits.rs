@@ -145,7 +145,6 @@ pub struct Behaviour {
     /// Addresses of at most [`EXPECTED_MAX`] cluster members. Overflow: further members get no
     /// exemption.
     expected: BTreeMap<PeerId, Vec<IpAddr>>,
-    denied: u64,
     /// The last connection that a configurable limit denied, and when.
     reached: Option<(Time, Denied)>,
     /// Whether other nodes may open new connections.
@@ -169,7 +168,6 @@ impl Behaviour {
             pending: BTreeSet::new(),
             recent: VecDeque::new(),
             expected: BTreeMap::new(),
-            denied: 0,
             reached: None,
             accepts: true,
         }
@@ -183,11 +181,6 @@ impl Behaviour {
     /// Sets whether other nodes may open new connections.
     pub fn accept(&mut self, accepts: bool) {
         self.accepts = accepts;
-    }
-
-    /// Connections denied so far.
-    pub fn denied(&self) -> u64 {
-        self.denied
     }
 
     /// The configurable limit that was reached last, if that was within `age_max`.
@@ -236,7 +229,6 @@ impl Behaviour {
                 self.pending.insert(connection);
             }
             Err(denied) => {
-                self.denied += 1;
                 if denied.limit().is_some() {
                     self.reached = Some((now, denied));
                 }
@@ -254,7 +246,6 @@ impl Behaviour {
         if self.lists.admit(peer, remote) {
             return Ok(());
         }
-        self.denied += 1;
         Err(Denied::Listed(peer))
     }
 
@@ -417,7 +408,6 @@ mod tests {
             .connections
             .remove(&ConnectionId::new_unchecked(0));
         assert_eq!(admit(&mut behaviour, 5, "203.0.113.9"), Ok(()));
-        assert_eq!(behaviour.denied(), 1);
     }
 
     #[tokio::test(start_paused = true)]

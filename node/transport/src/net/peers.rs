@@ -166,11 +166,6 @@ impl Behaviour {
         }
     }
 
-    /// Peers connected now.
-    pub fn connected(&self) -> impl Iterator<Item = &PeerId> {
-        self.links.keys()
-    }
-
     /// Connections that the mesh keeps.
     pub fn kept(&self) -> usize {
         self.links.values().filter(|link| link.wanted).count()

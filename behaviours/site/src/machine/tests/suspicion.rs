@@ -39,7 +39,6 @@ fn finish_check(net: &mut Net<Site>, at: u32, peer: u32, is_alive: bool) {
         rtt_min_us: 1_000,
         rtt_smoothed_us: 1_000,
         rtt_floor_us: 1_000,
-        rtt_p95_us: 1_000,
         sent: 1,
         lost: 0,
         age: Duration::ZERO,

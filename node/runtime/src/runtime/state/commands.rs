@@ -47,12 +47,6 @@ impl Core {
         self.ctx.learn_hint(contact)
     }
 
-    /// Searches Kademlia for the peers closest to `near`, to fill the mesh or to find a peer's
-    /// address.
-    pub fn find_peers_near(&mut self, near: PeerId) {
-        self.ctx.find_peers_near(near);
-    }
-
     /// Restores the [`Core::proven_addresses`] that the previous run had a few minutes ago.
     pub fn restore_reach(&mut self, addresses: Vec<Multiaddr>) {
         self.addresses.restore_reach(&mut self.ctx, addresses);
