@@ -92,7 +92,9 @@ impl Dicast {
         query::answer(&self.ctx, now, key, scope)
     }
 
-    /// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
+    /// Returns the known values of all siblings, by level and slot. At level 0, a sibling is the
+    /// member in this slot of the node's cluster. At a higher level, it is the cluster in this slot
+    /// of the node's ancestor one level up.
     pub fn siblings(&self, now: Time, key: KeyId) -> Vec<((u8, u8), AggregateAnswer)> {
         query::sibling_answers(&self.ctx, now, key)
     }

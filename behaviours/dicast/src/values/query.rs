@@ -19,15 +19,6 @@ pub enum Scope {
     Own,
     /// This node's level-1 cluster.
     Cluster,
-    /// A sibling, as last reported by this node's agents. At level 0 it is the member in this slot
-    /// of the node's cluster. At a higher level it is the cluster in this slot of the node's
-    /// ancestor one level up.
-    Sibling {
-        /// Level of the sibling, below [`LEVELS_MAX`](opus_core::LEVELS_MAX).
-        level: u8,
-        /// Its slot.
-        slot: u8,
-    },
     /// This node's ancestor at this level.
     Above(u8),
     /// The whole tree.
@@ -65,7 +56,6 @@ pub(crate) fn answer(ctx: &Ctx, now: Time, key: KeyId, scope: Scope) -> Option<A
     let spec = ctx.keys.spec(key)?;
     let level = match scope {
         Scope::Own => return own_value(ctx, key, spec),
-        Scope::Sibling { level, slot } => return sibling_value(ctx, now, key, spec, (level, slot)),
         Scope::Cluster => Some(1),
         Scope::Above(level) => Some(level),
         Scope::Root => None,
@@ -114,7 +104,7 @@ fn sibling_value(
     down.answer(Duration::ZERO, width, spec)
 }
 
-/// Returns the known values of all siblings, by level and slot as in [`Scope::Sibling`].
+/// Returns the known values of all siblings, by level and slot.
 pub(crate) fn sibling_answers(
     ctx: &Ctx,
     now: Time,

@@ -14,8 +14,6 @@ const SAMPLE_WORDS: usize = 16;
 /// Joint losses of two links, in weighted slots.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct JointLosses {
-    /// Slots in which both lost.
-    pub(super) lost: f64,
     /// Slots in which a joint loss episode began.
     pub(super) episodes: f64,
     /// Index and bits of the newest word with a joint loss.
@@ -81,7 +79,6 @@ impl JointLosses {
     fn add(&mut self, number: usize, lost: u64, weight: f64) {
         let (newest, before) = self.newest;
         let before = if newest + 1 == number { before } else { 0 };
-        self.lost += f64::from(lost.count_ones()) * weight;
         self.episodes += f64::from(starts(before, lost).count_ones()) * weight;
         self.newest = (number, lost);
     }

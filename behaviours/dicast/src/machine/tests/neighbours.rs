@@ -9,7 +9,7 @@ use super::{
     world::World,
 };
 use crate::{
-    Message, Scope,
+    Message,
     aggregate::{AggregateAnswer, KeyId, Value},
     cluster::View,
 };
@@ -68,12 +68,6 @@ fn every_node_knows_fellow_members_and_sibling_clusters() {
                 let nodes = sibling_nodes(&world, node, sibling);
                 assert_eq!(answer.count, nodes.len() as u64, "{sibling:?} {answer:?}");
                 walk.assert_holds(&world, &answer, &nodes);
-                let scope = Scope::Sibling {
-                    level: sibling.0,
-                    slot: sibling.1,
-                };
-                let asked = world.machine(node).view(world.net.now(), LOAD, scope);
-                assert_eq!(asked, Some(answer.clone()));
                 if sibling.0 == 0 {
                     oldest = oldest.max(answer.age);
                     assert!(answer.hi - answer.lo <= 0.05, "{answer:?}");
