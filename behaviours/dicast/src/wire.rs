@@ -17,9 +17,8 @@ mod view_sync;
 use std::time::Duration;
 
 use opus_core::{
-    ClusterRef, Contact, Limits, Malformed, NodeId, Wire,
-    pack::{Few, Pack, Reader, Writer},
-    packed, packed_enum, serde_packed,
+    ClusterRef, Contact, Limits, Malformed, NodeId, Wire, pack::Few, packed, packed_enum,
+    serde_packed,
 };
 use opus_model::OptionalPosition;
 

@@ -56,7 +56,7 @@ impl Discovery {
     pub(crate) fn new(local: &Local, is_root: bool) -> Self {
         Self {
             view: View::default(),
-            pool: Pool::new(pool_size(local, is_root)),
+            pool: Pool::new(pool_size(is_root)),
             budget: ProbeBudget::new(),
             chooser: LandmarkChooser::default(),
             visits: LandmarkVisits::default(),
@@ -172,7 +172,7 @@ impl Discovery {
         }
         cx.tree.set_landmarks(contacts);
         let is_directory = cx.tree.is_root(cx.local) || cx.tree.landmarks().contains(cx.local.id);
-        self.pool.resize(pool_size(cx.local, is_directory));
+        self.pool.resize(pool_size(is_directory));
         landmarks::measure(cx);
     }
 
@@ -230,8 +230,7 @@ impl Discovery {
         cx.tree.update_vantage(cx.local);
         let mut ranked = self.ranked(cx);
         let pinned: Vec<NodeId> = cx.tree.path().take(2).chain([cx.tree.root().id]).collect();
-        self.view
-            .prune(&ranked, view_capacity(cx.local, cx.tree), &pinned);
+        self.view.prune(&ranked, view_capacity(cx.tree), &pinned);
         ranked.retain(|ranked| self.view.get(ranked.id).is_some());
         ranked
     }
@@ -243,7 +242,7 @@ impl Discovery {
 }
 
 /// Capacity of each set in the view.
-fn view_capacity(local: &Local, tree: &TreeState) -> usize {
+fn view_capacity(tree: &TreeState) -> usize {
     let members = match tree.members() {
         0 => MEMBERS_ASSUMED,
         members => members.max(2),
@@ -257,7 +256,7 @@ fn view_capacity(local: &Local, tree: &TreeState) -> usize {
     (logs * log).clamp(config::VIEW_MIN, config::VIEW_MAX)
 }
 
-const fn pool_size(local: &Local, is_directory: bool) -> usize {
+const fn pool_size(is_directory: bool) -> usize {
     if is_directory {
         DIRECTORY_SIZE
     } else {

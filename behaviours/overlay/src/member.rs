@@ -67,10 +67,10 @@ impl Member {
     ) -> Self {
         let tree = TreeState::new(local, overlay, root, kind, cap);
         Self {
-            schedule: Schedule::new(local),
+            schedule: Schedule::new(),
             discovery: Discovery::new(local, tree.is_root(local)),
             drift: Drift::new(),
-            switches: Switches::new(local),
+            switches: Switches::new(),
             reversals: Reversals::default(),
             search: None,
             failover: Failover::default(),

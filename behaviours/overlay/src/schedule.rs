@@ -5,11 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    config,
-    ctx::Ctx,
-    local::{Local, Timer},
-};
+use crate::{config, ctx::Ctx, local::Timer};
 
 /// A violator's tick interval doubles after this many ticks without success.
 const BACKOFF_TICKS: u32 = 8;
@@ -30,7 +26,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub(crate) const fn new(local: &Local) -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             ticks: 0,
             early_ticks_left: config::EARLY_TICKS,

@@ -22,7 +22,7 @@ pub(crate) use self::claims::{accept_offer, refuse_offer};
 use crate::{
     config,
     ctx::Ctx,
-    local::{Local, Timer},
+    local::Timer,
     search::ParentSearch,
     tree::Parent,
     wire::{
@@ -153,7 +153,7 @@ impl PendingSwitch {
 }
 
 impl Switches {
-    pub(crate) fn new(local: &Local) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             pending: None,
             serial: 0,

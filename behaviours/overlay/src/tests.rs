@@ -21,7 +21,7 @@ use std::{
 };
 
 use opus_core::{
-    Contact, Hint, Machine, NodeId, OverlayId, Rng, Seed, Time,
+    Contact, Hint, NodeId, OverlayId, Rng, Seed, Time,
     testing::{Net, test_seed},
 };
 use opus_model::{Coordinate, Matrix, Stretch, Tree, last, mst};

@@ -92,7 +92,7 @@ impl Probe {
             locator: Locator::default(),
             paths: PathTable::new(config.paths_max),
 
-            jobs: Jobs::new(&config),
+            jobs: Jobs::new(),
             watched: Watched::new(),
             connections: FlatMap::new(),
             senders: DatagramSenders::new(&config),

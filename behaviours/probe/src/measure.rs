@@ -54,7 +54,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// Creates an empty set with a full token bucket.
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             by_peer: FlatMap::new(),
             queue: VecDeque::new(),

@@ -58,7 +58,7 @@ impl RootPublisher {
                     self.query_at = Some(now + config::QUERY_INTERVAL);
                     return;
                 }
-                let pause = self.next_interval(ctx);
+                let pause = self.next_interval();
                 self.queries = self.queries.saturating_add(1);
                 self.publish_at = Some(now + PUBLISH_DELAY);
                 pause.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1))
@@ -74,7 +74,7 @@ impl RootPublisher {
     }
 
     /// Returns the interval until the next query, before jitter.
-    fn next_interval(&self, ctx: &Ctx) -> Duration {
+    fn next_interval(&self) -> Duration {
         doubled(
             config::ANNOUNCE_INTERVAL,
             self.queries,

@@ -46,7 +46,7 @@ impl Offers {
         from: NodeId,
         (cluster, slot): (ClusterRef, u8),
     ) {
-        if self.is_offered_again(ctx, now, (cluster.id, slot)) {
+        if self.is_offered_again(now, (cluster.id, slot)) {
             let leave = Leave {
                 tag: cluster.tag(),
                 slot,
@@ -59,7 +59,7 @@ impl Offers {
     /// Records that a cluster considers this node the member in a slot, given as (cluster id,
     /// slot). Returns whether the same offer came at least one heartbeat ago and has not expired.
     /// Another slot is a new offer: this node's cluster may have merged into one that it just left.
-    pub(super) fn is_offered_again(&mut self, ctx: &Ctx, now: Time, offer: (u64, u8)) -> bool {
+    pub(super) fn is_offered_again(&mut self, now: Time, offer: (u64, u8)) -> bool {
         let mut offers = self.offers.iter().rev();
         let last = offers.find(|(offered, _)| *offered == offer);
         let before = last.map(|(_, first)| now.since(*first));

@@ -142,7 +142,7 @@ pub(crate) fn on_takeover(
     let Some(level) = ctx.tree.level_of(takeover.old.id) else {
         if ctx.tree.leaf.is_some() {
             // Count this as the first offer; the agent's heartbeats will repeat it.
-            offers.is_offered_again(ctx, now, (takeover.cluster.id, takeover.slot));
+            offers.is_offered_again(now, (takeover.cluster.id, takeover.slot));
         }
         return;
     };

@@ -36,7 +36,7 @@ impl Discovery {
             let measured = ranked
                 .iter()
                 .filter(|it| it.measured && !self.is_leaf(cx.tree, it.id));
-            let near: Vec<&Ranked> = measured.take(view_capacity(cx.local, cx.tree)).collect();
+            let near: Vec<&Ranked> = measured.take(view_capacity(cx.tree)).collect();
             let at = cx.local.rng.random_range(0..near.len().max(1));
             near.get(at).map(|ranked| ranked.id)
         });

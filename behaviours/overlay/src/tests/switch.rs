@@ -1,7 +1,7 @@
 //! Tests of the parent switch protocol on a single machine: node 1, with parent 0 and child 2.
 
 use opus_core::{
-    Input, Machine as _, NodeId, Output, Seed, Time,
+    Input, NodeId, Output, Seed, Time,
     testing::{feed, fire_until, messages},
 };
 

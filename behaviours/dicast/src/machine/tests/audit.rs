@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::{
-    ClusterRef, Input, Machine, NodeId, Seed, Time,
+    ClusterRef, Input, NodeId, Seed, Time,
     pack::Few,
     testing::{Wake, feed, messages},
 };

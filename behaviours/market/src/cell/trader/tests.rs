@@ -10,7 +10,7 @@ use opus_core::{
     ClusterRef, NodeId, OverlayId, Rng, Seed, Time, codec,
     pack::Few,
     seed::test_seed,
-    testing::{contract, feed, fire_until, messages},
+    testing::{feed, fire_until, messages},
 };
 use opus_model::{OptionalPosition, Position, availability::Consistency, grant::Grant};
 use rand::RngExt;

@@ -187,7 +187,7 @@ mod tests {
         Money, Region,
         exchange::{
             Command, Config, Lead,
-            wire::{Price, Quote, RATES, Slots},
+            wire::{Price, Quote, RATES},
         },
     };
 
