@@ -53,7 +53,7 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    pub(crate) fn new(local: &Local, is_root: bool) -> Self {
+    pub(crate) fn new(is_root: bool) -> Self {
         Self {
             view: View::default(),
             pool: Pool::new(pool_size(is_root)),

@@ -68,7 +68,7 @@ impl Member {
         let tree = TreeState::new(local, overlay, root, kind, cap);
         Self {
             schedule: Schedule::new(),
-            discovery: Discovery::new(local, tree.is_root(local)),
+            discovery: Discovery::new(tree.is_root(local)),
             drift: Drift::new(),
             switches: Switches::new(),
             reversals: Reversals::default(),
