@@ -4,6 +4,7 @@ use std::{fs, io, path::PathBuf};
 
 use async_trait::async_trait;
 use opus_keys::sys;
+use opus_text::file::check_regular;
 use rustls_acme::{AccountCache, CertCache, caches::DirCache};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -29,9 +30,11 @@ impl KeyCache {
                 continue;
             }
             // `DirCache` reads without a limit.
-            opus_text::file::check_regular(&file.path().metadata()?, crate::PEM_BYTES_MAX)
-                .map_err(|error| io::Error::other(format!("{}: {error}", file.path().display())))?;
-            if let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600)) {
+            let metadata = file.path().metadata();
+            if let Err(error) = metadata.and_then(|it| check_regular(&it, crate::PEM_BYTES_MAX)) {
+                tracing::warn!(%error, path = ?file.path(), "removing a corrupt key");
+                drop(fs::remove_file(file.path()));
+            } else if let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600)) {
                 tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
             }
         }
@@ -107,6 +110,10 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let plain = DirCache::new(&dir);
         plain.store_cert(&[], "old", b"corrupt").await.unwrap();
+        plain
+            .store_cert(&[], "huge", &vec![0; 2 << 20])
+            .await
+            .unwrap();
         let cache = KeyCache::create(dir.path().into()).unwrap();
         assert_eq!(cache.load_cert(&[], "old").await.unwrap(), None);
         plain.store_account(&[], "ca", b"").await.unwrap();
