@@ -4,19 +4,30 @@ use std::{io, path::Path};
 
 use opus_text::file::{self, TABLE_BYTES_MAX};
 
+/// Limit for a regular file, whose size is known at once. A matrix of 12,000 rows has about 1 GB.
+const REGULAR_BYTES_MAX: usize = 2 << 30;
+
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
     if path == Path::new("-") {
-        return decode(&file::read_from(io::stdin(), TABLE_BYTES_MAX)?);
+        return decode(file::read_from(io::stdin(), TABLE_BYTES_MAX)?);
     }
-    decode(&file::read(path, TABLE_BYTES_MAX)?)
+    if path.is_file() {
+        return decode(file::read(path, REGULAR_BYTES_MAX)?);
+    }
+    decode(file::read(path, TABLE_BYTES_MAX)?)
 }
 
 /// Errors: the bytes are a workbook or an archive.
-pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
-    if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] = bytes {
+pub(crate) fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] = bytes[..] {
         let why = "it is a workbook or an archive, not text; save it as CSV, or unpack it";
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
-    Ok(opus_text::decode(bytes))
+    Ok(match String::from_utf8(bytes) {
+        // Plain UTF-8 needs no copy.
+        Ok(text) if !text.starts_with('\u{feff}') && !text.contains('\0') => text,
+        Ok(text) => opus_text::decode(text.as_bytes()),
+        Err(error) => opus_text::decode(error.as_bytes()),
+    })
 }

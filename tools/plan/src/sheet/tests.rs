@@ -94,9 +94,9 @@ fn decodes_utf16_and_latin1() {
         NAMED.chars().map(|it| u8::try_from(it).unwrap()).collect(),
     ];
     for bytes in encodings {
-        assert_eq!(decode(&bytes).unwrap(), NAMED);
+        assert_eq!(decode(bytes).unwrap(), NAMED);
     }
-    let workbook = decode(b"PK\x03\x04").unwrap_err();
+    let workbook = decode(b"PK\x03\x04".to_vec()).unwrap_err();
     assert!(workbook.to_string().contains("save it as CSV"));
 }
 
