@@ -9,6 +9,8 @@ use opus_core::{
 use opus_model::OptionalPosition;
 use rand::RngExt;
 
+#[cfg(test)]
+use crate::misreport::Misreport;
 use crate::{
     Config, DirectoryName, Event, Message, Refusal,
     audit::barred::BarredNodes,
@@ -23,11 +25,11 @@ use crate::{
     tree::TreePosition,
     values::own::OwnValues,
 };
-#[cfg(test)]
-use crate::{config, misreport::Misreport};
 
 /// Minimum interval between two reports of the same unresponsive peer.
 const UNRESPONSIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+use crate::config;
 
 /// The shared part of the machine. All parts draw from its generator and append to its outputs.
 #[derive(Debug)]

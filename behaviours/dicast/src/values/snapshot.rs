@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use opus_core::Time;
 
+#[cfg(test)]
+use crate::misreport::Misreport;
 use crate::{
     aggregate::{MemberValues, Snapshot, is_in_snapshots},
     ctx::Ctx,
 };
-#[cfg(test)]
-use crate::{config, misreport::Misreport};
 
 /// Takes the snapshot for the next agent heartbeats. Members without a recent report are
 /// omitted, because one age applies to all values.
@@ -41,6 +41,8 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
         .snapshots
         .take(now, values, keys.digest(), oldest);
 }
+
+use crate::config;
 
 /// Returns the snapshot for the member in `slot`, unless it is up to date.
 pub(crate) fn snapshot_for(ctx: &mut Ctx, now: Time, slot: u8) -> Option<Snapshot> {
