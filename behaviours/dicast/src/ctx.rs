@@ -15,6 +15,7 @@ use crate::{
     Config, DirectoryName, Event, Message, Refusal,
     audit::barred::BarredNodes,
     cluster::{EntryStatus, MemberEntry, Path},
+    config,
     connections::{Connections, LinkAction},
     contacts::Contacts,
     decide,
@@ -28,8 +29,6 @@ use crate::{
 
 /// Minimum interval between two reports of the same unresponsive peer.
 const UNRESPONSIVE_INTERVAL: Duration = Duration::from_secs(5);
-
-use crate::config;
 
 /// The shared part of the machine. All parts draw from its generator and append to its outputs.
 #[derive(Debug)]

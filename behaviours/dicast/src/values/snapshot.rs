@@ -8,6 +8,7 @@ use opus_core::Time;
 use crate::misreport::Misreport;
 use crate::{
     aggregate::{MemberValues, Snapshot, is_in_snapshots},
+    config,
     ctx::Ctx,
 };
 
@@ -41,8 +42,6 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
         .snapshots
         .take(now, values, keys.digest(), oldest);
 }
-
-use crate::config;
 
 /// Returns the snapshot for the member in `slot`, unless it is up to date.
 pub(crate) fn snapshot_for(ctx: &mut Ctx, now: Time, slot: u8) -> Option<Snapshot> {
