@@ -231,7 +231,6 @@ mod tests {
             sink: crate::SinkConfig {
                 unconsumed_frames: 2,
                 buffer_bytes: 500,
-                ..Default::default()
             },
             ..Config::default()
         };
