@@ -121,7 +121,6 @@ fn parallel_bids_converge_faster_than_sequential_ones() {
         bidding: BiddingConfig {
             bids_open_max: 1,
             batch: 1,
-            ..BiddingConfig::default()
         },
         candidates_max: 1,
         ..Config::default()
