@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{
-    Contact, Input, Machine, NodeId, Output, Seed, Time,
+    Contact, Input, NodeId, Output, Seed, Time,
     pack::Few,
     testing::{Drained, feed, fire_until},
 };
