@@ -103,6 +103,8 @@ fn matching_pair(pem: &[u8]) -> Option<CertifiedKey> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[tokio::test]
