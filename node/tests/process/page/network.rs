@@ -31,10 +31,8 @@ async fn real_parents(nodes: &[&Node]) -> Value {
 
 /// Builds the tree in which `nodes[n + 1]` has the parent `parents[n]`, by pricing all other links.
 async fn grow(bench: &Bench, nodes: &[&Node], parents: &[usize]) -> Vec<Client> {
-    bench.deploy_film("a").await;
-    bench
-        .json("--socket a/s app tune film --alpha 16 --key owner.key")
-        .await;
+    // The tree of a mesh has no delay bound, which the jitter of loopback would exceed.
+    bench.deploy("a", "film", "multi-sender", "").await;
     let mut clients = vec![nodes[0].attach("film", As::Source).await];
     for (at, (node, &parent)) in nodes[1..].iter().zip(parents).enumerate() {
         for other in (0..=at).filter(|&it| it != parent) {
