@@ -20,7 +20,7 @@ pub const NODES_MAX: usize = 1 << 24;
 /// Number of centres. They are placed uniformly, and nodes pick one uniformly.
 pub const REGIONS: usize = 24;
 /// Side of the square, one way. It gives intercontinental delays of up to 130 ms.
-const SIDE_MS: f64 = 80.0;
+pub const SIDE_MS: f64 = 80.0;
 /// Standard deviation of a node's offset from its centre, per axis.
 const SIGMA_MS: f64 = 6.0;
 /// Minimum and maximum one-way access delay, sampled uniformly.

@@ -4,7 +4,10 @@
 //! current demand. No node knows that optimum.
 
 use opus_core::{Rng, Seed, Time};
-use opus_net::{Regions, regions::REGIONS};
+use opus_net::{
+    Regions,
+    regions::{REGIONS, SIDE_MS},
+};
 use opus_stack::MarketNode;
 use serde::{Deserialize, Serialize};
 
@@ -118,7 +121,7 @@ impl Day {
         let regions = regions.expect("checked: enough nodes");
         let mut rng = seed.derive("town", 0).rng();
         let mut setup = self.deployment(&regions, &mut rng);
-        let mut users = users(&setup, &regions, parameters.side_ms);
+        let mut users = users(&setup, &regions, SIDE_MS);
         let mut driver = deployment::start(&setup, self.slots, seed, threads, &mut rng);
         driver.run_until(Time::from_secs(FORMED_S));
         self.update_demand(0, &regions, &mut users, &mut setup, &mut driver);
