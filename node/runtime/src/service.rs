@@ -20,7 +20,7 @@ use opus_ipc::{
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
 };
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use self::{
     attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds,
@@ -104,6 +104,7 @@ impl NodeService {
                 tunnels: Tunnels::new(handle.clone(), process.permits.clone()),
                 direct: Arc::new(Direct::start(handle.clone())),
                 surveys: Surveys::start(handle.clone()),
+                pings: Semaphore::new(ping::PINGS_MAX),
                 flow_ends: process
                     .state
                     .as_ref()
@@ -342,8 +343,12 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
         Extended::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
         Extended::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
-        Extended::OverlayTree(params, reply) => reply.end(trees::tree(ctx, &params.app).await),
-        Extended::NodePing(params, reply) => reply.end(ping::ping(ctx, params).await),
+        Extended::OverlayTree(params, reply) => {
+            reply.end(trees::tree(ctx, conn.peer.role, &params.app).await);
+        }
+        Extended::NodePing(params, reply) => {
+            reply.end(ping::ping(ctx, conn.peer.role, params).await);
+        }
         request => request.refuse(out_of_order()),
     }
 }

@@ -13,7 +13,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
@@ -23,8 +23,11 @@ use opus_core::{
     Bucket, NodeId, OverlayId, Time,
     codec::{self, Wire},
 };
-use opus_overlay::Status;
-use tokio::{sync::OnceCell, time::timeout};
+use opus_overlay::{Overlay, Status};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    time::timeout,
+};
 
 use self::wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope};
 use crate::runtime::Handle;
@@ -33,16 +36,19 @@ pub(crate) mod merge;
 pub(crate) mod wire;
 
 /// Time for which the root waits for its children.
-const ROOT_PATIENCE: Duration = Duration::from_secs(4);
+const ROOT_PATIENCE: Duration = Duration::from_secs(6);
 /// Least difference between the timeouts of a parent and its child.
 const HOP_MARGIN: Duration = Duration::from_millis(50);
-/// Timeout for a whole inbound substream.
+/// Timeouts for reading a request, and for its whole substream.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Concurrent inbound requests. Overflow: further ones wait, or are dropped.
 const INBOUND_MAX: usize = 256;
-/// Rate and burst of the replies of each scope. Overflow: a request gets no reply.
-const REPLY_BYTES_PER_S: u32 = 32 << 10;
-const REPLY_BYTES_BURST: u32 = 512 << 10;
+/// Concurrent requests to one peer, for each scope. Too many substreams end their connection.
+const OUTBOUND_MAX: usize = 8;
+/// Rate and burst of the replies to one peer. Overflow: a request gets no reply.
+const REPLY_BYTES_PER_S: u32 = 16 << 10;
+const REPLY_BYTES_BURST: u32 = 256 << 10;
 /// Time for which the nodes of a result remain known to `ping`.
 const KEEP_TIME: Duration = Duration::from_secs(600);
 
@@ -55,7 +61,10 @@ pub(crate) struct Surveys {
     handle: Handle,
     /// Two for each overlay of which this node was recently a member.
     results: Mutex<BTreeMap<SurveyRequest, SharedResult>>,
-    reply_bytes: [Mutex<Bucket>; 2],
+    /// For the neighbours with recent replies.
+    reply_bytes: Mutex<BTreeMap<NodeId, Bucket>>,
+    /// For the neighbours with running requests.
+    turns: Mutex<BTreeMap<(NodeId, SurveyScope), Arc<Semaphore>>>,
 }
 
 /// Time for which a list of `nodes` is reused. It keeps a survey near 3 kB/s on any edge.
@@ -65,11 +74,11 @@ pub(crate) fn lifetime(nodes: usize) -> Duration {
 
 impl Surveys {
     pub(crate) fn start(handle: Handle) -> Arc<Self> {
-        let bucket = |_| Mutex::new(Bucket::new(REPLY_BYTES_PER_S, REPLY_BYTES_BURST));
         let this = Arc::new(Self {
             handle: handle.clone(),
             results: Mutex::default(),
-            reply_bytes: std::array::from_fn(bucket),
+            reply_bytes: Mutex::default(),
+            turns: Mutex::default(),
         });
         opus_transport::task::spawn(serve(handle, Arc::downgrade(&this)));
         this
@@ -93,7 +102,7 @@ impl Surveys {
 
     /// The nodes in recent results.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let results = lock(&self.results);
         let ended = results.values().filter_map(|it| it.get());
         ended.flat_map(|it| &it.1).map(|it| it.node).collect()
     }
@@ -101,12 +110,13 @@ impl Surveys {
     async fn branch(&self, status: &Status) -> Vec<MemberReport> {
         let overlay = status.overlay;
         let request = SurveyRequest(overlay, SurveyScope::Branch);
-        let patience = ROOT_PATIENCE.saturating_sub(margin(status)).max(HOP_MARGIN);
+        let patience = ROOT_PATIENCE.saturating_sub(margin(status));
         let collect = async {
             let mut replies = Vec::new();
             for (&(child, rtt_us), &covered) in status.children.iter().zip(&status.branches) {
                 replies.push(async move {
-                    let reply = self.request(child, request, patience).await;
+                    let least = HOP_MARGIN + Duration::from_micros(rtt_us.into()) * 4;
+                    let reply = self.request(child, request, patience.max(least)).await;
                     merge::child(child, rtt_us, covered, reply)
                 });
             }
@@ -149,7 +159,7 @@ impl Surveys {
     }
 
     fn result_of(&self, request: SurveyRequest, now: Time) -> SharedResult {
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = lock(&self.results);
         results.retain(|key, result| match result.get() {
             Some((at, reports)) if *key == request => now.since(*at) < lifetime(reports.len()),
             Some((at, _)) => now.since(*at) < KEEP_TIME,
@@ -165,7 +175,9 @@ impl Surveys {
         request: SurveyRequest,
         patience: Duration,
     ) -> Result<Vec<MemberReport>, ReportState> {
+        let turns = self.turns_of(peer, request.1);
         let exchange = async {
+            let _turn = turns.acquire().await;
             let opening = self.handle.ask(move |core| core.paths().open_survey(peer));
             let (_, opening) = opening.await.ok()??;
             let Some(mut stream) = opening.await.ok()? else {
@@ -180,28 +192,53 @@ impl Surveys {
     }
 
     async fn reply(&self, peer: NodeId, mut stream: Stream) -> io::Result<()> {
-        let SurveyRequest(overlay, scope) = read(&mut stream).await?;
+        let is_known = self
+            .handle
+            .ask(move |core| is_neighbour(core.overlay(), peer));
+        if is_known.await != Ok(true) {
+            return Err(io::Error::other("the peer is no neighbour"));
+        }
+        let SurveyRequest(overlay, scope) = timeout(REQUEST_TIMEOUT, read(&mut stream)).await??;
         let status = self.handle.ask(move |core| core.overlay().status(overlay));
         let mut reports = match (scope, status.await.map_err(io::Error::other)?) {
             (SurveyScope::Branch, Some(it)) if it.parent == Some(peer) => self.branch(&it).await,
             (SurveyScope::Whole, Some(it)) if it.children.iter().any(|child| child.0 == peer) => {
                 self.whole(&it).await
             }
-            _ => return write(&mut stream, &codec::encode(&SurveyReply(Vec::new()))).await,
+            _ => Vec::new(),
         };
         merge::truncate(&mut reports);
         let bytes = codec::encode(&SurveyReply(reports));
-        if !self.may_send(scope, bytes.len()) {
+        if !self.may_send(peer, bytes.len()) {
             return Err(io::Error::other("replies exceed their rate"));
         }
         write(&mut stream, &bytes).await
     }
 
-    fn may_send(&self, scope: SurveyScope, bytes: usize) -> bool {
-        let bucket = self.reply_bytes[scope as usize].lock();
-        let mut bucket = bucket.unwrap_or_else(PoisonError::into_inner);
-        u32::try_from(bytes).is_ok_and(|it| bucket.take_many(self.handle.clock().now(), it))
+    fn may_send(&self, peer: NodeId, bytes: usize) -> bool {
+        let now = self.handle.clock().now();
+        let mut buckets = lock(&self.reply_bytes);
+        buckets.retain(|_, it| it.tokens(now) < i64::from(REPLY_BYTES_BURST));
+        let full = Bucket::new(REPLY_BYTES_PER_S, REPLY_BYTES_BURST);
+        u32::try_from(bytes).is_ok_and(|it| buckets.entry(peer).or_insert(full).take_many(now, it))
     }
+
+    fn turns_of(&self, peer: NodeId, scope: SurveyScope) -> Arc<Semaphore> {
+        let mut turns = lock(&self.turns);
+        turns.retain(|_, it| Arc::strong_count(it) > 1);
+        let entry = turns.entry((peer, scope));
+        Arc::clone(entry.or_insert_with(|| Arc::new(Semaphore::new(OUTBOUND_MAX))))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether `peer` is this node's parent or child in any overlay.
+fn is_neighbour(overlay: &Overlay, peer: NodeId) -> bool {
+    let mut places = overlay.overlays().filter_map(|it| overlay.status(it));
+    places.any(|it| it.parent == Some(peer) || it.children.iter().any(|child| child.0 == peer))
 }
 
 /// The difference between this node's timeouts and the root's. A node must give up before the one

@@ -184,15 +184,17 @@ impl Server {
     }
 
     async fn render(&self, route: Resource) -> Result<Response, Fault> {
-        let mut series = self.series.lock().await;
         Ok(match route {
             Resource::Page => {
+                // It may wait for other nodes, which must not delay the metrics.
                 let overview = self.service.overview().await?;
+                let _turn = self.series.lock().await;
                 let status = self.service.status().await?;
                 let html = page::render(&status, &overview, since_1970().as_secs());
                 Response::ok("text/html; charset=utf-8", html)
             }
             Resource::Metrics(format) => {
+                let mut series = self.series.lock().await;
                 let text = self.service.metrics(&mut series).await?;
                 Response::ok(format.content_type(), format.convert(text))
             }

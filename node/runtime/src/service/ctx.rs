@@ -25,6 +25,7 @@ pub(super) struct ServiceCtx {
     pub(super) direct: Arc<Direct>,
     pub(super) flow_ends: FlowEnds,
     pub(super) surveys: Arc<Surveys>,
+    pub(super) pings: tokio::sync::Semaphore,
     pub(super) tunnels: Tunnels,
     pub(super) slow_clients: SlowClients,
 }

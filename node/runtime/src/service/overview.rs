@@ -10,7 +10,7 @@ use std::{
 use futures::future::join_all;
 use opus_apps::{AppKind, PeerName};
 use opus_core::{NodeId, Time};
-use opus_ipc::message::{Fault, ReplicaPage, RouteList, Via};
+use opus_ipc::message::{Fault, ReplicaPage, Role, RouteList, Via};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{ctx::ServiceCtx, network, routes, trees};
@@ -100,7 +100,7 @@ impl OverviewCache {
         }
         let _permit = self.surveys.acquire().await;
         // It fails only outside the overlay, which `state` explains.
-        app.tree = trees::tree(&ctx, &app.app).await.ok();
+        app.tree = trees::tree(&ctx, Role::App, &app.app).await.ok();
         if let Some(entry) = self.lock().get_mut(&app.app) {
             entry.latest = Some((ctx.handle.clock().now(), app));
             entry.is_updating = false;
@@ -151,8 +151,10 @@ fn apps(core: &Core, is_closed: bool) -> Vec<AppOverview> {
         .filter(|it| !it.app.spec.retired)
         .collect();
     rows.retain(|row| {
-        let is_offered = is_closed && row.app.spec.kind == AppKind::Service && row.root.is_some();
-        takes_part(row.app.overlay) || is_offered || core.subscription(row.app.overlay).is_some()
+        let is_relevant = is_closed || core.subscription(row.app.overlay).is_some();
+        // Reading the replicas subscribes too, so a subscription alone must not list a service.
+        let is_offered = row.app.spec.kind == AppKind::Service && row.root.is_some();
+        takes_part(row.app.overlay) || (is_offered && is_relevant)
     });
     rows.sort_by_key(|row| (!takes_part(row.app.overlay), &row.app.spec.name));
     let apps = rows.iter().take(APPS_MAX).map(|row| AppOverview {

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use opus_apps::PeerName;
 use opus_core::NodeId;
 use opus_ipc::message::{
-    Code, Fault, Via,
+    Code, Fault, Role, Via,
     survey::{NodePing, Pinged},
 };
 use opus_swarm::streams::DIRECT_WAIT;
@@ -21,6 +21,8 @@ use crate::{
     runtime::{Handle, Stopped, paths::SurveyPath},
 };
 
+/// Concurrent pings. Too many substreams end their connection. Overflow: `busy`.
+pub(super) const PINGS_MAX: usize = 16;
 const SAMPLES: usize = 3;
 const WAIT_MS_MAX: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,10 +31,10 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Fewer letters of an id would match a mistyped label by chance.
 const LETTERS_MIN: usize = 4;
 
-pub(super) async fn ping(ctx: &ServiceCtx, params: NodePing) -> Result<Pinged, Fault> {
+pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Result<Pinged, Fault> {
     let handle = &ctx.handle;
     network::require_not_expelled(handle)?;
-    let node = find(ctx, params.peer.trim()).await?;
+    let node = find(ctx, role, params.peer.trim()).await?;
     let peer = PeerName(node).to_string();
     if node == handle.me() {
         let msg = format!("{peer} is this node; name another one");
@@ -44,6 +46,10 @@ pub(super) async fn ping(ctx: &ServiceCtx, params: NodePing) -> Result<Pinged, F
             format!("{peer} is expelled from the network"),
         ));
     }
+    let Ok(_turn) = ctx.pings.try_acquire() else {
+        let msg = format!("{PINGS_MAX} pings are running; try again");
+        return Err(Fault::new(Code::Busy, msg).retry_ms(1_000));
+    };
     let wait = Duration::from_millis(params.wait_ms.min(WAIT_MS_MAX));
     let Ok(measured) = timeout(wait, measure(handle, node, DIRECT_WAIT.min(wait / 2))).await else {
         let obstacle = handle
@@ -66,7 +72,7 @@ pub(super) async fn ping(ctx: &ServiceCtx, params: NodePing) -> Result<Pinged, F
     };
     Ok(Pinged {
         peer,
-        label: labels(handle).remove(&node),
+        label: labels(handle, role).remove(&node),
         via,
         transport: transport.to_owned(),
         relay: path.relay.map(|it| it.to_string()),
@@ -82,11 +88,11 @@ fn is_expelled(handle: &Handle, node: NodeId) -> bool {
 }
 
 /// The node with `text` as its id, its label or the start of its id.
-async fn find(ctx: &ServiceCtx, text: &str) -> Result<NodeId, Fault> {
+async fn find(ctx: &ServiceCtx, role: Role, text: &str) -> Result<NodeId, Fault> {
     if let Ok(PeerName(node)) = PeerName::from_input(text) {
         return Ok(node);
     }
-    let labelled = labels(&ctx.handle)
+    let labelled = labels(&ctx.handle, role)
         .into_iter()
         .filter(|(_, label)| label.trim() == text);
     let mut found: BTreeSet<NodeId> = labelled.map(|(node, _)| node).collect();
@@ -117,7 +123,8 @@ async fn find(ctx: &ServiceCtx, text: &str) -> Result<NodeId, Fault> {
     found.pop_first().ok_or_else(|| {
         let text: String = text.chars().take(100).collect();
         let msg = format!("no known node has {text:?} as its label or at the start of its id");
-        Fault::new(Code::NotFound, msg).help("pass a whole peer id; only inviters know labels")
+        Fault::new(Code::NotFound, msg)
+            .help("pass a whole peer id; only an inviter's admins can use labels")
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use opus_apps::PeerName;
 use opus_core::NodeId;
 use opus_ipc::message::{
-    Fault,
+    Fault, Role,
     survey::{OverlayTree, TreeMember},
 };
 
@@ -15,14 +15,15 @@ use crate::{
     survey::wire::{ReportState, with_parents},
 };
 
-pub(super) async fn tree(ctx: &ServiceCtx, app: &str) -> Result<OverlayTree, Fault> {
+pub(super) async fn tree(ctx: &ServiceCtx, role: Role, app: &str) -> Result<OverlayTree, Fault> {
     let app = parse_app(app)?;
     let place = ctx.handle.ask(move |core| {
+        core.use_name(&app);
         overlays::membership(core, &app).map(|(row, status)| (row.app.app.to_string(), status))
     });
     let (app, status) = place.await??;
     let reports = ctx.surveys.whole(&status).await;
-    let mut labels = labels(&ctx.handle);
+    let mut labels = labels(&ctx.handle, role);
     let nodes = with_parents(None, &reports).map(|(parent, report)| TreeMember {
         peer: PeerName(report.node).to_string(),
         label: labels.remove(&report.node),
@@ -47,9 +48,9 @@ pub(super) async fn tree(ctx: &ServiceCtx, app: &str) -> Result<OverlayTree, Fau
     })
 }
 
-/// The labels of the nodes that this node has admitted.
-pub(super) fn labels(handle: &Handle) -> BTreeMap<NodeId, String> {
-    let Some(gatekeeper) = handle.gatekeeper() else {
+/// The labels of the nodes that this node has admitted. As in `network.show`, only for admins.
+pub(super) fn labels(handle: &Handle, role: Role) -> BTreeMap<NodeId, String> {
+    let Some(gatekeeper) = handle.gatekeeper().filter(|_| role == Role::Admin) else {
         return BTreeMap::new();
     };
     let admission = gatekeeper.read();
