@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use opus_apps::{AppKind, Spec};
 use opus_core::codec;

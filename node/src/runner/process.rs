@@ -102,6 +102,7 @@ mod tests {
     use tokio::io::{AsyncBufReadExt as _, BufReader};
 
     use super::*;
+    use crate::sys::Signal;
 
     /// Stops a shell that runs `first` and then loops. Returns the signal that ended it.
     async fn ends(first: &str) -> Option<i32> {

@@ -4,6 +4,8 @@ use std::net::{TcpListener, UdpSocket};
 
 use opus_config::{BaseDirectories, Sources, keys};
 
+use rustix::net::{AddressFamily, SocketType, bind, listen, socket, sockopt};
+
 use super::*;
 
 fn config(listen: &[String], psk: bool) -> Config {

@@ -2,6 +2,8 @@
 
 use std::{fs, path::Path};
 
+use rustix::process::Signal;
+
 use super::*;
 use crate::{
     segment::testing::{data, info, sign, track},
