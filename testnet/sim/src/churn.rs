@@ -241,7 +241,7 @@ mod tests {
             },
             Churn {
                 down: (good.down.1, good.down.0),
-                ..good.clone()
+                ..good
             },
         ];
         for churn in bad {
