@@ -89,7 +89,11 @@ pub(super) async fn upload_program(
     };
     let shown = file.display();
     let read = opus_text::file::read(file, opus_fetch::ITEM_BYTES_MAX);
-    let program = read.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
+    let program = read.map_err(|error| {
+        let is_large = error.kind() == std::io::ErrorKind::FileTooLarge;
+        let exit = if is_large { Exit::Failed } else { Exit::Usage };
+        Failure::new(exit, format!("cannot read {shown}: {error}"))
+    })?;
     let digest = Digest::of(&program).0;
     let signed = SignedApp::decode(signed).ok();
     let spec = signed.and_then(|signed| Spec::from_cbor(signed.spec_bytes()).ok());

@@ -7,6 +7,7 @@
 //! complete application or when writing to a file. However the command ends, it first writes all
 //! frames that it has received.
 
+mod sys;
 mod writer;
 
 use std::{convert::Infallible, path::PathBuf, pin::pin, time::Duration};

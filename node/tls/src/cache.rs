@@ -30,8 +30,9 @@ impl KeyCache {
                 continue;
             }
             // `DirCache` reads without a limit.
-            let metadata = file.path().metadata();
-            if let Err(error) = metadata.and_then(|it| check_regular(&it, crate::PEM_BYTES_MAX)) {
+            if let Ok(metadata) = file.path().metadata()
+                && let Err(error) = check_regular(&metadata, crate::PEM_BYTES_MAX)
+            {
                 tracing::warn!(%error, path = ?file.path(), "removing a corrupt key");
                 drop(fs::remove_file(file.path()));
             } else if let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600)) {

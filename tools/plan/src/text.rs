@@ -9,13 +9,19 @@ const REGULAR_BYTES_MAX: usize = 2 << 30;
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    if path == Path::new("-") {
-        return decode(file::read_from(io::stdin(), TABLE_BYTES_MAX)?);
-    }
-    if path.is_file() {
+    let streamed = if path == Path::new("-") {
+        file::read_from(io::stdin(), TABLE_BYTES_MAX)
+    } else if path.is_file() {
         return decode(file::read(path, REGULAR_BYTES_MAX)?);
+    } else {
+        file::read(path, TABLE_BYTES_MAX)
+    };
+    match streamed {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(io::Error::other(
+            format!("{error}, or 2 GiB in a regular file"),
+        )),
+        read => decode(read?),
     }
-    decode(file::read(path, TABLE_BYTES_MAX)?)
 }
 
 /// Errors: the bytes are a workbook or an archive.

@@ -72,7 +72,7 @@ impl BootstrapFailure {
             (Self::Identity { .. }, _) => return (cause, fix),
         };
         let cause = format!("{cause}; that address is {scope}");
-        (cause, format!("{PUBLIC_NODE}; otherwise, {fix}"))
+        (cause, format!("{fix}; {PUBLIC_NODE}"))
     }
 
     fn describe(&self, network: &str, me: PeerId) -> (String, String) {

@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, IsTerminal, Write},
+    io::{self, BufWriter, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -131,8 +131,7 @@ impl Destination {
         }
         let file = self.open()?;
         let mut to: Box<dyn Write> = Box::new(Blocking(file.try_clone()?));
-        // `--out` may name a serial line, which needs the exact bytes.
-        if self.path.is_none() && file.is_terminal() {
+        if self.path.is_none() && super::sys::shows_text(&file) {
             to = Box::new(Escaping::new(to));
         }
         let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
