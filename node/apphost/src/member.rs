@@ -276,11 +276,7 @@ impl World for Member {
 
     fn log(&mut self, line: &str) {
         // A closed log must not stop the program.
-        drop(writeln!(
-            io::stdout(),
-            "{}",
-            opus_text::terminal::lines(line)
-        ));
+        drop(writeln!(io::stdout(), "{line}"));
     }
 
     fn memory(&self) -> usize {
