@@ -79,7 +79,8 @@ fn peers(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
             p .empty { "No other node is connected. Invite one, and it appears here." }
         } @else {
             p .aside {
-                "Delays are round trips. A relayed path leads through a third node. "
+                "Delays are mean round trips, including queues. A relayed path leads through a \
+                 third node. "
                 code { "opus-node ping NODE" } " measures one now."
             }
         }

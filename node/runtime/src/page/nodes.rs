@@ -37,8 +37,12 @@ impl<'a> NodeIndex<'a> {
     }
 
     /// Labelled nodes come first. Measurements do not affect the order, so rows stay in place.
-    pub(super) fn sort_key(&self, peer: &str) -> (bool, bool, Option<String>) {
-        let label = self.labels.get(peer).map(|it| it.to_lowercase());
+    pub(super) fn sort_key(&self, peer: &str) -> (bool, bool, Option<(String, Option<u64>)>) {
+        let label = self.labels.get(peer).map(|label| {
+            // "room 2" comes before "room 10".
+            let stem = label.trim_end_matches(|it: char| it.is_ascii_digit());
+            (stem.to_lowercase(), label[stem.len()..].parse::<u64>().ok())
+        });
         (peer != self.me, label.is_none(), label)
     }
 

@@ -82,6 +82,7 @@ fn tree(tree: &OverlayTree, index: &NodeIndex<'_>) -> Markup {
         @if let Some(gap) = words::tree_gap(tree) { p .gap { (gap) } }
         (drawing::tree(&tree.nodes, index))
         (table("tree", &title, &["Node", "Parent", "Delay", "In", "Out"], &rows))
+        p .aside { "Each delay is the shortest round trip to the parent." }
     }
 }
 
