@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Shared by `check` and `speed`: runs nodes in namespaces that end with the script.
-set -euo pipefail
+set -Eeuo pipefail
+trap 'echo "error: failed in ${FUNCNAME[*]:-the script}: $BASH_COMMAND" >&2' ERR
 flags=(--listen /ip4/127.0.0.1/tcp/0 --no-mdns --set upnp=false)
 
 fail() {

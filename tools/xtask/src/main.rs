@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask tidy | fast | ci | vectors | deb | dist | dist-check | check-macos`.
+//! Development tasks: `cargo xtask TASK`.
 //!
 //! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
 //! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors.
