@@ -10,7 +10,7 @@ const LETTERS_MAX: usize = 4_096;
 const STARTS_MAX: usize = 64;
 
 /// Quotes and markup on either side of a name or an address.
-const WRAPPERS: &str = "\"'`“”„‘’‚«»<>()*";
+const WRAPPERS: &str = "\"'`“”„‘’‚«»<>()";
 
 /// The gaps that a token may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,9 @@ pub fn find<T: PartialEq>(
 /// Returns a name or an address without quotes, markup, invisible characters and the punctuation
 /// that follows it. Such a value has no checksum, so other words stay, and its parser refuses them.
 pub fn bare(text: &str) -> String {
-    let is_wrapper = |it: char| it.is_whitespace() || WRAPPERS.contains(it);
+    // `web*` is meant as a pattern, and must not select `web`.
+    let is_bold = text.trim_start().starts_with("**");
+    let is_wrapper = |it: char| it.is_whitespace() || WRAPPERS.contains(it) || is_bold && it == '*';
     let visible = text.replace(is_invisible, "");
     let value = visible.trim_start_matches(is_wrapper);
     let value = value.trim_end_matches(|it| is_wrapper(it) || ".,;…".contains(it));

@@ -10,7 +10,7 @@ mod distinct;
 mod quantiles;
 mod top;
 
-use opus_core::{ packed_enum};
+use opus_core::packed_enum;
 
 pub(super) use self::distinct::ERROR_SHARE;
 pub use self::{

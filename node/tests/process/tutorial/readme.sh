@@ -1,5 +1,5 @@
 # Runs the examples of the README on two machines: `a` is this network namespace, and `b` a new one.
-# The file `examples` has their text. This script adds what the reader brings, and checks the results.
+# The file `examples` has their text. This script adds the reader's part, and checks the results.
 set -eu
 trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
 CODE='' PEER='' OWNER=''
