@@ -1,4 +1,4 @@
-//! All that depends on the operating system: processes, signals, socket options and the service.
+//! Platform code: processes, signals, socket options and the service.
 
 #[cfg_attr(target_os = "linux", path = "sys/systemd.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "sys/no_systemd.rs")]

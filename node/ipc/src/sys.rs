@@ -1,4 +1,4 @@
-//! All that depends on the operating system: the local socket, and who is at its other end.
+//! Platform code: the local socket, and the identity of its clients.
 
 pub mod bind;
 pub mod descriptor;

@@ -1,4 +1,4 @@
-//! What depends on the operating system about files: permissions, space, and how many may be open.
+//! Platform code for files: permissions, disk space and the limit on open files.
 
 use std::{
     fs::{DirBuilder, Metadata, OpenOptions, Permissions},

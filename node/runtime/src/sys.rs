@@ -1,4 +1,4 @@
-//! All that depends on the operating system: memory use, `splice`, and the kernel's sockets.
+//! Platform code: memory use, `splice`, and the kernel's sockets.
 
 pub(crate) mod diag;
 pub(crate) mod listeners;
