@@ -10,6 +10,7 @@
 //! | `duplicates_max` | duplicates delivered in each row and flow |
 //! | `cuts.ROW` | round trips during which frames are missed; 0 forbids any miss |
 //! | `rows.ROW.on_time`, `tx`, `join_tx` | figure 5; without `_min` or `_max`, an expected value |
+//! | `targets.T.feasible_min` | flows for which flooding would meet the target `T` |
 //! | `targets.T.met_min` | fraction of the feasible flows that meet the target `T` |
 //! | `targets.T.tx_over_two_paths_max` | relative to two disjoint paths: `[tight, slack]` |
 //! | `targets.T.tx_over_four_graphs_max` | relative to the cheapest Spines graph, over all flows |
@@ -123,8 +124,10 @@ fn of_target(all: Option<&[TargetRow]>, target: &str, name: &str) -> Option<Vec<
         let class = rows.clone().filter(|row| (row.factor < TIGHT) == tight);
         class.map(|row| row.tx_over_two_paths).collect()
     };
+    let feasible = sum(&|row| row.feasible as f64);
     Some(match name {
-        "met" => vec![sum(&|row| row.met as f64) / sum(&|row| row.feasible as f64)],
+        "feasible" => vec![feasible],
+        "met" => vec![sum(&|row| row.met as f64) / feasible],
         "tx_over_two_paths[0]" => over_two_paths(true),
         "tx_over_two_paths[1]" => over_two_paths(false),
         "tx_over_four_graphs" => {
