@@ -4,9 +4,9 @@
 
 use std::{
     fs::{File, Metadata},
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind, Read, Write},
     path::Path,
-    sync::mpsc,
+    sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::Duration,
 };
@@ -16,8 +16,8 @@ pub const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 /// Limit for tables and graphs. The delays between 5,000 nodes take about 200 MB.
 pub const TABLE_BYTES_MAX: usize = 256 << 20;
 
-/// Time for a writer to open a named pipe. It may then write slowly, as after a password prompt.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Wait for the writer of a named pipe after which the user learns why nothing happens.
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// Reads a key, a spec or settings as text, by [`decode`](crate::decode). Errors: as [`read`].
 pub fn read_document(path: &Path) -> io::Result<String> {
@@ -36,7 +36,7 @@ pub fn read_from(from: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     read_into(Vec::new(), from, bytes_max)
 }
 
-/// Opens a file. Errors: those of the system; it is a directory, or a pipe without a writer.
+/// Opens a file, or a pipe once it has a writer. Errors: those of the system; it is a directory.
 pub fn open(path: &Path) -> io::Result<File> {
     let metadata = path.metadata()?;
     if metadata.is_file() {
@@ -48,13 +48,19 @@ pub fn open(path: &Path) -> io::Result<File> {
             "it is a directory, not a file",
         ));
     }
-    // Opening a pipe cannot be cancelled, so the thread stays until a writer comes.
-    let (sender, opened) = mpsc::sync_channel(1);
-    let path = path.to_owned();
-    thread::Builder::new().spawn(move || drop(sender.send(File::open(path))))?;
-    let cause = "it is a pipe without a writer; name a regular file, or start the writer first";
-    let opened = opened.recv_timeout(OPEN_TIMEOUT);
-    opened.map_err(|_| io::Error::new(ErrorKind::TimedOut, cause))?
+    let (opening, opened) = mpsc::sync_channel::<()>(0);
+    let notice = format!(
+        "waiting for a writer of the pipe {:?}",
+        path.to_string_lossy()
+    );
+    thread::Builder::new().spawn(move || {
+        if opened.recv_timeout(NOTICE_DELAY) == Err(RecvTimeoutError::Timeout) {
+            drop(writeln!(io::stderr(), "{notice}"));
+        }
+    })?;
+    let file = File::open(path);
+    drop(opening);
+    file
 }
 
 /// Checks a file that is read repeatedly. Errors: it is too large, or not regular.

@@ -44,11 +44,18 @@ async fn refuses_huge_and_endless_files() {
             assert_has(&errors(&output), "at most");
         }
     }
-    bench.tool("mkfifo", "pipe").status().await.unwrap();
-    bench
-        .fails("id show --key pipe", 1, "without a writer")
-        .await;
     bench.fails("id show --key a", 1, "is a directory").await;
+}
+
+#[tokio::test]
+async fn waits_for_a_late_writer_and_says_so() {
+    let bench = Bench::new();
+    bench.tool("mkfifo", "pipe").status().await.unwrap();
+    let mut command = bench.command("config show --config pipe");
+    let mut show = Process::spawn(&mut command, &bench.path("show"));
+    show.logs("waiting for a writer of the pipe").await;
+    fs::write(bench.path("pipe"), "site = 'late'").unwrap();
+    assert_has(&show.succeeds().await, "\"late\"");
 }
 
 #[tokio::test]
