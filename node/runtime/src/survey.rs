@@ -13,32 +13,34 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt, future::join_all};
 use libp2p::Stream;
 use opus_core::{
-    Bucket, NodeId, OverlayId, Time,
+    NodeId, OverlayId, Time,
     codec::{self, Wire},
 };
 use opus_overlay::{Overlay, Status};
+use opus_transport::task::lock;
 use tokio::{
     sync::{OnceCell, Semaphore},
     time::timeout,
 };
 
-use self::wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope};
+pub(crate) use self::limits::lifetime;
+use self::{
+    limits::{KEEP_TIME, Patience, ReplyBudget, scope_of},
+    wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope},
+};
 use crate::runtime::Handle;
 
+mod limits;
 pub(crate) mod merge;
 pub(crate) mod wire;
 
-/// Time for which the root waits for its children.
-const ROOT_PATIENCE: Duration = Duration::from_secs(6);
-/// Least difference between the timeouts of a parent and its child.
-const HOP_MARGIN: Duration = Duration::from_millis(50);
 /// Timeouts for reading a request, and for its whole substream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -46,11 +48,6 @@ const INBOUND_TIMEOUT: Duration = Duration::from_secs(15);
 const INBOUND_MAX: usize = 256;
 /// Concurrent requests to one peer, for each scope. Too many substreams end their connection.
 const OUTBOUND_MAX: usize = 8;
-/// Rate and burst of the replies to one peer. Overflow: a request gets no reply.
-const REPLY_BYTES_PER_S: u32 = 16 << 10;
-const REPLY_BYTES_BURST: u32 = 256 << 10;
-/// Time for which the nodes of a result remain known to `ping`.
-const KEEP_TIME: Duration = Duration::from_secs(600);
 
 /// The time and the reports of a survey, once it has ended.
 type SharedResult = Arc<OnceCell<(Time, Vec<MemberReport>)>>;
@@ -61,15 +58,9 @@ pub(crate) struct Surveys {
     handle: Handle,
     /// Two for each overlay of which this node was recently a member.
     results: Mutex<BTreeMap<SurveyRequest, SharedResult>>,
-    /// For the neighbours with recent replies.
-    reply_bytes: Mutex<BTreeMap<NodeId, Bucket>>,
+    budget: Mutex<ReplyBudget>,
     /// For the neighbours with running requests.
     turns: Mutex<BTreeMap<(NodeId, SurveyScope), Arc<Semaphore>>>,
-}
-
-/// Time for which a list of `nodes` is reused. It keeps a survey near 3 kB/s on any edge.
-pub(crate) fn lifetime(nodes: usize) -> Duration {
-    Duration::from_millis(1_000 + 20 * nodes as u64)
 }
 
 impl Surveys {
@@ -77,7 +68,7 @@ impl Surveys {
         let this = Arc::new(Self {
             handle: handle.clone(),
             results: Mutex::default(),
-            reply_bytes: Mutex::default(),
+            budget: Mutex::default(),
             turns: Mutex::default(),
         });
         opus_transport::task::spawn(serve(handle, Arc::downgrade(&this)));
@@ -91,7 +82,7 @@ impl Surveys {
         };
         let request = SurveyRequest(status.overlay, SurveyScope::Whole);
         let above = self.cached(request, async {
-            let reply = self.request(parent, request, ROOT_PATIENCE + margin(status));
+            let reply = self.request(parent, request, patience(status).for_parent());
             reply
                 .await
                 .unwrap_or_else(|state| vec![MemberReport::new(parent, state)])
@@ -110,13 +101,12 @@ impl Surveys {
     async fn branch(&self, status: &Status) -> Vec<MemberReport> {
         let overlay = status.overlay;
         let request = SurveyRequest(overlay, SurveyScope::Branch);
-        let patience = ROOT_PATIENCE.saturating_sub(margin(status));
         let collect = async {
             let mut replies = Vec::new();
             for (&(child, rtt_us), &covered) in status.children.iter().zip(&status.branches) {
                 replies.push(async move {
-                    let least = HOP_MARGIN + Duration::from_micros(rtt_us.into()) * 4;
-                    let reply = self.request(child, request, patience.max(least)).await;
+                    let patience = patience(status).for_child(rtt_us);
+                    let reply = self.request(child, request, patience).await;
                     merge::child(child, rtt_us, covered, reply)
                 });
             }
@@ -200,27 +190,19 @@ impl Surveys {
         }
         let SurveyRequest(overlay, scope) = timeout(REQUEST_TIMEOUT, read(&mut stream)).await??;
         let status = self.handle.ask(move |core| core.overlay().status(overlay));
-        let mut reports = match (scope, status.await.map_err(io::Error::other)?) {
-            (SurveyScope::Branch, Some(it)) if it.parent == Some(peer) => self.branch(&it).await,
-            (SurveyScope::Whole, Some(it)) if it.children.iter().any(|child| child.0 == peer) => {
-                self.whole(&it).await
-            }
-            _ => Vec::new(),
+        let status = status.await.map_err(io::Error::other)?;
+        let status = status.filter(|it| scope_of(it, peer) == Some(scope));
+        let mut reports = match (scope, status) {
+            (SurveyScope::Branch, Some(it)) => self.branch(&it).await,
+            (SurveyScope::Whole, Some(it)) => self.whole(&it).await,
+            (_, None) => Vec::new(),
         };
         merge::truncate(&mut reports);
         let bytes = codec::encode(&SurveyReply(reports));
-        if !self.may_send(peer, bytes.len()) {
+        if !lock(&self.budget).take(self.handle.clock().now(), peer, bytes.len()) {
             return Err(io::Error::other("replies exceed their rate"));
         }
         write(&mut stream, &bytes).await
-    }
-
-    fn may_send(&self, peer: NodeId, bytes: usize) -> bool {
-        let now = self.handle.clock().now();
-        let mut buckets = lock(&self.reply_bytes);
-        buckets.retain(|_, it| it.tokens(now) < i64::from(REPLY_BYTES_BURST));
-        let full = Bucket::new(REPLY_BYTES_PER_S, REPLY_BYTES_BURST);
-        u32::try_from(bytes).is_ok_and(|it| buckets.entry(peer).or_insert(full).take_many(now, it))
     }
 
     fn turns_of(&self, peer: NodeId, scope: SurveyScope) -> Arc<Semaphore> {
@@ -231,22 +213,14 @@ impl Surveys {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Whether `peer` is this node's parent or child in any overlay.
 fn is_neighbour(overlay: &Overlay, peer: NodeId) -> bool {
     let mut places = overlay.overlays().filter_map(|it| overlay.status(it));
-    places.any(|it| it.parent == Some(peer) || it.children.iter().any(|child| child.0 == peer))
+    places.any(|it| scope_of(&it, peer).is_some())
 }
 
-/// The difference between this node's timeouts and the root's. A node must give up before the one
-/// that asked it, or one silent member would hide the whole tree. A hop takes up to 4 round trips.
-fn margin(status: &Status) -> Duration {
-    let hops = u32::try_from(status.path.len()).unwrap_or(u32::MAX);
-    let trips = Duration::from_micros(status.delay_us.into()) * 4;
-    (HOP_MARGIN * hops + trips).min(ROOT_PATIENCE)
+fn patience(status: &Status) -> Patience {
+    Patience::new(status.path.len(), status.delay_us)
 }
 
 async fn serve(handle: Handle, surveys: Weak<Surveys>) {
