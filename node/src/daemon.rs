@@ -21,7 +21,7 @@ mod reach;
 mod socket;
 mod uplink;
 
-use std::{process::ExitCode, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use opus_config::{
     Config, identity::Identity, settings::Settings, state::StateDir, wall_clock::since_1970,
@@ -55,7 +55,7 @@ pub(crate) async fn run(
     started_by: StartedBy,
     log: Option<Arc<dyn LogControl>>,
     run_kept: fn(&KeptRun),
-) -> Result<ExitCode, RunError> {
+) -> Result<(), RunError> {
     // First: a client that finds the socket may send a signal.
     let mut signals = Signals::new()?;
     opus_transport::task::PanicWatch::start().include_threads();
@@ -129,12 +129,12 @@ pub(crate) async fn run(
 }
 
 /// Ends the event loop. Errors: it had panicked, during the drain or as the cause of it.
-async fn stop_loop(node: tokio::task::JoinHandle<()>) -> Result<ExitCode, RunError> {
+async fn stop_loop(node: tokio::task::JoinHandle<()>) -> Result<(), RunError> {
     node.abort();
     // A loop that hangs must not delay the exit.
     match tokio::time::timeout(Duration::from_millis(100), node).await {
         Ok(Err(error)) if error.is_panic() => Err(RunError::Ended(error.to_string())),
-        Ok(_) | Err(_) => Ok(ExitCode::SUCCESS),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

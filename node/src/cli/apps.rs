@@ -77,16 +77,15 @@ fn init(
     let mut options = fs::OpenOptions::new();
     let opened = options.write(true).create_new(true).open(file);
     let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| failed("write", file, &error))?;
+    written.map_err(Failure::cannot("write", file))?;
     let document = json!({"file": file, "name": name});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         let shown = file.display();
         writeln!(
             to,
             "{shown}\n  next: opus-node app sign {shown} --key owner.key --out {name}.app"
         )
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 fn template(name: &str, kind: AppKind) -> String {
@@ -134,10 +133,9 @@ fn sign(
     out: &Path,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let text = read_document(file).map_err(|error| failed("read", file, &error))?;
-    let refused = |error: opus_apps::SpecError| {
-        Failure::new(Exit::Failed, format!("{}: {error}", file.display()))
-    };
+    let text = read_document(file).map_err(Failure::cannot("read", file))?;
+    let refused =
+        |error: opus_apps::SpecError| Failure::failed(format!("{}: {error}", file.display()));
     let mut spec = Spec::from_toml(&text).map_err(refused)?;
     spec.add_default_delivery();
     spec.check_component_access().map_err(refused)?;
@@ -147,16 +145,15 @@ fn sign(
     let owner = Identity::load(key)?;
     let network = network(global)?;
     let signed = SignedApp::sign(&spec, &network, owner.secret()).map_err(refused)?;
-    fs::write(out, signed.encode()).map_err(|error| failed("write", out, &error))?;
+    fs::write(out, signed.encode()).map_err(Failure::cannot("write", out))?;
     let app = AppRef::new(&spec.name, *signed.owner()).to_string();
     let version = spec.version;
     let document = json!({"app": app, "version": version, "network": network, "file": out});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         let shown = out.display();
         writeln!(to, "{app}  version {version}  network {network}")?;
         writeln!(to, "  next: opus-node app deploy {shown}")
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Describes a restriction in `[access]` that protects less than it appears to.
@@ -188,7 +185,7 @@ fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit,
     };
     let now = since_1970();
     if now.as_secs() < clock::BUILT_S {
-        return Err(Failure::new(Exit::Failed, clock::before_build()).help(clock::FIX));
+        return Err(Failure::failed(clock::before_build()).help(clock::FIX));
     }
     let life = Duration::from_secs(86_400 * u64::from(args.days));
     let claim = GrantClaim {
@@ -203,14 +200,13 @@ fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit,
     let text = SignedGrant::sign(claim, &network(global)?, authority.secret()).text();
     let key = BASE32_NOPAD.encode(authority.public()).to_ascii_lowercase();
     let document = json!({"app": app.to_string(), "grant": text, "authority": key});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(to, "for the spec of {app}:\n  grant = \"{text}\"")?;
         writeln!(
             to,
             "for the configuration of all nodes:\n  [market]\n  authority = \"{key}\""
         )
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Result<Exit, Failure> {
@@ -282,8 +278,7 @@ async fn retire(
 async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let apps = client.call(&AppList::default()).await?;
-    output.result(&apps, |to| show_list(to, &apps))?;
-    Ok(Exit::Done)
+    output.done(&apps, |to| show_list(to, &apps))
 }
 
 async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, Failure> {
@@ -340,19 +335,13 @@ fn kind_name(kind: opus_ipc::message::Kind) -> &'static str {
 }
 
 fn signed(file: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = read(file, DOCUMENT_BYTES_MAX).map_err(|error| failed("read", file, &error))?;
+    let bytes = read(file, DOCUMENT_BYTES_MAX).map_err(Failure::cannot("read", file))?;
     // Validate here, where the error can name the file.
     SignedApp::decode(&bytes).map_err(|error| {
         let message = format!("{} is not a signed spec: {error}", file.display());
-        Failure::new(Exit::Failed, message)
-            .help("opus-node app sign SPEC --key owner.key --out FILE")
+        Failure::failed(message).help("opus-node app sign SPEC --key owner.key --out FILE")
     })?;
     Ok(bytes)
-}
-
-fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
-    let message = format!("cannot {action} {}: {error}", path.display());
-    Failure::new(Exit::Failed, message)
 }
 
 #[cfg(test)]

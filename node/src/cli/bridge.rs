@@ -104,7 +104,7 @@ impl Ends {
         let spec = read_spec(client, &app).await?;
         if args.signed && !spec.is_signed() {
             let message = format!("{app} was deployed without signed frames, which cannot change");
-            return Err(Failure::new(Exit::Failed, message).help("use --signed with a new name"));
+            return Err(Failure::failed(message).help("use --signed with a new name"));
         }
         Ok(Self {
             app,
@@ -174,7 +174,7 @@ impl Ends {
 
 async fn read_spec(client: &Client, app: &str) -> Result<Spec, Failure> {
     spec_of(client, app).await.ok_or_else(|| {
-        Failure::new(Exit::Failed, format!("cannot read the spec of {app}"))
+        Failure::failed(format!("cannot read the spec of {app}"))
             .help(format!("opus-node app show {app}"))
     })
 }
@@ -186,7 +186,7 @@ fn check_carries_replies(spec: &Spec, app: &str) -> Result<(), Failure> {
     }
     let message = format!("{app} has only one source, so it cannot carry the replies of --both");
     let help = "opus-node bridge NEW-NAME --in ADDRESS --both";
-    Err(Failure::new(Exit::Failed, message).help(help))
+    Err(Failure::failed(message).help(help))
 }
 
 /// `--within` and `--reliability` only describe a new application.

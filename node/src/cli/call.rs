@@ -40,8 +40,7 @@ async fn request(
     let is_stream = Method::parse(&args.method).map(Method::shape) == Some(Shape::Stream);
     if !is_stream {
         let result = read(&client.call_raw(&args.method, params).await?)?;
-        output.result(&result, |to| writeln!(to, "{result:#}"))?;
-        return Ok(Exit::Done);
+        return output.done(&result, |to| writeln!(to, "{result:#}"));
     }
     let mut items = client.watch_raw(&args.method, params).await?;
     let mut left = args.count.unwrap_or(u64::MAX);
@@ -70,7 +69,7 @@ fn parse(text: &str) -> Result<Raw, Failure> {
 fn read(raw: &Raw) -> Result<Value, Failure> {
     json::from_raw(raw).map_err(|error| {
         let message = format!("cannot decode the node's reply: {error}");
-        Failure::new(Exit::Failed, message)
+        Failure::failed(message)
     })
 }
 

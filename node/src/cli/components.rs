@@ -37,16 +37,14 @@ pub(super) struct ComponentArgs {
 
 /// Replaces this process with the sandboxed program. Returns only on failure or for `--probe`.
 pub(super) fn component(args: &ComponentArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, why);
     if args.probe {
-        let missing = confine::probe().map_err(|error| failed(error.to_string()))?;
-        output.result(&missing, |to| {
+        let missing = confine::probe().map_err(|error| Failure::failed(error.to_string()))?;
+        return output.done(&missing, |to| {
             missing.iter().try_for_each(|what| writeln!(to, "{what}"))
-        })?;
-        return Ok(Exit::Done);
+        });
     }
     match confine::launch(&args.launch, args.parent) {
-        Err(error) => Err(failed(error.to_string())),
+        Err(error) => Err(Failure::failed(error.to_string())),
     }
 }
 
@@ -67,15 +65,14 @@ pub(super) fn digest(file: &Path, output: &mut Output) -> Result<Exit, Failure> 
     } else {
         format!("[[apps.approved]]\n    path = {shown}\n    digest = \"{digest}\"")
     };
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(
             to,
             "{digest}\n  for the spec of its application:\n    components = [{{ start = \
              \"{start}\", digest = \"{digest}\" }}]\n  for the configuration of a node that may \
              run it:\n    [apps]\n    run = \"approved\"\n    {approve}"
         )
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Uploads the file of `--program` to the node. Errors: the signed spec does not name it.

@@ -54,7 +54,7 @@ fn show(
         (it.key.clone(), value)
     };
     let document: Map<String, Value> = settings.iter().map(entry).collect();
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         for setting in &settings {
             let value = toml::Value::try_from(&setting.value).map_err(std::io::Error::other)?;
             if origin {
@@ -64,8 +64,7 @@ fn show(
             }
         }
         Ok(())
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// The settings of the node that the options name. `None`: the options describe a next start.
@@ -102,10 +101,9 @@ fn check(global: &Global, run: &RunArgs, output: &mut Output) -> Result<Exit, Fa
     let (_, merged) = load_config(global, &run.node, run_flags(run))?;
     warn(&merged);
     let document = json!({"ok": true, "warnings": merged.warnings});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(to, "ok, {} warnings", merged.warnings.len())
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 fn warn(merged: &MergedConfig) {
@@ -124,8 +122,7 @@ pub(super) fn env(output: &mut Output) -> Result<Exit, Failure> {
         let set = value.map_or_else(String::new, |value| format!("= {value}"));
         rows.push(vec![name, key.doc.to_owned(), set]);
     }
-    output.result(&variables, |to| columns(to, &rows))?;
-    Ok(Exit::Done)
+    output.done(&variables, |to| columns(to, &rows))
 }
 
 /// Prints a completion script.

@@ -44,7 +44,7 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
                 "opus-node run; or leave that network by deleting {}",
                 file.display()
             );
-            return Err(Failure::new(Exit::Failed, message).help(help));
+            return Err(Failure::failed(message).help(help));
         };
         let key = NetworkKey::new(&current.network, *key.secret());
         return run::run(global, &args.run, StartedBy::Create(key));
@@ -53,7 +53,7 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
     let shared_key = own.net.psk_file.as_deref().map(Access::from_key_file);
     let shared_key = shared_key
         .transpose()
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read psk_file: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot read psk_file: {error}")))?;
     let (key, is_new) = Key::open(&path)?;
     if is_new {
         note(&format!(

@@ -118,7 +118,9 @@ pub(super) async fn deploy(
     let mut app = owner.deploy_unless_deployed(client, spec).await?;
     if app.spec.content.is_none() {
         let help = format!("choose another name, or first run opus-node app retire {name}");
-        return Err(failed(&format!("{name} is a service that deploy has not created")).help(help));
+        return Err(
+            Failure::failed(format!("{name} is a service that deploy has not created")).help(help),
+        );
     }
     owner
         .amend(client, &mut app, |spec| deployment.describe(spec))
@@ -139,7 +141,7 @@ async fn prepare(
         upload(client, name, &package)
             .await
             .map_err(|error| match error {
-                UploadError::Package(error) => failed(&error),
+                UploadError::Package(error) => Failure::failed(error.to_string()),
                 UploadError::Node(error) => error.into(),
             })?;
         Ok(package.release)
@@ -156,7 +158,7 @@ async fn prepare(
             .content
             .filter(|_| !known.retired)
             .and_then(|it| it.previous);
-        previous.ok_or_else(|| failed(&format!("{name} has no previous content")))
+        previous.ok_or_else(|| Failure::failed(format!("{name} has no previous content")))
     }
 }
 
@@ -165,7 +167,8 @@ impl DeployArgs {
         let Some(path) = &self.path else {
             return Ok(None);
         };
-        let package = Package::read(path, self.spa, self.env.clone()).map_err(|it| failed(&it))?;
+        let package = Package::read(path, self.spa, self.env.clone())
+            .map_err(|it| Failure::failed(it.to_string()))?;
         let is_site = package.release.kind == ContentKind::Site;
         let has_index = package.files.iter().any(|it| it.path == "index.html");
         if is_site && !self.env.is_empty() {
@@ -305,7 +308,7 @@ impl Deployment<'_> {
             .filter(|it| it.current == self.release && !app.spec.retired);
         content
             .cloned()
-            .ok_or_else(|| failed(&"another command has replaced this release meanwhile"))
+            .ok_or_else(|| Failure::failed("another command has replaced this release meanwhile"))
     }
 
     /// Adds willing nodes to the hosts of a private service.
@@ -349,7 +352,7 @@ impl Deployment<'_> {
         }
         let cause = lines.iter().find_map(|it| it.problem.as_deref());
         let cause = cause.unwrap_or("this node is revoked, or has banned it");
-        let failure = failed(&format!(
+        let failure = Failure::failed(format!(
             "no node can serve this release of {}: {cause}",
             app.app
         ));
@@ -403,7 +406,7 @@ impl Deployment<'_> {
             "app": name, "version": spec.version, "kind": kind,
             "files": files, "bytes": bytes, "holders": holders,
         });
-        output.result(&document, |to| {
+        output.done(&document, |to| {
             writeln!(to, "{name}  version {}", spec.version)?;
             writeln!(
                 to,
@@ -433,13 +436,8 @@ impl Deployment<'_> {
                 to,
                 "  public node:  opus-node gateway add {name} https://example.org"
             )
-        })?;
-        Ok(Exit::Done)
+        })
     }
-}
-
-fn failed(cause: &impl ToString) -> Failure {
-    Failure::new(Exit::Failed, cause.to_string())
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), &'static str> {

@@ -34,8 +34,7 @@ pub(super) async fn dicast(
     let client = connect(global).await?;
     if !one {
         let tree = client.call(&DicastShow {}).await?;
-        output.result(&tree, |to| show_tree(to, &tree))?;
-        return Ok(Exit::Done);
+        return output.done(&tree, |to| show_tree(to, &tree));
     }
     let level = args.level;
     let scope = args.scope.map(Scope::from);
@@ -46,8 +45,7 @@ pub(super) async fn dicast(
         parts: args.parts.then_some(true),
     };
     let view = client.call(&params).await?;
-    output.result(&view, |to| show_view(to, &view))?;
-    Ok(Exit::Done)
+    output.done(&view, |to| show_view(to, &view))
 }
 
 /// Parses a key as a number if possible, and else as a name.

@@ -44,7 +44,7 @@ impl Signal {
     /// The error of a subcommand that this signal cuts short.
     pub(super) fn failure(self) -> Failure {
         if self == Self::INTERRUPT {
-            return Failure::new(Exit::Failed, "interrupted");
+            return Failure::failed("interrupted");
         }
         let number = u8::try_from(self.number.as_raw()).unwrap_or_default();
         Failure::new(Exit::Signal(number), format!("stopped by {}", self.name))
@@ -76,7 +76,7 @@ impl Signals {
                 Ok(stream) => Ok((signal, stream)),
                 Err(error) => {
                     let message = format!("cannot catch {}: {error}", signal.name);
-                    Err(Failure::new(Exit::Failed, message))
+                    Err(Failure::failed(message))
                 }
             };
         let caught: Result<_, _> = signals.into_iter().map(catch).collect();
@@ -110,9 +110,10 @@ pub(super) fn run_to_end<T>(
     command: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().map_err(|error| {
-        Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
-    })?;
+    let runtime = builder
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::failed(format!("cannot start the runtime: {error}")))?;
     let done = runtime.block_on(command);
     // A blocked read of standard input must not delay the exit.
     runtime.shutdown_background();

@@ -1,6 +1,6 @@
 //! Exit codes, and errors with a suggested remedy.
 
-use std::{fmt, io, process::ExitCode};
+use std::{fmt, io, path::Path, process::ExitCode};
 
 use opus_config::{ConfigError, Origin, identity::IdentityError};
 use opus_ipc::{
@@ -67,6 +67,20 @@ impl Failure {
             message: message.into(),
             help: None,
         }
+    }
+
+    /// Creates the failure of an operation, which has the exit code 1.
+    pub(super) fn failed(message: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, message)
+    }
+
+    /// Returns the conversion for an error of an `action` on a file, such as "read".
+    pub(super) fn cannot(
+        action: &'static str,
+        path: &Path,
+    ) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.display().to_string();
+        move |error| Self::failed(format!("cannot {action} {path}: {error}"))
     }
 
     /// Creates a usage error.
@@ -140,10 +154,9 @@ impl From<ConnectError> for Failure {
                 }
             }
             ConnectError::Refused(fault) => fault.into(),
-            ConnectError::Protocol(error) => Self::new(
-                Exit::Failed,
-                format!("the socket does not belong to an Opus node: {error}"),
-            ),
+            ConnectError::Protocol(error) => Self::failed(format!(
+                "the socket does not belong to an Opus node: {error}"
+            )),
         }
     }
 }
@@ -160,7 +173,7 @@ impl From<CallError> for Failure {
             }
             CallError::Connect(error) => error.into(),
             CallError::Lost(_) => Self::new(Exit::NoNode, error.to_string()),
-            CallError::Malformed(_) => Self::new(Exit::Failed, error.to_string()),
+            CallError::Malformed(_) => Self::failed(error.to_string()),
         }
     }
 }
@@ -177,7 +190,7 @@ impl From<ConfigError> for Failure {
             ConfigError::Value { .. }
             | ConfigError::Read { .. }
             | ConfigError::Toml { .. }
-            | ConfigError::Strict(_) => Self::new(Exit::Failed, message),
+            | ConfigError::Strict(_) => Self::failed(message),
         }
     }
 }
@@ -190,13 +203,13 @@ impl From<CodeError> for Failure {
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
-        Self::new(Exit::Failed, error.to_string())
+        Self::failed(error.to_string())
     }
 }
 
 impl From<IdentityError> for Failure {
     fn from(error: IdentityError) -> Self {
-        let failure = Self::new(Exit::Failed, error.to_string());
+        let failure = Self::failed(error.to_string());
         if let IdentityError::File { path, error, .. } = &error
             && error.kind() == io::ErrorKind::NotFound
         {
@@ -209,7 +222,7 @@ impl From<IdentityError> for Failure {
 impl From<io::Error> for Failure {
     /// Converts an error from writing standard output.
     fn from(error: io::Error) -> Self {
-        Self::new(Exit::Failed, format!("cannot write the result: {error}"))
+        Self::failed(format!("cannot write the result: {error}"))
     }
 }
 

@@ -218,7 +218,7 @@ fn bind(args: &ForwardArgs, port: PortMap) -> Result<(Listener, SocketAddr), Fai
             let free = PortMap { client: 0, ..port };
             format!("opus-node forward {} {free}", args.app)
         };
-        Failure::new(Exit::Failed, message).help(help)
+        Failure::failed(message).help(help)
     })?;
     Ok((listener, at))
 }

@@ -99,8 +99,7 @@ pub(super) async fn gateway(
         }
     }
     let head = ["URL", "APP", "STATE"];
-    output.result(&documents, |to| table(to, &head, rows.into_iter()))?;
-    Ok(Exit::Done)
+    output.done(&documents, |to| table(to, &head, rows.into_iter()))
 }
 
 /// The entry in the syntax of the setting. Errors: the options do not fit the URL.

@@ -106,7 +106,7 @@ pub(super) async fn complete_peer(client: &Client, text: &str) -> Result<String,
     match find_node(client, text, &[]).await {
         Ok(node) => Ok(PeerName(node).to_string()),
         Err(failure) if text.contains("12D3KooW") => {
-            Err(Failure::new(Exit::Failed, failure.message).help("opus-node peers"))
+            Err(Failure::failed(failure.message).help("opus-node peers"))
         }
         Err(_) => Ok(text.to_owned()),
     }
@@ -156,14 +156,13 @@ fn new_psk(path: &Path, output: &mut Output) -> Result<Exit, Failure> {
     let fingerprint = identity::create_psk(path)?.fingerprint().to_string();
     let file = path.display().to_string();
     let document = json!({"file": file, "fingerprint": fingerprint});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(
             to,
             "file         {file}\nfingerprint  {fingerprint}\n\
              copy the file to all nodes of the private network, and start each with --psk-file"
         )
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Prints the key as a peer id, and as an owner for `name.owner`.
@@ -172,8 +171,7 @@ fn show(path: &Path, node: NodeId, output: &mut Output) -> Result<Exit, Failure>
     let owner = BASE32_NOPAD.encode(&node.0).to_lowercase();
     let file = path.display().to_string();
     let document = json!({"peer_id": peer, "owner": owner, "file": file});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(to, "peer id  {peer}\nowner    {owner}\nfile     {file}")
-    })?;
-    Ok(Exit::Done)
+    })
 }

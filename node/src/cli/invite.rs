@@ -127,8 +127,7 @@ pub(super) async fn invite(
         args.ticket.register(&client, ticket, &mut document).await?;
     }
     explain(&invite);
-    output.result(&document, |to| writeln!(to, "{code}"))?;
-    Ok(Exit::Done)
+    output.done(&document, |to| writeln!(to, "{code}"))
 }
 
 /// Stores the settings of a code next to the user's configuration, and runs the node.
@@ -210,7 +209,7 @@ async fn choose_addresses(
         }
         tokio::time::sleep(LISTEN_INTERVAL).await;
     }
-    let failure = Failure::new(Exit::Failed, "the node has no address that others can dial");
+    let failure = Failure::failed("the node has no address that others can dial");
     Err(failure.help("opus-node invite --address /ip4/ADDRESS/tcp/4801"))
 }
 

@@ -7,10 +7,7 @@ use std::{
 
 use opus_config::{Sources, keys, owner, state::StateDir};
 
-use super::{
-    exit::{Exit, Failure},
-    output::note,
-};
+use super::{exit::Failure, output::note};
 use crate::invite::{Invite, JOINED_FILE};
 
 /// The data directory and the socket of a node.
@@ -33,7 +30,7 @@ pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<Pa
             new.socket.display()
         );
         let help = "stop that node (Ctrl-C or opus-node drain), then repeat this command";
-        return Err(Failure::new(Exit::Failed, message).help(help));
+        return Err(Failure::failed(message).help(help));
     }
     keep_limits(&old.data_dir, &new.data_dir)?;
     let stored = invite.store(dir)?;
@@ -76,7 +73,7 @@ pub(super) fn keep_limits(old_dir: &Path, new_dir: &Path) -> Result<(), Failure>
     };
     copy().map_err(|error| {
         let message = format!("cannot copy your limits from {from}: {error}; nothing has changed");
-        Failure::new(Exit::Failed, message)
+        Failure::failed(message)
     })?;
     note(&format!("keeping your limits: copied {from} to {to}"));
     Ok(())

@@ -34,15 +34,14 @@ pub(super) async fn define(
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let defined = client.call(&definition(args)).await?;
-    output.result(&defined, |to| {
+    output.done(&defined, |to| {
         let known = if defined.new {
             ""
         } else {
             " (already defined)"
         };
         writeln!(to, "{} is key {}{known}", defined.name, defined.key)
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 fn definition(args: &DefineArgs) -> DicastDefine {

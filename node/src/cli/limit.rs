@@ -104,13 +104,12 @@ pub(super) async fn limit(
         document.insert("changed".to_owned(), json!(set.changed));
         document.insert("overridden".to_owned(), json!(set.overridden));
     }
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         show(to, &rows, policies)?;
         banned
             .iter()
             .try_for_each(|app| writeln!(to, "banned: {app}"))
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Adds an application to `hosting_banned`, or removes it.
@@ -138,7 +137,7 @@ pub(super) async fn ban(
         .insert(key.to_owned(), json!(banned).to_string());
     if !client.call(&params).await?.overridden.is_empty() {
         let cause = "OPUS_HOSTING_BANNED overrides this command; restart the node without it";
-        return Err(Failure::new(Exit::Failed, cause));
+        return Err(Failure::failed(cause));
     }
     let state = if is_banned {
         "banned: this node stops it, and deletes its content"
@@ -146,8 +145,7 @@ pub(super) async fn ban(
         "not banned"
     };
     let document = json!({"app": app, "banned": is_banned});
-    output.result(&document, |to| writeln!(to, "{app} is {state}"))?;
-    Ok(Exit::Done)
+    output.done(&document, |to| writeln!(to, "{app} is {state}"))
 }
 
 fn list(config: &ConfigView, key: &str) -> Vec<String> {
@@ -183,7 +181,7 @@ pub(super) async fn reload(global: &Global, output: &mut Output) -> Result<Exit,
     for warning in &reloaded.warnings {
         warn(warning);
     }
-    output.result(&reloaded, |to| {
+    output.done(&reloaded, |to| {
         if reloaded.changed.is_empty() && reloaded.restart.is_empty() {
             writeln!(to, "no setting has changed")?;
         }
@@ -194,8 +192,7 @@ pub(super) async fn reload(global: &Global, output: &mut Output) -> Result<Exit,
             writeln!(to, "needs a restart: {}", reloaded.restart.join(", "))?;
         }
         Ok(())
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Errors: a value is invalid.

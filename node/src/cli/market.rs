@@ -57,8 +57,7 @@ pub(super) async fn market(
     match &args.command {
         None => {
             let view = client.call(&MarketShow {}).await?;
-            output.result(&view, |to| show(to, &view))?;
-            Ok(Exit::Done)
+            output.done(&view, |to| show(to, &view))
         }
         Some(MarketCommand::Watch { count }) => watch(&client, *count, output).await,
         Some(MarketCommand::Want { app, slots }) => want(&client, app, *slots, output).await,
@@ -70,7 +69,7 @@ async fn watch(client: &Client, count: Option<u64>, output: &mut Output) -> Resu
     let mut left = count;
     while left != Some(0) {
         let Some(item) = items.next().await else {
-            return Err(Failure::new(Exit::Failed, "the node ended the stream"));
+            return Err(Failure::failed("the node ended the stream"));
         };
         let item = item?;
         output.result(&item, |to| changed(to, &item))?;
@@ -101,8 +100,7 @@ async fn want(
     // The watch only serves to detect the end of the connection.
     let mut items = client.watch(&MarketWatch {}).await?;
     while items.next().await.is_some() {}
-    Err(Failure::new(
-        Exit::Failed,
+    Err(Failure::failed(
         "lost the connection to the node; the demand is withdrawn",
     ))
 }
@@ -122,13 +120,12 @@ pub(super) async fn why(global: &Global, app: &str, output: &mut Output) -> Resu
     }
     let mut document = json!(view);
     document["missing"] = json!(missing);
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         explain(to, &view)?;
         missing
             .as_ref()
             .map_or(Ok(()), |cause| writeln!(to, "{cause}"))
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// The cause and the remedy if an application has a program, but no slot for the users here.

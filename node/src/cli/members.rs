@@ -68,7 +68,7 @@ pub(super) async fn expel(
     let me = client.welcome().id;
     if view.members.first().is_none_or(|own| own.state != "member") {
         let message = "this node is not a member, so it cannot pass on an expulsion";
-        return Err(Failure::new(Exit::Failed, message).help("run it at a member"));
+        return Err(Failure::failed(message).help("run it at a member"));
     }
     let known: Vec<NodeId> = nodes(view.members.iter().map(|it| &it.peer)).collect();
     let targets = find_targets(&client, &args.peers, &known).await?;
@@ -91,12 +91,11 @@ pub(super) async fn expel(
     } else {
         note("if an expelled node was an inviter, the nodes that it admitted need new codes");
     }
-    output.result(&json!({"expelled": names}), |to| {
+    output.done(&json!({"expelled": names}), |to| {
         names
             .iter()
             .try_for_each(|name| writeln!(to, "expelled {name}"))
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Signs a charter with the expelled nodes of `view`, and `more`.
@@ -111,7 +110,7 @@ fn next_charter(
     let version = now_us.max(view.version.saturating_add(1));
     let charter = key.charter(version, all).map_err(|_| {
         let message = format!("a network can expel at most {REVOKED_MAX} nodes");
-        Failure::new(Exit::Failed, message)
+        Failure::failed(message)
             .help("start a new one: delete joined.toml, and run opus-node create --key NEW")
     })?;
     Ok(NetworkUpdate {
@@ -133,7 +132,7 @@ async fn merge_conflicts(client: &Client, key: &NetworkKey) -> Result<(), Failur
             .await?;
     }
     let message = "other expulsions keep conflicting with this one";
-    Err(Failure::new(Exit::Failed, message).help("repeat the command"))
+    Err(Failure::failed(message).help("repeat the command"))
 }
 
 fn nodes<'a>(names: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = NodeId> {

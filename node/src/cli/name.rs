@@ -53,7 +53,7 @@ pub(super) async fn name(
                     let message = format!("the name {name:?} is not pinned");
                     let name = name.split('.').next().unwrap_or_default();
                     let help = format!("opus-node name {name} {name}.OWNER");
-                    return Err(Failure::new(Exit::Failed, message).help(help));
+                    return Err(Failure::failed(message).help(help));
                 }
             }
             output.result(&pins, |to| show(to, &pins.names))?;

@@ -51,6 +51,6 @@ pub(super) async fn require_closed(client: &Client) -> Result<[u8; 32], Failure>
         .and_then(keys::public_key);
     public.ok_or_else(|| {
         let message = "this needs a closed network, but this node's network has no list of members";
-        Failure::new(Exit::Failed, message).help("opus-node create, which starts a closed network")
+        Failure::failed(message).help("opus-node create, which starts a closed network")
     })
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::Level;
 
+use super::exit::{Exit, Failure};
 use crate::daemon::write_stderr;
 
 /// Destination and format of results.
@@ -38,6 +39,16 @@ impl Output {
         }
         serde_json::to_writer_pretty(&mut *self.to, value)?;
         self.to.write_all(b"\n")
+    }
+
+    /// Like [`Self::result`], as the last step of a command that has succeeded.
+    pub(super) fn done<T: Serialize + ?Sized>(
+        &mut self,
+        value: &T,
+        text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<Exit, Failure> {
+        self.result(value, text)?;
+        Ok(Exit::Done)
     }
 
     /// Writes one item of a stream as a line, and flushes.

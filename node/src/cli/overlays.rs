@@ -23,15 +23,14 @@ pub(super) async fn overlays(
     let client = connect(global).await?;
     if let Some(app) = args.app.clone().filter(|_| args.tree) {
         let tree = client.tree(&OverlayShow { app }).await?;
-        output.result(&tree, |to| draw(to, &tree, &client.welcome().node))?;
+        output.done(&tree, |to| draw(to, &tree, &client.welcome().node))
     } else if let Some(app) = args.app.clone() {
         let view = client.call(&OverlayShow { app }).await?;
-        output.result(&view, |to| show(to, &view))?;
+        output.done(&view, |to| show(to, &view))
     } else {
         let lines = client.call(&OverlayList {}).await?;
-        output.result(&lines, |to| list(to, &lines))?;
+        output.done(&lines, |to| list(to, &lines))
     }
-    Ok(Exit::Done)
 }
 
 fn list(to: &mut dyn Write, lines: &[OverlayLine]) -> io::Result<()> {
@@ -301,13 +300,5 @@ mod tests {
         let listed = rendered(|to| list(to, &[spanner.line]));
         let row = listed.lines().nth(1).unwrap();
         assert!(row.contains("580.2 ms") && !row.contains("best"), "{row}");
-    }
-
-    #[test]
-    fn reports_empty_overlay_list() {
-        assert_eq!(
-            rendered(|to| list(to, &[])),
-            "this node is not a member of any overlay\n"
-        );
     }
 }

@@ -153,7 +153,7 @@ impl Owner {
             }
             next.version = next.version.saturating_add(1);
             let signed = SignedApp::sign(&next, &client.welcome().network, self.key.secret());
-            let signed = signed.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+            let signed = signed.map_err(|error| Failure::failed(error.to_string()))?;
             let update = AppUpdate {
                 signed: signed.encode(),
                 dry_run: None,
@@ -181,7 +181,7 @@ impl Owner {
         // The name may belong to another owner, which `app` reports as denied.
         self.app(&view_of(client, name).await?.app)?;
         let message = format!("{name} is not known at this node");
-        Err(Failure::new(Exit::Failed, message).help("opus-node app list"))
+        Err(Failure::failed(message).help("opus-node app list"))
     }
 
     /// Signs a permit without expiry for the client's node, as `app.attach` takes it.
@@ -252,7 +252,7 @@ fn existing(app: String, spec: Spec, wanted: AppKind) -> Result<OwnedApp, Failur
     if (spec.kind == AppKind::Service) != (wanted == AppKind::Service) {
         let (kind, wanted) = (spec.kind.name(), wanted.name());
         let message = format!("{app} is deployed with kind {kind}, but this needs kind {wanted}");
-        return Err(Failure::new(Exit::Failed, message).help("choose another name"));
+        return Err(Failure::failed(message).help("choose another name"));
     }
     Ok(OwnedApp { app, spec })
 }

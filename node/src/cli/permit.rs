@@ -56,8 +56,7 @@ pub(super) fn permit(
         "permit": permit, "app": app.to_string(), "network": network, "serial": serial,
         "node": PeerName(node).to_string(), "role": role, "until": until_s,
     });
-    output.result(&document, |to| writeln!(to, "{permit}"))?;
-    Ok(Exit::Done)
+    output.done(&document, |to| writeln!(to, "{permit}"))
 }
 
 /// Deploys the next version of the spec, which lists the nodes as revoked.
@@ -72,7 +71,7 @@ pub(super) async fn revoke(
     let mut found = owner.find(&client, &args.app).await?;
     if found.spec.access.is_none() {
         let message = format!("{} has no [access], so no node needs a permit", found.app);
-        return Err(Failure::new(Exit::Failed, message).help("add that table with app update"));
+        return Err(Failure::failed(message).help("add that table with app update"));
     }
     owner
         .amend(&client, &mut found, |spec| spec.revoked.extend(&nodes))
@@ -86,13 +85,12 @@ pub(super) async fn revoke(
     }
     let revoked = revoked_names(&spec);
     let document = json!({"app": app, "version": spec.version, "revoked": revoked});
-    output.result(&document, |to| {
+    output.done(&document, |to| {
         writeln!(to, "{app}  version {} is in force", spec.version)?;
         nodes
             .iter()
             .try_for_each(|&it| writeln!(to, "  revoked  {}", PeerName(it)))
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 /// Returns the node's network, and the serial of the spec in force.

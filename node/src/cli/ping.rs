@@ -31,7 +31,7 @@ pub(super) async fn ping(
         wait_ms: args.wait * 1_000,
     };
     let reply = connect(global).await?.ping(&params).await?;
-    output.result(&reply, |to| {
+    output.done(&reply, |to| {
         writeln!(to, "peer   {}", reply.peer)?;
         if let Some(label) = &reply.label {
             writeln!(to, "label  {label}")?;
@@ -43,6 +43,5 @@ pub(super) async fn ping(
         }
         let [best, worst] = [reply.rtt_ms, reply.rtt_max_ms].map(|it| delay(Some(it)));
         writeln!(to, "delay  {best} round trip (slowest of three: {worst})")
-    })?;
-    Ok(Exit::Done)
+    })
 }

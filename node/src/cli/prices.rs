@@ -90,8 +90,7 @@ pub(super) async fn prices(
             client.call(&reset).await?
         }
     };
-    output.result(&view, |to| show(to, &view))?;
-    Ok(Exit::Done)
+    output.done(&view, |to| show(to, &view))
 }
 
 fn change(args: &PriceSetArgs) -> OverlayPriceSet {

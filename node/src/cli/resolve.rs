@@ -51,8 +51,7 @@ pub(super) async fn resolve(
     }
     if args.all {
         let all = ReplicaPage::new(client.replicas(&args.app).await?, None);
-        output.result(&all, |to| show_all(to, &all.nodes))?;
-        return Ok(Exit::Done);
+        return output.done(&all, |to| show_all(to, &all.nodes));
     }
     let mut params = ResolveParams::new(&args.app);
     (params.n, params.client) = (args.count, args.client);
@@ -61,8 +60,7 @@ pub(super) async fn resolve(
     }
     if !args.watch {
         let routes = client.call(&params).await?;
-        output.result(&routes, |to| show(to, &routes))?;
-        return Ok(Exit::Done);
+        return output.done(&routes, |to| show(to, &routes));
     }
     let mut items = client.watch(&params).await?;
     while let Some(routes) = items.next().await {
@@ -70,7 +68,7 @@ pub(super) async fn resolve(
         output.result(&routes, |to| show(to, &routes))?;
         output.flush()?;
     }
-    Err(Failure::new(Exit::Failed, "the node ended the stream"))
+    Err(Failure::failed("the node ended the stream"))
 }
 
 fn show(to: &mut dyn Write, routes: &Resolved) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! `run`: the daemon in the foreground.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use opus_config::{
     LogFormat, Sources, keys,
@@ -31,7 +31,7 @@ pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit
     let runtime = builder
         .enable_all()
         .build()
-        .map_err(|error| unstarted(&error))?;
+        .map_err(|error| Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.spawn(log.clone().follow(settings.watch()));
     let ended = runtime.block_on(daemon::run(
         settings,
@@ -44,7 +44,7 @@ pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit
     if let Err(error @ RunError::Refused(_)) = &ended {
         return Err(Failure::new(Exit::Denied, error.to_string()));
     }
-    ended.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    ended.map_err(|error| Failure::failed(error.to_string()))?;
     Ok(Exit::Done)
 }
 
@@ -83,8 +83,4 @@ fn adopt_log_format(sources: Sources) -> bool {
         daemon::set_log_format(LogFormat::Json);
     }
     is_json
-}
-
-fn unstarted(error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"))
 }

@@ -12,7 +12,7 @@ use super::{
 };
 
 pub(super) fn serve_site(dir: &Path, manifest: Digest) -> Result<Exit, Failure> {
-    let failure = |error| Failure::new(Exit::Failed, format!("cannot serve the site: {error}"));
+    let failure = |error| Failure::failed(format!("cannot serve the site: {error}"));
     run_to_end(async {
         let mut signals = Signals::stops()?;
         let replica = WebReplica::of_process(PieceDir::new(dir), manifest).await;

@@ -19,7 +19,7 @@ use opus_ipc::{
 };
 use serde_json::json;
 
-use self::manager::{Manager, failed};
+use self::manager::Manager;
 use super::{
     args::Global,
     executor::blocking,
@@ -168,20 +168,20 @@ fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
     // A broken configuration must not prevent the removal.
     let data_dir = config(directories(scope), None, Path::new("")).ok();
     let data_dir = data_dir.map(|config| config.data_dir);
-    output.result(&json!({"removed": removed, "data_dir": data_dir}), |to| {
+    output.done(&json!({"removed": removed, "data_dir": data_dir}), |to| {
         if !removed {
             return writeln!(to, "{} is not installed", systemd::UNIT);
         }
         writeln!(to, "{} is stopped and uninstalled", systemd::UNIT)?;
         let mut dirs = data_dir.iter();
         dirs.try_for_each(|dir| writeln!(to, "the identity stays in {}", dir.display()))
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 fn unit(scope: Scope, config: &Config) -> Result<Unit, Failure> {
-    let refused = |error: UnitError| Failure::new(Exit::Failed, error.to_string());
-    let program = std::env::current_exe().map_err(failed("find", "this program".as_ref()))?;
+    let refused = |error: UnitError| Failure::failed(error.to_string());
+    let program =
+        std::env::current_exe().map_err(Failure::cannot("find", "this program".as_ref()))?;
     let mut unit = Unit::new(scope, &program, systemd::memory_bytes(config)).map_err(refused)?;
     // The user's instance of systemd lacks the shell's variables, and would find another identity.
     for variable in ["XDG_CONFIG_HOME", "XDG_DATA_HOME"] {
@@ -224,7 +224,7 @@ fn config(
     let mut files = directories.config_files();
     let mut joined = None;
     if let Some(invite) = invite {
-        let unwritten = || failed("write", "a temporary file".as_ref());
+        let unwritten = || Failure::cannot("write", "a temporary file".as_ref());
         let file = joined.insert(tempfile::NamedTempFile::new().map_err(unwritten())?);
         std::fs::write(file.path(), invite.to_toml(dir)).map_err(unwritten())?;
         let own = dir.join(JOINED_FILE);

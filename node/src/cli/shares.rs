@@ -74,12 +74,11 @@ pub(super) async fn shares(
     require_feature(&client, SHARES_FEATURE)?;
     if let Some(SharesCommand::Stop { name }) = &args.command {
         client.stop_share(name).await?;
-        output.result(&Empty {}, |to| writeln!(to, "{name} is stopped"))?;
+        output.done(&Empty {}, |to| writeln!(to, "{name} is stopped"))
     } else {
         let all = client.shares().await?;
-        output.result(&all, |to| show(to, &all.shares))?;
+        output.done(&all, |to| show(to, &all.shares))
     }
-    Ok(Exit::Done)
 }
 
 fn show(to: &mut dyn Write, lines: &[ShareLine]) -> io::Result<()> {

@@ -68,8 +68,7 @@ pub(super) async fn status(
 pub(super) async fn peers(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let peers = client.call(&NodePeers {}).await?;
-    output.result(&peers, |to| show_peers(to, &peers))?;
-    Ok(Exit::Done)
+    output.done(&peers, |to| show_peers(to, &peers))
 }
 
 /// Prints events as they happen.
@@ -110,10 +109,9 @@ pub(super) async fn drain(
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
     let answer = client.call(&NodeDrain { ms: args.ms }).await?;
-    output.result(&answer, |to| {
+    output.done(&answer, |to| {
         writeln!(to, "draining: the node will leave its overlays, then stop")
-    })?;
-    Ok(Exit::Done)
+    })
 }
 
 fn verdict(status: &Status) -> String {

@@ -96,10 +96,9 @@ impl TicketArgs {
         let mut update = self.as_inviter(client).await?;
         update.cancel = Some(id.clone());
         client.update_network(&update).await?;
-        output.result(&json!({"cancelled": id}), |to| {
+        output.done(&json!({"cancelled": id}), |to| {
             writeln!(to, "cancelled the code {id}; nodes that used it stay")
-        })?;
-        Ok(Exit::Done)
+        })
     }
 
     /// Begins an update that makes the node an inviter. It needs the key only the first time.

@@ -29,7 +29,7 @@ pub(super) async fn tune(
     check_flag(args, spec.kind)?;
     if spec.retired {
         let message = format!("application {} is retired by its owner", spec.name);
-        return Err(Failure::new(Exit::Failed, message));
+        return Err(Failure::failed(message));
     }
     if spec.sla.knob_milli == knob_milli {
         let message = format!(
@@ -38,12 +38,11 @@ pub(super) async fn tune(
             show_knob(knob_milli),
             spec.version
         );
-        return Err(Failure::new(Exit::Failed, message).help("opus-node overlays"));
+        return Err(Failure::failed(message).help("opus-node overlays"));
     }
     spec.sla.knob_milli = knob_milli;
-    spec.check().map_err(|error: SpecError| {
-        Failure::new(Exit::Failed, format!("the new spec is invalid: {error}"))
-    })?;
+    spec.check()
+        .map_err(|error: SpecError| Failure::failed(format!("the new spec is invalid: {error}")))?;
     let params = AppUpdate {
         signed: sign_next(&client, spec, &owner)?,
         dry_run: args.dry_run.then_some(true),

@@ -57,15 +57,13 @@ pub(super) async fn usage(
         Some(Grouping::Month) => {
             let mut lines = client.call(&NodeTraffic { app }).await?;
             lines.retain(|line| id.is_none_or(|id| line.app == *id));
-            output.result(&lines, |to| show_months(to, &lines))?;
-            return Ok(Exit::Done);
+            return output.done(&lines, |to| show_months(to, &lines));
         }
     };
     let since = args.since;
     let mut lines = client.call(&NodeUsage { app, by, since }).await?;
     lines.retain(|line| id.is_none_or(|id| line.app == *id));
-    output.result(&lines, |to| show(to, by, &lines))?;
-    Ok(Exit::Done)
+    output.done(&lines, |to| show(to, by, &lines))
 }
 
 fn show_months(to: &mut dyn Write, lines: &[TrafficLine]) -> io::Result<()> {

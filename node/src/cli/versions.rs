@@ -79,5 +79,5 @@ pub(super) fn deployed(
 
 pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
     let message = format!("cannot decode the spec from the node: {error}");
-    Failure::new(Exit::Failed, message)
+    Failure::failed(message)
 }

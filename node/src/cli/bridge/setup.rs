@@ -35,7 +35,7 @@ impl Setup {
     pub(super) async fn new(client: &Client, args: &BridgeArgs) -> Result<Self, Failure> {
         // Signed frames came with private services. An older node would ignore the setting.
         if args.signed && !client.has_feature(PRIVATE_FEATURE) {
-            let failure = Failure::new(Exit::Failed, "the node cannot sign or verify frames");
+            let failure = Failure::failed("the node cannot sign or verify frames");
             return Err(failure.help("restart the node; it runs an older version"));
         }
         let mut setup = Self {

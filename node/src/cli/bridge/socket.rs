@@ -5,7 +5,7 @@ use std::{convert::Infallible, io};
 use opus_ipc::message::Proto;
 
 use super::{address::Address, queue::Producer, tcp::Tcp, udp::Udp};
-use crate::cli::exit::{Exit, Failure};
+use crate::cli::exit::Failure;
 
 /// A UDP socket, or a TCP listener with its clients.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Socket {
             io::Result::Ok((socket, Address { proto, socket: at }))
         };
         open.await.map_err(|error| {
-            Failure::new(Exit::Failed, format!("cannot open {address}: {error}"))
+            Failure::failed(format!("cannot open {address}: {error}"))
                 .help("another port, or port 0 for a free one, at an address of this host")
         })
     }

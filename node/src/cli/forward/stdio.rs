@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{opener::Opener, report::describe};
 use crate::{
-    cli::exit::{Exit, Failure},
+    cli::exit::Failure,
     sys::{
         Errno,
         stdio::{close_output, read_input, write_output},
@@ -44,7 +44,7 @@ pub(super) async fn serve(opener: &Opener, target: &TunnelOpen) -> Result<(), Fa
             format!("the connection to {} was cut: {why}", describe(target))
         }
     };
-    Err(Failure::new(Exit::Failed, message))
+    Err(Failure::failed(message))
 }
 
 /// Returns the error of standard input or output, if any. Errors: the tunnel was cut.

@@ -19,10 +19,7 @@ use tokio::{
 
 use super::batch::{Chunk, LineSplitter};
 use crate::{
-    cli::{
-        exit::{Exit, Failure},
-        output::print_error,
-    },
+    cli::{exit::Failure, output::print_error},
     sys::{Errno, stdio},
 };
 
@@ -58,7 +55,7 @@ impl Source {
         };
         opened.and_then(Self::new).map_err(|error| {
             let name = path.unwrap_or("standard input".as_ref()).display();
-            Failure::new(Exit::Failed, format!("cannot open {name}: {error}"))
+            Failure::failed(format!("cannot open {name}: {error}"))
         })
     }
 
@@ -210,9 +207,8 @@ impl Input {
     async fn receive(&mut self) -> Result<usize, Failure> {
         let stopped = || Err(io::Error::other("the reader has stopped"));
         let chunk = self.chunks.recv().await.unwrap_or_else(stopped);
-        let chunk = chunk.map_err(|error| {
-            Failure::new(Exit::Failed, format!("cannot read the input: {error}"))
-        })?;
+        let chunk =
+            chunk.map_err(|error| Failure::failed(format!("cannot read the input: {error}")))?;
         for line in chunk.skipped {
             let limit = self.line_bytes_max.unwrap_or_default();
             print_error(&format!(

@@ -64,13 +64,13 @@ impl Manager {
             let message = "systemd does not run on this system, so nothing was installed; run the \
                            node in the foreground instead, as a container's command or under \
                            another supervisor";
-            let failure = Failure::new(Exit::Failed, message);
+            let failure = Failure::failed(message);
             return Err(failure.help(format!("opus-node {foreground}")));
         }
         if self.scope == Scope::User && self.systemctl(&["show-environment"]).is_err() {
             let message = "your user's instance of systemd does not answer, so nothing was \
                            installed; log in as this user directly, without su or sudo";
-            return Err(Failure::new(Exit::Failed, message).help("sudo opus-node service install"));
+            return Err(Failure::failed(message).help("sudo opus-node service install"));
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Manager {
             Ok(text) if !text.contains(MARK) => {
                 let path = path.display();
                 let message = format!("{path} is masked or was not written by this command");
-                Err(Failure::new(Exit::Failed, message).help(format!("move {path} away")))
+                Err(Failure::failed(message).help(format!("move {path} away")))
             }
             Ok(_) | Err(_) => Ok(()),
         }
@@ -147,7 +147,7 @@ impl Manager {
                 log.map(|log| format!(". Its log:\n{log}"))
                     .unwrap_or_default()
             );
-            Failure::new(Exit::Failed, message).help(format!("journalctl {unit} {UNIT}"))
+            Failure::failed(message).help(format!("journalctl {unit} {UNIT}"))
         })
     }
 
@@ -196,28 +196,20 @@ impl Manager {
 }
 
 pub(super) fn no_home() -> Failure {
-    Failure::new(Exit::Failed, "--user needs a home directory; set HOME")
-}
-
-pub(super) fn failed(
-    action: &'static str,
-    path: &Path,
-) -> impl FnOnce(io::Error) -> Failure + use<> {
-    let path = path.display().to_string();
-    move |error| Failure::new(Exit::Failed, format!("cannot {action} {path}: {error}"))
+    Failure::failed("--user needs a home directory; set HOME")
 }
 
 /// The standard output of a command that must succeed.
 fn run(command: &mut Command) -> Result<String, Failure> {
     let program = PathBuf::from(command.get_program());
     let output = command.stdin(Stdio::null()).output();
-    let output = output.map_err(failed("start", &program))?;
+    let output = output.map_err(Failure::cannot("start", &program))?;
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() {
         return Ok(text(&output.stdout));
     }
     let message = format!("{} failed: {}", program.display(), text(&output.stderr));
-    Err(Failure::new(Exit::Failed, message))
+    Err(Failure::failed(message))
 }
 
 /// Replaces a file atomically. It is readable for all, whatever the umask.
@@ -232,7 +224,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
         file.as_file().sync_all()?;
         file.persist(path).map(drop).map_err(|failed| failed.error)
     };
-    write().map_err(failed("write", path))
+    write().map_err(Failure::cannot("write", path))
 }
 
 /// Returns whether the file existed.
@@ -240,6 +232,6 @@ fn remove(path: &Path) -> Result<bool, Failure> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(failed("remove", path)(error)),
+        Err(error) => Err(Failure::cannot("remove", path)(error)),
     }
 }

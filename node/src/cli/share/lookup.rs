@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli::{
     connect::{spec_in, spec_of, view_of},
-    exit::{Exit, Failure},
+    exit::Failure,
     versions::unreadable,
 };
 
@@ -33,7 +33,7 @@ pub(in crate::cli) fn require_feature(client: &Client, feature: &str) -> Result<
     }
     let version = welcome.version;
     let message = format!("the node (version {version}) lacks the feature {feature:?}");
-    Err(Failure::new(Exit::Failed, message).help("restart the node; it runs an older version"))
+    Err(Failure::failed(message).help("restart the node; it runs an older version"))
 }
 
 /// Returns the full name of the application that `permit` is for. Errors: it is unknown.
@@ -53,7 +53,7 @@ pub(super) async fn find_permitted(client: &Client, permit: &[u8]) -> Result<Str
     };
     timeout(SPEC_TIMEOUT, search).await.unwrap_or_else(|_| {
         let message = "the application of this permit is not known at this node";
-        Err(Failure::new(Exit::Failed, message).help("add --name NAME.OWNER"))
+        Err(Failure::failed(message).help("add --name NAME.OWNER"))
     })
 }
 
@@ -96,7 +96,7 @@ pub(in crate::cli) async fn find_service(client: &Client, app: &str) -> Result<S
     if spec.kind != AppKind::Service {
         let message = format!("{} has kind {}, not service", view.app, spec.kind.name());
         let help = format!("opus-node bridge {} --out udp://127.0.0.1:PORT", view.app);
-        return Err(Failure::new(Exit::Failed, message).help(help));
+        return Err(Failure::failed(message).help(help));
     }
     Ok(view.app)
 }
@@ -112,5 +112,5 @@ pub(in crate::cli) async fn has_replica(client: &Client, app: &str) -> bool {
 }
 
 fn retired(app: &str) -> Failure {
-    Failure::new(Exit::Failed, format!("{app} is retired")).help("opus-node app list")
+    Failure::failed(format!("{app} is retired")).help("opus-node app list")
 }

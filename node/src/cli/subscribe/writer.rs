@@ -19,10 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    cli::{
-        executor::Signals,
-        exit::{Exit, Failure},
-    },
+    cli::{executor::Signals, exit::Failure},
     sys::{self, Errno, stdio},
 };
 
@@ -197,5 +194,5 @@ fn probe(path: &Path) -> io::Result<bool> {
 }
 
 fn unwritable(name: &str, error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot write {name}: {error}"))
+    Failure::failed(format!("cannot write {name}: {error}"))
 }
