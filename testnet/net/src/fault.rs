@@ -3,6 +3,8 @@
 use rustc_hash::FxHashSet;
 use thiserror::Error;
 
+use crate::network::Network;
+
 /// Maximum number of active cuts. Every frame is checked against all of them.
 pub const CUTS_MAX: usize = 64;
 
@@ -67,6 +69,77 @@ impl Cut {
     }
 }
 
+impl Network {
+    /// Cuts `side` off from all other nodes in both directions.
+    ///
+    /// Errors: [`FaultError`].
+    pub fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
+        let from = marked(self.len(), side)?;
+        let to = from.iter().map(|inside| !inside).collect();
+        self.faults.insert(CutScope::Sets {
+            from,
+            to,
+            both_ways: true,
+        })
+    }
+
+    /// Cuts the links from each node of `from` to each node of `to`, in that direction only.
+    pub fn cut_one_way(&mut self, from: &[usize], to: &[usize]) -> Result<CutId, FaultError> {
+        self.faults.cut(from, to, false)
+    }
+
+    /// Cuts both directions between each node of `one` and each node of `other`.
+    pub fn cut(&mut self, one: &[usize], other: &[usize]) -> Result<CutId, FaultError> {
+        self.faults.cut(one, other, true)
+    }
+
+    /// Cuts the directed links given as (from, to). Together they count as one cut.
+    pub fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
+        let nodes = self.len();
+        let ends = ways.iter().flat_map(|&(from, to)| [from, to]);
+        if let Some(node) = ends.max().filter(|&node| node >= nodes) {
+            return Err(FaultError::NoSuchNode { node, nodes });
+        }
+        let ways = ways.iter().copied().collect();
+        self.faults.insert(CutScope::Ways(ways))
+    }
+
+    /// Ends one cut, after which its held frames may be resent. Returns false if it is not active.
+    pub fn repair(&mut self, id: CutId) -> bool {
+        let before = self.faults.cuts.len();
+        self.faults.cuts.retain(|cut| cut.id != id);
+        self.faults.cuts.len() < before
+    }
+
+    /// Ends all cuts; nodes that are down stay down.
+    pub fn repair_all(&mut self) {
+        self.faults.cuts.clear();
+    }
+
+    /// Takes a node down, so that all its traffic is lost. Returns false if it was already down.
+    /// Panics out of range.
+    pub fn crash(&mut self, node: usize) -> bool {
+        std::mem::replace(&mut self.faults.up[node], false)
+    }
+
+    /// Restarts a node as a new incarnation. Returns false if it was up. Panics out of range.
+    pub fn restart(&mut self, node: usize) -> bool {
+        let was_down = !std::mem::replace(&mut self.faults.up[node], true);
+        self.faults.incarnation[node] += u32::from(was_down);
+        was_down
+    }
+
+    /// Whether the node is up. Panics out of range.
+    pub fn is_up(&self, node: usize) -> bool {
+        self.faults.up[node]
+    }
+
+    /// Number of restarts of the node. Panics out of range.
+    pub fn incarnation(&self, node: usize) -> u32 {
+        self.faults.incarnation[node]
+    }
+}
+
 impl Faults {
     pub(crate) fn none(nodes: usize) -> Self {
         Self {
@@ -77,84 +150,26 @@ impl Faults {
         }
     }
 
-    pub(crate) fn cut(
-        &mut self,
-        from: &[usize],
-        to: &[usize],
-        both_ways: bool,
-    ) -> Result<CutId, FaultError> {
-        let all = self.up.len();
-        let (from, to) = (marked(all, from)?, marked(all, to)?);
-        let sets = CutScope::Sets {
-            from,
-            to,
-            both_ways,
-        };
-        self.insert(sets)
-    }
-
-    pub(crate) fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
-        let nodes = self.up.len();
-        let ends = ways.iter().flat_map(|&(from, to)| [from, to]);
-        if let Some(node) = ends.max().filter(|&node| node >= nodes) {
-            return Err(FaultError::NoSuchNode { node, nodes });
-        }
-        self.insert(CutScope::Ways(ways.iter().copied().collect()))
-    }
-
-    pub(crate) fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
-        let from = marked(self.up.len(), side)?;
-        let to = from.iter().map(|inside| !inside).collect();
-        let sets = CutScope::Sets {
-            from,
-            to,
-            both_ways: true,
-        };
-        self.insert(sets)
-    }
-
-    pub(crate) fn repair(&mut self, id: CutId) -> bool {
-        let before = self.cuts.len();
-        self.cuts.retain(|cut| cut.id != id);
-        self.cuts.len() < before
-    }
-
-    pub(crate) fn repair_all(&mut self) {
-        self.cuts.clear();
-    }
-
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cuts.iter().any(|cut| cut.affects(from, to))
     }
 
-    pub(crate) fn crash(&mut self, node: usize) -> bool {
-        std::mem::replace(&mut self.up[node], false)
+    fn cut(&mut self, from: &[usize], to: &[usize], both_ways: bool) -> Result<CutId, FaultError> {
+        let all = self.up.len();
+        self.insert(CutScope::Sets {
+            from: marked(all, from)?,
+            to: marked(all, to)?,
+            both_ways,
+        })
     }
 
-    pub(crate) fn restart(&mut self, node: usize) -> bool {
-        let was_down = !std::mem::replace(&mut self.up[node], true);
-        self.incarnation[node] += u32::from(was_down);
-        was_down
-    }
-
-    pub(crate) fn is_up(&self, node: usize) -> bool {
-        self.up[node]
-    }
-
-    pub(crate) fn incarnation(&self, node: usize) -> u32 {
-        self.incarnation[node]
-    }
-
-    fn insert(&mut self, cut_scope: CutScope) -> Result<CutId, FaultError> {
+    fn insert(&mut self, scope: CutScope) -> Result<CutId, FaultError> {
         if self.cuts.len() >= CUTS_MAX {
             return Err(FaultError::TooManyCuts);
         }
         let id = CutId(self.next_cut);
         self.next_cut += 1;
-        self.cuts.push(Cut {
-            id,
-            scope: cut_scope,
-        });
+        self.cuts.push(Cut { id, scope });
         Ok(id)
     }
 }

@@ -8,10 +8,10 @@ use rustc_hash::FxHashMap;
 use crate::{
     conditions::{BadConditions, Conditions},
     draws::Draws,
-    fault::{CutId, FaultError, Faults},
+    fault::Faults,
     link::{self, Fate, LinkState, RTO_MIN},
     risk::{Risk, RiskError, Risks},
-    shape::{Shape, ShapeError, ShapeId, Shapes},
+    shape::Shapes,
     topology::Topology,
 };
 
@@ -28,8 +28,8 @@ pub struct Network {
     topology: Topology,
     conditions: Conditions,
     key: u64,
-    faults: Faults,
-    shapes: Shapes,
+    pub(crate) faults: Faults,
+    pub(crate) shapes: Shapes,
     risks: Risks,
     /// State of each link that has carried a frame under imperfect conditions. Iterated only to
     /// drop entries, so the order does not matter. Overflow: above [`LINKS_MAX`], idle links are
@@ -127,70 +127,11 @@ impl Network {
         }
     }
 
-    /// Ends one cut, after which its held frames may be resent. Returns false if it is not active.
-    pub fn repair(&mut self, cut: CutId) -> bool {
-        self.faults.repair(cut)
-    }
-
-    /// Ends all cuts; nodes that are down stay down.
-    pub fn repair_all(&mut self) {
-        self.faults.repair_all();
-    }
-
-    /// Cuts `side` off from all other nodes in both directions.
-    ///
-    /// Errors: [`FaultError`].
-    pub fn partition(&mut self, side: &[usize]) -> Result<CutId, FaultError> {
-        self.faults.partition(side)
-    }
-
-    /// Cuts the links from each node of `from` to each node of `to`, in that direction only.
-    pub fn cut_one_way(&mut self, from: &[usize], to: &[usize]) -> Result<CutId, FaultError> {
-        self.faults.cut(from, to, false)
-    }
-
-    /// Cuts both directions between each node of `one` and each node of `other`.
-    pub fn cut(&mut self, one: &[usize], other: &[usize]) -> Result<CutId, FaultError> {
-        self.faults.cut(one, other, true)
-    }
-
-    /// Cuts the directed links given as (from, to). Together they count as one cut.
-    pub fn cut_ways(&mut self, ways: &[(usize, usize)]) -> Result<CutId, FaultError> {
-        self.faults.cut_ways(ways)
-    }
-
-    /// Takes a node down, so that all its traffic is lost. Returns false if it was already down.
-    /// Panics out of range.
-    pub fn crash(&mut self, node: usize) -> bool {
-        self.faults.crash(node)
-    }
-
-    /// Restarts a node as a new incarnation. Returns false if it was up. Panics out of range.
-    pub fn restart(&mut self, node: usize) -> bool {
-        self.faults.restart(node)
-    }
-
     /// Replaces the default link conditions from the next frame on. On error, the state is
     /// unchanged.
     pub fn set_conditions(&mut self, conditions: Conditions) -> Result<(), BadConditions> {
         self.conditions = conditions.checked()?;
         Ok(())
-    }
-
-    /// Overrides the conditions of the links from each of `from` to each of `to`. If several shapes
-    /// cover a link, the newest applies. Errors: [`ShapeError`].
-    pub fn shape(
-        &mut self,
-        from: &[usize],
-        to: &[usize],
-        shape: Shape,
-    ) -> Result<ShapeId, ShapeError> {
-        self.shapes.insert(self.topology.len(), (from, to), shape)
-    }
-
-    /// Removes a shape. Returns false if it is not active.
-    pub fn unshape(&mut self, shape: ShapeId) -> bool {
-        self.shapes.remove(shape)
     }
 
     /// Creates a shared-risk group of directed links, given as (from, to). Their outages coincide
@@ -212,16 +153,6 @@ impl Network {
     )]
     pub fn len(&self) -> usize {
         self.topology.len()
-    }
-
-    /// Whether the node is up. Panics out of range.
-    pub fn is_up(&self, node: usize) -> bool {
-        self.faults.is_up(node)
-    }
-
-    /// Number of restarts of the node. Panics out of range.
-    pub fn incarnation(&self, node: usize) -> u32 {
-        self.faults.incarnation(node)
     }
 
     /// Whether both nodes are up and no cut separates them. Random outages

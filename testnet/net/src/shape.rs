@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::{
     conditions::{BadConditions, Conditions},
     fault::{FaultError, marked},
+    network::Network,
 };
 
 /// Maximum number of active shapes. Every frame is checked against all of them.
@@ -55,38 +56,40 @@ pub enum ShapeError {
     TooMany,
 }
 
-impl Shapes {
-    pub(crate) fn insert(
+impl Network {
+    /// Overrides the conditions of the links from each of `from` to each of `to`. If several shapes
+    /// cover a link, the newest applies. Errors: [`ShapeError`].
+    pub fn shape(
         &mut self,
-        nodes: usize,
-        (from, to): (&[usize], &[usize]),
+        from: &[usize],
+        to: &[usize],
         shape: Shape,
     ) -> Result<ShapeId, ShapeError> {
-        let conditions = shape.conditions.checked()?;
-        let (from, to) = (marked(nodes, from)?, marked(nodes, to)?);
-        if self.rows.len() >= SHAPES_MAX {
+        shape.conditions.checked()?;
+        let (from, to) = (marked(self.len(), from)?, marked(self.len(), to)?);
+        if self.shapes.rows.len() >= SHAPES_MAX {
             return Err(ShapeError::TooMany);
         }
-        let id = ShapeId(self.next);
-        self.next += 1;
-        self.rows.push(ActiveShape {
+        let id = ShapeId(self.shapes.next);
+        self.shapes.next += 1;
+        self.shapes.rows.push(ActiveShape {
             id,
             from,
             to,
-            shape: Shape {
-                conditions,
-                ..shape
-            },
+            shape,
         });
         Ok(id)
     }
 
-    pub(crate) fn remove(&mut self, id: ShapeId) -> bool {
-        let before = self.rows.len();
-        self.rows.retain(|row| row.id != id);
-        self.rows.len() < before
+    /// Removes a shape. Returns false if it is not active.
+    pub fn unshape(&mut self, id: ShapeId) -> bool {
+        let before = self.shapes.rows.len();
+        self.shapes.rows.retain(|row| row.id != id);
+        self.shapes.rows.len() < before
     }
+}
 
+impl Shapes {
     /// Returns the shape that applies to a link, if any.
     pub(crate) fn between(&self, from: usize, to: usize) -> Option<&Shape> {
         let hit = |row: &&ActiveShape| {

@@ -3,7 +3,11 @@
 use opus_model::Matrix;
 
 use super::*;
-use crate::{conditions::Loss, fault::CUTS_MAX, shape::SHAPES_MAX};
+use crate::{
+    conditions::Loss,
+    fault::{CUTS_MAX, FaultError},
+    shape::{SHAPES_MAX, Shape, ShapeError},
+};
 
 fn network(nodes: usize, conditions: Conditions) -> Network {
     let matrix = Matrix::from_fn(nodes, |u, v| (10 * (u + v)) as f64).unwrap();
