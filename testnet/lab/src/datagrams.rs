@@ -5,7 +5,6 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::atomic::Ordering::Relaxed,
     task::{Context, Poll, ready},
 };
 
@@ -83,9 +82,7 @@ impl DatagramTransport for EmulatedLine {
         };
         let (now, bytes) = (self.wires.now(), datagram.len());
         let fate = self.wires.network().send(now, self.me, them, bytes);
-        let carried = self.wires.counted();
-        carried.bytes.fetch_add(bytes as u64, Relaxed);
-        carried.writes.fetch_add(1, Relaxed);
+        self.wires.count_write(bytes);
         match fate {
             Fate::Deliver(at) => self.deliver(at, &inlet, datagram),
             Fate::Twice(first, second) => {

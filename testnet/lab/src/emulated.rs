@@ -9,10 +9,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     pin::Pin,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -47,20 +44,12 @@ pub struct Wires {
     network: Arc<Mutex<Network>>,
     start: Instant,
     port_base: u64,
-    carried: Arc<Carried>,
+    carried: Arc<Mutex<OnLinks>>,
     /// The datagram queue of each node.
     inlets: Arc<Mutex<BTreeMap<usize, Inlet>>>,
 }
 
-/// Traffic counters for all links, in both directions.
-#[derive(Debug, Default)]
-pub(crate) struct Carried {
-    pub(crate) bytes: AtomicU64,
-    pub(crate) writes: AtomicU64,
-    dials: AtomicU64,
-}
-
-/// A snapshot of the link traffic, from [`Wires::carried`].
+/// The traffic on all links in both directions, from [`Wires::carried`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OnLinks {
     /// Bytes including Noise and yamux overhead, but excluding TCP and IP headers.
@@ -85,11 +74,7 @@ impl Wires {
 
     /// Returns the traffic on all links so far.
     pub fn carried(&self) -> OnLinks {
-        OnLinks {
-            bytes: self.carried.bytes.load(Relaxed),
-            writes: self.carried.writes.load(Relaxed),
-            dials: self.carried.dials.load(Relaxed),
-        }
+        *self.counters()
     }
 
     /// The network, to cut and repair.
@@ -107,8 +92,14 @@ impl Wires {
         Multiaddr::empty().with(Protocol::Memory(self.port_base + node as u64))
     }
 
-    pub(crate) fn counted(&self) -> &Carried {
-        &self.carried
+    pub(crate) fn count_write(&self, bytes: usize) {
+        let mut counters = self.counters();
+        counters.bytes += bytes as u64;
+        counters.writes += 1;
+    }
+
+    fn counters(&self) -> MutexGuard<'_, OnLinks> {
+        self.carried.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn inlets(&self) -> MutexGuard<'_, BTreeMap<usize, Inlet>> {
@@ -206,9 +197,7 @@ impl<S: AsyncRead + Unpin> EmulatedStream<S> {
                     self.ends_at = Some(at);
                 }
                 Fate::Deliver(at) | Fate::Twice(at, _) => {
-                    let carried = &self.wires.carried;
-                    carried.bytes.fetch_add(bytes.len() as u64, Relaxed);
-                    carried.writes.fetch_add(1, Relaxed);
+                    self.wires.count_write(bytes.len());
                     self.flight_bytes += bytes.len();
                     self.flight.push_back((at, bytes));
                 }
@@ -336,7 +325,7 @@ where
             let mut stream = dial.await.map_err(io::Error::other)?;
             stream.write_all(&(me as u64).to_be_bytes()).await?;
             stream.flush().await?;
-            wires.carried.dials.fetch_add(1, Relaxed);
+            wires.counters().dials += 1;
             Ok(EmulatedStream::new(stream, wires, me, them))
         };
         Ok(connect.boxed())
