@@ -6,7 +6,6 @@ use anyhow::bail;
 use opus_apps::App;
 use opus_core::{NodeId, OverlayId};
 use opus_model::{Matrix, Stretch, Tree, last, mst};
-use opus_net::Topology;
 use tokio::time::{Instant, sleep};
 
 use crate::Lab;
@@ -25,8 +24,6 @@ pub struct TreeView {
     pub parent: Option<usize>,
     /// Its estimate of the RTT along the tree, in microseconds.
     pub delay_us: u32,
-    /// Direct delay that it measured.
-    pub direct_us: Option<u32>,
 }
 
 /// An overlay as its members claim it, measured by the emulated delays.
@@ -65,11 +62,11 @@ impl Lab {
                     .parent
                     .and_then(|parent: NodeId| self.index_of(parent)),
                 delay_us: status.delay_us,
-                direct_us: status.direct_us,
             });
         }
         members.swap(0, root?);
-        report(&self.config().topology, members, alpha)
+        let rtt_ms = |u, v| self.config().topology.rtt_us(u, v) as f64 / 1e3;
+        TreeReport::new(members, rtt_ms, alpha)
     }
 
     /// Waits until the tree of `app` has `members` members, all within the application's bound
@@ -109,37 +106,6 @@ impl Lab {
     }
 }
 
-/// Recomputes the claimed tree by `opus-model` from the emulated delays; the root is first.
-fn report(topology: &Topology, members: Vec<TreeView>, alpha: Stretch) -> Option<TreeReport> {
-    let reached: Vec<bool> = (0..members.len())
-        .map(|at| reaches_root(&members, at))
-        .collect();
-    let mut flags = reached.iter();
-    let (members, unattached): (Vec<_>, Vec<_>) = members
-        .into_iter()
-        .partition(|_| flags.next() == Some(&true));
-    let place = |node: usize| members.iter().position(|member| member.node == node);
-    let parents = members
-        .iter()
-        .map(|member| member.parent.and_then(place))
-        .collect();
-    let tree = Tree::new(parents).ok()?;
-    let matrix = Matrix::from_fn(members.len(), |u, v| {
-        topology.rtt_us(members[u].node, members[v].node) as f64 / 1e3
-    });
-    let matrix = matrix.ok()?;
-    let mst_ms = mst(&matrix, 0).cost(&matrix);
-    let last_ms = last(&matrix, 0, alpha).cost(&matrix);
-    Some(TreeReport {
-        members,
-        unattached,
-        matrix,
-        tree,
-        mst_ms,
-        last_ms,
-    })
-}
-
 fn reaches_root(members: &[TreeView], from: usize) -> bool {
     let mut at = from;
     for _ in 0..members.len() {
@@ -157,6 +123,43 @@ fn reaches_root(members: &[TreeView], from: usize) -> bool {
 }
 
 impl TreeReport {
+    /// Evaluates the tree that `members` claim; the root is first. `rtt_ms` takes node indices.
+    ///
+    /// Returns `None` if the root reaches no other member.
+    pub fn new(
+        members: Vec<TreeView>,
+        rtt_ms: impl Fn(usize, usize) -> f64,
+        alpha: Stretch,
+    ) -> Option<Self> {
+        let reached: Vec<bool> = (0..members.len())
+            .map(|at| reaches_root(&members, at))
+            .collect();
+        let mut flags = reached.iter();
+        let (members, unattached): (Vec<_>, Vec<_>) = members
+            .into_iter()
+            .partition(|_| flags.next() == Some(&true));
+        let place = |node: usize| members.iter().position(|member| member.node == node);
+        let parents = members
+            .iter()
+            .map(|member| member.parent.and_then(place))
+            .collect();
+        let tree = Tree::new(parents).ok()?;
+        let matrix = Matrix::from_fn(members.len(), |u, v| {
+            rtt_ms(members[u].node, members[v].node)
+        });
+        let matrix = matrix.ok()?;
+        let mst_ms = mst(&matrix, 0).cost(&matrix);
+        let last_ms = last(&matrix, 0, alpha).cost(&matrix);
+        Some(Self {
+            members,
+            unattached,
+            matrix,
+            tree,
+            mst_ms,
+            last_ms,
+        })
+    }
+
     /// Cost of the claimed tree, milliseconds of round trip.
     pub fn cost_ms(&self) -> f64 {
         self.tree.cost(&self.matrix)
@@ -195,25 +198,28 @@ impl TreeReport {
 mod tests {
     use super::*;
 
+    fn rtt_ms(u: usize, v: usize) -> f64 {
+        let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
+        matrix.rtt_ms(u, v)
+    }
+
     fn view(node: usize, parent: Option<usize>) -> TreeView {
         TreeView {
             node,
             parent,
             delay_us: 0,
-            direct_us: None,
         }
     }
 
     #[test]
     fn loops_and_orphans_are_unattached() {
-        let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
         let members = vec![
             view(1, None),
             view(0, Some(1)),
             view(2, Some(3)),
             view(3, Some(2)),
         ];
-        let report = report(&matrix.into(), members, Stretch::new(1.5).unwrap()).unwrap();
+        let report = TreeReport::new(members, rtt_ms, Stretch::new(1.5).unwrap()).unwrap();
         assert_eq!(report.members.len(), 2);
         assert_eq!(report.unattached.len(), 2);
         assert!((report.cost_ms() - 10.0).abs() < 1e-9);
@@ -221,14 +227,13 @@ mod tests {
 
     #[test]
     fn a_member_over_the_bound_is_named() {
-        let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
         let members = vec![
             view(0, None),
             view(1, Some(0)),
             view(2, Some(1)),
             view(3, Some(2)),
         ];
-        let report = report(&matrix.into(), members, Stretch::new(1.1).unwrap()).unwrap();
+        let report = TreeReport::new(members, rtt_ms, Stretch::new(1.1).unwrap()).unwrap();
         assert_eq!(report.violators(Stretch::new(1.1).unwrap(), 0.0), [3]);
         assert!(report.violators(Stretch::new(1.2).unwrap(), 0.0).is_empty());
         assert!((report.cost_ms() - 26.0).abs() < 1e-9);

@@ -4,18 +4,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use opus_lab::{TreeReport, TreeView};
-use opus_model::{Matrix, Stretch, Tree, last, mst};
+use opus_model::{Matrix, Stretch};
 use opus_report::{
     chart::{Line, chart},
     console::Append,
     picture,
 };
 use opus_sim::{
-    Delays, Outcome, Scenario, ScenarioRun,
-    outcome::HistoryRow,
-    scenario::Topology,
-    spreads,
-    tree::{ReportedPosition, chain},
+    Delays, Outcome, Scenario, ScenarioRun, outcome::HistoryRow, scenario::Topology, spreads,
 };
 use serde_json::{Value, json};
 
@@ -126,45 +122,16 @@ pub(crate) fn data_folder() -> PathBuf {
 fn tree(scenario: &Scenario, run: &ScenarioRun<Outcome>) -> Option<TreeReport> {
     let outcome = &run.outcome;
     let topology = opus_sim::topology(scenario, run.seed).ok()?;
-    let claims: Vec<Option<ReportedPosition>> = outcome
-        .parent
-        .iter()
-        .enumerate()
-        .map(|(node, &parent)| {
-            let member = parent.is_some() || node == outcome.root;
-            member.then(|| ReportedPosition {
-                parent,
-                ..ReportedPosition::default()
-            })
-        })
-        .collect();
-    let reached = |&node: &usize| chain(&claims, node, outcome.root).is_some();
-    let rest = (0..outcome.nodes)
-        .filter(|&node| node != outcome.root)
-        .filter(reached);
-    let nodes: Vec<usize> = std::iter::once(outcome.root).chain(rest).collect();
-    let row = |node: usize| nodes.iter().position(|&other| other == node);
-    let parents = nodes
-        .iter()
-        .map(|&node| outcome.parent[node].and_then(row))
-        .collect();
-    let tree = Tree::new(parents).ok()?;
-    let matrix = topology.to_matrix().ok()?.restricted_to(&nodes).ok()?;
-    let view = |&node: &usize| TreeView {
+    let matrix = topology.to_matrix().ok()?;
+    let is_child = |&node: &usize| node != outcome.root && outcome.parent[node].is_some();
+    let nodes = std::iter::once(outcome.root).chain((0..outcome.nodes).filter(is_child));
+    let view = |node: usize| TreeView {
         node,
         parent: outcome.parent[node],
         delay_us: 0,
-        direct_us: None,
     };
     let alpha = Stretch::new(outcome.alpha?).ok()?;
-    Some(TreeReport {
-        members: nodes.iter().map(view).collect(),
-        unattached: Vec::new(),
-        mst_ms: mst(&matrix, 0).cost(&matrix),
-        last_ms: last(&matrix, 0, alpha).cost(&matrix),
-        matrix,
-        tree,
-    })
+    TreeReport::new(nodes.map(view).collect(), |u, v| matrix.rtt_ms(u, v), alpha)
 }
 
 fn history(runs: &Runs<Scenario>) -> String {

@@ -256,7 +256,6 @@ mod tests {
                     node,
                     parent: parent(node),
                     delay_us: 0,
-                    direct_us: None,
                 })
                 .collect(),
             unattached: Vec::new(),
