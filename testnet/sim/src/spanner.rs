@@ -1,8 +1,6 @@
 //! Evaluates the spanner that members report against the true delays.
 
-use std::{cmp::Reverse, collections::BinaryHeap};
-
-use opus_model::Matrix;
+use opus_model::{Graph, Matrix, shortest_paths};
 
 /// Additive slack on top of the stretch factor, as specified by `opus_overlay`.
 pub const DELTA_MS: f64 = 5.0;
@@ -59,11 +57,15 @@ pub fn degrees(edges: &Edges) -> Vec<usize> {
 impl StretchStats {
     /// Measures the stretch from every `step`th member to all other members.
     pub fn of(matrix: &Matrix, edges: &Edges, members: &[usize], k: f64, step: usize) -> Self {
-        let graph = Adjacency::new(matrix, edges);
+        let links: Vec<_> = edges
+            .iter()
+            .map(|&(u, v)| (u, v, matrix.rtt_ms(u, v)))
+            .collect();
+        let graph = Graph::new(matrix.len(), &links).expect("a matrix has positive delays");
         let mut pairs = Self::default();
         let mut reached = 0;
         for (number, &from) in members.iter().step_by(step.max(1)).enumerate() {
-            let distances = graph.distances_ms(from);
+            let distances = shortest_paths(&graph, from);
             for &to in members.iter().filter(|&&to| to != from) {
                 let direct = matrix.rtt_ms(from, to);
                 let allowed = (k * direct + DELTA_MS) * (1.0 + TOLERANCE);
@@ -85,50 +87,6 @@ impl StretchStats {
     /// Fraction of pairs within the bound.
     pub fn within(&self) -> f64 {
         1.0 - self.over as f64 / self.all.max(1) as f64
-    }
-}
-
-/// Neighbours of each node with the delay, milliseconds.
-struct Adjacency(Vec<Vec<(usize, f64)>>);
-
-/// Converts a delay to whole nanoseconds, which are totally ordered and can serve as heap keys.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "delays are positive and far below an hour"
-)]
-fn ordered(ms: f64) -> u64 {
-    (ms * 1e6) as u64
-}
-
-impl Adjacency {
-    fn new(matrix: &Matrix, edges: &Edges) -> Self {
-        let mut neighbours = vec![Vec::new(); matrix.len()];
-        for &(u, v) in edges {
-            neighbours[u].push((v, matrix.rtt_ms(u, v)));
-            neighbours[v].push((u, matrix.rtt_ms(u, v)));
-        }
-        Self(neighbours)
-    }
-
-    /// Returns the shortest path lengths from `from`. Unreached nodes are infinite.
-    fn distances_ms(&self, from: usize) -> Vec<f64> {
-        let mut distances = vec![f64::INFINITY; self.0.len()];
-        let mut heap = BinaryHeap::from([Reverse((0, from))]);
-        distances[from] = 0.0;
-        while let Some(Reverse((when, at))) = heap.pop() {
-            if when > ordered(distances[at]) {
-                continue;
-            }
-            for &(next, direct) in &self.0[at] {
-                let there = distances[at] + direct;
-                if there < distances[next] {
-                    distances[next] = there;
-                    heap.push(Reverse((ordered(there), next)));
-                }
-            }
-        }
-        distances
     }
 }
 
