@@ -1,9 +1,9 @@
 //! Per-second measurements of a running dicast scenario.
 
 mod answers;
-mod colocation;
 mod membership;
 mod misreporting;
+mod overdue;
 mod partition;
 mod recovery;
 
@@ -15,8 +15,8 @@ use opus_net::Regions;
 use opus_stack::DicastNode;
 
 use self::{
-    colocation::Colocation, membership::Memberships, misreporting::Misreporting,
-    partition::Partition, recovery::Recovery,
+    membership::Memberships, misreporting::Misreporting, overdue::Overdue, partition::Partition,
+    recovery::Recovery,
 };
 use super::{
     CrashRecovery, DicastOutcome, DicastScenario, HistorySample, MARKS,
@@ -33,10 +33,6 @@ use crate::{
 
 /// Second from which every aggregate is checked.
 const ANSWER_CHECK_FROM_S: u64 = 60;
-/// Second from which cluster sizes are checked.
-const SIZE_CHECK_FROM_S: u64 = 30;
-/// Seconds for which a cluster may violate its size limits.
-const SIZE_GRACE_S: u64 = 20;
 
 #[derive(Default)]
 struct MarkDelays {
@@ -53,9 +49,11 @@ pub(super) struct Monitor {
     misreporters: Vec<bool>,
     parts: Vec<Participation>,
     memberships: Memberships,
-    colocation: Colocation,
+    /// Site label of each node.
+    labels: Vec<Option<Label>>,
+    misplaced: Overdue<Label>,
     cut: Option<Partition>,
-    wrong_size_since: BTreeMap<u64, u64>,
+    misfits: Overdue<u64>,
     marks: [MarkDelays; 2],
     half_widths: Histogram,
     errors: Histogram,
@@ -87,10 +85,11 @@ impl Monitor {
             refused: 0,
             parts: misreporters.iter().map(never).collect(),
             memberships: Memberships::new(misreporters.len()),
-            colocation: Colocation::new(labels),
+            labels,
+            misplaced: Overdue::new(),
             misreporters,
             cut: None,
-            wrong_size_since: BTreeMap::new(),
+            misfits: Overdue::new(),
             marks: Default::default(),
             half_widths: Histogram::default(),
             errors: Histogram::default(),
@@ -161,8 +160,12 @@ impl Monitor {
             self.out.clusters = Some(census.clusters);
             self.measure_leaf_delay(driver, hierarchy, regions);
         }
-        self.check_sizes(hierarchy, second, size_min);
-        self.check_sites(driver, hierarchy, second, size_min);
+        self.out.size_violations += self.misfits.observe(second, hierarchy.misfits(size_min));
+        if self.labels.iter().any(Option::is_some) {
+            let misplaced = hierarchy.misplaced(driver, &self.labels, size_min);
+            let violations = self.out.label_violations.get_or_insert(0);
+            *violations += self.misplaced.observe(second, misplaced);
+        }
         self.measure_crash(census.covered, census.alive, census.dead_members, second);
         let mut sample = HistorySample {
             at_s: second,
@@ -235,19 +238,6 @@ impl Monitor {
         self.latest = Some(now);
     }
 
-    fn check_sizes(&mut self, hierarchy: &Hierarchy<'_>, second: u64, size_min: usize) {
-        let now = hierarchy.misfits(size_min);
-        self.wrong_size_since.retain(|id, _| now.contains(id));
-        for id in now {
-            let since = *self.wrong_size_since.entry(id).or_insert(second);
-            if second > SIZE_CHECK_FROM_S
-                && second - since.max(SIZE_CHECK_FROM_S) == SIZE_GRACE_S + 1
-            {
-                self.out.size_violations += 1;
-            }
-        }
-    }
-
     fn measure_crash(&mut self, covered: usize, alive: usize, dead: usize, second: u64) {
         let Some((at, name)) = &self.crash else {
             return;
@@ -309,7 +299,6 @@ impl Monitor {
         if scenario.unreachable > 0.0 {
             out.posts_unreachable = Some(self.memberships.hidden_agent_s);
         }
-        out.label_violations = self.colocation.violation_count();
         out.double_seat_violations = self.memberships.twice_violations;
         out.orphan_s_max = self.memberships.orphan_s_max;
         out.nodes = scenario.nodes;
