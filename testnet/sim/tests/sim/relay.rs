@@ -12,6 +12,13 @@ fn run(name: &str, seed: u64) -> RelayOutcome {
     passing(&small::<RelayScenario>(name), seed)
 }
 
+/// Runs a scenario without further assertions, unless the scenarios run after the tests.
+fn holds(name: &str, seed: u64) {
+    if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
+        run(name, seed);
+    }
+}
+
 /// Returns the names of the entries of `expect` that `outcome` fails.
 fn failed(expect: &str, outcome: &RelayOutcome) -> Vec<String> {
     let file = ScenarioFile::<RelayScenario>::from_toml(&format!(
@@ -30,12 +37,12 @@ fn forwarding_core_reproduces_figure_5() {
 
 #[test]
 fn planned_flows_meet_targets_despite_shared_risk() {
-    run("relay-38-flows", test_seed(0));
+    holds("relay-38-flows", test_seed(0));
 }
 
 #[test]
 fn two_paths_lose_nothing_and_standby_recovers_quickly() {
-    run("relay-failover", 1);
+    holds("relay-failover", 1);
 }
 
 #[test]
@@ -57,20 +64,14 @@ fn every_node_receives_from_all_senders() {
     );
 }
 
-/// Skipped if the scenarios run after the tests, since it checks nothing beyond the scenario.
 #[test]
 fn detects_and_avoids_shared_risk_links() {
-    if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
-        run("relay-correlation", 0);
-    }
+    holds("relay-correlation", 0);
 }
 
-/// Skipped if the scenarios run after the tests, since it checks nothing beyond the scenario.
 #[test]
 fn replans_around_degraded_link_within_three_seconds() {
-    if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
-        run("relay-drift", 1);
-    }
+    holds("relay-drift", 1);
 }
 
 #[test]
@@ -109,14 +110,14 @@ fn names_failed_and_missing_rows() {
         rows: Some(vec![row]),
         ..RelayOutcome::default()
     };
-    let holds = "duplicates_max = 0\nrows.one = { on_time = 0.9805, tx = 3.01 }";
-    assert_eq!(failed(holds, &out), [""; 0]);
+    let kept = "duplicates_max = 0\nrows.one = { on_time = 0.9805, tx = 3.01 }";
+    assert_eq!(failed(kept, &out), [""; 0]);
     assert_eq!(failed("rows.one.on_time = 0.9825", &out), ["one.on_time"]);
     assert_eq!(failed("rows.one.tx = 2.98", &out), ["one.tx"]);
     assert_eq!(failed("rows.one.tx_max = 2.9", &out), ["one.tx_max"]);
     assert_eq!(failed("rows.two.tx = 3", &out), ["two.tx"]);
     out.rows.as_mut().unwrap()[0].lost = 19;
-    assert_eq!(failed(holds, &out), ["unaccounted"]);
+    assert_eq!(failed(kept, &out), ["unaccounted"]);
 }
 
 #[test]
