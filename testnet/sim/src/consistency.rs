@@ -16,7 +16,7 @@ use opus_model::availability::{
 };
 use serde::Serialize;
 
-use self::replicas::{Requests, measure};
+use self::replicas::measure;
 pub use self::scenario::{ConsistencyScenario, ConsistencyWorld};
 
 /// Base delay between cells of the same region and of different regions, in milliseconds.
@@ -74,18 +74,7 @@ fn run(world: &ConsistencyWorld, seed: u64) -> ConsistencyOutcome {
     let tried = sets
         .iter()
         .map(|(need, replicas, _)| (*need, replicas.as_slice()));
-    let requests = Requests {
-        count: world.requests,
-        rate: world.rate,
-        writes: world.writes,
-    };
-    let measured = measure(
-        world,
-        &sites,
-        &tried.collect::<Vec<_>>(),
-        requests,
-        Seed::new(seed),
-    );
+    let measured = measure(world, &sites, &tried.collect::<Vec<_>>(), Seed::new(seed));
     let rows = sets.iter().zip(measured.shares).map(|(set, measured)| {
         let (need, replicas, chosen) = set;
         ConsistencyRow {

@@ -354,6 +354,11 @@ pub fn id_of(index: usize) -> NodeId {
     NodeId::from_index(u32::try_from(index).expect("a topology is far below 2^32 nodes"))
 }
 
+/// The inverse of [`id_of`].
+pub(crate) fn node_of(id: NodeId) -> usize {
+    id.index() as usize
+}
+
 /// The index of the node with this identity, in a network of `nodes` nodes.
 fn index_among(id: NodeId, nodes: usize) -> Option<usize> {
     let index = usize::try_from(id.index()).ok()?;

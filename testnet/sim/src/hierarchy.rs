@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::{ClusterRef, NodeId, Time};
+use opus_core::{ClusterRef, Time};
 use opus_dicast::{Dicast, cluster::View, label::Label};
 use opus_stack::Node;
 
-use crate::{driver::Driver, host::SimEnvelope};
+use crate::{
+    driver::{Driver, id_of, node_of},
+    host::SimEnvelope,
+};
 
 /// Machines whose state is loaded into the caches together.
 const READ_GROUP: usize = 16;
@@ -109,8 +112,8 @@ impl<'a> Hierarchy<'a> {
             tops.extend(top.map(|top| (cluster, top)));
             let mut members = 0;
             for (slot, entry) in role.view.roster.iter() {
-                let node = index(entry.id());
-                if leaves.get(node) == Some(&Some((cluster, slot))) && entry.id() == id(node) {
+                let node = node_of(entry.id());
+                if leaves.get(node) == Some(&Some((cluster, slot))) && entry.id() == id_of(node) {
                     let agent = role.agent;
                     self.members[node] = Some(Membership {
                         cluster,
@@ -148,7 +151,7 @@ impl<'a> Hierarchy<'a> {
             };
             let parent = self.roles.get(&above.cluster)?;
             let entry = parent.view.roster.get(slot)?;
-            if entry.child() != Some(at) || entry.id() != id(role.agent) {
+            if entry.child() != Some(at) || entry.id() != id_of(role.agent) {
                 return None;
             }
             at = above.cluster;
@@ -205,7 +208,7 @@ impl<'a> Hierarchy<'a> {
             let own = |(cluster, count): (&ClusterRef, &usize)| {
                 let live = |role: &AgentRole<'_>| {
                     let entries = role.view.roster.iter();
-                    let live = entries.filter(|(_, entry)| driver.is_running(index(entry.id())));
+                    let live = entries.filter(|(_, entry)| driver.is_running(node_of(entry.id())));
                     live.count()
                 };
                 let alone = Some(*cluster) == self.root;
@@ -225,7 +228,7 @@ impl<'a> Hierarchy<'a> {
         let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
         leaf.is_some_and(|(view, _)| {
             let role = self.roles.get(&view.cluster);
-            role.is_some_and(|role| role.view.roster.find(id(node)).is_none())
+            role.is_some_and(|role| role.view.roster.find(id_of(node)).is_none())
         })
     }
 
@@ -247,7 +250,7 @@ impl<'a> Hierarchy<'a> {
         let leaves = self.roles.values().filter(|role| role.view.level == 1);
         leaves.flat_map(|role| {
             let entries = role.view.roster.iter();
-            entries.map(|(_, entry)| (index(entry.id()), role.agent))
+            entries.map(|(_, entry)| (node_of(entry.id()), role.agent))
         })
     }
 
@@ -272,7 +275,7 @@ impl<'a> Hierarchy<'a> {
             if view.level == 1 {
                 census.clusters += 1;
                 let entries = view.roster.iter();
-                let dead = entries.filter(|(_, entry)| !driver.is_running(index(entry.id())));
+                let dead = entries.filter(|(_, entry)| !driver.is_running(node_of(entry.id())));
                 census.dead_members += dead.count();
             }
         }
@@ -304,12 +307,4 @@ pub(crate) fn read_machines<'a, U: Send>(
     };
     let results = driver.threads().map(&groups, read_group);
     results.into_iter().flatten().collect()
-}
-
-fn id(node: usize) -> NodeId {
-    crate::driver::id_of(node)
-}
-
-fn index(id: NodeId) -> usize {
-    usize::try_from(id.index()).unwrap_or(usize::MAX)
 }

@@ -9,12 +9,13 @@ use bytes::Bytes;
 use opus_apps as spec;
 use opus_apps::{AppKind, AppRef, SignedApp, Spec};
 use opus_core::{Input, Machine, NodeId, OverlayId, Seed, Time};
+use opus_relay::Delivery;
 use opus_site::{Command, Event, MemberState, Role};
 use opus_stack::{MachineCommand, NodeEvent, OverlayNode};
 
 use crate::{
     checks::Violation,
-    driver::Driver,
+    driver::{Driver, node_of},
     rounding::thousandths,
     scenario::{App, KNOB_MAX},
     sink::SinkTracker,
@@ -63,16 +64,6 @@ pub(crate) struct Programs {
     pub(crate) duplicates: u64,
     /// Gaps reported, over all sinks.
     pub(crate) gaps_told: u64,
-}
-
-/// A frame delivered to a sink.
-#[derive(Clone, Copy, Debug)]
-struct DeliveredFrame<'a> {
-    att: u32,
-    seq: u64,
-    /// Whether the delivery reports a gap before this frame.
-    gap_reported: bool,
-    data: &'a [u8],
 }
 
 /// An attachment to retry later.
@@ -131,7 +122,7 @@ impl Programs {
         let ours = |att: u32| att / ATTACHMENTS_PER_APP == self.atts / ATTACHMENTS_PER_APP;
         match event {
             NodeEvent::Delivery(delivery) => ours(delivery.att),
-            NodeEvent::Site(Event::Attached { att, .. } | Event::Ended { att, .. }) => ours(*att),
+            NodeEvent::Site(Event::Ended { att, .. }) => ours(*att),
             NodeEvent::Site(Event::Refused { id, .. }) => u32::try_from(*id).is_ok_and(ours),
             NodeEvent::Site(Event::Member { overlay, .. }) => *overlay == self.overlay,
             NodeEvent::Site(_)
@@ -251,30 +242,13 @@ impl Programs {
         let now = driver.now();
         match event {
             NodeEvent::Delivery(delivery) => {
-                let (att, bytes) = (delivery.att, delivery.data.len());
-                let given = DeliveredFrame {
-                    att,
-                    seq: delivery.seq,
-                    gap_reported: delivery.flags & LOST_BEFORE != 0,
-                    data: &delivery.data,
-                };
-                broken.extend(self.on_delivery(now, node, &given));
-                let taken = MachineCommand::Relay(opus_relay::Command::Taken {
-                    att,
-                    frames: 1,
-                    bytes: bytes as u64,
-                });
+                broken.extend(self.on_delivery(now, node, &delivery));
+                let taken = taken(&delivery);
                 driver.mutate(node, |peer, now| peer.handle(now, Input::Command(taken)));
                 None
             }
             NodeEvent::Site(Event::Member { member, state, .. }) if node == self.root => {
                 self.on_member(member, state);
-                None
-            }
-            NodeEvent::Site(Event::Attached { att, .. }) => {
-                if let Some(sink) = self.sink_of(node, att) {
-                    sink.attached = true;
-                }
                 None
             }
             NodeEvent::Site(Event::Refused { id, .. }) => self.on_refused(node, id),
@@ -290,20 +264,12 @@ impl Programs {
         self.sinks[node].as_mut().filter(|sink| sink.att == att)
     }
 
-    fn on_delivery(
-        &mut self,
-        now: Time,
-        node: usize,
-        given: &DeliveredFrame<'_>,
-    ) -> Option<Violation> {
-        let &DeliveredFrame {
-            att,
-            seq,
-            gap_reported,
-            data,
-        } = given;
+    fn on_delivery(&mut self, now: Time, node: usize, delivery: &Delivery) -> Option<Violation> {
+        let (seq, data) = (delivery.seq, &delivery.data);
         let first = self.seq_first.unwrap_or(seq);
-        let sink = self.sinks[node].as_mut().filter(|sink| sink.att == att)?;
+        let sink = self.sinks[node]
+            .as_mut()
+            .filter(|sink| sink.att == delivery.att)?;
         let number = data.first_chunk().map(|head| u64::from_le_bytes(*head));
         let Some(number) = number.filter(|&number| first.checked_add(number) == Some(seq)) else {
             return Some(Violation {
@@ -314,7 +280,7 @@ impl Programs {
             });
         };
         let before = (sink.duplicates, sink.gaps_told);
-        let broken = sink.take(now, node, number, gap_reported);
+        let broken = sink.take(now, node, number, delivery.flags & LOST_BEFORE != 0);
         self.duplicates += sink.duplicates - before.0;
         self.gaps_told += sink.gaps_told - before.1;
         broken
@@ -322,8 +288,7 @@ impl Programs {
 
     fn on_member(&mut self, member: NodeId, state: MemberState) {
         let next = self.sent;
-        let index = usize::try_from(member.index()).unwrap_or(usize::MAX);
-        let Some(Some(sink)) = self.sinks.get_mut(index) else {
+        let Some(Some(sink)) = self.sinks.get_mut(node_of(member)) else {
             return;
         };
         match state {
@@ -350,6 +315,15 @@ impl Programs {
         self.forget(node);
         Some(Retry::Sink(node))
     }
+}
+
+/// The command with which a program acknowledges a delivery.
+pub(crate) fn taken(delivery: &Delivery) -> MachineCommand {
+    MachineCommand::Relay(opus_relay::Command::Taken {
+        att: delivery.att,
+        frames: 1,
+        bytes: delivery.data.len() as u64,
+    })
 }
 
 /// Converts a knob to thousandths. Infinity becomes the largest valid knob.

@@ -92,10 +92,8 @@ pub struct Scenario {
     #[serde(default = "contacts")]
     pub contacts: usize,
     /// Nodes behind home routers.
-    #[serde(default)]
     pub homes: Option<Homes>,
     /// Provider prices of the links.
-    #[serde(default)]
     pub prices: Option<ProviderSettings>,
     /// Number of applications, 1 to 16. Application n has its source at node n. The expectations
     /// apply to each.

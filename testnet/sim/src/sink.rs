@@ -14,8 +14,6 @@ use crate::checks::Violation;
 pub(crate) struct SinkTracker {
     /// Number of the attachment.
     pub(crate) att: u32,
-    /// Whether the attachment was accepted.
-    pub(crate) attached: bool,
     /// Whether the class promises every frame.
     complete: bool,
     /// Ranges of due frames, ascending. The last range may be open.
@@ -36,7 +34,6 @@ impl SinkTracker {
     pub(crate) fn new(att: u32, complete: bool) -> Self {
         Self {
             att,
-            attached: false,
             complete,
             due: Vec::new(),
             given: Vec::new(),

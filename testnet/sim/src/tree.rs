@@ -35,7 +35,7 @@ pub struct ReportedPosition {
 pub type ReportedPositions = [Option<ReportedPosition>];
 
 /// The true properties of the tree formed by the reported parents.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TreeMetrics {
     /// True round-trip delay over the tree in microseconds, for each attached node.
     pub delay_us: Vec<Option<u64>>,
@@ -61,15 +61,9 @@ pub fn evaluate(
     root: usize,
     alpha: f64,
 ) -> TreeMetrics {
-    let mut delay_us: Vec<Option<u64>> = vec![None; claims.len()];
     let mut result = TreeMetrics {
-        delay_us: Vec::new(),
-        cost_ms: 0.0,
-        rdp_max: 0.0,
-        rdp_mean: 0.0,
-        violators: 0,
-        unattached: 0,
-        attached: 0,
+        delay_us: vec![None; claims.len()],
+        ..TreeMetrics::default()
     };
     for node in 0..claims.len() {
         if node == root || !wanted[node] {
@@ -83,7 +77,7 @@ pub fn evaluate(
         let delay: u64 = edges
             .map(|(&below, &above)| topology.rtt_us(below, above))
             .sum();
-        delay_us[node] = Some(delay);
+        result.delay_us[node] = Some(delay);
         let direct = topology.rtt_us(node, root);
         let rdp = delay as f64 / direct as f64;
         result.attached += 1;
@@ -95,7 +89,6 @@ pub fn evaluate(
         }
     }
     result.rdp_mean /= result.attached.max(1) as f64;
-    result.delay_us = delay_us;
     result
 }
 

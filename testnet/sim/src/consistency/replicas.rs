@@ -22,16 +22,6 @@ const BYTES: usize = 200;
 /// Delay between users and the replica in their own cell.
 const INSIDE_MS: f64 = 1.0;
 
-/// The request workload.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Requests {
-    pub(super) count: u32,
-    /// Requests per second over all users.
-    pub(super) rate: f64,
-    /// Fraction of requests that are writes.
-    pub(super) writes: f64,
-}
-
 /// Result of a measurement.
 #[derive(Debug)]
 pub(super) struct Measured {
@@ -126,7 +116,6 @@ pub(super) fn measure(
     world: &ConsistencyWorld,
     sites: &Sites,
     sets: &[(Need, &[usize])],
-    requests: Requests,
     seed: Seed,
 ) -> Measured {
     let mut services: Vec<_> = sets
@@ -141,11 +130,11 @@ pub(super) fn measure(
     let mut network = network(world, seed);
     let mut rng = seed.derive("requests", 0).rng();
     let mut now = Time::ZERO;
-    for _ in 0..requests.count {
-        let gap_s = -libm::log1p(-rng.random::<f64>()) / requests.rate;
+    for _ in 0..world.requests {
+        let gap_s = -libm::log1p(-rng.random::<f64>()) / world.rate;
         now = now + Duration::from_secs_f64(gap_s);
         let user = rng.random_range(0..world.cells);
-        let writes = rng.random_bool(requests.writes);
+        let writes = rng.random_bool(world.writes);
         let nodes = network.len();
         let mut snapshot = NetworkSnapshot {
             network: &mut network,
@@ -158,7 +147,7 @@ pub(super) fn measure(
             service.answered += u32::from(answered);
         }
     }
-    let share = |service: &Service<'_>| f64::from(service.answered) / f64::from(requests.count);
+    let share = |service: &Service<'_>| f64::from(service.answered) / f64::from(world.requests);
     Measured {
         shares: services.iter().map(share).collect(),
         virtual_s: now.as_micros() / 1_000_000,

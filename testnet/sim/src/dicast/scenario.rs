@@ -49,7 +49,6 @@ pub struct DicastScenario {
     #[serde(default)]
     pub liars: f64,
     /// Agents that misreport.
-    #[serde(default)]
     pub lying_agents: Option<MisreportingAgents>,
     /// Whether deputies audit their agents, as they do in real nodes.
     #[serde(default)]
@@ -82,16 +81,12 @@ pub struct DicastScenario {
     #[serde(default)]
     pub cuts: Vec<Cut>,
     /// Nodes that stall.
-    #[serde(default)]
     pub pauses: Option<Pauses>,
     /// Nodes that leave and rejoin.
-    #[serde(default)]
     pub churn: Option<ChurnSettings>,
     /// Public nodes that restart.
-    #[serde(default)]
     pub restarts: Option<Restarts>,
     /// Labelled sites whose nodes must be co-located.
-    #[serde(default)]
     pub sites: Option<Sites>,
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the driver with a scripted host that executes commands and records its inputs.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, Output, Seed};
@@ -24,6 +24,8 @@ struct ScriptedHost {
     alarm: Option<Time>,
     /// Simulates a defect: the timer is due again immediately after it fires.
     spins: bool,
+    /// The node of a busy host, and the generator of its random work.
+    work: Option<(usize, Rng)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,10 +48,6 @@ enum Observed {
     Alarm,
 }
 
-fn index(id: NodeId) -> usize {
-    id.index() as usize
-}
-
 impl ScriptedHost {
     fn execute(&mut self, script: Script) {
         match script {
@@ -65,6 +63,10 @@ impl ScriptedHost {
         }
     }
 
+    fn emit(&mut self, observed: Observed) {
+        self.outputs.push_back(Output::Event(observed));
+    }
+
     fn send(&mut self, peer: usize, message: u64, lane: Lane) {
         let to = id_of(peer);
         self.outputs.push_back(Output::Send { to, message, lane });
@@ -76,21 +78,28 @@ impl Host for ScriptedHost {
     type Message = u64;
     type Event = Observed;
 
-    fn handle(&mut self, _now: Time, input: Input<Script, u64>) {
-        let observed = match input {
-            Input::Command(script) => return self.execute(script),
-            Input::Connected(peer) => Observed::Up(index(peer)),
-            Input::Disconnected(peer) => Observed::Down(index(peer)),
-            Input::DialFailed(peer) => Observed::Failed(index(peer)),
-            Input::Received { from, message } => Observed::Message(index(from), message),
-        };
-        self.outputs.push_back(Output::Event(observed));
+    fn handle(&mut self, now: Time, input: Input<Script, u64>) {
+        match input {
+            Input::Command(script) => self.execute(script),
+            Input::Connected(peer) => self.emit(Observed::Up(node_of(peer))),
+            Input::Disconnected(peer) => self.emit(Observed::Down(node_of(peer))),
+            Input::DialFailed(peer) => self.emit(Observed::Failed(node_of(peer))),
+            Input::Received { from, message } => {
+                self.emit(Observed::Message(node_of(from), message));
+            }
+        }
+        self.act(now);
     }
 
     fn handle_timeout(&mut self, now: Time) {
         if self.alarm.is_some_and(|at| at <= now) {
             self.alarm = self.spins.then_some(now);
-            self.outputs.push_back(Output::Event(Observed::Alarm));
+            self.emit(Observed::Alarm);
+        }
+        if self.work.is_some() {
+            self.alarm = Some(now + Duration::from_millis(20));
+            self.act(now);
+            self.act(now);
         }
     }
 
@@ -125,8 +134,7 @@ impl Host for ScriptedHost {
 
     fn received(&mut self, _now: Time, peer: NodeId, frame: Bytes) -> bool {
         let number = u64::from_le_bytes(*frame.first_chunk().unwrap());
-        self.outputs
-            .push_back(Output::Event(Observed::Frame(index(peer), number)));
+        self.emit(Observed::Frame(node_of(peer), number));
         true
     }
 

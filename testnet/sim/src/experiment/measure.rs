@@ -1,6 +1,6 @@
 //! Measurements of a running overlay scenario: the true tree each second, and convergence times.
 
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{OverlayId, Time};
 use opus_model::{Matrix, MatrixError, Stretch, Weights, lower_bound, mst};
 use opus_net::{Loss, Topology};
 use opus_stack::OverlayNode;
@@ -8,7 +8,7 @@ use opus_stack::OverlayNode;
 use super::{knob, nat};
 use crate::{
     checks::{TreeChecks, Violation},
-    driver::Driver,
+    driver::{Driver, node_of},
     experiment::knob::{Effort, Turns},
     outcome::{HistoryRow, Outcome, OverlayFigures},
     programs::Programs,
@@ -61,16 +61,15 @@ pub(crate) fn claims(
     driver: &Driver<opus_stack::Node<impl crate::host::SimEnvelope>>,
     overlay: OverlayId,
 ) -> Vec<Option<ReportedPosition>> {
-    let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let claim = |node| {
         let status = driver.host(node)?.overlay().status(overlay)?;
         Some(ReportedPosition {
-            parent: status.parent.map(index),
-            path: status.path.iter().copied().map(index).collect(),
+            parent: status.parent.map(node_of),
+            path: status.path.iter().copied().map(node_of).collect(),
             children: status
                 .children
                 .iter()
-                .map(|&(child, _)| index(child))
+                .map(|&(child, _)| node_of(child))
                 .collect(),
             delay_us: status.delay_us,
             direct_us: status.direct_us,
@@ -83,10 +82,9 @@ pub(crate) fn claims(
 
 /// Returns the spanner neighbours that each node currently reports.
 fn meshes(driver: &Driver<OverlayNode>, overlay: OverlayId) -> Vec<Vec<usize>> {
-    let index = |id: NodeId| usize::try_from(id.index()).unwrap_or(usize::MAX);
     let ends = |node| {
         let mesh = driver.host(node)?.overlay().status(overlay)?.mesh?;
-        Some(mesh.edges.iter().map(|&(id, _)| index(id)).collect())
+        Some(mesh.edges.iter().map(|&(id, _)| node_of(id)).collect())
     };
     (0..driver.len())
         .map(|node| ends(node).unwrap_or_default())
@@ -427,23 +425,15 @@ impl Measurements {
             control_bytes_per_s: mean(counts.message_bytes) / seconds,
             connections_mean: mean(degrees().sum::<usize>() as u64),
             connections_max: degrees().max().unwrap_or(0),
-            greedy_cost: None,
-            cost_over_greedy: None,
-            pairs_within: None,
-            max_stretch: None,
-            mean_stretch: None,
-            max_degree: None,
             control_messages: counts.messages,
             frame_bytes: counts.frame_bytes,
             times_told: reported_cost_ratio(driver, programs),
             times: weights.and_then(|weights| self.cost_over_lower_bound(weights, truth.cost_ms)),
-            turn_s: None,
-            turn_moves: None,
-            turn_probes: None,
             frame_overhead: (programs.given() > 0).then(|| {
                 let min = programs.given() * (programs.payload + HEADER_BYTES) as u64;
                 counts.frame_bytes as f64 / min as f64
             }),
+            ..OverlayFigures::default()
         }
     }
     /// Returns the cost relative to the exact lower bound for trees within alpha, or `None` if

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     driver::{Driver, DriverOptions, Snapshot, id_of, misconduct::JUMP},
     kind::ScenarioError,
-    programs::{NETWORK, RETRY},
+    programs::{NETWORK, RETRY, taken},
 };
 
 /// Payload of a full frame.
@@ -216,11 +216,7 @@ impl<'a> Run<'a> {
             let number = usize::from(u16::from_le_bytes([low, high]));
             self.audience.segments[number].on_frame(now, node, index, count);
         }
-        let taken = Input::Command(MachineCommand::Relay(opus_relay::Command::Taken {
-            att: delivery.att,
-            frames: 1,
-            bytes: delivery.data.len() as u64,
-        }));
+        let taken = Input::Command(taken(delivery));
         self.driver.mutate(node, |host, now| {
             host.with(now, |node| node.handle(now, taken));
         });

@@ -24,7 +24,6 @@ pub struct Scenario {
     #[serde(default)]
     pub conditions: Conditions,
     /// The failure of the source's node, if any.
-    #[serde(default)]
     pub source_loss: Option<SourceLoss>,
     /// The faulty relays. The first relay to start is of the first kind.
     #[serde(default)]

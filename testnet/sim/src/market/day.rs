@@ -77,10 +77,8 @@ pub struct Crisis {
     /// Fraction of all nodes affected, taken by distance from the centre.
     pub share: f64,
     /// Demand multiplier for these nodes.
-    #[serde(default)]
     pub times: Option<f64>,
     /// Duration of the extra demand. The default is the rest of the run.
-    #[serde(default)]
     pub lasts_s: Option<u64>,
     /// Whether these nodes crash.
     #[serde(default)]

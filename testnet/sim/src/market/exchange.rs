@@ -15,12 +15,13 @@ use opus_market::{
     Bidder, Cell, Money, Region,
     exchange::{
         Certificate, Command, Config, Event, Explanation, Lead, Market, Message, Moved,
-        wire::{Price, RATES, Trade},
+        wire::{HopPrices, PRICES, Price, Quote, RATES, Savings, Slots, Trade},
     },
 };
 use rand::RngExt;
 
 use super::replay::{Scene, TradeRecord};
+use crate::driver::id_of;
 
 /// Network conditions for messages and prices.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -122,7 +123,7 @@ impl ExchangeNetwork {
         let count = scene.cells.len();
         let agent = |index: usize| {
             let rng = seed.derive("agent", index as u64).rng();
-            Market::new(node(index), config.clone(), rng)
+            Market::new(id_of(index), config.clone(), rng)
         };
         let pair = |demand: &super::replay::Demand| Bidder {
             region: Region {
@@ -140,7 +141,7 @@ impl ExchangeNetwork {
             sequence: 0,
             arrivals: BTreeMap::new(),
             agents: (0..count).map(|index| Some(agent(index))).collect(),
-            nodes: (0..count).map(node).collect(),
+            nodes: (0..count).map(id_of).collect(),
             leases: BTreeMap::new(),
             sides: vec![0; count],
             due: vec![None; count],
@@ -167,7 +168,7 @@ impl ExchangeNetwork {
         let count = self.agents.len();
         for at in 0..count {
             for other in (0..count).filter(|&other| other != at) {
-                self.input(at, Input::Connected(node(other)));
+                self.input(at, Input::Connected(id_of(other)));
             }
         }
     }
@@ -235,18 +236,16 @@ impl ExchangeNetwork {
             };
             let price = Price {
                 cell: cell(at),
-                agent: node(at),
+                agent: id_of(at),
                 epoch: 0,
                 fixed: [ask; RATES],
-                quote: opus_market::exchange::wire::Quote {
+                quote: Quote {
                     version: 0,
                     reserve,
-                    asks: opus_market::exchange::wire::HopPrices(
-                        [ask; opus_market::exchange::wire::PRICES],
-                    ),
-                    free: opus_market::exchange::wire::Slots(slots.saturating_sub(held[at])),
+                    asks: HopPrices([ask; PRICES]),
+                    free: Slots(slots.saturating_sub(held[at])),
                     leaves: None,
-                    liked: opus_market::exchange::wire::Savings::default(),
+                    liked: Savings::default(),
                 },
             };
             for other in 0..self.agents.len() {
@@ -283,12 +282,12 @@ impl ExchangeNetwork {
         let count = self.agents.len();
         let before = self.nodes[at].index() as usize / count;
         let next = at + count * (before + 1);
-        self.nodes[at] = node(next);
+        self.nodes[at] = id_of(next);
         let rng = Seed::new(self.conditions.seed).derive("agent", next as u64);
-        self.agents[at] = Some(Market::new(node(next), self.config.clone(), rng.rng()));
+        self.agents[at] = Some(Market::new(id_of(next), self.config.clone(), rng.rng()));
         for other in (0..count).filter(|&other| other != at) {
             self.input(at, Input::Connected(self.nodes[other]));
-            self.input(other, Input::Connected(node(next)));
+            self.input(other, Input::Connected(id_of(next)));
         }
         let lead = Lead {
             cell: cell(at),
@@ -471,7 +470,7 @@ impl ExchangeNetwork {
     pub fn torn(&self) -> usize {
         let lives = |trade: &Trade| {
             let at = index(trade.cell);
-            self.agents[at].is_some() && self.nodes[at] == node(at)
+            self.agents[at].is_some() && self.nodes[at] == id_of(at)
         };
         let is_torn = |trade: &Trade| {
             let moves = self.moves.get(trade);
@@ -548,10 +547,6 @@ impl ExchangeNetwork {
             })
             .collect()
     }
-}
-
-fn node(index: usize) -> NodeId {
-    NodeId::from_index(u32::try_from(index).unwrap_or(u32::MAX))
 }
 
 fn index(cell: Cell) -> usize {

@@ -20,7 +20,6 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// The generated market. Absent for trials that build their own.
-    #[serde(default)]
     pub world: Option<MarketWorld>,
     /// Network conditions for messages and prices.
     #[serde(default)]

@@ -23,7 +23,7 @@ use super::{
     flow_run::{FlowRun, node_ids, plan_parts},
     link::OUTAGE,
     outcome::{FlowRow, SharedRow, TargetRow},
-    shared_risk::{Findings, LinkPair, SharedRisk, without_shared_risk},
+    shared_risk::{LinkPair, SharedRisk, without_shared_risk},
     survey::{Survey, planned},
 };
 use crate::kind::{ScenarioError, ensure, within};
@@ -44,7 +44,6 @@ pub struct Flows {
     #[serde(default)]
     pub measured_s: u32,
     /// Replaces the link faults with uniform outages and one shared-risk pair per flow.
-    #[serde(default)]
     pub shared: Option<SharedRisk>,
     /// Maximum frames per flow. A flow stops early once its result is statistically clear.
     pub frames: u32,
@@ -128,7 +127,11 @@ impl Flows {
     /// Lets the nodes measure their links, and runs the flow with plans based on the results.
     fn measure(&self, case: &Case, seed: Seed, totals: &mut Totals, all: &mut FlowResults) {
         let lasting = Duration::from_secs(self.measured_s.into());
-        let mut findings = case.shared.map(|pair| Findings::new(case.id, pair));
+        let mut findings = case.shared.map(|links| SharedRow {
+            id: case.id,
+            links,
+            ..SharedRow::default()
+        });
         let overlay = Survey::run(
             &case.network,
             lasting,
@@ -149,7 +152,7 @@ impl Flows {
             let network = without_shared_risk(&overlay.network);
             all.independent
                 .extend(carry(&Overlay { network, ..overlay }));
-            all.shared.push(findings.row());
+            all.shared.push(findings);
         }
     }
 

@@ -15,17 +15,16 @@ use opus_stack::{MachineCommand, NodeEvent, OverlayConfig, OverlayNode};
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Totals, outcome::SinkRow};
-use crate::driver::{Driver, DriverOptions, Transport, id_of};
+use crate::{
+    driver::{Driver, DriverOptions, Transport, id_of},
+    programs::{NETWORK, RETRY, taken},
+};
 
-/// Name of the network that all nodes join.
-const NETWORK: &str = "main";
 /// Bootstrap contacts of each node.
 const CONTACTS: usize = 3;
 /// Attachment numbers of a node's sink and source.
 const SINK: u32 = 1;
 const SOURCE: u32 = 2;
-/// Delay before a refused attachment is retried.
-const RETRY: Duration = Duration::from_secs(1);
 /// Maximum time to wait for all nodes to join.
 const JOINED_MAX: Duration = Duration::from_secs(60);
 
@@ -203,11 +202,7 @@ impl NodeNetwork {
                     let sent = delivery.data.first_chunk().expect("a payload is a time");
                     let sent = Time(u64::from_le_bytes(*sent));
                     self.count(node, delivery.flow.source, delivery.seq, sent);
-                    let taken = MachineCommand::Relay(opus_relay::Command::Taken {
-                        att: delivery.att,
-                        frames: 1,
-                        bytes: delivery.data.len() as u64,
-                    });
+                    let taken = taken(&delivery);
                     let take =
                         |peer: &mut OverlayNode, now| peer.handle(now, Input::Command(taken));
                     self.driver.mutate(node, take);

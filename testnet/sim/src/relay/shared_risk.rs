@@ -87,40 +87,20 @@ fn first_links(network: &Network, flow: Flow, target: f64) -> [usize; 2] {
     [one, other.expect("each node has several neighbours")]
 }
 
-/// Tracks the detection of the shared-risk pair.
-#[derive(Debug)]
-pub(super) struct Findings {
-    row: SharedRow,
-}
-
-impl Findings {
-    /// Starts tracking for the flow `id`.
-    pub(super) fn new(id: usize, links: LinkPair) -> Self {
-        let row = SharedRow {
-            id,
-            links,
-            ..SharedRow::default()
-        };
-        Self { row }
-    }
-
+impl SharedRow {
     /// Updates the result with the groups known after measuring for `measured`.
     pub(super) fn observe(&mut self, measured: Duration, groups: &[Group]) {
-        let pair = self.row.links.map(name);
+        let pair = self.links.map(name);
         let has_both = |group: &&Group| pair.iter().all(|link| group.links.contains(link));
         let found = groups.iter().filter(|group| group.found);
         let (right, others): (Vec<_>, Vec<_>) = found.partition(has_both);
         let more = right.iter().filter(|group| group.links.len() > 2);
-        self.row.wrong = others.len() + more.count();
-        self.row.outage = right.iter().map(|group| group.outage).fold(0.0, f64::max);
+        self.wrong = others.len() + more.count();
+        self.outage = right.iter().map(|group| group.outage).fold(0.0, f64::max);
         let slots = measured.as_millis() / PROBE_INTERVAL.as_millis();
         let slots = u64::try_from(slots).unwrap_or(u64::MAX);
-        let before = self.row.found_after_slots.unwrap_or(slots);
-        self.row.found_after_slots = (!right.is_empty()).then_some(before);
-    }
-
-    pub(super) const fn row(self) -> SharedRow {
-        self.row
+        let before = self.found_after_slots.unwrap_or(slots);
+        self.found_after_slots = (!right.is_empty()).then_some(before);
     }
 }
 
@@ -203,18 +183,21 @@ mod tests {
     #[test]
     fn withdrawn_group_does_not_count_as_detected() {
         let pair = [[0, 1], [0, 2]];
-        let mut findings = Findings::new(3, pair);
+        let mut row = SharedRow {
+            links: pair,
+            ..SharedRow::default()
+        };
         let mut observe = |s, groups: &[&[[usize; 2]]]| {
             let group = |links: &&[[usize; 2]]| Group {
                 links: links.iter().copied().map(name).collect(),
                 outage: 0.01,
                 found: true,
             };
-            findings.observe(
+            row.observe(
                 Duration::from_secs(s),
                 &groups.iter().map(group).collect::<Vec<_>>(),
             );
-            (findings.row.found_after_slots, findings.row.wrong)
+            (row.found_after_slots, row.wrong)
         };
         assert_eq!(observe(30, &[]), (None, 0));
         assert_eq!(observe(60, &[&pair]), (Some(240), 0));

@@ -31,19 +31,15 @@ pub struct ScheduledFault {
     #[serde(default)]
     pub for_s: f64,
     /// New link conditions.
-    #[serde(default)]
     pub conditions: Option<Conditions>,
     /// New knob value, 1 to 16.
-    #[serde(default)]
     pub alpha: Option<f64>,
     /// Indices of the providers whose prices change.
     #[serde(default)]
     pub providers: Vec<u32>,
     /// New price that their nodes charge per link end, in milliseconds. At most 10,000.
-    #[serde(default)]
     pub half_ms: Option<f64>,
     /// New cost factor for links within these providers, 0.001 to 10.
-    #[serde(default)]
     pub inside: Option<f64>,
 }
 

@@ -7,10 +7,12 @@ use opus_chaos::{App, FrameId, Observation, Plan};
 use opus_core::{NodeId, Time};
 use opus_relay::{Delivery, Predecessor};
 use opus_site::{AttachOptions, Command, Role};
-use opus_stack::MachineCommand;
 
 use super::network::WholeNetwork;
-use crate::{driver::id_of, programs::LOST_BEFORE};
+use crate::{
+    driver::id_of,
+    programs::{LOST_BEFORE, taken},
+};
 
 /// The programs of all applications. A replica of the service only attaches here.
 #[derive(Debug)]
@@ -111,12 +113,7 @@ impl StreamPrograms {
             }
             network.record(Observation::Received { app, node, frame });
         }
-        let taken = opus_relay::Command::Taken {
-            att: delivery.att,
-            frames: 1,
-            bytes: delivery.data.len() as u64,
-        };
-        network.driver.command(node, MachineCommand::Relay(taken));
+        network.driver.command(node, taken(delivery));
     }
 
     /// Ends the receiver at `node`. With `is_replaced`, a new one attaches.

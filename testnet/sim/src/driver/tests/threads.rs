@@ -8,97 +8,41 @@ use super::*;
 
 const NODES: usize = 120;
 
-/// Answers each input with random work, so that any change of order changes the trace.
-#[derive(Debug)]
-struct BusyHost {
-    inner: ScriptedHost,
-    rng: Rng,
-    node: usize,
-}
-
-impl BusyHost {
-    fn new(node: usize, seed: Seed) -> Self {
-        let inner = ScriptedHost::default();
-        let rng = seed.derive("host", node as u64).rng();
-        Self { inner, rng, node }
+impl ScriptedHost {
+    /// Answers each input with random work, so that any change of order changes the trace.
+    fn busy(node: usize, seed: Seed) -> Self {
+        Self {
+            work: Some((node, seed.derive("host", node as u64).rng())),
+            ..Self::default()
+        }
     }
 
-    fn act(&mut self, now: Time) {
+    /// Executes a random script if the host is busy.
+    pub(super) fn act(&mut self, now: Time) {
+        let Some((node, rng)) = &mut self.work else {
+            return;
+        };
         // Offset 0 is the node itself, and some peers lie beyond the network. Such dials fail.
-        let peer = self.node + self.rng.random_range(0..5);
-        let script = match self.rng.random_range(0..100) {
+        let peer = *node + rng.random_range(0..5);
+        let script = match rng.random_range(0..100) {
             0..8 => Script::Dial(peer),
             8..16 => Script::Release(peer),
-            16..45 => Script::Send(peer, self.rng.random()),
-            45..65 => Script::SendDatagram(self.rng.random_range(0..NODES), self.rng.random()),
+            16..45 => Script::Send(peer, rng.random()),
+            45..65 => Script::SendDatagram(rng.random_range(0..NODES), rng.random()),
             65..67 => Script::Frames(peer, 2),
             // Shorter than the lookahead, and on a grid, so that many events have equal times.
             67..80 => Script::Alarm(Time((now.0 / 500 + 1) * 500)),
-            _ => Script::Alarm(Time((now.0 / 500 + self.rng.random_range(1..60)) * 500)),
+            _ => Script::Alarm(Time((now.0 / 500 + rng.random_range(1..60)) * 500)),
         };
-        if !matches!(script, Script::SendDatagram(to, _) if to == self.node) {
-            self.inner.handle(now, Input::Command(script));
+        if !matches!(script, Script::SendDatagram(to, _) if to == *node) {
+            self.execute(script);
         }
-    }
-}
-
-impl Host for BusyHost {
-    type Command = Script;
-    type Message = u64;
-    type Event = Observed;
-
-    fn handle(&mut self, now: Time, input: Input<Script, u64>) {
-        self.inner.handle(now, input);
-        self.act(now);
-    }
-
-    fn handle_timeout(&mut self, now: Time) {
-        self.inner.handle_timeout(now);
-        self.inner.alarm = Some(now + Duration::from_millis(20));
-        self.act(now);
-        self.act(now);
-    }
-
-    fn poll_timeout(&self) -> Option<Deadline> {
-        self.inner.poll_timeout()
-    }
-
-    fn poll_output(&mut self) -> Option<Output<u64, Observed>> {
-        self.inner.poll_output()
-    }
-
-    fn poll_wake(&mut self) -> Option<NodeId> {
-        self.inner.poll_wake()
-    }
-
-    fn fill(&mut self, now: Time, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
-        self.inner.fill(now, peer, out, budget)
-    }
-
-    fn received(&mut self, now: Time, peer: NodeId, frame: Bytes) -> bool {
-        self.inner.received(now, peer, frame)
-    }
-
-    fn encode(message: &u64) -> Vec<u8> {
-        ScriptedHost::encode(message)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<u64, Malformed> {
-        ScriptedHost::decode(bytes)
-    }
-
-    fn tally(message: &u64) -> Tally {
-        ScriptedHost::tally(message)
-    }
-
-    fn note(event: &Observed) -> Option<String> {
-        Some(format!("{event:?}"))
     }
 }
 
 /// Creates a network whose delays are close to the lookahead. Odd seeds have equal delays without
 /// jitter, which gives the most ties.
-fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
+fn busy_driver(number: u64, threads: usize) -> Driver<ScriptedHost> {
     let (seed, spread) = (Seed::new(number), f64::from(number.is_multiple_of(2)));
     let mut rng = seed.derive("delays", 0).rng();
     let delays = Matrix::from_fn(NODES, |_, _| 4.0 + 6.0 * spread * rng.random::<f64>());
@@ -125,13 +69,13 @@ fn busy_driver(number: u64, threads: usize) -> Driver<BusyHost> {
     driver.filter_events(|event| !matches!(event, Observed::Down(_)));
     for node in 0..NODES {
         driver.keep(node, (node + 1) % NODES);
-        driver.start(node, BusyHost::new(node, seed));
+        driver.start(node, ScriptedHost::busy(node, seed));
     }
     driver
 }
 
 /// Injects a random fault, sends commands to random nodes, and runs for 25 ms.
-fn disturb(driver: &mut Driver<BusyHost>, rng: &mut Rng) {
+fn disturb(driver: &mut Driver<ScriptedHost>, rng: &mut Rng) {
     let node = rng.random_range(0..NODES);
     let wake = [Wake::InputsFirst, Wake::TimersFirst][node % 2];
     driver.pause(node, Duration::from_millis(rng.random_range(1..80)), wake);
@@ -148,7 +92,7 @@ fn disturb(driver: &mut Driver<BusyHost>, rng: &mut Rng) {
         _ => {
             driver.repair_all();
             for node in 0..NODES {
-                driver.restart(node, BusyHost::new(node, Seed::new(2)));
+                driver.restart(node, ScriptedHost::busy(node, Seed::new(2)));
             }
         }
     }
