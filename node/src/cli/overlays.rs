@@ -195,36 +195,16 @@ pub(super) fn short(app: &str) -> String {
 #[cfg(test)]
 mod tests {
     use opus_ipc::message::{ChildLine, Place};
+    use opus_runtime::page::sample;
 
     use super::*;
     use crate::cli::output::rendered;
 
     fn view() -> OverlayView {
-        let sums = OverlaySums {
-            whole: true,
-            covered: 200,
-            unattached: Some(1),
-            age_ms: 9_250,
-            cost: 612.5,
-            floor: 490.0,
-            times: Some(1.25),
-            rdp_max: Some(1.5),
-            rdp_mean: Some(1.125),
-            violators: 0,
-            moves: 4,
-            probes: 120,
-            mesh: None,
-        };
+        let mut line = sample::overlay("ticker.abcdefghij");
+        line.sums.times = Some(1.25);
         OverlayView {
-            line: OverlayLine {
-                signed: None,
-                app: "ticker.abcdefghij".to_owned(),
-                kind: "tree".to_owned(),
-                root: "12D3root".to_owned(),
-                knob: 1.5,
-                epoch: 3,
-                sums,
-            },
+            line,
             place: Place {
                 forged: None,
                 path: Vec::new(),

@@ -6,7 +6,10 @@ use futures::FutureExt;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use opus_runtime::tunnel::{EndStream, Target, Tunnels};
-use opus_transport::traffic::{Counted, Payload, SendReason, metered_socket};
+use opus_transport::{
+    task::lock,
+    traffic::{Counted, Payload, SendReason, metered_socket},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -19,7 +22,7 @@ use tokio_rustls::{
 
 use super::{
     host::VirtualHosts,
-    upstream::{BUFFER_MAX, Pool, lock},
+    upstream::{BUFFER_MAX, Pool},
     visitor::Visitor,
 };
 

@@ -9,12 +9,10 @@ use std::{
 use opus_config::{Gate, GateScheme};
 use opus_runtime::tunnel::Tunnels;
 use opus_tls::{AcmeOptions, Certificate};
+use opus_transport::task::lock;
 use tokio::{sync::watch, time::Instant};
 
-use super::{
-    site::VerifiedSite,
-    upstream::{Upstream, lock},
-};
+use super::{site::VerifiedSite, upstream::Upstream};
 
 /// Time for which a failed request is reported, unless a later one succeeds.
 const UNSERVED_TIME: Duration = Duration::from_secs(60);

@@ -20,6 +20,7 @@ use opus_fetch::{
     Digest,
     manifest::{Index, Manifest, PIECE_BYTES},
 };
+use opus_transport::task::lock;
 use opus_web::{
     Body, Cache, MANIFEST_HEADER, NODE_HEADER, PIECE_PATH, PieceReader, VISITS_HEADER, full,
 };
@@ -30,7 +31,7 @@ use tokio::{
 
 use super::{
     sampling::{Sampled, VisitSampler},
-    upstream::{Attempts, ServiceView, Upstream, lock},
+    upstream::{Attempts, ServiceView, Upstream},
 };
 
 /// Waits for a reply's headers, its next bytes and its end, after which another replica is tried.

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use opus_runtime::{
     tunnel::{Target, Tunnels, Via},
 };
 use opus_site::Refusal;
+use opus_transport::task::lock;
 use opus_web::{Body, NODE_HEADER};
 use tokio::{
     sync::watch,
@@ -263,8 +264,4 @@ impl<'a> Attempts<'a> {
 /// The header value for a peer id, an address or a URL.
 pub(super) fn header_of(value: impl std::fmt::Display) -> HeaderValue {
     HeaderValue::try_from(format!("{value}")).unwrap_or(HeaderValue::from_static(""))
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

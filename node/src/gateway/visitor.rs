@@ -17,12 +17,13 @@ use hyper::{
 };
 use opus_config::GateScheme;
 use opus_core::{NodeId, OverlayId};
+use opus_transport::task::lock;
 use opus_web::{Body, DrainedBody, NODE_HEADER, full, plain};
 use tokio::time::{Instant, sleep};
 
 use super::{
     host::{VirtualHost, VirtualHosts},
-    upstream::{Attempts, Pool, header_of, lock},
+    upstream::{Attempts, Pool, header_of},
 };
 
 /// Time after the last byte of a request within which its response must begin.

@@ -2,11 +2,12 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use opus_config::state::{FileKind, Loaded, StateDir, StateError};
 use opus_member::Admission;
+use opus_transport::task::lock;
 use tokio::{sync::watch, task::spawn_blocking};
 
 /// Each network has its own file, so that joining another one loses no certificate or guests.
@@ -108,8 +109,7 @@ impl Gatekeeper {
             let written = kept.dir.save(&kept.kind, &payload);
             // An older copy would revive a used or cancelled code if the file is lost.
             let written = written.and_then(|()| kept.dir.save(&kept.kind, &payload));
-            *kept.failure.lock().unwrap_or_else(PoisonError::into_inner) =
-                written.as_ref().err().map(ToString::to_string);
+            *lock(&kept.failure) = written.as_ref().err().map(ToString::to_string);
             written.map(|()| *saved = revision)
         });
         write.await?.map_err(io::Error::other)
@@ -126,10 +126,6 @@ impl Gatekeeper {
 
     /// Returns the error of the last write.
     pub(crate) fn failure(&self) -> Option<String> {
-        self.0
-            .failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.0.failure).clone()
     }
 }

@@ -4,8 +4,8 @@ use opus_apps::PeerName;
 use opus_config::preflight;
 use opus_core::{NodeId, Seed};
 use opus_ipc::message::{
-    AppTraffic, Check, ListedReplica, NodeLimits, ReplicaPage, Resources, Status, Traffic, Verdict,
-    Via,
+    AppTraffic, Check, ListedReplica, NodeLimits, OverlayLine, OverlaySums, ReplicaPage, Resources,
+    Status, Traffic, Verdict, Via,
     network::{NetworkMember, NetworkView},
     survey::{OverlayTree, TreeMember},
 };
@@ -89,6 +89,33 @@ pub fn app(name: &str, why: &str, carried: u64) -> AppTraffic {
 pub fn check(name: &str, problem: Option<&str>) -> Check {
     let fix = problem.unwrap_or_default();
     preflight::check(name, problem.map(str::to_owned), fix)
+}
+
+/// The tree of `app`, with 200 members that still move.
+pub fn overlay(app: &str) -> OverlayLine {
+    OverlayLine {
+        signed: None,
+        app: app.to_owned(),
+        kind: "tree".to_owned(),
+        root: "12D3root".to_owned(),
+        knob: 1.5,
+        epoch: 3,
+        sums: OverlaySums {
+            whole: true,
+            covered: 200,
+            unattached: Some(1),
+            age_ms: 9_250,
+            cost: 612.5,
+            floor: 490.0,
+            times: None,
+            rdp_max: Some(1.5),
+            rdp_mean: Some(1.125),
+            violators: 0,
+            moves: 14,
+            probes: 120,
+            mesh: None,
+        },
+    }
 }
 
 /// A closed network of `size` nodes around the node of [`status`], with a stream and a service.

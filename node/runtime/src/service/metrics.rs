@@ -1,14 +1,11 @@
 //! All metrics of a node as `OpenMetrics` text: its status, its overlays with their coverage and
 //! age, and the requests that its programs served.
 
-use std::{
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-};
+use std::{net::IpAddr, sync::Mutex};
 
 use opus_config::settings::Settings;
 use opus_ipc::message::{Fault, MeshSums, OverlayLine, Role};
-use opus_transport::task::PanicWatch;
+use opus_transport::task::{PanicWatch, lock};
 
 use super::{ctx::ServiceCtx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
 use crate::{
@@ -122,10 +119,7 @@ pub(super) async fn render(
     // Beyond the limit, prefer the applications that have traffic counters too.
     overlays.sort_by_key(|line| !series.has_label(&line.app));
     let mut text = node + &text(&overlays);
-    let served = served
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone();
+    let served = lock(served).clone();
     let apps = served.apps();
     let names = move |core: &mut Core| apps.iter().map(|&app| core.name_of(app)).collect();
     let names: Vec<_> = ctx.handle.ask(names).await?;
@@ -179,39 +173,12 @@ fn text(lines: &[OverlayLine]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use opus_ipc::message::OverlaySums;
-
     use super::*;
-
-    fn line(app: &str) -> OverlayLine {
-        OverlayLine {
-            signed: None,
-            app: app.to_owned(),
-            kind: "tree".to_owned(),
-            root: "12D3root".to_owned(),
-            knob: 1.5,
-            epoch: 3,
-            sums: OverlaySums {
-                whole: true,
-                covered: 200,
-                unattached: Some(1),
-                age_ms: 9_250,
-                cost: 612.5,
-                floor: 490.0,
-                times: None,
-                rdp_max: Some(1.5),
-                rdp_mean: Some(1.125),
-                violators: 0,
-                moves: 14,
-                probes: 120,
-                mesh: None,
-            },
-        }
-    }
+    use crate::page::sample::overlay;
 
     #[test]
     fn figures_are_gauges_with_coverage_and_age() {
-        let text = text(&[line("ticker.abc")]);
+        let text = text(&[overlay("ticker.abc")]);
         for wanted in [
             "# TYPE opus_overlay_members gauge\n",
             "opus_overlay_members{app=\"ticker.abc\",part=\"whole\"} 200\n",
@@ -227,8 +194,8 @@ mod tests {
 
     #[test]
     fn only_a_spanner_has_figures_of_a_mesh() {
-        let tree = line("ticker.abc");
-        let mut spanner = line("talk.abc");
+        let tree = overlay("ticker.abc");
+        let mut spanner = overlay("talk.abc");
         spanner.sums.mesh = Some(MeshSums {
             edges: 211,
             cost: 580.0,
@@ -246,7 +213,7 @@ mod tests {
 
     #[test]
     fn applications_beyond_the_limit_have_no_figures() {
-        let lines: Vec<_> = (0..100).map(|n| line(&format!("a{n}"))).collect();
+        let lines: Vec<_> = (0..100).map(|n| overlay(&format!("a{n}"))).collect();
         let text = text(&lines);
         let rows = text.lines().filter(|line| line.contains("_members{"));
         assert_eq!(rows.count(), APPS_MAX);

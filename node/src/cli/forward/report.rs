@@ -1,12 +1,9 @@
 //! The events and warnings of `forward`: paths, and clients that were refused or cut.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use opus_ipc::message::{Proto, TunnelOpen, Via};
+use opus_transport::task::lock;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -45,7 +42,7 @@ impl Reporter {
 
     /// Prints the path to `peer` if it has changed. Without `via`, its clients wait for one.
     pub(super) fn path(&self, peer: &str, via: Option<Via>) {
-        let mut paths = self.paths.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paths = lock(&self.paths);
         let previous = paths.insert(peer.to_owned(), via);
         if paths.len() > PEERS_MAX {
             paths.pop_first();
@@ -87,10 +84,7 @@ impl Reporter {
 
     /// Prints a warning, unless the previous one was recent.
     pub(super) fn warn(&self, text: &str) {
-        let mut last = self
-            .last_warning
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_warning);
         if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
             *last = Some(Instant::now());
             warn(text);

@@ -1,7 +1,7 @@
 //! A replica's part of `app.attach`, and `app.report`.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use opus_ipc::{
     serve::Conn,
 };
 use opus_site::routes::{Exposure, NewReplica, Offer, Port, ReplicaReport};
+use opus_transport::task::lock;
 
 use crate::{
     runtime::replicas::SharedPort,
@@ -150,10 +151,7 @@ async fn record_work(
     params: AppReport,
 ) -> Result<(), Fault> {
     let overlay = attachments.owned(conn, params.att, |attachment| attachment.overlay)?;
-    let served = served.lock();
-    served
-        .unwrap_or_else(PoisonError::into_inner)
-        .record(overlay, &params);
+    lock(served).record(overlay, &params);
     #[expect(clippy::cast_possible_truncation, reason = "from 0 to 1")]
     let report = ReplicaReport {
         period: Duration::from_millis(params.period_ms),
