@@ -11,7 +11,7 @@ use std::{
 };
 
 use opus_core::{OverlayId, Time};
-use opus_ipc::message::Check;
+use opus_ipc::message::{Check, Failing};
 use opus_swarm::Clock;
 use opus_transport::task::lock;
 
@@ -31,17 +31,6 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Maximum logs kept of stopped components. Overflow: the oldest is dropped.
 const ENDED_MAX: usize = 64;
-
-/// A component that has slots and keeps failing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
-    /// Consecutive failures.
-    pub count: u64,
-    /// Cause of the last failure.
-    pub cause: String,
-    /// Last line that the program printed, without control characters.
-    pub last_line: Option<String>,
-}
 
 /// Health, ports and output of each application's component. Cheap to clone.
 #[derive(Clone, Debug)]

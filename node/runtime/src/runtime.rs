@@ -31,7 +31,6 @@ use tokio::sync::mpsc;
 pub use self::{
     addresses::Reachability,
     attachments::{AttachReply, Attached, DeployReply},
-    availability::AvailabilityWindows,
     directory::DirectoryCounts,
     endpoints::EndpointCandidate,
     event_log::{EventLog, Level, LoggedEvent},
@@ -57,7 +56,6 @@ mod bootstrap;
 mod charter;
 pub(crate) mod content;
 mod ctx;
-mod datagrams;
 mod directory;
 mod downloads;
 mod endpoints;
@@ -65,7 +63,6 @@ mod event_log;
 mod handle;
 mod health;
 mod helpers;
-mod hierarchy;
 mod keys;
 mod leases;
 mod limits;
@@ -289,16 +286,21 @@ impl Runtime {
     }
 }
 
-/// Starts the datagram socket. Without one, the probe measures over connections.
+/// Starts the datagram socket. Without one, the probe measures over connections, and the returned
+/// receiver is already closed.
 fn open_datagrams(
     parts: &mut Parts,
     clock: Clock,
 ) -> (Option<Datagrams>, mpsc::Receiver<InboundDatagram>) {
+    let guard = parts.guard.clone().with_lists(parts.options.lists.clone());
+    let (keypair, network) = (&parts.keypair, &parts.options.network);
     let line = parts.line.take();
-    let (keypair, options, guard) = (&parts.keypair, &parts.options, &parts.guard);
-    let (datagrams, received) = datagrams::start(line, keypair, options, guard, clock);
-    parts.machines.probe.datagram.enabled &= datagrams.is_some();
-    (datagrams, received)
+    let started = line.and_then(|line| Datagrams::start(line, keypair, network, guard, clock));
+    parts.machines.probe.datagram.enabled &= started.is_some();
+    match started {
+        Some((datagrams, heard)) => (Some(datagrams), heard),
+        None => (None, mpsc::channel(1).1),
+    }
 }
 
 /// Gives the machines that sign the network name, the clock and the secret.

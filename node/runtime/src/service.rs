@@ -23,7 +23,7 @@ use opus_ipc::{
 use tokio::sync::{Semaphore, watch};
 
 use self::{
-    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds,
+    attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds, outbox::Job,
     overview::OverviewCache, request_counts::RequestCounts, slow_clients::SlowClients,
 };
 pub use self::{
@@ -176,7 +176,9 @@ impl Service for NodeService {
         } = &*self.0;
         // Requests that must keep their order are queued here. All others run as tasks.
         match request {
-            Request::FramesFlush(params, reply) => frames::flush(attachments, conn, params, reply),
+            Request::FramesFlush(params, reply) => {
+                frames::enqueue(attachments, conn, params.att, Job::Flush(params, reply));
+            }
             Request::DicastDefine(params, reply) => keys::define(ctx, params, reply),
             Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),
             Request::DicastUnset(params, reply) => keys::unset(ctx, conn, params, reply),
@@ -190,7 +192,12 @@ impl Service for NodeService {
 
     fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
         if let Extended::FramesSend(params, reply) = request {
-            return frames::send(&self.0.attachments, conn, params, reply);
+            return frames::enqueue(
+                &self.0.attachments,
+                conn,
+                params.att,
+                Job::Send(params, reply),
+            );
         }
         let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
         opus_transport::task::spawn(async move { dispatch_extended(&state, &conn, request).await });

@@ -35,7 +35,7 @@ pub struct Attached {
 }
 
 /// The requests of local programs that the site manager has not answered, and their attachments.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Attachments {
     deploys: BTreeMap<u64, oneshot::Sender<DeployReply>>,
     attaches: BTreeMap<u32, PendingAttach>,
@@ -53,14 +53,6 @@ struct PendingAttach {
 }
 
 impl Attachments {
-    pub(super) fn new() -> Self {
-        Self {
-            deploys: BTreeMap::new(),
-            attaches: BTreeMap::new(),
-            ended: BTreeMap::new(),
-        }
-    }
-
     pub(super) fn deploy(
         &mut self,
         ctx: &mut RuntimeCtx,

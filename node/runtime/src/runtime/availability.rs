@@ -10,6 +10,7 @@ use std::{
 };
 
 use opus_core::{OverlayId, Time};
+use opus_ipc::message::Availability;
 use opus_relay::{FlowId, FlowStats, Forward};
 use opus_site::plans::Forecast;
 
@@ -19,17 +20,6 @@ use super::ctx::RuntimeCtx;
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
-
-/// Fractions of frames that arrived in time, 0 to 1; `None` if no frames were due.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct AvailabilityWindows {
-    /// Over the last ten seconds.
-    pub last_10s: Option<f64>,
-    /// Over the last hour.
-    pub last_1h: Option<f64>,
-    /// Since the flow was first seen here.
-    pub all: Option<f64>,
-}
 
 /// Cumulative frame counts of a flow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,8 +73,8 @@ impl FlowHistory {
         }
     }
 
-    fn shares(&self, now: Time, counts: FrameCounts) -> AvailabilityWindows {
-        AvailabilityWindows {
+    fn shares(&self, now: Time, counts: FrameCounts) -> Availability {
+        Availability {
             last_10s: counts.fraction_since(before(&self.seconds, now, 10 * SAMPLE_INTERVAL)),
             last_1h: counts.fraction_since(before(&self.minutes, now, HOUR)),
             all: counts.fraction_since(FrameCounts::default()),
@@ -136,7 +126,7 @@ impl FlowHistories {
         ctx: &RuntimeCtx,
         flow: FlowId,
         stats: &FlowStats,
-    ) -> Option<AvailabilityWindows> {
+    ) -> Option<Availability> {
         let history = self.0.get(&flow);
         let is_due = flow.source != ctx.me && stats.offered > 0;
         is_due.then(|| {

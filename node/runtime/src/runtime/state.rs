@@ -84,7 +84,7 @@ impl Core {
             redials: Redials::new(),
             endpoints: Endpoints::new(secret),
             downloads: Downloads::default(),
-            attachments: Attachments::new(),
+            attachments: Attachments::default(),
             histories: FlowHistories::default(),
         }
     }

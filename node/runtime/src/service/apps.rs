@@ -7,8 +7,7 @@ use opus_apps::{AppKind, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
 use opus_fetch::{Digest, ITEM_BYTES_MAX};
 use opus_ipc::message::{
-    AppLine, AppList, AppView, Availability, Code, Deployed, Edge, Fault, FlowLine,
-    Kind as IpcKind, ProgramKept,
+    AppLine, AppList, AppView, Code, Deployed, Edge, Fault, FlowLine, Kind as IpcKind, ProgramKept,
 };
 use opus_overlay::Status;
 use opus_relay::{FlowId, FlowStats, Forward};
@@ -169,11 +168,7 @@ fn flows(core: &Core, overlay: OverlayId) -> Vec<FlowLine> {
             .latency
             .quantile(0.99)
             .map(|p99| p99.as_secs_f64() * 1e3),
-        availability: core.availability(id, &stats).map(|shares| Availability {
-            last_10s: shares.last_10s,
-            last_1h: shares.last_1h,
-            all: shares.all,
-        }),
+        availability: core.availability(id, &stats),
     };
     let all = core.data().inspect(Forward::flows);
     let ours = all.into_iter().filter(|(id, _)| id.overlay == overlay);

@@ -6,8 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use opus_ipc::{
-    message::{Code, Empty, Fault, Frame, FramesFlush, FramesRecv, SendParams, Sent},
-    serve::{Conn, Over, Reply, Sink},
+    message::{Code, Fault, Frame, FramesRecv},
+    serve::{Conn, Over, Sink},
 };
 use opus_relay::Delivery;
 use opus_site::Role;
@@ -19,25 +19,8 @@ use super::{attachments::Attachments, ctx::ServiceCtx, outbox::Job};
 /// Maximum wait of a stream for the previous stream of its attachment to end.
 const READER_LIMIT: Duration = Duration::from_secs(1);
 
-pub(super) fn send(
-    attachments: &Attachments,
-    conn: &Arc<Conn>,
-    params: SendParams,
-    reply: Reply<Sent>,
-) {
-    enqueue(attachments, conn, params.att, Job::Send(params, reply));
-}
-
-pub(super) fn flush(
-    attachments: &Attachments,
-    conn: &Arc<Conn>,
-    params: FramesFlush,
-    reply: Reply<Empty>,
-) {
-    enqueue(attachments, conn, params.att, Job::Flush(params, reply));
-}
-
-fn enqueue(attachments: &Attachments, conn: &Arc<Conn>, att: u64, job: Job) {
+/// Queues a call behind the earlier ones of its attachment.
+pub(super) fn enqueue(attachments: &Attachments, conn: &Arc<Conn>, att: u64, job: Job) {
     let mut job = Some(job);
     let queued = attachments.owned(conn, att, |attachment| {
         if let (Some(outbox), Some(job)) = (&attachment.outbox, job.take()) {

@@ -103,11 +103,7 @@ pub(super) async fn why(ctx: &ServiceCtx, params: AppWhy) -> Result<WhyView, Fau
     let failing = components.and_then(|components| components.failing(overlay));
     Ok(WhyView {
         paths,
-        failing: failing.map(|it| opus_ipc::message::Failing {
-            count: it.count,
-            cause: it.cause,
-            last_line: it.last_line,
-        }),
+        failing,
         ..named.await?
     })
 }

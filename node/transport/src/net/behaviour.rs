@@ -43,7 +43,7 @@ use crate::data::Data;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// All protocols of a node: the control plane and frames.
-#[derive(NetworkBehaviour)]
+#[derive(Debug, NetworkBehaviour)]
 pub struct Behaviour {
     control: Quiet<Control>,
     frames: Quiet<frames::Behaviour<Data>>,
@@ -254,15 +254,6 @@ impl NetOptions {
     /// The protocol version sent in identify. Peers with a different one are disconnected.
     pub fn protocol_version(&self) -> String {
         format!("/opus/{}/1", self.network)
-    }
-}
-
-impl std::fmt::Debug for Behaviour {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Behaviour")
-            .field("control", &self.control)
-            .field("frames", &self.frames)
-            .finish()
     }
 }
 

@@ -16,7 +16,6 @@ use super::Core;
 use crate::runtime::{
     attachments, downloads,
     event_log::Level,
-    hierarchy,
     trace::{self, Name},
 };
 
@@ -171,10 +170,27 @@ impl Core {
                 let msg = format!("{peer} left this node's cluster");
                 self.ctx.log.record(Level::Debug, "dicast", msg);
             }
-            DicastEvent::Joined(cluster) => hierarchy::log_joined(&self.ctx, cluster.id),
-            DicastEvent::Left => hierarchy::log_left(&self.ctx),
-            DicastEvent::AgentRemoved(agent) => hierarchy::log_removed_agent(&self.ctx, agent),
-            DicastEvent::RootChanged(cluster) => hierarchy::log_root(&self.ctx, cluster.id),
+            DicastEvent::Joined(cluster) => {
+                let msg = format!("joined cluster {:016x}", cluster.id);
+                self.ctx.log.record(Level::Info, "dicast", msg);
+            }
+            DicastEvent::Left => {
+                let msg = if self.ctx.draining {
+                    "left the tree"
+                } else {
+                    "lost cluster membership; searching for another cluster"
+                };
+                self.ctx.log.record(Level::Info, "dicast", msg);
+            }
+            DicastEvent::AgentRemoved(agent) => {
+                let peer = opus_swarm::peer_id(&agent);
+                let msg = format!("{peer} was removed as a cluster's agent for misreporting");
+                self.ctx.log.record(Level::Warn, "dicast", msg);
+            }
+            DicastEvent::RootChanged(cluster) => {
+                let msg = format!("the root cluster is {:016x}", cluster.id);
+                self.ctx.log.record(Level::Debug, "dicast", msg);
+            }
             DicastEvent::Refused { id, reason } => {
                 if !self.keys.on_refused(id, reason) {
                     tracing::debug!(id, ?reason, "dicast refused a command");

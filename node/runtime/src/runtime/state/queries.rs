@@ -7,6 +7,7 @@ use opus_apps::{AppRef, Permit, Spec};
 use opus_core::{Contact, Machine, NodeId, OverlayId, Time};
 use opus_dicast::Dicast;
 use opus_fetch::Fetch;
+use opus_ipc::message::Availability;
 use opus_market::{
     cell::{AppTerms, Trader},
     lease::Lease,
@@ -24,7 +25,6 @@ use tokio::sync::broadcast;
 use super::Core;
 use crate::runtime::{
     addresses,
-    availability::AvailabilityWindows,
     directory::DirectoryCounts,
     health::HealthProblem,
     leases::LeaseUpdate,
@@ -182,7 +182,7 @@ impl Core {
     }
 
     /// The availability of a flow with the counters `stats`; `None` at its source.
-    pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<AvailabilityWindows> {
+    pub fn availability(&self, flow: FlowId, stats: &FlowStats) -> Option<Availability> {
         self.histories.availability(&self.ctx, flow, stats)
     }
 

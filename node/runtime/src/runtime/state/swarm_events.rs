@@ -8,7 +8,8 @@ use libp2p::{
     mdns, ping, relay,
     swarm::{ConnectionId, SwarmEvent},
 };
-use opus_dicast::Command;
+use opus_core::Machine;
+use opus_dicast::{Command, Dicast};
 use opus_swarm::frames;
 use opus_transport::net::{
     BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
@@ -17,9 +18,7 @@ use opus_transport::net::{
 };
 
 use super::Core;
-use crate::runtime::{
-    ctx::COMMAND_ID, event_log::Level, hierarchy::supports_dicast, peers::PeerConnection,
-};
+use crate::runtime::{ctx::COMMAND_ID, event_log::Level, peers::PeerConnection};
 
 /// Maximum number of addresses taken from one identify message.
 const IDENTIFY_ADDRESSES_MAX: usize = 8;
@@ -286,7 +285,8 @@ impl Core {
             }
         }
         self.helpers.on_identified(peer_id, &info.protocols);
-        let is_supported = supports_dicast(&info.protocols);
+        let mut protocols = info.protocols.iter();
+        let is_supported = protocols.any(|name| name.as_ref() == Dicast::PROTOCOL);
         let link = self.ctx.peers.get_mut(&peer_id).filter(|_| is_supported);
         // Identify repeats its messages, so report the peer only once.
         if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
