@@ -10,7 +10,7 @@ use std::{
 
 pub(crate) use opus_harness::*;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpStream, ToSocketAddrs},
 };
 
@@ -62,6 +62,11 @@ pub(crate) async fn ask_line(at: impl ToSocketAddrs, line: &str) -> io::Result<S
 #[track_caller]
 pub(crate) fn assert_has(text: &str, words: &str) {
     assert!(text.contains(words), "{words:?} is missing in: {text}");
+}
+
+pub(crate) async fn assert_reset(mut stream: TcpStream) {
+    let error = ends("the reset", stream.read_u8()).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
 }
 
 /// Connects from a loopback address of its own, because a known client would keep its replica.

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, PROGRAM, ask_line, eventually, scaled, skip},
+    bench::{Bench, Node, PROGRAM, ask_line, eventually, scaled, skip, until},
     market::users_node,
 };
 
@@ -136,10 +136,10 @@ impl Testnet {
     /// Waits until the allocation is within 1 % of the optimum, and prints the time taken.
     async fn settles(&self, what: &str) {
         let began = Instant::now();
-        eventually(what, async || {
+        until(what, async || {
             let utility_fraction = self.utility_fraction().await;
             sleep(POLL_INTERVAL).await;
-            (utility_fraction >= 0.99).then_some(())
+            utility_fraction >= 0.99
         })
         .await;
         println!(

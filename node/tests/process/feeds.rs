@@ -8,7 +8,9 @@ mod subscribe;
 
 use std::fs;
 
-use crate::bench::{Bench, COMPLETE, Node, eventually};
+use crate::bench::{Bench, COMPLETE, Node, Running, eventually};
+
+const PUBLISH: &str = "--socket a/s publish feed --lines";
 
 /// Connected nodes, and the complete application `feed` of this kind, deployed at node `a`.
 async fn network<const N: usize>(names: [&str; N], kind: &str) -> (Bench, [Node; N]) {
@@ -16,6 +18,12 @@ async fn network<const N: usize>(names: [&str; N], kind: &str) -> (Bench, [Node;
     let nodes = bench.nodes(names, "").await;
     bench.deploy("a", "feed", kind, COMPLETE).await;
     (bench, nodes)
+}
+
+async fn publish(bench: &Bench, command: &str, lines: &str) {
+    let mut source = Running::start(bench, command);
+    source.write(lines).await;
+    assert_eq!(source.exit().await, 0);
 }
 
 /// Waits until the file `name` has exactly this content.

@@ -1,6 +1,6 @@
 //! The events of `forward`, its standard input and output, and the port that it passes to its node.
 
-use std::{io::ErrorKind, net::SocketAddr, os::fd::OwnedFd, process::Stdio, time::Duration};
+use std::{net::SocketAddr, os::fd::OwnedFd, process::Stdio, time::Duration};
 
 use opus_ipc::message::{TunnelEvent, TunnelOpen};
 use rustix::process::Signal;
@@ -11,7 +11,7 @@ use tokio::{
     net::{TcpListener, TcpStream, UdpSocket, UnixStream},
 };
 
-use crate::bench::{Bench, Node, Release, Running, TCP, ends, eventually, noise};
+use crate::bench::{Bench, Node, Release, Running, TCP, assert_reset, ends, eventually, noise};
 
 /// The service `box` at node `a`, with TCP port 22 and UDP port 53, and node `b` for its clients.
 struct Fixture {
@@ -94,11 +94,6 @@ fn reset(socket: TcpStream) {
         .set_linger(Some(Duration::ZERO))
         .unwrap();
     drop(socket);
-}
-
-async fn assert_reset(mut socket: TcpStream) {
-    let error = ends("the reset", socket.read_u8()).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
 
 async fn rest_of(from: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {

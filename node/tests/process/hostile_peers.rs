@@ -1,7 +1,7 @@
 //! A peer negotiates each protocol and then violates it. The node stays up with bounded memory, and
 //! an honest peer still receives all frames.
 
-use std::{fs, pin::Pin, task::Poll};
+use std::{pin::Pin, task::Poll};
 
 use futures::{AsyncReadExt, AsyncWriteExt};
 use libp2p::{
@@ -19,7 +19,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::bench::{Bench, Node, ends, noise};
+use super::bench::{Bench, ends, noise};
 
 /// Maximum memory growth of the node under all attacks, bytes.
 const GROWTH_MAX: u64 = 64 << 20;
@@ -193,50 +193,17 @@ async fn drive(
     .await;
 }
 
-/// The target node with the source, and an honest node with a sink.
-struct Pair {
-    target: Node,
-    honest: Node,
-    bench: Bench,
-}
-
-impl Pair {
-    async fn new() -> Self {
-        let bench = Bench::new();
-        let flags = "--set kademlia=server";
-        let target = bench.local("target", flags).await;
-        let honest = bench.join("honest", &target, flags).await;
-        honest.knows(&target.id().await).await;
-        fs::write(bench.path("file"), vec![7; 12 << 20]).unwrap();
-        bench.deploy_film("target").await;
-        Self {
-            target,
-            honest,
-            bench,
-        }
-    }
-
-    /// Transfers a file from the target to the honest node.
-    async fn transfer(&self) {
-        let receiving = self
-            .bench
-            .start("--socket honest/s subscribe film --out out");
-        let publish = "--socket target/s publish film --file file --sinks 1";
-        let sent = ends("publish", self.bench.start(publish)).await.unwrap();
-        let received = ends("subscribe", receiving).await.unwrap();
-        assert_eq!(received["frames"], sent["frames"]);
-        assert_eq!(received["gaps"], 0);
-        let copy = fs::read(self.bench.path("out")).unwrap();
-        assert!(copy == fs::read(self.bench.path("file")).unwrap());
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn protocol_violations_do_not_affect_honest_peers() {
-    let pair = Pair::new().await;
-    pair.transfer().await;
-    let before = pair.target.rss();
-    let address: Multiaddr = pair.target.address("/tcp/").await.parse().unwrap();
+    let bench = Bench::new();
+    let [target, honest] = bench
+        .nodes(["target", "honest"], "--set kademlia=server")
+        .await;
+    bench.deploy_film("target").await;
+    let transfer = || bench.transfer("target", "honest", 12 << 20);
+    transfer().await;
+    let before = target.rss();
+    let address: Multiaddr = target.address("/tcp/").await.parse().unwrap();
     let address = opus_transport::net::addr::without_peer(address);
     let mut number = 0;
     for attack in Attack::ALL {
@@ -250,11 +217,11 @@ async fn protocol_violations_do_not_affect_honest_peers() {
                 attackers.push(attacker);
             }
         };
-        tokio::join!(attacking, pair.transfer());
-        let grown = pair.target.rss().saturating_sub(before);
+        tokio::join!(attacking, transfer());
+        let grown = target.rss().saturating_sub(before);
         assert!(grown < GROWTH_MAX, "{attack:?}: {grown} bytes more");
     }
-    pair.transfer().await;
-    let log = pair.target.log() + &pair.honest.log();
+    transfer().await;
+    let log = target.log() + &honest.log();
     assert!(!log.contains("panicked"), "{log}");
 }

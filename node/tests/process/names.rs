@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::bench::{Bench, Node, code, errors, eventually};
+use super::bench::{Bench, Node, code, errors, until};
 
 /// Starts the nodes `a` and `b`. `flags` apply to `a`.
 async fn pair(bench: &Bench, flags: &str) -> (Node, Node) {
@@ -27,9 +27,9 @@ async fn deploy(bench: &Bench, node: &str, owner: &str, name: &str) -> String {
 
 /// Waits until node `a` lists `app`. Listing uses no name.
 async fn listed(bench: &Bench, app: &str) {
-    eventually("the spec arrives", async || {
+    until("the spec arrives", async || {
         let list = bench.json("--socket a/s app list").await;
-        list.to_string().contains(app).then_some(())
+        list.to_string().contains(app)
     })
     .await;
 }
@@ -90,9 +90,9 @@ async fn flood_of_specs_displaces_no_local_application() {
     }
     let remote = deploy(&bench, "b", "friend", "remote").await;
     let late = deploy(&bench, "a", "owner", "late").await;
-    eventually("the node pulls a spec that its user asks for", async || {
+    until("the node pulls a spec that its user asks for", async || {
         let shown = bench.run("--socket a/s app show remote").await;
-        shown.status.success().then_some(())
+        shown.status.success()
     })
     .await;
     a.stop().await;

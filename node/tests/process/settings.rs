@@ -11,8 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::bench::{
-    Bench, Node, TCP, assert_has, chmod, code, ends, errors, eventually, free_address, printed,
-    until,
+    Bench, Node, TCP, assert_has, chmod, code, ends, errors, free_address, printed, until,
 };
 
 /// Writes the user's configuration file.
@@ -55,9 +54,9 @@ async fn reload_applies_live_keys_and_lists_the_others() {
     assert_eq!(setting(&bench, "limits.up").await, "2 Mbit/s");
     assert_eq!(setting(&bench, "limits.down").await, "50 Mbit/s");
     assert_eq!(setting(&bench, "site").await, Value::Null);
-    eventually("the new price", async || {
+    until("the new price", async || {
         let prices = bench.json("--socket a/s prices").await;
-        (prices["now"]["link_price_ms"] == 7.0).then_some(())
+        prices["now"]["link_price_ms"] == 7.0
     })
     .await;
     let again = bench.json("--socket a/s reload").await;
@@ -171,10 +170,10 @@ async fn commands_find_and_describe_the_named_node() {
         .fails(command, 0, "no node answers at that socket")
         .await;
     chmod(bench.path("a/d/identity.key"), 0o644);
-    eventually("doctor reports the key", async || {
+    until("doctor reports the key", async || {
         let doctor = bench.run("--socket a/s doctor").await;
         let is_named = printed(&doctor).contains("FAIL  identity");
-        (is_named && code(&doctor) == 5).then_some(())
+        is_named && code(&doctor) == 5
     })
     .await;
 }
@@ -224,9 +223,9 @@ async fn log_changes_live_and_rejects_invalid_levels() {
         .await;
     assert_has(&errors(&refused), "not a log level");
     configure(&bench, "log.filter = \"info\"\nlog.format = \"json\"");
-    eventually("a JSON line of level info", async || {
+    until("a JSON line of level info", async || {
         bench.json("--socket a/s reload").await;
-        node.log().contains("\"message\":\"reloaded").then_some(())
+        node.log().contains("\"message\":\"reloaded")
     })
     .await;
 }

@@ -9,10 +9,10 @@ use tokio::{
 };
 
 use self::{
-    server::{WebServer, assert_echoes, assert_reset, echo, echo_of},
+    server::{WebServer, assert_echoes, echo, echo_of},
     verb::{start_forward, with_permit},
 };
-use crate::bench::{Bench, Release, Running, TCP, ends, eventually, noise};
+use crate::bench::{Bench, Release, Running, TCP, assert_reset, ends, noise, until};
 
 mod bars;
 mod kept;
@@ -138,10 +138,10 @@ async fn rolling_restart_refuses_no_client_and_drains_the_old_ones() {
 
     first.signal(Signal::TERM);
     let mut in_a_row = 0;
-    eventually("all new clients reach the new replica", async || {
+    until("all new clients reach the new replica", async || {
         let is_new = echo(at).await.unwrap().1 == 'n';
         in_a_row = if is_new { in_a_row + 1 } else { 0 };
-        (in_a_row == 20).then_some(())
+        in_a_row == 20
     })
     .await;
     assert_echoes(&mut connected).await;

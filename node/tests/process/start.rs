@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::bench::{Bench, QUIC, TCP, assert_has, errors, eventually, free_address};
+use super::bench::{Bench, QUIC, TCP, assert_has, errors, eventually, free_address, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_never_share_a_port() {
@@ -25,9 +25,9 @@ async fn one_of_two_simultaneous_nodes_gets_the_port() {
         node.spawn();
         node
     });
-    eventually("one node gives up", async || {
+    until("one node gives up", async || {
         let refused = nodes.iter().filter(|node| node.log().contains("in use"));
-        (refused.count() == 1).then_some(())
+        refused.count() == 1
     })
     .await;
     let at = usize::from(nodes[0].log().contains("in use"));

@@ -31,7 +31,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::bench::{Bench, code, ends, errors, printed};
+use super::bench::{Bench, code, ends, errors, noise, printed};
 
 /// First sequence number of the mock's source.
 const FIRST: u64 = 1 << 40 | 1;
@@ -259,14 +259,10 @@ fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {errors}"))
 }
 
-fn content(bytes: usize) -> Vec<u8> {
-    (0..=250).cycle().take(bytes).collect()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn file_arrives_unchanged() {
     let bench = Mocked::new(MockNode::default());
-    let file = content(5_000_001);
+    let file = noise(5_000_001);
     fs::write(bench.path("in"), &file).unwrap();
     let receiving = [1, 2].map(|n| bench.start(&format!("subscribe x --out out{n}")));
     let sent = bench.run("publish x --file in --sinks 2").await;
@@ -293,7 +289,7 @@ async fn subscriber_resumes_after_node_restart() {
         stop_after: Mutex::new(Some(40)),
         ..MockNode::default()
     });
-    let file = content(4_000_000);
+    let file = noise(4_000_000);
     fs::write(bench.path("in"), &file).unwrap();
     let receiving = bench.start("subscribe x --out out");
     let sent = bench.run("publish x --file in --sinks 1").await;
@@ -314,7 +310,7 @@ async fn gap_is_reported_and_fails_a_file() {
         gaps: vec![FIRST + 3, FIRST + 4, FIRST + 7],
         ..MockNode::default()
     });
-    fs::write(bench.path("in"), content(1_000_000)).unwrap();
+    fs::write(bench.path("in"), noise(1_000_000)).unwrap();
     let receiving = bench.start("subscribe x --out out");
     assert_eq!(code(&bench.run("publish x --file in --sinks 1").await), 0);
     let received = receiving.await.unwrap();

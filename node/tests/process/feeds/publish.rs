@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tokio::{io::AsyncReadExt, time::Instant};
 
 use super::network;
-use crate::bench::{Bench, COMPLETE, Running, code, ends, eventually, noise};
+use crate::bench::{Bench, Running, code, ends, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_bytes_arrive_before_the_input_ends() {
@@ -43,10 +43,7 @@ async fn long_lines_arrive_whole_and_longer_ones_fail() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_line_is_lost_when_the_own_node_crashes() {
-    let bench = Bench::new();
-    let b = bench.local("b", "").await;
-    let mut a = bench.join("a", &b, "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_b, mut a]) = network(["b", "a"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines");
     let mut source = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     source.write("before\n").await;

@@ -6,19 +6,12 @@ use opus_ipc::{
 };
 use rustix::process::Signal;
 
-use super::{file_becomes, network};
-use crate::bench::{Bench, Running, ends};
+use super::{PUBLISH, file_becomes, network, publish};
+use crate::bench::{Running, ends};
 
 const FOLLOW: &str = "--socket b/s subscribe feed --lines --follow --out log";
-const PUBLISH: &str = "--socket a/s publish feed --lines";
 /// The nodes `a` and `b` find each other again through a third one.
 const NODES: [&str; 3] = ["c", "a", "b"];
-
-async fn publish(bench: &Bench, command: &str, lines: &str) {
-    let mut source = Running::start(bench, command);
-    source.write(lines).await;
-    assert_eq!(source.exit().await, 0);
-}
 
 async fn stop(mut sink: Running) -> i32 {
     sink.signal(Signal::TERM);

@@ -4,14 +4,8 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::{COMPLETE, file_becomes, network};
-use crate::bench::{Bench, Running, code, eventually, noise};
-
-async fn publish_line(bench: &Bench, flags: &str, line: &str) {
-    let mut source = Running::start(bench, &format!("--socket a/s publish feed --lines {flags}"));
-    source.write(line).await;
-    assert_eq!(source.exit().await, 0);
-}
+use super::{PUBLISH, file_becomes, network, publish};
+use crate::bench::{Running, code, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_appends_each_source_until_a_signal() {
@@ -19,9 +13,9 @@ async fn follow_appends_each_source_until_a_signal() {
     fs::write(bench.path("log"), "old\n").unwrap();
     let line = "--socket b/s subscribe feed --lines --follow --out log --append";
     let mut sink = Running::start(&bench, line);
-    publish_line(&bench, "--sinks 1", "one").await;
+    publish(&bench, &format!("{PUBLISH} --sinks 1"), "one").await;
     file_becomes(&bench, "log", "old\none\n").await;
-    publish_line(&bench, "--sinks 1", "two").await;
+    publish(&bench, &format!("{PUBLISH} --sinks 1"), "two").await;
     // The publisher's exit says that the line was delivered, so no signal may lose it.
     sink.signal(Signal::TERM);
     assert_eq!(sink.exit().await, 0);
@@ -34,7 +28,7 @@ async fn follow_appends_each_source_until_a_signal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_subscriber_starts_with_kept_lines() {
     let (bench, _nodes) = network(["a", "b"], "multicast").await;
-    publish_line(&bench, "", "1\n2\n3\n").await;
+    publish(&bench, PUBLISH, "1\n2\n3\n").await;
     let late = bench
         .run("--socket b/s subscribe feed --lines --last 2")
         .await;
@@ -103,10 +97,7 @@ async fn broken_outputs_fail_instead_of_hanging() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_without_a_gap_after_its_node_restarts() {
-    let bench = Bench::new();
-    let a = bench.local("a", "").await;
-    let mut b = bench.join("b", &a, "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (bench, [_a, mut b]) = network(["a", "b"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --out log");
     let mut source = Running::start(&bench, "--socket a/s publish feed --lines --sinks 1");
     source.write("1\n").await;

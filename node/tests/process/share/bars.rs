@@ -9,10 +9,12 @@ use std::{
 use tokio::{process::Command, time::Instant};
 
 use super::{
-    server::{WebServer, assert_echoes, assert_reset, echo_of},
+    server::{WebServer, assert_echoes, echo_of},
     verb::{start_forward, with_permit},
 };
-use crate::bench::{Bench, Chromium, Namespaces, Running, ends, eventually, has_programs, noise};
+use crate::bench::{
+    Bench, Chromium, Namespaces, Running, assert_reset, ends, eventually, has_programs, noise,
+};
 
 const GIGABYTE: usize = 1 << 30;
 

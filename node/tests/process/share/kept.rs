@@ -7,7 +7,7 @@ use super::{
     server::{WebServer, assert_echoes, echo, echo_of},
     verb::start_forward,
 };
-use crate::bench::{Bench, Running, assert_has, eventually};
+use crate::bench::{Bench, Running, assert_has, eventually, until};
 
 async fn shares(bench: &Bench) -> Value {
     bench.json("--socket a/s shares").await["shares"].take()
@@ -108,8 +108,8 @@ async fn kept_share_never_moves_to_another_program_with_its_port() {
     drop(usual);
     node.stop().await;
     node.start().await;
-    eventually("the server counts as down", async || {
-        (shares(&bench).await[0]["state"] == "unhealthy").then_some(())
+    until("the server counts as down", async || {
+        shares(&bench).await[0]["state"] == "unhealthy"
     })
     .await;
     assert_eq!(bench.json(&keep("checked")).await["state"], "unhealthy");

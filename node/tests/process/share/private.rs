@@ -10,9 +10,9 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use super::{server::assert_reset, verb::start_forward};
+use super::verb::start_forward;
 use crate::{
-    bench::{Bench, Node, Release, Running, TCP, assert_has, ends, until},
+    bench::{Bench, Node, Release, Running, TCP, assert_has, assert_reset, ends, until},
     groups::fixture::Network,
     services::logged_address,
 };

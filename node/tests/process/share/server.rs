@@ -105,8 +105,3 @@ pub(super) async fn assert_echoes(stream: &mut TcpStream) {
     stream.write_u8(42).await.unwrap();
     assert_eq!(ends("the echo", stream.read_u8()).await.unwrap(), 42);
 }
-
-pub(super) async fn assert_reset(mut stream: TcpStream) {
-    let error = ends("the reset", stream.read_u8()).await.unwrap_err();
-    assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-}

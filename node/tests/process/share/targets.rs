@@ -10,10 +10,12 @@ use tokio::{
 };
 
 use super::{
-    server::{WebServer, assert_reset, echo, echo_of},
+    server::{WebServer, echo, echo_of},
     verb::{start_forward, with_permit},
 };
-use crate::bench::{Bench, Running, ends, eventually, free_address, new_client};
+use crate::bench::{
+    Bench, Running, assert_reset, ends, eventually, free_address, new_client, until,
+};
 
 fn address(ready: &Value, index: usize) -> SocketAddr {
     ready["listen"][index].as_str().unwrap().parse().unwrap()
@@ -72,9 +74,9 @@ async fn first_connection_of_each_kind_of_server_is_a_client() {
     assert_eq!(share.event("unhealthy").await["port"], 4);
 
     let _client = send_byte(address(&ready, 4)).await;
-    eventually("the node refuses its own socket", async || {
+    until("the node refuses its own socket", async || {
         let checks = bench.json("--socket a/s call node.doctor {}").await;
-        checks.to_string().contains("own socket").then_some(())
+        checks.to_string().contains("own socket")
     })
     .await;
 }
@@ -182,9 +184,9 @@ async fn forward_on_the_port_of_its_own_server_is_refused_as_a_loop() {
         let sender = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         sender.send_to(b"x", at).await.unwrap();
         let cause = format!("{port}: a forward of the same service");
-        eventually("doctor names the loop", async || {
+        until("doctor names the loop", async || {
             let checks = bench.json("--socket a/s call node.doctor {}").await;
-            checks.to_string().contains(&cause).then_some(())
+            checks.to_string().contains(&cause)
         })
         .await;
     }
