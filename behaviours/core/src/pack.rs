@@ -236,12 +236,7 @@ impl<'a> Reader<'a> {
 
     /// The next byte.
     pub fn byte(&mut self) -> Result<u8, Malformed> {
-        let (&head, rest) = self
-            .rest
-            .split_first()
-            .ok_or(Malformed::Truncated(self.total))?;
-        self.rest = rest;
-        Ok(head)
+        self.array().map(|[byte]| byte)
     }
 
     /// The next varint, in its shortest form, at most `max`.
@@ -270,6 +265,14 @@ impl<'a> Reader<'a> {
     /// Number of unread bytes.
     pub const fn left(&self) -> usize {
         self.rest.len()
+    }
+
+    /// The next `N` bytes, with a single bounds check.
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        let split = self.rest.split_first_chunk();
+        let (&head, rest) = split.ok_or(Malformed::Truncated(self.total))?;
+        self.rest = rest;
+        Ok(head)
     }
 }
 
@@ -300,7 +303,7 @@ impl Pack for u16 {
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        <[u8; 2]>::unpack(from).map(Self::from_le_bytes)
+        from.array().map(Self::from_le_bytes)
     }
 }
 
@@ -344,7 +347,7 @@ impl Pack for bool {
 }
 
 macro_rules! float {
-    ($($type:ty, $bytes:literal);*) => {$(
+    ($($type:ty),*) => {$(
         impl Pack for $type {
             #[inline]
             fn pack(&self, to: &mut Writer) {
@@ -352,7 +355,7 @@ macro_rules! float {
             }
 
             fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-                let value = Self::from_le_bytes(<[u8; $bytes]>::unpack(from)?);
+                let value = Self::from_le_bytes(from.array()?);
                 if value.is_finite() {
                     Ok(value)
                 } else {
@@ -363,30 +366,33 @@ macro_rules! float {
     )*};
 }
 
-float!(f32, 4; f64, 8);
+float!(f32, f64);
 
-impl<const N: usize> Pack for [u8; N] {
-    #[inline]
+/// The items without a length prefix.
+impl<T: Pack + Copy + Default, const N: usize> Pack for [T; N] {
     fn pack(&self, to: &mut Writer) {
-        to.raw(self);
+        for item in self {
+            item.pack(to);
+        }
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let bytes = from.raw(N)?;
-        bytes
-            .try_into()
-            .map_err(|_| Malformed::Truncated(from.total))
+        let mut items = [T::default(); N];
+        for item in &mut items {
+            *item = T::unpack(from)?;
+        }
+        Ok(items)
     }
 }
 
 impl Pack for NodeId {
     #[inline]
     fn pack(&self, to: &mut Writer) {
-        self.0.pack(to);
+        to.raw(&self.0);
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Pack::unpack(from).map(Self)
+        from.array().map(Self)
     }
 }
 

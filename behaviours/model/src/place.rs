@@ -95,9 +95,7 @@ impl Pack for OptionalPosition {
     fn pack(&self, to: &mut Writer) {
         self.known.pack(to);
         if let Some(Position(point, height, error)) = self.position() {
-            for us in point {
-                us.pack(to);
-            }
+            point.pack(to);
             height.pack(to);
             error.pack(to);
         }
@@ -107,11 +105,7 @@ impl Pack for OptionalPosition {
         if !bool::unpack(from)? {
             return Ok(Self::default());
         }
-        let point = [
-            Pack::unpack(from)?,
-            Pack::unpack(from)?,
-            Pack::unpack(from)?,
-        ];
+        let point = Pack::unpack(from)?;
         let position = Position(point, Pack::unpack(from)?, Pack::unpack(from)?);
         Ok(Self::at(position.clamped()))
     }

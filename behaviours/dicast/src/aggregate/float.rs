@@ -77,11 +77,11 @@ impl Up16 {
 
 impl Pack for Up16 {
     fn pack(&self, to: &mut Writer) {
-        to.raw(&self.0.to_le_bytes());
+        self.0.pack(to);
     }
 
     fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let bits = u16::from_le_bytes(Pack::unpack(from)?);
+        let bits = u16::unpack(from)?;
         if u32::from(bits) > Self::MAX {
             return Err(Malformed::Invalid("not a finite number"));
         }

@@ -340,7 +340,7 @@ impl Pack for KeySpec {
         flags.pack(to);
         match self.tolerance {
             Tolerance::Total(eps) => eps.pack(to),
-            Tolerance::PerLevel(levels) => levels.iter().for_each(|eps| eps.pack(to)),
+            Tolerance::PerLevel(levels) => levels.pack(to),
         }
         self.sibling.pack(to);
         self.age_max.pack(to);
@@ -353,15 +353,11 @@ impl Pack for KeySpec {
         if flags > 15 {
             return Err(Malformed::Invalid("unknown key flag"));
         }
-        let mut eps = || f32::unpack(from).map(|eps| eps.max(0.0));
         let tolerance = if flags & 1 == 0 {
-            Tolerance::Total(eps()?)
+            Tolerance::Total(f32::unpack(from)?.max(0.0))
         } else {
-            let mut levels = [0.0; LEVELS_MAX];
-            for level in &mut levels {
-                *level = eps()?;
-            }
-            Tolerance::PerLevel(levels)
+            let levels = <[f32; LEVELS_MAX]>::unpack(from)?;
+            Tolerance::PerLevel(levels.map(|eps| eps.max(0.0)))
         };
         let spec = Self {
             function,

@@ -3,11 +3,7 @@
 //! A message consists of a header, a one-byte kind, and a packed body ([`opus_core::pack`]).
 //! Decoding clamps numbers and bounds lists, so the rest of the crate can trust them.
 
-use opus_core::{
-    Malformed, NodeId, Wire,
-    pack::{Few, Pack, Reader, Writer},
-    packed, packed_enum, serde_packed,
-};
+use opus_core::{Malformed, NodeId, Wire, pack::Few, packed, packed_enum, serde_packed};
 
 pub use self::savings::{SAVINGS_MAX, Savings};
 pub use crate::slots::{COUNT_MAX, Slots};
@@ -93,21 +89,7 @@ impl HopPrices {
     }
 }
 
-impl Pack for HopPrices {
-    fn pack(&self, to: &mut Writer) {
-        for price in &self.0 {
-            price.pack(to);
-        }
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut prices = [Money::ZERO; PRICES];
-        for price in &mut prices {
-            *price = Money::unpack(from)?;
-        }
-        Ok(Self(prices))
-    }
-}
+packed!(HopPrices(_));
 
 /// A region's release prices and highest unserved bid for one cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,31 +171,13 @@ pub struct Price {
     pub quote: Quote,
 }
 
-impl Pack for Price {
-    fn pack(&self, to: &mut Writer) {
-        self.cell.pack(to);
-        self.agent.pack(to);
-        self.epoch.pack(to);
-        for price in &self.fixed {
-            price.pack(to);
-        }
-        self.quote.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            cell: Pack::unpack(from)?,
-            agent: Pack::unpack(from)?,
-            epoch: Pack::unpack(from)?,
-            fixed: [
-                Pack::unpack(from)?,
-                Pack::unpack(from)?,
-                Pack::unpack(from)?,
-            ],
-            quote: Pack::unpack(from)?,
-        })
-    }
-}
+packed!(Price {
+    cell,
+    agent,
+    epoch,
+    fixed,
+    quote
+});
 
 /// The ID of a trade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,10 +1,6 @@
 //! Certificate sums, which travel to the root hub, and the optimality gap that it returns.
 
-use opus_core::{
-    Malformed,
-    pack::{Pack, Reader, Writer},
-    packed,
-};
+use opus_core::packed;
 use opus_model::money::value;
 
 use crate::exchange::{Certificate, wire::RATES};
@@ -61,33 +57,13 @@ pub struct CertificateSums {
     pub of: u32,
 }
 
-impl Pack for CertificateSums {
-    fn pack(&self, to: &mut Writer) {
-        self.epoch.pack(to);
-        self.utility.pack(to);
-        for bound in &self.bounds {
-            bound.pack(to);
-        }
-        self.cells.pack(to);
-        self.of.pack(to);
-    }
-
-    fn unpack(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (epoch, utility) = Pack::unpack(from)?;
-        let mut bounds = [0.0; RATES];
-        for bound in &mut bounds {
-            *bound = f64::unpack(from)?;
-        }
-        let (cells, of) = Pack::unpack(from)?;
-        Ok(Self {
-            epoch,
-            utility,
-            bounds,
-            cells,
-            of,
-        })
-    }
-}
+packed!(CertificateSums {
+    epoch,
+    utility,
+    bounds,
+    cells,
+    of
+});
 
 impl CertificateSums {
     /// The sums of a single cell.
