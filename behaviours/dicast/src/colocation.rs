@@ -57,7 +57,7 @@ pub(crate) struct Colocation {
 }
 
 /// An agent's search for the other nodes of one label.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct LabelSearch {
     query_at: Time,
     queries: u32,
@@ -174,14 +174,7 @@ impl Colocation {
         let search = LabelSearch {
             at,
             query_at: now + config::ANNOUNCE_INTERVAL.mul_f64(soon),
-            queries: 0,
-            publish_at: None,
-            asked: Vec::new(),
-            instructed_at: Time::ZERO,
-            hinted_at: Time::ZERO,
-            must_follow: false,
-            nodes: 0,
-            idle: 0,
+            ..LabelSearch::default()
         };
         self.searches.insert(label, search);
     }

@@ -75,7 +75,7 @@ impl Forward {
         let streams = config.overlays_max * (STREAMS + Config::SENDERS + DELISTED_MAX);
         let flows = streams * Config::FLOWS as usize;
         Self {
-            peers: Peers::new(),
+            peers: Peers::default(),
             overlays: Vec::new(),
             slots: BTreeMap::new(),
             tags: HashMap::default(),

@@ -11,7 +11,7 @@ pub(crate) const SEARCH_CONTACTS_MAX: usize = 64;
 const SKIP_FOR: Duration = Duration::from_secs(5);
 
 /// A join search in progress.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct JoinSearch {
     /// When a member of a tree last replied.
     pub(crate) silent_since: Time,
@@ -37,18 +37,11 @@ pub(crate) struct JoinSearch {
 
 impl JoinSearch {
     /// Starts a search with a stack of contacts.
-    pub(crate) const fn new(now: Time, next: Vec<(Contact, u8)>) -> Self {
+    pub(crate) fn new(now: Time, next: Vec<(Contact, u8)>) -> Self {
         Self {
             silent_since: now,
-            redirected_at: None,
             next,
-            asked: None,
-            asked_without_position: None,
-            hops: 0,
-            named: 0,
-            waited: false,
-            rest: Vec::new(),
-            silent: Vec::new(),
+            ..Self::default()
         }
     }
 

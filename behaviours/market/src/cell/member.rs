@@ -31,7 +31,7 @@ const DEFAULT_NOTICE: Duration = Duration::from_secs(10);
 const QUERIES_MAX: usize = 64;
 
 /// The member role, which every node has.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct MemberRole {
     leases: LeaseTable,
     /// The applications that may lease slots.
@@ -58,14 +58,7 @@ impl MemberRole {
         leases.resize(config.slots, config.reserve);
         Self {
             leases,
-            filter: AppFilter::default(),
-            demand: BTreeMap::new(),
-            declared: BTreeMap::new(),
-            offered: BTreeMap::new(),
-            assigned_by: None,
-            cell_free: 0,
-            draining: false,
-            queries: BTreeSet::new(),
+            ..Self::default()
         }
     }
 

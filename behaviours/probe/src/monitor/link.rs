@@ -67,7 +67,7 @@ pub(crate) struct ProbeReply {
 }
 
 /// State of one monitored link.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct MonitoredLink {
     pairs: Pairs,
     losses: Losses,
@@ -92,18 +92,8 @@ impl MonitoredLink {
     /// Creates a link without samples. Its first pair leaves `spread` after the next nominal time.
     pub(crate) fn new(now: Time, clock: SharedClock, spread: Duration) -> Self {
         Self {
-            pairs: Pairs::default(),
-            losses: Losses::default(),
-            delays: Delays::default(),
-            rtt: None,
-            reply_lateness: Lateness::default(),
-            slots: Slots::default(),
-            silence: Silence::default(),
-            liveness: Liveness::Up,
-            connected: false,
-            was_connected: false,
             pair_at: clock.next_pair(now) + spread,
-            busy_until: Time::ZERO,
+            ..Self::default()
         }
     }
 

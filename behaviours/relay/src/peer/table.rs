@@ -11,7 +11,7 @@ use super::{PeerIndex, RelayPeer, line_link::LineLink};
 use crate::{config::Config, hasher::IdHasher};
 
 /// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Peers {
     slots: Vec<RelayPeer>,
     free: Vec<PeerIndex>,
@@ -20,15 +20,6 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new() -> Self {
-        Self {
-            slots: Vec::new(),
-            free: Vec::new(),
-            index: HashMap::default(),
-            wakes: VecDeque::new(),
-        }
-    }
-
     pub(crate) fn find(&self, id: NodeId) -> Option<PeerIndex> {
         self.index.get(&id).copied()
     }
@@ -202,7 +193,7 @@ mod tests {
     #[test]
     fn channel_opens_as_soon_as_it_has_an_edge() {
         let config = Config::default();
-        let mut peers = Peers::new();
+        let mut peers = Peers::default();
         let at = peers.intern(NodeId::from_index(1), &config).unwrap();
         peers.set_up(at, true);
         assert_eq!(peers.poll_wake(), None, "no edge needs the channel");
@@ -221,7 +212,7 @@ mod tests {
     #[test]
     fn wakes_driver_once_until_drained() {
         let config = Config::default();
-        let mut peers = Peers::new();
+        let mut peers = Peers::default();
         let at = peers.intern(NodeId::from_index(4), &config).unwrap();
         peers.set_up(at, true);
         let flow = FlowRef {
@@ -257,7 +248,7 @@ mod tests {
             peers_max: 32,
             ..Config::default()
         };
-        let mut peers = Peers::new();
+        let mut peers = Peers::default();
         let planned = [1, 2, 1, 3, 4, 5].map(|source| add_planned(&mut peers, source, &config));
         assert_eq!(planned, [4, 4, 4, 4, 4, 0], "known peers count once");
         let real = NodeId::from_index(900);
@@ -273,7 +264,7 @@ mod tests {
             peers_max: 32,
             ..Config::default()
         };
-        let mut peers = Peers::new();
+        let mut peers = Peers::default();
         assert_eq!(add_planned(&mut peers, 1, &config), 4);
         peers.intern(NodeId::from_index(100), &config).unwrap();
         assert_eq!(add_planned(&mut peers, 1, &config), 5);

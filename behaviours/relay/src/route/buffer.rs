@@ -158,7 +158,7 @@ mod tests {
         act(&mut Ctx {
             now,
             config,
-            peers: &mut Peers::new(),
+            peers: &mut Peers::default(),
             out: &mut Outputs::default(),
             timers: &mut Timers::new(0),
             ticking: &mut false,

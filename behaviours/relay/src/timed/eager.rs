@@ -41,7 +41,7 @@ pub(crate) enum MeshRequest {
 }
 
 /// Prune and graft state of one flow, with at most one entry per mesh neighbour.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EagerPeers {
     /// Target number of eager peers.
     target: usize,
@@ -66,16 +66,11 @@ struct Supplier {
 }
 
 impl EagerPeers {
-    pub(crate) const fn new(target: usize, neighbours: Vec<PeerIndex>) -> Self {
+    pub(crate) fn new(target: usize, neighbours: Vec<PeerIndex>) -> Self {
         Self {
             target,
             neighbours,
-            grafted_at: None,
-            missing: 0,
-            missing_max: 0,
-            propagated_at: None,
-            suppliers: Vec::new(),
-            pruned_by: Vec::new(),
+            ..Self::default()
         }
     }
 
