@@ -30,20 +30,13 @@ impl Forward {
                     overlay.set_key(now, key);
                 } else {
                     let reason = "the overlay is already open with another class; close it first";
-                    self.out.emit(Event::Refused {
-                        overlay: id,
-                        reason,
-                    });
+                    self.refuse(id, reason);
                 }
             }
             return;
         }
         if self.slots.len() >= self.config.overlays_max {
-            let reason = "too many open overlays";
-            self.out.emit(Event::Refused {
-                overlay: id,
-                reason,
-            });
+            self.refuse(id, "too many open overlays");
             return;
         }
         let free = self.overlays.iter().position(Option::is_none);
@@ -166,11 +159,7 @@ impl Forward {
             .filter_map(|flow| self.tags.get(&wire_tag(id, source, flow, is_signed)))
             .any(|at| at.overlay != slot);
         if clash {
-            let reason = "a flow tag collides with one of another overlay";
-            self.out.emit(Event::Refused {
-                overlay: id,
-                reason,
-            });
+            self.refuse(id, "a flow tag collides with one of another overlay");
             return false;
         }
         let changed = self.with_slot(now, slot, |overlay, ctx| overlay.set_source(ctx, source));
@@ -226,6 +215,10 @@ impl Forward {
         }
     }
 
+    fn refuse(&mut self, overlay: OverlayId, reason: &'static str) {
+        self.out.emit(Event::Refused { overlay, reason });
+    }
+
     fn is_signed(&self, slot: u16) -> bool {
         let overlay = self.overlays[slot as usize].as_ref();
         overlay.is_some_and(|it| it.policy.is_signed)
@@ -264,11 +257,7 @@ impl Forward {
         if added == Some(true) {
             self.sinks.slots.insert(att, slot);
         } else {
-            let reason = "too many local sinks for this overlay";
-            self.out.emit(Event::Refused {
-                overlay: id,
-                reason,
-            });
+            self.refuse(id, "too many local sinks for this overlay");
         }
     }
 

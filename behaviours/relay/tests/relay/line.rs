@@ -3,11 +3,16 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::Time;
 use opus_model::Class;
 use opus_relay::{Command, Config, Forward, LineCommand, Uploaded};
 
-const OVERLAY: OverlayId = OverlayId(7);
+use crate::net::{
+    OVERLAY,
+    commands::{edges, open, root},
+    id,
+};
+
 const PEERS: usize = 5;
 /// Payload and wire size of a packet.
 const PACKET: usize = 1_400;
@@ -46,10 +51,6 @@ struct Peer {
     answers: VecDeque<(Time, BytesMut)>,
 }
 
-fn id(index: usize) -> NodeId {
-    NodeId::from_index(index.try_into().unwrap())
-}
-
 fn bytes_per_step(mbit: f64) -> f64 {
     mbit * 125.0
 }
@@ -83,20 +84,9 @@ impl Bed {
         let peers = (0..PEERS).map(peer).collect();
         let (overlay, deadline) = (OVERLAY, Duration::from_secs(2));
         for command in [
-            Command::Open {
-                overlay,
-                class: Class::Timed { deadline },
-                key: [1; 32],
-            },
-            Command::Root {
-                overlay,
-                source: me,
-            },
-            Command::Edges {
-                overlay,
-                parent: None,
-                children: (0..children).map(id).collect(),
-            },
+            open(Class::Timed { deadline }, [1; 32]),
+            root(PEERS),
+            edges(None, (0..children).map(id).collect()),
             Command::Source {
                 overlay,
                 seq_first: 1,

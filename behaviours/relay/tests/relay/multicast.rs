@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_core::NodeId;
 use opus_model::{
-    Class, Link, Network,
+    Link, Network,
     multicast::{Sinks, plan_many},
     plan::Goal,
 };
-use opus_relay::{Config, PlanParams, split_plan};
+use opus_relay::Config;
 
-use crate::net::{BOOT, Faults, LOSSLESS, Net, att, flow_of, id, payload};
+use crate::net::{
+    att, payload,
+    plans::{BATCH, planned_to},
+};
 
-/// Frames per batch; batches are 1 ms apart.
-const BATCH: u32 = 50;
 const FRAMES: u32 = 40_000;
 
 /// A bidirectional ring of seven nodes with three chords. Every fourth link is lossy.
@@ -45,39 +45,9 @@ fn each_sink_reaches_its_predicted_reliability() {
         let goal = Goal { target, recovery };
         let many = plan_many(&network, &flow, goal, &[]);
         let reach = flow.reach(&network, &many.plan);
-        let deadline = Duration::from_millis(55);
-        let config = Config {
-            timed: opus_relay::TimedConfig {
-                reorder_frames: 65_536,
-                ..Default::default()
-            },
-            ..Config::default()
-        };
-        let mut net = Net::new(7, Class::Timed { deadline }, config, 5, LOSSLESS);
-        for link in network.links() {
-            let faults = Faults {
-                loss: link.loss,
-                ..LOSSLESS
-            };
-            net.others.insert((link.from, link.to), faults);
-            net.connect(link.from, link.to);
-        }
-        net.source(0, BOOT | 1);
-        for sink in sinks {
-            net.sink(sink, None);
-        }
-        let names: Vec<NodeId> = (0..7).map(id).collect();
-        let terms = PlanParams {
-            flow: flow_of(0),
-            epoch: 1,
-            rate: 60_000,
-            burst: 2 * BATCH,
-        };
-        for (node, install) in split_plan(&reach, &many.plan, &names, terms) {
-            let installed = net.nodes[node].forward.install(net.now, id(0), &install);
-            assert_eq!(installed, Ok(()));
-        }
-        assert!(net.nodes[0].forward.follow(net.now, flow_of(0), 1));
+        let mut config = Config::default();
+        config.timed.reorder_frames = 65_536;
+        let mut net = planned_to(&sinks, &reach, &many.plan, config);
         let batch: Vec<Bytes> = (0..BATCH.into()).map(payload).collect();
         for _ in 0..FRAMES / BATCH {
             net.send(0, &batch).expect("a timed flow never blocks");

@@ -70,7 +70,8 @@ pub(crate) struct Node {
     pub(crate) events: Vec<Event>,
     /// Sinks that do not consume their deliveries.
     pub(crate) stuck: Vec<u32>,
-    pub(crate) verdicts: BTreeMap<&'static str, u64>,
+    /// The result of each received frame.
+    pub(crate) verdicts: Vec<FrameResult>,
 }
 
 pub(crate) struct Net {
@@ -175,7 +176,7 @@ impl Net {
                 got: BTreeMap::new(),
                 events: Vec::new(),
                 stuck: Vec::new(),
-                verdicts: BTreeMap::new(),
+                verdicts: Vec::new(),
             });
         }
         net
@@ -360,15 +361,7 @@ impl Net {
             return;
         }
         let verdict = self.nodes[to].forward.on_frame(self.now, id(from), frame);
-        let name = match verdict {
-            FrameResult::Accepted => "accepted",
-            FrameResult::Duplicate => "duplicate",
-            FrameResult::Late => "late",
-            FrameResult::Dropped => "dropped",
-            FrameResult::Forged => "forged",
-            FrameResult::Offence => "offence",
-        };
-        *self.nodes[to].verdicts.entry(name).or_default() += 1;
+        self.nodes[to].verdicts.push(verdict);
         self.drain(to);
     }
 
@@ -487,11 +480,7 @@ impl Net {
 
     /// The [`payload`] numbers delivered to the sink of `node`.
     pub(crate) fn numbers(&self, node: usize) -> Vec<u64> {
-        let got = self.nodes[node].got.get(&att(node));
-        got.into_iter()
-            .flatten()
-            .map(|(_, delivery)| number(&delivery.data))
-            .collect()
+        self.deliveries(node).map(|got| number(&got.data)).collect()
     }
 
     pub(crate) fn stats(&self, node: usize, source: usize) -> FlowStats {

@@ -3,10 +3,15 @@
 use std::time::Duration;
 
 use opus_core::NodeId;
-use opus_model::{Class, Link, Network, flow::Plan};
+use opus_model::{Class, flow::Plan};
 use opus_relay::{Command, Config, Event, PlanParams, split_plan};
 
-use crate::net::{BOOT, LOSSLESS, Net, commands::root, flow_of, id, plans::reach};
+use crate::net::{
+    BOOT, LOSSLESS, Net,
+    commands::root,
+    flow_of, id,
+    plans::{reach, symmetric},
+};
 
 const DEADLINE: Duration = Duration::from_millis(200);
 const PERIOD: Duration = Duration::from_millis(1);
@@ -34,10 +39,7 @@ fn install(net: &mut Net, epoch: u64) {
 
 /// Installs a plan whose primary links are `hot`.
 fn install_over(net: &mut Net, epoch: u64, hot: &[usize]) {
-    let ends = [(0, 1), (0, 2), (1, 3), (2, 3)];
-    let both = ends.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
-    let links: Vec<Link> = both.map(|(from, to)| Link::new(from, to, 10.0)).collect();
-    let network = Network::new(4, links, vec![]).expect("a network");
+    let network = symmetric(&[(0, 1), (0, 2), (1, 3), (2, 3)]);
     let reach = reach(&network, 3, 200.0);
     let names: Vec<NodeId> = (0..4).map(id).collect();
     let terms = PlanParams {

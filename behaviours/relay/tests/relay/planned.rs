@@ -43,14 +43,9 @@ struct Outcome {
 }
 
 fn run(reach: &Reach<'_>, plan: &Plan, config: &Config, frames: u32) -> Outcome {
-    let config = Config {
-        // Thousands of frames arrive while a missing one is awaited.
-        timed: opus_relay::TimedConfig {
-            reorder_frames: 65_536,
-            ..Default::default()
-        },
-        ..config.clone()
-    };
+    let mut config = config.clone();
+    // Thousands of frames arrive while a missing one is awaited.
+    config.timed.reorder_frames = 65_536;
     let mut net = planned(reach, plan, config);
     let batch: Vec<Bytes> = (0..BATCH.into()).map(payload).collect();
     for _ in 0..frames / BATCH {
@@ -412,7 +407,7 @@ fn source_relay_and_sink_count_the_same_frames() {
     assert_eq!(sink.on_time, net.numbers(3).len() as u64);
     assert_eq!(sink.on_time + sink.late + sink.lost, sink.offered);
     assert_eq!(sink.on_time, sink.frames);
-    let arrived: u64 = net.nodes[3].verdicts.values().sum();
+    let arrived = net.nodes[3].verdicts.len() as u64;
     // Tops also arrive over both paths.
     assert!(sink.frames + sink.duplicates <= arrived && sink.duplicates > 1_700);
     let median = sink.latency.quantile(0.5).unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::NodeId;
 use opus_model::Class;
-use opus_relay::{Command, Config, SendOptions, program_id};
+use opus_relay::{Command, Config, FrameResult, SendOptions, program_id};
 
 use crate::net::{self, Faults, LOSSLESS, Net, OVERLAY, att, commands::START_SOURCE, id, payload};
 
@@ -132,13 +132,12 @@ fn relisted_sender_continues_its_sequence() {
 fn repeated_mesh_command_keeps_the_grace_period() {
     let mut net = net(1, 0.0);
     stream(&mut net, 5);
-    let dropped = |net: &Net| net.nodes[1].verdicts.get("dropped").copied();
-    let before = dropped(&net);
+    net.nodes[1].verdicts.clear();
     for _ in 0..3 {
         net.mesh(1, [2]);
     }
     stream(&mut net, 5);
-    assert_eq!(dropped(&net), before);
+    assert!(!net.nodes[1].verdicts.contains(&FrameResult::Dropped));
 }
 
 #[test]

@@ -25,6 +25,11 @@ pub(crate) fn reach(network: &Network, destination: usize, deadline_ms: f64) -> 
 
 /// Builds the model's network, installs the plan and switches the source to it.
 pub(crate) fn planned(reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
+    planned_to(&[reach.flow.destination], reach, plan, config)
+}
+
+/// Like [`planned`], for a flow with any `sinks`.
+pub(crate) fn planned_to(sinks: &[usize], reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
     let nodes = reach.network.nodes();
     let deadline = Duration::from_secs_f64(reach.flow.deadline_ms / 1_000.0);
     let mut net = Net::new(nodes, Class::Timed { deadline }, config, 5, LOSSLESS);
@@ -38,7 +43,9 @@ pub(crate) fn planned(reach: &Reach<'_>, plan: &Plan, config: Config) -> Net {
         net.connect(link.from, link.to);
     }
     net.source(0, BOOT | 1);
-    net.sink(reach.flow.destination, None);
+    for &sink in sinks {
+        net.sink(sink, None);
+    }
     install(&mut net, reach, plan, 1);
     net
 }
@@ -62,7 +69,11 @@ pub(crate) fn install(net: &mut Net, reach: &Reach<'_>, plan: &Plan, epoch: u64)
 
 /// Two paths of two links each, with 10 ms per link.
 pub(crate) fn diamond() -> Network {
-    let ends = [(0, 1), (1, 3), (0, 2), (2, 3)];
+    symmetric(&[(0, 1), (1, 3), (0, 2), (2, 3)])
+}
+
+/// Four nodes with a link of 10 ms in each direction between each of the `ends`.
+pub(crate) fn symmetric(ends: &[(usize, usize)]) -> Network {
     let both = ends.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
     let links = both.map(|(from, to)| Link::new(from, to, 10.0)).collect();
     Network::new(4, links, vec![]).expect("a network")
