@@ -29,7 +29,7 @@ mod requests;
 mod rivals;
 mod store;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod wire;
 
 pub(crate) use self::permits::{Effect, Permits, RootReview};

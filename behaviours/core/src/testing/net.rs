@@ -153,6 +153,12 @@ impl<M: Machine> Net<M> {
         &self.machines[&id]
     }
 
+    /// The events of node `id` so far, oldest first.
+    pub fn events_at(&self, id: NodeId) -> impl Iterator<Item = &M::Event> {
+        let own = self.events.iter().filter(move |(_, at, _)| *at == id);
+        own.map(|(_, _, event)| event)
+    }
+
     /// Whether two nodes are connected.
     pub fn connected(&self, a: NodeId, b: NodeId) -> bool {
         self.links.contains(&pair(a, b))

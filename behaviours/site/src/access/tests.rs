@@ -24,18 +24,18 @@ use crate::{
 
 mod node;
 
-const OWNER: [u8; 32] = [99; 32];
+pub(crate) const OWNER: [u8; 32] = [99; 32];
 const SECOND: Duration = Duration::from_secs(1);
 
-fn id(index: u8) -> NodeId {
+pub(crate) fn id(index: u8) -> NodeId {
     NodeId(owner_of(&[index; 32]))
 }
 
-fn overlay() -> OverlayId {
+pub(crate) fn overlay() -> OverlayId {
     overlay_of("a", &owner_of(&OWNER))
 }
 
-fn permit(node: u8, role: PermitRole, serial: u64, until_s: Option<u64>) -> Permit {
+pub(crate) fn permit(node: u8, role: PermitRole, serial: u64, until_s: Option<u64>) -> Permit {
     let claim = PermitClaim {
         node: id(node),
         role,
@@ -43,6 +43,14 @@ fn permit(node: u8, role: PermitRole, serial: u64, until_s: Option<u64>) -> Perm
         until_s,
     };
     Permit::sign(claim, "a", "main", &OWNER)
+}
+
+pub(crate) fn attachment(att: u32, role: Role, permits: &[Permit]) -> Command {
+    let options = AttachOptions {
+        permits: permits.iter().map(Permit::encode).collect(),
+        ..AttachOptions::default()
+    };
+    Command::attach(att, AppRef::new("a", owner_of(&OWNER)), role, options)
 }
 
 fn send_permit(node: u8) -> Permit {
@@ -78,12 +86,7 @@ impl World {
         self.spec.version += 1;
         self.spec.access = access;
         let signed = SignedApp::sign(&self.spec, "main", &OWNER).unwrap();
-        let deploy = Command::Deploy {
-            id: 1,
-            signed: signed.encode(),
-            dry_run: false,
-        };
-        self.command(0, deploy);
+        self.command(0, Command::deploy(signed.encode()));
     }
 
     fn command(&mut self, at: u8, command: Command) {
@@ -92,22 +95,12 @@ impl World {
     }
 
     fn attach(&mut self, at: u8, att: u32, role: Role, permits: &[Permit]) {
-        let attach = Command::Attach {
-            att,
-            app: AppRef::new("a", owner_of(&OWNER)),
-            role,
-            options: AttachOptions {
-                permits: permits.iter().map(Permit::encode).collect(),
-                ..AttachOptions::default()
-            },
-        };
-        self.command(at, attach);
+        self.command(at, attachment(att, role, permits));
     }
 
     /// Delivers a message of node 3, which checks nothing.
     fn inject(&mut self, at: u8, message: wire::Message) {
-        let (from, message) = (id(3), TestMessage::Site(message));
-        self.net.input(id(at), Input::Received { from, message });
+        self.net.receive(id(at), id(3), TestMessage::Site(message));
         self.net.run_for(SECOND);
     }
 
@@ -127,8 +120,7 @@ impl World {
     }
 
     fn events<T>(&self, at: u8, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
-        let events = self.net.events.iter().filter(|it| it.1 == id(at));
-        events.filter_map(|it| pick(&it.2)).collect()
+        self.net.events_at(id(at)).filter_map(pick).collect()
     }
 
     fn denials(&self, at: u8) -> Vec<String> {
@@ -379,8 +371,7 @@ fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
             permit: Some(Box::new(shown.clone())),
             root: None,
         });
-        let from = node;
-        world.net.input(id(0), Input::Received { from, message });
+        world.net.receive(id(0), node, message);
         let admits = |world: &World| world.net.machine(id(0)).site.may_connect(overlay, node);
         assert_eq!(admits(&world), is_admitted, "{shown:?}");
         world.net.run_for(170 * SECOND);

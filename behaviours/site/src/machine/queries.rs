@@ -1,7 +1,7 @@
 //! Read-only access to the site manager, for the node and the simulator.
 
 use opus_apps::{AppRef, PermitRole, Spec};
-use opus_core::{Contact, NodeId, OverlayId, Time};
+use opus_core::{NodeId, OverlayId, Time};
 use opus_model::audience::Choice;
 use opus_relay::FlowStats;
 
@@ -73,12 +73,6 @@ impl Site {
     pub fn member_list(&self, overlay: OverlayId) -> MemberList {
         let membership = self.memberships.get(overlay);
         membership.map_or_else(MemberList::default, |it| census::member_list(it, &self.ctx))
-    }
-
-    /// Returns the node at which the sender `id` of `overlay` runs.
-    pub fn sender_node(&self, overlay: OverlayId, id: NodeId) -> Option<Contact> {
-        let mut senders = self.member_list(overlay).senders.into_iter();
-        senders.find(|it| it.id == id).map(|it| it.node)
     }
 
     /// Returns the source id of the frames of the local program `att`.

@@ -31,6 +31,25 @@ use crate::{AppState, AttachOptions, MemberState, Refusal, Role, ctx::Interest};
 
 const OWNER: [u8; 32] = [9; 32];
 
+impl Command {
+    pub(crate) const fn deploy(signed: Vec<u8>) -> Self {
+        Self::Deploy {
+            id: 1,
+            signed,
+            dry_run: false,
+        }
+    }
+
+    pub(crate) const fn attach(att: u32, app: AppRef, role: Role, options: AttachOptions) -> Self {
+        Self::Attach {
+            att,
+            app,
+            role,
+            options,
+        }
+    }
+}
+
 fn config() -> Config {
     Config {
         secret: [5; 32],
@@ -89,12 +108,7 @@ fn app() -> AppRef {
 }
 
 fn deploy(net: &mut Net<Site>, at: u32, spec: &Spec) {
-    let deploy = Command::Deploy {
-        id: 1,
-        signed: signed(spec),
-        dry_run: false,
-    };
-    net.command(node(at), deploy);
+    net.command(node(at), Command::deploy(signed(spec)));
 }
 
 fn attach(net: &mut Net<Site>, at: u32, att: u32, role: Role) {
@@ -102,16 +116,7 @@ fn attach(net: &mut Net<Site>, at: u32, att: u32, role: Role) {
 }
 
 fn attach_with(net: &mut Net<Site>, at: u32, att: u32, role: Role, options: AttachOptions) {
-    let app = app();
-    net.command(
-        node(at),
-        Command::Attach {
-            att,
-            app,
-            role,
-            options,
-        },
-    );
+    net.command(node(at), Command::attach(att, app(), role, options));
 }
 
 /// Delivers an `Edges` event as if from the overlay machine of node `at`.
@@ -136,11 +141,7 @@ fn chain_edges(net: &mut Net<Site>, overlay: OverlayId, nodes: u32) {
 
 /// Returns the events of node `at` since the start of the test that `pick` selects.
 fn events<T>(net: &Net<Site>, at: u32, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
-    let events = net
-        .events
-        .iter()
-        .filter(|(_, emitter, _)| *emitter == node(at));
-    events.filter_map(|(_, _, event)| pick(event)).collect()
+    net.events_at(node(at)).filter_map(pick).collect()
 }
 
 fn refusals(net: &Net<Site>, at: u32) -> Vec<Refusal> {
@@ -170,20 +171,9 @@ fn state(net: &Net<Site>, at: u32, overlay: OverlayId) -> AppState {
 
 #[test]
 fn keeps_machine_contract() {
-    let bytes = signed(&spec("a", 1));
-    let attach = |att, role| {
-        Input::Command(Command::Attach {
-            att,
-            app: app(),
-            role,
-            options: AttachOptions::default(),
-        })
-    };
-    let deploy = Input::Command(Command::Deploy {
-        id: 1,
-        signed: bytes,
-        dry_run: false,
-    });
+    let attach =
+        |att, role| Input::Command(Command::attach(att, app(), role, AttachOptions::default()));
+    let deploy = Input::Command(Command::deploy(signed(&spec("a", 1))));
     let inputs = [
         (Time::from_secs(1), Input::Connected(node(2))),
         (Time::from_secs(2), deploy),

@@ -3,31 +3,24 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use opus_apps::{
-    Access, AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec, overlay_of, owner_of,
-};
-use opus_core::{Contact, Hint, Input, NodeId, OverlayId, Seed, Wire, codec, testing::Net};
+use opus_apps::{Access, AppKind, PermitRole, SignedApp, Spec};
+use opus_core::{Contact, Hint, Seed, Wire, codec, testing::Net};
 use opus_model::Position;
 
 use super::{
     ListedPort, Listing, Offer, Offers, PORTS_MAX, Port, REPLICAS_MAX, Replica, RouteMessage,
     Serving, replica::fitting,
 };
-use crate::{AttachOptions, CellEvent, Command, Config, Event, Role, Site, wire::Message};
+use crate::{
+    CellEvent, Command, Config, Event, Role, Site,
+    access::tests::{OWNER, attachment, id, overlay, permit},
+    wire::Message,
+};
 
-const OWNER: [u8; 32] = [99; 32];
 /// The nodes: the root with a replica, a cell's agent, and a node with clients in that cell.
 const ROOT: u8 = 0;
 const AGENT: u8 = 1;
 const CLIENT: u8 = 2;
-
-fn id(index: u8) -> NodeId {
-    NodeId(owner_of(&[index; 32]))
-}
-
-fn overlay() -> OverlayId {
-    overlay_of("a", &owner_of(&OWNER))
-}
 
 fn listing(ips: &[IpAddr]) -> Listing {
     let port = |replica| ListedPort {
@@ -55,12 +48,8 @@ fn deploy(net: &mut Net<Site>, serial: u64) {
         serial,
         ..Access::OWNER_ONLY
     });
-    let deploy = Command::Deploy {
-        id: 1,
-        signed: SignedApp::sign(&spec, "main", &OWNER).unwrap().encode(),
-        dry_run: false,
-    };
-    command(net, CLIENT, deploy);
+    let signed = SignedApp::sign(&spec, "main", &OWNER).unwrap();
+    command(net, CLIENT, Command::deploy(signed.encode()));
 }
 
 fn service() -> Net<Site> {
@@ -73,22 +62,8 @@ fn service() -> Net<Site> {
     let mut net = Net::new([ROOT, AGENT, CLIENT].map(site));
     net.connect_all();
     deploy(&mut net, 1);
-    let claim = PermitClaim {
-        node: id(ROOT),
-        role: PermitRole::Serve,
-        serial: 1,
-        until_s: None,
-    };
-    let attach = Command::Attach {
-        att: 1,
-        app: AppRef::new("a", owner_of(&OWNER)),
-        role: Role::Peer,
-        options: AttachOptions {
-            permits: vec![Permit::sign(claim, "a", "main", &OWNER).encode()],
-            ..AttachOptions::default()
-        },
-    };
-    command(&mut net, ROOT, attach);
+    let permits = [permit(ROOT, PermitRole::Serve, 1, None)];
+    command(&mut net, ROOT, attachment(1, Role::Peer, &permits));
     let serving = Some(Serving {
         listing: Some(listing(&[[192, 0, 2, 1].into()])),
         offers: offers("https://example.org"),
@@ -107,13 +82,13 @@ fn service() -> Net<Site> {
 
 /// All lists that the client's node has emitted.
 fn lists(net: &Net<Site>) -> Vec<Vec<Replica>> {
-    let list = |(_, at, event): &(_, NodeId, Event)| {
+    let list = |event: &Event| {
         let Event::Replicas { replicas, .. } = event else {
             return None;
         };
-        (*at == id(CLIENT)).then(|| replicas.clone())
+        Some(replicas.clone())
     };
-    net.events.iter().filter_map(list).collect()
+    net.events_at(id(CLIENT)).filter_map(list).collect()
 }
 
 fn found(replicas: Vec<Replica>) -> Message {
@@ -144,12 +119,10 @@ fn agent_can_neither_redirect_nor_hide_by_altering_entries() {
         net.events.clear();
         let mut altered = genuine.clone();
         alter(&mut altered[0]);
-        let (from, message) = (id(AGENT), found(altered));
-        net.input(id(CLIENT), Input::Received { from, message });
+        net.receive(id(CLIENT), id(AGENT), found(altered));
         net.run_for(Duration::from_secs(5));
         // The node now subscribes at the root, and ignores its agent.
-        let (from, message) = (id(AGENT), found(Vec::new()));
-        net.input(id(CLIENT), Input::Received { from, message });
+        net.receive(id(CLIENT), id(AGENT), found(Vec::new()));
         assert!(lists(&net).iter().all(|list| *list == genuine));
     }
 }
@@ -163,8 +136,7 @@ fn entry_without_offers_is_valid_and_then_fetched_from_the_root() {
     let mut older = genuine[0].clone();
     (older.offers, older.offers_proof, older.balance) = (Offers::default(), None, None);
     let forward = |net: &mut Net<Site>| {
-        let (from, message) = (id(AGENT), found(vec![older.clone()]));
-        net.input(id(CLIENT), Input::Received { from, message });
+        net.receive(id(CLIENT), id(AGENT), found(vec![older.clone()]));
     };
     net.events.clear();
     forward(&mut net);

@@ -28,7 +28,7 @@ fn set_agent(net: &mut Net<Site>, cell: &[u32], agent: u32) {
 }
 
 /// Puts the nodes into one cell.
-fn form_cell(net: &mut Net<Site>, cell: &[u32], agent: u32) {
+pub(super) fn form_cell(net: &mut Net<Site>, cell: &[u32], agent: u32) {
     for &at in cell {
         for &other in cell.iter().filter(|&&other| other != at) {
             cell_event(net, at, CellEvent::Up(Contact::bare(node(other))));

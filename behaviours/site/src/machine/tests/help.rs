@@ -35,12 +35,8 @@ fn helper_answers_once_attached_and_refuses_beyond_its_limit() {
     let (mut net, overlay) = net_with_app(3);
     deploy(&mut net, 0, &spec("b", 1));
     attach(&mut net, 0, 1, Role::Source);
-    let attach = Command::Attach {
-        att: 2,
-        app: AppRef::new("b", owner_of(&OWNER)),
-        role: Role::Source,
-        options: AttachOptions::default(),
-    };
+    let other = AppRef::new("b", owner_of(&OWNER));
+    let attach = Command::attach(2, other, Role::Source, AttachOptions::default());
     net.command(node(0), attach);
     net.run_for(Duration::from_secs(1));
     ask(&mut net, overlay);

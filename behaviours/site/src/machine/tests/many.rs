@@ -11,34 +11,20 @@ use opus_core::testing::LinkFault;
 use opus_model::{Coordinate, utility::Curve};
 
 use super::{
-    plans::{flowed, plain_join, receive, timed, timed_spec},
+    plans::{flowed, plain_join, plain_list, receive, timed, timed_spec},
     *,
 };
 use crate::{
     membership::senders::{EDITIONS_BURST, EDITIONS_PER_S},
-    wire::{EPOCH_MAX, Edition, SENDERS_MAX},
+    wire::{EPOCH_MAX, SENDERS_MAX},
 };
 
 /// Delivers a forged sender list from node `from` to node `at`, in the name of the current root.
 fn forge_list(net: &mut Net<Site>, (at, from): (u32, u32), overlay: OverlayId, number: u64) {
     let membership = net.machine(node(at)).memberships.get(overlay).unwrap();
-    let (root, epoch) = membership.current_root(node(at)).unwrap();
-    let edition = Edition {
-        epoch,
-        root: root.folded(),
-        number,
-        digest: 0,
-    };
-    let senders = vec![node(5)];
-    let message = Message::Senders {
-        overlay,
-        edition,
-        senders,
-        twice: false,
-        permits: Vec::new(),
-        census: None,
-    };
-    receive(net, at, from, message);
+    let root = membership.current_root(node(at)).unwrap();
+    let list = plain_list(overlay, root, number, vec![node(5)]);
+    receive(net, at, from, list);
 }
 
 /// Returns the sender list of node `at`.

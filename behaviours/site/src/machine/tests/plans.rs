@@ -16,7 +16,7 @@ use super::*;
 use crate::{
     CellEvent,
     plans::Job,
-    wire::{Enlistment, JoinRequest},
+    wire::{Edition, Enlistment, JoinRequest},
 };
 
 /// Returns a network in which node 0 is the source of a timed application that all nodes know.
@@ -55,9 +55,31 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
     })
 }
 
+/// The sender list of a root and epoch without any optional field, as earlier releases send it.
+pub(super) fn plain_list(
+    overlay: OverlayId,
+    (root, epoch): (NodeId, u64),
+    number: u64,
+    senders: Vec<NodeId>,
+) -> Message {
+    let edition = Edition {
+        epoch,
+        root: root.folded(),
+        number,
+        digest: 0,
+    };
+    Message::Senders {
+        overlay,
+        edition,
+        senders,
+        twice: false,
+        permits: Vec::new(),
+        census: None,
+    }
+}
+
 pub(super) fn receive(net: &mut Net<Site>, at: u32, from: u32, message: Message) {
-    let from = node(from);
-    net.input(node(at), Input::Received { from, message });
+    net.receive(node(at), node(from), message);
 }
 
 /// Makes node 0 ask node 1 to monitor its links to `peers`.

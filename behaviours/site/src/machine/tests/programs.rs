@@ -7,7 +7,7 @@ use super::{
     plans::{receive, timed},
     *,
 };
-use crate::wire::{Edition, JoinRefusal, SENDERS_MAX, Welcome};
+use crate::wire::{JoinRefusal, SENDERS_MAX, Welcome};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -56,8 +56,8 @@ fn first_program_has_node_id_and_others_differ() {
     let list = net.machine(node(0)).member_list(overlay);
     assert_eq!(list.senders.len(), 4);
     for att in 1..=3 {
-        let contact = net.machine(node(0)).sender_node(overlay, id(&net, 1, att));
-        assert_eq!(contact.map(|it| it.id), Some(node(1)));
+        let sender = list.senders.iter().find(|it| it.id == id(&net, 1, att));
+        assert_eq!(sender.map(|it| it.node.id), Some(node(1)));
     }
 }
 
@@ -159,7 +159,8 @@ fn old_sender_is_listed_under_its_node_id() {
     let (mut net, overlay) = timed(2, AppKind::MultiSender);
     old_join(&mut net, 1, overlay, Role::Source);
     net.run_for(20 * SECOND);
-    assert!(net.machine(node(0)).sender_node(overlay, node(1)).is_some());
+    let list = net.machine(node(0)).member_list(overlay);
+    assert!(list.senders.iter().any(|it| it.id == node(1)));
 }
 
 #[test]
@@ -185,21 +186,7 @@ fn second_program_takes_over_from_an_old_root() {
     join(&mut net, 1, 1, "alice");
     admit(&mut net);
     edges(&mut net, overlay, 1, Some(0), &[]);
-    let edition = Edition {
-        epoch,
-        root: node(0).folded(),
-        number: 1,
-        digest: 0,
-    };
-    let senders = vec![node(0), node(1)];
-    let list = Message::Senders {
-        overlay,
-        edition,
-        senders,
-        twice: false,
-        permits: Vec::new(),
-        census: None,
-    };
+    let list = plans::plain_list(overlay, (node(0), epoch), 1, vec![node(0), node(1)]);
     receive(&mut net, 1, 0, list);
     net.run_for(20 * SECOND);
     assert_eq!(state(&net, 1, overlay), AppState::Joined);

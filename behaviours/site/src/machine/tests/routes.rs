@@ -2,11 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::*;
-use crate::{
-    CellEvent,
-    routes::{Offer, Offers, Page, Port, REPLICAS_MAX, RouteMessage, Serving},
-};
+use super::{cell::form_cell, *};
+use crate::routes::{Offer, Offers, Page, Port, REPLICAS_MAX, RouteMessage, Serving};
 
 const PORT: Port = Port {
     udp: false,
@@ -69,16 +66,6 @@ fn subscribers(net: &Net<Site>, overlay: OverlayId) -> Vec<NodeId> {
     subscribers.map(|(id, _)| id).collect()
 }
 
-/// Puts nodes 3 and 4 into one cell.
-fn form_cell(net: &mut Net<Site>, agent: u32) {
-    for at in [3, 4] {
-        let other = Contact::bare(node(7 - at));
-        net.command(node(at), Command::Cell(CellEvent::Up(other)));
-        let agent = Contact::bare(node(agent));
-        net.command(node(at), Command::Cell(CellEvent::Agent(agent)));
-    }
-}
-
 #[test]
 fn subscriber_learns_of_new_and_crashed_replicas() {
     let (mut net, overlay) = service(5, &[0, 1]);
@@ -97,7 +84,7 @@ fn subscriber_learns_of_new_and_crashed_replicas() {
 #[test]
 fn agent_subscribes_for_cell_and_forwards_departures() {
     let (mut net, overlay) = service(5, &[0, 1]);
-    form_cell(&mut net, 3);
+    form_cell(&mut net, &[3, 4], 3);
     for _ in 0..10 {
         subscribe(&mut net, overlay, 4, 1.0);
         net.run_for(Duration::from_secs(1));
@@ -124,7 +111,7 @@ fn empty_list_starts_a_bypass_if_the_root_is_reachable() {
             net.dials_connect = false;
             net.disconnect(node(0), node(4));
         }
-        form_cell(&mut net, 3);
+        form_cell(&mut net, &[3, 4], 3);
         subscribe(&mut net, overlay, 4, 0.0);
         net.run_for(Duration::from_secs(1));
         let word = RouteMessage::Found {
@@ -236,7 +223,7 @@ fn lookups_count_once_after_agent_change() {
     subscribe(&mut net, overlay, 3, 10.0);
     subscribe(&mut net, overlay, 4, 5.0);
     for agent in [3, 4, 3] {
-        form_cell(&mut net, agent);
+        form_cell(&mut net, &[3, 4], agent);
         net.run_for(Duration::from_secs(5));
         assert!((asks(&net) - 15.0).abs() < 1e-3, "{}", asks(&net));
     }
@@ -258,14 +245,7 @@ fn idle_subscription_expires() {
 fn replica_dials_back_to_subscriber() {
     let (mut net, overlay) = service(6, &[0, 1]);
     // Node 3 is the agent of node 4. Node 5 subscribes directly at the root.
-    let other = Contact::bare(node(3));
-    net.command(node(4), Command::Cell(CellEvent::Up(other.clone())));
-    net.command(node(4), Command::Cell(CellEvent::Agent(other.clone())));
-    net.command(
-        node(3),
-        Command::Cell(CellEvent::Up(Contact::bare(node(4)))),
-    );
-    net.command(node(3), Command::Cell(CellEvent::Agent(other)));
+    form_cell(&mut net, &[4, 3], 3);
     let has_dialled = |net: &Net<Site>, replica, guest| {
         let meetings = net.machine(replica).services.dial_backs();
         meetings.contains_key(&(overlay, node(guest)))

@@ -86,12 +86,7 @@ fn refuses_invalid_attachments_with_reason() {
     service.kind = AppKind::Service;
     deploy(&mut net, 0, &service);
     let mut attach_to = |att, name: &str, role| {
-        let attach = Command::Attach {
-            att,
-            app: name.parse().unwrap(),
-            role,
-            options: AttachOptions::default(),
-        };
+        let attach = Command::attach(att, name.parse().unwrap(), role, AttachOptions::default());
         net.command(node(0), attach);
     };
     attach_to(1, "nobody", Role::Sink);
@@ -201,14 +196,11 @@ fn penalises_forged_spec_and_flood() {
     let (mut net, _) = net_with_app(2);
     let mut forged = signed(&spec("b", 1));
     *forged.last_mut().unwrap() ^= 1;
-    let have = |signed: Vec<u8>| Input::Received {
-        from: node(1),
-        message: Message::Have {
-            signed: Some(ByteBuf::from(signed)),
-            root: None,
-        },
+    let have = |signed: Vec<u8>| Message::Have {
+        signed: Some(ByteBuf::from(signed)),
+        root: None,
     };
-    net.input(node(0), have(forged));
+    net.receive(node(0), node(1), have(forged));
     let penalties = |net: &Net<Site>| -> Vec<Offence> {
         net.penalties
             .iter()
@@ -217,7 +209,7 @@ fn penalises_forged_spec_and_flood() {
     };
     assert_eq!(penalties(&net), [Offence::Forged]);
     for _ in 0..=config::MESSAGES_BURST {
-        net.input(node(0), have(signed(&spec("a", 1))));
+        net.receive(node(0), node(1), have(signed(&spec("a", 1))));
     }
     assert!(penalties(&net).contains(&Offence::Flood));
 }
