@@ -327,15 +327,16 @@ pub(crate) fn spread<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::EntryStatus, label::MemberFlags};
+    use crate::{
+        cluster::{self, EntryStatus},
+        label::MemberFlags,
+    };
 
     fn entry(index: u32, x_ms: i32, up_s: u32, fit: bool) -> MemberEntry {
         MemberEntry {
-            contact: Contact::bare(NodeId::from_index(index)),
-            incarnation: 1,
             place: OptionalPosition::at(Position([x_ms * 1_000, 0, 0], 1_000, 10)),
             status: EntryStatus::of(MemberFlags::of(fit), None).after(up_s),
-            size: 1,
+            ..cluster::tests::entry(index)
         }
     }
 

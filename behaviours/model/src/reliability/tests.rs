@@ -5,20 +5,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     network::{Link, in_time},
-    tests::{flow, lossy},
+    rule::tests::figure_5,
+    tests::flow,
 };
-
-/// Links before J lose .03, the one after it .01, all take 10 ms: Opus figure 5.
-fn figure_5() -> Network {
-    let links = vec![
-        lossy(0, 1, 0.03),
-        lossy(0, 2, 0.03),
-        lossy(1, 3, 0.03),
-        lossy(2, 3, 0.03),
-        lossy(3, 4, 0.01),
-    ];
-    Network::new(5, links, vec![]).unwrap()
-}
 
 /// Reliability by definition: searches for a timely path in every state of the links and groups.
 /// Shares no code with the implementation.
@@ -59,7 +48,7 @@ fn by_definition(network: &Network, flow: Flow) -> f64 {
 
 #[test]
 fn figure_5_is_exact_with_expected_bounds() {
-    let estimate = reliability(&figure_5(), flow(0, 4, 100.0), Sampling::default());
+    let estimate = reliability(&figure_5(false), flow(0, 4, 100.0), Sampling::default());
     assert_eq!(estimate.method, Method::Exact);
     assert!((estimate.reliability - 0.986_542_118_1).abs() < 1e-12);
     assert!((estimate.bounds.low - 0.931_491).abs() < 1e-12);

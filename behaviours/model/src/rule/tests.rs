@@ -12,8 +12,8 @@ use crate::{
     tests::{flow, lossy},
 };
 
-/// S to J by A or B, J to D: .97 a link before J, .99 after it; 10 ms each.
-fn figure_5(acks: bool) -> Network {
+/// Opus figure 5. S to J by A or B, J to D: .97 a link before J, .99 after it; 10 ms each.
+pub(crate) fn figure_5(acks: bool) -> Network {
     let ends = [(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)];
     let mut links = ends.map(|(from, to)| lossy(from, to, 0.03)).to_vec();
     links[4].loss = 0.01;

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use opus_core::{
     Seed,
-    testing::{LinkFault, Net, contract, test_seed},
+    testing::{LinkFault, Net, contract, feed, test_seed},
 };
 use proptest::prelude::*;
 
@@ -32,13 +32,9 @@ fn net(nodes: u32) -> Net<Probe> {
 }
 
 fn dialling() -> Config {
-    Config {
-        datagram: crate::DatagramConfig {
-            enabled: false,
-            ..Default::default()
-        },
-        ..Config::default()
-    }
+    let mut config = Config::default();
+    config.datagram.enabled = false;
+    config
 }
 
 fn net_of(nodes: u32, config: &Config) -> Net<Probe> {
@@ -63,7 +59,7 @@ fn answers(net: &Net<Probe>, at: u32) -> Vec<(u64, u32, Option<u32>)> {
         };
         Some((*id, peer.index(), path.map(|path| path.rtt_min_us)))
     };
-    events(net, at).filter_map(answer).collect()
+    net.events_at(id(at)).filter_map(answer).collect()
 }
 
 fn refusals(net: &Net<Probe>, at: u32) -> Vec<(u64, Refusal)> {
@@ -73,13 +69,7 @@ fn refusals(net: &Net<Probe>, at: u32) -> Vec<(u64, Refusal)> {
         };
         Some((*id, *reason))
     };
-    events(net, at).filter_map(refusal).collect()
-}
-
-/// Events at node `at`, in order.
-fn events(net: &Net<Probe>, at: u32) -> impl Iterator<Item = &Event> {
-    let own = net.events.iter().filter(move |event| event.1 == id(at));
-    own.map(|(_, _, event)| event)
+    net.events_at(id(at)).filter_map(refusal).collect()
 }
 
 #[test]
@@ -323,8 +313,7 @@ fn watch_reports_a_crash_once() {
 fn releases_connection_after_its_last_user() {
     let mut probe = probe(0, dialling());
     let command = |probe: &mut Probe, ms, command| {
-        probe.handle(Time::from_millis(ms), Input::Command(command));
-        let drained: Vec<_> = std::iter::from_fn(|| probe.poll_output()).collect();
+        let drained = feed(probe, Time::from_millis(ms), Input::Command(command));
         let interest = drained.into_iter().filter_map(|output| match output {
             Output::Dial(peer) => Some((true, peer)),
             Output::Release(peer) => Some((false, peer)),
@@ -341,8 +330,7 @@ fn releases_connection_after_its_last_user() {
     assert_eq!(command(&mut probe, 1, ask), [(true, peer)]);
     assert_eq!(command(&mut probe, 2, Command::Watch(peer)), []);
     assert_eq!(command(&mut probe, 3, Command::Unwatch(peer)), []);
-    probe.handle(Time::from_millis(4), Input::DialFailed(peer));
-    let outputs: Vec<_> = std::iter::from_fn(|| probe.poll_output()).collect();
+    let outputs = feed(&mut probe, Time::from_millis(4), Input::DialFailed(peer));
     assert_eq!(outputs[0], Output::Release(peer));
 }
 

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{Contact, Hint, Input, Machine, NodeId, Output, Seed, Time, testing::contract};
+use opus_core::{
+    Contact, Hint, Input, NodeId, Output, Seed, Time,
+    testing::{contract, feed},
+};
 
 use super::world::World;
 use crate::{Command, Config, Dicast, DirectoryName, Event, Message, config};
@@ -39,7 +42,7 @@ impl Directory {
     }
 }
 
-fn found(name: Option<DirectoryName>, contacts: Vec<Contact>) -> Command {
+pub(super) fn found(name: Option<DirectoryName>, contacts: Vec<Contact>) -> Command {
     Command::Found {
         id: 3,
         name,
@@ -160,8 +163,7 @@ fn alone(seeds: Vec<Contact>) -> (Dicast, Time) {
     let mut machine = Dicast::new(Config::default(), me, 1, Seed::new(5).rng());
     let now = Time::from_secs(1);
     let start = Command::Start { id: 1, seeds };
-    machine.handle(now, Input::Command(start));
-    while machine.poll_output().is_some() {}
+    feed(&mut machine, now, Input::Command(start));
     (machine, now)
 }
 
@@ -180,8 +182,7 @@ fn truncates_directory_results_and_drops_oversized_contacts() {
         for seeds in [Vec::new(), vec![Contact::bare(NodeId::from_index(9))]] {
             let (mut machine, mut now) = alone(seeds);
             for _ in 0..50 {
-                machine.handle(now, Input::Command(found(name, many())));
-                let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+                let outputs = feed(&mut machine, now, Input::Command(found(name, many())));
                 assert!(outputs.len() <= 20, "{} outputs", outputs.len());
                 let to_us: Output<Message, Event> = Output::Dial(machine.id());
                 assert!(!outputs.contains(&to_us));

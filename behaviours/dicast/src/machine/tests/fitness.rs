@@ -10,7 +10,10 @@ use opus_core::{
 };
 use opus_model::OptionalPosition;
 
-use super::world::{World, members_but};
+use super::{
+    directory,
+    world::{World, members_but},
+};
 use crate::{Command, Config, Dicast, Event, Message, wire::Redirect};
 
 /// Creates nodes of which only the `fit` ones are reachable.
@@ -25,11 +28,7 @@ fn unstarted(nodes: u32, fit: &[u32], seed: u64) -> World {
 
 /// Reports `peer` as a contact.
 fn found(peer: NodeId) -> Command {
-    Command::Found {
-        id: 1,
-        name: None,
-        contacts: vec![Contact::bare(peer)],
-    }
+    directory::found(None, vec![Contact::bare(peer)])
 }
 
 /// Builds one cluster in which only the `fit` nodes are reachable.

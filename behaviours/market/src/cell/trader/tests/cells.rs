@@ -277,9 +277,7 @@ fn introduction_cannot_override_agent_listed_by_hub() {
     let mut price = cells.trader(0).listed().next().unwrap().price;
     price.agent = id(4);
     price.quote.version = u64::MAX;
-    let message = Message::Introduce(price);
-    let from = id(4);
-    cells.net.input(id(0), Input::Received { from, message });
+    cells.net.receive(id(0), id(4), Message::Introduce(price));
     cells.set_demand(1, 1, 13.0);
     cells.run_ms(10_000);
     assert_eq!(cells.has(1), 13);
@@ -297,8 +295,7 @@ fn introductions_cannot_fill_the_cell_list() {
     price.agent = id(4);
     for cell in 0..1_000 {
         price.cell = Cell(cell);
-        let (from, message) = (id(4), Message::Introduce(price));
-        cells.net.input(id(0), Input::Received { from, message });
+        cells.net.receive(id(0), id(4), Message::Introduce(price));
     }
     cells.set_hierarchy(&both, Some(0));
     cells.run_ms(10_000);
@@ -361,7 +358,6 @@ fn epoch_is_billed_once_despite_clock_jump() {
     cells.run_ms(17_000);
     // The agent adopted a clock that is more than two epochs behind.
     let ahead = cells.trader(0).ctx.clock_ms().saturating_sub(22_000);
-    let from = id(0);
     let agent = cells.trader(0);
     let (cell, size) = agent.ctx.cell.unwrap();
     let tenants = agent.agent.placement().unwrap().tenants(id(1));
@@ -372,7 +368,7 @@ fn epoch_is_billed_once_despite_clock_jump() {
         assigned: Few(tenants),
         ..Tenants::default()
     }));
-    cells.net.input(id(1), Input::Received { from, message });
+    cells.net.receive(id(1), id(0), message);
     cells.run_ms(60_000);
     let mut last = BTreeMap::new();
     for (_, node, event) in &cells.net.events {
@@ -455,8 +451,7 @@ fn clock_jump_keeps_tenants() {
         clock_ms: cells.trader(0).ctx.clock_ms() + 60_000,
         ..Board::default()
     }));
-    let from = id(4);
-    cells.net.input(id(0), Input::Received { from, message });
+    cells.net.receive(id(0), id(4), message);
     assert_eq!(cells.min_slots_during(1, 60), 7);
 }
 
@@ -500,8 +495,7 @@ fn frequent_offers_are_valued_once_per_round() {
             }]),
             ..MemberOffer::default()
         }));
-        let from = id(1);
-        cells.net.input(id(0), Input::Received { from, message });
+        cells.net.receive(id(0), id(1), message);
         cells.run_ms(10);
         let valued = cells.trader(0).valuation.apps()[&OverlayId(1)].valued();
         tables.insert(valued.map(f64::to_bits));
