@@ -1,15 +1,16 @@
 //! `admit`: prints the permit with which a volunteer's node joins a closed event.
 
-use std::time::Duration;
-
 use opus_apps::{AppRef, PeerName, PermitRole};
 use opus_core::NodeId;
 use opus_ipc::client::Client;
 
-use crate::{failure::Failure, node::parse_name, output, owner::KeyArgs, specs};
-
-/// Longest wait for a spec that was just deployed through another node.
-const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::{
+    failure::Failure,
+    node::{SPEC_TIMEOUT, parse_name},
+    output,
+    owner::KeyArgs,
+    specs,
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use opus_core::{Limits, Malformed, codec};
 
 use self::wire::{DataFrame, ListFrame, Probe};
-use crate::segment::{Invalid, Segment, TRACKS_MAX, Verifier};
+use crate::segment::{Announcement, Invalid, Segment, Signed, TRACKS_MAX, Verifier};
 
 #[cfg(test)]
 mod tests;
@@ -83,6 +83,14 @@ pub(crate) enum Rejected {
 }
 
 impl Listing {
+    /// A list without segments.
+    pub(crate) fn announcing(announcement: Arc<Signed<Announcement>>) -> Self {
+        Self {
+            announcement: Some(announcement),
+            segments: Vec::new(),
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         codec::encode(&ListFrame::of(self)).into()
     }

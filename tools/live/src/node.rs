@@ -21,7 +21,7 @@ use crate::failure::{Exit, Failure};
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Longest wait for a spec that was just deployed through another node.
-const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Longest wait for the socket of a node that is starting.
 const START_TIMEOUT: Duration = Duration::from_secs(2);

@@ -240,10 +240,7 @@ impl ReceiveTask {
                 self.replies.push((done, 0));
             }
             Queued::Command(Command::Announce(announcement), done) => {
-                let listing = Listing {
-                    announcement: Some(announcement),
-                    segments: Vec::new(),
-                };
+                let listing = Listing::announcing(announcement);
                 self.window.handle_listing(&listing, Via::Own, now);
                 self.replies.push((done, 0));
             }
@@ -335,8 +332,8 @@ impl ReceiveTask {
         if let Some(snapshot) = self.window.advance(now) {
             let counts = snapshot.counts;
             let logged = std::mem::replace(&mut self.logged, counts);
-            if counts.missing > logged.missing {
-                let segments = counts.missing - logged.missing;
+            if counts.segments.missing > logged.segments.missing {
+                let segments = counts.segments.missing - logged.segments.missing;
                 tracing::warn!(
                     segments,
                     "skipped segments that the encoder lost or nobody delivered"

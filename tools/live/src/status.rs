@@ -10,7 +10,7 @@ use opus_apps::AppRef;
 use opus_ipc::{Code, client::Client};
 use tokio::time::{Duration, sleep, timeout};
 
-pub(crate) use self::event::{EventStatus, peer_id};
+pub(crate) use self::event::EventStatus;
 use crate::{
     failure::{Exit, Failure},
     node::{self, Event},

@@ -115,7 +115,7 @@ impl Window {
             .slot(&chunk.segment)
             .map(|slot| slot.add(chunk, due, now))
         {
-            Some(Progress::Complete(_)) => self.counts.received += 1,
+            Some(Progress::Complete(_)) => self.counts.segments.received += 1,
             Some(Progress::Damaged) => self.handle_rejected(),
             Some(Progress::Added | Progress::Repeated) | None => {}
         }
@@ -145,8 +145,8 @@ impl Window {
             self.has_sent = true;
         }
         if self.slot(info).is_some_and(|slot| slot.fill(info, data)) && via != Via::Own {
-            self.counts.fetched += 1;
-            self.counts.fetched_from_source += u64::from(via == Via::Source);
+            self.counts.segments.fetched += 1;
+            self.counts.segments.fetched_from_source += u64::from(via == Via::Source);
         }
     }
 
@@ -194,7 +194,7 @@ impl Window {
         let used: BTreeSet<_> = self.infos().filter_map(|info| info.init).collect();
         self.inits.retain(|init, _| used.contains(init));
         for track in &mut self.tracks {
-            self.counts.missing += std::mem::take(&mut track.gaps);
+            self.counts.segments.missing += std::mem::take(&mut track.gaps);
         }
         self.counts.bytes = self.bytes();
         let ended = self.has_ended();
@@ -204,7 +204,7 @@ impl Window {
             details: self.sources.details(),
             programme: self.sources.programme.clone(),
             ended,
-            sources: self.sources.recent(),
+            source: self.source().map(|it| it.node),
             tracks: self.tracks.iter_mut().map(|it| it.view(ended)).collect(),
             counts: self.counts,
             list: OnceLock::new(),
@@ -260,7 +260,7 @@ impl Window {
         if !self.enter(&announcement.source, now) {
             return;
         }
-        self.has_changed |= self.sources.on_announcement(announcement, now);
+        self.has_changed |= self.sources.on_announcement(announcement);
         if self
             .sources
             .in_force()
@@ -300,7 +300,7 @@ impl Window {
         let slot = track.open(info.number, now, due(via, now));
         let is_new = slot.is_some_and(|slot| slot.describe(info, due(via, now)));
         // A successor may repeat the segment during which its predecessor failed.
-        let is_activity = is_newest && self.sources.on_segment(info, now);
+        let is_activity = is_newest && self.sources.on_segment(info);
         if let Some(track) = self.track(&info.track.name)
             && (is_activity || (is_new && is_newest))
         {

@@ -5,27 +5,11 @@ use std::{fs, path::Path};
 use rustix::process::Signal;
 
 use super::*;
-use crate::{
-    segment::testing::{data, info, sign, track},
-    window::{Held, TrackView},
-};
+use crate::{segment::testing::data, window::TrackView};
 
 fn snapshot(numbers: &[u64], pending: usize, ended: bool) -> Arc<Snapshot> {
-    let held = |number: &u64| Held {
-        info: sign(info(*number, &data(*number, 100))),
-        data: data(*number, 100),
-        init: None,
-        arrived: Instant::now(),
-    };
-    let view = TrackView {
-        track: track("hi"),
-        playlist: None,
-        segments: numbers.iter().map(held).collect(),
-        newest: None,
-        overdue_at: None,
-        pending,
-        peak_bits_per_s: 0,
-    };
+    let mut view = TrackView::holding(numbers.iter().map(|&it| (it, data(it, 100))));
+    view.pending = pending;
     Arc::new(Snapshot {
         tracks: vec![view],
         ended,

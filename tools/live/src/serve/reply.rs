@@ -1,16 +1,11 @@
 //! Responses. Each one has `Cache-Control` and allows every origin.
 
-use std::{
-    convert::Infallible,
-    ops::Range,
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::ops::Range;
 
 use bytes::Bytes;
+use http_body_util::Full;
 use hyper::{
     HeaderMap, StatusCode,
-    body::{Frame, SizeHint},
     header::{self, HeaderName, HeaderValue},
 };
 
@@ -27,32 +22,7 @@ const IMMUTABLE: &str = "public, max-age=31536000, immutable";
 const METHODS: &str = "GET, HEAD, OPTIONS";
 
 /// A response with its whole body in memory.
-pub(crate) type Response = hyper::Response<Body>;
-
-/// A body that shares its bytes with their owner.
-#[derive(Debug)]
-pub(crate) struct Body(Bytes);
-
-impl hyper::body::Body for Body {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let data = std::mem::take(&mut self.0);
-        Poll::Ready((!data.is_empty()).then(|| Ok(Frame::data(data))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.0.len() as u64)
-    }
-}
+pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 /// Status 200 with content that changes.
 pub(crate) fn fresh(content_type: &'static str, body: Bytes) -> Response {
@@ -148,7 +118,7 @@ pub(crate) fn with(mut response: Response, name: HeaderName, value: &'static str
 }
 
 fn build(status: StatusCode, kind: &'static str, cache: &'static str, body: Bytes) -> Response {
-    let mut response = Response::new(Body(body));
+    let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     let headers = [
         (header::CONTENT_TYPE, kind),

@@ -10,6 +10,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use opus_apps::PeerName;
 use tokio::{
     sync::watch,
     time::{Duration, Instant, sleep},
@@ -21,11 +22,10 @@ use crate::{
     metrics::Totals,
     node::{Event, TOO_SLOW},
     peers::{
-        Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, SegmentCounts, StatusReader,
-        StreamStatus, ViewerFacts, printable,
+        Peers, RELAYS_MAX, Reach, RelayState, RelayStatus, StatusReader, StreamStatus, ViewerFacts,
+        printable,
     },
     record,
-    status::peer_id,
     steering::Overflow,
     viewers::Viewers,
     window::Snapshot,
@@ -275,7 +275,7 @@ impl RelaySite {
     /// The current status.
     pub(super) fn status(&self) -> RelayStatus {
         let (snapshot, feeds) = (self.snapshot(), &self.feeds);
-        let source = snapshot.sources.first().map(|(it, _)| peer_id(it.node));
+        let source = snapshot.source.map(|node| PeerName(node).to_string());
         let mut standby = feeds.senders.borrow().clone();
         if let Some(active) = standby.iter().position(|it| Some(it) == source.as_ref()) {
             standby.remove(active);
@@ -302,12 +302,7 @@ impl RelaySite {
             viewers: self.viewer_count.load(Relaxed),
             audience: self.audience(),
             stream: stream_status(&snapshot),
-            segments: SegmentCounts {
-                received: snapshot.counts.received,
-                fetched: snapshot.counts.fetched,
-                fetched_from_source: snapshot.counts.fetched_from_source,
-                missing: snapshot.counts.missing,
-            },
+            segments: snapshot.counts.segments,
             source,
             standby,
             recorded: recording.as_ref().map(|it| it.segments),

@@ -23,8 +23,8 @@ use crate::{
     node::Event,
     peers::{Contact, Peers, StatusReader, tests::peer},
     playlist::Playlist,
-    segment::testing::{data, info, sign, track},
-    window::{Held, Snapshot, TrackView},
+    segment::testing::data,
+    window::{Snapshot, TrackView},
 };
 
 /// Two seconds at 1 Mbit/s.
@@ -251,25 +251,11 @@ impl Relay {
     /// Offers the segment before `next`, and returns its path and its bytes.
     fn publish(&self, next: u64, ended: bool) -> (String, Bytes) {
         let data = data(next, SEGMENT_BYTES);
-        let info = sign(info(next - 1, &data));
-        let path = format!("hi/{}", info.file_name());
+        let mut view = TrackView::holding([(next - 1, data.clone())]);
+        let path = format!("hi/{}", view.segments[0].info.file_name());
         let mut playlist = Playlist::live(&[], next, 2, ended);
         playlist.text = format!("next {next}").into();
-        let held = Held {
-            info,
-            data: data.clone(),
-            init: None,
-            arrived: Instant::now(),
-        };
-        let view = TrackView {
-            track: track("hi"),
-            playlist: Some(playlist),
-            segments: vec![held],
-            newest: None,
-            overdue_at: None,
-            pending: 0,
-            peak_bits_per_s: 0,
-        };
+        view.playlist = Some(playlist);
         self.snapshots.send_replace(Arc::new(Snapshot {
             tracks: vec![view],
             ..Snapshot::default()

@@ -27,7 +27,7 @@ use crate::{
     failure::{Exit, Failure},
     fetch,
     frame::Listing,
-    node::parse_name,
+    node::{SPEC_TIMEOUT, parse_name},
     origin::CUE_HEADER,
     output,
     owner::{KeyArgs, Owner},
@@ -39,9 +39,6 @@ use crate::{
     tunnel::{self, Tunnels},
     window::{Snapshot, Target},
 };
-
-/// Longest wait for a spec that was just deployed through another node.
-const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Longest wait for a confirmation. The tree may first have to replace a failed root.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -262,11 +259,7 @@ impl ControlDesk {
     }
 
     fn encode(&self, announcement: Announcement) -> Result<Bytes, Failure> {
-        let listing = Listing {
-            announcement: Some(self.signer.announcement(announcement)?),
-            segments: Vec::new(),
-        };
-        Ok(listing.encode())
+        Ok(Listing::announcing(self.signer.announcement(announcement)?).encode())
     }
 
     /// The successor of the announcement in force.

@@ -124,30 +124,14 @@ fn named_tail(segment: &Segment) -> (String, Tail) {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use tokio::time::Instant;
 
     use super::*;
-    use crate::{
-        segment::testing::{announcement, info, sign, track},
-        window::Held,
-    };
+    use crate::segment::testing::{announcement, info, sign};
 
     /// A window that has the segment `complete`, and knows of `newest`.
     fn snapshot(complete: u64, newest: u64) -> Snapshot {
-        let view = TrackView {
-            track: track("hi"),
-            playlist: None,
-            segments: vec![Held {
-                info: sign(info(complete, b"")),
-                data: Bytes::new(),
-                init: None,
-                arrived: Instant::now(),
-            }],
-            newest: Some(sign(info(newest, b""))),
-            overdue_at: None,
-            pending: 0,
-            peak_bits_per_s: 0,
-        };
+        let mut view = TrackView::holding([(complete, Bytes::new())]);
+        view.newest = Some(sign(info(newest, b"")));
         Snapshot {
             event: Some(10),
             tracks: vec![view],

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use opus_core::NodeId;
 use serde::Serialize;
 
 use crate::{
@@ -95,31 +94,6 @@ impl EventStatus {
             self.viewers = self.viewers.max(viewers);
         }
     }
-}
-
-/// The libp2p peer id of a node: its key in an identity multihash, in base 58.
-pub(crate) fn peer_id(node: NodeId) -> String {
-    const DIGITS: &[u8] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
-    // The least significant digit is first.
-    let mut digits: Vec<usize> = Vec::new();
-    for byte in [0x24, 0x08, 0x01, 0x12, 0x20].into_iter().chain(node.0) {
-        let mut carry = usize::from(byte);
-        for digit in &mut digits {
-            carry += *digit << 8;
-            (*digit, carry) = (carry % 58, carry / 58);
-        }
-        while carry > 0 {
-            digits.push(carry % 58);
-            carry /= 58;
-        }
-    }
-    // The multihash starts with a zero byte, which is a digit of its own.
-    digits.push(0);
-    digits
-        .iter()
-        .rev()
-        .map(|&it| char::from(DIGITS[it]))
-        .collect()
 }
 
 fn most_common<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {

@@ -110,12 +110,8 @@ mod tests {
         };
         TrackView {
             track: track.into(),
-            playlist: None,
-            segments: Vec::new(),
-            newest: None,
-            overdue_at: None,
-            pending: 0,
             peak_bits_per_s: 700,
+            ..TrackView::holding([])
         }
     }
 

@@ -3,13 +3,15 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use opus_core::NodeId;
 use tokio::time::Instant;
 
 use crate::{
     frame::Listing,
+    peers::SegmentCounts,
     playlist::Playlist,
     programme::Programme,
-    segment::{Announcement, Details, Init, Segment, Signed, SourceInfo, Track},
+    segment::{Announcement, Details, Init, Segment, Signed, Track},
 };
 
 /// The window at one moment. The default is the empty window before the event.
@@ -24,9 +26,8 @@ pub(crate) struct Snapshot {
     pub programme: Programme,
     /// Whether the source has announced the end. Playlists may still wait for their last segments.
     pub ended: bool,
-    /// The sources of the event, each with the time of its last new segment or announcement. The
-    /// most recent one is first.
-    pub sources: Vec<(Arc<SourceInfo>, Instant)>,
+    /// The node of the source that most recently sent something new.
+    pub source: Option<NodeId>,
     /// In the announced order.
     pub tracks: Vec<TrackView>,
     pub counts: Counts,
@@ -72,14 +73,7 @@ pub(crate) struct Object {
 /// Totals since the program started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// Segments that arrived as frames.
-    pub received: u64,
-    /// Segments fetched over HTTP.
-    pub fetched: u64,
-    /// The part of `fetched` that came from the source.
-    pub fetched_from_source: u64,
-    /// Segments that playlists have skipped.
-    pub missing: u64,
+    pub segments: SegmentCounts,
     /// Invalid frames and bodies.
     pub rejected: u64,
     /// Current size of the window, including segments that are still arriving.
@@ -169,5 +163,28 @@ impl Snapshot {
             &segments[segments.len().saturating_sub(per_track)..]
         });
         tails.map(|held| Arc::clone(&held.info)).collect()
+    }
+}
+
+#[cfg(test)]
+impl TrackView {
+    /// The track `hi` without a playlist, with the number and data of each segment.
+    pub(crate) fn holding(segments: impl IntoIterator<Item = (u64, Bytes)>) -> Self {
+        use crate::segment::testing::{info, sign, track};
+        let held = |(number, data): (u64, Bytes)| Held {
+            info: sign(info(number, &data)),
+            data,
+            init: None,
+            arrived: Instant::now(),
+        };
+        Self {
+            track: track("hi"),
+            playlist: None,
+            segments: segments.into_iter().map(held).collect(),
+            newest: None,
+            overdue_at: None,
+            pending: 0,
+            peak_bits_per_s: 0,
+        }
     }
 }

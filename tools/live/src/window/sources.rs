@@ -2,8 +2,6 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use tokio::time::Instant;
-
 use crate::{
     programme::Programme,
     segment::{Announcement, Details, SegmentInfo, Signed, SourceInfo},
@@ -27,7 +25,6 @@ pub(super) struct Sources {
 #[derive(Debug)]
 struct Activity {
     source: Arc<SourceInfo>,
-    at: Instant,
     /// The highest serial of its announcements.
     serial: Option<u64>,
     /// Its highest segment number in each track.
@@ -36,11 +33,7 @@ struct Activity {
 
 impl Sources {
     /// Returns whether the announcement is new.
-    pub(super) fn on_announcement(
-        &mut self,
-        new: &Arc<Signed<Announcement>>,
-        now: Instant,
-    ) -> bool {
+    pub(super) fn on_announcement(&mut self, new: &Arc<Signed<Announcement>>) -> bool {
         let order = |it: &Announcement| (it.serial, Reverse(it.source.node), it.details.is_some());
         let known = self.detailed.as_ref().map(|it| order(it));
         let has_details = new.details.is_some() && known < Some(order(new));
@@ -66,20 +59,20 @@ impl Sources {
         let index = self.position(&new.source);
         let is_new = index.is_none_or(|index| self.recent[index].serial < Some(new.serial));
         if is_new {
-            self.touch(&new.source, now).serial = Some(new.serial);
+            self.touch(&new.source).serial = Some(new.serial);
         }
         wins || is_new || has_details || self.programme != before
     }
 
     /// Notes a segment at the live edge. Returns whether it is the source's newest so far.
-    pub(super) fn on_segment(&mut self, info: &SegmentInfo, now: Instant) -> bool {
+    pub(super) fn on_segment(&mut self, info: &SegmentInfo) -> bool {
         let name = &info.track.name;
         let covers = |(track, number): &(String, u64)| track == name && *number >= info.number;
         let index = self.position(&info.source);
         if index.is_some_and(|index| self.recent[index].numbers.iter().any(covers)) {
             return false;
         }
-        let numbers = &mut self.touch(&info.source, now).numbers;
+        let numbers = &mut self.touch(&info.source).numbers;
         numbers.retain(|(track, _)| track != name);
         numbers.insert(0, (name.clone(), info.number));
         numbers.truncate(crate::segment::TRACKS_MAX);
@@ -102,18 +95,12 @@ impl Sources {
         self.recent.first().map(|activity| &*activity.source)
     }
 
-    pub(super) fn recent(&self) -> Vec<(Arc<SourceInfo>, Instant)> {
-        let pair = |activity: &Activity| (Arc::clone(&activity.source), activity.at);
-        self.recent.iter().map(pair).collect()
-    }
-
     /// Moves a source to the front.
-    fn touch(&mut self, source: &Arc<SourceInfo>, now: Instant) -> &mut Activity {
+    fn touch(&mut self, source: &Arc<SourceInfo>) -> &mut Activity {
         let known = self.position(source).map(|index| self.recent.remove(index));
         let (serial, numbers) = known.map(|it| (it.serial, it.numbers)).unwrap_or_default();
         let activity = Activity {
             source: Arc::clone(source),
-            at: now,
             serial,
             numbers,
         };

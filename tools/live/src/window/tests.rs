@@ -91,10 +91,7 @@ impl Relay {
     }
 
     fn announce(&mut self, first: u64, next: u64, ended: bool) {
-        let listing = Listing {
-            announcement: Some(announcement(first, next, ended)),
-            segments: Vec::new(),
-        };
+        let listing = Listing::announcing(announcement(first, next, ended));
         self.window.handle_listing(&listing, Via::Frames, self.now);
         self.wait(0);
     }

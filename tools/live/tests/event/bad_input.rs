@@ -1,6 +1,6 @@
 //! Faults of the encoder, the disk and the clock: the event continues, or a message says why.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use crate::{
     bench::{has_programs, is_isolated, run, skip, until},
@@ -90,11 +90,8 @@ fn relay_names_a_full_disk_and_keeps_serving() {
         }
         let (network, encoder) = (Network::new(), Encoder::start().await);
         fs::create_dir(network.path("disk")).unwrap();
-        let system = async |program: &str, line: &str| {
-            let mut command = network.command(Path::new(program), line);
-            network.spawn(program, &mut command).succeeds().await;
-        };
-        system("mount", "-t tmpfs -o size=500k tmpfs disk").await;
+        let mount = "mount -t tmpfs -o size=500k tmpfs disk";
+        network.start(mount).succeeds().await;
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
         let volunteer = network.machine("volunteer").await;
@@ -105,7 +102,8 @@ fn relay_names_a_full_disk_and_keeps_serving() {
         let played = viewer.plays_all_until(encoder.serial() + 2).await;
 
         // With space again, the recording gets the segments that did not fit.
-        system("mount", "-o remount,size=100m disk").await;
+        let remount = "mount -o remount,size=100m disk";
+        network.start(remount).succeeds().await;
         let playlist = network.path("disk/talk/hi.m3u8");
         until("the recording catches up", async || {
             let text = fs::read_to_string(&playlist).unwrap_or_default();
@@ -119,7 +117,7 @@ fn relay_names_a_full_disk_and_keeps_serving() {
             let bytes = fs::read(playlist.with_file_name(file)).unwrap();
             assert!(verify("hi", &bytes).is_some(), "{file}");
         }
-        system("umount", "--lazy disk").await;
+        network.start("umount --lazy disk").succeeds().await;
     });
 }
 

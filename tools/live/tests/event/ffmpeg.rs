@@ -45,8 +45,7 @@ impl Ffmpeg {
 
 /// Runs ffmpeg or ffprobe, which must report no error. Returns the standard output.
 pub(crate) async fn run_cleanly(network: &Network, program: &str, line: &str) -> String {
-    let mut command = network.command(program.as_ref(), &format!("-loglevel error {line}"));
-    let mut process = network.spawn(program, &mut command);
+    let mut process = network.start(&format!("{program} -loglevel error {line}"));
     let output = process.succeeds().await;
     assert_eq!(process.log(), "");
     output

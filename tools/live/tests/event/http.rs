@@ -5,6 +5,7 @@ use std::{sync::LazyLock, time::Duration};
 use bytes::Bytes;
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use m3u8_rs::MediaSegment;
 use reqwest::{Body, Client, Url};
 use tokio::net::TcpListener;
 
@@ -18,7 +19,7 @@ pub(crate) static CLIENT: LazyLock<Client> = LazyLock::new(|| {
 });
 
 /// One segment of a media playlist.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Listed {
     pub(crate) number: u64,
     /// Absolute URL.
@@ -40,29 +41,15 @@ pub(crate) async fn get_text(url: &str) -> Option<String> {
 /// The segments of the media playlist at `url`, unless it is unavailable or empty.
 pub(crate) async fn playlist(url: &str) -> Option<Vec<Listed>> {
     let text = get_text(url).await?;
-    assert!(
-        m3u8_rs::parse_media_playlist_res(text.as_bytes()).is_ok(),
-        "{text}"
-    );
-    let (mut segments, mut next) = (Vec::new(), Listed::default());
-    for line in text.lines().filter(|line| !line.is_empty()) {
-        if let Some(number) = line.strip_prefix("#EXT-X-MEDIA-SEQUENCE:") {
-            next.number = number.parse().unwrap();
-        }
-        next.is_gap |= line == "#EXT-X-GAP";
-        next.follows_discontinuity |= line == "#EXT-X-DISCONTINUITY";
-        if !line.starts_with('#') {
-            let number = next.number + 1;
-            segments.push(Listed {
-                url: join(url, line),
-                ..next
-            });
-            next = Listed {
-                number,
-                ..Listed::default()
-            };
-        }
-    }
+    let parsed = m3u8_rs::parse_media_playlist_res(text.as_bytes()).expect(&text);
+    let listed = |(number, segment): (u64, &MediaSegment)| Listed {
+        number,
+        url: join(url, &segment.uri),
+        is_gap: segment.unknown_tags.iter().any(|it| it.tag == "X-GAP"),
+        follows_discontinuity: segment.discontinuity,
+    };
+    let numbered = (parsed.media_sequence..).zip(&parsed.segments);
+    let segments: Vec<_> = numbered.map(listed).collect();
     (!segments.is_empty()).then_some(segments)
 }
 

@@ -106,6 +106,12 @@ impl Network {
         self.bench.tool(program, line)
     }
 
+    /// Starts the program that the first word of `line` names.
+    pub(crate) fn start(&self, line: &str) -> Process {
+        let (program, line) = line.split_once(' ').unwrap();
+        self.spawn(program, &mut self.command(program.as_ref(), line))
+    }
+
     pub(crate) fn spawn(&self, name: &str, command: &mut Command) -> Process {
         Process::spawn(command, &self.path(&format!("{name}-{}", self.next())))
     }

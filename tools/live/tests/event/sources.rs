@@ -3,7 +3,7 @@
 use std::{fs, net::TcpStream};
 
 use crate::{
-    bench::{Process, eventually, has_programs, is_isolated, run, until},
+    bench::{eventually, has_programs, is_isolated, run, until},
     ffmpeg::probe,
     http::{get_text, offers, playlist, variants},
     machine::Network,
@@ -39,11 +39,6 @@ const MEDIAMTX: &str = "{rtsp: no, webrtc: no, srt: no, paths: {all_others: }, h
 const NGINX: &str = "load_module /usr/lib/nginx/modules/ngx_rtmp_module.so; daemon off; user root;
     master_process off; pid pid; events {} rtmp { access_log off; server { listen 1935;
     application live { live on; hls on; hls_path hls; hls_nested on; hls_fragment 1s; } } }";
-
-fn spawn(network: &Network, line: &str) -> Process {
-    let (program, line) = line.split_once(' ').unwrap();
-    network.spawn(program, &mut network.command(program.as_ref(), line))
-}
 
 #[test]
 fn declarations_reach_viewers_and_recordings() {
@@ -87,7 +82,7 @@ fn ffmpeg_mpv_and_gstreamer_play_both_languages() {
         let (listed_once, _) = LANGUAGES.rsplit_once('#').unwrap();
         fs::write(network.path("all"), listed_once).unwrap();
         let outputs = "-hls_time 1 hi.m3u8 -map 2 -aac_coder fast -hls_time 1 de.m3u8";
-        let _camera = spawn(&network, &format!("{CAMERA} {outputs}"));
+        let _camera = network.start(&format!("{CAMERA} {outputs}"));
         let studio = network.machine("studio").await;
         let source = studio.source("all").await;
         let volunteer = network.machine("volunteer").await;
@@ -97,7 +92,7 @@ fn ffmpeg_mpv_and_gstreamer_play_both_languages() {
             for player in PLAYERS {
                 let line = player.replace("URL", &format!("{}/index.m3u8", relay.url));
                 let line = line.replace("LANG", language).replace("PAD", pad);
-                let mut player = spawn(&network, &line);
+                let mut player = network.start(&line);
                 let sound = || {
                     fs::read(network.path("OUT"))
                         .ok()
@@ -130,17 +125,17 @@ fn event_continues_when_the_camera_reconnects_to_real_servers() {
         for (line, config, from) in servers.into_iter().chain([nginx]) {
             let network = Network::new();
             fs::write(network.path("conf"), config).unwrap();
-            let mut server = spawn(&network, line);
+            let mut server = network.start(line);
             until(line, async || TcpStream::connect("127.0.0.1:1935").is_ok()).await;
             let publish = format!("{CAMERA} -f flv rtmp://127.0.0.1/live/a");
-            let mut camera = spawn(&network, &publish);
+            let mut camera = network.start(&publish);
             let studio = network.machine("studio").await;
             let source = studio.source(from).await;
             let volunteer = network.machine("volunteer").await;
             let mut relay = volunteer.relay(&source.app, "--keep talk").await;
             let index = eventually(line, async || variants(&relay.url).await).await;
             camera.kill().await;
-            let _camera = spawn(&network, &publish.replace("-g", "-vf hflip -b:a 32k -g"));
+            let _camera = network.start(&publish.replace("-g", "-vf hflip -b:a 32k -g"));
             until("three segments after a discontinuity", async || {
                 let listed = playlist(&index[0]).await.unwrap_or_default();
                 listed

@@ -120,10 +120,7 @@ async fn start_nginx(network: &Network, root: &Path) -> (Process, String) {
 }
 
 async fn measure(network: &Network, server: &Process, url: &str) -> Capacity {
-    let taskset = async |line: String| {
-        let mut command = network.command("taskset".as_ref(), &line);
-        network.spawn("taskset", &mut command).succeeds().await
-    };
+    let taskset = async |line: String| network.start(&format!("taskset {line}")).succeeds().await;
     taskset(format!("-a -p -c 0 {}", server.pid())).await;
     let before = processor_s(server);
     let report = taskset(format!("-c 1 wrk -t1 -c64 -d{RUN_S}s -s viewer.lua {url}")).await;

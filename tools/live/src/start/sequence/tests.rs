@@ -256,10 +256,7 @@ fn successor_restores_missing_segments_since_the_last_break() {
             is_recording: false,
         };
         let mut window = Window::new(config, team.now);
-        let listing = Listing {
-            announcement: Some(announcement(1, 6, false)),
-            segments: Vec::new(),
-        };
+        let listing = Listing::announcing(announcement(1, 6, false));
         window.handle_listing(&listing, Via::Frames, team.now);
         for info in &mut team.sent {
             info.discontinuity_sequence = breaks;

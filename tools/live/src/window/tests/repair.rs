@@ -14,13 +14,8 @@ fn lost_frame_is_fetched_after_700_ms() {
     assert_eq!(relay.due_numbers(), [1]);
     relay.fetch(&sent);
     assert_eq!((relay.listed(), relay.due()), (vec![0, 1], vec![]));
-    assert_eq!(
-        (
-            relay.snapshot.counts.received,
-            relay.snapshot.counts.fetched
-        ),
-        (1, 1)
-    );
+    let counts = relay.snapshot.counts.segments;
+    assert_eq!((counts.received, counts.fetched), (1, 1));
 }
 
 #[test]
@@ -33,7 +28,7 @@ fn steady_frames_on_a_slow_line_are_not_fetched() {
             relay.frames(&[chunk]);
         }
     }
-    assert_eq!(relay.snapshot.counts.received, 5);
+    assert_eq!(relay.snapshot.counts.segments.received, 5);
 }
 
 #[test]
@@ -85,7 +80,7 @@ fn playlist_waits_6_s_and_never_revises_a_gap() {
     assert_eq!(relay.listed(), [0]);
     relay.wait(1);
     assert_eq!(relay.listed(), vec![0, -1, 2]);
-    assert_eq!(relay.snapshot.counts.missing, 1);
+    assert_eq!(relay.snapshot.counts.segments.missing, 1);
     relay.list(&[segment(1)]);
     relay.fetch(&segment(1));
     assert_eq!(relay.listed(), [0, -1, 2]);
